@@ -5,7 +5,7 @@ use plotters::coord::Shift;
 use plotters::prelude::*;
 
 use crate::heat::Strip;
-use crate::history::{Period, SLOTS, Sample};
+use crate::history::{HistorySample, Period, SLOTS};
 
 /// Marker colors that the style sheet matches and overrides.
 const LINE: RGBColor = RGBColor(0, 0, 1);
@@ -22,13 +22,13 @@ const HEAT: [(u8, u8, u8); 8] = [
     (252, 250, 170),
 ];
 
-type Drawn = Result<(), DrawingAreaErrorKind<std::io::Error>>;
+type DrawResult = Result<(), DrawingAreaErrorKind<std::io::Error>>;
 
 fn svg(
     (width, height): (u32, u32),
     label: &str,
     stretches: bool,
-    draw: impl FnOnce(DrawingArea<SVGBackend<'_>, Shift>) -> Drawn,
+    draw: impl FnOnce(DrawingArea<SVGBackend<'_>, Shift>) -> DrawResult,
 ) -> Markup {
     let mut text = String::new();
     if let Err(error) = draw(SVGBackend::with_string(&mut text, (width, height)).into_drawing_area()) {
@@ -45,9 +45,9 @@ fn svg(
 /// Draws a line chart of a value over time, with gaps where data is missing.
 pub fn line(
     label: &str,
-    samples: &[Sample],
+    samples: &[HistorySample],
     period: Period,
-    value: fn(&Sample) -> Option<f64>,
+    value: fn(&HistorySample) -> Option<f64>,
     unit: fn(f64) -> String,
 ) -> Markup {
     let points: Vec<(u64, f64)> =

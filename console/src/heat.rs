@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Period, SLOTS, Sample};
+use crate::history::{HistorySample, Period, SLOTS};
 use crate::key_samples::Spot;
-use crate::keys::{self, Owner};
+use crate::keys::{self, KeyOwner};
 
 /// Limits per heat map, which bound the size of the page.
 const OWNERS_MAX: usize = 20;
 const BANDS_MAX: usize = 40;
-const BANDS_OF_OWNER_MAX: usize = 16;
+const BANDS_PER_OWNER_MAX: usize = 16;
 
 /// The accessed key range of a table or index, divided into equal bands.
 pub struct Strip {
-    pub owner: Owner,
+    pub owner: KeyOwner,
     /// Accesses per second, by band and slot.
     pub bands: Vec<[f64; SLOTS as usize]>,
     /// The most accessed key and its share of all accesses.
@@ -22,8 +22,8 @@ pub struct Strip {
 
 /// Returns the strips of the most accessed tables and indexes, in key order. `weight` selects the count to
 /// use from each spot.
-pub fn strips(samples: &[Sample], period: Period, weight: impl Fn(&Spot) -> u64) -> Vec<Strip> {
-    let mut owners: BTreeMap<Owner, BTreeMap<Vec<u8>, Vec<(usize, f64)>>> = BTreeMap::new();
+pub fn strips(samples: &[HistorySample], period: Period, weight: impl Fn(&Spot) -> u64) -> Vec<Strip> {
+    let mut owners: BTreeMap<KeyOwner, BTreeMap<Vec<u8>, Vec<(usize, f64)>>> = BTreeMap::new();
     let first = period.first_slot();
     for sample in samples {
         let slot = period.slot_of(sample).saturating_sub(first).min(SLOTS - 1) as usize;
@@ -38,26 +38,26 @@ pub fn strips(samples: &[Sample], period: Period, weight: impl Fn(&Spot) -> u64)
         }
     }
     // Background catalog traffic would be the brightest line in an idle cluster.
-    owners.remove(&Owner::Catalog);
-    let sum = |uses: &Vec<(usize, f64)>| uses.iter().map(|(_, rate)| rate).sum::<f64>();
+    owners.remove(&KeyOwner::Catalog);
+    let sum = |accesses: &Vec<(usize, f64)>| accesses.iter().map(|(_, rate)| rate).sum::<f64>();
     let mut owners: Vec<_> =
         owners.into_iter().map(|(owner, keys)| (keys.values().map(sum).sum::<f64>(), owner, keys)).collect();
     owners.sort_by(|a, b| b.0.total_cmp(&a.0));
     owners.truncate(OWNERS_MAX);
     owners.sort_by_key(|(_, owner, _)| *owner);
-    let count = (BANDS_MAX / owners.len().max(1)).min(BANDS_OF_OWNER_MAX);
+    let count = (BANDS_MAX / owners.len().max(1)).min(BANDS_PER_OWNER_MAX);
     let mut strips = Vec::new();
-    for (all, owner, keys) in owners {
+    for (total, owner, keys) in owners {
         // A scan that starts at the table or index prefix does not indicate where the keys are.
         let mut real = keys.keys().filter(|key| !keys::split(key).1.is_empty()).map(Vec::as_slice);
         let bounds = (real.clone().next().unwrap_or_default(), real.next_back().unwrap_or_default());
         let mut strip =
             Strip { owner, bands: vec![[0.0; SLOTS as usize]; count], hottest: (Vec::new(), 0.0) };
-        for (key, uses) in &keys {
+        for (key, accesses) in &keys {
             let band = &mut strip.bands[((position(key, bounds) * count as f64) as usize).min(count - 1)];
-            uses.iter().for_each(|(slot, rate)| band[*slot] += rate);
-            if sum(uses) / all > strip.hottest.1 {
-                strip.hottest = (key.clone(), sum(uses) / all);
+            accesses.iter().for_each(|(slot, rate)| band[*slot] += rate);
+            if sum(accesses) / total > strip.hottest.1 {
+                strip.hottest = (key.clone(), sum(accesses) / total);
             }
         }
         strips.push(strip);
@@ -80,16 +80,17 @@ mod tests {
     use crate::key_samples::{SPOTS_MAX, condense};
 
     #[test]
-    fn a_hot_key_is_a_bright_line_where_it_lies() {
+    fn hot_key_appears_in_its_band() {
         let spot = |row: u64, writes| {
             Spot(format!("74{:016x}5f72{:016x}", 1u64 << 63 | 7, 1 << 63 | row), 0, writes)
         };
         let spots = condense((0..10_000).map(|row| spot(row, 1)).chain([spot(7_800, 5_000)]).collect());
         assert!(spots.len() < SPOTS_MAX);
-        assert_eq!(spots.iter().map(Spot::uses).sum::<u64>(), 15_000);
-        let strips = strips(&[Sample { spots, ..Sample::default() }], PERIODS[0], Spot::uses);
+        assert_eq!(spots.iter().map(Spot::accesses).sum::<u64>(), 15_000);
+        let strips =
+            strips(&[HistorySample { spots, ..HistorySample::default() }], PERIODS[0], Spot::accesses);
         let bright: Vec<usize> =
-            (0..BANDS_OF_OWNER_MAX).filter(|band| strips[0].bands[*band][0] > 2_000.0).collect();
+            (0..BANDS_PER_OWNER_MAX).filter(|band| strips[0].bands[*band][0] > 2_000.0).collect();
         assert_eq!((bright, &strips[0].hottest.0), (vec![12], &spot(7_800, 0).key()));
     }
 }

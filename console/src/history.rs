@@ -35,53 +35,53 @@ pub const PERIODS: [Period; 4] = [
 
 /// Totals over a set of statement executions.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Cost {
+pub struct StatementTotals {
     pub count: u64,
     pub micros: u64,
     pub errors: u64,
     pub rows: u64,
 }
 
-impl std::ops::AddAssign for Cost {
-    fn add_assign(&mut self, more: Cost) {
-        self.count += more.count;
-        self.micros += more.micros;
-        self.errors += more.errors;
-        self.rows += more.rows;
+impl std::ops::AddAssign for StatementTotals {
+    fn add_assign(&mut self, other: StatementTotals) {
+        self.count += other.count;
+        self.micros += other.micros;
+        self.errors += other.errors;
+        self.rows += other.rows;
     }
 }
 
 /// Metrics for one time interval.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Sample {
+pub struct HistorySample {
     /// Start of the interval, in seconds since the Unix epoch.
     pub from_s: u64,
     pub until_s: u64,
-    pub all: Cost,
+    pub all: StatementTotals,
     /// Number of executions per latency bucket.
     pub times: BTreeMap<usize, u64>,
-    pub statements: BTreeMap<u64, Cost>,
+    pub statements: BTreeMap<u64, StatementTotals>,
     pub spots: Vec<Spot>,
     /// Maximum observed in the interval.
     pub used_bytes: Option<u64>,
     pub regions_lacking_replicas: Option<u64>,
 }
 
-impl Sample {
-    fn add(&mut self, more: &Sample) {
-        (self.from_s, self.until_s) = (self.from_s.min(more.from_s), self.until_s.max(more.until_s));
-        self.all += more.all;
-        more.times.iter().for_each(|(bucket, count)| *self.times.entry(*bucket).or_default() += count);
-        more.statements.iter().for_each(|(id, cost)| *self.statements.entry(*id).or_default() += *cost);
-        self.spots.extend_from_slice(&more.spots);
-        self.used_bytes = self.used_bytes.max(more.used_bytes);
-        self.regions_lacking_replicas = self.regions_lacking_replicas.max(more.regions_lacking_replicas);
-        self.bound();
+impl HistorySample {
+    fn add(&mut self, other: &HistorySample) {
+        (self.from_s, self.until_s) = (self.from_s.min(other.from_s), self.until_s.max(other.until_s));
+        self.all += other.all;
+        other.times.iter().for_each(|(bucket, count)| *self.times.entry(*bucket).or_default() += count);
+        other.statements.iter().for_each(|(id, cost)| *self.statements.entry(*id).or_default() += *cost);
+        self.spots.extend_from_slice(&other.spots);
+        self.used_bytes = self.used_bytes.max(other.used_bytes);
+        self.regions_lacking_replicas = self.regions_lacking_replicas.max(other.regions_lacking_replicas);
+        self.compact();
     }
 
     /// Bounds the sample's size by dropping the cheapest statements and merging heat map spots.
-    pub fn bound(&mut self) {
+    pub fn compact(&mut self) {
         self.statements =
             costliest(std::mem::take(&mut self.statements), STATEMENTS_MAX).into_iter().collect();
         self.spots = key_samples::condense(std::mem::take(&mut self.spots));
@@ -93,11 +93,11 @@ impl Sample {
     }
 
     /// Returns the latency in seconds at the given quantile.
-    pub fn quantile(&self, part: f64) -> Option<f64> {
-        let mut left = self.times.values().sum::<u64>() as f64 * part;
+    pub fn quantile(&self, fraction: f64) -> Option<f64> {
+        let mut remaining = self.times.values().sum::<u64>() as f64 * fraction;
         let (bucket, _) = self.times.iter().find(|(_, count)| {
-            left -= **count as f64;
-            left <= 0.0
+            remaining -= **count as f64;
+            remaining <= 0.0
         })?;
         Some(*BUCKET_ENDS.get(*bucket)? as f64 / 1e12)
     }
@@ -113,8 +113,8 @@ impl Sample {
             meta::update(
                 client,
                 format!("{}{}", period.prefix(), slot % SLOTS).as_bytes(),
-                |known: Option<Sample>| {
-                    let Some(mut known) = known.filter(|known| period.slot_of(known) == slot) else {
+                |stored: Option<HistorySample>| {
+                    let Some(mut known) = stored.filter(|stored| period.slot_of(stored) == slot) else {
                         return Some(self.clone());
                     };
                     known.add(self);
@@ -128,7 +128,7 @@ impl Sample {
 }
 
 /// Returns the `count` statements with the highest total time, in descending order.
-pub fn costliest(statements: BTreeMap<u64, Cost>, count: usize) -> Vec<(u64, Cost)> {
+pub fn costliest(statements: BTreeMap<u64, StatementTotals>, count: usize) -> Vec<(u64, StatementTotals)> {
     let mut statements: Vec<_> = statements.into_iter().collect();
     statements.sort_by_key(|(_, cost)| std::cmp::Reverse(cost.micros));
     statements.truncate(count);
@@ -141,7 +141,7 @@ impl Period {
     }
 
     /// Returns the sample's slot number, counted from the Unix epoch.
-    pub fn slot_of(self, sample: &Sample) -> u64 {
+    pub fn slot_of(self, sample: &HistorySample) -> u64 {
         sample.until_s.saturating_sub(1) / self.slot_s
     }
 
@@ -160,8 +160,8 @@ impl Period {
     /// # Errors
     ///
     /// Fails if the samples cannot be read from the cluster.
-    pub async fn read(self, client: &Client) -> Result<Vec<Sample>> {
-        let mut samples: Vec<Sample> = meta::all(client, self.prefix().as_bytes()).await?;
+    pub async fn read(self, client: &Client) -> Result<Vec<HistorySample>> {
+        let mut samples: Vec<HistorySample> = meta::all(client, self.prefix().as_bytes()).await?;
         let first = self.first_slot();
         samples.retain(|sample| (first..first + SLOTS).contains(&self.slot_of(sample)));
         samples.sort_by_key(|sample| sample.until_s);

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::keys;
 
 /// Adjacent spots are merged if together they account for at most `1 / MERGE_DIVISOR` of a sample's accesses.
-const PARTS: u64 = 96;
+const MERGE_DIVISOR: u64 = 96;
 pub const SPOTS_MAX: usize = 256;
 
 /// A hex-encoded key, with the number of reads and writes at or near it.
@@ -17,32 +17,32 @@ impl Spot {
         hex::decode(&self.0).unwrap_or_default()
     }
 
-    pub fn uses(&self) -> u64 {
+    pub fn accesses(&self) -> u64 {
         self.1 + self.2
     }
 }
 
 /// Merges spots into a smaller set with about the same distribution. A hot key remains a spot of its own.
 pub fn condense(mut spots: Vec<Spot>) -> Vec<Spot> {
-    let part = spots.iter().map(Spot::uses).sum::<u64>() / PARTS;
+    let threshold = spots.iter().map(Spot::accesses).sum::<u64>() / MERGE_DIVISOR;
     spots.sort_by(|a, b| a.0.cmp(&b.0));
-    for limit in [0, part] {
+    for limit in [0, threshold] {
         spots.dedup_by(|next, spot| {
-            let joins = next.0 == spot.0
-                || next.uses() + spot.uses() <= limit
+            let merges = next.0 == spot.0
+                || next.accesses() + spot.accesses() <= limit
                     && keys::split(&next.key()).0 == keys::split(&spot.key()).0;
-            if joins {
+            if merges {
                 // Pick the surviving key at random, weighted by accesses. Otherwise spots would drift towards
                 // smaller keys.
-                if rand::random_range(0..=next.uses() + spot.uses()) < next.uses() {
+                if rand::random_range(0..=next.accesses() + spot.accesses()) < next.accesses() {
                     std::mem::swap(&mut next.0, &mut spot.0);
                 }
                 (spot.1, spot.2) = (spot.1 + next.1, spot.2 + next.2);
             }
-            joins
+            merges
         });
     }
-    spots.sort_by_key(|spot| std::cmp::Reverse(spot.uses()));
+    spots.sort_by_key(|spot| std::cmp::Reverse(spot.accesses()));
     spots.truncate(SPOTS_MAX);
     spots
 }

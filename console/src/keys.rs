@@ -5,7 +5,7 @@ use rutile_proto::codec;
 
 /// The object that a key belongs to. Variants are roughly in key order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Owner {
+pub enum KeyOwner {
     Catalog,
     /// The rows of a table, or the entries of one of its indexes.
     Table(TableId, Option<i64>),
@@ -14,23 +14,24 @@ pub enum Owner {
 }
 
 /// Splits a key into its owner and the bytes after the owner's prefix.
-pub fn split(key: &[u8]) -> (Owner, &[u8]) {
-    let of_table = || {
+pub fn split(key: &[u8]) -> (KeyOwner, &[u8]) {
+    let table_key = || {
         let mut rest = key.strip_prefix(b"t")?;
         let table = TableId(codec::decode_i64(&mut rest).ok()?);
         if let Some(rest) = rest.strip_prefix(b"_r") {
-            return Some((Owner::Table(table, None), rest));
+            return Some((KeyOwner::Table(table, None), rest));
         }
         rest = rest.strip_prefix(b"_i")?;
-        Some((Owner::Table(table, Some(codec::decode_i64(&mut rest).ok()?)), rest))
+        Some((KeyOwner::Table(table, Some(codec::decode_i64(&mut rest).ok()?)), rest))
     };
-    let own = ["m/", "m_account", "mauto", "mbackup", "mconsole", "mlock", "mrestore", "mstat", "mtask"];
-    of_table().unwrap_or_else(|| {
+    let catalog_prefixes =
+        ["m/", "m_account", "mauto", "mbackup", "mconsole", "mlock", "mrestore", "mstat", "mtask"];
+    table_key().unwrap_or_else(|| {
         (
-            if own.iter().any(|own| key.starts_with(own.as_bytes())) {
-                Owner::Catalog
+            if catalog_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
+                KeyOwner::Catalog
             } else {
-                Owner::Others
+                KeyOwner::Others
             },
             key,
         )
@@ -38,13 +39,13 @@ pub fn split(key: &[u8]) -> (Owner, &[u8]) {
 }
 
 /// Returns the owner's display name, such as `shop.item` or `shop.item, index price`.
-pub fn name(owner: Owner, schema: &InfoSchema) -> String {
-    let Owner::Table(id, index) = owner else {
-        return if owner == Owner::Catalog { "the catalog" } else { "keys of other clients" }.to_owned();
+pub fn name(owner: KeyOwner, schema: &InfoSchema) -> String {
+    let KeyOwner::Table(id, index) = owner else {
+        return if owner == KeyOwner::Catalog { "the catalog" } else { "keys of other clients" }.to_owned();
     };
-    let whole = schema.table_by_id(id).map(|(database, table)| (database, table));
+    let direct = schema.table_by_id(id).map(|(database, table)| (database, table));
     let Some((database, table)) =
-        whole.or_else(|| schema.all_tables().find(|(_, table)| table.physical_of(id).is_some()))
+        direct.or_else(|| schema.all_tables().find(|(_, table)| table.physical_of(id).is_some()))
     else {
         return format!("table {id}, not in use");
     };
@@ -64,7 +65,7 @@ pub fn name(owner: Owner, schema: &InfoSchema) -> String {
 /// Formats the integer handle of a row key, such as `id 5`. Other key values are not shown, because reading
 /// them requires table privileges.
 pub fn row_number(key: &[u8], schema: &InfoSchema) -> Option<String> {
-    let (Owner::Table(id, None), mut rest) = split(key) else { return None };
+    let (KeyOwner::Table(id, None), mut rest) = split(key) else { return None };
     let table = schema.physical_table(id)?;
     let HandleKind::Int { offset } = table.handle else { return None };
     let column = &table.columns[offset];

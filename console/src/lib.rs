@@ -22,7 +22,7 @@ mod units;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use rutile_net::Door;
+use rutile_net::AccessPolicy;
 use rutile_sql::instance::Instance;
 use rutile_sql::server::status;
 use tokio::net::TcpListener;
@@ -37,14 +37,15 @@ struct Console {
 }
 
 /// Serves the status port and records history until the server stops.
-pub async fn serve(instance: Arc<Instance>, listener: TcpListener, metrics_beside: fn() -> String) {
+pub async fn serve(instance: Arc<Instance>, listener: TcpListener, extra_metrics: fn() -> String) {
     let console = Arc::new(Console {
         instance: Arc::clone(&instance),
         survey: Mutex::default(),
         secret: OnceLock::new(),
     });
     let router =
-        status::router(Arc::clone(&instance), metrics_beside).merge(pages::router(Arc::clone(&console)));
-    let serving = rutile_net::serve(listener, router, Door::OPEN, instance.shutdown.cancelled(), drop);
-    tokio::join!(serving, recorder::run(&console), servers::keep_entry(&console));
+        status::router(Arc::clone(&instance), extra_metrics).merge(pages::router(Arc::clone(&console)));
+    let serving =
+        rutile_net::serve(listener, router, AccessPolicy::OPEN, instance.shutdown.cancelled(), drop);
+    tokio::join!(serving, recorder::run(&console), servers::run_heartbeat(&console));
 }

@@ -10,26 +10,26 @@ use std::time::Instant;
 use axum::http::{HeaderMap, header};
 use ring::hmac;
 use rutile_catalog::meta;
-use rutile_catalog::privilege::{Access, Account, AuthPlugin, Tls, password};
+use rutile_catalog::privilege::{Account, AuthPlugin, SecurityContext, Tls, password};
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
-use rutile_net::{Caller, now_ms, tls};
+use rutile_net::{RemoteAddr, now_ms, tls};
 use tokio::sync::Semaphore;
 
 use crate::Console;
 
-const SESSION_S: u64 = 12 * 3600;
+const SESSION_TTL_S: u64 = 12 * 3600;
 
 /// Limits password checks, which take milliseconds each, so that unauthenticated clients can use at most one
 /// CPU.
-static CHECKS: Semaphore = Semaphore::const_new(1);
+static PASSWORD_CHECKS: Semaphore = Semaphore::const_new(1);
 
 /// An authenticated console user.
 #[derive(Clone)]
-pub struct Visitor {
+pub struct ConsoleUser {
     pub user: String,
     pub host: String,
-    pub access: Arc<Access>,
+    pub access: Arc<SecurityContext>,
 }
 
 /// Returns the cluster-wide key that signs sessions, creating it on first use.
@@ -42,8 +42,8 @@ pub async fn secret(console: &Console) -> Result<&hmac::Key> {
         return Ok(key);
     }
     let mut secret = [0u8; 32];
-    meta::update(&console.instance.client, b"mconsole/k", |known| {
-        secret = known.unwrap_or_else(rand::random);
+    meta::update(&console.instance.client, b"mconsole/k", |stored| {
+        secret = stored.unwrap_or_else(rand::random);
         Some(secret)
     })
     .await?;
@@ -51,7 +51,7 @@ pub async fn secret(console: &Console) -> Result<&hmac::Key> {
 }
 
 /// Returns the client host in the form used to match accounts.
-fn host_of(Caller(from): Caller) -> String {
+fn host_of(RemoteAddr(from): RemoteAddr) -> String {
     match from.ip().to_canonical() {
         ip if ip.is_loopback() => "localhost".to_owned(),
         ip => ip.to_string(),
@@ -67,30 +67,30 @@ fn cookie_name(console: &Console) -> String {
 /// Returns the `Set-Cookie` value that stores `session`. An empty session logs out.
 pub fn cookie(console: &Console, session: &str) -> String {
     let (age, secure) =
-        (if session.is_empty() { 0 } else { SESSION_S }, if tls::is_on() { "; Secure" } else { "" });
+        (if session.is_empty() { 0 } else { SESSION_TTL_S }, if tls::is_enabled() { "; Secure" } else { "" });
     format!("{}{session}; Path=/; Max-Age={age}; HttpOnly; SameSite=Strict{secure}", cookie_name(console))
 }
 
-fn signed(claim: &str, account: &Account) -> Vec<u8> {
+fn signed_payload(claim: &str, account: &Account) -> Vec<u8> {
     [claim.as_bytes(), account.name.host.as_bytes(), &account.auth].join(&0)
 }
 
 /// Returns the account and its privileges if it is currently allowed to log in from `host`.
-fn account_of(console: &Console, user: &str, host: &str) -> Option<(Arc<Account>, Access)> {
+fn account_of(console: &Console, user: &str, host: &str) -> Option<(Arc<Account>, SecurityContext)> {
     let (schema, globals) = (console.instance.catalog.snapshot(), console.instance.globals());
     let account = schema.accounts().find(user, host)?;
-    let wants_tls = account.terms.tls == Tls::Ssl
+    let requires_tls = account.options.tls == Tls::Ssl
         || globals.get("require_secure_transport").is_some_and(|value| value.is_on());
     let lifetime_days = globals.get("default_password_lifetime").map_or(0, |days| days.as_u64());
-    let is_barred = account.locked
-        || wants_tls && !tls::is_on()
-        || account.terms.is_expired(lifetime_days, now_ms() as i64);
-    (!is_barred && schema.accounts().admits(account, host))
+    let is_denied = account.locked
+        || requires_tls && !tls::is_enabled()
+        || account.options.is_expired(lifetime_days, now_ms() as i64);
+    (!is_denied && schema.accounts().allows_login_from(account, host))
         .then(|| (Arc::clone(account), schema.accounts().access_of(&account.name)))
 }
 
 /// Authenticates a request by its session cookie.
-pub async fn visitor(console: &Console, caller: Caller, headers: &HeaderMap) -> Option<Visitor> {
+pub async fn authenticate(console: &Console, caller: RemoteAddr, headers: &HeaderMap) -> Option<ConsoleUser> {
     let name = cookie_name(console);
     let session = headers
         .get_all(header::COOKIE)
@@ -102,10 +102,14 @@ pub async fn visitor(console: &Console, caller: Caller, headers: &HeaderMap) -> 
     let (user, until_s) = claim.split_once('.')?;
     let (user, host) = (String::from_utf8(hex::decode(user).ok()?).ok()?, host_of(caller));
     let (account, access) = account_of(console, &user, &host)?;
-    hmac::verify(secret(console).await.ok()?, &signed(claim, &account), &hex::decode(signature).ok()?)
-        .ok()?;
-    let holds = until_s.parse::<u64>().ok()? > now_ms() / 1000 && access.check_server("PROCESS").is_ok();
-    holds.then(|| Visitor { user, host, access: Arc::new(access) })
+    hmac::verify(
+        secret(console).await.ok()?,
+        &signed_payload(claim, &account),
+        &hex::decode(signature).ok()?,
+    )
+    .ok()?;
+    let is_valid = until_s.parse::<u64>().ok()? > now_ms() / 1000 && access.check_server("PROCESS").is_ok();
+    is_valid.then(|| ConsoleUser { user, host, access: Arc::new(access) })
 }
 
 /// Checks the credentials and returns a new session. `site` is the host name that the browser addressed.
@@ -116,32 +120,33 @@ pub async fn visitor(console: &Console, caller: Caller, headers: &HeaderMap) -> 
 /// unavailable.
 pub async fn log_in(
     console: &Console,
-    caller: Caller,
+    caller: RemoteAddr,
     site: &str,
     user: &str,
-    given: String,
+    input_password: String,
 ) -> Result<String> {
     let host = host_of(caller);
     let session = async {
-        let refused = Error::AccessDenied {
+        let denied = Error::AccessDenied {
             user: user.to_owned(),
             host: host.clone(),
-            using_password: if given.is_empty() { "NO" } else { "YES" },
+            using_password: if input_password.is_empty() { "NO" } else { "YES" },
         };
         // Guard against DNS rebinding: an empty password is accepted only if the server was addressed by IP
         // or as localhost.
         let is_direct = site == "localhost" || site.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        let found = account_of(console, user, &host).filter(|_| is_direct || !given.is_empty());
-        let is_proven = proves(found.as_ref().map(|(account, _)| Arc::clone(account)), given).await;
-        let Some((account, access)) = found else { return Err(refused) };
-        console.instance.account_use.check_blocked(&account, &host, Instant::now())?;
-        console.instance.account_use.tried(&account, is_proven, Instant::now());
-        if !is_proven {
-            return Err(refused);
+        let found = account_of(console, user, &host).filter(|_| is_direct || !input_password.is_empty());
+        let is_verified =
+            verify_password(found.as_ref().map(|(account, _)| Arc::clone(account)), input_password).await;
+        let Some((account, access)) = found else { return Err(denied) };
+        console.instance.account_limiter.check_blocked(&account, &host, Instant::now())?;
+        console.instance.account_limiter.record_login_attempt(&account, is_verified, Instant::now());
+        if !is_verified {
+            return Err(denied);
         }
         access.check_server("PROCESS")?;
-        let claim = format!("{}.{}", hex::encode(user), now_ms() / 1000 + SESSION_S);
-        let signature = hmac::sign(secret(console).await?, &signed(&claim, &account));
+        let claim = format!("{}.{}", hex::encode(user), now_ms() / 1000 + SESSION_TTL_S);
+        let signature = hmac::sign(secret(console).await?, &signed_payload(&claim, &account));
         Ok(format!("{claim}.{}", hex::encode(signature)))
     }
     .await;
@@ -150,20 +155,23 @@ pub async fn log_in(
     session
 }
 
-async fn proves(account: Option<Arc<Account>>, given: String) -> bool {
-    let turn = CHECKS.acquire().await;
+async fn verify_password(account: Option<Arc<Account>>, input_password: String) -> bool {
+    let permit = PASSWORD_CHECKS.acquire().await;
     let check = move || {
-        let _turn = turn;
+        let _permit = permit;
         match account {
-            Some(account) if account.auth.is_empty() => given.is_empty(),
+            Some(account) if account.auth.is_empty() => input_password.is_empty(),
             Some(account) => {
-                !given.is_empty() && account.proofs().any(|stored| password::verify(stored, given.as_bytes()))
+                !input_password.is_empty()
+                    && account
+                        .password_hashes()
+                        .any(|stored| password::verify(stored, input_password.as_bytes()))
             }
             None => {
                 // Hash anyway, so that an unknown user takes as long as a known one.
                 std::hint::black_box(password::hash_password(
                     AuthPlugin::CachingSha2Password,
-                    given.as_bytes(),
+                    input_password.as_bytes(),
                 ));
                 false
             }

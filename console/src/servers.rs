@@ -15,17 +15,18 @@ use crate::Console;
 const PREFIX: &str = "mconsole/s";
 const TICK: Duration = Duration::from_secs(1);
 /// Ticks between updates of the entry while there are no long-running sessions.
-const QUIET_TICKS: u64 = 10;
+const IDLE_UPDATE_TICKS: u64 = 10;
 /// A server whose entry is older than this is considered dead.
-const SILENCE_MS: u64 = 30_000;
+const ENTRY_TTL_MS: u64 = 30_000;
 const SESSIONS_MAX: usize = 100;
 const TEXT_BYTES_MAX: usize = 500;
 
 /// A connection that is running a statement or has an open transaction.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Session {
+pub struct ActiveSession {
     pub id: u64,
-    pub who: String,
+    #[serde(rename = "who")]
+    pub user_host: String,
     pub seconds: u64,
     pub state: String,
     pub statement: Option<String>,
@@ -34,23 +35,26 @@ pub struct Session {
 
 /// The registry entry of one SQL server.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Entry {
+pub struct ServerEntry {
     pub id: u64,
     pub address: String,
     pub vitals: Vitals,
     /// Clock offset relative to the PD leader.
-    pub ahead_ms: i64,
+    #[serde(rename = "ahead_ms")]
+    pub clock_offset_ms: i64,
     pub connections: usize,
     /// Active sessions, longest-running first.
-    pub sessions: Vec<Session>,
+    pub sessions: Vec<ActiveSession>,
     /// Time of the last update, by the cluster's clock.
-    noted_ms: u64,
-    ends: Vec<End>,
+    #[serde(rename = "noted_ms")]
+    updated_ms: u64,
+    #[serde(rename = "ends")]
+    kill_requests: Vec<KillRequest>,
 }
 
 /// A request to kill a connection, or only its statement.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct End {
+pub struct KillRequest {
     pub server: u64,
     pub connection: u64,
     /// Kills the connection if true, and only its running statement otherwise.
@@ -61,17 +65,20 @@ fn key(id: u64) -> Vec<u8> {
     format!("{PREFIX}{id:x}").into_bytes()
 }
 
-impl End {
+impl KillRequest {
     /// Kills the target immediately if it is on this server. Otherwise queues the request, which the other
     /// server handles within a second.
     ///
     /// # Errors
     ///
     /// Fails if the request cannot be written to the cluster.
-    pub async fn ask(self, instance: &Instance) -> Result<()> {
+    pub async fn submit(self, instance: &Instance) -> Result<()> {
         if self.server != instance.catalog.server_id() {
-            let asked = |entry: Entry| Entry { ends: [&entry.ends[..], &[self]].concat(), ..entry };
-            return meta::update(&instance.client, &key(self.server), |entry| entry.map(asked)).await;
+            let enqueue = |entry: ServerEntry| ServerEntry {
+                kill_requests: [&entry.kill_requests[..], &[self]].concat(),
+                ..entry
+            };
+            return meta::update(&instance.client, &key(self.server), |entry| entry.map(enqueue)).await;
         }
         match instance.connection(self.connection) {
             Some(connection) if self.whole => connection.kill(),
@@ -83,15 +90,15 @@ impl End {
 }
 
 /// Returns this server's sessions that have been active for at least `seconds_min`.
-fn sessions(instance: &Instance, seconds_min: u64) -> Vec<Session> {
+fn sessions(instance: &Instance, seconds_min: u64) -> Vec<ActiveSession> {
     let busy = instance
         .processes()
         .into_iter()
         .filter(|process| process.info.is_some() || process.transaction.is_some());
-    let mut sessions: Vec<Session> = busy
-        .map(|process| Session {
+    let mut sessions: Vec<ActiveSession> = busy
+        .map(|process| ActiveSession {
             id: process.id,
-            who: format!("{}@{}", process.user, process.host),
+            user_host: format!("{}@{}", process.user, process.host),
             seconds: process
                 .transaction
                 .map_or(0, |ts| now_ms().saturating_sub(Timestamp(ts).physical_ms()) / 1000)
@@ -107,23 +114,23 @@ fn sessions(instance: &Instance, seconds_min: u64) -> Vec<Session> {
     sessions
 }
 
-impl Entry {
-    fn own(console: &Console, sessions: Vec<Session>) -> Entry {
+impl ServerEntry {
+    fn local(console: &Console, sessions: Vec<ActiveSession>) -> ServerEntry {
         let (instance, addr) = (&console.instance, console.instance.config.addr);
         let named = instance
             .globals()
             .get("hostname")
             .filter(|_| addr.ip().is_unspecified())
             .map(|name| format!("{}:{}", name.as_str(), addr.port()));
-        Entry {
+        ServerEntry {
             id: instance.catalog.server_id(),
             address: named.unwrap_or_else(|| addr.to_string()),
-            vitals: Vitals::own(),
-            ahead_ms: console.survey.lock().as_ref().map_or(0, |survey| survey.own_ahead_ms),
+            vitals: Vitals::current(),
+            clock_offset_ms: console.survey.lock().as_ref().map_or(0, |survey| survey.local_clock_offset_ms),
             connections: instance.connection_count(),
             sessions,
-            noted_ms: 0,
-            ends: Vec::new(),
+            updated_ms: 0,
+            kill_requests: Vec::new(),
         }
     }
 
@@ -132,54 +139,58 @@ impl Entry {
     /// # Errors
     ///
     /// Fails if the entries cannot be read or deleted.
-    pub async fn list(client: &Client) -> Result<Vec<Entry>> {
-        let (entries, now_ms) =
-            (meta::all::<Entry>(client, PREFIX.as_bytes()).await?, client.timestamp().await?.physical_ms());
-        let (live, gone): (Vec<_>, Vec<_>) =
-            entries.into_iter().partition(|entry| entry.noted_ms + SILENCE_MS > now_ms);
-        for entry in gone {
-            meta::update(client, &key(entry.id), |_| None::<Entry>).await?;
+    pub async fn list(client: &Client) -> Result<Vec<ServerEntry>> {
+        let (entries, now_ms) = (
+            meta::all::<ServerEntry>(client, PREFIX.as_bytes()).await?,
+            client.timestamp().await?.physical_ms(),
+        );
+        let (live, dead): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|entry| entry.updated_ms + ENTRY_TTL_MS > now_ms);
+        for entry in dead {
+            meta::update(client, &key(entry.id), |_| None::<ServerEntry>).await?;
         }
         Ok(live)
     }
 
     /// Returns this server's current entry, followed by the other servers' entries if the cluster responds.
-    pub(crate) async fn all(console: &Console) -> Vec<Entry> {
-        let others = crate::timeout::briefly(Entry::list(&console.instance.client)).await.unwrap_or_default();
-        let own = Entry::own(console, sessions(&console.instance, 0));
+    pub(crate) async fn all(console: &Console) -> Vec<ServerEntry> {
+        let others = crate::timeout::with_timeout(ServerEntry::list(&console.instance.client))
+            .await
+            .unwrap_or_default();
+        let own = ServerEntry::local(console, sessions(&console.instance, 0));
         let id = own.id;
         [own].into_iter().chain(others.into_iter().filter(|other| other.id != id)).collect()
     }
 }
 
 /// Keeps this server's entry up to date until the server stops.
-pub(crate) async fn keep_entry(console: &Console) {
-    let (instance, mut was_quiet) = (&console.instance, true);
+pub(crate) async fn run_heartbeat(console: &Console) {
+    let (instance, mut was_idle) = (&console.instance, true);
     for tick in 0.. {
         let sessions = sessions(instance, 1);
-        let is_quiet = sessions.is_empty();
-        if (!is_quiet || !was_quiet || tick % QUIET_TICKS == 0)
-            && let Err(error) = tell(instance, Entry::own(console, sessions)).await
+        let is_idle = sessions.is_empty();
+        if (!is_idle || !was_idle || tick % IDLE_UPDATE_TICKS == 0)
+            && let Err(error) = publish(instance, ServerEntry::local(console, sessions)).await
         {
             tracing::debug!(%error, "failed to publish this server's console entry");
         }
-        was_quiet = is_quiet;
+        was_idle = is_idle;
         if instance.shutdown.run_until_cancelled(tokio::time::sleep(TICK)).await.is_none() {
             break;
         }
     }
-    let _ = meta::update(&instance.client, &key(instance.catalog.server_id()), |_| None::<Entry>).await;
+    let _ = meta::update(&instance.client, &key(instance.catalog.server_id()), |_| None::<ServerEntry>).await;
 }
 
-async fn tell(instance: &Instance, entry: Entry) -> Result<()> {
-    let (noted_ms, mut ends) = (instance.client.timestamp().await?.physical_ms(), Vec::new());
-    meta::update(&instance.client, &key(entry.id), |before: Option<Entry>| {
-        ends = before.map(|before| before.ends).unwrap_or_default();
-        Some(Entry { noted_ms, ..entry.clone() })
+async fn publish(instance: &Instance, entry: ServerEntry) -> Result<()> {
+    let (updated_ms, mut kill_requests) = (instance.client.timestamp().await?.physical_ms(), Vec::new());
+    meta::update(&instance.client, &key(entry.id), |before: Option<ServerEntry>| {
+        kill_requests = before.map(|before| before.kill_requests).unwrap_or_default();
+        Some(ServerEntry { updated_ms, ..entry.clone() })
     })
     .await?;
-    for end in ends {
-        end.ask(instance).await?;
+    for request in kill_requests {
+        request.submit(instance).await?;
     }
     Ok(())
 }

@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use rutile_client::Client;
-use rutile_net::{Vitals, bare, http, now_ms};
+use rutile_net::{Vitals, http, now_ms};
 use rutile_proto::ids::StoreId;
 use rutile_proto::release::Release;
-use rutile_sql::backup::log::Log;
+use rutile_sql::backup::log::LogBackup;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::Console;
-use crate::servers::Entry;
-use crate::timeout::briefly;
+use crate::servers::ServerEntry;
+use crate::timeout::with_timeout;
 
 async fn get<T: DeserializeOwned>(address: &str, path: &str) -> Result<T, String> {
-    serde_json::from_value(briefly(http::call(address, "GET", path, None)).await?)
+    serde_json::from_value(with_timeout(http::call(address, "GET", path, None)).await?)
         .map_err(|error| error.to_string())
 }
 
@@ -49,7 +49,7 @@ pub struct StoreStatus {
 /// Cluster-wide information from PD's HTTP API.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct Cluster {
+pub struct ClusterSummary {
     /// Release of the cluster. TiKV's PD reports neither this nor the counts below.
     pub release: Option<String>,
     pub regions: Option<u64>,
@@ -58,28 +58,30 @@ pub struct Cluster {
 
 /// The cluster topology known to PD.
 #[derive(Default)]
-pub struct Map {
+pub struct Topology {
     /// Names and addresses of the PD members, leader first.
     pub members: Vec<(String, String)>,
     pub stores: Vec<Store>,
-    pub cluster: Cluster,
+    pub cluster: ClusterSummary,
     /// Running operators.
-    pub moves: Vec<String>,
+    pub operators: Vec<String>,
 }
 
-impl Map {
-    pub(crate) async fn read(client: &Client) -> Result<Map, String> {
+impl Topology {
+    pub(crate) async fn read(client: &Client) -> Result<Topology, String> {
         #[derive(Deserialize)]
         struct Stores {
             stores: Vec<Store>,
         }
-        let mut told = briefly(client.pd().members()).await?;
-        let leader = told.leader.unwrap_or_default().name;
-        told.members.sort_by_key(|member| member.name != leader);
-        let members: Vec<_> = told
+        let mut response = with_timeout(client.pd().members()).await?;
+        let leader = response.leader.unwrap_or_default().name;
+        response.members.sort_by_key(|member| member.name != leader);
+        let members: Vec<_> = response
             .members
             .into_iter()
-            .map(|member| (member.name, member.client_urls.first().map_or("", |url| bare(url)).to_owned()))
+            .map(|member| {
+                (member.name, member.client_urls.first().map_or("", |url| strip_scheme(url)).to_owned())
+            })
             .collect();
         let (_, leader) = members.first().ok_or("PD has no members")?;
         let (stores, cluster, moves) = tokio::join!(
@@ -87,40 +89,45 @@ impl Map {
             get(leader, "/pd/api/v1/cluster"),
             get(leader, "/pd/api/v1/operators")
         );
-        Ok(Map { members, stores: stores?.stores, cluster: cluster?, moves: moves.unwrap_or_default() })
+        Ok(Topology {
+            members,
+            stores: stores?.stores,
+            cluster: cluster?,
+            operators: moves.unwrap_or_default(),
+        })
     }
 }
 
 /// The status of one process.
-pub struct Process {
+pub struct ProcessStatus {
     /// Display name, including the address.
     pub name: String,
     /// The process's vitals, or the reason why it did not respond.
     pub vitals: Result<Vitals, String>,
     /// Lower bound of the clock offset relative to the PD leader.
-    pub ahead_ms: i64,
+    pub clock_offset_ms: i64,
 }
 
-impl Process {
-    async fn ask(name: String, address: &str) -> Process {
+impl ProcessStatus {
+    async fn probe(name: String, address: &str) -> ProcessStatus {
         let before_ms = now_ms();
-        let asked = async {
+        let request = async {
             match http::call(address, "GET", Vitals::PATH, None).await {
                 Ok(answer) => Ok(serde_json::from_value(answer).unwrap_or_default()),
                 // The process is up, but is an older release or another implementation.
-                Err(http::Error::Refused(_)) => Ok(Vitals::default()),
+                Err(http::Error::Rejected(_)) => Ok(Vitals::default()),
                 Err(http::Error::Unreachable { reason, .. }) => Err(reason),
             }
         };
-        let vitals: Result<Vitals, String> = briefly(asked).await;
-        let told_ms = vitals
+        let vitals: Result<Vitals, String> = with_timeout(request).await;
+        let reported_ms = vitals
             .as_ref()
             .ok()
             .map(|vitals| vitals.now_ms)
-            .filter(|told_ms| *told_ms > 0)
+            .filter(|report_time_ms| *report_time_ms > 0)
             .unwrap_or(before_ms);
-        let ahead_ms = told_ms as i64 - told_ms.clamp(before_ms, now_ms().max(before_ms)) as i64;
-        Process { name: format!("{name} at {address}"), vitals, ahead_ms }
+        let ahead_ms = reported_ms as i64 - reported_ms.clamp(before_ms, now_ms().max(before_ms)) as i64;
+        ProcessStatus { name: format!("{name} at {address}"), vitals, clock_offset_ms: ahead_ms }
     }
 }
 
@@ -128,60 +135,63 @@ impl Process {
 #[derive(Default)]
 pub struct Survey {
     pub now_ms: u64,
-    pub map: Map,
-    pub processes: Vec<Process>,
-    pub logs: Vec<Log>,
+    pub topology: Topology,
+    pub processes: Vec<ProcessStatus>,
+    pub logs: Vec<LogBackup>,
     /// The error if the topology could not be read from PD.
-    pub no_driver: Option<String>,
+    pub pd_error: Option<String>,
     /// The error if the catalog could not be read from the stores.
-    pub no_catalog: Option<String>,
+    pub catalog_error: Option<String>,
     /// Clock offset of the surveying process relative to the PD leader.
-    pub(crate) own_ahead_ms: i64,
+    pub(crate) local_clock_offset_ms: i64,
 }
 
 impl Survey {
     /// Surveys the cluster. Takes at most a few seconds.
     pub async fn take(client: &Client) -> Survey {
-        let map = match Map::read(client).await {
+        let map = match Topology::read(client).await {
             Ok(map) => map,
-            Err(reason) => return Survey { no_driver: Some(reason), ..Survey::default() },
+            Err(reason) => return Survey { pd_error: Some(reason), ..Survey::default() },
         };
-        let mut asked: Vec<_> = map
+        let mut probes: Vec<_> = map
             .members
             .iter()
-            .map(|(name, address)| Process::ask(format!("placement driver {name}"), address))
+            .map(|(name, address)| ProcessStatus::probe(format!("placement driver {name}"), address))
             .collect();
         for Store { store, .. } in &map.stores {
-            if Release::of_store(&store.version) > Release::FIRST {
-                asked.push(Process::ask(format!("store {}", store.id), &store.address));
+            if Release::from_store_version(&store.version) > Release::FIRST {
+                probes.push(ProcessStatus::probe(format!("store {}", store.id), &store.address));
             }
         }
-        let (mut processes, servers, logs) =
-            tokio::join!(join_all(asked), briefly(Entry::list(client)), briefly(Log::list(client)));
-        let own_ahead_ms = -processes[0].ahead_ms;
+        let (mut processes, servers, logs) = tokio::join!(
+            join_all(probes),
+            with_timeout(ServerEntry::list(client)),
+            with_timeout(LogBackup::list(client))
+        );
+        let own_ahead_ms = -processes[0].clock_offset_ms;
         processes
             .iter_mut()
             .filter(|process| process.vitals.is_ok())
-            .for_each(|process| process.ahead_ms += own_ahead_ms);
-        processes.extend(servers.into_iter().flatten().map(|entry| Process {
+            .for_each(|process| process.clock_offset_ms += own_ahead_ms);
+        processes.extend(servers.into_iter().flatten().map(|entry| ProcessStatus {
             name: format!("SQL server at {}", entry.address),
             vitals: Ok(entry.vitals),
-            ahead_ms: entry.ahead_ms,
+            clock_offset_ms: entry.clock_offset_ms,
         }));
         Survey {
             now_ms: now_ms(),
-            map,
+            topology: map,
             processes,
-            no_driver: None,
-            no_catalog: logs.as_ref().err().cloned(),
+            pd_error: None,
+            catalog_error: logs.as_ref().err().cloned(),
             logs: logs.unwrap_or_default(),
-            own_ahead_ms,
+            local_clock_offset_ms: own_ahead_ms,
         }
     }
 }
 
 impl Console {
-    pub(crate) async fn survey_anew(&self) -> Arc<Survey> {
+    pub(crate) async fn refresh_survey(&self) -> Arc<Survey> {
         let survey = Arc::new(Survey::take(&self.instance.client).await);
         self.survey.lock().insert(survey).clone()
     }
@@ -189,10 +199,10 @@ impl Console {
     /// Returns the latest survey, or takes a new one if the recorder has fallen behind.
     pub(crate) async fn recent_survey(&self) -> Arc<Survey> {
         const AGE_MS_MAX: u64 = 12_000;
-        let known = self.survey.lock().clone().filter(|survey| survey.now_ms + AGE_MS_MAX > now_ms());
-        match known {
+        let cached = self.survey.lock().clone().filter(|survey| survey.now_ms + AGE_MS_MAX > now_ms());
+        match cached {
             Some(survey) => survey,
-            None => self.survey_anew().await,
+            None => self.refresh_survey().await,
         }
     }
 }

@@ -13,7 +13,7 @@ pub struct ByteSize(pub u64);
 
 /// A duration, written like `10s` or `500ms`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Span(pub Duration);
+pub struct ReadableDuration(pub Duration);
 
 /// An invalid value in a configuration file or flag.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,7 +22,7 @@ pub struct ConfigError(pub String);
 
 const SIZE_UNITS: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
-const SPAN_UNITS: [(&str, u64); 4] = [("ms", 1), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
+const DURATION_UNITS: [(&str, u64); 4] = [("ms", 1), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
 
 impl ByteSize {
     /// Creates a size of `n` mebibytes.
@@ -38,15 +38,15 @@ impl ByteSize {
     }
 }
 
-impl Span {
+impl ReadableDuration {
     /// Creates a duration of `n` milliseconds.
     #[must_use]
     pub const fn ms(n: u64) -> Self {
-        Span(Duration::from_millis(n))
+        ReadableDuration(Duration::from_millis(n))
     }
 }
 
-fn with_unit(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+fn parse_with_unit(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let text = text.trim();
     let (number, factor) =
         units.iter().find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, factor)))?;
@@ -57,17 +57,18 @@ impl FromStr for ByteSize {
     type Err = ConfigError;
 
     fn from_str(text: &str) -> Result<Self, ConfigError> {
-        let bytes = text.trim().parse().ok().or_else(|| with_unit(text, &SIZE_UNITS));
+        let bytes = text.trim().parse().ok().or_else(|| parse_with_unit(text, &SIZE_UNITS));
         bytes.map(ByteSize).ok_or_else(|| ConfigError(format!("`{text}` is not a size such as 64MiB")))
     }
 }
 
-impl FromStr for Span {
+impl FromStr for ReadableDuration {
     type Err = ConfigError;
 
     fn from_str(text: &str) -> Result<Self, ConfigError> {
-        let ms = with_unit(text, &SPAN_UNITS);
-        ms.map(Span::ms).ok_or_else(|| ConfigError(format!("`{text}` is not a duration such as 500ms or 10s")))
+        let ms = parse_with_unit(text, &DURATION_UNITS);
+        ms.map(ReadableDuration::ms)
+            .ok_or_else(|| ConfigError(format!("`{text}` is not a duration such as 500ms or 10s")))
     }
 }
 
@@ -79,7 +80,7 @@ impl fmt::Display for ByteSize {
     }
 }
 
-impl fmt::Display for Span {
+impl fmt::Display for ReadableDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = self.0.as_millis();
         if ms.is_multiple_of(1000) { write!(f, "{}s", ms / 1000) } else { write!(f, "{ms}ms") }
@@ -106,7 +107,7 @@ macro_rules! as_text {
     };
 }
 as_text!(ByteSize);
-as_text!(Span);
+as_text!(ReadableDuration);
 
 /// A store's configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -163,7 +164,7 @@ impl Default for CoprConfig {
 
 /// Returns the machine's memory size divided by `divisor`.
 fn share_of_memory(divisor: usize) -> ByteSize {
-    ByteSize::mib((rutile_expr::machine::memory_bytes() / divisor) as u64 >> 20)
+    ByteSize::mib((rutile_expr::system_memory::memory_bytes() / divisor) as u64 >> 20)
 }
 
 impl CoprConfig {
@@ -182,7 +183,7 @@ impl CoprConfig {
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct ResolvedTsConfig {
     /// Interval at which the resolved timestamp is advanced. `0s` disables it.
-    pub advance_interval: Span,
+    pub advance_interval: ReadableDuration,
 }
 
 /// MVCC garbage collection settings.
@@ -190,7 +191,7 @@ pub struct ResolvedTsConfig {
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct GcConfig {
     /// Interval at which the GC safe point is polled.
-    pub poll_interval: Span,
+    pub poll_interval: ReadableDuration,
 }
 
 /// RocksDB settings.
@@ -233,7 +234,7 @@ pub struct RaftConfig {
     /// Whether a separate thread syncs the log, so that leaders keep working meanwhile.
     pub log_writer: bool,
     /// Duration of one Raft tick.
-    pub tick: Span,
+    pub tick: ReadableDuration,
     /// Leader heartbeat interval, in ticks.
     pub heartbeat_ticks: usize,
     /// Election timeout, in ticks.
@@ -251,19 +252,19 @@ pub struct RaftConfig {
     /// Number of written bytes after which a region's size is checked again.
     pub split_check_diff: ByteSize,
     /// Interval between Raft log compaction checks.
-    pub log_gc_interval: Span,
+    pub log_gc_interval: ReadableDuration,
     /// Number of applied entries retained for lagging followers.
     pub log_gc_keep: u64,
     /// Maximum number of entries retained for a lagging follower. A follower further behind needs a snapshot.
     pub log_gc_lag_max: u64,
     /// Time without a leader after which a peer asks PD whether it is still a member.
-    pub leaderless_max: Span,
+    pub leaderless_max: ReadableDuration,
     /// Interval between replica consistency checks of the regions led by this store. `0s` disables them.
-    pub consistency_check_interval: Span,
+    pub consistency_check_interval: ReadableDuration,
     /// Interval between store heartbeats.
-    pub store_heartbeat_interval: Span,
+    pub store_heartbeat_interval: ReadableDuration,
     /// Interval between heartbeats of an unchanged region.
-    pub region_heartbeat_interval: Span,
+    pub region_heartbeat_interval: ReadableDuration,
     /// Free disk space below which writes are rejected.
     pub disk_reserve: ByteSize,
     /// Whether to split a new cluster at the boundaries of the `DEFAULT` keyspace.
@@ -291,13 +292,13 @@ impl Default for Config {
 
 impl Default for ResolvedTsConfig {
     fn default() -> Self {
-        ResolvedTsConfig { advance_interval: Span::ms(1000) }
+        ResolvedTsConfig { advance_interval: ReadableDuration::ms(1000) }
     }
 }
 
 impl Default for GcConfig {
     fn default() -> Self {
-        GcConfig { poll_interval: Span::ms(10_000) }
+        GcConfig { poll_interval: ReadableDuration::ms(10_000) }
     }
 }
 
@@ -329,7 +330,7 @@ impl Default for RaftConfig {
             store_threads: threads,
             apply_threads: threads,
             log_writer: true,
-            tick: Span::ms(100),
+            tick: ReadableDuration::ms(100),
             heartbeat_ticks: 2,
             election_ticks: 10,
             hibernate_ticks: 30,
@@ -338,13 +339,13 @@ impl Default for RaftConfig {
             region_size_max: ByteSize::mib(256),
             region_split_size: ByteSize::mib(128),
             split_check_diff: ByteSize::mib(16),
-            log_gc_interval: Span::ms(10_000),
+            log_gc_interval: ReadableDuration::ms(10_000),
             log_gc_keep: 256,
             log_gc_lag_max: 16_384,
-            leaderless_max: Span::ms(60_000),
-            consistency_check_interval: Span::ms(6 * 3_600_000),
-            store_heartbeat_interval: Span::ms(10_000),
-            region_heartbeat_interval: Span::ms(60_000),
+            leaderless_max: ReadableDuration::ms(60_000),
+            consistency_check_interval: ReadableDuration::ms(6 * 3_600_000),
+            store_heartbeat_interval: ReadableDuration::ms(10_000),
+            region_heartbeat_interval: ReadableDuration::ms(60_000),
             disk_reserve: ByteSize::mib(128),
             split_at_bootstrap: true,
         }
@@ -376,26 +377,27 @@ impl Config {
     /// Returns the first violated constraint.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let raft = &self.raft;
-        let must = |ok: bool, what: &str| if ok { Ok(()) } else { Err(ConfigError(what.to_owned())) };
-        must(raft.store_threads > 0, "raft.store-threads must be at least 1")?;
-        must(raft.apply_threads > 0, "raft.apply-threads must be at least 1")?;
-        must(!raft.tick.0.is_zero(), "raft.tick must be longer than 0")?;
-        must(raft.heartbeat_ticks > 0, "raft.heartbeat-ticks must be at least 1")?;
-        must(
+        let require =
+            |ok: bool, message: &str| if ok { Ok(()) } else { Err(ConfigError(message.to_owned())) };
+        require(raft.store_threads > 0, "raft.store-threads must be at least 1")?;
+        require(raft.apply_threads > 0, "raft.apply-threads must be at least 1")?;
+        require(!raft.tick.0.is_zero(), "raft.tick must be longer than 0")?;
+        require(raft.heartbeat_ticks > 0, "raft.heartbeat-ticks must be at least 1")?;
+        require(
             raft.election_ticks > 2 * raft.heartbeat_ticks,
             "raft.election-ticks must exceed 2 × raft.heartbeat-ticks",
         )?;
-        must(!self.gc.poll_interval.0.is_zero(), "gc.poll-interval must be longer than 0")?;
-        must(raft.proposals_max > 0, "raft.proposals-max must be at least 1")?;
-        must(
+        require(!self.gc.poll_interval.0.is_zero(), "gc.poll-interval must be longer than 0")?;
+        require(raft.proposals_max > 0, "raft.proposals-max must be at least 1")?;
+        require(
             raft.region_split_size <= raft.region_size_max && raft.region_split_size.0 > 0,
             "raft.region-split-size must be between 1B and raft.region-size-max",
         )?;
-        must(
+        require(
             self.raft_log.purge_threshold >= self.raft_log.file_size,
             "raft-log.purge-threshold must be at least raft-log.file-size",
         )?;
-        must(
+        require(
             self.engine.write_buffer_size <= self.engine.write_buffer_total,
             "engine.write-buffer-size must not exceed engine.write-buffer-total",
         )
@@ -413,17 +415,17 @@ mod tests {
     }
 
     #[test]
-    fn unknown_keys_and_bad_values_are_named() {
+    fn unknown_keys_and_bad_values_are_reported() {
         assert!(Config::from_toml("[raft]\nteck = '1s'").unwrap_err().0.contains("teck"));
         assert!(Config::from_toml("[raft]\ntick = '1 fortnight'").unwrap_err().0.contains("fortnight"));
         assert!(Config::from_toml("[raft]\nelection-ticks = 3").unwrap_err().0.contains("election-ticks"));
     }
 
     #[test]
-    fn sizes_and_spans() {
+    fn sizes_and_durations_parse() {
         assert_eq!("64MiB".parse::<ByteSize>().unwrap(), ByteSize::mib(64));
         assert_eq!(ByteSize::mib(1536).to_string(), "1536MiB");
-        assert_eq!("1500ms".parse::<Span>().unwrap().to_string(), "1500ms");
+        assert_eq!("1500ms".parse::<ReadableDuration>().unwrap().to_string(), "1500ms");
         assert!("x".parse::<ByteSize>().is_err());
     }
 }

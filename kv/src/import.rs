@@ -21,7 +21,7 @@ use crate::raftstore::storage::ingest;
 use crate::raftstore::{RaftStore, RegionResult};
 
 /// Counter that makes temporary file names unique.
-static NEXT: AtomicU64 = AtomicU64::new(0);
+static NEXT_FILE_ID: AtomicU64 = AtomicU64::new(0);
 
 /// Writes SST files on this store and ingests them.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub struct Importer {
 }
 
 /// An SST file being written.
-struct File<'a> {
+struct PendingSst<'a> {
     writer: SstWriter<'a>,
     temporary: PathBuf,
     meta: SstMeta,
@@ -58,7 +58,7 @@ impl Importer {
         let dir = ingest::dir(engine);
         std::fs::create_dir_all(&dir).map_err(|e| e.to_string())?;
         let options = [Cf::Default, Cf::Write].map(|cf| (cf, engine.sst_options(cf)));
-        let mut files = Files { engine, dir: &dir, options: &options, meta, open: [None, None] };
+        let mut files = SstFileSet { engine, dir: &dir, options: &options, meta, open: [None, None] };
         let written = files.fill(batches).and_then(|()| files.finish());
         if written.is_err() {
             files.open.iter().flatten().for_each(|file| drop(std::fs::remove_file(&file.temporary)));
@@ -66,7 +66,7 @@ impl Importer {
         let metas = written?;
         // Ingestion must wait for overlapping memtables to be flushed, so flush them now, outside the apply
         // path.
-        let overlaps = |meta| ingest::holds_keys(engine, meta);
+        let overlaps = |meta| ingest::range_has_data(engine, meta);
         if metas.iter().map(overlaps).any(|overlaps| overlaps.unwrap_or(false)) {
             engine.flush_shared().map_err(|e| e.to_string())?;
         }
@@ -83,16 +83,16 @@ impl Importer {
     }
 }
 
-struct Files<'a> {
+struct SstFileSet<'a> {
     engine: &'a Engine,
     dir: &'a Path,
     options: &'a [(Cf, SstOptions); 2],
     meta: &'a SstMeta,
     /// The open files of the default and write column families.
-    open: [Option<File<'a>>; 2],
+    open: [Option<PendingSst<'a>>; 2],
 }
 
-impl Files<'_> {
+impl SstFileSet<'_> {
     fn fill(&mut self, batches: impl Iterator<Item = WriteBatch>) -> Result<(), String> {
         let (mut data_key, mut record) = (Vec::with_capacity(128), Vec::with_capacity(128));
         for batch in batches {
@@ -113,7 +113,7 @@ impl Files<'_> {
                 encode_put(&mut record, ts, is_short.then_some(&value[..]));
                 self.put(1, ts, &key, &data_key, &record)?;
             }
-            background::rest();
+            background::throttle();
         }
         Ok(())
     }
@@ -128,13 +128,13 @@ impl Files<'_> {
     ) -> Result<(), String> {
         if self.open[family].is_none() {
             let (cf, options) = &self.options[family];
-            let unique = NEXT.fetch_add(1, Ordering::Relaxed);
+            let unique = NEXT_FILE_ID.fetch_add(1, Ordering::Relaxed);
             let temporary = self.dir.join(format!("{}-{unique}.{}.tmp", self.meta.region_id(), cf.name()));
             let writer = SstWriter::create(options, &temporary).map_err(|e| e.to_string())?;
             let range = Some(Range { start: key.clone(), end: Bytes::new() });
             let meta = SstMeta { cf_name: cf.name().to_owned(), range, ..self.meta.clone() };
             let meta = SstMeta { total_kvs: 0, total_bytes: 0, commit_ts: ts.0, ..meta };
-            self.open[family] = Some(File { writer, temporary, meta });
+            self.open[family] = Some(PendingSst { writer, temporary, meta });
         }
         let Some(file) = &mut self.open[family] else { return Ok(()) };
         file.writer.put(data_key, value).map_err(|e| e.to_string())?;
@@ -149,7 +149,7 @@ impl Files<'_> {
 
     fn finish(&mut self) -> Result<Vec<SstMeta>, String> {
         let mut metas = Vec::new();
-        for File { writer, temporary, mut meta } in self.open.iter_mut().filter_map(Option::take) {
+        for PendingSst { writer, temporary, mut meta } in self.open.iter_mut().filter_map(Option::take) {
             let text = |e: std::io::Error| e.to_string();
             writer.finish().map_err(|e| e.to_string())?;
             meta.length = std::fs::metadata(&temporary).map_err(text)?.len();

@@ -40,15 +40,12 @@ pub static APPLY_BATCH_BYTES: LazyLock<Histogram> = LazyLock::new(|| {
     histogram("rutile_kv_apply_batch_bytes", "Size of one batch of applied entries", buckets(256.0, 4.0, 10))
 });
 /// Short reads served from the version cache.
-pub static KNOWN_READS: LazyLock<IntCounter> = LazyLock::new(|| {
+pub static VERSION_CACHE_HITS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_version_cache_hits_total", "Short reads served from the version cache")
 });
 /// Short reads that went to the engine although their region had cached versions.
-pub static UNKNOWN_READS: LazyLock<IntCounter> = LazyLock::new(|| {
-    counter(
-        "rutile_kv_version_cache_misses_total",
-        "Short reads that missed the version cache",
-    )
+pub static VERSION_CACHE_MISSES: LazyLock<IntCounter> = LazyLock::new(|| {
+    counter("rutile_kv_version_cache_misses_total", "Short reads that missed the version cache")
 });
 /// Splits applied.
 pub static SPLITS: LazyLock<IntCounter> =
@@ -66,8 +63,9 @@ pub static MERGE_ROLLBACKS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_merge_rollbacks_total", "Region merges rolled back because their target changed")
 });
 /// Number of times a peer became the leader.
-pub static LEADERSHIPS: LazyLock<IntCounter> =
-    LazyLock::new(|| counter("rutile_kv_leaderships_total", "Times that a peer became the leader of its region"));
+pub static LEADERSHIPS: LazyLock<IntCounter> = LazyLock::new(|| {
+    counter("rutile_kv_leaderships_total", "Times that a peer became the leader of its region")
+});
 /// Number of regions with a peer on a store, as of its last heartbeat.
 pub static REGIONS: LazyLock<IntGaugeVec> =
     LazyLock::new(|| by_store("rutile_kv_regions", "Regions with a peer on the store"));
@@ -82,11 +80,11 @@ pub static SPLIT_SCANS: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_split_scans_total", "Regions scanned to find split keys"));
 
 /// Lock waits aborted because of a deadlock across several stores.
-pub static DEADLOCKS_OVER_STORES: LazyLock<IntCounter> = LazyLock::new(|| {
+pub static CROSS_STORE_DEADLOCKS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_deadlocks_over_stores_total", "Deadlocks detected across several stores")
 });
 /// Wait-for cycles that the deadlock detector found but could not confirm.
-pub static DEADLOCKS_REFUTED: LazyLock<IntCounter> = LazyLock::new(|| {
+pub static UNCONFIRMED_DEADLOCKS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_deadlocks_refuted_total", "Suspected deadlocks that were not confirmed")
 });
 /// Time to write one batch of applied entries.
@@ -129,9 +127,8 @@ pub static SNAPSHOTS_APPLIED: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_snapshots_applied_total", "Region snapshots applied"));
 
 /// SST files uploaded by clients and ingested into regions.
-pub static FILES_INGESTED: LazyLock<IntCounter> = LazyLock::new(|| {
-    counter("rutile_kv_files_ingested_total", "SST files uploaded by clients and ingested")
-});
+pub static FILES_INGESTED: LazyLock<IntCounter> =
+    LazyLock::new(|| counter("rutile_kv_files_ingested_total", "SST files uploaded by clients and ingested"));
 
 /// Registers another module's metric for `/metrics`.
 pub fn register(metric: Box<dyn prometheus::core::Collector>) {
@@ -163,8 +160,8 @@ pub fn render() -> String {
         &SNAPSHOTS_SENT,
         &SNAPSHOTS_APPLIED,
         &FILES_INGESTED,
-        &DEADLOCKS_OVER_STORES,
-        &DEADLOCKS_REFUTED,
+        &CROSS_STORE_DEADLOCKS,
+        &UNCONFIRMED_DEADLOCKS,
     ];
     for metric in counters {
         LazyLock::force(metric);

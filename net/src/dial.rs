@@ -21,14 +21,14 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// Returns the `host:port` part of an address. The scheme is ignored, because only this process's own
 /// configuration decides whether TLS is used.
 #[must_use]
-pub fn bare(address: &str) -> &str {
+pub fn strip_scheme(address: &str) -> &str {
     address.split_once("://").map_or(address, |(_, rest)| rest).trim_end_matches('/')
 }
 
 /// Returns the address as a URL, with `https` if TLS is enabled and `http` otherwise.
 #[must_use]
 pub fn url(address: &str) -> String {
-    format!("{}://{}", if tls::is_on() { "https" } else { "http" }, bare(address))
+    format!("{}://{}", if tls::is_enabled() { "https" } else { "http" }, strip_scheme(address))
 }
 
 /// Creates a gRPC endpoint, to be connected with [`Dial`].
@@ -54,15 +54,15 @@ pub trait Dial {
 
 impl Dial for Endpoint {
     async fn dial(&self) -> Result<Channel, Error> {
-        self.connect_with_connector(service_fn(for_grpc)).await
+        self.connect_with_connector(service_fn(connect_grpc)).await
     }
 
     fn dial_lazy(&self) -> Channel {
-        self.connect_with_connector_lazy(service_fn(for_grpc))
+        self.connect_with_connector_lazy(service_fn(connect_grpc))
     }
 }
 
-async fn for_grpc(uri: Uri) -> io::Result<TokioIo<Box<dyn Stream>>> {
+async fn connect_grpc(uri: Uri) -> io::Result<TokioIo<Box<dyn Stream>>> {
     connect(uri.authority().map_or("", |authority| authority.as_str()), b"h2").await.map(TokioIo::new)
 }
 

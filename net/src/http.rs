@@ -7,10 +7,10 @@ use axum::http::{Request, header};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 
-use crate::dial::{bare, connect, root_cause};
+use crate::dial::{connect, root_cause, strip_scheme};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// Failure of an HTTP call.
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +20,7 @@ pub enum Error {
     Unreachable { address: String, reason: String },
     /// The server returned an error status, with this message.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 /// Sends one request on a new connection. A response body that is not JSON is returned as a string.
@@ -30,8 +30,8 @@ pub enum Error {
 /// Returns `Error::Unreachable` on a connection failure or timeout, and `Error::Rejected` on a non-2xx
 /// status.
 pub async fn call(address: &str, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Error> {
-    let address = bare(address);
-    let asked = async {
+    let address = strip_scheme(address);
+    let exchange = async {
         let stream = TokioIo::new(connect(address, b"http/1.1").await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
         tokio::spawn(connection);
@@ -44,15 +44,15 @@ pub async fn call(address: &str, method: &str, path: &str, body: Option<&Value>)
             .send_request(request.body(body.map(Value::to_string).unwrap_or_default())?)
             .await?
             .into_parts();
-        Ok::<_, axum::BoxError>((head.status, to_bytes(Body::new(body), ANSWER_BYTES_MAX).await?))
+        Ok::<_, axum::BoxError>((head.status, to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await?))
     };
-    let answer = tokio::time::timeout(TIMEOUT, asked).await.unwrap_or_else(|_| Err("no answer".into()));
-    let (status, body) = answer
+    let response = tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err("no answer".into()));
+    let (status, body) = response
         .map_err(|error| Error::Unreachable { address: address.to_owned(), reason: root_cause(&*error) })?;
     let text = String::from_utf8_lossy(&body);
     let value: Value = serde_json::from_str(&text).unwrap_or_else(|_| Value::from(&*text));
     match status.is_success() {
         true => Ok(value),
-        false => Err(Error::Refused(value["error"].as_str().unwrap_or(text.trim_end()).to_owned())),
+        false => Err(Error::Rejected(value["error"].as_str().unwrap_or(text.trim_end()).to_owned())),
     }
 }

@@ -10,7 +10,7 @@ mod serve;
 pub mod tls;
 mod vitals;
 
-pub use dial::{Dial, bare, endpoint, root_cause, url};
-pub use serve::{Caller, Door, serve};
-pub use tls::{Certificates, Role};
+pub use dial::{Dial, endpoint, root_cause, strip_scheme, url};
+pub use serve::{AccessPolicy, RemoteAddr, serve};
+pub use tls::{CertRole, ClientAuth};
 pub use vitals::{Vitals, now_ms};

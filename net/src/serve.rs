@@ -21,45 +21,46 @@ use tonic::Status;
 use tower::ServiceExt;
 
 use crate::dial::Stream;
-use crate::tls::{self, Certificates, Role};
+use crate::tls::{self, CertRole, ClientAuth};
 
 /// Time allowed for in-flight requests when a connection is shut down. It is bounded because streams never
 /// finish on their own.
-const GRACE: Duration = Duration::from_millis(300);
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_millis(300);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum lifetime of a connection without a client certificate.
-const STRANGER_TIMEOUT: Duration = Duration::from_secs(300);
+const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(300);
 /// First byte of a TLS handshake record.
-const HANDSHAKE: u8 = 22;
-const NOT_TLS: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nThis port speaks TLS: ask for https://\n";
+const TLS_HANDSHAKE_BYTE: u8 = 22;
+const NOT_TLS_RESPONSE: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nThis port speaks TLS: ask for https://\n";
 
 /// Access policy of a port. It applies only if TLS is enabled.
 #[derive(Clone, Copy)]
-pub struct Door {
+pub struct AccessPolicy {
     /// Whether clients must present a certificate.
-    pub certificates: Certificates,
+    pub client_auth: ClientAuth,
     /// Returns the minimum role required for a request path.
-    pub role_for: fn(&str) -> Role,
+    pub required_role: fn(&str) -> CertRole,
 }
 
-impl Door {
+impl AccessPolicy {
     /// Policy for endpoints that are public or do their own authentication.
-    pub const OPEN: Door = Door { certificates: Certificates::NotAsked, role_for: |_| Role::Anybody };
+    pub const OPEN: AccessPolicy =
+        AccessPolicy { client_auth: ClientAuth::Disabled, required_role: |_| CertRole::Anonymous };
 }
 
 /// Request extension that holds the client's address.
 #[derive(Clone, Copy, Debug)]
-pub struct Caller(pub SocketAddr);
+pub struct RemoteAddr(pub SocketAddr);
 
 /// Serves until `stop` completes. Dropping the future closes all connections immediately.
 /// `on_connection_count` is called with the number of open connections.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
-    door: Door,
+    policy: AccessPolicy,
     stop: impl Future<Output = ()>,
-    count: impl Fn(usize),
+    on_connection_count: impl Fn(usize),
 ) {
     let (mut connections, mut stop) = (JoinSet::new(), pin!(stop));
     let (running, stopped) = watch::channel(());
@@ -69,7 +70,7 @@ pub async fn serve(
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok((stream, from)) => {
-                    connections.spawn(converse(stream, from, router.clone(), door, stopped.clone()));
+                    connections.spawn(serve_connection(stream, from, router.clone(), policy, stopped.clone()));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
@@ -77,54 +78,64 @@ pub async fn serve(
                 }
             },
         }
-        count(connections.len());
+        on_connection_count(connections.len());
     }
     drop((listener, running));
-    let _ = timeout(GRACE, async { while connections.join_next().await.is_some() {} }).await;
+    let _ = timeout(SHUTDOWN_GRACE_PERIOD, async { while connections.join_next().await.is_some() {} }).await;
     connections.shutdown().await;
 }
 
-async fn admit(
+async fn handshake(
     mut stream: TcpStream,
-    certificates: Certificates,
-) -> std::io::Result<(Box<dyn Stream>, Role)> {
+    client_auth: ClientAuth,
+) -> std::io::Result<(Box<dyn Stream>, CertRole)> {
     stream.set_nodelay(true)?;
-    let Some(identity) = tls::identity() else { return Ok((Box::new(stream), Role::Node)) };
+    let Some(identity) = tls::identity() else { return Ok((Box::new(stream), CertRole::Node)) };
     let mut first = [0];
     stream.peek(&mut first).await?;
-    if first != [HANDSHAKE] {
+    if first != [TLS_HANDSHAKE_BYTE] {
         // Read the request first; unread data would reset the connection before the response arrives.
         stream.read_buf(&mut Vec::with_capacity(8192)).await?;
-        stream.write_all(NOT_TLS).await?;
+        stream.write_all(NOT_TLS_RESPONSE).await?;
         return Err(std::io::Error::other("no TLS"));
     }
-    let stream = TlsAcceptor::from(identity.doors[certificates as usize].clone()).accept(stream).await?;
-    let role = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).map_or(Role::Anybody, Role::of);
+    let stream =
+        TlsAcceptor::from(identity.http_servers[client_auth as usize].clone()).accept(stream).await?;
+    let role = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(<[_]>::first)
+        .map_or(CertRole::Anonymous, CertRole::from_certificate);
     Ok((Box::new(stream), role))
 }
 
-async fn converse(
+async fn serve_connection(
     stream: TcpStream,
     from: SocketAddr,
     router: Router,
-    door: Door,
+    policy: AccessPolicy,
     mut stopped: watch::Receiver<()>,
 ) {
-    let (stream, role) = match timeout(HANDSHAKE_TIMEOUT, admit(stream, door.certificates)).await {
+    let (stream, role) = match timeout(HANDSHAKE_TIMEOUT, handshake(stream, policy.client_auth)).await {
         Ok(Ok(admitted)) => admitted,
         Ok(Err(error)) => return tracing::debug!(%from, %error, "connection rejected"),
         Err(_) => return,
     };
     let service = service_fn(move |mut request: Request<Incoming>| {
-        let (router, needed) = (router.clone(), (door.role_for)(request.uri().path()));
-        request.extensions_mut().insert(Caller(from));
+        let (router, required) = (router.clone(), (policy.required_role)(request.uri().path()));
+        request.extensions_mut().insert(RemoteAddr(from));
         async move {
-            if role >= needed { router.oneshot(request).await } else { Ok(refusal(&request, role, needed)) }
+            if role >= required {
+                router.oneshot(request).await
+            } else {
+                Ok(denied_response(&request, role, required))
+            }
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    if role > Role::Anybody {
+    if role > CertRole::Anonymous {
         builder
             .http2()
             .max_concurrent_streams(None)
@@ -138,21 +149,21 @@ async fn converse(
     tokio::select! {
         _ = connection.as_mut() => return,
         _ = stopped.changed() => {}
-        () = tokio::time::sleep(STRANGER_TIMEOUT), if role == Role::Anybody => {}
+        () = tokio::time::sleep(ANONYMOUS_TIMEOUT), if role == CertRole::Anonymous => {}
     }
     connection.as_mut().graceful_shutdown();
-    let _ = timeout(GRACE, connection).await;
+    let _ = timeout(SHUTDOWN_GRACE_PERIOD, connection).await;
 }
 
-fn refusal(request: &Request<Incoming>, role: Role, needed: Role) -> Response {
-    let text = match needed {
-        Role::Node => "this needs a node's certificate",
-        Role::Admin => "this needs a node's or an administrator's certificate",
-        Role::Client | Role::Anybody => "this needs a certificate",
+fn denied_response(request: &Request<Incoming>, role: CertRole, required: CertRole) -> Response {
+    let text = match required {
+        CertRole::Node => "this needs a node's certificate",
+        CertRole::Admin => "this needs a node's or an administrator's certificate",
+        CertRole::Client | CertRole::Anonymous => "this needs a certificate",
     };
     let kind = request.headers().get(header::CONTENT_TYPE);
     match kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        true if role == Role::Anybody => Status::unauthenticated(text).into_http(),
+        true if role == CertRole::Anonymous => Status::unauthenticated(text).into_http(),
         true => Status::permission_denied(text).into_http(),
         false => (StatusCode::FORBIDDEN, text).into_response(),
     }

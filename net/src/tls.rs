@@ -23,7 +23,7 @@ pub const CERTIFICATE_FILE: &str = "tls.crt";
 /// File with this process's private key.
 pub const KEY_FILE: &str = "tls.key";
 
-static FOLDER: OnceLock<Mutex<Folder>> = OnceLock::new();
+static CERT_DIR: OnceLock<Mutex<CertDir>> = OnceLock::new();
 
 /// Failure to load a certificate directory, with a one-line message for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -35,9 +35,9 @@ pub struct Error {
 
 /// Authorization level of a caller. Each role includes the permissions of the preceding ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum CertRole {
     /// A caller without a certificate.
-    Anybody,
+    Anonymous,
     /// May read and write keys.
     Client,
     /// May inspect and administer the cluster.
@@ -46,56 +46,57 @@ pub enum Role {
     Node,
 }
 
-impl Role {
+impl CertRole {
     /// Returns the organizational unit (OU) that identifies this role in a certificate subject. Any other OU
     /// means a client.
     #[must_use]
-    pub fn unit(self) -> &'static str {
+    pub fn organizational_unit(self) -> &'static str {
         match self {
-            Role::Node => "rutile node",
-            Role::Admin => "rutile admin",
-            Role::Client | Role::Anybody => "rutile client",
+            CertRole::Node => "rutile node",
+            CertRole::Admin => "rutile admin",
+            CertRole::Client | CertRole::Anonymous => "rutile client",
         }
     }
 
     /// Returns the role of a verified certificate.
-    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Role {
-        let Ok(certificate) = Certificate::from_der(certificate) else { return Role::Client };
-        let is_named = |role: &Role| {
+    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> CertRole {
+        let Ok(certificate) = Certificate::from_der(certificate) else { return CertRole::Client };
+        let is_named = |role: &CertRole| {
             let mut parts = certificate.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
             parts.any(|part| {
-                part.oid == ORGANIZATIONAL_UNIT_NAME && part.value.value() == role.unit().as_bytes()
+                part.oid == ORGANIZATIONAL_UNIT_NAME
+                    && part.value.value() == role.organizational_unit().as_bytes()
             })
         };
-        [Role::Node, Role::Admin].into_iter().find(is_named).unwrap_or(Role::Client)
+        [CertRole::Node, CertRole::Admin].into_iter().find(is_named).unwrap_or(CertRole::Client)
     }
 }
 
 /// Client certificate requirement of a port.
 #[derive(Clone, Copy, Debug)]
-pub enum Certificates {
+pub enum ClientAuth {
     /// Connections without a certificate are rejected.
     Required,
     /// A certificate is optional, because some paths are public.
     Optional,
     /// No certificate is requested, because browsers would prompt their users for one.
-    NotAsked,
+    Disabled,
 }
 
 /// A loaded set of certificate, key and trusted CAs.
 pub struct Identity {
     /// Role granted by this process's certificate.
-    pub role: Role,
+    pub role: CertRole,
     /// Expiry of the certificate, or of the last CA if that is earlier, in Unix seconds.
     pub expires_s: u64,
     /// Server configuration for non-HTTP protocols. It requests no client certificate.
     pub server: Arc<ServerConfig>,
     /// HTTP server configurations, indexed by [`ClientAuth`].
-    pub(crate) doors: [Arc<ServerConfig>; 3],
+    pub(crate) http_servers: [Arc<ServerConfig>; 3],
     pub(crate) client: Arc<ClientConfig>,
 }
 
-struct Folder {
+struct CertDir {
     dir: PathBuf,
     /// File contents last read, whether valid or not.
     files: Files,
@@ -120,7 +121,7 @@ fn expires_s(certificate: &CertificateDer<'_>) -> u64 {
 }
 
 impl Identity {
-    fn of([authorities, chain, key]: &Files) -> Result<Identity, Box<dyn std::error::Error>> {
+    fn from_files([authorities, chain, key]: &Files) -> Result<Identity, Box<dyn std::error::Error>> {
         let (authorities, chain) =
             (certificates(AUTHORITY_FILE, authorities)?, certificates(CERTIFICATE_FILE, chain)?);
         // Discard the parser's error message, which may quote the key.
@@ -147,17 +148,17 @@ impl Identity {
                 },
             )
         };
-        let door = |verifier| server(verifier, &["h2", "http/1.1"]);
+        let http_server = |verifier| server(verifier, &["h2", "http/1.1"]);
         let client =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
         Ok(Identity {
-            role: Role::of(&chain[0]),
+            role: CertRole::from_certificate(&chain[0]),
             expires_s: expires_s(&chain[0]).min(trusted_until_s),
             server: server(WebPkiClientVerifier::no_client_auth(), &[])?,
-            doors: [
-                door(required)?,
-                door(verifier().allow_unauthenticated().build()?)?,
-                door(WebPkiClientVerifier::no_client_auth())?,
+            http_servers: [
+                http_server(required)?,
+                http_server(verifier().allow_unauthenticated().build()?)?,
+                http_server(WebPkiClientVerifier::no_client_auth())?,
             ],
             client: Arc::new(client.with_root_certificates(roots).with_client_auth_cert(chain, key)?),
         })
@@ -171,37 +172,37 @@ impl Identity {
 ///
 /// Fails if a file is unreadable or invalid, the certificate is not trusted by the CAs, or the key does not
 /// match it.
-pub fn install(dir: &Path) -> Result<Role, Error> {
+pub fn install(dir: &Path) -> Result<CertRole, Error> {
     let failed = |reason| Error { dir: dir.to_owned(), reason };
     let files = read(dir).map_err(failed)?;
-    let identity = Arc::new(Identity::of(&files).map_err(|error| failed(error.to_string()))?);
+    let identity = Arc::new(Identity::from_files(&files).map_err(|error| failed(error.to_string()))?);
     let role = identity.role;
-    let installed = FOLDER.set(Mutex::new(Folder { dir: dir.to_owned(), files, identity }));
+    let installed = CERT_DIR.set(Mutex::new(CertDir { dir: dir.to_owned(), files, identity }));
     assert!(installed.is_ok(), "a process has one identity");
     Ok(role)
 }
 
 /// Returns whether TLS is enabled, that is, whether an identity is installed.
 #[must_use]
-pub fn is_on() -> bool {
-    FOLDER.get().is_some()
+pub fn is_enabled() -> bool {
+    CERT_DIR.get().is_some()
 }
 
 /// Returns the identity for a new connection, reloading the files if they have changed.
 #[must_use]
 pub fn identity() -> Option<Arc<Identity>> {
-    let mut folder = FOLDER.get()?.lock();
-    if let Some(files) = read(&folder.dir).ok().filter(|files| *files != folder.files) {
-        match Identity::of(&files) {
+    let mut cert_dir = CERT_DIR.get()?.lock();
+    if let Some(files) = read(&cert_dir.dir).ok().filter(|files| *files != cert_dir.files) {
+        match Identity::from_files(&files) {
             Ok(identity) => {
-                tracing::info!(dir = %folder.dir.display(), "new certificates are in use");
-                folder.identity = Arc::new(identity);
+                tracing::info!(dir = %cert_dir.dir.display(), "new certificates are in use");
+                cert_dir.identity = Arc::new(identity);
             }
             Err(error) => {
-                tracing::warn!(dir = %folder.dir.display(), %error, "the old certificates stay in use")
+                tracing::warn!(dir = %cert_dir.dir.display(), %error, "the old certificates stay in use")
             }
         }
-        folder.files = files;
+        cert_dir.files = files;
     }
-    Some(Arc::clone(&folder.identity))
+    Some(Arc::clone(&cert_dir.identity))
 }

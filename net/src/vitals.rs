@@ -26,12 +26,12 @@ impl Vitals {
 
     /// Collects the current values for this process.
     #[must_use]
-    pub fn own() -> Vitals {
+    pub fn current() -> Vitals {
         let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
         let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
         Vitals {
             now_ms: now_ms(),
-            release: Release::own().to_string(),
+            release: Release::current().to_string(),
             open_files_max: files.and_then(|line| line.split_whitespace().next()?.parse().ok()),
             certificate_expires_s: tls::identity().map(|identity| identity.expires_s),
         }
@@ -39,7 +39,7 @@ impl Vitals {
 
     /// Builds the router for the endpoint.
     pub fn router() -> Router {
-        Router::new().route(Vitals::PATH, get(async || Json(Vitals::own())))
+        Router::new().route(Vitals::PATH, get(async || Json(Vitals::current())))
     }
 
     /// Returns the metrics that every process appends to its `/metrics`.

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_keys_are_named() {
+    fn unknown_keys_are_reported() {
         let error = toml::from_str::<Config>("nam = 'x'").unwrap_err().to_string();
         assert!(error.contains("nam"), "{error}");
         let config: Config = toml::from_str("name = 'x'\ntso-window-ms = 500").unwrap();

@@ -38,7 +38,7 @@ pub enum Error {
     Config(String),
     /// The other members rejected this member.
     #[error("refused by the other members: {0}")]
-    Refused(String),
+    Rejected(String),
     /// This member is not the leader; retry on the leader.
     #[error("not leader")]
     NotLeader,
@@ -69,7 +69,9 @@ impl From<Error> for tonic::Status {
         let text = error.to_string();
         match error {
             Error::NotLeader | Error::Stopping => tonic::Status::unavailable(text),
-            Error::Invalid(_) | Error::Config(_) | Error::Refused(_) => tonic::Status::invalid_argument(text),
+            Error::Invalid(_) | Error::Config(_) | Error::Rejected(_) => {
+                tonic::Status::invalid_argument(text)
+            }
             Error::Raft(_) => tonic::Status::unavailable(text),
             Error::Io { .. } | Error::Locked { .. } | Error::Corrupt { .. } | Error::Undetermined(_) => {
                 tonic::Status::unknown(text)

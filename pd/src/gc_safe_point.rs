@@ -12,7 +12,7 @@ use rutile_proto::ids::Timestamp;
 use tokio::sync::Mutex;
 
 use crate::error::{Error, Result};
-use crate::replicated::Replicated;
+use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
 
 const GC_KEY: &[u8] = b"gc/safe_point";
@@ -37,13 +37,13 @@ pub struct ServiceSafePoint {
 
 /// All safe points of the cluster.
 pub struct SafePoints {
-    store: Arc<Replicated>,
+    store: Arc<ReplicatedStore>,
     writing: Mutex<()>,
 }
 
 /// Result of advancing the transaction safe point.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Advanced {
+pub struct AdvanceResult {
     /// The previous safe point.
     pub old: u64,
     /// The current safe point.
@@ -55,7 +55,7 @@ pub struct Advanced {
 impl SafePoints {
     /// Creates the safe point manager on top of the replicated store.
     #[must_use]
-    pub fn new(store: Arc<Replicated>) -> Self {
+    pub fn new(store: Arc<ReplicatedStore>) -> Self {
         SafePoints { store, writing: Mutex::new(()) }
     }
 
@@ -93,7 +93,7 @@ impl SafePoints {
     ///
     /// Returns `Error::Invalid` if `target` is above `now` or below the current value. Also fails if the
     /// update cannot be replicated.
-    pub async fn advance_txn(&self, target: u64, now: Timestamp, now_s: i64) -> Result<Advanced> {
+    pub async fn advance_txn(&self, target: u64, now: Timestamp, now_s: i64) -> Result<AdvanceResult> {
         let _writing = self.writing.lock().await;
         let old = self.txn();
         if target > now.0 {
@@ -117,7 +117,7 @@ impl SafePoints {
         if new > old {
             self.put(TXN_KEY, new).await?;
         }
-        Ok(Advanced { old, new, blocker })
+        Ok(AdvanceResult { old, new, blocker })
     }
 
     /// Registers, renews or removes (`ttl_s` ≤ 0) a service safe point, and returns the minimum service safe
@@ -138,15 +138,15 @@ impl SafePoints {
         if ttl_s <= 0 {
             self.store.write_system(SystemBatch::default().delete(key)).await?;
         } else {
-            let smallest = self.smallest(now_s);
-            let known = self.services(now_s).iter().any(|service| service.service_id == id);
-            if safe_point >= smallest.safe_point || (known && safe_point >= self.gc()) {
+            let smallest = self.min_service_safe_point(now_s);
+            let registered = self.services(now_s).iter().any(|service| service.service_id == id);
+            if safe_point >= smallest.safe_point || (registered && safe_point >= self.gc()) {
                 let expires_at_s = now_s.saturating_add(ttl_s);
                 let record = ServiceSafePoint { service_id: id, expires_at_s, safe_point };
                 self.store.write_system(SystemBatch::default().put(key, record.encode_to_vec())).await?;
             }
         }
-        Ok(self.smallest(now_s))
+        Ok(self.min_service_safe_point(now_s))
     }
 
     /// Returns the service safe points that have not expired.
@@ -160,7 +160,7 @@ impl SafePoints {
             .collect()
     }
 
-    fn smallest(&self, now_s: i64) -> ServiceSafePoint {
+    fn min_service_safe_point(&self, now_s: i64) -> ServiceSafePoint {
         let worker = || ServiceSafePoint {
             service_id: Bytes::from_static(GC_WORKER),
             expires_at_s: i64::MAX,
@@ -184,13 +184,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn safe_points_only_grow_and_services_hold_them() {
+    async fn safe_points_are_monotonic_and_blocked_by_services() {
         let dir = tempfile::tempdir().unwrap();
-        let points = SafePoints::new(Arc::new(Replicated::open(dir.path(), 1 << 20).unwrap()));
+        let points = SafePoints::new(Arc::new(ReplicatedStore::open(dir.path(), 1 << 20).unwrap()));
         let now = Timestamp(100);
         assert_eq!(points.update_gc(10, now).await.unwrap(), 10);
         assert_eq!(points.update_gc(5, now).await.unwrap(), 10);
-        assert_eq!(points.update_gc(101, now).await.unwrap(), 10, "a future safe point would block all reads");
+        assert_eq!(
+            points.update_gc(101, now).await.unwrap(),
+            10,
+            "a future safe point would block all reads"
+        );
         assert!(points.advance_txn(u64::MAX, now, 1000).await.is_err());
         assert_eq!(points.txn(), 10);
 

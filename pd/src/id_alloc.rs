@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 
 use crate::error::{Error, Result};
-use crate::replicated::Replicated;
+use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
 
 pub(crate) const RESERVED_KEY: &[u8] = b"id/reserved";
@@ -15,7 +15,7 @@ const BATCH: u64 = 128;
 
 /// Allocates unique ids.
 pub struct IdAllocator {
-    store: Arc<Replicated>,
+    store: Arc<ReplicatedStore>,
     range: Mutex<Range>,
 }
 
@@ -28,7 +28,7 @@ struct Range {
 impl IdAllocator {
     /// Creates an allocator that starts after all previously reserved ids.
     #[must_use]
-    pub fn open(store: Arc<Replicated>) -> Self {
+    pub fn open(store: Arc<ReplicatedStore>) -> Self {
         let reserved = store.system_get_u64(RESERVED_KEY);
         IdAllocator { store, range: Mutex::new(Range { last: reserved, reserved }) }
     }
@@ -74,18 +74,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn ids_are_unique_over_restarts() {
+    async fn ids_are_unique_across_restarts() {
         let dir = tempfile::tempdir().unwrap();
         let mut last = 0;
-        for life in 0..4 {
-            let store = Arc::new(Replicated::open(dir.path(), 1 << 20).unwrap());
+        for restart in 0..4 {
+            let store = Arc::new(ReplicatedStore::open(dir.path(), 1 << 20).unwrap());
             let ids = IdAllocator::open(store.clone());
             for count in [1, 3, 300, 1] {
                 let id = ids.allocate(count).await.unwrap();
                 assert!(id >= last + count, "{id} after {last}");
                 last = id;
             }
-            if life % 2 == 1 {
+            if restart % 2 == 1 {
                 ids.close().await.unwrap();
             }
         }

@@ -12,15 +12,15 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::error::Result;
-use crate::replicated::Replicated;
-use crate::replicated::command::{LeaseGrant, LeaseRevoke, Op, Outcome};
+use crate::replicated::ReplicatedStore;
+use crate::replicated::command::{ApplyResult, CommandOp, LeaseGrant, LeaseRevoke};
 
 /// Maximum lease TTL, in seconds.
 const TTL_S_MAX: i64 = 9_000_000;
 
 /// Tracks lease deadlines on the leader.
 pub struct Leases {
-    store: Arc<Replicated>,
+    store: Arc<ReplicatedStore>,
     deadlines: Mutex<BTreeMap<i64, Instant>>,
     changed: Notify,
 }
@@ -28,7 +28,7 @@ pub struct Leases {
 impl Leases {
     /// Loads the stored leases and gives each its full TTL.
     #[must_use]
-    pub fn open(store: Arc<Replicated>) -> Arc<Self> {
+    pub fn open(store: Arc<ReplicatedStore>) -> Arc<Self> {
         let now = Instant::now();
         let leases = store.read().leases();
         let deadlines = leases.into_iter().map(|(id, ttl_s)| (id, now + seconds(ttl_s))).collect();
@@ -44,8 +44,8 @@ impl Leases {
         let ttl_s = ttl_s.clamp(1, TTL_S_MAX);
         let id = if id == 0 { (rand::random::<u64>() >> 1).max(1) as i64 } else { id };
         let grant = LeaseGrant { id, ttl_s };
-        match self.store.propose(Op::LeaseGrant(grant.clone())).await? {
-            Outcome::LeaseGranted(true) => {
+        match self.store.propose(CommandOp::LeaseGrant(grant.clone())).await? {
+            ApplyResult::LeaseGranted(true) => {
                 self.deadlines.lock().insert(id, Instant::now() + seconds(ttl_s));
                 self.changed.notify_one();
                 Ok(Some(grant))
@@ -60,9 +60,9 @@ impl Leases {
     ///
     /// Fails if the revocation cannot be replicated.
     pub async fn revoke(&self, id: i64) -> Result<bool> {
-        let outcome = self.store.propose(Op::LeaseRevoke(LeaseRevoke { id })).await?;
+        let outcome = self.store.propose(CommandOp::LeaseRevoke(LeaseRevoke { id })).await?;
         self.deadlines.lock().remove(&id);
-        Ok(outcome == Outcome::LeaseRevoked(true))
+        Ok(outcome == ApplyResult::LeaseRevoked(true))
     }
 
     /// Renews a lease and returns its TTL in seconds, or `None` if it has expired or does not exist.
@@ -102,14 +102,14 @@ impl Leases {
 
     async fn expire(&self) {
         let now = Instant::now();
-        let over: Vec<i64> = self
+        let expired: Vec<i64> = self
             .deadlines
             .lock()
             .iter()
             .filter(|(_, deadline)| **deadline <= now)
             .map(|(id, _)| *id)
             .collect();
-        for id in over {
+        for id in expired {
             if let Err(error) = self.revoke(id).await {
                 tracing::warn!(lease = id, %error, "failed to revoke an expired lease, retrying");
                 tokio::time::sleep(Duration::from_millis(500)).await;

@@ -13,10 +13,10 @@ use rutile_proto::pdpeerpb::Introduction;
 
 use crate::config::{Config, Member, initial_members};
 use crate::error::{Error, Result};
-use crate::replicated::SEATS;
+use crate::replicated::MEMBER_SLOTS;
 
 /// File in the data directory that identifies its member.
-const FILE: &str = "member.toml";
+const IDENTITY_FILE: &str = "member.toml";
 /// Key prefix of the replicated records `member/<name>` → [`MemberRecord`].
 pub const RECORD_PREFIX: &[u8] = b"member/";
 
@@ -52,7 +52,7 @@ impl MemberRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
     all: Vec<Member>,
-    own: usize,
+    local_index: usize,
     /// Random id of the local data directory.
     pub incarnation: u64,
     /// The local member's Raft id if it replaced another member, otherwise 0.
@@ -78,9 +78,12 @@ impl Members {
     /// 1, 3 or 5 members.
     pub fn parse(config: &Config) -> Result<Self> {
         let (all, own) = initial_members(config)?;
-        let successor_id =
-            if config.replace && all.len() > 1 { rutile_net::now_ms() * SEATS + all[own].raft_id } else { 0 };
-        Ok(Members { all, own, incarnation: 0, successor_id })
+        let successor_id = if config.replace && all.len() > 1 {
+            rutile_net::now_ms() * MEMBER_SLOTS + all[own].raft_id
+        } else {
+            0
+        };
+        Ok(Members { all, local_index: own, incarnation: 0, successor_id })
     }
 
     /// Writes this member's identity to a new data directory, or verifies the identity of an existing one.
@@ -90,7 +93,7 @@ impl Members {
     /// Returns `Error::Config` if the directory belongs to another member or cluster. Also fails if the
     /// identity file is unreadable, unwritable or corrupt.
     pub fn claim(&mut self, dir: &Path) -> Result<()> {
-        let path = dir.join(FILE);
+        let path = dir.join(IDENTITY_FILE);
         let members = self.list();
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
@@ -99,18 +102,18 @@ impl Members {
         };
         let corrupt = |reason: String| Error::Corrupt { path: path.clone(), offset: 0, reason };
         let identity: Identity = toml::from_str(&text).map_err(|e| corrupt(e.message().into()))?;
-        let refuse = |was: &str, is: &str| {
+        let mismatch = |stored: &str, configured: &str| {
             let dir = dir.display();
             Err(Error::Config(format!(
-                "data directory {dir} was made for {was}, but the configuration says {is}"
+                "data directory {dir} was made for {stored}, but the configuration says {configured}"
             )))
         };
-        if identity.name != self.me().name && self.is_group() {
-            return refuse(&format!("member {}", identity.name), &format!("member {}", self.me().name));
+        if identity.name != self.local().name && self.is_group() {
+            return mismatch(&format!("member {}", identity.name), &format!("member {}", self.local().name));
         }
-        let alone = |list: &str| !list.contains(',');
-        if identity.members != members && (!alone(&identity.members) || self.is_group()) {
-            return refuse(&identity.members, &members);
+        let is_single = |list: &str| !list.contains(',');
+        if identity.members != members && (!is_single(&identity.members) || self.is_group()) {
+            return mismatch(&identity.members, &members);
         }
         self.successor_id = identity.successor_id.unwrap_or(0);
         self.incarnation =
@@ -128,7 +131,7 @@ impl Members {
         }
         self.incarnation = rand::random::<u64>().max(1);
         let identity = Identity {
-            name: self.me().name.clone(),
+            name: self.local().name.clone(),
             members,
             incarnation: format!("{:016x}", self.incarnation),
             successor_id: Some(self.successor_id).filter(|id| *id != 0),
@@ -143,14 +146,14 @@ impl Members {
 
     /// Returns the local member.
     #[must_use]
-    pub fn me(&self) -> &Member {
-        &self.all[self.own]
+    pub fn local(&self) -> &Member {
+        &self.all[self.local_index]
     }
 
     /// Returns the local member's Raft id.
     #[must_use]
     pub fn raft_id(&self) -> u64 {
-        self.successor_id.max(self.me().raft_id)
+        self.successor_id.max(self.local().raft_id)
     }
 
     /// Loads the member list from a data directory.
@@ -158,8 +161,8 @@ impl Members {
     /// # Errors
     ///
     /// Fails if the identity file is missing or invalid.
-    pub fn of_dir(dir: &Path) -> Result<Self> {
-        let path = dir.join(FILE);
+    pub fn from_dir(dir: &Path) -> Result<Self> {
+        let path = dir.join(IDENTITY_FILE);
         let text = std::fs::read_to_string(&path).map_err(Error::io(path))?;
         let Identity { name, members, .. } =
             toml::from_str(&text).map_err(|e| Error::Config(e.to_string()))?;
@@ -176,14 +179,14 @@ impl Members {
 
     /// Returns all members except the local one.
     pub fn others(&self) -> impl Iterator<Item = &Member> {
-        let own = self.me().raft_id;
+        let own = self.local().raft_id;
         self.all.iter().filter(move |member| member.raft_id != own)
     }
 
     /// Returns the member whose slot matches `raft_id`.
     #[must_use]
     pub fn by_raft_id(&self, raft_id: u64) -> Option<&Member> {
-        self.all.iter().find(|member| member.raft_id == raft_id % SEATS)
+        self.all.iter().find(|member| member.raft_id == raft_id % MEMBER_SLOTS)
     }
 
     /// Returns whether there is more than one member.
@@ -195,8 +198,8 @@ impl Members {
     /// Formats the list in `initial-cluster` syntax, sorted by name.
     #[must_use]
     pub fn list(&self) -> String {
-        let each: Vec<String> = self.all.iter().map(|m| format!("{}={}", m.name, m.peer_url)).collect();
-        each.join(",")
+        let entries: Vec<String> = self.all.iter().map(|m| format!("{}={}", m.name, m.peer_url)).collect();
+        entries.join(",")
     }
 
     /// Validates the introduction of another member. `cluster_id` is the local cluster id (0 if not yet
@@ -212,7 +215,7 @@ impl Members {
         cluster_id: u64,
         known: Option<&MemberRecord>,
     ) -> std::result::Result<(), String> {
-        let (me, name) = (&self.me().name, &other.name);
+        let (me, name) = (&self.local().name, &other.name);
         let list = self.list();
         // A replacement member may have a different address.
         let names = other.members.split(',').filter_map(|member| member.split('=').next());
@@ -253,7 +256,7 @@ mod tests {
     #[test]
     fn lists_are_sorted_and_strict() {
         let members = Members::parse(&config("b", THREE)).unwrap();
-        assert_eq!((members.me().raft_id, members.is_group()), (2, true));
+        assert_eq!((members.local().raft_id, members.is_group()), (2, true));
         assert_eq!(members.list(), "a=http://h1:1,b=http://h2:1,c=http://h3:1");
         assert_eq!(members.others().map(|m| m.raft_id).collect::<Vec<_>>(), [1, 3]);
         assert!(!Members::parse(&config("x", "")).unwrap().is_group());
@@ -270,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_one_members() {
+    fn data_directory_belongs_to_one_member() {
         let dir = tempfile::tempdir().unwrap();
         let mut first = Members::parse(&config("b", THREE)).unwrap();
         first.claim(dir.path()).unwrap();
@@ -285,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn introductions_that_disagree_are_refused() {
+    fn mismatched_introductions_are_rejected() {
         let members = Members::parse(&config("a", THREE)).unwrap();
         let good = Introduction {
             name: "b".into(),
@@ -297,13 +300,13 @@ mod tests {
         let known = MemberRecord { incarnation: 1, ..Default::default() };
         assert_eq!(members.check(&good, 7, Some(&known)), Ok(()));
         assert_eq!(members.check(&good, 0, None), Ok(()));
-        let refused = |other: Introduction| members.check(&other, 7, Some(&known)).unwrap_err();
+        let rejection = |other: Introduction| members.check(&other, 7, Some(&known)).unwrap_err();
         assert!(
-            refused(Introduction { members: "b=http://x:1".into(), ..good.clone() })
+            rejection(Introduction { members: "b=http://x:1".into(), ..good.clone() })
                 .contains("initial-cluster")
         );
-        assert!(refused(Introduction { cluster_id: 8, ..good.clone() }).contains("cluster 8"));
-        assert!(refused(Introduction { incarnation: 2, ..good.clone() }).contains("lost its directory"));
-        assert!(refused(Introduction { name: "a".into(), ..good }).contains("one name"));
+        assert!(rejection(Introduction { cluster_id: 8, ..good.clone() }).contains("cluster 8"));
+        assert!(rejection(Introduction { incarnation: 2, ..good.clone() }).contains("lost its directory"));
+        assert!(rejection(Introduction { name: "a".into(), ..good }).contains("one name"));
     }
 }

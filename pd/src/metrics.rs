@@ -36,7 +36,7 @@ pub struct Metrics {
     /// Disk space of each store. Updated on scrape.
     pub store_bytes: IntGaugeVec,
     /// Number of regions with too few live replicas. Updated on scrape.
-    pub regions_unwell: IntGauge,
+    pub regions_under_replicated: IntGauge,
     /// Statistics of PD's Raft group, by name. Updated on scrape.
     pub raft: IntGaugeVec,
 }
@@ -65,11 +65,8 @@ impl Metrics {
         )?;
         registry.register(Box::new(write_seconds.clone()))?;
         let tso_seconds = Histogram::with_opts(
-            HistogramOpts::new(
-                "rutile_pd_tso_duration_seconds",
-                "Latency of TSO requests",
-            )
-            .buckets(prometheus::exponential_buckets(0.000_001, 4.0, 12)?),
+            HistogramOpts::new("rutile_pd_tso_duration_seconds", "Latency of TSO requests")
+                .buckets(prometheus::exponential_buckets(0.000_001, 4.0, 12)?),
         )?;
         registry.register(Box::new(tso_seconds.clone()))?;
         let schedule_seconds = Histogram::with_opts(
@@ -97,14 +94,10 @@ impl Metrics {
             write_seconds,
             schedule_seconds,
             operators: gauges("rutile_pd_operators", "Operators by reason and event", &["reason", "event"])?,
-            operators_running: gauges(
-                "rutile_pd_operators_running",
-                "Running operators by kind",
-                &["kind"],
-            )?,
+            operators_running: gauges("rutile_pd_operators_running", "Running operators by kind", &["kind"])?,
             store_states: gauges("rutile_pd_store_states", "Stores by state", &["state"])?,
             store_bytes: gauges("rutile_pd_store_bytes", "Disk space of each store", &["store", "kind"])?,
-            regions_unwell: gauge(
+            regions_under_replicated: gauge(
                 "rutile_pd_regions_lacking_replicas",
                 "Under-replicated regions",
             )?,

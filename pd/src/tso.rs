@@ -17,15 +17,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rutile_proto::ids::{LOGICAL_BITS, Timestamp};
 
 use crate::error::{Error, Result};
-use crate::replicated::Replicated;
-use crate::replicated::command::{Op, Outcome, SystemBatch};
+use crate::replicated::ReplicatedStore;
+use crate::replicated::command::{ApplyResult, CommandOp, SystemBatch};
 
 pub(crate) const WINDOW_KEY: &[u8] = b"tso/window_end_ms";
 /// Maximum number of timestamps per request, so that a batch fits in one millisecond.
 pub const COUNT_MAX: u32 = (1 << LOGICAL_BITS) - 1;
 
 /// Source of physical time.
-pub trait Clock: Send + Sync {
+pub trait WallClock: Send + Sync {
     /// Returns the current Unix time in milliseconds. It may go backwards.
     fn now_ms(&self) -> u64;
 }
@@ -34,7 +34,7 @@ pub trait Clock: Send + Sync {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
-impl Clock for SystemClock {
+impl WallClock for SystemClock {
     fn now_ms(&self) -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
     }
@@ -42,8 +42,8 @@ impl Clock for SystemClock {
 
 /// Allocates timestamps while this member is the leader.
 pub struct Tso {
-    group: Arc<Replicated>,
-    clock: Arc<dyn Clock>,
+    group: Arc<ReplicatedStore>,
+    clock: Arc<dyn WallClock>,
     window_ms: u64,
     /// Raft term in which timestamps are allocated, or 0 if inactive.
     term: AtomicU64,
@@ -57,7 +57,7 @@ pub struct Tso {
 impl Tso {
     /// Creates an allocator that is inactive until [`Tso::activate`] is called.
     #[must_use]
-    pub fn new(group: Arc<Replicated>, clock: Arc<dyn Clock>, window_ms: u64) -> Arc<Self> {
+    pub fn new(group: Arc<ReplicatedStore>, clock: Arc<dyn WallClock>, window_ms: u64) -> Arc<Self> {
         Arc::new(Tso {
             group,
             clock,
@@ -74,10 +74,14 @@ impl Tso {
     /// # Errors
     ///
     /// Fails if this member is not the leader or the window cannot be persisted.
-    pub async fn open(group: Arc<Replicated>, clock: Arc<dyn Clock>, window_ms: u64) -> Result<Arc<Self>> {
-        let term = group.role().term;
+    pub async fn open(
+        group: Arc<ReplicatedStore>,
+        clock: Arc<dyn WallClock>,
+        window_ms: u64,
+    ) -> Result<Arc<Self>> {
+        let term = group.leadership().term;
         let tso = Self::new(group, clock, window_ms);
-        tso.begin(term).await?;
+        tso.activate(term).await?;
         Ok(tso)
     }
 
@@ -87,8 +91,8 @@ impl Tso {
     /// # Errors
     ///
     /// Fails if this member is not the leader in `term` or the window cannot be persisted.
-    pub async fn begin(self: &Arc<Self>, term: u64) -> Result<()> {
-        self.end();
+    pub async fn activate(self: &Arc<Self>, term: u64) -> Result<()> {
+        self.deactivate();
         let old_end_ms = self.group.system_get_u64(WINDOW_KEY);
         let start_ms = self.clock.now_ms().max(old_end_ms).max(self.last().physical_ms() + 1);
         self.last.fetch_max(Timestamp::compose(start_ms, 0).0, Ordering::AcqRel);
@@ -97,7 +101,7 @@ impl Tso {
     }
 
     /// Stops allocating, because another member may become the leader.
-    pub fn end(&self) {
+    pub fn deactivate(&self) {
         self.term.store(0, Ordering::Release);
         self.window_end_ms.store(0, Ordering::Release);
     }
@@ -187,9 +191,9 @@ impl Tso {
         let term = self.term.load(Ordering::Acquire);
         let (end_ms, batch) = self.window_batch(from_ms);
         let this = self.clone();
-        self.group.in_term(term).propose_with(Op::System(batch), move |result| {
+        self.group.in_term(term).propose_with(CommandOp::System(batch), move |result| {
             match result {
-                Ok(Outcome::System { applied: true }) => this.raise_window(end_ms),
+                Ok(ApplyResult::System { applied: true }) => this.raise_window(end_ms),
                 // The next request that needs the window reports the error to its caller.
                 other => tracing::debug!(?other, "the timestamp window was not extended"),
             }
@@ -212,7 +216,7 @@ impl Tso {
         if term == 0 {
             return Ok(());
         }
-        self.end();
+        self.deactivate();
         let end_ms = self.last().physical_ms() + 1;
         self.group
             .in_term(term)
@@ -239,14 +243,14 @@ mod tests {
 
     struct FakeClock(AtomicU64);
 
-    impl Clock for FakeClock {
+    impl WallClock for FakeClock {
         fn now_ms(&self) -> u64 {
             self.0.load(Ordering::Relaxed)
         }
     }
 
-    fn open_store(dir: &std::path::Path) -> Arc<Replicated> {
-        Arc::new(Replicated::open(dir, 1 << 20).unwrap())
+    fn open_store(dir: &std::path::Path) -> Arc<ReplicatedStore> {
+        Arc::new(ReplicatedStore::open(dir, 1 << 20).unwrap())
     }
 
     #[test]
@@ -262,20 +266,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn monotonic_over_restarts_and_a_clock_that_goes_backwards() {
+    async fn monotonic_across_restarts_and_clock_rollback() {
         let dir = tempfile::tempdir().unwrap();
         let clock = Arc::new(FakeClock(AtomicU64::new(1_000_000)));
         let mut last = Timestamp::ZERO;
-        for life in 0..6 {
+        for restart in 0..6 {
             let store = open_store(dir.path());
             let tso = Tso::open(store.clone(), clock.clone(), 300).await.unwrap();
             for step in 0..400 {
                 let ts = tso.allocate(1 + step % 5).await.unwrap();
-                assert!(ts > last, "restart {life}: {ts} after {last}");
+                assert!(ts > last, "restart {restart}: {ts} after {last}");
                 last = ts;
                 clock.0.fetch_add(7, Ordering::Relaxed);
             }
-            if life % 2 == 0 {
+            if restart % 2 == 0 {
                 tso.close().await.unwrap();
             }
             store.shutdown();
@@ -311,7 +315,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_count_that_fits_no_millisecond_is_refused() {
+    async fn out_of_range_count_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let tso = Tso::open(open_store(dir.path()), Arc::new(SystemClock), 3000).await.unwrap();
         assert!(tso.allocate(0).await.is_err());

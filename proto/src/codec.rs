@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_what_the_encoder_never_writes() {
+    fn rejects_invalid_encodings() {
         assert_eq!(decode_bytes_exact(&[0; 5]), Err(CodecError::UnexpectedEof));
         assert_eq!(decode_bytes_exact(&[1, 2, 3, 4, 5, 6, 7, 8, 0xF7]), Err(CodecError::InvalidPadding));
         assert_eq!(decode_bytes_exact(&[0, 0, 0, 0, 0, 0, 0, 0, 0xF6]), Err(CodecError::InvalidPadding));

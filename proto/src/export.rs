@@ -15,11 +15,11 @@ use prost::encoding::{decode_varint, encode_varint};
 use crate::ids::Timestamp;
 
 /// The zstd level, chosen to compress about as fast as a store reads.
-const LEVEL: i32 = 1;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// A committed version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Version {
+pub struct ExportedVersion {
     pub key: Bytes,
     pub commit_ts: Timestamp,
     /// The value, or `None` for a delete.
@@ -53,7 +53,7 @@ impl Writer {
         if self.data.is_empty() {
             return Bytes::new();
         }
-        zstd::bulk::compress(&self.data, LEVEL).expect("in-memory compression cannot fail").into()
+        zstd::bulk::compress(&self.data, COMPRESSION_LEVEL).expect("in-memory compression cannot fail").into()
     }
 }
 
@@ -62,7 +62,7 @@ impl Writer {
 /// # Errors
 ///
 /// Fails if the file cannot be decompressed or is truncated.
-pub fn read(file: &[u8]) -> Result<Vec<Version>> {
+pub fn read(file: &[u8]) -> Result<Vec<ExportedVersion>> {
     fn take(data: &mut Bytes, len: u64) -> Result<Bytes> {
         let fits = len <= data.len() as u64;
         fits.then(|| data.split_to(len as usize)).ok_or_else(|| Error::other("truncated version record"))
@@ -75,7 +75,7 @@ pub fn read(file: &[u8]) -> Result<Vec<Version>> {
         key.extend_from_slice(&take(&mut data, rest)?);
         ts ^= decode_varint(&mut data)?;
         let value = decode_varint(&mut data)?.checked_sub(1).map(|len| take(&mut data, len)).transpose()?;
-        versions.push(Version { key: Bytes::copy_from_slice(&key), commit_ts: Timestamp(ts), value });
+        versions.push(ExportedVersion { key: Bytes::copy_from_slice(&key), commit_ts: Timestamp(ts), value });
     }
     Ok(versions)
 }
@@ -88,13 +88,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(all in prop::collection::vec(("[ab]{0,6}", any::<u64>(), any::<Option<Vec<u8>>>()), 0..20)) {
-            let (mut writer, mut wanted) = (Writer::default(), Vec::new());
+        fn round_trip(all in prop::collection::vec(("[ab]{0,6}", any::<u64>(), any::<Option<Vec<u8>>>()), 0..20)) {
+            let (mut writer, mut expected) = (Writer::default(), Vec::new());
             for (key, ts, value) in all {
                 writer.add(key.as_bytes(), Timestamp(ts), value.as_deref());
-                wanted.push(Version { key: key.into(), commit_ts: Timestamp(ts), value: value.map(Bytes::from) });
+                expected.push(ExportedVersion { key: key.into(), commit_ts: Timestamp(ts), value: value.map(Bytes::from) });
             }
-            prop_assert_eq!(read(&writer.finish()).unwrap(), wanted);
+            prop_assert_eq!(read(&writer.finish()).unwrap(), expected);
         }
     }
 }

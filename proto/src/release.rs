@@ -34,7 +34,7 @@ impl Release {
 
     /// Returns the release of this binary.
     #[must_use]
-    pub fn own() -> Release {
+    pub fn current() -> Release {
         Release::parse(env!("CARGO_PKG_VERSION")).expect("the package version is major.minor.patch")
     }
 
@@ -47,7 +47,7 @@ impl Release {
 
     /// Returns the release of a store from its version string.
     #[must_use]
-    pub fn of_store(version: &str) -> Release {
+    pub fn from_store_version(version: &str) -> Release {
         match version.strip_prefix(STORE_PREFIX) {
             Some(own) => Release::parse(own),
             None => Release::parse(version).filter(|release| *release == Release::FIRST),
@@ -69,7 +69,7 @@ impl Release {
 
     /// Returns whether this release supports a feature.
     #[must_use]
-    pub fn has(self, feature: Feature) -> bool {
+    pub fn supports(self, feature: Feature) -> bool {
         self >= match feature {
             Feature::Plans | Feature::Files | Feature::SharedLocks => Release::FIRST,
             Feature::Export | Feature::KeySamples | Feature::MemberChanges => Release(0, 2, 0),
@@ -88,11 +88,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stores_are_known_by_their_versions() {
-        assert_eq!(Release::of_store(&Release(1, 12, 3).store_version()), Release(1, 12, 3));
-        assert_eq!(Release::of_store("0.1.0"), Release::FIRST);
+    fn release_is_parsed_from_store_version() {
+        assert_eq!(Release::from_store_version(&Release(1, 12, 3).store_version()), Release(1, 12, 3));
+        assert_eq!(Release::from_store_version("0.1.0"), Release::FIRST);
         for version in ["8.5.3", "9.0.0-beta.2", ""] {
-            assert!(!Release::of_store(version).has(Feature::Plans), "{version}");
+            assert!(!Release::from_store_version(version).supports(Feature::Plans), "{version}");
         }
     }
 }

@@ -63,8 +63,8 @@ impl Store {
         let length = match self {
             Store::Rutile(client) => client.get(&key).await?.map(|value| value.len()),
             Store::Etcd(client) => {
-                let answer = client.range(RangeRequest { key: key.into(), ..Default::default() }).await?;
-                answer.into_inner().kvs.first().map(|pair| pair.value.len())
+                let response = client.range(RangeRequest { key: key.into(), ..Default::default() }).await?;
+                response.into_inner().kvs.first().map(|pair| pair.value.len())
             }
         };
         length.context("a key that was written is missing")
@@ -72,7 +72,7 @@ impl Store {
 }
 
 /// Parameters of a run.
-struct Load {
+struct Workload {
     put: bool,
     clients: usize,
     seconds: u64,
@@ -91,7 +91,12 @@ fn next(state: &mut u64) -> u64 {
     (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB)
 }
 
-async fn client(mut store: Store, load: Arc<Load>, number: usize, stop: Arc<AtomicBool>) -> Result<Vec<u32>> {
+async fn client(
+    mut store: Store,
+    load: Arc<Workload>,
+    number: usize,
+    stop: Arc<AtomicBool>,
+) -> Result<Vec<u32>> {
     let mut state = number as u64 + 1;
     let mut micros = Vec::new();
     while !stop.load(Ordering::Relaxed) {
@@ -109,7 +114,7 @@ async fn client(mut store: Store, load: Arc<Load>, number: usize, stop: Arc<Atom
 }
 
 /// Puts every key once, so that gets find them.
-async fn fill(stores: &[Store], load: &Load) -> Result<()> {
+async fn fill(stores: &[Store], load: &Workload) -> Result<()> {
     const WRITERS: u64 = 64;
     let mut tasks = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
@@ -128,7 +133,7 @@ async fn fill(stores: &[Store], load: &Load) -> Result<()> {
     Ok(())
 }
 
-async fn run(stores: Vec<Store>, load: Load) -> Result<()> {
+async fn run(stores: Vec<Store>, load: Workload) -> Result<()> {
     if !load.put && stores[0].clone().get(FILLED.to_vec()).await.is_err() {
         fill(&stores, &load).await?;
         stores[0].clone().put(FILLED.to_vec(), Vec::new()).await?;
@@ -157,7 +162,7 @@ async fn run(stores: Vec<Store>, load: Load) -> Result<()> {
 async fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [system, addresses, operation, clients, seconds, rest @ ..] = &arguments[..] else { bail!(USAGE) };
-    let load = Load {
+    let load = Workload {
         put: match operation.as_str() {
             "put" => true,
             "get" => false,

@@ -10,7 +10,7 @@ use crate::cli::{BackupArgs, BackupCommand, RestoreArgs, TransferArgs};
 use crate::config::PlaygroundConfig;
 use crate::error::{Error, Result};
 use crate::playground::Playground;
-use crate::remote::{Server, literal, quoted, secret_in};
+use crate::remote::{RemoteServer, literal, quoted, read_secret};
 use crate::signals::StopSignals;
 
 /// Runs `rutile backup`.
@@ -22,7 +22,7 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
     match &args.command {
         Some(BackupCommand::Verify { place, transfer }) => return verify(place, transfer).await,
         Some(BackupCommand::Stop { place, server }) => {
-            let mut conn = Server::of(server)?.connect("").await?;
+            let mut conn = RemoteServer::from_args(server)?.connect("").await?;
             conn.query_drop(format!("BACKUP STOP {}", literal(place))).await?;
             say!(
                 "{}",
@@ -44,10 +44,13 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
         ""
     };
     let keep = args.keep_versions.map(|hours| format!("KEEP_VERSIONS = {hours} HOUR")).unwrap_or_default();
-    let place = literal(args.place.as_deref().unwrap_or_default());
-    let statement =
-        format!("BACKUP {} TO {place} {kind} {keep} {}", scope(&args.transfer), options(&args.transfer)?);
-    run(&Server::of(&args.server)?, &statement, "Backed up").await.map(drop)
+    let destination = literal(args.place.as_deref().unwrap_or_default());
+    let statement = format!(
+        "BACKUP {} TO {destination} {kind} {keep} {}",
+        scope(&args.transfer),
+        options(&args.transfer)?
+    );
+    run(&RemoteServer::from_args(&args.server)?, &statement, "Backed up").await.map(drop)
 }
 
 /// Runs `rutile restore`.
@@ -65,7 +68,7 @@ pub async fn restore(args: &RestoreArgs) -> Result<()> {
         literal(&args.place),
         options(&args.transfer)?
     );
-    run(&Server::of(&args.server)?, &statement, "Restored").await.map(drop)
+    run(&RemoteServer::from_args(&args.server)?, &statement, "Restored").await.map(drop)
 }
 
 fn dotted(name: &str) -> String {
@@ -84,7 +87,7 @@ fn scope(args: &TransferArgs) -> String {
 }
 
 fn options(args: &TransferArgs) -> Result<String> {
-    let password = args.encryption_password_file.as_deref().map(secret_in).transpose()?;
+    let password = args.encryption_password_file.as_deref().map(read_secret).transpose()?;
     let given = [
         args.rate_limit.map(|rate| format!("RATE_LIMIT = {rate} MB/SECOND")),
         args.jobs.map(|jobs| format!("CONCURRENCY = {jobs}")),
@@ -95,23 +98,23 @@ fn options(args: &TransferArgs) -> Result<String> {
 
 /// Runs the statement, showing its progress, and prints a summary. Returns whether the result includes a
 /// checksum.
-async fn run(server: &Server, statement: &str, verb: &str) -> Result<bool> {
+async fn run(server: &RemoteServer, statement: &str, verb: &str) -> Result<bool> {
     let (mut conn, mut watcher) = (server.connect("").await?, server.connect("").await?);
     conn.query_drop("SET time_zone = '+00:00', sql_mode = ''").await?;
-    let asked = format!("SELECT state FROM information_schema.processlist WHERE id = {}", conn.id());
-    let (clear, end, pause_ms) =
+    let progress_query = format!("SELECT state FROM information_schema.processlist WHERE id = {}", conn.id());
+    let (clear, end, interval_ms) =
         if std::io::stderr().is_terminal() { ("\r\x1b[K", "", 250) } else { ("", "\n", 10_000) };
-    let showing = async {
+    let show_progress = async {
         loop {
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            if let Ok(Some(Some(state))) = watcher.query_first::<Option<String>, _>(&asked).await {
+            tokio::time::sleep(Duration::from_millis(interval_ms)).await;
+            if let Ok(Some(Some(state))) = watcher.query_first::<Option<String>, _>(&progress_query).await {
                 eprint!("{clear}{state}{end}");
             }
         }
     };
     let done = tokio::select! {
         done = conn.query_first(statement) => done,
-        never = showing => never,
+        never = show_progress => never,
     };
     eprint!("{clear}");
     let (place, at, tables, bytes, checksum, seconds): (String, String, u64, u64, Option<String>, String) =
@@ -119,9 +122,10 @@ async fn run(server: &Server, statement: &str, verb: &str) -> Result<bool> {
     for (_, _, warning) in conn.query::<(String, u16, String), _>("SHOW WARNINGS").await? {
         eprintln!("warning: {warning}");
     }
-    let summed = checksum.as_ref().map(|checksum| format!(", checksum {checksum}")).unwrap_or_default();
+    let checksum_text =
+        checksum.as_ref().map(|checksum| format!(", checksum {checksum}")).unwrap_or_default();
     say!(
-        "{verb} {tables} tables as of {at} UTC: {place}, {:.1} MB in {seconds} s{summed}",
+        "{verb} {tables} tables as of {at} UTC: {place}, {:.1} MB in {seconds} s{checksum_text}",
         bytes as f64 / 1e6
     );
     Ok(checksum.is_some())
@@ -129,42 +133,40 @@ async fn run(server: &Server, statement: &str, verb: &str) -> Result<bool> {
 
 /// Verifies a backup by restoring its latest point into a temporary playground. If that point comes from the
 /// log and has no checksum, also restores the last snapshot that has one. RESTORE compares the checksums.
-async fn verify(place: &str, args: &TransferArgs) -> Result<()> {
+async fn verify(url: &str, args: &TransferArgs) -> Result<()> {
     let mut signals = StopSignals::install()?;
     for until in ["", "WITHOUT LOG"] {
-        let statement = format!("RESTORE {} FROM {} {until} {}", scope(args), literal(place), options(args)?);
+        let statement = format!("RESTORE {} FROM {} {until} {}", scope(args), literal(url), options(args)?);
         let mut config = PlaygroundConfig::disposable();
         // The backup brings its own accounts.
         config.sql.skip_grant_tables = true;
         let playground = Playground::start(config).await?;
-        let server = Server(
+        let server = RemoteServer(
             OptsBuilder::default()
                 .ip_or_hostname("127.0.0.1")
                 .tcp_port(playground.addresses().sql.port())
                 .user(Some("root"))
                 .into(),
         );
-        let is_compared = tokio::select! {
+        let has_checksum = tokio::select! {
             checked = restore_and_check(&server, &statement) => checked,
             () = signals.wait() => Err(Error::Ctl("interrupted".to_owned())),
         };
         playground.shutdown().await;
-        if is_compared? {
+        if has_checksum? {
             break;
         }
     }
-    say!(
-        "The backup is good: its checksums match the cluster's, and all indexes are consistent."
-    );
+    say!("The backup is good: its checksums match the cluster's, and all indexes are consistent.");
     Ok(())
 }
 
-async fn restore_and_check(server: &Server, statement: &str) -> Result<bool> {
-    let (is_compared, mut conn) = (run(server, statement, "Restored").await?, server.connect("").await?);
-    let asked = "SELECT table_schema, table_name FROM information_schema.tables \
+async fn restore_and_check(server: &RemoteServer, statement: &str) -> Result<bool> {
+    let (has_checksum, mut conn) = (run(server, statement, "Restored").await?, server.connect("").await?);
+    let tables_query = "SELECT table_schema, table_name FROM information_schema.tables \
                  WHERE table_type = 'BASE TABLE' AND table_schema NOT IN ('mysql', 'performance_schema', 'sys')";
-    for (database, table) in conn.query::<(String, String), _>(asked).await? {
+    for (database, table) in conn.query::<(String, String), _>(tables_query).await? {
         conn.query_drop(format!("ADMIN CHECK TABLE {}.{}", quoted(&database), quoted(&table))).await?;
     }
-    Ok(is_compared)
+    Ok(has_checksum)
 }

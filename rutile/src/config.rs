@@ -106,9 +106,9 @@ impl PlaygroundConfig {
         let fixed = [self.sql_port, self.status_port, self.pd_port];
         let stores = u32::from(self.kv_port)..=last;
         for (at, port) in fixed.iter().enumerate() {
-            let twice =
+            let is_duplicate =
                 fixed[..at].contains(port) || (self.kv_port != 0 && stores.contains(&u32::from(*port)));
-            if *port != 0 && twice {
+            if *port != 0 && is_duplicate {
                 return Err(Error::Config(format!(
                     "port {port} is assigned to two services; change one of them"
                 )));
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_win_over_the_file_and_unknown_keys_are_named() {
+    fn flags_override_file_and_unknown_keys_are_reported() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rutile.toml");
         std::fs::write(&path, "stores = 3\nsql-port = 4001\n[pd]\nname = 'p'\n").unwrap();
@@ -242,13 +242,13 @@ mod tests {
     }
 
     #[test]
-    fn every_default_is_printed_and_read_back() {
+    fn default_config_round_trips() {
         let text = toml::to_string(&PlaygroundConfig::default()).unwrap();
         assert_eq!(toml::from_str::<PlaygroundConfig>(&text).unwrap(), PlaygroundConfig::default());
     }
 
     #[test]
-    fn one_port_for_two_services_is_refused() {
+    fn duplicate_port_is_rejected() {
         let args = PlaygroundArgs { sql_port: Some(20161), kv: Some(3), ..PlaygroundArgs::default() };
         assert!(PlaygroundConfig::load(&args).unwrap_err().to_string().contains("20161"));
         let args = PlaygroundArgs { kv: Some(0), ..PlaygroundArgs::default() };

@@ -45,7 +45,7 @@ pub enum Error {
     #[error(
         "cannot reach the placement driver at {endpoints}: {reason}; start one with `rutile pd`, or correct --pd or --certs"
     )]
-    PdMissing {
+    PdUnreachable {
         /// The endpoints that were tried.
         endpoints: String,
         /// The last failure.

@@ -82,7 +82,7 @@ impl Transport for LocalTransport {
     }
 
     async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
-        let answer = dispatch_pd(&self.pd, request).await;
+        let response = dispatch_pd(&self.pd, request).await;
         answer.map_err(|status| TransportError::not_sent(status.message().to_owned()))
     }
 

@@ -26,7 +26,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    memory::give_back();
+    memory::spawn_purge_thread();
     let result = runtime.block_on(async {
         match cli.command {
             None => processes::playground(&cli.playground).await,

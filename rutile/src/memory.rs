@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 /// Interval between purges.
-const INTERVAL: Duration = Duration::from_millis(500);
+const PURGE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts a thread that purges memory that has been free for a while. On its own, the allocator purges only
 /// during allocations, so an idle server would retain the peak memory of a large statement.
-pub fn give_back() {
+pub fn spawn_purge_thread() {
     let work = || loop {
-        std::thread::sleep(INTERVAL);
+        std::thread::sleep(PURGE_INTERVAL);
         // SAFETY: `mi_collect` takes no pointers and may be called from any thread at any time.
         unsafe { libmimalloc_sys::mi_collect(false) }
     };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::future::{join_all, select_all};
 use rutile_client::Client;
-use rutile_kv::server::node::{self, Node};
+use rutile_kv::server::node::{self, StoreNode};
 use tokio::net::TcpListener;
 
 use crate::config::PlaygroundConfig;
@@ -21,7 +21,7 @@ use crate::ports::Port;
 /// A running playground.
 pub struct Playground {
     pd: rutile_pd::Server,
-    stores: Vec<Node>,
+    stores: Vec<StoreNode>,
     sql: SqlServer,
     client: Client,
     addresses: Addresses,
@@ -47,14 +47,14 @@ impl SqlServer {
         client: Client,
         port: TcpListener,
         status: TcpListener,
-        metrics_beside: fn() -> String,
+        extra_metrics: fn() -> String,
     ) -> Result<SqlServer> {
         let console_url =
             rutile_net::url(&reachable(status.local_addr().unwrap_or(config.status_addr)).to_string());
         let sql = rutile_sql::server::Server::start(config, client, port)
             .await
             .map_err(|error| Error::Sql(error.to_string()))?;
-        let console = tokio::spawn(rutile_console::serve(Arc::clone(sql.instance()), status, metrics_beside));
+        let console = tokio::spawn(rutile_console::serve(Arc::clone(sql.instance()), status, extra_metrics));
         Ok(SqlServer { sql, console_url, console })
     }
 
@@ -182,7 +182,8 @@ impl Playground {
         let Addresses { sql, pd, kv, .. } = &self.addresses;
         let console = &self.sql.console_url;
         let sql = reachable(*sql);
-        let password = self.sql.sql.root_password().map(|password| format!(" -p\n{}", told(password)));
+        let password =
+            self.sql.sql.root_password().map(|password| format!(" -p\n{}", root_password_notice(password)));
         let kv: Vec<String> = kv.iter().map(|addr| reachable(*addr).to_string()).collect();
         format!(
             "Rutile {} is ready.\n  SQL      mysql -h {} -P {} -u root{}\n  KV       PD at {}, stores at {}\n  Console  {console}/\n  Status   {console}/status\n  Data     {}\nCtrl-C stops it.",
@@ -199,14 +200,14 @@ impl Playground {
     /// Shuts down all components gracefully.
     pub async fn shutdown(self) {
         self.sql.shutdown().await;
-        join_all(self.stores.iter().map(Node::shutdown)).await;
+        join_all(self.stores.iter().map(StoreNode::shutdown)).await;
         self.pd.shutdown().await;
     }
 }
 
 /// Formats the one-time notice of a generated root password.
 #[must_use]
-pub fn told(password: &str) -> String {
+pub fn root_password_notice(password: &str) -> String {
     format!("  Root password (shown only once): {password}")
 }
 
@@ -216,7 +217,7 @@ async fn start_stores(
     data_dir: &Path,
     pd: &rutile_pd::Server,
     ports: Vec<Port>,
-) -> Result<Vec<Node>> {
+) -> Result<Vec<StoreNode>> {
     let mut stores = Vec::with_capacity(ports.len());
     for (i, port) in ports.into_iter().enumerate() {
         let kv_config = rutile_kv::Config {
@@ -227,7 +228,7 @@ async fn start_stores(
             ..config.kv.clone()
         };
         let client = Arc::new(LocalPd::new(pd.service()));
-        let store = Node::start(kv_config, client).await.map_err(|error| store_error(&error))?;
+        let store = StoreNode::start(kv_config, client).await.map_err(|error| store_error(&error))?;
         store.serve_grpc(port.listen()?).map_err(|error| store_error(&error))?;
         stores.push(store);
     }
@@ -235,7 +236,7 @@ async fn start_stores(
 }
 
 /// Creates a client that calls this process's PD and stores directly.
-fn local_client(pd: &rutile_pd::Server, stores: &[Node]) -> Result<Client> {
+fn local_client(pd: &rutile_pd::Server, stores: &[StoreNode]) -> Result<Client> {
     let services = stores.iter().filter_map(|store| Some((store.store_id().if_set()?, store.service())));
     let transport = LocalTransport::new(pd.service(), services);
     let transport = transport.ok_or_else(|| Error::Sql("the cluster has no id".into()))?;

@@ -32,7 +32,7 @@ impl Port {
         port.socket
             .set_reuseaddr(true)
             .and_then(|()| port.socket.bind(resolved))
-            .map_err(|e| port.refused(&e))?;
+            .map_err(|e| port.bind_error(&e))?;
         Ok(port)
     }
 
@@ -42,7 +42,7 @@ impl Port {
     ///
     /// Fails with `Address` if the socket cannot be queried.
     pub fn local_addr(&self) -> Result<SocketAddr> {
-        self.socket.local_addr().map_err(|e| self.refused(&e))
+        self.socket.local_addr().map_err(|e| self.bind_error(&e))
     }
 
     /// Starts accepting connections.
@@ -52,11 +52,11 @@ impl Port {
     /// Fails with `PortTaken` or `Address` if the socket cannot listen.
     pub fn listen(self) -> Result<TcpListener> {
         let Port { socket, address, what, flag } = self;
-        socket.listen(BACKLOG).map_err(|error| refused(&error, &address, what, flag))
+        socket.listen(BACKLOG).map_err(|error| bind_error(&error, &address, what, flag))
     }
 
-    fn refused(&self, error: &std::io::Error) -> Error {
-        refused(error, &self.address, self.what, self.flag)
+    fn bind_error(&self, error: &std::io::Error) -> Error {
+        bind_error(error, &self.address, self.what, self.flag)
     }
 }
 
@@ -70,7 +70,7 @@ pub fn resolve(address: &str) -> std::result::Result<SocketAddr, String> {
     found.next().ok_or_else(|| "the name has no address".into())
 }
 
-fn refused(error: &std::io::Error, address: &str, what: &'static str, flag: &'static str) -> Error {
+fn bind_error(error: &std::io::Error, address: &str, what: &'static str, flag: &'static str) -> Error {
     let address = address.to_string();
     if error.kind() == std::io::ErrorKind::AddrInUse {
         return Error::PortTaken { address, what, flag };

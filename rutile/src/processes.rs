@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use rutile_client::{Client, Timestamp};
 use rutile_kv::pd_client::{GrpcPdClient, PdClient};
-use rutile_kv::server::node::Node;
+use rutile_kv::server::node::StoreNode;
 use tokio::net::TcpListener;
 
 use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
 use crate::config::{self, PlaygroundConfig};
 use crate::error::{Error, Result};
 use crate::logging;
-use crate::playground::{Playground, SqlServer, join, prepare_dir, store_error, told};
+use crate::playground::{Playground, SqlServer, join, prepare_dir, root_password_notice, store_error};
 use crate::ports::Port;
 use crate::signals::StopSignals;
 use crate::{security, waiting};
@@ -28,7 +28,7 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
         return config::print(&config);
     }
     logging::init(&config.log_level)?;
-    security::of_server(&args.common, &[&join(&config.host, config.sql_port)])?;
+    security::init_server_tls(&args.common, &[&join(&config.host, config.sql_port)])?;
     let mut signals = StopSignals::install()?;
     let playground = Playground::start(config).await?;
     println!("{}", playground.greeting());
@@ -52,7 +52,7 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
     }
     logging::init(config::log_level(&args.common))?;
     let mut signals = StopSignals::install()?;
-    security::of_server(
+    security::init_server_tls(
         &args.common,
         &[&config.client_addr, if config.is_group() { &config.peer_addr } else { "" }],
     )?;
@@ -85,7 +85,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     }
     logging::init(config::log_level(&args.common))?;
     let mut signals = StopSignals::install()?;
-    security::of_server(&args.common, &[&config.addr, &config.status_addr])?;
+    security::init_server_tls(&args.common, &[&config.addr, &config.status_addr])?;
     prepare_dir(&config.data_dir)?;
     let port = Port::claim(&config.addr, "store", "--addr")?;
     let status = match config.status_addr.as_str() {
@@ -96,11 +96,11 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     let endpoints = endpoints(&args.pd);
     let pd = Arc::new(GrpcPdClient::new(endpoints.clone()));
     let connect = async || pd.cluster_id().await;
-    let found = waiting::until(&driver_at(&endpoints), status.as_ref(), &mut signals, connect).await?;
+    let found = waiting::until(&waiting_for_pd(&endpoints), status.as_ref(), &mut signals, connect).await?;
     if found.is_none() {
         return Ok(());
     }
-    let store = Node::start(config, pd).await.map_err(|error| store_error(&error))?;
+    let store = StoreNode::start(config, pd).await.map_err(|error| store_error(&error))?;
     let address = store.serve_grpc(port.listen()?).map_err(|error| store_error(&error))?;
     if let Some(status) = status {
         store.serve_status(listener(status)?).map_err(|error| store_error(&error))?;
@@ -112,7 +112,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     };
     let stopping = async {
         if failure.is_none() {
-            store.hand_over().await;
+            store.transfer_leaders().await;
         }
         store.shutdown().await;
     };
@@ -121,7 +121,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
 }
 
 /// Describes the placement driver that a process is waiting for.
-fn driver_at(endpoints: &[String]) -> String {
+fn waiting_for_pd(endpoints: &[String]) -> String {
     format!(
         "a placement driver at {}: start one with `rutile pd`, or correct --pd or --certs",
         endpoints.join(",")
@@ -148,13 +148,13 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     }
     logging::init(config::log_level(&args.common))?;
     let mut signals = StopSignals::install()?;
-    security::of_server(&args.common, &[&config.addr.to_string(), &config.status_addr.to_string()])?;
+    security::init_server_tls(&args.common, &[&config.addr.to_string(), &config.status_addr.to_string()])?;
     let port = Port::claim(&config.addr.to_string(), "MySQL protocol", "--addr")?;
     let status = Port::claim(&config.status_addr.to_string(), "HTTP status", "--status-addr")?;
     let status = std_listener(status.listen()?)?;
     let endpoints = endpoints(&args.pd);
     let connect = async || Client::connect(&endpoints).await;
-    let found = waiting::until(&driver_at(&endpoints), Some(&status), &mut signals, connect).await?;
+    let found = waiting::until(&waiting_for_pd(&endpoints), Some(&status), &mut signals, connect).await?;
     let Some(client) = found else { return Ok(()) };
     // Any read succeeds once the first store has bootstrapped the first region.
     let read = async || client.snapshot(Timestamp::MAX).get(b"m").await;
@@ -164,7 +164,7 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     }
     let server = SqlServer::start(config, client, port.listen()?, listener(status)?, String::new).await?;
     if let Some(password) = server.sql.root_password() {
-        println!("{}", told(password));
+        println!("{}", root_password_notice(password));
     }
     tracing::info!(address = %server.sql.local_addr(), console = %server.console_url, "the SQL server is ready");
     signals.wait().await;

@@ -12,11 +12,11 @@ use crate::error::{Error, Result};
 ///
 /// Fails if a directory is not a data directory, its process is still running, or recovery fails.
 pub async fn run(args: &RecoverArgs) -> Result<()> {
-    for (dir, mark, what) in
+    for (dir, marker, what) in
         [(&args.kv_dir, "db", "store"), (&args.pd_dir, "member.toml", "placement driver")]
     {
         let Some(dir) = dir else { continue };
-        if !dir.join(mark).exists() {
+        if !dir.join(marker).exists() {
             return Err(Error::Ctl(format!("{} is not the data directory of a {what}", dir.display())));
         }
         if std::fs::File::open(dir.join("LOCK")).is_ok_and(|lock| lock.try_lock().is_err()) {
@@ -37,7 +37,9 @@ pub async fn run(args: &RecoverArgs) -> Result<()> {
     }
     if let Some(dir) = &args.pd_dir {
         rutile_pd::recover(dir, &survivors)?;
-        say!("This placement driver is now the only member. Add the others with --replace and empty data directories.");
+        say!(
+            "This placement driver is now the only member. Add the others with --replace and empty data directories."
+        );
     }
     say!("Restart this machine's processes. Never restart the lost ones.");
     Ok(())

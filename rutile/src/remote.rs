@@ -11,26 +11,26 @@ use crate::security;
 
 /// Address and credentials of a SQL server.
 #[derive(Clone)]
-pub struct Server(pub Opts);
+pub struct RemoteServer(pub Opts);
 
-impl Server {
+impl RemoteServer {
     /// Builds the connection options from command-line arguments.
     ///
     /// # Errors
     ///
     /// Fails with `Config` if the port is invalid or the password file cannot be read.
-    pub fn of(args: &ServerArgs) -> Result<Server> {
+    pub fn from_args(args: &ServerArgs) -> Result<RemoteServer> {
         let (host, port) = args.server.rsplit_once(':').unwrap_or((&args.server, "4000"));
         let port = port.parse().map_err(|_| Error::Config(format!("{}: invalid port", args.server)))?;
         let password = args
             .password_file
             .as_deref()
-            .map(secret_in)
+            .map(read_secret)
             .transpose()?
             .or_else(|| std::env::var("RUTILE_PASSWORD").ok());
-        let tls = security::folder(&args.certs)
+        let tls = security::certs_dir(&args.certs)
             .map(|dir| SslOpts::default().with_root_certs(vec![dir.join(AUTHORITY_FILE).into()]));
-        Ok(Server(
+        Ok(RemoteServer(
             OptsBuilder::default()
                 .ip_or_hostname(host)
                 .tcp_port(port)
@@ -64,14 +64,14 @@ impl Server {
 /// # Errors
 ///
 /// Fails with `Config` if the file cannot be read.
-pub fn secret_in(path: &Path) -> Result<String> {
+pub fn read_secret(path: &Path) -> Result<String> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| Error::Config(format!("{}: {error}", path.display())))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// Converts a MySQL client error to a user-facing error.
-pub fn refused(error: &mysql_async::Error) -> Error {
+pub fn client_error(error: &mysql_async::Error) -> Error {
     match error {
         mysql_async::Error::Server(error) => {
             Error::Import(format!("ERROR {} ({}): {}", error.code, error.state, error.message))
@@ -82,7 +82,7 @@ pub fn refused(error: &mysql_async::Error) -> Error {
 
 impl From<mysql_async::Error> for Error {
     fn from(error: mysql_async::Error) -> Error {
-        refused(&error)
+        client_error(&error)
     }
 }
 

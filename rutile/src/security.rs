@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use rutile_net::{Role, tls};
+use rutile_net::{CertRole, tls};
 
 use crate::cli::{ClusterArgs, CommonArgs};
 use crate::error::{Error, Result};
@@ -10,18 +10,18 @@ use crate::ports;
 
 /// Returns the certificate directory from the flag or, failing that, from `RUTILE_CERTS`.
 #[must_use]
-pub fn folder(flag: &Option<PathBuf>) -> Option<PathBuf> {
+pub fn certs_dir(flag: &Option<PathBuf>) -> Option<PathBuf> {
     flag.clone().or_else(|| std::env::var_os("RUTILE_CERTS").filter(|dir| !dir.is_empty()).map(PathBuf::from))
 }
 
-fn install(flag: &Option<PathBuf>, needed: Role, command: &str) -> Result<()> {
-    let Some(dir) = folder(flag) else { return Ok(()) };
+fn install(flag: &Option<PathBuf>, needed: CertRole, command: &str) -> Result<()> {
+    let Some(dir) = certs_dir(flag) else { return Ok(()) };
     match tls::install(&dir).map_err(|error| Error::Config(error.to_string()))? {
         role if role >= needed => Ok(()),
         role => Err(Error::Config(format!(
             "{} has the certificate of a {}; this needs one from `rutile cert {command}`",
             dir.display(),
-            role.unit()
+            role.organizational_unit()
         ))),
     }
 }
@@ -32,15 +32,15 @@ fn install(flag: &Option<PathBuf>, needed: Role, command: &str) -> Result<()> {
 ///
 /// Fails with `Config` if the certificate is unusable, or if a non-loopback address is used with neither
 /// certificates nor `--insecure`.
-pub fn of_server(args: &CommonArgs, addresses: &[&str]) -> Result<()> {
+pub fn init_server_tls(args: &CommonArgs, addresses: &[&str]) -> Result<()> {
     if args.insecure {
         return Ok(());
     }
-    install(&args.certs, Role::Node, "node")?;
-    let is_beyond = |address: &&&str| {
+    install(&args.certs, CertRole::Node, "node")?;
+    let is_external = |address: &&&str| {
         ports::resolve(address).is_ok_and(|address| !address.ip().to_canonical().is_loopback())
     };
-    match addresses.iter().find(is_beyond).filter(|_| !tls::is_on()) {
+    match addresses.iter().find(is_external).filter(|_| !tls::is_enabled()) {
         Some(address) => Err(Error::Config(format!(
             "{address} can be reached from other machines: pass --certs (create certificates with `rutile cert`) or --insecure"
         ))),
@@ -53,6 +53,6 @@ pub fn of_server(args: &CommonArgs, addresses: &[&str]) -> Result<()> {
 /// # Errors
 ///
 /// Fails with `Config` if the certificate is unusable or lacks the admin role.
-pub fn of_operator(args: &ClusterArgs) -> Result<()> {
-    install(&args.certs, Role::Admin, "admin")
+pub fn init_admin_tls(args: &ClusterArgs) -> Result<()> {
+    install(&args.certs, CertRole::Admin, "admin")
 }

@@ -13,9 +13,9 @@ use crate::error::{Error, Result};
 use crate::signals::StopSignals;
 
 /// Interval between attempts.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between log messages.
-const SAY_AGAIN: Duration = Duration::from_secs(30);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Retries `attempt` until it succeeds. Returns `None` if a stop signal arrives first. Serves `/status` on
 /// `status` in the meantime.
@@ -30,38 +30,38 @@ pub async fn until<T, E: std::fmt::Display>(
     mut attempt: impl AsyncFnMut() -> std::result::Result<T, E>,
 ) -> Result<Option<T>> {
     let reason = Arc::new(Mutex::new(String::new()));
-    let answering = match status {
-        Some(listener) => Some(answer(listener, what.to_owned(), Arc::clone(&reason))?),
+    let status_task = match status {
+        Some(listener) => Some(serve_status(listener, what.to_owned(), Arc::clone(&reason))?),
         None => None,
     };
-    let mut said: Option<Instant> = None;
-    let trying = async {
+    let mut last_logged: Option<Instant> = None;
+    let retry = async {
         loop {
             let error = match attempt().await {
                 Ok(found) => return found,
                 Err(error) => error.to_string(),
             };
-            if said.is_none_or(|said| said.elapsed() > SAY_AGAIN) {
+            if last_logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL) {
                 tracing::warn!(reason = error, "waiting for {what}");
-                said = Some(Instant::now());
+                last_logged = Some(Instant::now());
             }
             *reason.lock() = error;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
     let found = tokio::select! {
-        found = trying => Some(found),
+        found = retry => Some(found),
         () = signals.wait() => None,
     };
-    if let Some(answering) = answering {
-        answering.abort();
-        let _ = answering.await;
+    if let Some(server_task) = status_task {
+        server_task.abort();
+        let _ = server_task.await;
     }
     Ok(found)
 }
 
 /// Serves `/status` on a duplicate of the listener. Its owner takes over once the dependencies are up.
-fn answer(
+fn serve_status(
     listener: &std::net::TcpListener,
     what: String,
     reason: Arc<Mutex<String>>,
@@ -79,5 +79,11 @@ fn answer(
         async { Json(body) }
     };
     let router = Router::new().route("/status", get(status));
-    Ok(tokio::spawn(rutile_net::serve(copy, router, rutile_net::Door::OPEN, std::future::pending(), drop)))
+    Ok(tokio::spawn(rutile_net::serve(
+        copy,
+        router,
+        rutile_net::AccessPolicy::OPEN,
+        std::future::pending(),
+        drop,
+    )))
 }

@@ -113,7 +113,7 @@ impl Config {
     #[must_use]
     pub fn memory_limit_bytes(&self) -> usize {
         match self.memory_quota_total_bytes {
-            0 => (rutile_expr::machine::memory_bytes() / 2).max(MEMORY_TOTAL_BYTES_MIN),
+            0 => (rutile_expr::system_memory::memory_bytes() / 2).max(MEMORY_TOTAL_BYTES_MIN),
             bytes => bytes,
         }
     }
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_are_valid_and_unknown_keys_are_named() {
+    fn defaults_are_valid_and_errors_name_the_key() {
         assert_eq!(Config::default().validate(), Ok(()));
         let error = toml::from_str::<Config>("adr = '127.0.0.1:1'").unwrap_err().to_string();
         assert!(error.contains("adr"), "{error}");

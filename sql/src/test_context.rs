@@ -14,8 +14,8 @@ use rutile_client::Timestamp;
 use rutile_client::Transport;
 use rutile_client::TransportError;
 use rutile_client::TxnMode;
-use rutile_expr::Budget;
 use rutile_expr::EvalContext;
+use rutile_expr::MemoryBudget;
 use rutile_expr::types::Collation;
 use rutile_expr::types::Datum;
 use rutile_expr::types::FieldType;
@@ -27,15 +27,15 @@ use rutile_catalog::model::DatabaseId;
 use rutile_catalog::model::DatabaseInfo;
 use rutile_catalog::model::InfoSchema;
 use rutile_catalog::model::TableInfo;
-use rutile_catalog::privilege::Access;
 use rutile_catalog::privilege::AccountName;
+use rutile_catalog::privilege::SecurityContext;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::Error;
 use rutile_error::Result;
 use rutile_planner::context::Effects;
 use rutile_planner::context::Environment;
-use rutile_planner::context::Process;
-use rutile_planner::context::Settings;
+use rutile_planner::context::ExecutionSettings;
+use rutile_planner::context::ProcessInfo;
 use rutile_planner::context::StatementContext;
 use rutile_planner::context::StatementTxn;
 use rutile_planner::context::VariableScope;
@@ -82,7 +82,7 @@ impl Environment for NoServer {
         Vec::new()
     }
 
-    fn processes(&self) -> Vec<Process> {
+    fn processes(&self) -> Vec<ProcessInfo> {
         Vec::new()
     }
 
@@ -90,19 +90,19 @@ impl Environment for NoServer {
         None
     }
 
-    fn remarks(&self) -> Vec<rutile_expr::context::Warning> {
+    fn previous_warnings(&self) -> Vec<rutile_expr::context::Warning> {
         Vec::new()
     }
 
-    fn access(&self) -> Arc<Access> {
-        Arc::new(Access::everything())
+    fn access(&self) -> Arc<SecurityContext> {
+        Arc::new(SecurityContext::unrestricted())
     }
 
     fn mandatory_roles(&self) -> Vec<AccountName> {
         Vec::new()
     }
 
-    fn client_is_gone(&self) -> bool {
+    fn is_client_disconnected(&self) -> bool {
         false
     }
 }
@@ -115,23 +115,23 @@ pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
         client: client.clone(),
         catalog: None,
         schema: Arc::new(InfoSchema::new(1, [(db, tables.to_vec())])),
-        lapses: 0,
+        lease_lapses: 0,
         database: Some("test".to_owned()),
         text: bytes::Bytes::new(),
         eval: Arc::new(EvalContext::default()),
         txn: StatementTxn::autocommit(client, TxnMode::Optimistic, false),
         environment: Arc::new(NoServer),
         memory: Arc::default(),
-        settings: Settings::default(),
+        settings: ExecutionSettings::default(),
         effects: Effects::default(),
         cancel: CancellationToken::new(),
         local_files: None,
-        temporary: TemporaryTables::new(&Client::new(Arc::new(NoCluster)), Budget::new(0)).1,
+        temporary: TemporaryTables::new(&Client::new(Arc::new(NoCluster)), MemoryBudget::new(0)).1,
         locks: None,
         statistics: Arc::default(),
-        earlier_statistics: Mutex::default(),
-        written: Mutex::default(),
-        used: OnceLock::new(),
+        statistics_override: Mutex::default(),
+        write_reservation: Mutex::default(),
+        metadata_locks: OnceLock::new(),
         rules: std::sync::OnceLock::new(),
     }
 }

@@ -45,23 +45,23 @@ impl From<mysql_async::Error> for Error {
 }
 
 /// One connection of a test file.
-pub struct Connection {
+pub struct SltConnection {
     address: (String, u16),
     conn: Option<Conn>,
     verbose_errors: bool,
 }
 
-impl Connection {
+impl SltConnection {
     /// Connects as root without a password.
     ///
     /// # Errors
     ///
     /// Fails if the server is unreachable or rejects the login.
-    pub async fn open(host: &str, port: u16, database: Option<&str>) -> Result<Connection, Error> {
+    pub async fn open(host: &str, port: u16, database: Option<&str>) -> Result<SltConnection, Error> {
         let address = (host.to_owned(), port);
         let conn = log_in(&address, "root", None, database).await?;
         let verbose_errors = std::env::var_os("SLT_VERBOSE").is_some();
-        Ok(Connection { address, conn: Some(conn), verbose_errors })
+        Ok(SltConnection { address, conn: Some(conn), verbose_errors })
     }
 
     fn conn(&mut self) -> &mut Conn {
@@ -115,13 +115,14 @@ fn kind(column: MysqlColumnType) -> DefaultColumnType {
 }
 
 #[async_trait::async_trait]
-impl AsyncDB for Connection {
+impl AsyncDB for SltConnection {
     type Error = Error;
     type ColumnType = DefaultColumnType;
 
     async fn run(&mut self, sql: &str) -> Result<DBOutput<DefaultColumnType>, Error> {
-        if let Some(who) = sql.strip_prefix("LOGIN ") {
-            let (user, password) = who.split_once(' ').map_or((who, None), |(user, rest)| (user, Some(rest)));
+        if let Some(credentials) = sql.strip_prefix("LOGIN ") {
+            let (user, password) =
+                credentials.split_once(' ').map_or((credentials, None), |(user, rest)| (user, Some(rest)));
             self.shutdown().await;
             self.conn = Some(log_in(&self.address, user, password, None).await?);
             return Ok(DBOutput::StatementComplete(0));
@@ -207,7 +208,7 @@ pub enum Mode {
 pub async fn run_file(host: &str, port: u16, file: &Path, mode: Mode) -> anyhow::Result<()> {
     let stem = file.file_stem().and_then(|s| s.to_str()).unwrap_or("case");
     let database = format!("slt_{stem}");
-    let mut admin = Connection::open(host, port, None).await?;
+    let mut admin = SltConnection::open(host, port, None).await?;
     for statement in
         [format!("DROP DATABASE IF EXISTS `{database}`"), format!("CREATE DATABASE `{database}`")]
     {
@@ -216,7 +217,7 @@ pub async fn run_file(host: &str, port: u16, file: &Path, mode: Mode) -> anyhow:
     let (host, db) = (host.to_string(), database.clone());
     let mut runner = sqllogictest::Runner::new(move || {
         let (host, db) = (host.clone(), db.clone());
-        async move { Connection::open(&host, port, Some(&db)).await }
+        async move { SltConnection::open(&host, port, Some(&db)).await }
     });
     let outcome = match mode {
         Mode::Check => runner.run_file_async(file).await.map_err(|e| anyhow::anyhow!("{e}")),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use rutile_slt::fuzz::{Server, garbled, partition};
+use rutile_slt::fuzz::{FuzzTarget, fuzz_mutations, partition};
 use rutile_slt::{Mode, cases_dir, files, run_file};
 use rutile_tests::process::Playground;
 
@@ -41,24 +41,24 @@ async fn cases_against_one_store() -> Result<()> {
 
 /// The rows for which a condition is true, false and NULL add up to the whole table.
 #[tokio::test]
-async fn conditions_split_tables_without_a_rest() -> Result<()> {
+async fn ternary_logic_partitions_cover_the_table() -> Result<()> {
     let mut db = Playground::start()?;
-    let server = Server::new("127.0.0.1", db.ports.sql);
+    let server = FuzzTarget::new("127.0.0.1", db.ports.sql);
     for seed in 1..=40 {
-        let wrong = partition(&server, seed).await?;
-        ensure!(wrong.is_none(), "{}", wrong.unwrap_or_default());
+        let mismatch = partition(&server, seed).await?;
+        ensure!(mismatch.is_none(), "{}", mismatch.unwrap_or_default());
     }
     db.stop()
 }
 
 /// The server responds to any malformed statement and keeps running.
 #[tokio::test]
-async fn garbled_statements_are_answered() -> Result<()> {
+async fn server_survives_mutated_statements() -> Result<()> {
     let mut db = Playground::start_configured("[sql]\nmemory_quota_total_bytes = 268435456\n")?;
-    let server = Server::new("127.0.0.1", db.ports.sql);
+    let server = FuzzTarget::new("127.0.0.1", db.ports.sql);
     let mut failed = vec![];
     for seed in 1..=40 {
-        failed.extend(garbled(&server, seed).await?);
+        failed.extend(fuzz_mutations(&server, seed).await?);
     }
     ensure!(failed.is_empty(), "{} statements:\n{}", failed.len(), failed.join("\n"));
     ensure!(!db.log().contains("panic"), "{}", db.log());

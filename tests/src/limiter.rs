@@ -50,7 +50,7 @@ static CHANGED: Condvar = Condvar::new();
 
 fn total_slots() -> usize {
     let cpus = std::thread::available_parallelism().map_or(2, usize::from).max(2);
-    crate::tools::setting("RUTILE_TEST_SLOTS", 4 * cpus as u64) as usize
+    crate::tools::env_number("RUTILE_TEST_SLOTS", 4 * cpus as u64) as usize
 }
 
 /// The right to run a test; released when dropped, on any thread.

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use crate::tools::skip;
 
 /// Host number of the test process, where the clients run.
-pub const CLIENTS: u8 = 254;
+pub const CLIENT_HOST: u8 = 254;
 
 /// The nftables ruleset: drops packets by source, by destination, or at random.
 const RULES: &str = "table ip fault {
@@ -54,7 +54,7 @@ impl Network {
             skip("network faults", "FAULT_NETWORK=0");
             return None;
         }
-        remove_left_over();
+        remove_stale_namespaces();
         let number = NETWORKS.fetch_add(1, Ordering::Relaxed);
         let pid = std::process::id();
         let used = ip("-4 addr").unwrap_or_default();
@@ -81,7 +81,7 @@ impl Network {
         ip(&format!("-n {hub} link set br0 up"))?;
         ip(&format!("link add {link} type veth peer name clients netns {hub}"))?;
         ip(&format!("-n {hub} link set clients master br0 up"))?;
-        ip(&format!("addr add {}/24 dev {link}", self.address(CLIENTS)))?;
+        ip(&format!("addr add {}/24 dev {link}", self.address(CLIENT_HOST)))?;
         ip(&format!("link set {link} up"))?;
         // Add a probe host to find out early whether nftables works.
         self.add_host(253)
@@ -114,7 +114,7 @@ impl Network {
     }
 
     /// Returns the command prefix that runs a program on a host without changing its process id.
-    pub fn enter(&self, host: u8) -> Vec<String> {
+    pub fn exec_prefix(&self, host: u8) -> Vec<String> {
         ["ip", "netns", "exec", &self.namespace(host)].map(str::to_owned).to_vec()
     }
 
@@ -123,31 +123,31 @@ impl Network {
     }
 
     /// Drops all packets from `from` to `to`.
-    pub fn cut(&self, from: u8, to: u8) {
-        let (at, set, other) = if to == CLIENTS { (from, "to", to) } else { (to, "from", from) };
+    pub fn block(&self, from: u8, to: u8) {
+        let (at, set, other) = if to == CLIENT_HOST { (from, "to", to) } else { (to, "from", from) };
         self.nft(at, &format!("add element ip fault {set} {{ {} }}", self.address(other))).unwrap();
     }
 
     /// Drops all packets between two hosts, in both directions.
-    pub fn cut_both(&self, a: u8, b: u8) {
-        self.cut(a, b);
-        self.cut(b, a);
+    pub fn partition(&self, a: u8, b: u8) {
+        self.block(a, b);
+        self.block(b, a);
     }
 
     /// Drops a percentage of the packets that arrive at a host.
-    pub fn lose(&self, at: u8, percent: u32) {
-        self.nft(at, &format!("add rule ip fault lossy numgen random mod 100 < {percent} drop")).unwrap();
+    pub fn drop_packets(&self, host: u8, percent: u32) {
+        self.nft(host, &format!("add rule ip fault lossy numgen random mod 100 < {percent} drop")).unwrap();
     }
 
     /// Delays a host's outgoing packets by `ms` with netem, or limits its bandwidth if the kernel lacks
     /// netem.
-    pub fn delay(&self, at: u8, ms: u32) -> &'static str {
-        let add = format!("-n {} qdisc replace dev eth0 root", self.namespace(at));
-        let words = |text: String| run("tc", &text.split(' ').collect::<Vec<_>>());
-        if words(format!("{add} netem delay {ms}ms {}ms", ms / 2)).is_ok() {
+    pub fn delay(&self, host: u8, ms: u32) -> &'static str {
+        let add = format!("-n {} qdisc replace dev eth0 root", self.namespace(host));
+        let tc = |text: String| run("tc", &text.split(' ').collect::<Vec<_>>());
+        if tc(format!("{add} netem delay {ms}ms {}ms", ms / 2)).is_ok() {
             return "delayed";
         }
-        words(format!("{add} tbf rate 400kbit burst 4kb latency {}ms", 4 * ms)).unwrap();
+        tc(format!("{add} tbf rate 400kbit burst 4kb latency {}ms", 4 * ms)).unwrap();
         "bandwidth limited"
     }
 
@@ -173,7 +173,7 @@ impl Drop for Network {
 }
 
 /// Removes namespaces left behind by killed test processes.
-fn remove_left_over() {
+fn remove_stale_namespaces() {
     for line in ip("netns list").unwrap_or_default().lines() {
         let name = line.split(' ').next().unwrap_or_default();
         let pid = name.strip_prefix("rutile-").and_then(|rest| rest.split('-').next());

@@ -11,9 +11,9 @@ use tokio::net::TcpSocket;
 /// allocation and use.
 const RANGE: Range<u32> = 10_000..32_000;
 /// Distance between the starting ports of different processes.
-const APART: u32 = 211;
+const PROCESS_STRIDE: u32 = 211;
 
-static CHOSEN: AtomicU32 = AtomicU32::new(0);
+static NEXT_OFFSET: AtomicU32 = AtomicU32::new(0);
 
 /// Returns loopback ports that are free now and that no other call in this process returns.
 ///
@@ -21,11 +21,11 @@ static CHOSEN: AtomicU32 = AtomicU32::new(0);
 ///
 /// Fails if the port range is exhausted.
 pub fn free<const N: usize>() -> Result<[u16; N]> {
-    let begin = std::process::id().wrapping_mul(APART);
+    let begin = std::process::id().wrapping_mul(PROCESS_STRIDE);
     let mut ports = [0; N];
     for port in &mut ports {
         *port = loop {
-            let chosen = CHOSEN.fetch_add(1, Ordering::Relaxed);
+            let chosen = NEXT_OFFSET.fetch_add(1, Ordering::Relaxed);
             ensure!(chosen < RANGE.end - RANGE.start, "no port is free for a test");
             let port = RANGE.start + begin.wrapping_add(chosen) % (RANGE.end - RANGE.start);
             let port = u16::try_from(port)?;

@@ -14,12 +14,12 @@ use nix::unistd::Pid;
 use crate::limiter::{Permit, Weight};
 use crate::{ports, wait};
 
-const POLL: Duration = Duration::from_millis(20);
-/// Finer than [`POLL`], because a playground's startup time is reported.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Finer than [`POLL_INTERVAL`], because a playground's startup time is reported.
 const PLAYGROUND_POLL: Duration = Duration::from_millis(5);
 
 /// A `rutile` process that can be killed and started again with the same arguments. It is killed when dropped.
-pub struct Process {
+pub struct ServerProcess {
     /// Process name, such as `kv-2`.
     pub name: String,
     /// The address of its service.
@@ -36,17 +36,17 @@ pub struct Process {
     /// The file that receives its standard output; by default the log.
     pub stdout: PathBuf,
     /// The file that sets its fsync delay in milliseconds; see [`slow_disk`](crate::slow_disk).
-    pub sync_ms: PathBuf,
+    pub sync_delay_file: PathBuf,
     log: PathBuf,
     child: Mutex<Option<Child>>,
 }
 
-impl Process {
+impl ServerProcess {
     /// Defines a process without starting it. Its log is `dir/name.log`.
     #[must_use]
-    pub fn new(dir: &Path, name: &str, address: SocketAddr, args: Vec<String>) -> Process {
+    pub fn new(dir: &Path, name: &str, address: SocketAddr, args: Vec<String>) -> ServerProcess {
         let log = dir.join(format!("{name}.log"));
-        Process {
+        ServerProcess {
             name: name.to_owned(),
             address,
             port: address.port(),
@@ -55,7 +55,7 @@ impl Process {
             launcher: Vec::new(),
             environment: Vec::new(),
             stdout: log.clone(),
-            sync_ms: dir.join(format!("{name}.sync-ms")),
+            sync_delay_file: dir.join(format!("{name}.sync-ms")),
             log,
             child: Mutex::default(),
         }
@@ -66,8 +66,8 @@ impl Process {
     /// # Errors
     ///
     /// Fails if it cannot be spawned, exits or is not ready in time.
-    pub fn start(dir: &Path, name: &str, port: u16, args: Vec<String>) -> Result<Process> {
-        let process = Process::new(dir, name, localhost(port), args);
+    pub fn start(dir: &Path, name: &str, port: u16, args: Vec<String>) -> Result<ServerProcess> {
+        let process = ServerProcess::new(dir, name, localhost(port), args);
         process.spawn()?;
         process.wait_ready()?;
         Ok(process)
@@ -103,13 +103,13 @@ impl Process {
     /// # Errors
     /// With its log, if it exits first or the wait times out.
     pub fn wait_ready(&self) -> Result<()> {
-        self.poll_ready(POLL)
+        self.poll_ready(POLL_INTERVAL)
     }
 
     fn poll_ready(&self, interval: Duration) -> Result<()> {
         let start = Instant::now();
         while TcpStream::connect(self.address).is_err() {
-            if let Some(exit) = self.ended() {
+            if let Some(exit) = self.unexpected_exit() {
                 self.kill();
                 bail!("{exit}:\n{}", self.log());
             }
@@ -171,12 +171,12 @@ impl Process {
     }
 
     /// Returns whether the process was started and has not been killed.
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.child().is_some()
     }
 
     /// Describes the exit of a process that the test neither killed nor stopped.
-    pub fn ended(&self) -> Option<String> {
+    pub fn unexpected_exit(&self) -> Option<String> {
         let status = self.child().as_mut()?.try_wait().unwrap()?;
         Some(format!("{} exited with {status}", self.name))
     }
@@ -188,13 +188,13 @@ impl Process {
     }
 
     /// The panics and errors in its log.
-    pub fn complaints(&self) -> Vec<String> {
+    pub fn error_log_lines(&self) -> Vec<String> {
         let bad = |line: &&str| line.contains("panicked at") || line.contains(" ERROR ");
         self.log().lines().filter(bad).map(|line| format!("{}: {line}", self.name)).collect()
     }
 }
 
-impl Drop for Process {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         self.kill();
     }
@@ -255,8 +255,8 @@ pub fn binary() -> Result<PathBuf> {
         return Ok(path.into());
     }
     let exe = std::env::current_exe()?;
-    let folder = exe.parent().and_then(Path::parent).context("test binary has no target directory")?;
-    let binary = folder.join("rutile");
+    let target_dir = exe.parent().and_then(Path::parent).context("test binary has no target directory")?;
+    let binary = target_dir.join("rutile");
     if !binary.exists() {
         bail!("{} is missing: run `cargo build --release --workspace` first", binary.display());
     }
@@ -268,7 +268,7 @@ pub struct Playground {
     pub ports: Ports,
     data_dir: PathBuf,
     // Fields are dropped in order: the process before its directory, and the permit last.
-    process: Process,
+    process: ServerProcess,
     temp: tempfile::TempDir,
     _permit: Permit,
 }
@@ -309,7 +309,7 @@ impl Playground {
         let (ports, data_dir) = (Ports::free()?, temp.path().join("data"));
         let command = words(&["playground", "--data-dir", &data_dir.display().to_string()]);
         let args = [command, ports.args(), words(args)].concat();
-        let process = Process::new(temp.path(), "playground", localhost(ports.sql), args);
+        let process = ServerProcess::new(temp.path(), "playground", localhost(ports.sql), args);
         let mut playground = Playground { ports, data_dir, process, temp, _permit: permit };
         playground.spawn()?;
         Ok(playground)
@@ -321,11 +321,11 @@ impl Playground {
     ///
     /// Fails if it exits or is not ready in time.
     pub fn spawn(&mut self) -> Result<Duration> {
-        assert!(!self.process.runs(), "the playground is already running");
-        let begun = Instant::now();
+        assert!(!self.process.is_running(), "the playground is already running");
+        let start = Instant::now();
         self.process.spawn()?;
         self.process.poll_ready(PLAYGROUND_POLL)?;
-        Ok(begun.elapsed())
+        Ok(start.elapsed())
     }
 
     /// Returns the process's output so far.
@@ -342,7 +342,7 @@ impl Playground {
     /// Returns the process id while it is running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
-        self.process.runs().then(|| self.process.pid())
+        self.process.is_running().then(|| self.process.pid())
     }
 
     /// Kills the process with SIGKILL to simulate a crash.
@@ -351,7 +351,7 @@ impl Playground {
     ///
     /// Fails if it is not running.
     pub fn kill(&mut self) -> Result<()> {
-        ensure!(self.process.runs(), "the playground is not running");
+        ensure!(self.process.is_running(), "the playground is not running");
         self.process.kill();
         Ok(())
     }
@@ -399,7 +399,7 @@ pub async fn connect(port: u16, database: &str) -> Result<mysql_async::Conn> {
 /// An additional SQL server in a playground's cluster. It is killed on drop.
 pub struct SqlServer {
     pub port: u16,
-    process: Process,
+    process: ServerProcess,
 }
 
 impl SqlServer {
@@ -412,7 +412,7 @@ impl SqlServer {
         let [port, status] = ports::free()?;
         let [addr, status, pd] = [port, status, cluster.ports.pd].map(|port| localhost(port).to_string());
         let args = words(&["sql", "--addr", &addr, "--status-addr", &status, "--pd", &pd]);
-        let process = Process::start(cluster.temp.path(), &format!("sql-{port}"), port, args)?;
+        let process = ServerProcess::start(cluster.temp.path(), &format!("sql-{port}"), port, args)?;
         Ok(SqlServer { port, process })
     }
 

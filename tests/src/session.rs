@@ -10,25 +10,25 @@ use mysql_async::{Conn, OptsBuilder, Params};
 const UNDETERMINED: u16 = 1105;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default statement timeout. It is longer than the server's own retries.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The way in which a statement failed.
 #[derive(Clone, Debug)]
-pub enum Failure {
+pub enum StatementFailure {
     /// The server rejected the statement, so it had no effect.
-    Refused(u16, String),
+    Rejected(u16, String),
     /// The outcome is unknown.
     Unknown(String),
     /// The statement was never sent.
     NotConnected(String),
 }
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for StatementFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Failure::Refused(code, text) => write!(f, "refused with {code}: {text}"),
-            Failure::Unknown(text) => write!(f, "unknown: {text}"),
-            Failure::NotConnected(text) => write!(f, "not connected: {text}"),
+            StatementFailure::Rejected(code, text) => write!(f, "refused with {code}: {text}"),
+            StatementFailure::Unknown(text) => write!(f, "unknown: {text}"),
+            StatementFailure::NotConnected(text) => write!(f, "not connected: {text}"),
         }
     }
 }
@@ -55,46 +55,53 @@ pub async fn connect(
 }
 
 /// A client that fails over to another server when its connection is lost.
-pub struct Session {
+pub struct FailoverClient {
     servers: Vec<SocketAddr>,
-    at: usize,
+    server_index: usize,
     password: Option<&'static str>,
     /// Statement timeout.
-    patience: Duration,
+    timeout: Duration,
     /// Statement that runs first on every new connection.
-    greeting: Option<&'static str>,
+    init_statement: Option<&'static str>,
     conn: Option<Conn>,
 }
 
-impl Session {
+impl FailoverClient {
     /// Creates a client for the database `test` that starts with the given server.
-    pub fn new(servers: &[SocketAddr], at: usize) -> Self {
+    pub fn new(servers: &[SocketAddr], server_index: usize) -> Self {
         let servers = servers.to_vec();
-        Session { servers, at, password: None, patience: PATIENCE, greeting: None, conn: None }
+        FailoverClient {
+            servers,
+            server_index,
+            password: None,
+            timeout: STATEMENT_TIMEOUT,
+            init_statement: None,
+            conn: None,
+        }
     }
 
     /// Sets the root password.
     pub fn with_password(self, password: &'static str) -> Self {
-        Session { password: Some(password), ..self }
+        FailoverClient { password: Some(password), ..self }
     }
 
     /// Sets the statement timeout.
-    pub fn with_patience(self, patience: Duration) -> Self {
-        Session { patience, ..self }
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        FailoverClient { timeout, ..self }
     }
 
     /// Sets a statement that runs first on every new connection.
-    pub fn with_greeting(self, statement: &'static str) -> Self {
-        Session { greeting: Some(statement), ..self }
+    pub fn with_init_statement(self, statement: &'static str) -> Self {
+        FailoverClient { init_statement: Some(statement), ..self }
     }
 
-    async fn connected(&mut self) -> Result<&mut Conn, Failure> {
+    async fn connected(&mut self) -> Result<&mut Conn, StatementFailure> {
         if self.conn.is_none() {
-            let server = self.servers[self.at % self.servers.len()];
+            let server = self.servers[self.server_index % self.servers.len()];
             let opened = async {
                 let mut conn = connect(server, self.password, "test").await?;
-                if let Some(greeting) = self.greeting {
-                    conn.query_drop(greeting).await.map_err(|e| e.to_string())?;
+                if let Some(statement) = self.init_statement {
+                    conn.query_drop(statement).await.map_err(|e| e.to_string())?;
                 }
                 Ok::<Conn, String>(conn)
             };
@@ -104,9 +111,9 @@ impl Session {
             {
                 Ok(conn) => self.conn = Some(conn),
                 Err(error) => {
-                    self.at += 1;
+                    self.server_index += 1;
                     tokio::time::sleep(Duration::from_millis(50)).await;
-                    return Err(Failure::NotConnected(format!("{server}: {error}")));
+                    return Err(StatementFailure::NotConnected(format!("{server}: {error}")));
                 }
             }
         }
@@ -123,26 +130,28 @@ impl Session {
         &mut self,
         statement: &str,
         params: impl Into<Params>,
-    ) -> Result<(Vec<T>, u64), Failure>
+    ) -> Result<(Vec<T>, u64), StatementFailure>
     where
         T: FromRow + Send + 'static,
     {
-        let (params, patience) = (params.into(), self.patience);
+        let (params, timeout) = (params.into(), self.timeout);
         let conn = self.connected().await?;
-        let asked = async {
+        let request = async {
             let rows: Vec<T> = conn.exec(statement, params).await?;
             Ok((rows, conn.affected_rows()))
         };
-        let failure = match tokio::time::timeout(patience, asked).await {
-            Ok(Ok(answer)) => return Ok(answer),
+        let failure = match tokio::time::timeout(timeout, request).await {
+            Ok(Ok(result)) => return Ok(result),
             Ok(Err(mysql_async::Error::Server(e))) if e.code == UNDETERMINED => {
-                return Err(Failure::Unknown(e.message));
+                return Err(StatementFailure::Unknown(e.message));
             }
-            Ok(Err(mysql_async::Error::Server(e))) => return Err(Failure::Refused(e.code, e.message)),
-            Ok(Err(error)) => Failure::Unknown(error.to_string()),
-            Err(_) => Failure::Unknown(format!("no answer within {patience:?}")),
+            Ok(Err(mysql_async::Error::Server(e))) => {
+                return Err(StatementFailure::Rejected(e.code, e.message));
+            }
+            Ok(Err(error)) => StatementFailure::Unknown(error.to_string()),
+            Err(_) => StatementFailure::Unknown(format!("no answer within {timeout:?}")),
         };
-        self.lose();
+        self.fail_over();
         Err(failure)
     }
 
@@ -151,24 +160,28 @@ impl Session {
     /// # Errors
     ///
     /// Fails if the statement is rejected, its outcome is unknown or no connection can be established.
-    pub async fn change(&mut self, statement: &str, params: impl Into<Params>) -> Result<u64, Failure> {
+    pub async fn change(
+        &mut self,
+        statement: &str,
+        params: impl Into<Params>,
+    ) -> Result<u64, StatementFailure> {
         self.run::<mysql_async::Row>(statement, params).await.map(|(_, affected)| affected)
     }
 
     /// Drops the connection. The next one goes to another server.
-    pub fn lose(&mut self) {
-        self.at += 1;
+    pub fn fail_over(&mut self) {
+        self.server_index += 1;
         self.conn = None;
     }
 
     /// Returns the index of the server that the client is connected to or tries next.
     pub fn server(&self) -> usize {
-        self.at % self.servers.len()
+        self.server_index % self.servers.len()
     }
 
     /// Drops the connection and selects the server for the next one.
-    pub fn go_to(&mut self, server: usize) {
-        self.at = server;
+    pub fn switch_to(&mut self, server: usize) {
+        self.server_index = server;
         self.conn = None;
     }
 }

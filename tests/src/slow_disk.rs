@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::tools::skip;
 
 /// Environment variable that holds the path of the delay file.
-pub const DELAY_FILE: &str = "SLOW_DISK_FILE";
+pub const DELAY_FILE_ENV: &str = "SLOW_DISK_FILE";
 
 const SOURCE: &str = r#"
 #define _GNU_SOURCE
@@ -39,7 +39,7 @@ int fdatasync(int fd) {
 "#;
 
 /// Compiles the library into `dir`. Prints a notice and returns `None` if compilation fails.
-pub fn library(dir: &Path) -> Option<PathBuf> {
+pub fn build_library(dir: &Path) -> Option<PathBuf> {
     let (source, library) = (dir.join("slow_disk.c"), dir.join("slow_disk.so"));
     std::fs::write(&source, SOURCE).unwrap();
     let compiled =

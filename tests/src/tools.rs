@@ -89,7 +89,7 @@ pub fn build_go(project: &str, target: &Path) -> Result<PathBuf> {
 }
 
 /// Reads a number from an environment variable.
-pub fn setting(name: &str, default: u64) -> u64 {
+pub fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name)
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }

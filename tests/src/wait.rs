@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 
 /// How long a condition may take to become true.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Poll interval of the fault tests, whose conditions query the whole cluster.
 const SLOW_POLL: Duration = Duration::from_millis(50);
 
@@ -20,16 +20,16 @@ const SLOW_POLL: Duration = Duration::from_millis(50);
 /// # Errors
 ///
 /// Fails on timeout, with `what` in the message.
-pub fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
     loop {
-        match holds() {
+        match condition() {
             Ok(true) => return Ok(()),
             Ok(false) => ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {what}"),
             Err(error) if start.elapsed() >= TIMEOUT => return Err(error.context(what.to_owned())),
             Err(_) => {}
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -41,7 +41,7 @@ pub async fn until_async(what: &str, mut holds: impl AsyncFnMut() -> Result<bool
     let start = Instant::now();
     while !holds().await? {
         ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -8,9 +8,9 @@ use rutile_error::{Error, Result};
 use rutile_proto::codec;
 use rutile_proto::ids::RegionId;
 
-use super::{Choices, Visit, table};
-use crate::servers::Entry;
-use crate::survey::{Map, Store};
+use super::{PageQuery, PageRequest, table};
+use crate::servers::ServerEntry;
+use crate::survey::{Store, Topology};
 use crate::{keys, units};
 
 const REGIONS_PER_PAGE: i32 = 100;
@@ -18,15 +18,15 @@ const REGIONS_PER_PAGE: i32 = 100;
 /// # Errors
 ///
 /// Fails if PD cannot be queried.
-pub async fn page(visit: &Visit) -> Result<Markup> {
+pub async fn page(visit: &PageRequest) -> Result<Markup> {
     let (client, schema) = (&visit.console.instance.client, visit.console.instance.catalog.snapshot());
     let from = match visit.choices.show.parse().ok().and_then(RegionId::if_set) {
         Some(last) => client.pd().region_by_id(last).await?.map(|last| last.region.end_key),
         None => None,
     };
     let (map, servers, regions) = tokio::join!(
-        Map::read(client),
-        Entry::all(&visit.console),
+        Topology::read(client),
+        ServerEntry::all(&visit.console),
         client.pd().scan_regions(from.unwrap_or_default(), Default::default(), REGIONS_PER_PAGE)
     );
     let (map, regions) = (map.map_err(Error::internal)?, regions?);
@@ -34,7 +34,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
         @for known in &regions {
             tr {
                 td { (known.region.id) }
-                td { (bound(&known.region.start_key, &schema)) }
+                td { (describe_start_key(&known.region.start_key, &schema)) }
                 td {
                     @for peer in &known.region.peers {
                         @let leads = known.leader.is_some_and(|leader| leader.id() == peer.id());
@@ -47,7 +47,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
     let next = regions
         .last()
         .filter(|last| !last.region.end_key.is_empty())
-        .map(|last| Choices { show: last.region.id.to_string(), ..Choices::default() });
+        .map(|last| PageQuery { show: last.region.id.to_string(), ..PageQuery::default() });
     Ok(html! {
         .grid {
             @for (machine, processes) in machines(&map, &servers) {
@@ -55,14 +55,14 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
             }
         }
         h2 { "Running operators" }
-        (table("Operators", &["Operator"], &html! { @for one in &map.moves { tr { td { (one) } } } }, "No operators are running."))
+        (table("Operators", &["Operator"], &html! { @for one in &map.operators { tr { td { (one) } } } }, "No operators are running."))
         h2 { "Regions" }
         (table("Regions", &["Region", "Start key", "Replicas"], &rows, "None yet."))
         @if let Some(next) = next { p { a href=(next.link("/cluster")) { "More regions" } } }
     })
 }
 
-fn machines<'a>(map: &'a Map, servers: &'a [Entry]) -> BTreeMap<&'a str, Vec<Markup>> {
+fn machines<'a>(map: &'a Topology, servers: &'a [ServerEntry]) -> BTreeMap<&'a str, Vec<Markup>> {
     let mut machines: BTreeMap<&str, Vec<Markup>> = BTreeMap::new();
     let mut add = |address: &'a str, name: String, state: Markup| {
         let (machine, port) = address.rsplit_once(':').unwrap_or(("not seen yet", ""));
@@ -99,7 +99,7 @@ fn machines<'a>(map: &'a Map, servers: &'a [Entry]) -> BTreeMap<&'a str, Vec<Mar
     machines
 }
 
-fn bound(pd_key: &[u8], schema: &InfoSchema) -> String {
+fn describe_start_key(pd_key: &[u8], schema: &InfoSchema) -> String {
     let key = codec::decode_bytes_exact(pd_key).unwrap_or_default();
     // A bare table prefix is attributed to the table's rows.
     let (owner, row) = (keys::split(&[&key[..], b"_r"].concat()).0, keys::row_number(&key, schema));

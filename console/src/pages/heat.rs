@@ -4,19 +4,19 @@ use maud::{Markup, html};
 use rutile_client::Feature;
 use rutile_error::Result;
 
-use super::Visit;
+use super::PageRequest;
 use crate::heat;
 use crate::history::SLOTS;
 use crate::key_samples::Spot;
 use crate::{charts, keys, units};
 
 /// A key with at least this share of its table's accesses is labeled.
-const HOT: f64 = 0.1;
+const HOT_KEY_SHARE_MIN: f64 = 0.1;
 
 /// # Errors
 ///
 /// Fails if the history cannot be read.
-pub async fn page(visit: &Visit) -> Result<Markup> {
+pub async fn page(visit: &PageRequest) -> Result<Markup> {
     let ((period, samples), instance) = (visit.history().await?, &visit.console.instance);
     let (shown, weight): (&str, fn(&Spot) -> u64) = match visit.choices.show.as_str() {
         "reads" => ("reads", |spot| spot.1),
@@ -31,7 +31,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
             (visit.switch("Access type", &["both", "reads", "writes"], shown, |choices| &mut choices.show))
             span.quiet { "0 " span.scale {} " " (units::count(top)) " keys per second" }
         }
-        @if !instance.client.has(Feature::KeySamples) {
+        @if !instance.client.supports(Feature::KeySamples) {
             p.quiet { "These stores do not report key access samples." }
         } @else if strips.is_empty() {
             p.quiet { "No table was accessed in this period. The map is updated every ten seconds." }
@@ -41,7 +41,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
                     @let (name, (key, part)) = (keys::name(strip.owner, &schema), &strip.hottest);
                     p {
                         b { (name) }
-                        @if *part >= HOT {
+                        @if *part >= HOT_KEY_SHARE_MIN {
                             br;
                             span.quiet { ((part * 100.0).round()) " % at " (keys::row_number(key, &schema).unwrap_or_else(|| "one key".to_owned())) }
                         }

@@ -2,12 +2,12 @@
 
 use maud::{Markup, html};
 use rutile_catalog::meta;
-use rutile_catalog::meta::task::Task;
+use rutile_catalog::meta::task::BackgroundTask;
 use rutile_catalog::model::job::JobState;
 use rutile_error::Result;
-use rutile_sql::backup::log::Log;
+use rutile_sql::backup::log::LogBackup;
 
-use super::{Visit, table};
+use super::{PageRequest, table};
 use crate::units;
 
 const SHOWN_MAX: usize = 30;
@@ -35,24 +35,24 @@ fn row(
 /// # Errors
 ///
 /// Fails if the jobs cannot be read from the cluster.
-pub async fn page(visit: &Visit) -> Result<Markup> {
+pub async fn page(visit: &PageRequest) -> Result<Markup> {
     let client = &visit.console.instance.client;
     let snapshot = client.snapshot(client.timestamp().await?);
     let (mut jobs, tasks, logs) =
-        tokio::try_join!(meta::jobs(&snapshot), Task::list(client), Log::list(client))?;
-    jobs.sort_by_key(|job| job.state.is_over());
+        tokio::try_join!(meta::jobs(&snapshot), BackgroundTask::list(client), LogBackup::list(client))?;
+    jobs.sort_by_key(|job| job.state.is_finished());
     let mut changes = html! {};
     for job in jobs.iter().take(SHOWN_MAX) {
-        let progress = if job.state.is_over() { None } else { meta::progress(&snapshot, job.id).await? };
+        let progress = if job.state.is_finished() { None } else { meta::progress(&snapshot, job.id).await? };
         let (advance, state) = (
-            job.advance(progress.as_ref()),
-            if job.state == JobState::Done { Task::DONE } else { job.state.name() },
+            job.progress_report(progress.as_ref()),
+            if job.state == JobState::Done { BackgroundTask::DONE } else { job.state.name() },
         );
         let subject = format!("{}.{}", job.database, job.table);
         changes.0 += &row(
             [&job.kind, subject.trim_end_matches('.'), state],
             advance.percent,
-            advance.left,
+            advance.remaining_s,
             job.created_ms as u64,
         )
         .0;

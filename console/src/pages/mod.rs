@@ -20,12 +20,12 @@ use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use maud::{DOCTYPE, Markup, html};
 use rutile_error::Result;
-use rutile_net::Caller;
+use rutile_net::RemoteAddr;
 use serde::Deserialize;
 
 use crate::Console;
-use crate::history::{PERIODS, Period, Sample};
-use crate::login::{self, Visitor};
+use crate::history::{HistorySample, PERIODS, Period};
+use crate::login::{self, ConsoleUser};
 
 const PAGES: [(&str, &str); 6] = [
     ("/", "Overview"),
@@ -37,20 +37,20 @@ const PAGES: [(&str, &str); 6] = [
 ];
 const TIMEOUT: Duration = Duration::from_secs(10);
 const FORM_BYTES_MAX: usize = 1024;
-const POLICY: &str =
+const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'self'; img-src data:; form-action 'self'; frame-ancestors 'none'";
 
 pub fn router(console: Arc<Console>) -> Router {
     Router::new()
-        .route("/", get(async |visit: Visit| visit.page(overview::page(&visit)).await))
-        .route("/cluster", get(async |visit: Visit| visit.page(cluster::page(&visit)).await))
-        .route("/heat", get(async |visit: Visit| visit.page(heat::page(&visit)).await))
-        .route("/statements", get(async |visit: Visit| visit.page(statements::page(&visit)).await))
+        .route("/", get(async |visit: PageRequest| visit.page(overview::page(&visit)).await))
+        .route("/cluster", get(async |visit: PageRequest| visit.page(cluster::page(&visit)).await))
+        .route("/heat", get(async |visit: PageRequest| visit.page(heat::page(&visit)).await))
+        .route("/statements", get(async |visit: PageRequest| visit.page(statements::page(&visit)).await))
         .route(
             "/sessions",
-            get(async |visit: Visit| visit.page(sessions::page(&visit)).await).post(sessions::end),
+            get(async |visit: PageRequest| visit.page(sessions::page(&visit)).await).post(sessions::kill),
         )
-        .route("/jobs", get(async |visit: Visit| visit.page(jobs::page(&visit)).await))
+        .route("/jobs", get(async |visit: PageRequest| visit.page(jobs::page(&visit)).await))
         .route("/login", get(async || login_page(None)).post(log_in))
         .route("/logout", post(async |State(console): State<Arc<Console>>| with_session(&console, "")))
         .route("/style.css", get(async || ([(header::CONTENT_TYPE, "text/css")], include_str!("style.css"))))
@@ -67,18 +67,21 @@ fn site(uri: &Uri, headers: &HeaderMap) -> Option<Authority> {
 /// Middleware that rejects cross-site form posts (CSRF) and forbids framing and caching.
 async fn guard(request: Request, next: Next) -> Response {
     let headers = request.headers();
-    let told = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let is_own = match told("sec-fetch-site") {
+    let header_value = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let is_same_origin = match header_value("sec-fetch-site") {
         Some(from) => from == "same-origin",
-        None => told("origin").is_none_or(|origin| {
-            site(request.uri(), request.headers()).is_some_and(|site| site == rutile_net::bare(origin))
+        None => header_value("origin").is_none_or(|origin| {
+            site(request.uri(), request.headers())
+                .is_some_and(|site| site == rutile_net::strip_scheme(origin))
         }),
     };
-    if request.method() == Method::POST && !is_own {
+    if request.method() == Method::POST && !is_same_origin {
         return (StatusCode::FORBIDDEN, "cross-site form submission rejected").into_response();
     }
     let mut response = next.run(request).await;
-    response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
@@ -86,13 +89,13 @@ async fn guard(request: Request, next: Next) -> Response {
 /// Query string parameters of a page.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
-struct Choices {
+struct PageQuery {
     period: String,
     show: String,
     live: String,
 }
 
-impl Choices {
+impl PageQuery {
     fn link(&self, path: &str) -> String {
         let given = [("period", &self.period), ("show", &self.show), ("live", &self.live)]
             .into_iter()
@@ -103,29 +106,30 @@ impl Choices {
 }
 
 /// A page request from an authenticated user.
-struct Visit {
+struct PageRequest {
     console: Arc<Console>,
-    visitor: Visitor,
+    visitor: ConsoleUser,
     path: String,
-    choices: Choices,
+    choices: PageQuery,
 }
 
-impl FromRequestParts<Arc<Console>> for Visit {
+impl FromRequestParts<Arc<Console>> for PageRequest {
     type Rejection = Redirect;
 
-    async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<Visit, Redirect> {
+    async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<PageRequest, Redirect> {
         let caller = parts.extensions.get().copied().ok_or_else(|| Redirect::to("/login"))?;
-        let visitor =
-            login::visitor(console, caller, &parts.headers).await.ok_or_else(|| Redirect::to("/login"))?;
+        let visitor = login::authenticate(console, caller, &parts.headers)
+            .await
+            .ok_or_else(|| Redirect::to("/login"))?;
         let choices = Query::try_from_uri(&parts.uri).unwrap_or_default().0;
-        Ok(Visit { console: Arc::clone(console), visitor, path: parts.uri.path().to_owned(), choices })
+        Ok(PageRequest { console: Arc::clone(console), visitor, path: parts.uri.path().to_owned(), choices })
     }
 }
 
-impl Visit {
+impl PageRequest {
     /// Returns the history of the selected period. The default is 3 hours, or 15 minutes if there is no older
     /// data yet.
-    async fn history(&self) -> Result<(Period, Vec<Sample>)> {
+    async fn history(&self) -> Result<(Period, Vec<HistorySample>)> {
         let (client, [minutes, hours, ..]) = (&self.console.instance.client, PERIODS);
         let chosen = PERIODS.into_iter().find(|period| period.name == self.choices.period);
         let samples = chosen.unwrap_or(hours).read(client).await?;
@@ -142,7 +146,7 @@ impl Visit {
         label: &str,
         names: &[&str],
         current: &str,
-        choice: fn(&mut Choices) -> &mut String,
+        choice: fn(&mut PageQuery) -> &mut String,
     ) -> Markup {
         let link = |name: &str| {
             let mut choices = self.choices.clone();
@@ -168,7 +172,7 @@ impl Visit {
         let status = if content.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let title = PAGES.iter().find(|(path, _)| *path == self.path).map_or("", |(_, title)| title);
         let is_live = !self.choices.live.is_empty();
-        let other = Choices { live: if is_live { "" } else { "on" }.to_owned(), ..self.choices.clone() };
+        let other = PageQuery { live: if is_live { "" } else { "on" }.to_owned(), ..self.choices.clone() };
         let body = html! {
             a.skip href="#main" { "Skip to content" }
             header {
@@ -247,7 +251,7 @@ struct Credentials {
 
 async fn log_in(
     State(console): State<Arc<Console>>,
-    Extension(caller): Extension<Caller>,
+    Extension(caller): Extension<RemoteAddr>,
     uri: Uri,
     headers: HeaderMap,
     Form(given): Form<Credentials>,

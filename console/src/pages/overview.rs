@@ -3,13 +3,13 @@
 use maud::{Markup, html};
 use rutile_error::Result;
 
-use super::Visit;
-use crate::findings::{self, Level};
-use crate::history::Sample;
-use crate::timeout::briefly;
+use super::PageRequest;
+use crate::findings::{self, Severity};
+use crate::history::HistorySample;
+use crate::timeout::with_timeout;
 use crate::{charts, units};
 
-const CHARTS: [(&str, fn(&Sample) -> Option<f64>, fn(f64) -> String); 6] = [
+const CHARTS: [(&str, fn(&HistorySample) -> Option<f64>, fn(f64) -> String); 6] = [
     ("Statements per second", |sample| Some(sample.per_second(sample.all.count)), units::count),
     ("Latency, median", |sample| sample.quantile(0.5), units::seconds),
     ("Latency, 99th percentile", |sample| sample.quantile(0.99), units::seconds),
@@ -22,14 +22,14 @@ const FINDINGS_MAX: usize = 30;
 /// # Errors
 ///
 /// Currently never fails: errors are shown as findings.
-pub async fn page(visit: &Visit) -> Result<Markup> {
+pub async fn page(visit: &PageRequest) -> Result<Markup> {
     // Show the findings even if the history cannot be read.
-    let (survey, history) = tokio::join!(visit.console.recent_survey(), briefly(visit.history()));
-    let (found, stores) = (findings::of(&survey), &survey.map.stores);
+    let (survey, history) = tokio::join!(visit.console.recent_survey(), with_timeout(visit.history()));
+    let (found, stores) = (findings::check(&survey), &survey.topology.stores);
     let (class, verdict) = match found.first().map(|worst| worst.level) {
         None => ("well", "Healthy"),
-        Some(Level::Warning) => ("warning", "Needs attention"),
-        Some(Level::Problem) => ("problem", "Unhealthy"),
+        Some(Severity::Warning) => ("warning", "Needs attention"),
+        Some(Severity::Problem) => ("problem", "Unhealthy"),
     };
     let up = stores.iter().filter(|store| store.store.state_name == "Up").count();
     let free_bytes: u64 = stores.iter().map(|store| store.status.available_bytes).sum();
@@ -38,9 +38,9 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
             h2 { (verdict) }
             p {
                 "Stores up: " (up) " of " (stores.len())
-                @if let Some(regions) = survey.map.cluster.regions { " · " (regions) " regions · " (units::bytes(free_bytes as f64)) " free" }
+                @if let Some(regions) = survey.topology.cluster.regions { " · " (regions) " regions · " (units::bytes(free_bytes as f64)) " free" }
             }
-            @for finding in found.iter().take(FINDINGS_MAX) { p { b { (finding.what) } br; (finding.advice) } }
+            @for finding in found.iter().take(FINDINGS_MAX) { p { b { (finding.message) } br; (finding.advice) } }
         }
         @if let Ok((period, samples)) = &history {
             .bar { (visit.periods(*period)) span.quiet { "All SQL servers; times in UTC." } }

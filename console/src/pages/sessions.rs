@@ -10,15 +10,15 @@ use rutile_net::Dial;
 use rutile_proto::kvrpcpb::{GetLockWaitInfoRequest, WaitForEntry};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 
-use super::{Visit, table};
+use super::{PageRequest, table};
 use crate::keys;
-use crate::servers::{End, Entry, Session};
-use crate::timeout::briefly;
+use crate::servers::{ActiveSession, KillRequest, ServerEntry};
+use crate::timeout::with_timeout;
 
-const ENDING: &str = "SUPER or CONNECTION_ADMIN";
+const KILL_PRIVILEGES: &str = "SUPER or CONNECTION_ADMIN";
 const SHOWN_MAX: usize = 100;
 
-async fn waits_at(address: String) -> Result<Vec<WaitForEntry>, axum::BoxError> {
+async fn lock_waits(address: String) -> Result<Vec<WaitForEntry>, axum::BoxError> {
     let mut store = TikvClient::new(rutile_net::endpoint(&address)?.dial_lazy());
     Ok(store.get_lock_wait_info(GetLockWaitInfoRequest::default()).await?.into_inner().entries)
 }
@@ -26,14 +26,16 @@ async fn waits_at(address: String) -> Result<Vec<WaitForEntry>, axum::BoxError> 
 /// # Errors
 ///
 /// Currently never fails: stores and servers that do not respond are skipped.
-pub async fn page(visit: &Visit) -> Result<Markup> {
-    let (instance, may_end) = (&visit.console.instance, visit.visitor.access.check_server(ENDING).is_ok());
-    let stores = briefly(instance.client.pd().all_stores()).await.unwrap_or_default();
-    let asked: Vec<_> = stores.into_iter().map(|store| briefly(waits_at(store.address))).collect();
-    let (servers, waits) = tokio::join!(Entry::all(&visit.console), futures::future::join_all(asked));
+pub async fn page(visit: &PageRequest) -> Result<Markup> {
+    let (instance, may_end) =
+        (&visit.console.instance, visit.visitor.access.check_server(KILL_PRIVILEGES).is_ok());
+    let stores = with_timeout(instance.client.pd().all_stores()).await.unwrap_or_default();
+    let requests: Vec<_> = stores.into_iter().map(|store| with_timeout(lock_waits(store.address))).collect();
+    let (servers, waits) =
+        tokio::join!(ServerEntry::all(&visit.console), futures::future::join_all(requests));
     let (waits, schema): (Vec<WaitForEntry>, _) =
         (waits.into_iter().flatten().flatten().collect(), instance.catalog.snapshot());
-    let mut all: Vec<(&Entry, &Session)> = servers
+    let mut all: Vec<(&ServerEntry, &ActiveSession)> = servers
         .iter()
         .flat_map(|server| server.sessions.iter().map(move |session| (server, session)))
         .collect();
@@ -41,7 +43,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
     let rows = html! {
         @for (server, session) in all.iter().take(SHOWN_MAX) {
             tr id={ (server.id) "-" (session.id) } {
-                td { b { (session.id) } " at " (server.address) br; span.quiet { (session.who) } }
+                td { b { (session.id) } " at " (server.address) br; span.quiet { (session.user_host) } }
                 td { (session.seconds) }
                 td {
                     @if let Some(statement) = &session.statement { code { (statement) } br; span.quiet { (session.state) } }
@@ -70,7 +72,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
     })
 }
 
-fn buttons(server: &Entry, session: &Session) -> Markup {
+fn buttons(server: &ServerEntry, session: &ActiveSession) -> Markup {
     html! {
         form method="post" action="/sessions" {
             input type="hidden" name="server" value=(server.id);
@@ -82,11 +84,11 @@ fn buttons(server: &Entry, session: &Session) -> Markup {
 }
 
 /// Handles a kill request and writes it to the audit log.
-pub async fn end(visit: Visit, Form(end): Form<End>) -> Response {
+pub async fn kill(visit: PageRequest, Form(end): Form<KillRequest>) -> Response {
     let (instance, visitor) = (&visit.console.instance, &visit.visitor);
     let done = async {
-        visitor.access.check_server(ENDING)?;
-        end.ask(instance).await
+        visitor.access.check_server(KILL_PRIVILEGES)?;
+        end.submit(instance).await
     }
     .await;
     let (error, statement) =

@@ -7,8 +7,8 @@ use rutile_catalog::meta;
 use rutile_error::Result;
 use rutile_monitor::statements::PlanSample;
 
-use super::Visit;
-use crate::history::{Cost, costliest};
+use super::PageRequest;
+use crate::history::{StatementTotals, costliest};
 use crate::recorder::Description;
 use crate::units;
 
@@ -17,9 +17,9 @@ const SHOWN_MAX: usize = 25;
 /// # Errors
 ///
 /// Fails if the history cannot be read.
-pub async fn page(visit: &Visit) -> Result<Markup> {
+pub async fn page(visit: &PageRequest) -> Result<Markup> {
     let ((period, samples), client) = (visit.history().await?, &visit.console.instance.client);
-    let mut costs: BTreeMap<u64, Cost> = BTreeMap::new();
+    let mut costs: BTreeMap<u64, StatementTotals> = BTreeMap::new();
     samples
         .iter()
         .flat_map(|sample| &sample.statements)

@@ -65,7 +65,7 @@ impl Backoff {
 
     /// Sets the remaining budget to the time left until `deadline`, so that time spent in attempts also
     /// counts.
-    pub fn end_at(&mut self, deadline: std::time::Instant) {
+    pub fn set_deadline(&mut self, deadline: std::time::Instant) {
         self.budget_ms_left =
             deadline.saturating_duration_since(std::time::Instant::now()).as_millis() as u64;
     }
@@ -83,11 +83,11 @@ impl Backoff {
             return None;
         }
         let attempt = &mut self.attempts[kind as usize];
-        let (first, longest) = kind.bounds_ms();
-        let ceiling = if first == 0 {
-            if *attempt == 0 { 0 } else { (1u64 << (*attempt).min(20)).min(longest) }
+        let (initial, max_delay) = kind.bounds_ms();
+        let ceiling = if initial == 0 {
+            if *attempt == 0 { 0 } else { (1u64 << (*attempt).min(20)).min(max_delay) }
         } else {
-            first.saturating_mul(1 << (*attempt).min(20)).min(longest)
+            initial.saturating_mul(1 << (*attempt).min(20)).min(max_delay)
         };
         *attempt += 1;
         let jittered = if ceiling < 2 { ceiling } else { rand::rng().random_range(ceiling / 2..=ceiling) };
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_their_bound_and_end_with_the_budget() {
+    fn delays_are_capped_and_sum_to_the_budget() {
         let mut backoff = Backoff::new(5_000);
         let delays: Vec<u64> =
             std::iter::from_fn(|| backoff.next_delay_ms(BackoffKind::RegionMiss, 0)).collect();
@@ -135,14 +135,14 @@ mod tests {
     }
 
     #[test]
-    fn the_first_change_of_leader_is_free() {
+    fn first_leader_update_has_no_delay() {
         let mut backoff = Backoff::new(100);
         assert_eq!(backoff.next_delay_ms(BackoffKind::UpdateLeader, 0), Some(0));
         assert_ne!(backoff.next_delay_ms(BackoffKind::UpdateLeader, 0), Some(0));
     }
 
     #[test]
-    fn hints_are_kept_within_the_budget() {
+    fn hints_are_capped_by_the_budget() {
         let mut backoff = Backoff::new(100);
         assert_eq!(backoff.next_delay_ms(BackoffKind::ServerBusy, 90), Some(90));
         assert_eq!(backoff.next_delay_ms(BackoffKind::ServerBusy, 90), Some(10));

@@ -32,7 +32,7 @@ const REQUESTS_PER_MESSAGE_MAX: usize = 128;
 /// Size at which a message accepts no more requests.
 const MESSAGE_SIZE_BYTES_MAX: usize = 4 << 20;
 /// Message size above which the stream is retired.
-const KEPT_BUFFER_BYTES_MAX: usize = 16 << 20;
+const RETAINED_BUFFER_BYTES_MAX: usize = 16 << 20;
 /// Capacity of the request queue. Callers wait when it is full.
 const QUEUE_MAX: usize = 1024;
 /// Maximum number of messages queued on the connection but not yet written.
@@ -42,30 +42,30 @@ type Waiter = oneshot::Sender<Result<ResponseCmd, TransportError>>;
 
 /// The pending requests and the health of the stream.
 #[derive(Default)]
-struct Waiting {
+struct StreamState {
     by_id: HashMap<u64, Waiter>,
     /// The error that broke the stream, if any.
     broken: Option<String>,
     /// Whether the stream has carried a very large message and should be replaced.
-    worn: bool,
+    retired: bool,
 }
 
 /// An open stream. In-flight requests complete even if it is dropped.
 pub(crate) struct BatchStream {
     queue: mpsc::Sender<(u64, RequestCmd)>,
-    waiting: Arc<Mutex<Waiting>>,
+    state: Arc<Mutex<StreamState>>,
     next_id: AtomicU64,
 }
 
 /// Removes a request from the pending map when its caller finishes or is cancelled.
-struct Forget<'a> {
+struct PendingGuard<'a> {
     stream: &'a BatchStream,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        self.stream.waiting.lock().by_id.remove(&self.id);
+        self.stream.state.lock().by_id.remove(&self.id);
     }
 }
 
@@ -74,20 +74,20 @@ impl BatchStream {
     pub fn open(client: TikvClient<Channel>) -> Self {
         let (queue, requests) = mpsc::channel(QUEUE_MAX);
         let (messages, outgoing) = mpsc::channel(MESSAGES_MAX);
-        let waiting = Arc::new(Mutex::new(Waiting::default()));
-        tokio::spawn(write_messages(requests, messages, Arc::clone(&waiting)));
-        tokio::spawn(read_answers(client, outgoing, Arc::clone(&waiting)));
-        BatchStream { queue, waiting, next_id: AtomicU64::new(1) }
+        let state = Arc::new(Mutex::new(StreamState::default()));
+        tokio::spawn(write_messages(requests, messages, Arc::clone(&state)));
+        tokio::spawn(read_responses(client, outgoing, Arc::clone(&state)));
+        BatchStream { queue, state, next_id: AtomicU64::new(1) }
     }
 
     /// Returns whether the stream is broken, so that no call can succeed.
     pub fn is_broken(&self) -> bool {
-        self.waiting.lock().broken.is_some()
+        self.state.lock().broken.is_some()
     }
 
     /// Returns whether the stream should be replaced to free its buffers.
-    pub fn is_worn(&self) -> bool {
-        self.waiting.lock().worn
+    pub fn is_retired(&self) -> bool {
+        self.state.lock().retired
     }
 
     /// Sends a request and waits for its response. Dropping the future does not cancel the request in the
@@ -96,21 +96,21 @@ impl BatchStream {
     /// # Errors
     ///
     /// Fails if the stream is broken or closed, or the timeout expires.
-    pub async fn call(&self, ask: RequestCmd, timeout: Duration) -> Result<ResponseCmd, TransportError> {
+    pub async fn call(&self, cmd: RequestCmd, timeout: Duration) -> Result<ResponseCmd, TransportError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let (waiter, answer) = oneshot::channel();
+        let (waiter, receiver) = oneshot::channel();
         {
-            let mut waiting = self.waiting.lock();
-            if let Some(reason) = &waiting.broken {
+            let mut state = self.state.lock();
+            if let Some(reason) = &state.broken {
                 return Err(TransportError::not_sent(reason.clone()));
             }
-            waiting.by_id.insert(id, waiter);
+            state.by_id.insert(id, waiter);
         }
-        let _forget = Forget { stream: self, id };
-        if self.queue.send((id, ask)).await.is_err() {
+        let _guard = PendingGuard { stream: self, id };
+        if self.queue.send((id, cmd)).await.is_err() {
             return Err(TransportError::not_sent("the stream to the store is closed"));
         }
-        match tokio::time::timeout(timeout, answer).await {
+        match tokio::time::timeout(timeout, receiver).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(TransportError::unknown("the stream to the store is closed")),
             Err(_) => Err(TransportError::unknown(format!("no response from the store within {timeout:?}"))),
@@ -122,14 +122,14 @@ impl BatchStream {
 async fn write_messages(
     mut requests: mpsc::Receiver<(u64, RequestCmd)>,
     messages: mpsc::Sender<BatchCommandsRequest>,
-    waiting: Arc<Mutex<Waiting>>,
+    state: Arc<Mutex<StreamState>>,
 ) {
     while let Some(first) = requests.recv().await {
         let mut message = BatchCommandsRequest::default();
         let mut size_bytes = 0;
         let mut next = Some(first);
-        while let Some((id, ask)) = next {
-            let request = Request { cmd: Some(ask) };
+        while let Some((id, cmd)) = next {
+            let request = Request { cmd: Some(cmd) };
             size_bytes += request.encoded_len();
             message.request_ids.push(id);
             message.requests.push(request);
@@ -137,16 +137,16 @@ async fn write_messages(
                 message.requests.len() >= REQUESTS_PER_MESSAGE_MAX || size_bytes >= MESSAGE_SIZE_BYTES_MAX;
             next = if full { None } else { requests.try_recv().ok() };
         }
-        if size_bytes > KEPT_BUFFER_BYTES_MAX {
-            waiting.lock().worn = true;
+        if size_bytes > RETAINED_BUFFER_BYTES_MAX {
+            state.lock().retired = true;
         }
         if let Err(unsent) = messages.send(message).await {
             // These requests never reached the connection.
-            let mut waiting = waiting.lock();
+            let mut state = state.lock();
             let reason =
-                waiting.broken.clone().unwrap_or_else(|| "the stream to the store is closed".to_owned());
+                state.broken.clone().unwrap_or_else(|| "the stream to the store is closed".to_owned());
             for id in unsent.0.request_ids {
-                if let Some(waiter) = waiting.by_id.remove(&id) {
+                if let Some(waiter) = state.by_id.remove(&id) {
                     let _ = waiter.send(Err(TransportError::not_sent(reason.clone())));
                 }
             }
@@ -155,38 +155,38 @@ async fn write_messages(
 }
 
 /// Delivers responses to their waiters until the stream ends, then fails all remaining waiters.
-async fn read_answers(
+async fn read_responses(
     mut client: TikvClient<Channel>,
     outgoing: mpsc::Receiver<BatchCommandsRequest>,
-    waiting: Arc<Mutex<Waiting>>,
+    state: Arc<Mutex<StreamState>>,
 ) {
     let reason = match client.batch_commands(ReceiverStream::new(outgoing)).await {
         Err(status) => format!("{:?}: {}", status.code(), status.message()),
-        Ok(answers) => {
-            let mut answers = answers.into_inner();
+        Ok(responses) => {
+            let mut responses = responses.into_inner();
             loop {
-                match answers.message().await {
-                    Ok(Some(message)) => hand_out(message, &waiting),
+                match responses.message().await {
+                    Ok(Some(message)) => deliver_responses(message, &state),
                     Ok(None) => break "the store closed the stream".to_owned(),
                     Err(status) => break format!("{:?}: {}", status.code(), status.message()),
                 }
             }
         }
     };
-    let mut waiting = waiting.lock();
-    for (_, waiter) in waiting.by_id.drain() {
+    let mut state = state.lock();
+    for (_, waiter) in state.by_id.drain() {
         let _ = waiter.send(Err(TransportError::unknown(reason.clone())));
     }
-    waiting.broken = Some(reason);
+    state.broken = Some(reason);
 }
 
-fn hand_out(message: BatchCommandsResponse, waiting: &Mutex<Waiting>) {
-    let large = message.encoded_len() > KEPT_BUFFER_BYTES_MAX;
-    let mut waiting = waiting.lock();
-    waiting.worn |= large;
+fn deliver_responses(message: BatchCommandsResponse, state: &Mutex<StreamState>) {
+    let large = message.encoded_len() > RETAINED_BUFFER_BYTES_MAX;
+    let mut state = state.lock();
+    state.retired |= large;
     for (id, response) in message.request_ids.into_iter().zip(message.responses) {
         // The caller has timed out or was cancelled.
-        let Some(waiter) = waiting.by_id.remove(&id) else { continue };
+        let Some(waiter) = state.by_id.remove(&id) else { continue };
         let _ =
             waiter.send(response.cmd.ok_or_else(|| TransportError::unknown("empty response from the store")));
     }

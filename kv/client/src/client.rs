@@ -18,7 +18,7 @@ use crate::grpc::GrpcTransport;
 use crate::pd_client::PdClient;
 use crate::raw::{RawClient, RawOptions};
 use crate::region_cache::Region;
-use crate::sender::{Cluster, Sent};
+use crate::sender::{ClusterHandle, SendOutcome};
 use crate::transport::{StoreRequest, StoreResponse, Transport};
 use crate::txn::{KeyRange, PrivateKeys, Snapshot, Transaction, TxnCore, TxnOptions, gc};
 
@@ -32,7 +32,7 @@ impl Client {
     /// Creates a client on top of a transport.
     #[must_use]
     pub fn new(transport: Arc<dyn Transport>) -> Self {
-        Client { core: Arc::new(TxnCore::new(Arc::new(Cluster::new(transport)))) }
+        Client { core: Arc::new(TxnCore::new(Arc::new(ClusterHandle::new(transport)))) }
     }
 
     /// Connects over gRPC, given PD addresses as `host:port`.
@@ -47,8 +47,8 @@ impl Client {
     /// Returns a client for the same cluster with its own connections, so that its requests never queue
     /// behind others.
     #[must_use]
-    pub fn apart(&self) -> Client {
-        self.core.cluster.transport().apart().map_or_else(|| self.clone(), Client::new)
+    pub fn with_dedicated_connections(&self) -> Client {
+        self.core.cluster.transport().with_dedicated_connections().map_or_else(|| self.clone(), Client::new)
     }
 
     /// Returns a client for the same cluster that stores the keys of `range` locally. See [`PrivateKeys`].
@@ -56,7 +56,7 @@ impl Client {
     pub fn with_private_range(&self, range: KeyRange) -> (Client, Arc<PrivateKeys>) {
         let private = Arc::new(PrivateKeys::new(range));
         let core = TxnCore {
-            results: Arc::clone(&self.core.results),
+            copr_cache: Arc::clone(&self.core.copr_cache),
             cluster: Arc::clone(&self.core.cluster),
             resolver: Arc::clone(&self.core.resolver),
             open: Arc::clone(&self.core.open),
@@ -84,11 +84,12 @@ impl Client {
     /// # Errors
     ///
     /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
-    pub async fn learn_release(&self) -> Result<Release> {
+    pub async fn refresh_release(&self) -> Result<Release> {
         let stores = self.pd().all_stores().await?;
         // TiKV's PD stores no cluster release, and the stores may be Rutile or TiKV.
-        let kept = Release::parse(&self.pd().members().await?.cluster_release);
-        let oldest = stores.iter().map(|store| Release::of_store(&store.version)).chain(kept).min();
+        let recorded = Release::parse(&self.pd().members().await?.cluster_release);
+        let oldest =
+            stores.iter().map(|store| Release::from_store_version(&store.version)).chain(recorded).min();
         let oldest = oldest.unwrap_or(Release::FOREIGN);
         *self.core.release.write() = oldest;
         Ok(oldest)
@@ -96,8 +97,8 @@ impl Client {
 
     /// Returns whether the whole cluster supports a feature, as of the last [`Client::refresh_release`].
     #[must_use]
-    pub fn has(&self, feature: Feature) -> bool {
-        self.core.has(feature)
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.core.supports(feature)
     }
 
     /// Takes the samples of keys accessed on a store since the previous call.
@@ -113,7 +114,7 @@ impl Client {
             .store(store, StoreRequest::TakeKeySamples(Default::default()))
             .await
         {
-            Ok(StoreResponse::TakeKeySamples(answer)) => Ok(answer.samples),
+            Ok(StoreResponse::TakeKeySamples(response)) => Ok(response.samples),
             Ok(_) => Err(Error::Protocol(format!("store {store} returned a mismatched response"))),
             Err(error) => Err(Error::Store { store, message: error.message }),
         }
@@ -148,8 +149,8 @@ impl Client {
     /// # Errors
     ///
     /// Fails if a region stays unavailable or a lock cannot be resolved.
-    pub async fn finish_transactions(&self, safe_point: Timestamp) -> Result<Timestamp> {
-        gc::finish_transactions(&self.core, safe_point).await
+    pub async fn resolve_locks_for_gc(&self, safe_point: Timestamp) -> Result<Timestamp> {
+        gc::resolve_locks_for_gc(&self.core, safe_point).await
     }
 
     /// Begins a transaction.
@@ -181,7 +182,10 @@ impl Client {
             let bound = match region.end_key() {
                 end if end.is_empty() => Bytes::new(),
                 end => codec::decode_bytes_exact(end).map(Bytes::from).map_err(|_| {
-                    Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id()))
+                    Error::Protocol(format!(
+                        "region {} has a boundary that is not an encoded key",
+                        region.id()
+                    ))
                 })?,
             };
             if bound.is_empty() || (!rest.end.is_empty() && rest.end <= bound) {
@@ -208,8 +212,8 @@ impl Client {
         backoff: &mut Backoff,
     ) -> Result<Option<coprocessor::Response>> {
         match self.core.cluster.send(region, request, |_| (), backoff).await? {
-            Sent::Answer(answer) => Ok(Some(answer)),
-            Sent::Relocate => Ok(None),
+            SendOutcome::Response(response) => Ok(Some(response)),
+            SendOutcome::Relocate => Ok(None),
         }
     }
 
@@ -222,11 +226,11 @@ impl Client {
     pub async fn values_since(&self, key: &[u8], since: Timestamp) -> Result<Vec<Bytes>> {
         let request = MvccGetByKeyRequest { key: Bytes::copy_from_slice(key), ..Default::default() };
         let mut backoff = Backoff::new(Backoff::READ_MS);
-        let answer = self.core.cluster.call(&txn_pd_key(key), &request, |_| (), &mut backoff).await?;
-        if !answer.error.is_empty() {
-            return Err(Error::Protocol(answer.error));
+        let response = self.core.cluster.call(&txn_pd_key(key), &request, |_| (), &mut backoff).await?;
+        if !response.error.is_empty() {
+            return Err(Error::Protocol(response.error));
         }
-        let MvccInfo { writes, values, .. } = answer.info.unwrap_or_default();
+        let MvccInfo { writes, values, .. } = response.info.unwrap_or_default();
         let puts = writes.into_iter().filter(|write| write.r#type() == Op::Put && write.commit_ts >= since.0);
         let value = |write: MvccWrite| {
             let long = values.iter().find(|value| value.start_ts == write.start_ts);
@@ -264,8 +268,8 @@ impl Client {
             let call =
                 self.core.cluster.transport().store(id, StoreRequest::UnsafeDestroyRange(request)).await;
             let message = match call {
-                Ok(StoreResponse::UnsafeDestroyRange(answer)) if answer.error.is_empty() => continue,
-                Ok(StoreResponse::UnsafeDestroyRange(answer)) => answer.error,
+                Ok(StoreResponse::UnsafeDestroyRange(response)) if response.error.is_empty() => continue,
+                Ok(StoreResponse::UnsafeDestroyRange(response)) => response.error,
                 Ok(_) => "mismatched response".to_owned(),
                 Err(error) => error.message,
             };

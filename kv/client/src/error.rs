@@ -137,7 +137,7 @@ pub enum Error {
     /// The transaction's [`CommitGate`](crate::CommitGate) rejected the commit timestamp; nothing was
     /// committed.
     #[error("the transaction came too late to be committed")]
-    CommitRefused,
+    CommitTsRejected,
     /// The transaction was already committed or rolled back, which is a bug in the caller.
     #[error("the transaction has ended")]
     TransactionEnded,

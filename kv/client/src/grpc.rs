@@ -13,7 +13,7 @@ use futures::stream::BoxStream;
 use futures::stream::FuturesUnordered;
 use futures::{TryFutureExt, TryStreamExt};
 use parking_lot::Mutex;
-use rutile_net::{Dial, bare, root_cause};
+use rutile_net::{Dial, root_cause, strip_scheme};
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::import_sst_client::ImportSstClient;
 use rutile_proto::import_sstpb::write_request::Chunk;
@@ -35,27 +35,27 @@ use crate::transport::{PdRequest, PdResponse, StoreRequest, StoreResponse, Trans
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between HTTP/2 keep-alive pings.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a ping response after which a connection is closed. It bounds how long requests hang on a
 /// partitioned store, and by then another store may be the leader.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 const PD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for a new cluster to elect its first PD leader.
-const ELECTION_MAX: Duration = Duration::from_secs(10);
+const FIRST_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for asking a PD member who the leader is.
 const PD_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 const MESSAGE_SIZE_BYTES_MAX: usize = 1 << 30;
 /// CPUs per connection to a store. One task drives each connection, so large machines need several, although
 /// more connections mean smaller batches.
-const CORES_PER_LANE: usize = 4;
-const LANES_MAX: usize = 8;
+const CPUS_PER_CONNECTION: usize = 4;
+const CONNECTIONS_PER_STORE_MAX: usize = 8;
 const TSO_QUEUE_MAX: usize = 1024;
 
 type TsoWaiter = oneshot::Sender<Result<Timestamp, TransportError>>;
 
 /// A connection to a store, and its BatchCommands stream.
-struct Store {
+struct StoreConnection {
     client: TikvClient<Channel>,
     imports: ImportSstClient<Channel>,
     stream: BatchStream,
@@ -67,9 +67,9 @@ pub struct GrpcTransport {
     endpoints: Mutex<Vec<String>>,
     leader: tokio::sync::Mutex<Option<PdClient<Channel>>>,
     /// Up to `pool_size` connections per store, used round-robin.
-    stores: DashMap<(StoreId, usize), Arc<Store>>,
-    lanes: usize,
-    turn: AtomicUsize,
+    stores: DashMap<(StoreId, usize), Arc<StoreConnection>>,
+    pool_size: usize,
+    next_slot: AtomicUsize,
     tso: Mutex<Option<mpsc::Sender<(u32, TsoWaiter)>>>,
 }
 
@@ -80,15 +80,15 @@ impl GrpcTransport {
     ///
     /// Returns `Error::Pd` if no member is reachable or the first election does not finish in time.
     pub async fn connect(endpoints: &[String]) -> Result<Arc<Self>> {
-        let deadline = tokio::time::Instant::now() + ELECTION_MAX;
-        let mut last = "no address given".to_owned();
+        let deadline = tokio::time::Instant::now() + FIRST_ELECTION_TIMEOUT;
+        let mut last_error = "no address given".to_owned();
         loop {
             let mut electing = false;
             for endpoint in endpoints {
                 let id = match members_of(endpoint).await {
                     Ok(members) => members.header.as_ref().map_or(0, |h| h.cluster_id),
                     Err(error) => {
-                        last = format!("{endpoint}: {}", error.message);
+                        last_error = format!("{endpoint}: {}", error.message);
                         continue;
                     }
                 };
@@ -96,11 +96,11 @@ impl GrpcTransport {
                     return Ok(Arc::new(GrpcTransport::unconnected(cluster_id, endpoints.to_vec())));
                 }
                 electing = true;
-                last = format!("{endpoint} responded without a cluster id");
+                last_error = format!("{endpoint} responded without a cluster id");
             }
             // A new cluster has no id until its first leader is elected.
             if !electing || tokio::time::Instant::now() > deadline {
-                return Err(Error::Pd(format!("cannot reach any of {}: {last}", endpoints.join(", "))));
+                return Err(Error::Pd(format!("cannot reach any of {}: {last_error}", endpoints.join(", "))));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -112,11 +112,11 @@ impl GrpcTransport {
             endpoints: Mutex::new(endpoints),
             leader: tokio::sync::Mutex::new(None),
             stores: DashMap::new(),
-            lanes: std::thread::available_parallelism()
+            pool_size: std::thread::available_parallelism()
                 .map_or(1, usize::from)
-                .div_ceil(CORES_PER_LANE)
-                .min(LANES_MAX),
-            turn: AtomicUsize::new(0),
+                .div_ceil(CPUS_PER_CONNECTION)
+                .min(CONNECTIONS_PER_STORE_MAX),
+            next_slot: AtomicUsize::new(0),
             tso: Mutex::new(None),
         }
     }
@@ -136,65 +136,66 @@ impl GrpcTransport {
     /// first reported leader that confirms its leadership.
     async fn find_leader(&self) -> Result<PdClient<Channel>, TransportError> {
         let endpoints = self.endpoints.lock().clone();
-        let mut last = TransportError::not_sent("no placement driver");
-        let mut answers: FuturesUnordered<_> = endpoints.iter().map(|e| members_of(e)).collect();
-        let mut asked: Vec<String> = Vec::new();
-        while let Some(answer) = answers.next().await {
-            let members = match answer {
+        let mut last_error = TransportError::not_sent("no placement driver");
+        let mut responses: FuturesUnordered<_> = endpoints.iter().map(|e| members_of(e)).collect();
+        let mut tried: Vec<String> = Vec::new();
+        while let Some(response) = responses.next().await {
+            let members = match response {
                 Ok(members) => members,
                 Err(error) => {
-                    last = error;
+                    last_error = error;
                     continue;
                 }
             };
             if members.header.as_ref().map(|h| h.cluster_id) != Some(self.cluster_id.get()) {
-                last = TransportError::not_sent("the placement driver belongs to another cluster");
+                last_error = TransportError::not_sent("the placement driver belongs to another cluster");
                 continue;
             }
-            self.learn_endpoints(&members);
+            self.add_endpoints(&members);
             let Some(url) = members.leader.and_then(|leader| leader.client_urls.into_iter().next()) else {
-                last = TransportError::not_sent("the placement driver has no leader");
+                last_error = TransportError::not_sent("the placement driver has no leader");
                 continue;
             };
-            if asked.contains(&url) {
+            if tried.contains(&url) {
                 continue;
             }
             match leader_at(&url).await {
                 Ok(client) => return Ok(client),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
-            asked.push(url);
+            tried.push(url);
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Adds newly discovered members. Configured endpoints are never removed, because they were reachable
     /// once.
-    fn learn_endpoints(&self, members: &pdpb::GetMembersResponse) {
+    fn add_endpoints(&self, members: &pdpb::GetMembersResponse) {
         let mut endpoints = self.endpoints.lock();
         for url in members.members.iter().flat_map(|member| &member.client_urls) {
-            if !endpoints.iter().any(|known| bare(known) == bare(url)) {
+            if !endpoints.iter().any(|known| strip_scheme(known) == strip_scheme(url)) {
                 endpoints.push(url.clone());
             }
         }
     }
 
-    async fn forget_leader(&self) {
+    async fn invalidate_leader(&self) {
         *self.leader.lock().await = None;
     }
 
     /// Returns a connection to a store, reconnecting if there is none or its stream is broken.
-    async fn connection(&self, store: StoreId) -> Result<Arc<Store>, TransportError> {
-        let lane = (store, self.turn.fetch_add(1, Ordering::Relaxed) % self.lanes);
-        let known = self.stores.get(&lane).map(|connection| Arc::clone(&connection));
-        if let Some(connection) = known.filter(|connection| !connection.stream.is_broken()) {
-            if !connection.stream.is_worn() {
+    async fn connection(&self, store: StoreId) -> Result<Arc<StoreConnection>, TransportError> {
+        let slot = (store, self.next_slot.fetch_add(1, Ordering::Relaxed) % self.pool_size);
+        let cached = self.stores.get(&slot).map(|connection| Arc::clone(&connection));
+        if let Some(connection) = cached.filter(|connection| !connection.stream.is_broken()) {
+            if !connection.stream.is_retired() {
                 return Ok(connection);
             }
             let client = connection.client.clone();
             let imports = connection.imports.clone();
-            let fresh = Arc::new(Store { stream: BatchStream::open(client.clone()), client, imports });
-            self.stores.insert(lane, Arc::clone(&fresh));
+            let fresh =
+                Arc::new(StoreConnection { stream: BatchStream::open(client.clone()), client, imports });
+            self.stores.insert(slot, Arc::clone(&fresh));
             return Ok(fresh);
         }
         let header = Some(pdpb::RequestHeader { cluster_id: self.cluster_id.get(), ..Default::default() });
@@ -211,8 +212,9 @@ impl GrpcTransport {
         let client = TikvClient::new(channel)
             .max_decoding_message_size(MESSAGE_SIZE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_SIZE_BYTES_MAX);
-        let connection = Arc::new(Store { stream: BatchStream::open(client.clone()), client, imports });
-        self.stores.insert(lane, Arc::clone(&connection));
+        let connection =
+            Arc::new(StoreConnection { stream: BatchStream::open(client.clone()), client, imports });
+        self.stores.insert(slot, Arc::clone(&connection));
         Ok(connection)
     }
 
@@ -240,7 +242,7 @@ async fn channel(address: &str, timeout: Duration) -> Result<Channel, TransportE
         .map_err(|e| TransportError::not_sent(format!("{address}: {e}")))?
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(timeout)
-        .http2_keep_alive_interval(KEEP_ALIVE)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .initial_connection_window_size(16 << 20)
         .initial_stream_window_size(4 << 20);
@@ -249,24 +251,28 @@ async fn channel(address: &str, timeout: Duration) -> Result<Channel, TransportE
 
 async fn members_of(endpoint: &str) -> Result<pdpb::GetMembersResponse, TransportError> {
     let mut client = PdClient::new(pd_channel(endpoint).await?);
-    ask_members(&mut client, endpoint).await
+    fetch_members(&mut client, endpoint).await
 }
 
 /// Connects to a member and verifies that it is the leader.
 async fn leader_at(url: &str) -> Result<PdClient<Channel>, TransportError> {
     let mut client = PdClient::new(pd_channel(url).await?);
-    let members = ask_members(&mut client, url).await?;
-    let leads = members.leader.is_some_and(|leader| leader.client_urls.iter().any(|known| known == url));
-    if leads { Ok(client) } else { Err(TransportError::not_sent(format!("{url} is no longer the leader"))) }
+    let members = fetch_members(&mut client, url).await?;
+    let is_leader = members.leader.is_some_and(|leader| leader.client_urls.iter().any(|known| known == url));
+    if is_leader {
+        Ok(client)
+    } else {
+        Err(TransportError::not_sent(format!("{url} is no longer the leader")))
+    }
 }
 
-async fn ask_members(
+async fn fetch_members(
     client: &mut PdClient<Channel>,
     endpoint: &str,
 ) -> Result<pdpb::GetMembersResponse, TransportError> {
-    let asked = client.get_members(pdpb::GetMembersRequest::default());
-    match tokio::time::timeout(PD_PROBE_TIMEOUT, asked).await {
-        Ok(answer) => Ok(answer.map_err(not_executed)?.into_inner()),
+    let request = client.get_members(pdpb::GetMembersRequest::default());
+    match tokio::time::timeout(PD_PROBE_TIMEOUT, request).await {
+        Ok(response) => Ok(response.map_err(not_executed)?.into_inner()),
         Err(_) => Err(TransportError::not_sent(format!("{endpoint} did not respond"))),
     }
 }
@@ -372,25 +378,25 @@ impl Transport for GrpcTransport {
     }
 
     async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
-        let (waiter, answer) = oneshot::channel();
+        let (waiter, receiver) = oneshot::channel();
         let queue = self.tso_queue().await;
         let queue = match queue {
             Ok(queue) => queue,
             Err(error) => {
-                self.forget_leader().await;
+                self.invalidate_leader().await;
                 return Err(error);
             }
         };
         let lost = || TransportError::not_sent("the timestamp stream was closed");
         queue.send((count, waiter)).await.map_err(|_| lost())?;
-        let result = match tokio::time::timeout(PD_TIMEOUT, answer).await {
+        let result = match tokio::time::timeout(PD_TIMEOUT, receiver).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(lost()),
             Err(_) => Err(TransportError::not_sent("TSO request timed out")),
         };
         if result.is_err() {
             *self.tso.lock() = None;
-            self.forget_leader().await;
+            self.invalidate_leader().await;
         }
         result
     }
@@ -400,7 +406,7 @@ impl Transport for GrpcTransport {
         match dispatch_pd(client, request).await {
             Ok(response) => Ok(response),
             Err(status) => {
-                self.forget_leader().await;
+                self.invalidate_leader().await;
                 Err(store_failure(&status))
             }
         }
@@ -409,9 +415,9 @@ impl Transport for GrpcTransport {
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
         let connection = self.connection(store).await?;
         match to_batched(request) {
-            Ok(ask) => {
-                let answer = connection.stream.call(ask, STORE_TIMEOUT).await?;
-                from_batched(answer).ok_or_else(|| TransportError::unknown("response of an unknown kind"))
+            Ok(cmd) => {
+                let response = connection.stream.call(cmd, STORE_TIMEOUT).await?;
+                from_batched(response).ok_or_else(|| TransportError::unknown("response of an unknown kind"))
             }
             Err(request) => {
                 let call = dispatch_store(connection.client.clone(), request);
@@ -433,8 +439,8 @@ impl Transport for GrpcTransport {
         let head = WriteRequest { chunk: Some(Chunk::Meta(meta)), context: Some(context) };
         let batch = |batch| WriteRequest { chunk: Some(Chunk::Batch(batch)), context: None };
         let requests = std::iter::once(head).chain(batches.into_iter().map(batch));
-        let answer = client.write(futures::stream::iter(requests)).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| store_failure(&status))
+        let response = client.write(futures::stream::iter(requests)).await;
+        response.map(tonic::Response::into_inner).map_err(|status| store_failure(&status))
     }
 
     async fn ingest(
@@ -443,16 +449,16 @@ impl Transport for GrpcTransport {
         request: MultiIngestRequest,
     ) -> Result<IngestResponse, TransportError> {
         let mut client = self.connection(store).await?.imports.clone();
-        let answer = client.multi_ingest(request).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| store_failure(&status))
+        let response = client.multi_ingest(request).await;
+        response.map(tonic::Response::into_inner).map_err(|status| store_failure(&status))
     }
 
-    fn apart(&self) -> Option<Arc<dyn Transport>> {
+    fn with_dedicated_connections(&self) -> Option<Arc<dyn Transport>> {
         let endpoints = self.endpoints.lock().clone();
         Some(Arc::new(GrpcTransport::unconnected(self.cluster_id, endpoints)))
     }
 
-    fn forget_store(&self, store: StoreId) {
+    fn invalidate_store(&self, store: StoreId) {
         self.stores.retain(|(known, _), _| *known != store);
     }
 }

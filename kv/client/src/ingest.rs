@@ -27,7 +27,7 @@ use crate::txn::KvPair;
 const BATCH_PAIRS: usize = 4096;
 
 /// SST files that a region's stores have written but not yet ingested.
-struct Written {
+struct UploadedFiles {
     region: Arc<Region>,
     files: Vec<SstMeta>,
 }
@@ -52,46 +52,52 @@ impl Client {
     /// Fails if a store rejects the files or the backoff budget is exhausted. Some pairs may have been
     /// ingested, and the call can safely be repeated.
     pub async fn ingest(&self, ts: Timestamp, pairs: Vec<KvPair>, priority: CommandPri) -> Result<()> {
-        let mut left = &pairs[..];
+        let mut remaining = &pairs[..];
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        let mut written: Option<Written> = None;
-        while let Some(first) = left.first() {
+        let mut uploaded: Option<UploadedFiles> = None;
+        while let Some(first) = remaining.first() {
             let region = self.core.cluster.locate(&codec::encoded_bytes(&first.key), &mut backoff).await?;
             let count = match region.end_key() {
-                end if end.is_empty() => left.len(),
+                end if end.is_empty() => remaining.len(),
                 end => {
                     let end = codec::decode_bytes_exact(end).map_err(|_| {
-                        Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id()))
+                        Error::Protocol(format!(
+                            "region {} has a boundary that is not an encoded key",
+                            region.id()
+                        ))
                     })?;
-                    left.partition_point(|pair| pair.key[..] < end[..])
+                    remaining.partition_point(|pair| pair.key[..] < end[..])
                 }
             };
             // The files remain valid after a leader change.
-            let same =
-                |known: &Written| known.region.id() == region.id() && known.region.epoch() == region.epoch();
-            let files = match written.take().filter(same) {
-                Some(known) => known.files,
-                None => match self.write_files(&region, ts, &left[..count], priority, &mut backoff).await? {
-                    Some(files) => files,
-                    None => continue,
-                },
+            let same = |previous: &UploadedFiles| {
+                previous.region.id() == region.id() && previous.region.epoch() == region.epoch()
+            };
+            let files = match uploaded.take().filter(same) {
+                Some(previous) => previous.files,
+                None => {
+                    match self.write_files(&region, ts, &remaining[..count], priority, &mut backoff).await? {
+                        Some(files) => files,
+                        None => continue,
+                    }
+                }
             };
             let request = MultiIngestRequest { context: Some(region.context()), ssts: files.clone() };
             let Some(store) = region.leader_store() else {
                 return Err(Error::Protocol(format!("region {} has a peer without a store", region.id())));
             };
             match self.core.cluster.transport().ingest(store, request).await {
-                Ok(answer) if !answer.refusal.is_empty() => {
-                    return Err(Error::Store { store, message: answer.refusal });
+                Ok(response) if !response.refusal.is_empty() => {
+                    return Err(Error::Store { store, message: response.refusal });
                 }
-                Ok(answer) => match answer.error {
+                Ok(response) => match response.error {
                     None => {
-                        left = &left[count..];
+                        remaining = &remaining[count..];
                         backoff = Backoff::new(Backoff::WRITE_MS);
                     }
                     Some(error) => {
                         if error.not_leader.is_some() {
-                            written = Some(Written { region: Arc::clone(&region), files });
+                            uploaded = Some(UploadedFiles { region: Arc::clone(&region), files });
                         }
                         self.core.cluster.on_region_error(&region, error, &mut backoff).await?;
                     }
@@ -133,10 +139,10 @@ impl Client {
             let meta = meta.clone();
             async move { (store, transport.write_files(store, priority, meta, batches).await) }
         });
-        let answers = join_all(writes).await;
+        let results = join_all(writes).await;
         let (mut done, mut files, mut failure) = (0, None, None);
-        for (store, answer) in answers {
-            match answer {
+        for (store, result) in results {
+            match result {
                 Ok(WriteResponse { error: None, metas }) => {
                     done += 1;
                     if Some(store) == region.leader_store() {
@@ -145,7 +151,7 @@ impl Client {
                 }
                 Ok(WriteResponse { error: Some(error), .. }) => failure = Some((store, error.message)),
                 Err(error) => {
-                    transport.forget_store(store);
+                    transport.invalidate_store(store);
                     failure = Some((store, error.message));
                 }
             }

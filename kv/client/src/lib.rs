@@ -43,6 +43,7 @@ pub use rutile_proto::ids::Timestamp;
 pub use rutile_proto::release::Feature;
 pub use transport::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 pub use txn::{
-    CommitGate, Computation, ComputeStats, Computing, KeyRange, KvPair, LockOptions, LockWait, LockedValue,
-    Page, PrivateKeys, ReadView, Savepoint, ScanOptions, Scanner, Snapshot, Transaction, TxnMode, TxnOptions,
+    CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, KeyRange, KvPair, LockOptions, LockWait,
+    LockedValue, PrivateKeys, ReadView, Savepoint, ScanOptions, Snapshot, Transaction, TxnMode, TxnOptions,
+    TxnScanner,
 };

@@ -33,7 +33,7 @@ macro_rules! call {
         let request = pdpb::$request { header: $self.header(), $($field: $value,)* ..Default::default() };
         match $self.send(PdRequest::$variant(request)).await? {
             PdResponse::$variant(response) => {
-                refusal(response.header.as_ref())?;
+                check_header(response.header.as_ref())?;
                 response
             }
             _ => return Err(Error::Protocol("mismatched response from PD".to_owned())),
@@ -92,10 +92,10 @@ impl PdClient {
     pub async fn scan_regions(&self, start: Bytes, end: Bytes, limit: i32) -> Result<Vec<RegionAndLeader>> {
         let response =
             call!(self, ScanRegions, ScanRegionsRequest { start_key: start, end_key: end, limit: limit });
-        let known = |r: pdpb::Region| {
+        let convert = |r: pdpb::Region| {
             Some(RegionAndLeader { region: r.region?, leader: r.leader.filter(|p| p.id() != PeerId::UNSET) })
         };
-        Ok(response.regions.into_iter().filter_map(known).collect())
+        Ok(response.regions.into_iter().filter_map(convert).collect())
     }
 
     /// Returns a store's metadata.
@@ -190,22 +190,22 @@ impl PdClient {
     }
 
     async fn send(&self, request: PdRequest) -> Result<PdResponse> {
-        let mut last = TransportError::not_sent("");
+        let mut last_error = TransportError::not_sent("");
         for delay_ms in [0].into_iter().chain(RETRY_DELAYS_MS) {
             if delay_ms > 0 {
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
             }
             match self.transport.pd(request.clone()).await {
                 Ok(response) => return Ok(response),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(Error::Pd(last.message))
+        Err(Error::Pd(last_error.message))
     }
 }
 
 /// Converts a header error into an `Error`, except for `RegionNotFound`.
-fn refusal(header: Option<&pdpb::ResponseHeader>) -> Result<()> {
+fn check_header(header: Option<&pdpb::ResponseHeader>) -> Result<()> {
     match header.and_then(|h| h.error.as_ref()) {
         Some(e) if e.r#type() != pdpb::ErrorType::Ok && e.r#type() != pdpb::ErrorType::RegionNotFound => {
             Err(Error::Pd(e.message.clone()))

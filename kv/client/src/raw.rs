@@ -11,13 +11,13 @@ use rutile_proto::kvrpcpb::{
 
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
-use crate::sender::{Cluster, Sent};
+use crate::sender::{ClusterHandle, SendOutcome};
 use crate::txn::{KeyRange, KvPair, ScanOptions};
 
 /// Maximum number of keys per batch request.
 const BATCH_KEYS_MAX: usize = 512;
 /// Maximum number of pairs per scan request.
-const PAGE: usize = 1024;
+const SCAN_PAGE_SIZE: usize = 1024;
 
 /// Options of a raw client.
 #[derive(Clone, Debug, Default)]
@@ -31,12 +31,12 @@ pub struct RawOptions {
 /// A raw key-value client. Cheap to clone.
 #[derive(Clone)]
 pub struct RawClient {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterHandle>,
     options: Arc<RawOptions>,
 }
 
 impl RawClient {
-    pub(crate) fn new(cluster: Arc<Cluster>, options: RawOptions) -> Self {
+    pub(crate) fn new(cluster: Arc<ClusterHandle>, options: RawOptions) -> Self {
         RawClient { cluster, options: Arc::new(options) }
     }
 
@@ -48,9 +48,9 @@ impl RawClient {
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let request = RawGetRequest { key: Bytes::copy_from_slice(key), cf: self.cf(), ..Default::default() };
         let mut backoff = Backoff::new(Backoff::READ_MS);
-        let answer = self.cluster.call(key, &request, |_| (), &mut backoff).await?;
-        refusal(answer.error)?;
-        Ok((!answer.not_found).then_some(answer.value))
+        let response = self.cluster.call(key, &request, |_| (), &mut backoff).await?;
+        check_error(response.error)?;
+        Ok((!response.not_found).then_some(response.value))
     }
 
     /// Returns the pairs of those `keys` that exist.
@@ -64,13 +64,13 @@ impl RawClient {
         let mut pending = keys;
         while !pending.is_empty() {
             let taken = std::mem::take(&mut pending);
-            for (region, keys) in self.cluster.group_by_region(taken, key_itself, &mut backoff).await? {
+            for (region, keys) in self.cluster.group_by_region(taken, append_key, &mut backoff).await? {
                 for chunk in keys.chunks(BATCH_KEYS_MAX) {
                     let request =
                         RawBatchGetRequest { keys: chunk.to_vec(), cf: self.cf(), ..Default::default() };
                     match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                        Sent::Answer(answer) => found.extend(answer.pairs.into_iter().map(pair)),
-                        Sent::Relocate => pending.extend_from_slice(chunk),
+                        SendOutcome::Response(response) => found.extend(response.pairs.into_iter().map(pair)),
+                        SendOutcome::Relocate => pending.extend_from_slice(chunk),
                     }
                 }
             }
@@ -94,7 +94,7 @@ impl RawClient {
             ..Default::default()
         };
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        refusal(self.cluster.call(&key, &request, |_| (), &mut backoff).await?.error)
+        check_error(self.cluster.call(&key, &request, |_| (), &mut backoff).await?.error)
     }
 
     /// Writes several values. The batch is not atomic.
@@ -123,8 +123,8 @@ impl RawClient {
                         ..Default::default()
                     };
                     match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                        Sent::Answer(answer) => refusal(answer.error)?,
-                        Sent::Relocate => pending.extend_from_slice(chunk),
+                        SendOutcome::Response(response) => check_error(response.error)?,
+                        SendOutcome::Relocate => pending.extend_from_slice(chunk),
                     }
                 }
             }
@@ -146,7 +146,7 @@ impl RawClient {
             ..Default::default()
         };
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        refusal(self.cluster.call(&key, &request, |_| (), &mut backoff).await?.error)
+        check_error(self.cluster.call(&key, &request, |_| (), &mut backoff).await?.error)
     }
 
     /// Deletes several keys. The batch is not atomic.
@@ -159,7 +159,7 @@ impl RawClient {
         let mut pending = keys;
         while !pending.is_empty() {
             let taken = std::mem::take(&mut pending);
-            for (region, keys) in self.cluster.group_by_region(taken, key_itself, &mut backoff).await? {
+            for (region, keys) in self.cluster.group_by_region(taken, append_key, &mut backoff).await? {
                 for chunk in keys.chunks(BATCH_KEYS_MAX) {
                     let request = RawBatchDeleteRequest {
                         keys: chunk.to_vec(),
@@ -168,8 +168,8 @@ impl RawClient {
                         ..Default::default()
                     };
                     match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                        Sent::Answer(answer) => refusal(answer.error)?,
-                        Sent::Relocate => pending.extend_from_slice(chunk),
+                        SendOutcome::Response(response) => check_error(response.error)?,
+                        SendOutcome::Relocate => pending.extend_from_slice(chunk),
                     }
                 }
             }
@@ -197,8 +197,8 @@ impl RawClient {
                 ..Default::default()
             };
             match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                Sent::Answer(answer) => refusal(answer.error)?,
-                Sent::Relocate => continue,
+                SendOutcome::Response(response) => check_error(response.error)?,
+                SendOutcome::Relocate => continue,
             }
             if is_last {
                 return Ok(());
@@ -224,14 +224,14 @@ impl RawClient {
             } else {
                 self.cluster.locate(&rest.start, &mut backoff).await?
             };
-            let wanted = (limit - found.len()).min(PAGE);
-            let request = self.scan_request(&rest, wanted, options);
-            let answer = match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                Sent::Answer(answer) => answer,
-                Sent::Relocate => continue,
+            let page_limit = (limit - found.len()).min(SCAN_PAGE_SIZE);
+            let request = self.scan_request(&rest, page_limit, options);
+            let response = match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
+                SendOutcome::Response(reply) => reply,
+                SendOutcome::Relocate => continue,
             };
-            let exhausted = answer.kvs.len() < wanted;
-            found.extend(answer.kvs.into_iter().map(pair));
+            let exhausted = response.kvs.len() < page_limit;
+            found.extend(response.kvs.into_iter().map(pair));
             let bound = if options.reverse { region.start_key() } else { region.end_key() };
             let next = match found.last() {
                 Some(last) if !exhausted && options.reverse => last.key.clone(),
@@ -274,9 +274,9 @@ impl RawClient {
         let request =
             RawGetKeyTtlRequest { key: Bytes::copy_from_slice(key), cf: self.cf(), ..Default::default() };
         let mut backoff = Backoff::new(Backoff::READ_MS);
-        let answer = self.cluster.call(key, &request, |_| (), &mut backoff).await?;
-        refusal(answer.error)?;
-        Ok((!answer.not_found).then_some(answer.ttl))
+        let response = self.cluster.call(key, &request, |_| (), &mut backoff).await?;
+        check_error(response.error)?;
+        Ok((!response.not_found).then_some(response.ttl))
     }
 
     /// Writes `value` if the current value equals `expected`, where `None` means absent. Returns whether it
@@ -310,10 +310,10 @@ impl RawClient {
             if backoff.maybe_executed() {
                 return Err(Error::ResultUndetermined("the store's response was lost".to_owned()));
             }
-            if let Sent::Answer(answer) = sent? {
-                refusal(answer.error)?;
-                let before = (!answer.previous_not_exist).then_some(answer.previous_value);
-                return Ok((answer.succeed, before));
+            if let SendOutcome::Response(response) = sent? {
+                check_error(response.error)?;
+                let before = (!response.previous_not_exist).then_some(response.previous_value);
+                return Ok((response.succeed, before));
             }
         }
     }
@@ -323,7 +323,7 @@ impl RawClient {
     }
 }
 
-fn key_itself(key: &Bytes, out: &mut Vec<u8>) {
+fn append_key(key: &Bytes, out: &mut Vec<u8>) {
     out.extend_from_slice(key);
 }
 
@@ -331,6 +331,6 @@ fn pair(stored: kvrpcpb::KvPair) -> KvPair {
     KvPair { key: stored.key, value: stored.value }
 }
 
-fn refusal(error: String) -> Result<()> {
+fn check_error(error: String) -> Result<()> {
     if error.is_empty() { Ok(()) } else { Err(Error::Raw(error)) }
 }

@@ -11,7 +11,7 @@ use rutile_proto::metapb;
 use crate::region_cache::Region;
 
 /// Time for which an unresponsive store is skipped.
-const AVOID: Duration = Duration::from_secs(5);
+const AVOID_DURATION: Duration = Duration::from_secs(5);
 
 /// The replicas that may serve a read. All modes except `Stale` see every previously acknowledged commit. A
 /// read falls back to the leader if the chosen replica cannot serve it.
@@ -31,24 +31,24 @@ pub enum ReadFrom {
 
 impl ReadFrom {
     /// Picks the peer to try before falling back to the leader.
-    pub(crate) fn choose<'a>(self, region: &'a Region, avoided: &Avoided) -> Option<&'a metapb::Peer> {
+    pub(crate) fn choose<'a>(self, region: &'a Region, avoided: &AvoidedStores) -> Option<&'a metapb::Peer> {
         if self == ReadFrom::Leader {
             return None;
         }
         let leader = region.leader().id();
-        let may = |peer: &&metapb::Peer| {
+        let is_eligible = |peer: &&metapb::Peer| {
             let serves = !peer.is_witness && peer.role() != metapb::PeerRole::IncomingVoter;
             serves
                 && (self != ReadFrom::Follower || peer.id() != leader)
                 && !avoided.contains(peer.store_id())
         };
-        let count = region.peers().iter().filter(may).count();
-        let chosen = region.peers().iter().filter(may).nth(rand::random_range(0..count.max(1)))?;
+        let count = region.peers().iter().filter(is_eligible).count();
+        let chosen = region.peers().iter().filter(is_eligible).nth(rand::random_range(0..count.max(1)))?;
         (chosen.id() != leader || self == ReadFrom::Stale).then_some(chosen)
     }
 
     /// Sets the follower-read or stale-read flag in the request context.
-    pub(crate) fn mark(self, context: &mut Context) {
+    pub(crate) fn set_flags(self, context: &mut Context) {
         match self {
             ReadFrom::Leader => {}
             ReadFrom::Follower | ReadFrom::Any => context.replica_read = true,
@@ -59,13 +59,13 @@ impl ReadFrom {
 
 /// Stores that recently failed to respond.
 #[derive(Default)]
-pub(crate) struct Avoided(Mutex<HashMap<StoreId, Instant>>);
+pub(crate) struct AvoidedStores(Mutex<HashMap<StoreId, Instant>>);
 
-impl Avoided {
+impl AvoidedStores {
     fn contains(&self, store_id: StoreId) -> bool {
         let mut stores = self.0.lock();
         match stores.get(&store_id) {
-            Some(since) if since.elapsed() < AVOID => true,
+            Some(since) if since.elapsed() < AVOID_DURATION => true,
             Some(_) => {
                 stores.remove(&store_id);
                 false
@@ -96,8 +96,8 @@ mod tests {
     }
 
     #[test]
-    fn who_is_chosen() {
-        let (region, avoided) = (region(), Avoided::default());
+    fn each_mode_picks_eligible_replicas() {
+        let (region, avoided) = (region(), AvoidedStores::default());
         let chosen = |from: ReadFrom| -> std::collections::BTreeSet<Option<u64>> {
             (0..200).map(|_| from.choose(&region, &avoided).map(|peer| peer.store_id)).collect()
         };

@@ -116,7 +116,7 @@ impl Region {
 
     /// Switches the presumed leader away from `store`, unless another request already did. Returns `false` if
     /// there is no other voter.
-    pub fn leave_store(&self, store: StoreId) -> bool {
+    pub fn switch_from_store(&self, store: StoreId) -> bool {
         self.leader_store() != Some(store) || self.try_next_peer()
     }
 
@@ -177,17 +177,18 @@ impl RegionMap {
     /// Inserts a region and removes the older ones that it overlaps. Returns the inserted region, or `None`
     /// if a newer one is already cached.
     pub fn insert(&mut self, region: Region) -> Option<Arc<Region>> {
-        if self.get_by_id(region.id).is_some_and(|known| region.is_older_than(&known)) {
+        if self.get_by_id(region.id).is_some_and(|cached| region.is_older_than(&cached)) {
             return None;
         }
         let overlapping = self.overlapping(&region);
-        let stale = |known: &Arc<Region>| known.id != region.id && known.epoch.version > region.epoch.version;
+        let stale =
+            |cached: &Arc<Region>| cached.id != region.id && cached.epoch.version > region.epoch.version;
         if overlapping.iter().any(stale) {
             return None;
         }
         self.remove(region.id);
-        for known in overlapping {
-            self.remove(known.id);
+        for cached in overlapping {
+            self.remove(cached.id);
         }
         let region = Arc::new(region);
         self.start_by_id.insert(region.id, region.start_key().clone());
@@ -208,8 +209,8 @@ impl RegionMap {
         } else {
             Bound::Excluded(&region.end_key()[..])
         };
-        let known = self.by_start.range::<[u8], _>((Bound::Unbounded, below)).rev().map(|(_, r)| r);
-        known.take_while(|r| r.overlaps(region)).cloned().collect()
+        let candidates = self.by_start.range::<[u8], _>((Bound::Unbounded, below)).rev().map(|(_, r)| r);
+        candidates.take_while(|r| r.overlaps(region)).cloned().collect()
     }
 }
 
@@ -241,8 +242,8 @@ impl RegionCache {
         if let Some(region) = self.cached(pd_key) {
             return Ok(region);
         }
-        let answer = Box::pin(self.pd.region(pd_key)).await?;
-        self.learn(answer, |map| map.get(pd_key))
+        let response = Box::pin(self.pd.region(pd_key)).await?;
+        self.fill(response, |map| map.get(pd_key))
     }
 
     /// Returns the region that contains the keys just below `pd_end`, or the last region if it is empty.
@@ -256,34 +257,34 @@ impl RegionCache {
         }
         // No key used by this client starts with nine 0xFF bytes.
         let at: &[u8] = if pd_end.is_empty() { &[0xFF; 9] } else { pd_end };
-        let mut answer = Box::pin(self.pd.region(at)).await?;
-        if answer.as_ref().is_some_and(|a| a.region.start_key == at) {
-            answer = Box::pin(self.pd.prev_region(at)).await?;
+        let mut response = Box::pin(self.pd.region(at)).await?;
+        if response.as_ref().is_some_and(|a| a.region.start_key == at) {
+            response = Box::pin(self.pd.prev_region(at)).await?;
         }
-        self.learn(answer, |map| map.get_before(pd_end))
+        self.fill(response, |map| map.get_before(pd_end))
     }
 
-    fn learn(
+    fn fill(
         &self,
-        answer: Option<RegionAndLeader>,
-        known: impl Fn(&RegionMap) -> Option<Arc<Region>>,
+        response: Option<RegionAndLeader>,
+        lookup: impl Fn(&RegionMap) -> Option<Arc<Region>>,
     ) -> Result<Arc<Region>> {
         let missing =
             || Error::RegionUnavailable { region: None, message: "no region holds the key yet".to_owned() };
-        let answer = answer.ok_or_else(missing)?;
-        let region = Region::new(answer.region, answer.leader.as_ref()).ok_or_else(missing)?;
+        let response = response.ok_or_else(missing)?;
+        let region = Region::new(response.region, response.leader.as_ref()).ok_or_else(missing)?;
         let mut map = self.map.write();
         let inserted = map.insert(region);
         inserted
-            .filter(|r| known(&map).is_some_and(|k| Arc::ptr_eq(&k, r)))
-            .or_else(|| known(&map))
+            .filter(|r| lookup(&map).is_some_and(|k| Arc::ptr_eq(&k, r)))
+            .or_else(|| lookup(&map))
             .ok_or_else(missing)
     }
 
     /// Evicts a region, unless its entry has since been replaced.
     pub fn invalidate(&self, region: &Arc<Region>) {
         let mut map = self.map.write();
-        if map.get_by_id(region.id()).is_some_and(|known| Arc::ptr_eq(&known, region)) {
+        if map.get_by_id(region.id()).is_some_and(|cached| Arc::ptr_eq(&cached, region)) {
             map.remove(region.id());
         }
     }
@@ -293,15 +294,15 @@ impl RegionCache {
     pub fn on_epoch_not_match(&self, region: &Arc<Region>, current: Vec<metapb::Region>) -> bool {
         let store_id = region.leader().store_id();
         let mut map = self.map.write();
-        let mut learnt = false;
+        let mut updated = false;
         for meta in current {
             let leader = meta.peers.iter().find(|p| p.store_id() == store_id).copied();
-            let newer = |r: &Region| map.get_by_id(r.id()).is_none_or(|known| known.is_older_than(r));
+            let newer = |r: &Region| map.get_by_id(r.id()).is_none_or(|cached| cached.is_older_than(r));
             if let Some(new) = Region::new(meta, leader.as_ref()).filter(newer) {
-                learnt |= map.insert(new).is_some();
+                updated |= map.insert(new).is_some();
             }
         }
-        learnt
+        updated
     }
 }
 
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_replaces_its_parent_and_late_news_are_ignored() {
+    fn split_replaces_parent_and_stale_updates_are_ignored() {
         let mut map = RegionMap::default();
         map.insert(region(1, 1, 0, 0));
         assert_eq!(map.get(b"x").unwrap().id().get(), 1);
@@ -341,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn lookup_from_above() {
+    fn lookup_by_end_key() {
         let mut map = RegionMap::default();
         map.insert(region(1, 1, 0, 50));
         map.insert(region(2, 1, 50, 0));
@@ -365,7 +366,11 @@ mod tests {
         assert_eq!(region.leader().store_id(), StoreId(1));
         // Concurrent failures on one store switch the leader only once.
         let lost = StoreId(1);
-        assert!(region.leave_store(lost) && region.leave_store(lost) && region.leave_store(lost));
+        assert!(
+            region.switch_from_store(lost)
+                && region.switch_from_store(lost)
+                && region.switch_from_store(lost)
+        );
         assert_eq!(region.leader().store_id(), StoreId(2));
     }
 
@@ -373,9 +378,9 @@ mod tests {
         /// For any sequence of updates, regions never overlap, both indexes agree, and a region is displaced
         /// only by one that is at least as new.
         #[test]
-        fn never_overlaps(news in proptest::collection::vec((1u64..6, 1u64..8, 0u8..20, 0u8..20), 1..40)) {
+        fn never_overlaps(updates in proptest::collection::vec((1u64..6, 1u64..8, 0u8..20, 0u8..20), 1..40)) {
             let mut map = RegionMap::default();
-            for (id, version, a, b) in news {
+            for (id, version, a, b) in updates {
                 let (start, end) = if b == 0 { (a, 0) } else { (a.min(b), a.max(b)) };
                 if start == end && end != 0 {
                     continue;

@@ -10,52 +10,52 @@ use rutile_proto::{errorpb, metapb};
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result, TransportError};
 use crate::pd_client::PdClient;
-use crate::read_from::{Avoided, ReadFrom};
+use crate::read_from::{AvoidedStores, ReadFrom};
 use crate::region_cache::{Region, RegionCache};
 use crate::transport::{StoreResponse, StoreRpc, Transport};
 use crate::tso::TsoBatcher;
 
 /// Access to the cluster for the upper layers: timestamps, the region cache and requests to regions.
-pub struct Cluster {
+pub struct ClusterHandle {
     transport: Arc<dyn Transport>,
     pd: PdClient,
     tso: TsoBatcher,
     regions: RegionCache,
-    avoided: Avoided,
+    avoided: AvoidedStores,
 }
 
 /// Outcome of a request to a region.
-pub enum Sent<T> {
+pub enum SendOutcome<T> {
     /// The region responded.
-    Answer(T),
+    Response(T),
     /// The region moved or changed its leader. The backoff has already elapsed; locate the keys again and
     /// retry.
     Relocate,
 }
 
-impl<T> Sent<T> {
+impl<T> SendOutcome<T> {
     /// Maps the response.
-    pub fn map<U>(self, f: impl FnOnce(T) -> U) -> Sent<U> {
+    pub fn map<U>(self, f: impl FnOnce(T) -> U) -> SendOutcome<U> {
         match self {
-            Sent::Answer(answer) => Sent::Answer(f(answer)),
-            Sent::Relocate => Sent::Relocate,
+            SendOutcome::Response(response) => SendOutcome::Response(f(response)),
+            SendOutcome::Relocate => SendOutcome::Relocate,
         }
     }
 }
 
 /// The action to take for a region error.
 #[derive(Debug, PartialEq)]
-enum Reaction {
+enum RegionErrorAction {
     /// Switch to the given leader.
     SwitchLeader(metapb::Peer),
     /// Cache the given current regions.
-    Learn(Vec<metapb::Region>),
+    UpdateRegions(Vec<metapb::Region>),
     /// Evict the stale region from the cache.
     Invalidate,
     /// The leader is unknown; try another peer.
     NextPeer,
     /// The region is correct but temporarily unavailable; back off.
-    Pause { kind: BackoffKind, hint_ms: u64 },
+    Wait { kind: BackoffKind, hint_ms: u64 },
     /// The store does not know whether it executed the request.
     Undetermined,
     /// The error is not retryable.
@@ -63,53 +63,53 @@ enum Reaction {
 }
 
 /// The reason why a request produced no response.
-enum Failure {
+enum SendFailure {
     Region(Box<errorpb::Error>),
     Transport(TransportError),
 }
 
 /// Unpacks a store's result into the typed response or a retryable failure.
-fn opened<R: StoreRpc>(
+fn unpack_response<R: StoreRpc>(
     store: StoreId,
-    answer: std::result::Result<StoreResponse, TransportError>,
-) -> Result<std::result::Result<R::Response, Failure>> {
-    let response = match answer {
+    result: std::result::Result<StoreResponse, TransportError>,
+) -> Result<std::result::Result<R::Response, SendFailure>> {
+    let response = match result {
         Ok(response) => response,
-        Err(error) => return Ok(Err(Failure::Transport(error))),
+        Err(error) => return Ok(Err(SendFailure::Transport(error))),
     };
     let mut response = R::from_response(response)
         .ok_or_else(|| Error::Protocol(format!("store {store} returned a mismatched response")))?;
     let error = R::take_region_error(&mut response);
-    Ok(error.map_or(Ok(response), |error| Err(Failure::Region(Box::new(error)))))
+    Ok(error.map_or(Ok(response), |error| Err(SendFailure::Region(Box::new(error)))))
 }
 
 /// Chooses the action for a region error, without I/O.
-fn react(error: &mut errorpb::Error) -> Reaction {
+fn classify_region_error(error: &mut errorpb::Error) -> RegionErrorAction {
     if let Some(not_leader) = error.not_leader.as_mut() {
         return match not_leader.leader.take().filter(|p| p.id() != PeerId::UNSET) {
-            Some(peer) => Reaction::SwitchLeader(peer),
-            None => Reaction::NextPeer,
+            Some(peer) => RegionErrorAction::SwitchLeader(peer),
+            None => RegionErrorAction::NextPeer,
         };
     }
     if let Some(e) = error.epoch_not_match.as_mut() {
         return if e.current_regions.is_empty() {
-            Reaction::Invalidate
+            RegionErrorAction::Invalidate
         } else {
-            Reaction::Learn(std::mem::take(&mut e.current_regions))
+            RegionErrorAction::UpdateRegions(std::mem::take(&mut e.current_regions))
         };
     }
     if let Some(busy) = error.server_is_busy.as_ref() {
-        return Reaction::Pause { kind: BackoffKind::ServerBusy, hint_ms: busy.backoff_ms };
+        return RegionErrorAction::Wait { kind: BackoffKind::ServerBusy, hint_ms: busy.backoff_ms };
     }
     if error.undetermined_result.is_some() {
-        return Reaction::Undetermined;
+        return RegionErrorAction::Undetermined;
     }
     if error.raft_entry_too_large.is_some()
         || error.disk_full.is_some()
         || error.flashback_in_progress.is_some()
         || error.flashback_not_prepared.is_some()
     {
-        return Reaction::Fail;
+        return RegionErrorAction::Fail;
     }
     if error.max_timestamp_not_synced.is_some()
         || error.read_index_not_ready.is_some()
@@ -117,20 +117,20 @@ fn react(error: &mut errorpb::Error) -> Reaction {
         || error.data_is_not_ready.is_some()
         || error.recovery_in_progress.is_some()
     {
-        return Reaction::Pause { kind: BackoffKind::RegionMiss, hint_ms: 0 };
+        return RegionErrorAction::Wait { kind: BackoffKind::RegionMiss, hint_ms: 0 };
     }
-    Reaction::Invalidate
+    RegionErrorAction::Invalidate
 }
 
-impl Cluster {
+impl ClusterHandle {
     /// Creates a handle on top of a transport.
     #[must_use]
     pub fn new(transport: Arc<dyn Transport>) -> Self {
         let pd = PdClient::new(transport.clone());
-        Cluster {
+        ClusterHandle {
             tso: TsoBatcher::new(transport.clone()),
             regions: RegionCache::new(pd.clone()),
-            avoided: Avoided::default(),
+            avoided: AvoidedStores::default(),
             pd,
             transport,
         }
@@ -246,28 +246,28 @@ impl Cluster {
         request: R,
         adjust: impl FnOnce(&mut Context),
         backoff: &mut Backoff,
-    ) -> Result<Sent<R::Response>> {
+    ) -> Result<SendOutcome<R::Response>> {
         let Some(store) = region.leader_store() else {
             self.regions.invalidate(region);
             return Err(Error::Protocol(format!("region {} has a peer without a store", region.id())));
         };
         let mut context = region.context();
         adjust(&mut context);
-        let failure = match opened::<R>(store, self.ask(store, request, context).await)? {
-            Ok(answer) => return Ok(Sent::Answer(answer)),
+        let failure = match unpack_response::<R>(store, self.send_to_store(store, request, context).await)? {
+            Ok(response) => return Ok(SendOutcome::Response(response)),
             Err(failure) => failure,
         };
         Box::pin(async {
             match failure {
-                Failure::Region(error) => self.on_region_error(region, *error, backoff).await,
-                Failure::Transport(error) => self.on_transport_error(region, store, error, backoff).await,
+                SendFailure::Region(error) => self.on_region_error(region, *error, backoff).await,
+                SendFailure::Transport(error) => self.on_transport_error(region, store, error, backoff).await,
             }
         })
         .await?;
-        Ok(Sent::Relocate)
+        Ok(SendOutcome::Relocate)
     }
 
-    fn ask<R: StoreRpc>(
+    fn send_to_store<R: StoreRpc>(
         &self,
         store: StoreId,
         mut request: R,
@@ -291,26 +291,28 @@ impl Cluster {
         from: ReadFrom,
         adjust: impl Fn(&mut Context),
         backoff: &mut Backoff,
-    ) -> Result<Sent<R::Response>> {
+    ) -> Result<SendOutcome<R::Response>> {
         if let Some(peer) = from.choose(region, &self.avoided)
             && let Some(store) = peer.store_id().if_set()
         {
             let mut context = Context { peer: Some(*peer), ..region.context() };
             adjust(&mut context);
-            from.mark(&mut context);
-            let failure = match opened::<R>(store, self.ask(store, request.clone(), context).await)? {
-                Ok(answer) => return Ok(Sent::Answer(answer)),
-                Err(failure) => failure,
-            };
+            from.set_flags(&mut context);
+            let failure =
+                match unpack_response::<R>(store, self.send_to_store(store, request.clone(), context).await)?
+                {
+                    Ok(response) => return Ok(SendOutcome::Response(response)),
+                    Err(failure) => failure,
+                };
             match failure {
-                Failure::Region(error) if error.epoch_not_match.is_some() => {
+                SendFailure::Region(error) if error.epoch_not_match.is_some() => {
                     Box::pin(self.on_region_error(region, *error, backoff)).await?;
-                    return Ok(Sent::Relocate);
+                    return Ok(SendOutcome::Relocate);
                 }
                 // The replica is missing or not ready; fall back to the leader.
-                Failure::Region(_) => {}
-                Failure::Transport(_) => {
-                    self.transport.forget_store(store);
+                SendFailure::Region(_) => {}
+                SendFailure::Transport(_) => {
+                    self.transport.invalidate_store(store);
                     self.avoided.add(store);
                 }
             }
@@ -334,8 +336,8 @@ impl Cluster {
         loop {
             let region = self.locate(pd_key, backoff).await?;
             let sent = self.read(&region, request.clone(), from, &adjust, backoff).await?;
-            if let Sent::Answer(answer) = sent {
-                return Ok(answer);
+            if let SendOutcome::Response(response) = sent {
+                return Ok(response);
             }
         }
     }
@@ -354,8 +356,10 @@ impl Cluster {
     ) -> Result<R::Response> {
         loop {
             let region = self.locate(pd_key, backoff).await?;
-            if let Sent::Answer(answer) = self.send(&region, request.clone(), &adjust, backoff).await? {
-                return Ok(answer);
+            if let SendOutcome::Response(response) =
+                self.send(&region, request.clone(), &adjust, backoff).await?
+            {
+                return Ok(response);
             }
         }
     }
@@ -371,22 +375,22 @@ impl Cluster {
         mut error: errorpb::Error,
         backoff: &mut Backoff,
     ) -> Result<()> {
-        let failure = failure(region.id(), &error);
-        match react(&mut error) {
-            Reaction::SwitchLeader(peer) => {
+        let failure = to_client_error(region.id(), &error);
+        match classify_region_error(&mut error) {
+            RegionErrorAction::SwitchLeader(peer) => {
                 if !region.set_leader(&peer) {
                     self.regions.invalidate(region);
                 }
                 backoff.wait(BackoffKind::UpdateLeader, failure).await
             }
-            Reaction::NextPeer => {
+            RegionErrorAction::NextPeer => {
                 backoff.wait(BackoffKind::RegionMiss, failure).await?;
                 if !region.try_next_peer() {
                     self.regions.invalidate(region);
                 }
                 Ok(())
             }
-            Reaction::Learn(current) => {
+            RegionErrorAction::UpdateRegions(current) => {
                 if self.regions.on_epoch_not_match(region, current) {
                     return backoff.wait(BackoffKind::UpdateLeader, failure).await;
                 }
@@ -394,16 +398,16 @@ impl Cluster {
                 self.regions.invalidate(region);
                 Ok(())
             }
-            Reaction::Invalidate => {
+            RegionErrorAction::Invalidate => {
                 self.regions.invalidate(region);
                 backoff.wait(BackoffKind::RegionMiss, failure).await
             }
-            Reaction::Pause { kind, hint_ms } => backoff.wait_at_least(kind, hint_ms, failure).await,
-            Reaction::Undetermined => {
+            RegionErrorAction::Wait { kind, hint_ms } => backoff.wait_at_least(kind, hint_ms, failure).await,
+            RegionErrorAction::Undetermined => {
                 backoff.set_maybe_executed();
                 backoff.wait(BackoffKind::RegionMiss, failure).await
             }
-            Reaction::Fail => Err(failure),
+            RegionErrorAction::Fail => Err(failure),
         }
     }
 
@@ -418,17 +422,17 @@ impl Cluster {
         if error.maybe_executed {
             backoff.set_maybe_executed();
         }
-        self.transport.forget_store(store);
+        self.transport.invalidate_store(store);
         backoff.wait(BackoffKind::Rpc, Error::Store { store, message: error.message }).await?;
         // Another peer may be the leader by now. Occasionally reload the region, because PD may already know.
-        if !region.leave_store(store) || rand::random::<u8>() < 64 {
+        if !region.switch_from_store(store) || rand::random::<u8>() < 64 {
             self.regions.invalidate(region);
         }
         Ok(())
     }
 }
 
-fn failure(region: RegionId, error: &errorpb::Error) -> Error {
+fn to_client_error(region: RegionId, error: &errorpb::Error) -> Error {
     if let Some(e) = error.raft_entry_too_large.as_ref() {
         return Error::EntryTooLarge { region: Some(region), size_bytes: e.entry_size };
     }
@@ -450,25 +454,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reactions() {
+    fn region_errors_are_classified() {
         let peer = metapb::Peer { id: 7, store_id: 3, ..Default::default() };
         let not_leader = |leader| errorpb::Error {
             not_leader: Some(errorpb::NotLeader { region_id: 1, leader }),
             ..Default::default()
         };
-        assert_eq!(react(&mut not_leader(Some(peer))), Reaction::SwitchLeader(peer));
-        assert_eq!(react(&mut not_leader(None)), Reaction::NextPeer);
-        assert_eq!(react(&mut errorpb::Error::default()), Reaction::Invalidate);
+        assert_eq!(classify_region_error(&mut not_leader(Some(peer))), RegionErrorAction::SwitchLeader(peer));
+        assert_eq!(classify_region_error(&mut not_leader(None)), RegionErrorAction::NextPeer);
+        assert_eq!(classify_region_error(&mut errorpb::Error::default()), RegionErrorAction::Invalidate);
         let stale = errorpb::Error { epoch_not_match: Some(Default::default()), ..Default::default() };
-        assert_eq!(react(&mut stale.clone()), Reaction::Invalidate);
+        assert_eq!(classify_region_error(&mut stale.clone()), RegionErrorAction::Invalidate);
         let busy = errorpb::ServerIsBusy { backoff_ms: 5, ..Default::default() };
         let mut busy = errorpb::Error { server_is_busy: Some(busy), ..Default::default() };
-        assert_eq!(react(&mut busy), Reaction::Pause { kind: BackoffKind::ServerBusy, hint_ms: 5 });
+        assert_eq!(
+            classify_region_error(&mut busy),
+            RegionErrorAction::Wait { kind: BackoffKind::ServerBusy, hint_ms: 5 }
+        );
         let mut unknown =
             errorpb::Error { undetermined_result: Some(Default::default()), ..Default::default() };
-        assert_eq!(react(&mut unknown), Reaction::Undetermined);
+        assert_eq!(classify_region_error(&mut unknown), RegionErrorAction::Undetermined);
         let mut large =
             errorpb::Error { raft_entry_too_large: Some(Default::default()), ..Default::default() };
-        assert_eq!(react(&mut large), Reaction::Fail);
+        assert_eq!(classify_region_error(&mut large), RegionErrorAction::Fail);
     }
 }

@@ -217,10 +217,10 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Returns a transport to the same cluster with its own connections, opened lazily by the first caller.
     /// Returns `None` for transports without connections.
-    fn apart(&self) -> Option<Arc<dyn Transport>> {
+    fn with_dedicated_connections(&self) -> Option<Arc<dyn Transport>> {
         None
     }
 
     /// Drops the connections to a store, whose address may have changed.
-    fn forget_store(&self, _store: StoreId) {}
+    fn invalidate_store(&self, _store: StoreId) {}
 }

@@ -18,7 +18,7 @@ const RETRY_DELAYS_MS: [u64; 12] = [5, 20, 50, 100, 200, 400, 500, 1000, 1000, 1
 type Waiter = oneshot::Sender<Result<Timestamp>>;
 
 #[derive(Default)]
-struct State {
+struct BatchState {
     waiting: Vec<Waiter>,
     running: bool,
 }
@@ -27,7 +27,7 @@ struct State {
 #[derive(Clone)]
 pub struct TsoBatcher {
     transport: Arc<dyn Transport>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<BatchState>>,
 }
 
 impl TsoBatcher {
@@ -46,7 +46,7 @@ impl TsoBatcher {
         if let Some(ts) = self.transport.try_tso(1) {
             return Ok(ts);
         }
-        let (waiter, answer) = oneshot::channel();
+        let (waiter, receiver) = oneshot::channel();
         let start = {
             let mut state = self.state.lock();
             state.waiting.push(waiter);
@@ -55,7 +55,7 @@ impl TsoBatcher {
         if start {
             tokio::spawn(self.clone().run());
         }
-        answer.await.unwrap_or_else(|_| Err(Error::Pd("the client is shutting down".to_owned())))
+        receiver.await.unwrap_or_else(|_| Err(Error::Pd("the client is shutting down".to_owned())))
     }
 
     /// Serves batches until no request is waiting.
@@ -111,14 +111,14 @@ mod tests {
     use crate::transport::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 
     #[derive(Default)]
-    struct Counting {
+    struct CountingTransport {
         calls: AtomicU64,
         last: AtomicU64,
         failures_left: AtomicU64,
     }
 
     #[async_trait]
-    impl Transport for Counting {
+    impl Transport for CountingTransport {
         fn cluster_id(&self) -> ClusterId {
             ClusterId::new(1).unwrap()
         }
@@ -143,8 +143,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn concurrent_requests_share_calls_and_never_a_timestamp() {
-        let transport = Arc::new(Counting::default());
+    async fn concurrent_requests_share_rpcs_and_get_distinct_timestamps() {
+        let transport = Arc::new(CountingTransport::default());
         let tso = TsoBatcher::new(transport.clone());
         let all = futures::future::join_all((0..500).map(|_| tso.get())).await;
         let distinct: HashSet<Timestamp> = all.into_iter().map(|ts| ts.unwrap()).collect();
@@ -155,8 +155,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_call_is_repeated() {
-        let transport = Arc::new(Counting { failures_left: AtomicU64::new(2), ..Counting::default() });
+    async fn failed_rpc_is_retried() {
+        let transport =
+            Arc::new(CountingTransport { failures_left: AtomicU64::new(2), ..CountingTransport::default() });
         assert_eq!(TsoBatcher::new(transport).get().await.unwrap(), Timestamp(1));
     }
 }

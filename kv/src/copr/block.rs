@@ -10,42 +10,42 @@ use rutile_expr::store_plan::scan::{ScanDecoder, ScanSpec};
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 
-use super::column::Column;
-use super::files::Files;
+use super::column::CachedColumn;
 use super::source::{Error, Range};
+use super::spill::SpillFiles;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::pair::PairKey;
-use crate::mvcc::scanner::Scanner;
+use crate::mvcc::scanner::MvccScanner;
 use crate::raftstore::RegionSnapshot;
 
 /// A range of row positions in a block.
-pub type Rows = std::ops::Range<usize>;
+pub type RowRange = std::ops::Range<usize>;
 
 /// The rows of a key range as of one snapshot.
 #[derive(Debug, Clone)]
-pub struct Block {
+pub struct ColumnBlock {
     pub range: Range,
     pub rows: usize,
     /// The row keys, without the prefix common to the whole range.
-    pub keys: Column,
+    pub keys: CachedColumn,
     /// The oldest timestamp known to see exactly these rows.
     pub ts: Timestamp,
     /// Applied index of the snapshot that the rows were read from.
     pub applied: u64,
     /// Description of the columns.
     pub spec: Arc<ScanSpec>,
-    pub columns: Vec<Column>,
+    pub columns: Vec<CachedColumn>,
 }
 
 /// A block whose changed rows have been reread.
-pub struct Patched {
-    pub block: Block,
+pub struct PatchedBlock {
+    pub block: ColumnBlock,
     /// Whether later snapshots see the same rows until the next write, so that the block can be cached.
-    pub lasts: bool,
+    pub cacheable: bool,
 }
 
 /// Binary-searches sorted keys. `Err` holds the insertion position.
-fn find(keys: &BinaryArray, key: &[u8]) -> Result<usize, usize> {
+fn search_keys(keys: &BinaryArray, key: &[u8]) -> Result<usize, usize> {
     let (mut low, mut high) = (0, keys.len());
     while low < high {
         let middle = low.midpoint(high);
@@ -63,25 +63,25 @@ fn common_len(range: &Range) -> usize {
     range.start.iter().zip(range.end.iter()).take_while(|(a, b)| a == b).count()
 }
 
-impl Block {
+impl ColumnBlock {
     /// Builds a block's key column by stripping the range's common prefix.
     #[must_use]
-    pub fn keys_within(range: &Range, keys: &BinaryArray) -> Column {
+    pub fn key_column(range: &Range, keys: &BinaryArray) -> CachedColumn {
         let common = common_len(range);
         let mut short =
             BinaryBuilder::with_capacity(keys.len(), keys.value_data().len() - keys.len() * common);
         (0..keys.len()).for_each(|at| short.append_value(&keys.value(at)[common..]));
-        Column::as_it_is(Arc::new(short.finish()))
+        CachedColumn::unencoded(Arc::new(short.finish()))
     }
 
     /// Returns the columns of a scan, or `None` if any is missing.
     #[must_use]
-    pub fn columns(&self, wanted: &ScanSpec) -> Option<Vec<&Column>> {
-        if self.spec.source != wanted.source {
+    pub fn columns(&self, requested: &ScanSpec) -> Option<Vec<&CachedColumn>> {
+        if self.spec.source != requested.source {
             return None;
         }
-        let find = |column| self.spec.columns.iter().position(|known| known == column);
-        wanted.columns.iter().map(|column| find(column).map(|at| &self.columns[at])).collect()
+        let find = |column| self.spec.columns.iter().position(|cached| cached == column);
+        requested.columns.iter().map(|column| find(column).map(|at| &self.columns[at])).collect()
     }
 
     /// Returns the row positions for ranges that each overlap the block.
@@ -89,34 +89,34 @@ impl Block {
     /// # Errors
     ///
     /// Fails if the spilled key column cannot be read.
-    pub fn rows_in<'r>(&self, ranges: impl Iterator<Item = &'r Range>) -> Result<Vec<Rows>, Error> {
+    pub fn rows_in<'r>(&self, ranges: impl Iterator<Item = &'r Range>) -> Result<Vec<RowRange>, Error> {
         let (common, mut keys) = (common_len(&self.range), None);
-        let mut place = |key: &Bytes| -> Result<usize, Error> {
+        let mut position = |key: &Bytes| -> Result<usize, Error> {
             let keys: &ArrayRef = match &keys {
                 Some(keys) => keys,
                 None => keys.insert(self.keys.read()?),
             };
-            let (Ok(at) | Err(at)) = find(keys.as_binary(), &key[common..]);
+            let (Ok(at) | Err(at)) = search_keys(keys.as_binary(), &key[common..]);
             Ok(at)
         };
         let rows = |range: &Range| {
-            let start = if range.start <= self.range.start { 0 } else { place(&range.start)? };
-            Ok(start..if range.end >= self.range.end { self.rows } else { place(&range.end)? })
+            let start = if range.start <= self.range.start { 0 } else { position(&range.start)? };
+            Ok(start..if range.end >= self.range.end { self.rows } else { position(&range.end)? })
         };
         ranges.map(rows).collect()
     }
 
     /// Returns a copy spilled to files, or `None` if there is no space.
     #[must_use]
-    pub fn filed(&self, files: &Files) -> Option<Block> {
-        let columns = self.columns.iter().map(|column| column.filed(files)).collect::<Option<_>>()?;
-        Some(Block { keys: self.keys.filed(files)?, columns, ..self.clone() })
+    pub fn spill(&self, files: &SpillFiles) -> Option<ColumnBlock> {
+        let columns = self.columns.iter().map(|column| column.spill(files)).collect::<Option<_>>()?;
+        Some(ColumnBlock { keys: self.keys.spill(files)?, columns, ..self.clone() })
     }
 
     /// Returns this block extended with the columns of another block of the same rows, with the later
     /// timestamp and applied index of the two.
     #[must_use]
-    pub fn with_columns(&self, other: &Block) -> Block {
+    pub fn with_columns(&self, other: &ColumnBlock) -> ColumnBlock {
         let mut spec = ScanSpec::clone(&self.spec);
         let mut columns = self.columns.clone();
         for (column, array) in other.spec.columns.iter().zip(&other.columns) {
@@ -125,7 +125,7 @@ impl Block {
                 columns.push(array.clone());
             }
         }
-        Block {
+        ColumnBlock {
             range: self.range.clone(),
             rows: self.rows,
             keys: self.keys.clone(),
@@ -139,7 +139,7 @@ impl Block {
     /// Returns the memory usage in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
-        let arrays = self.columns.iter().map(Column::size);
+        let arrays = self.columns.iter().map(CachedColumn::size);
         arrays.sum::<usize>() + self.keys.size() + self.range.start.len() + 512
     }
 
@@ -156,13 +156,13 @@ impl Block {
         snapshot: &RegionSnapshot,
         options: &ReadOptions,
         ctx: &Arc<EvalContext>,
-    ) -> Result<Patched, Error> {
+    ) -> Result<PatchedBlock, Error> {
         let selected = (0..self.spec.columns.len()).collect();
         let mut decoder =
-            ScanDecoder::of_columns(Arc::clone(&self.spec), selected, Arc::clone(ctx), changed.len());
+            ScanDecoder::with_columns(Arc::clone(&self.spec), selected, Arc::clone(ctx), changed.len());
         let options = ReadOptions { key_only: !decoder.needs_value(), ..options.clone() };
         let bounds = [&part.start, &part.end].map(|key| codec::encoded_bytes(key));
-        let mut scanner = Scanner::new(snapshot, &bounds[0], &bounds[1], false, options.clone());
+        let mut scanner = MvccScanner::new(snapshot, &bounds[0], &bounds[1], false, options.clone());
         let (common, mut visible) = (common_len(&self.range), BinaryBuilder::new());
         let mut raw = Vec::with_capacity(64);
         scanner.visit_keys(changed, &mut |key: PairKey<'_>, value: &[u8]| {
@@ -173,43 +173,43 @@ impl Block {
             Ok::<bool, Error>(true)
         })?;
         let (keys, visible) = (self.keys.read()?, visible.finish());
-        let mut pieces = Pieces::default();
+        let mut splice = Splice::default();
         let (mut at, mut new) = (0, 0);
         for key in changed {
             let key = codec::decode_bytes_exact(key).map_err(crate::mvcc::Error::from)?;
             let key = &key[common..];
-            let place = find(keys.as_binary(), key);
-            let (Ok(to) | Err(to)) = place;
-            pieces.push(0, at, to);
-            at = to + usize::from(place.is_ok());
+            let position = search_keys(keys.as_binary(), key);
+            let (Ok(to) | Err(to)) = position;
+            splice.push(0, at, to);
+            at = to + usize::from(position.is_ok());
             if new < visible.len() && visible.value(new) == key {
-                pieces.push(1, new, new + 1);
+                splice.push(1, new, new + 1);
                 new += 1;
             }
         }
-        pieces.push(0, at, self.rows);
+        splice.push(0, at, self.rows);
         let columns = self.columns.iter().zip(decoder.finish_stored());
         let columns = columns
-            .map(|(old, new)| Ok(Column::new(pieces.of_arrays(&dictionary::decode(&old.read()?)?, &new)?)));
-        let settled = scanner.take_settled();
-        let block = Block {
+            .map(|(old, new)| Ok(CachedColumn::new(splice.apply(&dictionary::decode(&old.read()?)?, &new)?)));
+        let settled = scanner.take_stable_since();
+        let block = ColumnBlock {
             range: self.range.clone(),
-            rows: pieces.rows(),
-            keys: Column::as_it_is(pieces.of_arrays(&keys, &visible)?),
+            rows: splice.rows(),
+            keys: CachedColumn::unencoded(splice.apply(&keys, &visible)?),
             ts: self.ts.max(settled.unwrap_or_default()),
             applied: snapshot.applied_index().map_err(crate::txn::Error::from)?,
             spec: Arc::clone(&self.spec),
             columns: columns.collect::<Result<_, Error>>()?,
         };
-        Ok(Patched { block, lasts: settled.is_some() })
+        Ok(PatchedBlock { block, cacheable: settled.is_some() })
     }
 }
 
 /// A sequence of row ranges `(source, start, end)`, each taken from one of two arrays.
 #[derive(Default)]
-struct Pieces(Vec<(usize, usize, usize)>);
+struct Splice(Vec<(usize, usize, usize)>);
 
-impl Pieces {
+impl Splice {
     fn push(&mut self, source: usize, start: usize, end: usize) {
         if start < end {
             self.0.push((source, start, end));
@@ -220,7 +220,7 @@ impl Pieces {
         self.0.iter().map(|(_, start, end)| end - start).sum()
     }
 
-    fn of_arrays(&self, old: &dyn Array, new: &dyn Array) -> Result<ArrayRef, rutile_expr::Error> {
+    fn apply(&self, old: &dyn Array, new: &dyn Array) -> Result<ArrayRef, rutile_expr::Error> {
         let (old, new) = (old.to_data(), new.to_data());
         let mut out = MutableArrayData::new(vec![&old, &new], false, self.rows());
         for (source, start, end) in &self.0 {

@@ -25,72 +25,72 @@ use rutile_expr::store_plan::scan::{INDEX_ID_LEN, PREFIX_LEN, ScanSource, ScanSp
 use rutile_proto::codec;
 use rutile_proto::ids::{RegionId, Timestamp};
 
-use super::block::Block;
-use super::column::Column;
-use super::files::Files;
+use super::block::ColumnBlock;
+use super::column::CachedColumn;
 use super::source::{BATCH_ROWS_MAX, Range};
-use crate::raftstore::{Changed, Notes, RegionSnapshot};
+use super::spill::SpillFiles;
+use crate::raftstore::{DirtyKeyTracker, RegionChanges, RegionSnapshot};
 
 /// Idle time after which an in-memory block may be evicted.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Idle time after which a spilled block may be evicted.
-const IDLE_IN_FILES: Duration = Duration::from_secs(3600);
+const SPILLED_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Row count at which a block is dropped and rebuilt as several blocks.
 const ROWS_MAX: usize = 2 * BATCH_ROWS_MAX;
 /// Minimum interval between eviction sweeps.
-const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A region id and the key prefix of a table or index.
-type Key = (RegionId, Vec<u8>);
+type PartKey = (RegionId, Vec<u8>);
 
 /// The column cache of a store.
 #[derive(Debug)]
 pub struct ColumnCache {
     bytes_max: usize,
     bytes: AtomicUsize,
-    pub(super) files: Files,
-    parts: DashMap<Key, Arc<Part>>,
-    swept: Mutex<Instant>,
+    pub(super) files: SpillFiles,
+    parts: DashMap<PartKey, Arc<CachePart>>,
+    last_sweep: Mutex<Instant>,
 }
 
 #[derive(Debug)]
-struct Part {
+struct CachePart {
     /// Time and timestamp of the first scan.
-    begun: (Instant, Timestamp),
-    changed: Arc<Changed>,
+    first_scan: (Instant, Timestamp),
+    changed: Arc<RegionChanges>,
     /// Tracks the dirty keys of this part.
-    notes: Arc<Notes>,
-    state: Mutex<State>,
+    dirty_keys: Arc<DirtyKeyTracker>,
+    state: Mutex<PartState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct PartState {
     /// Total size of the blocks.
     bytes: usize,
     /// The blocks, by start key.
-    blocks: BTreeMap<Bytes, Kept>,
+    blocks: BTreeMap<Bytes, CachedBlock>,
 }
 
 #[derive(Debug)]
-struct Kept {
-    block: Arc<Block>,
+struct CachedBlock {
+    block: Arc<ColumnBlock>,
     bytes: usize,
-    used: Instant,
+    last_used: Instant,
 }
 
 /// The next segment of a scan.
-pub enum Piece {
+pub enum ScanSegment {
     /// A block with all requested columns, which is up to date for the next `ranges` ranges.
-    Kept { block: Arc<Block>, ranges: usize },
+    Cached { block: Arc<ColumnBlock>, ranges: usize },
     /// A block in which these keys of the range (in PD form) must be reread.
-    Changed { block: Arc<Block>, keys: Vec<Vec<u8>> },
+    Dirty { block: Arc<ColumnBlock>, keys: Vec<Vec<u8>> },
     /// Data up to `end` that must be read from the engine. `rows` is its approximate row count if a block
     /// covers it, otherwise 0.
-    Unread { end: Bytes, rows: usize },
+    Uncached { end: Bytes, rows: usize },
 }
 
 /// Describes a scan over ranges of one table or index. `first` is any one of those ranges.
-pub struct Scan<'a> {
+pub struct ScanInfo<'a> {
     pub snapshot: &'a RegionSnapshot,
     pub spec: &'a Arc<ScanSpec>,
     pub first: &'a Range,
@@ -98,9 +98,9 @@ pub struct Scan<'a> {
 }
 
 /// A scan's handle for reading and filling the cache.
-pub struct Reading {
+pub struct CacheReader {
     cache: Arc<ColumnCache>,
-    part: Arc<Part>,
+    part: Arc<CachePart>,
     /// Applied index of the scan's snapshot.
     applied: u64,
     ts: Timestamp,
@@ -110,13 +110,13 @@ pub struct Reading {
 impl ColumnCache {
     /// Creates a cache of at most `bytes_max` bytes in memory that spills to `files`.
     #[must_use]
-    pub fn new(bytes_max: usize, files: Files) -> Arc<ColumnCache> {
+    pub fn new(bytes_max: usize, files: SpillFiles) -> Arc<ColumnCache> {
         Arc::new(ColumnCache {
             bytes_max,
             bytes: AtomicUsize::new(0),
             files,
             parts: DashMap::new(),
-            swept: Mutex::new(Instant::now()),
+            last_sweep: Mutex::new(Instant::now()),
         })
     }
 
@@ -128,108 +128,108 @@ impl ColumnCache {
 
     /// Opens a reader for a scan, or returns `None` if its table or index is not cached.
     #[must_use]
-    pub fn open(self: &Arc<Self>, scan: &Scan<'_>) -> Option<Reading> {
+    pub fn open(self: &Arc<Self>, scan: &ScanInfo<'_>) -> Option<CacheReader> {
         let part = Arc::clone(&*self.parts.get(&scan.key()?)?);
-        self.reading(part, scan)
+        self.reader(part, scan)
     }
 
     /// Starts caching a table or index because a scan has turned out to be long, and returns a reader.
     #[must_use]
-    pub fn begin(self: &Arc<Self>, scan: &Scan<'_>) -> Option<Reading> {
+    pub fn start_caching(self: &Arc<Self>, scan: &ScanInfo<'_>) -> Option<CacheReader> {
         if self.bytes_max == 0 {
             return None;
         }
-        let changed = scan.snapshot.changed()?;
+        let changed = scan.snapshot.changes()?;
         let key = scan.key()?;
-        let notes = || changed.watch(&key.1);
+        let dirty_keys = || changed.watch(&key.1);
         let new = || {
-            Arc::new(Part {
-                begun: (Instant::now(), scan.ts),
+            Arc::new(CachePart {
+                first_scan: (Instant::now(), scan.ts),
                 changed: Arc::clone(changed),
-                notes: notes(),
+                dirty_keys: dirty_keys(),
                 state: Mutex::default(),
             })
         };
         let mut part = self.parts.entry(key.clone()).or_insert_with(new);
-        if !Arc::ptr_eq(&part.changed, changed) || part.notes.have_ended() {
+        if !Arc::ptr_eq(&part.changed, changed) || part.dirty_keys.is_expired() {
             // The region left this store and came back, or the table was written for a long time without
             // being scanned.
             self.bytes.fetch_sub(part.state.lock().bytes, Ordering::Relaxed);
             *part = new();
         }
         let part = Arc::clone(&*part);
-        self.reading(part, scan)
+        self.reader(part, scan)
     }
 
-    fn reading(self: &Arc<Self>, part: Arc<Part>, scan: &Scan<'_>) -> Option<Reading> {
-        if !scan.snapshot.changed().is_some_and(|own| Arc::ptr_eq(own, &part.changed)) {
+    fn reader(self: &Arc<Self>, part: Arc<CachePart>, scan: &ScanInfo<'_>) -> Option<CacheReader> {
+        if !scan.snapshot.changes().is_some_and(|own| Arc::ptr_eq(own, &part.changed)) {
             return None;
         }
         let (applied, ts) = (scan.snapshot.applied_index().ok()?, scan.ts);
         let (cache, spec) = (Arc::clone(self), Arc::clone(scan.spec));
-        Some(Reading { cache, part, applied, ts, spec })
+        Some(CacheReader { cache, part, applied, ts, spec })
     }
 
     /// Returns whether `bytes` more fit in memory, evicting idle blocks if necessary.
-    fn has_room(&self, bytes: usize) -> bool {
+    fn make_space(&self, bytes: usize) -> bool {
         let fits = || self.used_bytes() + bytes <= self.bytes_max;
         if fits() {
             return true;
         }
-        let Some(mut swept) = self.swept.try_lock() else { return false };
-        if swept.elapsed() >= SWEEP_PAUSE {
-            *swept = Instant::now();
+        let Some(mut last_sweep) = self.last_sweep.try_lock() else { return false };
+        if last_sweep.elapsed() >= SWEEP_INTERVAL {
+            *last_sweep = Instant::now();
             self.parts.retain(|_, part| {
                 let mut state = part.state.lock();
-                let idle = state.blocks.iter().filter(|(_, kept)| {
-                    let stays = kept.block.keys.is_filed() && self.files.have_room();
-                    kept.used.elapsed() >= if stays { IDLE_IN_FILES } else { IDLE }
+                let idle = state.blocks.iter().filter(|(_, cached)| {
+                    let stays = cached.block.keys.is_spilled() && self.files.has_space();
+                    cached.last_used.elapsed() >= if stays { SPILLED_IDLE_TIMEOUT } else { IDLE_TIMEOUT }
                 });
                 let idle: Vec<Bytes> = idle.map(|(start, _)| start.clone()).collect();
                 self.bytes.fetch_sub(state.remove(&idle), Ordering::Relaxed);
                 !state.blocks.is_empty()
                     || Arc::strong_count(part) > 1
-                    || part.begun.0.elapsed() < IDLE_IN_FILES
+                    || part.first_scan.0.elapsed() < SPILLED_IDLE_TIMEOUT
             });
         }
         fits()
     }
 }
 
-impl State {
+impl PartState {
     /// Returns the start key and entry of the block that contains `key`.
-    fn at(&mut self, key: &Bytes) -> Option<(Bytes, &mut Kept)> {
-        let (start, kept) = self.blocks.range_mut::<Bytes, _>(..=key).next_back()?;
-        (*key < kept.block.range.end).then(|| (start.clone(), kept))
+    fn at(&mut self, key: &Bytes) -> Option<(Bytes, &mut CachedBlock)> {
+        let (start, cached) = self.blocks.range_mut::<Bytes, _>(..=key).next_back()?;
+        (*key < cached.block.range.end).then(|| (start.clone(), cached))
     }
 
     /// Returns the uncached segment before the next block.
-    fn gap(&self, range: &Range) -> Piece {
+    fn gap(&self, range: &Range) -> ScanSegment {
         let next = self.blocks.range::<Bytes, _>(&range.start..).next().map(|(start, _)| start);
-        Piece::Unread { end: next.unwrap_or(&range.end).min(&range.end).clone(), rows: 0 }
+        ScanSegment::Uncached { end: next.unwrap_or(&range.end).min(&range.end).clone(), rows: 0 }
     }
 
     /// Removes blocks and returns their total size.
     fn remove(&mut self, starts: &[Bytes]) -> usize {
         let removed = starts.iter().filter_map(|start| self.blocks.remove(start));
-        let bytes = removed.map(|kept| kept.bytes).sum();
+        let bytes = removed.map(|cached| cached.bytes).sum();
         self.bytes -= bytes;
         bytes
     }
 }
 
-impl Reading {
+impl CacheReader {
     /// Returns the segment at the start of the first range.
     #[must_use]
-    pub fn next(&self, ranges: &VecDeque<Range>) -> Piece {
+    pub fn next(&self, ranges: &VecDeque<Range>) -> ScanSegment {
         let range = &ranges[0];
         let mut state = self.part.state.lock();
         loop {
-            let Some((start, kept)) = state.at(&range.start) else { return state.gap(range) };
-            let block = Arc::clone(&kept.block);
+            let Some((start, cached)) = state.at(&range.start) else { return state.gap(range) };
+            let block = Arc::clone(&cached.block);
             let end = block.range.end.clone().min(range.end.clone());
             if block.ts > self.ts || block.applied > self.applied {
-                return Piece::Unread { end, rows: 0 };
+                return ScanSegment::Uncached { end, rows: 0 };
             }
             let within = ranges.partition_point(|range| range.start < block.range.end);
             let last = (&ranges[within - 1].end).min(&block.range.end);
@@ -240,7 +240,7 @@ impl Reading {
                 self.cache.bytes.fetch_sub(freed, Ordering::Relaxed);
                 continue;
             };
-            kept.used = Instant::now();
+            cached.last_used = Instant::now();
             drop(state);
             let before = |key: &Bytes| {
                 let key = codec::encoded_bytes(key);
@@ -250,11 +250,11 @@ impl Reading {
             let ranges = ranges.iter().take(within).take_while(is_unchanged).count();
             if ranges == 0 {
                 keys.truncate(before(&end));
-                return Piece::Changed { block, keys };
+                return ScanSegment::Dirty { block, keys };
             }
             return match block.columns(&self.spec) {
-                Some(_) => Piece::Kept { block, ranges },
-                None => Piece::Unread { end, rows: block.rows },
+                Some(_) => ScanSegment::Cached { block, ranges },
+                None => ScanSegment::Uncached { end, rows: block.rows },
             };
         }
     }
@@ -266,7 +266,7 @@ impl Reading {
     }
 
     /// Evicts a block.
-    pub fn forget(&self, block: &Block) {
+    pub fn evict(&self, block: &ColumnBlock) {
         let freed = self.part.state.lock().remove(std::slice::from_ref(&block.range.start));
         self.cache.bytes.fetch_sub(freed, Ordering::Relaxed);
     }
@@ -275,50 +275,50 @@ impl Reading {
     /// many.
     fn changed_since(&self, range: &Range, applied: u64) -> Option<Vec<Vec<u8>>> {
         let (start, end) = (codec::encoded_bytes(&range.start), codec::encoded_bytes(&range.end));
-        self.part.notes.changed(&start, &end, applied)
+        self.part.dirty_keys.changed_since(&start, &end, applied)
     }
 
     /// Caches the stored columns of a range's rows, which are valid for all snapshots from `ts` on.
-    pub fn keep(&self, range: Range, keys: &BinaryArray, ts: Timestamp, columns: Vec<Column>) {
-        let (rows, keys) = (keys.len(), Block::keys_within(&range, keys));
+    pub fn insert_rows(&self, range: Range, keys: &BinaryArray, ts: Timestamp, columns: Vec<CachedColumn>) {
+        let (rows, keys) = (keys.len(), ColumnBlock::key_column(&range, keys));
         let (applied, spec) = (self.applied, Arc::clone(&self.spec));
         // Copy the bounds so that they do not retain the request's buffer.
         let range =
             Range { start: Bytes::copy_from_slice(&range.start), end: Bytes::copy_from_slice(&range.end) };
-        self.put(Arc::new(Block { range, rows, keys, ts, applied, spec, columns }));
+        self.put(Arc::new(ColumnBlock { range, rows, keys, ts, applied, spec, columns }));
     }
 
     /// Caches a block, replacing the blocks that it covers.
-    pub fn put(&self, mut block: Arc<Block>) {
-        if !self.cache.has_room(block.size()) {
+    pub fn put(&self, mut block: Arc<ColumnBlock>) {
+        if !self.cache.make_space(block.size()) {
             // Data scanned only once is not worth spilling.
-            let is_repeated = self.ts != self.part.begun.1;
-            let Some(filed) = is_repeated.then(|| block.filed(&self.cache.files)).flatten() else { return };
-            block = Arc::new(filed);
+            let is_repeated = self.ts != self.part.first_scan.1;
+            let Some(spilled) = is_repeated.then(|| block.spill(&self.cache.files)).flatten() else { return };
+            block = Arc::new(spilled);
         }
         let mut state = self.part.state.lock();
-        if let Some((_, Kept { block: known, .. })) = state.at(&block.range.start) {
-            let since = known.applied.min(block.applied);
+        if let Some((_, CachedBlock { block: existing, .. })) = state.at(&block.range.start) {
+            let since = existing.applied.min(block.applied);
             let changed = || self.changed_since(&block.range, since).is_none_or(|keys| !keys.is_empty());
-            if known.range != block.range {
-                if known.range.end >= block.range.end {
+            if existing.range != block.range {
+                if existing.range.end >= block.range.end {
                     return;
                 }
-            } else if known.rows == block.rows && (known.applied == block.applied || !changed()) {
-                block = Arc::new(block.with_columns(known));
-            } else if known.applied > block.applied {
+            } else if existing.rows == block.rows && (existing.applied == block.applied || !changed()) {
+                block = Arc::new(block.with_columns(existing));
+            } else if existing.applied > block.applied {
                 return;
             }
         }
         let (start, end) = (codec::encoded_bytes(&block.range.start), codec::encoded_bytes(&block.range.end));
-        if !self.part.notes.claim(&start, &end, block.applied) {
+        if !self.part.dirty_keys.mark_clean(&start, &end, block.applied) {
             return;
         }
         let covered = state.blocks.range(block.range.start.clone()..block.range.end.clone());
         let covered: Vec<Bytes> = covered.map(|(start, _)| start.clone()).collect();
         let (freed, added) = (state.remove(&covered), block.size());
         let start = block.range.start.clone();
-        state.blocks.insert(start, Kept { block, bytes: added, used: Instant::now() });
+        state.blocks.insert(start, CachedBlock { block, bytes: added, last_used: Instant::now() });
         state.bytes += added;
         drop(state);
         self.cache.bytes.fetch_add(added, Ordering::Relaxed);
@@ -326,8 +326,8 @@ impl Reading {
     }
 }
 
-impl Scan<'_> {
-    fn key(&self) -> Option<Key> {
+impl ScanInfo<'_> {
+    fn key(&self) -> Option<PartKey> {
         let len = match self.spec.source {
             ScanSource::Rows => PREFIX_LEN,
             ScanSource::Entries(_) => PREFIX_LEN + INDEX_ID_LEN,

@@ -8,14 +8,14 @@ use arrow::compute::{max, min};
 use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
 use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::scan::ScanSpec;
-use rutile_expr::{Call, EvalContext, Expr, MysqlType, Value, registry};
+use rutile_expr::{Call, EvalContext, EvalValue, Expr, MysqlType, registry};
 
-use super::files::{Files, Place};
 use super::source::Error;
+use super::spill::{SpillFiles, SpillLocation};
 
 /// One column's values for consecutive rows.
 #[derive(Debug, Clone)]
-pub struct Column {
+pub struct CachedColumn {
     values: Values,
     /// Minimum and maximum, for numeric and temporal columns that are not all NULL.
     bounds: Option<ArrayRef>,
@@ -25,7 +25,7 @@ pub struct Column {
 #[derive(Debug, Clone)]
 enum Values {
     InMemory(ArrayRef),
-    InFile(Place),
+    InFile(SpillLocation),
 }
 
 fn bounds_of<T: ArrowNumericType>(array: &ArrayRef) -> Option<ArrayRef> {
@@ -34,27 +34,27 @@ fn bounds_of<T: ArrowNumericType>(array: &ArrayRef) -> Option<ArrayRef> {
     Some(Arc::new(bounds.with_data_type(array.data_type().clone())))
 }
 
-impl Column {
+impl CachedColumn {
     /// Creates a column from plain values, dictionary-encoding them if worthwhile.
     #[must_use]
-    pub fn new(plain: ArrayRef) -> Column {
+    pub fn new(plain: ArrayRef) -> CachedColumn {
         let has_nulls = plain.null_count() > 0;
         let array = dictionary::encode(plain);
-        let distinct = array.as_any_dictionary_opt().map_or(&array, |coded| coded.values());
+        let distinct = array.as_any_dictionary_opt().map_or(&array, |dictionary| dictionary.values());
         let bounds = match distinct.data_type() {
             DataType::Int64 => bounds_of::<Int64Type>(distinct),
             DataType::UInt64 => bounds_of::<UInt64Type>(distinct),
             DataType::Decimal128(..) => bounds_of::<Decimal128Type>(distinct),
             _ => None,
         };
-        Column { bounds, has_nulls, ..Column::as_it_is(array) }
+        CachedColumn { bounds, has_nulls, ..CachedColumn::unencoded(array) }
     }
 
     /// Creates a column without encoding or bounds.
     #[must_use]
-    pub fn as_it_is(mut array: ArrayRef) -> Column {
+    pub fn unencoded(mut array: ArrayRef) -> CachedColumn {
         array.shrink_to_fit();
-        Column { values: Values::InMemory(array), bounds: None, has_nulls: true }
+        CachedColumn { values: Values::InMemory(array), bounds: None, has_nulls: true }
     }
 
     /// Returns the values, which may be dictionary-encoded.
@@ -65,20 +65,20 @@ impl Column {
     pub fn read(&self) -> Result<ArrayRef, Error> {
         match &self.values {
             Values::InMemory(array) => Ok(Arc::clone(array)),
-            Values::InFile(place) => place.read().map_err(Error::Unreadable),
+            Values::InFile(location) => location.read().map_err(Error::Unreadable),
         }
     }
 
     /// Returns a copy spilled to a file, or `None` if there is no space.
     #[must_use]
-    pub fn filed(&self, files: &Files) -> Option<Column> {
+    pub fn spill(&self, files: &SpillFiles) -> Option<CachedColumn> {
         let Values::InMemory(array) = &self.values else { return Some(self.clone()) };
-        Some(Column { values: Values::InFile(files.write(array)?), ..self.clone() })
+        Some(CachedColumn { values: Values::InFile(files.write(array)?), ..self.clone() })
     }
 
     /// Returns whether the values are in a spill file.
     #[must_use]
-    pub fn is_filed(&self) -> bool {
+    pub fn is_spilled(&self) -> bool {
         matches!(self.values, Values::InFile(_))
     }
 
@@ -87,23 +87,23 @@ impl Column {
     pub fn size(&self) -> usize {
         let values = if let Values::InMemory(array) = &self.values { Some(array) } else { None };
         let arrays = values.into_iter().chain(&self.bounds);
-        size_of::<Column>() + arrays.map(|array| array.get_array_memory_size()).sum::<usize>()
+        size_of::<CachedColumn>() + arrays.map(|array| array.get_array_memory_size()).sum::<usize>()
     }
 }
 
 /// A comparison of a column with a constant, expressed as monotonic tests that can be evaluated on the
 /// column's minimum and maximum.
-pub struct Limits {
+pub struct ZoneMapFilter {
     /// Index of the column in the scan.
     pub column: usize,
-    value: Value,
+    value: EvalValue,
     tests: Vec<Call>,
 }
 
-impl Limits {
+impl ZoneMapFilter {
     /// Builds the filter for a condition, or returns `None` if the condition has another form.
     #[must_use]
-    pub fn of(condition: &Expr, spec: &ScanSpec, ctx: &EvalContext) -> Option<Limits> {
+    pub fn from_condition(condition: &Expr, spec: &ScanSpec, ctx: &EvalContext) -> Option<ZoneMapFilter> {
         let Expr::Call(call) = condition else { return None };
         let [Expr::Column { index, .. }, value @ (Expr::Literal { .. } | Expr::Param { .. })] =
             &call.args[..]
@@ -122,14 +122,14 @@ impl Limits {
         };
         let test = |name| Some(Call { func: &registry::lookup(name)?.function, ..Call::clone(call) });
         let tests = names.into_iter().map(test).collect::<Option<_>>()?;
-        Some(Limits { column: *index, value: Value::Scalar(value.eval_scalar(ctx).ok()?), tests })
+        Some(ZoneMapFilter { column: *index, value: EvalValue::Scalar(value.eval_scalar(ctx).ok()?), tests })
     }
 
     /// Returns `Some(true)` if all rows pass, `Some(false)` if none do, and `None` if they must be checked
     /// individually.
     #[must_use]
-    pub fn verdict(&self, column: &Column, ctx: &EvalContext) -> Option<bool> {
-        let args = [Value::Array(Arc::clone(column.bounds.as_ref()?)), self.value.clone()];
+    pub fn evaluate(&self, column: &CachedColumn, ctx: &EvalContext) -> Option<bool> {
+        let args = [EvalValue::Array(Arc::clone(column.bounds.as_ref()?)), self.value.clone()];
         let mut all = !column.has_nulls;
         for test in &self.tests {
             let passes = test.apply(ctx, &args, 2).ok()?;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use rutile_expr::store_plan::wire;
-use rutile_expr::{EvalContext, Memory};
+use rutile_expr::{EvalContext, MemoryTracker};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::CommandPri;
 use rutile_proto::{codec, coprocessor, errorpb, key};
@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 
 use super::cache::ColumnCache;
 use super::page::{self, MEMORY_BYTES_MAX, PageTask};
-use super::pool::{Full, Pool};
-use super::source::{Error, Input, Range};
+use super::pool::{Pool, QueueFull};
+use super::source::{Error, Range, ScanInput};
 use crate::mvcc::ReadOptions;
 use crate::raftstore::RegionSnapshot;
 use crate::txn::read::replica::ReadScope;
@@ -25,7 +25,7 @@ use crate::txn::{self, Scheduler};
 /// Pages of up to this many rows run on the calling thread, because waking a worker would cost more.
 const INLINE_ROWS_MAX: u64 = 64;
 /// Backoff suggested to callers when the store is busy.
-const BUSY_PAUSE_MS: u64 = 20;
+const BUSY_BACKOFF_MS: u64 = 20;
 
 /// Handles coprocessor requests that carry plans (kind `wire::REQUEST_KIND`).
 pub struct Endpoint {
@@ -36,9 +36,9 @@ pub struct Endpoint {
 }
 
 /// Cancels a job when dropped.
-struct Cancel(Arc<AtomicBool>);
+struct CancelOnDrop(Arc<AtomicBool>);
 
-impl Drop for Cancel {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -56,7 +56,7 @@ impl Endpoint {
 
     /// Returns the memory usage of the column cache in bytes.
     #[must_use]
-    pub fn kept_bytes(&self) -> usize {
+    pub fn column_cache_bytes(&self) -> usize {
         self.cache.used_bytes()
     }
 
@@ -111,12 +111,12 @@ impl Endpoint {
         }
         let covered = (lowest, highest);
         let (desc, read_ts) = (plan.desc, options.ts);
-        let cancel = Cancel(Arc::default());
+        let cancel = CancelOnDrop(Arc::default());
         let quota_bytes = if memory_max_bytes == 0 { MEMORY_BYTES_MAX } else { memory_max_bytes };
-        let memory = Arc::new(Memory::with_quota(quota_bytes.min(MEMORY_BYTES_MAX) as usize));
+        let memory = Arc::new(MemoryTracker::with_quota(quota_bytes.min(MEMORY_BYTES_MAX) as usize));
         let eval = Arc::new(EvalContext { memory, killed: Arc::clone(&cancel.0), ..eval });
         let spec = Arc::clone(&plan.scan);
-        let input = Input {
+        let input = ScanInput {
             snapshot,
             options,
             ranges,
@@ -124,9 +124,9 @@ impl Endpoint {
             spec,
             ctx: Arc::clone(&eval),
             filter: Vec::new(),
-            wanted: Vec::new(),
+            projection: Vec::new(),
             // Low-priority scans, such as index backfills, run only once and are not cached.
-            keeps: ctx.priority() != CommandPri::Low,
+            fill_cache: ctx.priority() != CommandPri::Low,
             cache: Arc::clone(&self.cache),
         };
         let task = PageTask {
@@ -138,9 +138,9 @@ impl Endpoint {
             cancelled: Arc::clone(&cancel.0),
         };
         let page = if (1..=INLINE_ROWS_MAX).contains(&request.paging_size) {
-            guarded(task)?
+            run_catching_panics(task)?
         } else {
-            self.in_pool(ctx.priority(), task).await?
+            self.run_in_pool(ctx.priority(), task).await?
         };
         drop(cancel);
         let stopped_at = page.progress.stopped_at;
@@ -149,20 +149,20 @@ impl Endpoint {
         Ok(coprocessor::Response {
             data: page.data,
             can_be_cached: version > 0 && cacheable,
-            cuts: page.cuts,
+            cuts: page.split_keys,
             cache_last_version: version,
             range: stopped_at.map(|at| consumed(covered, at, desc)),
             ..coprocessor::Response::default()
         })
     }
 
-    async fn in_pool(&self, priority: CommandPri, task: PageTask) -> Result<page::Page, Error> {
-        let (answer, answered) = oneshot::channel();
+    async fn run_in_pool(&self, priority: CommandPri, task: PageTask) -> Result<page::PageResult, Error> {
+        let (sender, receiver) = oneshot::channel();
         let job = move || {
-            let _ = answer.send(guarded(task));
+            let _ = sender.send(run_catching_panics(task));
         };
-        self.pool.run(priority, job).map_err(|Full| busy("too many plans are waiting"))?;
-        match answered.await {
+        self.pool.run(priority, job).map_err(|QueueFull| busy("too many plans are waiting"))?;
+        match receiver.await {
             Ok(page) => page,
             Err(_) => Err(busy("the store stops")),
         }
@@ -170,7 +170,7 @@ impl Endpoint {
 }
 
 /// Runs a page, turning a panic into an error of that plan only.
-fn guarded(task: PageTask) -> Result<page::Page, Error> {
+fn run_catching_panics(task: PageTask) -> Result<page::PageResult, Error> {
     let run = std::panic::AssertUnwindSafe(|| page::run(task));
     std::panic::catch_unwind(run).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -183,7 +183,7 @@ fn guarded(task: PageTask) -> Result<page::Page, Error> {
 fn busy(reason: &str) -> Error {
     let server_is_busy = Some(errorpb::ServerIsBusy {
         reason: reason.to_owned(),
-        backoff_ms: BUSY_PAUSE_MS,
+        backoff_ms: BUSY_BACKOFF_MS,
         ..errorpb::ServerIsBusy::default()
     });
     let message = reason.to_owned();

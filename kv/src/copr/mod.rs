@@ -14,12 +14,12 @@
 pub mod block;
 pub mod cache;
 pub mod column;
-pub mod cuts;
 pub mod endpoint;
-pub mod files;
 pub mod page;
 pub mod pool;
 pub mod source;
+pub mod spill;
+pub mod split_keys;
 #[cfg(test)]
 mod tests;
 

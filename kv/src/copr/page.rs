@@ -15,22 +15,22 @@ use parking_lot::Mutex;
 use prost::Message;
 use rutile_expr::expr::dictionary;
 use rutile_expr::operator::task_context;
-use rutile_expr::store_plan::{Step, StorePlan, pipeline, wire};
+use rutile_expr::store_plan::{StorePlan, StoreStep, pipeline, wire};
 use rutile_expr::{Error as ExprError, EvalContext};
 use rutile_proto::copr;
 
-use super::source::{BATCH_ROWS_MAX, Error, Input, PageBounds, Progress, Source};
+use super::source::{BATCH_ROWS_MAX, BatchSource, Error, PageBounds, ScanInput, ScanProgress};
 
 /// Maximum size of the rows in a page.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Size above which batches are not coalesced.
-const JOINED_BYTES_MAX: usize = 128 << 10;
+const COALESCE_BYTES_MAX: usize = 128 << 10;
 /// Time limit for a page of plain rows.
-const ROWS_TIME: Duration = Duration::from_millis(100);
+const ROWS_TIME_MAX: Duration = Duration::from_millis(100);
 /// Time limit for an aggregation or top-N page. It is longer because every page returns all of its groups.
-const COLLECT_TIME: Duration = Duration::from_secs(1);
+const COLLECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// Number of scanned keys after which the rest of a scan is worth parallelizing.
-const CUT_AFTER_KEYS: u64 = 32_768;
+const SPLIT_AFTER_KEYS: u64 = 32_768;
 /// Memory quota for the steps of one page.
 pub const MEMORY_BYTES_MAX: u64 = 256 << 20;
 
@@ -38,7 +38,7 @@ pub const MEMORY_BYTES_MAX: u64 = 256 << 20;
 pub struct PageTask {
     pub plan: StorePlan,
     pub ctx: Arc<EvalContext>,
-    pub input: Input,
+    pub input: ScanInput,
     /// Maximum number of rows requested, or 0 for no limit.
     pub rows_max: u64,
     /// Number of threads that may share the rest of the scan after this page.
@@ -48,11 +48,11 @@ pub struct PageTask {
 }
 
 /// An encoded result page and its scan progress.
-pub struct Page {
+pub struct PageResult {
     pub data: Bytes,
-    pub progress: Progress,
+    pub progress: ScanProgress,
     /// Keys that divide the rest of the scan into parts.
-    pub cuts: Vec<Bytes>,
+    pub split_keys: Vec<Bytes>,
     /// Whether the page completed without errors or warnings.
     pub clean: bool,
 }
@@ -63,22 +63,24 @@ pub struct Page {
 ///
 /// Fails if the scan hits a lock or a storage error, is cancelled, or the result cannot be encoded.
 /// Evaluation errors are returned inside the page.
-pub fn run(task: PageTask) -> Result<Page, Error> {
+pub fn run(task: PageTask) -> Result<PageResult, Error> {
     let started = Instant::now();
     let PageTask { plan, ctx, mut input, rows_max, parts, cancelled } = task;
     let (filter, steps) = split_filter(plan.steps);
     input.filter = filter;
-    input.wanted =
-        steps.first().and_then(Step::needs).unwrap_or_else(|| (0..input.spec.columns.len()).collect());
-    let collects = steps.iter().any(Step::collects);
+    input.projection = steps
+        .first()
+        .and_then(StoreStep::required_columns)
+        .unwrap_or_else(|| (0..input.spec.columns.len()).collect());
+    let collects = steps.iter().any(StoreStep::is_blocking);
     let bounds = PageBounds {
         rows: if collects || rows_max == 0 { usize::MAX } else { rows_max as usize },
         bytes: if collects { usize::MAX } else { PAGE_BYTES_MAX },
-        keys: if parts > 1 { CUT_AFTER_KEYS } else { u64::MAX },
-        time: if collects { COLLECT_TIME } else { ROWS_TIME },
+        keys: if parts > 1 { SPLIT_AFTER_KEYS } else { u64::MAX },
+        time: if collects { COLLECT_TIME_MAX } else { ROWS_TIME_MAX },
     };
     let schema = input.spec.arrow();
-    let source = Source::new(input, bounds);
+    let source = BatchSource::new(input, bounds);
     // The steps read from the source, and its progress is inspected after they finish.
     let source = Arc::new(Mutex::new(source));
     let failure = Arc::new(Mutex::new(None));
@@ -94,20 +96,20 @@ pub fn run(task: PageTask) -> Result<Page, Error> {
         return Err(error);
     }
     let progress = source.lock().progress().clone();
-    let cuts = if parts > 1 { source.lock().cuts(parts)? } else { Vec::new() };
-    let (kept, count) = wire::encode_warnings(&ctx.warnings);
-    let mut answer = copr::Answer { warnings: kept, warning_count: count, ..copr::Answer::default() };
+    let split_keys = if parts > 1 { source.lock().split_keys(parts)? } else { Vec::new() };
+    let (warnings, count) = wire::encode_warnings(&ctx.warnings);
+    let mut answer = copr::Answer { warnings, warning_count: count, ..copr::Answer::default() };
     match result {
         Ok((batches, schema)) => {
-            let batches = joined(batches, &schema)?;
+            let batches = coalesce(batches, &schema)?;
             let sizes = batches.iter().map(|batch| {
                 batch.columns().iter().map(|array| array.get_array_memory_size() as u64).sum::<u64>()
             });
             answer.summary = Some(copr::Summary {
                 scanned_keys: progress.scanned_keys,
                 scanned_bytes: progress.scanned_bytes,
-                kept_keys: progress.kept_keys,
-                filed_keys: progress.filed_keys,
+                kept_keys: progress.cached_keys,
+                filed_keys: progress.spilled_keys,
                 skipped_keys: progress.skipped_keys,
                 returned_rows: batches.iter().map(|batch| batch.num_rows() as u64).sum(),
                 time_ns: started.elapsed().as_nanos() as u64,
@@ -118,32 +120,32 @@ pub fn run(task: PageTask) -> Result<Page, Error> {
         Err(error) => answer.error = Some(wire::encode_error(&error)),
     }
     let clean = answer.error.is_none() && answer.warning_count == 0;
-    Ok(Page { data: answer.encode_to_vec().into(), progress, cuts, clean })
+    Ok(PageResult { data: answer.encode_to_vec().into(), progress, split_keys, clean })
 }
 
 /// Coalesces small batches, because every batch has a fixed cost in each operator.
-fn joined(batches: Vec<RecordBatch>, schema: &SchemaRef) -> Result<Vec<RecordBatch>, ExprError> {
+fn coalesce(batches: Vec<RecordBatch>, schema: &SchemaRef) -> Result<Vec<RecordBatch>, ExprError> {
     let (mut rows, mut bytes) = (0, 0);
     let fits = |last: &RecordBatch, next: &RecordBatch| {
         rows += last.num_rows();
-        bytes += last.columns().iter().map(dictionary::plain_size).sum::<usize>();
-        let fits = rows + next.num_rows() <= BATCH_ROWS_MAX && bytes < JOINED_BYTES_MAX;
+        bytes += last.columns().iter().map(dictionary::decoded_size).sum::<usize>();
+        let fits = rows + next.num_rows() <= BATCH_ROWS_MAX && bytes < COALESCE_BYTES_MAX;
         if !fits {
             (rows, bytes) = (0, 0);
         }
         fits
     };
     let batches: Vec<_> = batches.into_iter().filter(|batch| batch.num_rows() > 0).collect();
-    batches.chunk_by(fits).map(|some| Ok(concat_batches(schema, some)?)).collect()
+    batches.chunk_by(fits).map(|group| Ok(concat_batches(schema, group)?)).collect()
 }
 
 /// Separates the filters directly above the scan, which are evaluated by the scan itself.
-fn split_filter(steps: Vec<Step>) -> (Vec<rutile_expr::Expr>, Vec<Step>) {
+fn split_filter(steps: Vec<StoreStep>) -> (Vec<rutile_expr::Expr>, Vec<StoreStep>) {
     let mut filter = Vec::new();
     let mut rest = Vec::with_capacity(steps.len());
     for step in steps {
         match step {
-            Step::Filter(predicates) if rest.is_empty() => filter.extend(predicates),
+            StoreStep::Filter(predicates) if rest.is_empty() => filter.extend(predicates),
             step => rest.push(step),
         }
     }
@@ -152,7 +154,7 @@ fn split_filter(steps: Vec<Step>) -> (Vec<rutile_expr::Expr>, Vec<Step>) {
 
 /// Adapts the source to a stream of batches. Errors other than evaluation errors are stored in `failure`.
 fn rows(
-    source: &Arc<Mutex<Source>>,
+    source: &Arc<Mutex<BatchSource>>,
     failure: &Arc<Mutex<Option<Error>>>,
     cancelled: Arc<AtomicBool>,
 ) -> rutile_expr::operator::Batches {

@@ -14,7 +14,7 @@ use rutile_proto::kvrpcpb::CommandPri;
 /// Maximum number of queued jobs. Beyond it, callers get a busy error.
 const QUEUE_LEN_MAX: usize = 4096;
 /// One in this many dequeues prefers a normal-priority job, to prevent starvation.
-const TURNS_PER_NORMAL: u64 = 16;
+const NORMAL_PRIORITY_PERIOD: u64 = 16;
 /// Deeply nested expressions are evaluated recursively.
 const STACK_BYTES: usize = 8 << 20;
 
@@ -24,14 +24,14 @@ type Job = Box<dyn FnOnce() + Send>;
 struct Queues {
     /// The high-priority queue, then the normal-priority queue.
     waiting: [VecDeque<Job>; 2],
-    turn: u64,
+    dequeues: u64,
     stopped: bool,
 }
 
 impl Queues {
     fn take(&mut self) -> Option<Job> {
-        self.turn += 1;
-        if self.turn.is_multiple_of(TURNS_PER_NORMAL) {
+        self.dequeues += 1;
+        if self.dequeues.is_multiple_of(NORMAL_PRIORITY_PERIOD) {
             return self.waiting.iter_mut().rev().find_map(VecDeque::pop_front);
         }
         self.waiting.iter_mut().find_map(VecDeque::pop_front)
@@ -49,10 +49,10 @@ struct Shared {
 }
 
 impl Shared {
-    fn add(&self, queue: usize, job: Job) -> Result<(), Full> {
+    fn add(&self, queue: usize, job: Job) -> Result<(), QueueFull> {
         let mut queues = self.queues.lock();
         if queues.len() >= QUEUE_LEN_MAX {
-            return Err(Full);
+            return Err(QueueFull);
         }
         queues.waiting[queue].push_back(job);
         drop(queues);
@@ -64,14 +64,14 @@ impl Shared {
 /// A fixed number of foreground threads, and as many background threads for low-priority jobs. Dropping the
 /// pool stops them after their current jobs.
 pub struct Pool {
-    urgent: Arc<Shared>,
+    foreground: Arc<Shared>,
     background: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
 
 /// The job queue is full.
 #[derive(Debug)]
-pub struct Full;
+pub struct QueueFull;
 
 impl Pool {
     /// Starts `threads` foreground threads and as many background threads.
@@ -80,7 +80,7 @@ impl Pool {
     ///
     /// Fails if a thread cannot be spawned.
     pub fn start(threads: usize) -> std::io::Result<Pool> {
-        let (urgent, background) = (Arc::<Shared>::default(), Arc::<Shared>::default());
+        let (foreground, background) = (Arc::<Shared>::default(), Arc::<Shared>::default());
         let spawn = |name: String, shared: &Arc<Shared>, prepare: fn()| {
             let shared = Arc::clone(shared);
             let run = move || {
@@ -91,12 +91,12 @@ impl Pool {
         };
         let both = (0..threads).flat_map(|number| {
             [
-                spawn(format!("copr-{number}"), &urgent, || ()),
-                spawn(format!("copr-low-{number}"), &background, background::give_way),
+                spawn(format!("copr-{number}"), &foreground, || ()),
+                spawn(format!("copr-low-{number}"), &background, background::lower_priority),
             ]
         });
         let threads = both.collect::<Result<_, _>>()?;
-        Ok(Pool { urgent, background, threads })
+        Ok(Pool { foreground, background, threads })
     }
 
     /// Queues a job.
@@ -104,14 +104,14 @@ impl Pool {
     /// # Errors
     ///
     /// Fails if the queue is full.
-    pub fn run(&self, priority: CommandPri, job: impl FnOnce() + Send + 'static) -> Result<(), Full> {
+    pub fn run(&self, priority: CommandPri, job: impl FnOnce() + Send + 'static) -> Result<(), QueueFull> {
         match priority {
-            CommandPri::High => self.urgent.add(0, Box::new(job)),
-            CommandPri::Normal => self.urgent.add(1, Box::new(job)),
+            CommandPri::High => self.foreground.add(0, Box::new(job)),
+            CommandPri::Normal => self.foreground.add(1, Box::new(job)),
             CommandPri::Low => {
                 let job = || {
                     job();
-                    background::rest();
+                    background::throttle();
                 };
                 self.background.add(0, Box::new(job))
             }
@@ -121,7 +121,7 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        for shared in [&self.urgent, &self.background] {
+        for shared in [&self.foreground, &self.background] {
             shared.queues.lock().stopped = true;
             shared.ready.notify_all();
         }
@@ -159,16 +159,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_urgent_comes_first_and_the_rest_too() {
+    fn high_priority_runs_first_and_all_jobs_run() {
         let pool = Pool::start(1).unwrap();
-        let (begun, wait_begun) = mpsc::sync_channel(8);
+        let (started, wait_started) = mpsc::sync_channel(8);
         let (release, released) = mpsc::sync_channel::<()>(1);
         let hold = move || {
-            begun.send(()).unwrap();
+            started.send(()).unwrap();
             released.recv().unwrap();
         };
         pool.run(CommandPri::Normal, hold).unwrap();
-        wait_begun.recv().unwrap();
+        wait_started.recv().unwrap();
         let (done, order) = mpsc::sync_channel(8);
         for priority in [CommandPri::Normal, CommandPri::High] {
             let done = done.clone();
@@ -184,16 +184,16 @@ mod tests {
     }
 
     #[test]
-    fn the_normal_gets_its_turn() {
+    fn normal_priority_is_not_starved() {
         let mut queues = Queues::default();
         let ran = Arc::new(Mutex::new(Vec::new()));
         for queue in [0, 1] {
-            for _ in 0..TURNS_PER_NORMAL {
+            for _ in 0..NORMAL_PRIORITY_PERIOD {
                 let ran = Arc::clone(&ran);
                 queues.waiting[queue].push_back(Box::new(move || ran.lock().push(queue)));
             }
         }
-        for _ in 0..TURNS_PER_NORMAL {
+        for _ in 0..NORMAL_PRIORITY_PERIOD {
             queues.take().unwrap()();
         }
         assert_eq!(ran.lock().iter().filter(|queue| **queue == 1).count(), 1);

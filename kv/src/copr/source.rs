@@ -16,13 +16,13 @@ use rutile_expr::{EvalContext, Expr};
 use rutile_proto::codec;
 use rutile_proto::kvrpcpb::IsolationLevel;
 
-use super::block::{Block, Patched, Rows};
-use super::cache::{ColumnCache, Piece, Reading, Scan};
-use super::column::{Column, Limits};
-use super::cuts;
+use super::block::{ColumnBlock, PatchedBlock, RowRange};
+use super::cache::{CacheReader, ColumnCache, ScanInfo, ScanSegment};
+use super::column::{CachedColumn, ZoneMapFilter};
+use super::split_keys;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::pair::PairKey;
-use crate::mvcc::scanner::Scanner;
+use crate::mvcc::scanner::MvccScanner;
 use crate::raftstore::RegionSnapshot;
 use crate::txn;
 
@@ -33,8 +33,8 @@ pub const BATCH_ROWS_MAX: usize = 4096;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Number of scanned rows after which a scan starts filling the column cache.
-const KEPT_AFTER_ROWS: u64 = 4096;
-const KEPT_AFTER_BYTES: u64 = 4 << 20;
+const CACHE_AFTER_ROWS: u64 = 4096;
+const CACHE_AFTER_BYTES: u64 = 4 << 20;
 /// A request with more ranges than this is treated as a lookup rather than a scan.
 const SCANNED_RANGES_MAX: usize = 4;
 
@@ -57,7 +57,7 @@ pub struct PageBounds {
 }
 
 /// Parameters of a scan.
-pub struct Input {
+pub struct ScanInput {
     pub snapshot: RegionSnapshot,
     pub options: ReadOptions,
     /// The ranges, in scan order.
@@ -68,28 +68,28 @@ pub struct Input {
     /// Conditions on the scan's columns.
     pub filter: Vec<Expr>,
     /// Indexes of the columns needed from rows that pass the filter.
-    pub wanted: Vec<usize>,
+    pub projection: Vec<usize>,
     /// Whether decoded columns may be added to the column cache.
-    pub keeps: bool,
+    pub fill_cache: bool,
     /// The store's column cache.
     pub cache: Arc<ColumnCache>,
 }
 
-impl Input {
-    fn scan<'a>(&'a self, first: &'a Range) -> Scan<'a> {
-        Scan { snapshot: &self.snapshot, spec: &self.spec, first, ts: self.options.ts }
+impl ScanInput {
+    fn scan<'a>(&'a self, first: &'a Range) -> ScanInfo<'a> {
+        ScanInfo { snapshot: &self.snapshot, spec: &self.spec, first, ts: self.options.ts }
     }
 }
 
 /// Progress and statistics of a scan.
 #[derive(Debug, Default, Clone)]
-pub struct Progress {
+pub struct ScanProgress {
     pub scanned_keys: u64,
     pub scanned_bytes: u64,
     /// Number of scanned keys served from the column cache.
-    pub kept_keys: u64,
+    pub cached_keys: u64,
     /// Number of cached keys read from spill files.
-    pub filed_keys: u64,
+    pub spilled_keys: u64,
     /// Number of cached keys skipped because no row of their block could pass the filter.
     pub skipped_keys: u64,
     /// Where the scan stopped early: the first unread key, or the end of the unread part in a descending
@@ -121,20 +121,20 @@ impl From<crate::mvcc::Error> for Error {
 }
 
 /// Reads a scan batch by batch. Batches may be dictionary-encoded and contain only the projected columns.
-pub struct Source {
-    input: Input,
+pub struct BatchSource {
+    input: ScanInput,
     /// The zone map filter of each filter condition, if it has one.
-    limits: Vec<Option<Limits>>,
+    zone_filters: Vec<Option<ZoneMapFilter>>,
     /// Scanner over the first range.
-    scanner: Option<Scanner>,
+    scanner: Option<MvccScanner>,
     decoder: ScanDecoder,
     /// Size of the pairs in the decoder.
     decoded_bytes: usize,
     /// The first range, or `None` if the scan must not fill the cache.
-    scanned: Option<Range>,
-    reading: Option<Reading>,
+    cache_range: Option<Range>,
+    cache_reader: Option<CacheReader>,
     /// Whether the request is a lookup of a few rows in each of many ranges.
-    looks_up: bool,
+    is_lookup: bool,
     /// Whether the scan has read enough to start filling the cache.
     is_long: bool,
     batch_rows: usize,
@@ -142,54 +142,54 @@ pub struct Source {
     block_rows: usize,
     bounds: PageBounds,
     started: Instant,
-    given_rows: usize,
-    given_bytes: usize,
-    progress: Progress,
+    output_rows: usize,
+    output_bytes: usize,
+    progress: ScanProgress,
 }
 
-impl Source {
+impl BatchSource {
     /// Creates a source positioned at the start of its ranges.
     #[must_use]
-    pub fn new(mut input: Input, bounds: PageBounds) -> Source {
+    pub fn new(mut input: ScanInput, bounds: PageBounds) -> BatchSource {
         input.ranges.retain(|range| range.start < range.end);
         let plain = input.options.isolation == IsolationLevel::Si && input.options.access_locks.is_empty();
         // Cache entries are per table.
         let table =
             |range: Option<&Range>| range.and_then(|range| range.start.get(..PREFIX_LEN).map(<[u8]>::to_vec));
-        let is_of_one = table(input.ranges.front()) == table(input.ranges.back());
-        let takes_any = plain && is_of_one && !input.desc && bounds.rows >= BATCH_ROWS_MAX;
-        let first = input.ranges.front().filter(|_| takes_any).cloned();
-        let reading = first.as_ref().and_then(|first| input.cache.open(&input.scan(first)));
-        let looks_up = input.ranges.len() > SCANNED_RANGES_MAX;
+        let is_single_table = table(input.ranges.front()) == table(input.ranges.back());
+        let can_use_cache = plain && is_single_table && !input.desc && bounds.rows >= BATCH_ROWS_MAX;
+        let first = input.ranges.front().filter(|_| can_use_cache).cloned();
+        let cache_reader = first.as_ref().and_then(|first| input.cache.open(&input.scan(first)));
+        let is_lookup = input.ranges.len() > SCANNED_RANGES_MAX;
         let decoder = ScanDecoder::new(Arc::clone(&input.spec), Arc::clone(&input.ctx), BATCH_ROWS_MIN);
         input.options.key_only = !decoder.needs_value();
-        Source {
-            limits: input
+        BatchSource {
+            zone_filters: input
                 .filter
                 .iter()
-                .map(|condition| Limits::of(condition, &input.spec, &input.ctx))
+                .map(|condition| ZoneMapFilter::from_condition(condition, &input.spec, &input.ctx))
                 .collect(),
             scanner: None,
             decoder,
             decoded_bytes: 0,
-            scanned: first.filter(|_| input.keeps && !looks_up),
-            batch_rows: if reading.is_some() { BATCH_ROWS_MAX } else { BATCH_ROWS_MIN },
-            reading,
-            looks_up,
+            cache_range: first.filter(|_| input.fill_cache && !is_lookup),
+            batch_rows: if cache_reader.is_some() { BATCH_ROWS_MAX } else { BATCH_ROWS_MIN },
+            cache_reader,
+            is_lookup,
             is_long: false,
             block_rows: 0,
             bounds,
             started: Instant::now(),
-            given_rows: 0,
-            given_bytes: 0,
-            progress: Progress::default(),
+            output_rows: 0,
+            output_bytes: 0,
+            progress: ScanProgress::default(),
             input,
         }
     }
 
     /// Returns the progress so far.
     #[must_use]
-    pub fn progress(&self) -> &Progress {
+    pub fn progress(&self) -> &ScanProgress {
         &self.progress
     }
 
@@ -199,28 +199,29 @@ impl Source {
     /// # Errors
     ///
     /// Fails if the engine cannot be read.
-    pub fn cuts(&self, parts: usize) -> Result<Vec<Bytes>, Error> {
+    pub fn split_keys(&self, parts: usize) -> Result<Vec<Bytes>, Error> {
         let (Some(start), Some(last)) = (&self.progress.stopped_at, self.input.ranges.back()) else {
             return Ok(Vec::new());
         };
-        let left = Range { start: start.clone(), end: last.end.clone() };
-        let cuts = cuts::of(&left, parts, &self.input.snapshot)?.into_iter();
-        let between =
-            |cut: Bytes| self.reading.as_ref().and_then(|reading| reading.block_start(&cut)).unwrap_or(cut);
-        let mut cuts: Vec<Bytes> = cuts.map(between).filter(|cut| cut > start).collect();
+        let remaining = Range { start: start.clone(), end: last.end.clone() };
+        let cuts = split_keys::for_range(&remaining, parts, &self.input.snapshot)?.into_iter();
+        let align = |cut: Bytes| {
+            self.cache_reader.as_ref().and_then(|reading| reading.block_start(&cut)).unwrap_or(cut)
+        };
+        let mut cuts: Vec<Bytes> = cuts.map(align).filter(|cut| cut > start).collect();
         cuts.dedup();
         Ok(cuts)
     }
 
     fn page_is_full(&self) -> bool {
-        self.given_rows >= self.bounds.rows
-            || self.given_bytes >= self.bounds.bytes
+        self.output_rows >= self.bounds.rows
+            || self.output_bytes >= self.bounds.bytes
             || self.progress.scanned_keys >= self.bounds.keys
             || (self.progress.scanned_keys > 0 && self.started.elapsed() >= self.bounds.time)
     }
 
-    fn keeps(&self) -> bool {
-        self.reading.is_some() && self.scanned.is_some()
+    fn is_caching(&self) -> bool {
+        self.cache_reader.is_some() && self.cache_range.is_some()
     }
 
     /// Returns the next batch of rows that pass the filter, or `None` at the end of the ranges or of the
@@ -236,7 +237,7 @@ impl Source {
             let found = if next.is_some() && !self.page_is_full() {
                 self.step()?
             } else if self.decoder.rows() > 0 {
-                self.decoded()?
+                self.flush_decoder()?
             } else {
                 let at =
                     |range: &Range| if self.input.desc { range.end.clone() } else { range.start.clone() };
@@ -244,9 +245,9 @@ impl Source {
                 return Ok(None);
             };
             if let Some(found) = found {
-                let size = |at: &usize| dictionary::plain_size(found.column(*at));
-                self.given_rows += found.num_rows();
-                self.given_bytes += self.input.wanted.iter().map(size).sum::<usize>();
+                let size = |at: &usize| dictionary::decoded_size(found.column(*at));
+                self.output_rows += found.num_rows();
+                self.output_bytes += self.input.projection.iter().map(size).sum::<usize>();
                 return Ok(Some(found));
             }
         }
@@ -254,23 +255,24 @@ impl Source {
 
     /// Reads the next segment of the ranges, from a cached block or from the engine.
     fn step(&mut self) -> Result<Option<RecordBatch>, Error> {
-        let Some(reading) = self.reading.as_ref().filter(|_| self.scanner.is_none()) else {
+        let Some(reader) = self.cache_reader.as_ref().filter(|_| self.scanner.is_none()) else {
             return self.read();
         };
-        let (taken, block) = match reading.next(&self.input.ranges) {
-            Piece::Unread { end, rows } => return self.read_to(&end, rows),
+        let (taken, block) = match reader.next(&self.input.ranges) {
+            ScanSegment::Uncached { end, rows } => return self.read_to(&end, rows),
             // Patching a block costs more than reading a few rows.
-            Piece::Changed { block, .. } if self.looks_up => return self.read_to(&block.range.end, 0),
+            ScanSegment::Dirty { block, .. } if self.is_lookup => return self.read_to(&block.range.end, 0),
             // Emit the rows already decoded first, to preserve order.
-            _ if self.decoder.rows() > 0 => return self.decoded(),
-            Piece::Kept { block, ranges } => (self.take(&block, ranges, 0), block),
-            Piece::Changed { block, keys } => {
-                (self.patch(&block, &keys).and_then(|patched| self.take(&patched, 1, keys.len())), block)
-            }
+            _ if self.decoder.rows() > 0 => return self.flush_decoder(),
+            ScanSegment::Cached { block, ranges } => (self.read_block(&block, ranges, 0), block),
+            ScanSegment::Dirty { block, keys } => (
+                self.patch(&block, &keys).and_then(|patched| self.read_block(&patched, 1, keys.len())),
+                block,
+            ),
         };
-        if let (Err(Error::Unreadable(error)), Some(reading)) = (&taken, &self.reading) {
+        if let (Err(Error::Unreadable(error)), Some(reader)) = (&taken, &self.cache_reader) {
             tracing::warn!(%error, "failed to read a column cache spill file; reading from the engine instead");
-            reading.forget(&block);
+            reader.evict(&block);
             return self.read_to(&block.range.end, 0);
         }
         taken
@@ -278,47 +280,55 @@ impl Source {
 
     /// Rereads a cached block's changed keys in the first range, and replaces the block in the cache if
     /// possible.
-    fn patch(&mut self, block: &Block, keys: &[Vec<u8>]) -> Result<Arc<Block>, Error> {
-        let Input { snapshot, options, ctx, ranges, .. } = &self.input;
+    fn patch(&mut self, block: &ColumnBlock, keys: &[Vec<u8>]) -> Result<Arc<ColumnBlock>, Error> {
+        let ScanInput { snapshot, options, ctx, ranges, .. } = &self.input;
         let part =
             Range { start: ranges[0].start.clone(), end: (&block.range.end).min(&ranges[0].end).clone() };
-        let Patched { block, lasts } = block.patched(&part, keys, snapshot, options, ctx)?;
+        let PatchedBlock { block, cacheable: lasts } = block.patched(&part, keys, snapshot, options, ctx)?;
         let block = Arc::new(block);
         self.progress.newer_seen |= !lasts;
-        if let Some(reading) = self.reading.as_ref().filter(|_| lasts && part == block.range) {
-            reading.put(Arc::clone(&block));
+        if let Some(reader) = self.cache_reader.as_ref().filter(|_| lasts && part == block.range) {
+            reader.put(Arc::clone(&block));
         }
         Ok(block)
     }
 
     /// Returns a block's rows for the first `ranges` ranges. `changed` is the number of rows that were
     /// reread.
-    fn take(&mut self, block: &Block, ranges: usize, changed: usize) -> Result<Option<RecordBatch>, Error> {
+    fn read_block(
+        &mut self,
+        block: &ColumnBlock,
+        ranges: usize,
+        changed: usize,
+    ) -> Result<Option<RecordBatch>, Error> {
         let Some(columns) = block.columns(&self.input.spec) else {
             return self.read_to(&block.range.end, block.rows);
         };
-        let places = block.rows_in(self.input.ranges.iter().take(ranges))?;
-        let rows: usize = places.iter().map(Rows::len).sum();
-        let verdict = |limits: &Limits| limits.verdict(columns[limits.column], &self.input.ctx);
-        let verdicts: Vec<Option<bool>> =
-            self.limits.iter().map(|limits| limits.as_ref().and_then(verdict)).collect();
+        let row_ranges = block.rows_in(self.input.ranges.iter().take(ranges))?;
+        let rows: usize = row_ranges.iter().map(RowRange::len).sum();
+        let evaluate =
+            |zone_filter: &ZoneMapFilter| zone_filter.evaluate(columns[zone_filter.column], &self.input.ctx);
+        let zone_results: Vec<Option<bool>> =
+            self.zone_filters.iter().map(|limits| limits.as_ref().and_then(evaluate)).collect();
         let mut found = None;
-        if verdicts.contains(&Some(false)) {
+        if zone_results.contains(&Some(false)) {
             self.progress.skipped_keys += rows as u64;
         } else {
-            let arrays =
-                picked(columns.iter().map(|column| column.read()).collect::<Result<_, _>>()?, &places)?;
-            let bytes = arrays.iter().map(dictionary::plain_size).sum();
+            let arrays = select_rows(
+                columns.iter().map(|column| column.read()).collect::<Result<_, _>>()?,
+                &row_ranges,
+            )?;
+            let bytes = arrays.iter().map(dictionary::decoded_size).sum();
             self.progress.scanned_bytes += bytes as u64;
-            self.progress.filed_keys +=
-                if columns.iter().any(|column| column.is_filed()) { rows as u64 } else { 0 };
+            self.progress.spilled_keys +=
+                if columns.iter().any(|column| column.is_spilled()) { rows as u64 } else { 0 };
             self.input.snapshot.count_read(rows, bytes);
-            found = self.filtered(arrays, rows, &verdicts)?;
+            found = self.filtered(arrays, rows, &zone_results)?;
         }
         self.progress.scanned_keys += rows as u64;
-        self.progress.kept_keys += rows.saturating_sub(changed) as u64;
+        self.progress.cached_keys += rows.saturating_sub(changed) as u64;
         self.input.ranges.drain(..ranges - 1);
-        self.cut_first_range(&block.range.end);
+        self.split_first_range(&block.range.end);
         self.input.ranges.pop_front();
         Ok(found)
     }
@@ -329,19 +339,24 @@ impl Source {
         &self,
         arrays: Vec<ArrayRef>,
         rows: usize,
-        verdicts: &[Option<bool>],
+        zone_results: &[Option<bool>],
     ) -> Result<Option<RecordBatch>, Error> {
-        let Input { spec, ctx, filter, wanted, .. } = &self.input;
-        let arrays = spec.columns.iter().zip(arrays).map(|(column, array)| column.in_session(array, ctx));
+        let ScanInput { spec, ctx, filter, projection: wanted, .. } = &self.input;
+        let arrays =
+            spec.columns.iter().zip(arrays).map(|(column, array)| column.to_session_values(array, ctx));
         let all = dictionary::batch_of(arrays.collect(), rows)?;
-        let open = filter.iter().enumerate().filter(|(at, _)| verdicts.get(*at).is_none_or(Option::is_none));
-        let passing =
-            dictionary::passing(&all, &open.map(|(_, condition)| condition).collect::<Vec<_>>(), ctx)?;
+        let undecided =
+            filter.iter().enumerate().filter(|(at, _)| zone_results.get(*at).is_none_or(Option::is_none));
+        let passing = dictionary::filter_mask(
+            &all,
+            &undecided.map(|(_, condition)| condition).collect::<Vec<_>>(),
+            ctx,
+        )?;
         Ok((passing.count_set_bits() > 0).then(|| dictionary::select(&all, &passing, wanted)).transpose()?)
     }
 
     /// Splits the first range in two at `end`.
-    fn cut_first_range(&mut self, end: &Bytes) {
+    fn split_first_range(&mut self, end: &Bytes) {
         let first = &mut self.input.ranges[0];
         if *end < first.end {
             let start = std::mem::replace(&mut first.start, end.clone());
@@ -352,7 +367,7 @@ impl Source {
     /// Starts reading from the engine up to `end`. `block_rows` is the expected row count if `end` is the end
     /// of a block.
     fn read_to(&mut self, end: &Bytes, block_rows: usize) -> Result<Option<RecordBatch>, Error> {
-        self.cut_first_range(end);
+        self.split_first_range(end);
         self.block_rows = block_rows;
         self.read()
     }
@@ -361,13 +376,19 @@ impl Source {
     /// being cached.
     fn read(&mut self) -> Result<Option<RecordBatch>, Error> {
         let mut covered = self.input.ranges[0].clone();
-        let mut keys = self.keeps().then(BinaryBuilder::new);
+        let mut keys = self.is_caching().then(BinaryBuilder::new);
         let mut scanner = self.scanner.take().unwrap_or_else(|| {
-            let Input { snapshot, options, desc, .. } = &self.input;
-            Scanner::new(snapshot, &encoded(&covered.start), &encoded(&covered.end), *desc, options.clone())
+            let ScanInput { snapshot, options, desc, .. } = &self.input;
+            MvccScanner::new(
+                snapshot,
+                &encoded(&covered.start),
+                &encoded(&covered.end),
+                *desc,
+                options.clone(),
+            )
         });
         let more = self.decode(&mut scanner, keys.as_mut())?;
-        let settled = scanner.take_settled();
+        let settled = scanner.take_stable_since();
         self.progress.newer_seen |= settled.is_none();
         let left = &mut self.input.ranges[0];
         match if more { scanner.last_key()? } else { None } {
@@ -382,23 +403,28 @@ impl Source {
             self.input.ranges.pop_front();
         }
         let rows = self.decoder.rows();
-        if let (Some(reading), Some(mut keys), Some(ts)) = (&self.reading, keys, settled)
+        if let (Some(reader), Some(mut keys), Some(ts)) = (&self.cache_reader, keys, settled)
             && rows > 0
         {
-            let columns: Vec<Column> = self.decoder.finish_stored().into_iter().map(Column::new).collect();
-            let arrays = columns.iter().map(Column::read).collect::<Result<_, _>>()?;
-            reading.keep(covered, &keys.finish(), ts, columns);
+            let columns: Vec<CachedColumn> =
+                self.decoder.finish_stored().into_iter().map(CachedColumn::new).collect();
+            let arrays = columns.iter().map(CachedColumn::read).collect::<Result<_, _>>()?;
+            reader.insert_rows(covered, &keys.finish(), ts, columns);
             self.decoded_bytes = 0;
-            self.consider_keeping();
+            self.maybe_start_caching();
             return self.filtered(arrays, rows, &[]);
         }
-        self.consider_keeping();
-        if rows > 0 && (more || self.keeps()) { self.decoded() } else { Ok(None) }
+        self.maybe_start_caching();
+        if rows > 0 && (more || self.is_caching()) { self.flush_decoder() } else { Ok(None) }
     }
 
     /// Fills the decoder. Returns `false` if the scanner is exhausted first.
-    fn decode(&mut self, scanner: &mut Scanner, mut keys: Option<&mut BinaryBuilder>) -> Result<bool, Error> {
-        let (wanted, bytes_max) = match std::mem::take(&mut self.block_rows) {
+    fn decode(
+        &mut self,
+        scanner: &mut MvccScanner,
+        mut keys: Option<&mut BinaryBuilder>,
+    ) -> Result<bool, Error> {
+        let (rows_max, bytes_max) = match std::mem::take(&mut self.block_rows) {
             0 => (self.batch_rows, BATCH_BYTES_MAX),
             rows => (rows.max(self.batch_rows) + 1, 2 * BATCH_BYTES_MAX),
         };
@@ -417,7 +443,7 @@ impl Source {
             if let Some(keys) = &mut keys {
                 keys.append_value(&raw);
             }
-            Ok::<bool, Error>(decoder.rows() < wanted && *bytes < bytes_max)
+            Ok::<bool, Error>(decoder.rows() < rows_max && *bytes < bytes_max)
         })?;
         let (rows, bytes) = (decoder.rows() - before.0, *bytes - before.1);
         self.progress.scanned_keys += rows as u64;
@@ -427,33 +453,33 @@ impl Source {
     }
 
     /// Drains the decoder and returns the rows that pass the filter.
-    fn decoded(&mut self) -> Result<Option<RecordBatch>, Error> {
+    fn flush_decoder(&mut self) -> Result<Option<RecordBatch>, Error> {
         let (rows, arrays) = (self.decoder.rows(), self.decoder.finish_stored());
         self.decoded_bytes = 0;
         self.filtered(arrays, rows, &[])
     }
 
     /// Once the scan is long, starts filling the column cache and stops filling the engine's block cache.
-    fn consider_keeping(&mut self) {
-        let is_long =
-            self.progress.scanned_keys >= KEPT_AFTER_ROWS || self.progress.scanned_bytes >= KEPT_AFTER_BYTES;
-        let Some(first) = self.scanned.as_ref().filter(|_| is_long && !self.is_long) else { return };
+    fn maybe_start_caching(&mut self) {
+        let is_long = self.progress.scanned_keys >= CACHE_AFTER_ROWS
+            || self.progress.scanned_bytes >= CACHE_AFTER_BYTES;
+        let Some(first) = self.cache_range.as_ref().filter(|_| is_long && !self.is_long) else { return };
         self.is_long = true;
-        self.reading = self.input.cache.begin(&self.input.scan(first));
-        self.input.options.skip_cache |= self.reading.is_some();
+        self.cache_reader = self.input.cache.start_caching(&self.input.scan(first));
+        self.input.options.skip_cache |= self.cache_reader.is_some();
         self.scanner = None;
     }
 }
 
 /// Selects the given row ranges from each array.
-fn picked(arrays: Vec<ArrayRef>, places: &[Rows]) -> Result<Vec<ArrayRef>, rutile_expr::Error> {
-    if let [rows] = places {
+fn select_rows(arrays: Vec<ArrayRef>, row_ranges: &[RowRange]) -> Result<Vec<ArrayRef>, rutile_expr::Error> {
+    if let [rows] = row_ranges {
         let slice = |array: ArrayRef| {
             if array.len() == rows.len() { array } else { array.slice(rows.start, rows.len()) }
         };
         return Ok(arrays.into_iter().map(slice).collect());
     }
-    let rows = UInt32Array::from_iter_values(places.iter().cloned().flatten().map(|row| row as u32));
+    let rows = UInt32Array::from_iter_values(row_ranges.iter().cloned().flatten().map(|row| row as u32));
     Ok(take_arrays(&arrays, &rows, None)?)
 }
 

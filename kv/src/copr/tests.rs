@@ -8,8 +8,8 @@ use bytes::Bytes;
 use prost::Message;
 use rutile_expr::agg::AggregateCall;
 use rutile_expr::registry;
-use rutile_expr::store_plan::scan::{ColumnFrom, ScanColumn, ScanSource, ScanSpec};
-use rutile_expr::store_plan::{Step, StorePlan, wire};
+use rutile_expr::store_plan::scan::{ScanColumn, ScanColumnSource, ScanSource, ScanSpec};
+use rutile_expr::store_plan::{StorePlan, StoreStep, wire};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, row};
 use rutile_proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteRequest};
@@ -17,7 +17,7 @@ use rutile_proto::{codec, copr, coprocessor};
 
 use super::Endpoint;
 use super::cache::ColumnCache;
-use super::files::Files;
+use super::spill::SpillFiles;
 use crate::txn::Scheduler;
 use crate::txn::test_kv::{TestKv, test_scheduler};
 
@@ -47,10 +47,12 @@ fn blob() -> FieldType {
 
 /// Returns a scan of the handle, an integer column and a text column.
 fn spec() -> Arc<ScanSpec> {
-    let stored =
-        |id, field_type| ScanColumn { field_type, from: ColumnFrom::Stored { id, missing: Datum::Int(0) } };
+    let stored = |id, field_type| ScanColumn {
+        field_type,
+        from: ScanColumnSource::Stored { id, missing: Datum::Int(0) },
+    };
     let columns = vec![
-        ScanColumn { field_type: FieldType::bigint(), from: ColumnFrom::Handle },
+        ScanColumn { field_type: FieldType::bigint(), from: ScanColumnSource::Handle },
         stored(1, FieldType::bigint()),
         stored(2, blob()),
     ];
@@ -66,11 +68,11 @@ fn call(name: &str, args: Vec<Expr>) -> Expr {
     registry::resolve(&EvalContext::default(), name, args).unwrap()
 }
 
-fn request(steps: Vec<Step>, desc: bool, ts: u64) -> coprocessor::Request {
+fn request(steps: Vec<StoreStep>, desc: bool, ts: u64) -> coprocessor::Request {
     request_of(spec(), steps, desc, ts)
 }
 
-fn request_of(scan: Arc<ScanSpec>, steps: Vec<Step>, desc: bool, ts: u64) -> coprocessor::Request {
+fn request_of(scan: Arc<ScanSpec>, steps: Vec<StoreStep>, desc: bool, ts: u64) -> coprocessor::Request {
     let plan = StorePlan { scan, desc, steps };
     coprocessor::Request {
         tp: wire::REQUEST_KIND,
@@ -82,7 +84,7 @@ fn request_of(scan: Arc<ScanSpec>, steps: Vec<Step>, desc: bool, ts: u64) -> cop
 }
 
 fn endpoint(txns: &Scheduler, in_memory: usize, in_files: u64) -> Endpoint {
-    let cache = ColumnCache::new(in_memory, Files::new(std::env::temp_dir(), in_files));
+    let cache = ColumnCache::new(in_memory, SpillFiles::new(std::env::temp_dir(), in_files));
     Endpoint::start(txns.clone(), 2, cache).unwrap()
 }
 
@@ -128,22 +130,22 @@ impl Store {
 
     /// Returns an endpoint over the same data without a column cache.
     fn without_cache(&self) -> Store {
-        self.with_room(0, 0)
+        self.with_cache_capacity(0, 0)
     }
 
     /// Returns an endpoint over the same data with the given column cache capacities, in bytes.
-    fn with_room(&self, in_memory: usize, in_files: u64) -> Store {
+    fn with_cache_capacity(&self, in_memory: usize, in_files: u64) -> Store {
         let (txns, kv) = (self.txns.clone(), Arc::clone(&self.kv));
         Store { endpoint: endpoint(&txns, in_memory, in_files), txns, kv }
     }
 
-    async fn ask(&self, request: coprocessor::Request) -> coprocessor::Response {
+    async fn send(&self, request: coprocessor::Request) -> coprocessor::Response {
         self.endpoint.handle(request).await.expect("the kind is known")
     }
 
     /// Returns the rows of one page.
     async fn rows(&self, request: coprocessor::Request) -> (Vec<Vec<Datum>>, coprocessor::Response) {
-        let response = self.ask(request).await;
+        let response = self.send(request).await;
         (rows_of(&response), response)
     }
 }
@@ -166,7 +168,7 @@ fn rows_of(response: &coprocessor::Response) -> Vec<Vec<Datum>> {
     rows
 }
 
-async fn filled(count: i64) -> Store {
+async fn store_with_rows(count: i64) -> Store {
     let store = Store::new();
     // Every third value is too long to be inlined in its write record.
     let text = |i: i64| if i % 3 == 0 { "long".repeat(100) } else { format!("text {i}") };
@@ -175,14 +177,14 @@ async fn filled(count: i64) -> Store {
     store
 }
 
-fn ints(rows: &[Vec<Datum>], place: usize) -> Vec<i64> {
-    rows.iter().filter_map(|row| row[place].as_i64()).collect()
+fn ints(rows: &[Vec<Datum>], column_index: usize) -> Vec<i64> {
+    rows.iter().filter_map(|row| row[column_index].as_i64()).collect()
 }
 
 #[tokio::test]
-async fn rows_that_pass_come_whole() {
-    let store = filled(1000).await;
-    let filter = Step::Filter(vec![call("=", vec![column(1), Expr::int(3)])]);
+async fn filter_returns_complete_rows() {
+    let store = store_with_rows(1000).await;
+    let filter = StoreStep::Filter(vec![call("=", vec![column(1), Expr::int(3)])]);
     let (rows, response) = store.rows(request(vec![filter], false, 30)).await;
     assert_eq!(ints(&rows, 0), (0..100).map(|i| i * 10 + 3).collect::<Vec<_>>());
     assert_eq!(rows[0][2], Datum::Bytes("long".repeat(100).into_bytes()));
@@ -193,8 +195,8 @@ async fn rows_that_pass_come_whole() {
 }
 
 #[tokio::test]
-async fn pages_go_on_where_they_stopped() {
-    let store = filled(1000).await;
+async fn pages_resume_where_they_stopped() {
+    let store = store_with_rows(1000).await;
     for desc in [false, true] {
         let mut got = Vec::new();
         let mut next = request(Vec::new(), desc, 30);
@@ -210,40 +212,40 @@ async fn pages_go_on_where_they_stopped() {
                 next.ranges[0].start = covered.end;
             }
         }
-        let mut wanted: Vec<i64> = (1..=1000).collect();
+        let mut expected: Vec<i64> = (1..=1000).collect();
         if desc {
-            wanted.reverse();
+            expected.reverse();
         }
-        assert_eq!(got, wanted);
+        assert_eq!(got, expected);
     }
 }
 
 #[tokio::test]
-async fn groups_and_first_rows() {
-    let store = filled(1000).await;
+async fn aggregate_top_n_and_limit() {
+    let store = store_with_rows(1000).await;
     let count = AggregateCall { name: "count".into(), args: Vec::new(), ..AggregateCall::default() };
-    let step = Step::Aggregate { group: vec![column(1)], calls: vec![count], streams: false };
+    let step = StoreStep::Aggregate { group: vec![column(1)], calls: vec![count], streaming: false };
     let (mut groups, _) = store.rows(request(vec![step], false, 30)).await;
     groups.sort_by_key(|row| row[0].as_i64());
     assert_eq!(ints(&groups, 0), (0..10).collect::<Vec<_>>());
     assert_eq!(ints(&groups, 1), vec![100; 10]);
-    let top = Step::TopN { keys: vec![(column(1), true), (column(0), false)], limit: 2 };
+    let top = StoreStep::TopN { keys: vec![(column(1), true), (column(0), false)], limit: 2 };
     let (first, _) = store.rows(request(vec![top], false, 30)).await;
     assert_eq!(ints(&first, 0), [9, 19]);
-    let (limited, _) = store.rows(request(vec![Step::Limit(3)], true, 30)).await;
+    let (limited, _) = store.rows(request(vec![StoreStep::Limit(3)], true, 30)).await;
     assert_eq!(ints(&limited, 0), [1000, 999, 998]);
 }
 
 #[tokio::test]
 async fn versions_and_locks() {
-    let store = filled(10).await;
+    let store = store_with_rows(10).await;
     store.write(40, 50, &[(5, row_of(77, "new"))]).await;
     let value = |rows: &[Vec<Datum>]| ints(rows, 1)[4];
     assert_eq!(value(&store.rows(request(Vec::new(), false, 45)).await.0), 5);
     assert_eq!(value(&store.rows(request(Vec::new(), false, 55)).await.0), 77);
     store.prewrite(60, &[(6, row_of(88, "locked"))]).await;
     assert_eq!(store.rows(request(Vec::new(), false, 55)).await.0.len(), 10);
-    let response = store.ask(request(Vec::new(), false, 65)).await;
+    let response = store.send(request(Vec::new(), false, 65)).await;
     assert_eq!(response.locked.expect("a blocking lock").lock_version, 60);
     // The lock's transaction is known to commit after the read.
     let mut bypassing = request(Vec::new(), false, 65);
@@ -252,39 +254,39 @@ async fn versions_and_locks() {
 }
 
 #[tokio::test]
-async fn unchanged_data_need_not_be_computed_again() {
-    let store = filled(10).await;
-    let mut asked = request(Vec::new(), false, 30);
-    asked.is_cache_enabled = true;
-    let first = store.ask(asked.clone()).await;
+async fn unchanged_region_hits_the_coprocessor_cache() {
+    let store = store_with_rows(10).await;
+    let mut cacheable = request(Vec::new(), false, 30);
+    cacheable.is_cache_enabled = true;
+    let first = store.send(cacheable.clone()).await;
     assert!(first.can_be_cached);
-    asked.cache_if_match_version = first.cache_last_version;
-    assert!(store.ask(asked.clone()).await.is_cache_hit);
+    cacheable.cache_if_match_version = first.cache_last_version;
+    assert!(store.send(cacheable.clone()).await.is_cache_hit);
     store.write(40, 50, &[(5, row_of(77, "new"))]).await;
-    let again = store.ask(asked).await;
+    let again = store.send(cacheable).await;
     assert!(!again.is_cache_hit);
     // A later snapshot would see more than this one.
     assert!(!again.can_be_cached);
 }
 
 #[tokio::test]
-async fn bad_requests_are_refused_with_a_reason() {
-    let store = filled(10).await;
-    let refused = async |change: &dyn Fn(&mut coprocessor::Request)| {
+async fn bad_requests_are_rejected_with_a_reason() {
+    let store = store_with_rows(10).await;
+    let error_of = async |change: &dyn Fn(&mut coprocessor::Request)| {
         let mut request = request(Vec::new(), false, 30);
         change(&mut request);
-        let response = store.ask(request).await;
+        let response = store.send(request).await;
         assert!(response.data.is_empty());
         response.other_error
     };
-    assert!(refused(&|r| r.data = Bytes::from_static(b"\xff\xff garbage")).await.contains("malformed plan"));
-    assert!(refused(&|r| r.data = Bytes::new()).await.contains("version"));
-    assert!(refused(&|r| r.ranges.clear()).await.contains("no ranges"));
-    assert!(refused(&|r| r.ranges[0].end = Bytes::new()).await.contains("without bounds"));
-    assert!(refused(&|r| r.ranges[0].end = key(-5)).await.contains("cross"));
-    assert!(refused(&|r| r.ranges.push(r.ranges[0].clone())).await.contains("not in order"));
+    assert!(error_of(&|r| r.data = Bytes::from_static(b"\xff\xff garbage")).await.contains("malformed plan"));
+    assert!(error_of(&|r| r.data = Bytes::new()).await.contains("version"));
+    assert!(error_of(&|r| r.ranges.clear()).await.contains("no ranges"));
+    assert!(error_of(&|r| r.ranges[0].end = Bytes::new()).await.contains("without bounds"));
+    assert!(error_of(&|r| r.ranges[0].end = key(-5)).await.contains("cross"));
+    assert!(error_of(&|r| r.ranges.push(r.ranges[0].clone())).await.contains("not in order"));
     let changed = |change: &dyn Fn(&mut copr::Plan)| {
-        let filter = Step::Filter(vec![call("=", vec![column(1), Expr::int(3)])]);
+        let filter = StoreStep::Filter(vec![call("=", vec![column(1), Expr::int(3)])]);
         let mut plan = copr::Plan::decode(request(vec![filter], false, 30).data).unwrap();
         change(&mut plan);
         Bytes::from(plan.encode_to_vec())
@@ -300,18 +302,18 @@ async fn bad_requests_are_refused_with_a_reason() {
             call.function = "no_such_function".into();
         });
     });
-    assert!(refused(&|r| r.data = unknown.clone()).await.contains("unknown function no_such_function"));
-    let starved = changed(&|plan| filter(plan, &|expr| drop(expr.nodes.remove(0))));
-    assert!(refused(&|r| r.data = starved.clone()).await.contains("lacks arguments"));
+    assert!(error_of(&|r| r.data = unknown.clone()).await.contains("unknown function no_such_function"));
+    let missing_argument = changed(&|plan| filter(plan, &|expr| drop(expr.nodes.remove(0))));
+    assert!(error_of(&|r| r.data = missing_argument.clone()).await.contains("lacks arguments"));
     let outside = changed(&|plan| {
         filter(plan, &|expr| {
             let Some(copr::node::Node::Column(column)) = &mut expr.nodes[0].node else { panic!("a column") };
             column.index = 99;
         });
     });
-    assert!(refused(&|r| r.data = outside.clone()).await.contains("no column 99"));
+    assert!(error_of(&|r| r.data = outside.clone()).await.contains("no column 99"));
     let newer = changed(&|plan| plan.version = 99);
-    assert!(refused(&|r| r.data = newer.clone()).await.contains("version 99"));
+    assert!(error_of(&|r| r.data = newer.clone()).await.contains("version 99"));
     // A call with too few arguments fails only its request, not the store.
     let short = changed(&|plan| {
         filter(plan, &|expr| {
@@ -320,23 +322,23 @@ async fn bad_requests_are_refused_with_a_reason() {
             call.args = 1;
         });
     });
-    let _ = refused(&|r| r.data = short.clone()).await;
+    let _ = error_of(&|r| r.data = short.clone()).await;
     assert_eq!(store.rows(request(Vec::new(), false, 30)).await.0.len(), 10);
 }
 
 #[tokio::test]
 async fn ranges_outside_the_region_are_a_region_error() {
-    let store = filled(10).await;
+    let store = store_with_rows(10).await;
     store.kv.set_end(b"a");
-    let response = store.ask(request(Vec::new(), false, 30)).await;
+    let response = store.send(request(Vec::new(), false, 30)).await;
     assert!(response.region_error.is_some_and(|error| error.key_not_in_region.is_some()));
 }
 
 #[tokio::test]
 async fn evaluation_errors_keep_their_number() {
-    let store = filled(10).await;
+    let store = store_with_rows(10).await;
     let overflow = call("*", vec![call("+", vec![column(1), Expr::int(i64::MAX)]), Expr::int(2)]);
-    let response = store.ask(request(vec![Step::Project(vec![overflow])], false, 30)).await;
+    let response = store.send(request(vec![StoreStep::Project(vec![overflow])], false, 30)).await;
     let answer = copr::Answer::decode(response.data).unwrap();
     assert_eq!(answer.error.expect("an overflow").code, 1690);
 }

@@ -16,49 +16,49 @@ use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteE
 const SECTOR_SIZE_BYTES: usize = 512;
 
 type Inner = DefaultFileSystem;
-type Files = Arc<Mutex<State>>;
+type SharedState = Arc<Mutex<LossyState>>;
 
 #[derive(Default)]
-struct State {
+struct LossyState {
     /// Whether the machine has crashed, so that all further operations are ignored.
-    off: bool,
+    crashed: bool,
     /// The writes to each file since its last sync, as `(offset, length)` in order.
     unsynced: BTreeMap<PathBuf, Vec<(usize, usize)>>,
 }
 
 /// The file system. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct LossyFs(Files);
+pub(crate) struct LossyFs(SharedState);
 
 impl LossyFs {
     /// Simulates a power failure. Of a file's `n` unsynced bytes, `surviving(n)` reach the disk, rounded down
     /// to a sector.
-    pub(crate) fn crash(&self, mut kept: impl FnMut(usize) -> usize) -> Result<()> {
+    pub(crate) fn crash(&self, mut surviving: impl FnMut(usize) -> usize) -> Result<()> {
         let mut state = self.0.lock();
-        state.off = true;
+        state.crashed = true;
         for (path, writes) in std::mem::take(&mut state.unsynced) {
             let total: usize = writes.iter().map(|(_, len)| len).sum();
-            let keep = kept(total);
-            lose(&path, &writes, keep)?;
+            let keep = surviving(total);
+            discard_unsynced(&path, &writes, keep)?;
         }
         Ok(())
     }
 }
 
-fn lose(path: &Path, writes: &[(usize, usize)], mut keep: usize) -> Result<()> {
+fn discard_unsynced(path: &Path, writes: &[(usize, usize)], mut keep: usize) -> Result<()> {
     let file = match std::fs::OpenOptions::new().write(true).open(path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         file => file?,
     };
     for (offset, len) in writes {
-        let whole = keep.min(*len);
-        keep -= whole;
-        if whole == *len {
+        let persisted = keep.min(*len);
+        keep -= persisted;
+        if persisted == *len {
             continue;
         }
         // All writes after the first cut are lost too.
         keep = 0;
-        let cut = ((offset + whole) / SECTOR_SIZE_BYTES * SECTOR_SIZE_BYTES).max(*offset);
+        let cut = ((offset + persisted) / SECTOR_SIZE_BYTES * SECTOR_SIZE_BYTES).max(*offset);
         file.write_all_at(&vec![0; offset + len - cut], cut as u64)?;
     }
     Ok(())
@@ -67,12 +67,12 @@ fn lose(path: &Path, writes: &[(usize, usize)], mut keep: usize) -> Result<()> {
 pub(crate) struct LossyHandle {
     inner: Arc<<Inner as FileSystem>::Handle>,
     path: PathBuf,
-    files: Files,
+    files: SharedState,
 }
 
 impl Handle for LossyHandle {
     fn truncate(&self, offset: usize) -> Result<()> {
-        if self.files.lock().off { Ok(()) } else { self.inner.truncate(offset) }
+        if self.files.lock().crashed { Ok(()) } else { self.inner.truncate(offset) }
     }
 
     fn file_size(&self) -> Result<usize> {
@@ -81,7 +81,7 @@ impl Handle for LossyHandle {
 
     fn sync(&self) -> Result<()> {
         let mut state = self.files.lock();
-        if !state.off {
+        if !state.crashed {
             state.unsynced.remove(&self.path);
         }
         Ok(())
@@ -97,7 +97,7 @@ pub(crate) struct LossyWriter {
 impl Write for LossyWriter {
     fn write(&mut self, buf: &[u8]) -> Result<usize> {
         let mut state = self.handle.files.lock();
-        if state.off {
+        if state.crashed {
             return Ok(buf.len());
         }
         let written = self.inner.write(buf)?;
@@ -124,7 +124,7 @@ impl Seek for LossyWriter {
 
 impl WriteExt for LossyWriter {
     fn truncate(&mut self, offset: usize) -> Result<()> {
-        if self.handle.files.lock().off {
+        if self.handle.files.lock().crashed {
             return Ok(());
         }
         self.offset = offset;
@@ -132,7 +132,7 @@ impl WriteExt for LossyWriter {
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> Result<()> {
-        if self.handle.files.lock().off { Ok(()) } else { self.inner.allocate(offset, size) }
+        if self.handle.files.lock().crashed { Ok(()) } else { self.inner.allocate(offset, size) }
     }
 }
 
@@ -171,7 +171,7 @@ impl FileSystem for LossyFs {
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
         let mut state = self.0.lock();
-        if state.off {
+        if state.crashed {
             return Ok(());
         }
         state.unsynced.remove(path.as_ref());
@@ -180,7 +180,7 @@ impl FileSystem for LossyFs {
 
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> Result<()> {
         let mut state = self.0.lock();
-        if state.off {
+        if state.crashed {
             return Ok(());
         }
         if let Some(writes) = state.unsynced.remove(from.as_ref()) {

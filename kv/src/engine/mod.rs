@@ -3,9 +3,9 @@
 //! The Raft log provides durability. RocksDB runs without a write-ahead log: memtable contents lost in a
 //! crash are reapplied from the Raft log, which is truncated only below the flushed applied index.
 
+mod compaction_filter;
+mod crash_image;
 mod error;
-mod garbage;
-mod image;
 #[cfg(test)]
 pub(crate) mod lossy_fs;
 mod raft_log;
@@ -15,9 +15,9 @@ mod snapshot;
 mod sst;
 mod zeroed_fs;
 
+pub use self::compaction_filter::{GcFilter, GcRule, WriteRecordKind};
+pub use self::crash_image::CrashImage;
 pub use error::{Error, Result};
-pub use garbage::{GarbageFilter, GarbageRule, Record};
-pub use image::Image;
 pub use raft_log::{RaftLog, RaftLogBatch};
 pub use rocks::{Engine, WeakEngine, WriteBatch};
 pub use snapshot::{EngineIterator, EngineSnapshot, IterOptions};

@@ -118,7 +118,7 @@ impl RaftLog {
 
     fn with<T>(&self, f: impl FnOnce(&Logs) -> raft_engine::Result<T>) -> Result<T> {
         match self.engine.read().as_ref() {
-            Some(engine) => f(engine).map_err(|e| self.named(e)),
+            Some(engine) => f(engine).map_err(|e| self.with_dir_context(e)),
             None => Err(Error::RaftLog("closed".to_owned())),
         }
     }
@@ -258,7 +258,7 @@ impl RaftLog {
         decoded.map(Some).map_err(|e| Error::Corruption(format!("{}: {e}", self.dir.display())))
     }
 
-    fn named(&self, e: raft_engine::Error) -> Error {
+    fn with_dir_context(&self, e: raft_engine::Error) -> Error {
         match e {
             raft_engine::Error::Corruption(what) => {
                 Error::Corruption(format!("{}: {what}", self.dir.display()))

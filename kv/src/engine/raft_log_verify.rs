@@ -158,8 +158,8 @@ fn verify_sizes(dir: &Path, files: &[LogFile], marker: &CleanMarker) -> Result<(
         }
     }
     match files.iter().find(|f| !marker.files.iter().any(|(name, _)| *name == f.name())) {
-        Some(stranger) => {
-            Err(Error::Corruption(format!("{}: not there at the last shutdown", stranger.path.display())))
+        Some(unexpected) => {
+            Err(Error::Corruption(format!("{}: not there at the last shutdown", unexpected.path.display())))
         }
         None => Ok(()),
     }
@@ -248,14 +248,14 @@ fn verify_tail(file: &LogFile, data: &[u8], offset: usize, signature: u32) -> Re
         (true, Queue::Append) => Err(file.corrupt(offset, "the record is broken but others follow it")),
         (true, Queue::Rewrite) if hole => Ok(()),
         (true, Queue::Rewrite) => Err(file.corrupt(offset, "the record is broken but others follow it")),
-        (false, _) if hole || (is_cut(rest) && !header_flipped(rest, signature)) => Ok(()),
-        (false, _) if end_is_lost(data, offset) => Ok(()),
+        (false, _) if hole || (is_truncated(rest) && !header_flipped(rest, signature)) => Ok(()),
+        (false, _) if is_last_sector_lost(data, offset) => Ok(()),
         (false, _) => Err(file.corrupt(offset, "the last record is complete but its checksum is wrong")),
     }
 }
 
 /// Returns whether the first record claims more bytes than exist, ignoring trailing zeros.
-fn is_cut(rest: &[u8]) -> bool {
+fn is_truncated(rest: &[u8]) -> bool {
     let end = rest.iter().rposition(|b| *b != 0).map_or(0, |last| last + 1);
     let Some(head) = rest.first_chunk::<8>() else { return true };
     let len = (u64::from_be_bytes(*head) >> 8) as usize;
@@ -266,7 +266,7 @@ fn is_cut(rest: &[u8]) -> bool {
 
 /// Returns whether the last sector of the record at `offset` was never written. The record may occupy only a
 /// few bytes of it.
-fn end_is_lost(data: &[u8], offset: usize) -> bool {
+fn is_last_sector_lost(data: &[u8], offset: usize) -> bool {
     let Some(head) = data[offset..].first_chunk::<8>() else { return false };
     let end = offset.saturating_add((u64::from_be_bytes(*head) >> 8) as usize);
     let sector = end.saturating_sub(1) / SECTOR_SIZE_BYTES * SECTOR_SIZE_BYTES;

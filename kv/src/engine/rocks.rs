@@ -16,7 +16,7 @@ use rocksdb::{
     Options, Range, ReadOptions, ReadTier, SliceTransform, WriteOptions,
 };
 
-use super::garbage::Garbage;
+use super::compaction_filter::GcFilterFactory;
 use super::{Cf, EngineSnapshot, Error, Result};
 use crate::config::EngineConfig;
 
@@ -27,7 +27,7 @@ const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
 pub(super) struct Inner {
     pub(super) db: DB,
-    pub(super) garbage: Garbage,
+    pub(super) gc_filter: GcFilterFactory,
     dir: PathBuf,
     /// Number of flushes started by [`Engine::flush_shared`], and the lock that serializes them.
     flushes: (AtomicU64, Mutex<()>),
@@ -85,13 +85,14 @@ impl Engine {
     pub fn open(dir: &Path, config: &EngineConfig) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(|e| Error::io(dir, &e))?;
         let cache = Cache::new_lru_cache(config.block_cache_size.bytes() as usize);
-        let garbage = Garbage::default();
+        let gc_filter = GcFilterFactory::default();
         let families = Cf::ALL
-            .map(|cf| ColumnFamilyDescriptor::new(cf.name(), cf_options(cf, config, &cache, &garbage)));
-        let db = DB::open_cf_descriptors(&db_options(config), dir, families).map_err(|e| name_dir(dir, e))?;
+            .map(|cf| ColumnFamilyDescriptor::new(cf.name(), cf_options(cf, config, &cache, &gc_filter)));
+        let db =
+            DB::open_cf_descriptors(&db_options(config), dir, families).map_err(|e| open_error(dir, e))?;
         let inner = Inner {
             db,
-            garbage,
+            gc_filter,
             dir: dir.to_owned(),
             flushes: (AtomicU64::new(0), Mutex::new(())),
             failure: Mutex::new(None),
@@ -192,14 +193,14 @@ impl Engine {
     ///
     /// Fails if the flush fails or the engine has already failed.
     pub fn flush_shared(&self) -> Result<()> {
-        let (begun, turn) = &self.inner.flushes;
-        let known = begun.load(Ordering::SeqCst);
-        let _turn = turn.lock();
-        if begun.load(Ordering::SeqCst) > known {
+        let (started, flush_lock) = &self.inner.flushes;
+        let started_before = started.load(Ordering::SeqCst);
+        let _guard = flush_lock.lock();
+        if started.load(Ordering::SeqCst) > started_before {
             // Another flush started after this call began and has finished, so it covers all earlier writes.
             return self.failure().map_or(Ok(()), Err);
         }
-        begun.fetch_add(1, Ordering::SeqCst);
+        started.fetch_add(1, Ordering::SeqCst);
         self.flush()
     }
 
@@ -315,7 +316,7 @@ impl WriteBatch {
     }
 }
 
-fn name_dir(dir: &Path, e: rocksdb::Error) -> Error {
+fn open_error(dir: &Path, e: rocksdb::Error) -> Error {
     let text = e.to_string();
     match Error::from(e) {
         _ if text.contains("/LOCK") => Error::Locked { dir: dir.to_owned() },
@@ -356,11 +357,11 @@ pub(super) fn sst_options(cf: Cf) -> Options {
 /// tombstones.
 const DELETION_WINDOW: usize = 256;
 
-fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, garbage: &Garbage) -> Options {
+fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilterFactory) -> Options {
     let mut options = table_options(cf, Some(cache));
     if cf == Cf::Write {
         options.set_memtable_prefix_bloom_ratio(0.1);
-        options.set_compaction_filter_factory(garbage.clone());
+        options.set_compaction_filter_factory(gc_filter.clone());
     }
     options.set_write_buffer_size(config.write_buffer_size.bytes() as usize);
     options.set_max_write_buffer_number(4);

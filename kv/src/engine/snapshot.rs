@@ -96,7 +96,7 @@ impl EngineIterator {
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek(&mut self, key: &[u8]) -> Result<bool> {
         self.raw.seek(key);
-        self.settle()
+        self.load_current()
     }
 
     /// Seeks to the last key at or before `key`. Returns whether there is one.
@@ -106,7 +106,7 @@ impl EngineIterator {
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool> {
         self.raw.seek_for_prev(key);
-        self.settle()
+        self.load_current()
     }
 
     /// Seeks to the first key within the bounds. Returns whether there is one.
@@ -116,7 +116,7 @@ impl EngineIterator {
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_to_first(&mut self) -> Result<bool> {
         self.raw.seek_to_first();
-        self.settle()
+        self.load_current()
     }
 
     /// Seeks to the last key within the bounds. Returns whether there is one.
@@ -126,7 +126,7 @@ impl EngineIterator {
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_to_last(&mut self) -> Result<bool> {
         self.raw.seek_to_last();
-        self.settle()
+        self.load_current()
     }
 
     /// Moves to the next key and returns whether there is one. The cursor must be valid.
@@ -136,7 +136,7 @@ impl EngineIterator {
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn next(&mut self) -> Result<bool> {
         self.raw.next();
-        self.settle()
+        self.load_current()
     }
 
     /// Moves to the previous key and returns whether there is one. The cursor must be valid.
@@ -146,7 +146,7 @@ impl EngineIterator {
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn prev(&mut self) -> Result<bool> {
         self.raw.prev();
-        self.settle()
+        self.load_current()
     }
 
     /// Returns whether the cursor is on a key.
@@ -167,12 +167,12 @@ impl EngineIterator {
         self.pair.unwrap_or_default().1
     }
 
-    fn settle(&mut self) -> Result<bool> {
+    fn load_current(&mut self) -> Result<bool> {
         // SAFETY: the slices belong to RocksDB and stay valid until `raw` moves. Every method that moves it
         // borrows `self` mutably and calls this function before the slices are read again, and they are only
         // lent out for the lifetime of a borrow of `self`.
-        let lasting = |bytes: &[u8]| unsafe { &*std::ptr::from_ref(bytes) };
-        self.pair = self.raw.item().map(|(key, value)| (lasting(key), lasting(value)));
+        let extend_lifetime = |bytes: &[u8]| unsafe { &*std::ptr::from_ref(bytes) };
+        self.pair = self.raw.item().map(|(key, value)| (extend_lifetime(key), extend_lifetime(value)));
         if self.pair.is_some() {
             return Ok(true);
         }

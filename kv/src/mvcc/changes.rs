@@ -7,9 +7,9 @@ use rutile_proto::ids::Timestamp;
 use super::key::{append_ts, split_ts};
 use super::lock::Lock;
 use super::write::{WriteRef, WriteType};
-use super::{LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, blocked, lock_effect};
+use super::{LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, lock_effect, lock_error};
 use crate::engine::{Cf, IterOptions};
-use crate::raftstore::Journal;
+use crate::raftstore::ChangeJournal;
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
 /// Returns the first `limit` keys (in request form) of `[lower, upper)` (in PD form) with a put or delete
@@ -21,7 +21,7 @@ use crate::raftstore::{RegionIterator, RegionSnapshot};
 /// Fails if a lock in the range blocks a read at `options.ts`, a record is malformed or the engine fails.
 pub fn changed_since(
     snapshot: &RegionSnapshot,
-    journal: Option<&Journal>,
+    journal: Option<&ChangeJournal>,
     lower: &[u8],
     upper: &[u8],
     options: &ReadOptions,
@@ -41,7 +41,7 @@ pub fn changed_since(
     while changed.len() < limit
         && let Some(journal) = journal
         && let Some(keys) =
-            journal.changed(rest.as_deref().unwrap_or(lower), upper, since, limit - changed.len())
+            journal.changed_since(rest.as_deref().unwrap_or(lower), upper, since, limit - changed.len())
     {
         let Some(last) = keys.last() else { return Ok(changed) };
         rest = Some(append_ts(last, Timestamp::ZERO));
@@ -63,7 +63,7 @@ pub fn changed_since(
         if is_changed(&mut writes, &encoded, options.ts, since)? {
             changed.push(Bytes::from(codec::decode_bytes_exact(&encoded)?));
         }
-        leave_key(&mut writes, &encoded)?;
+        skip_key(&mut writes, &encoded)?;
     }
     Ok(changed)
 }
@@ -80,7 +80,7 @@ pub(super) fn check_locks(
         if let Some(lock) = Lock::parse_exclusive(locks.value())? {
             let raw = Bytes::from(codec::decode_bytes_exact(locks.key())?);
             if lock_effect(&lock, &raw, options) != LockEffect::Ignore {
-                return Err(blocked(&lock, raw, options));
+                return Err(lock_error(&lock, raw, options));
             }
         }
         found = locks.next()?;
@@ -88,7 +88,7 @@ pub(super) fn check_locks(
     Ok(())
 }
 
-pub(super) fn on_key(writes: &RegionIterator, encoded: &[u8]) -> bool {
+pub(super) fn is_at_key(writes: &RegionIterator, encoded: &[u8]) -> bool {
     writes.valid() && split_ts(writes.key()).is_ok_and(|(key, _)| key == encoded)
 }
 
@@ -100,7 +100,7 @@ fn is_changed(
     until: Timestamp,
     since: Timestamp,
 ) -> Result<bool> {
-    while on_key(writes, encoded) {
+    while is_at_key(writes, encoded) {
         let (_, commit_ts) = split_ts(writes.key())?;
         if commit_ts <= since {
             return Ok(false);
@@ -114,9 +114,9 @@ fn is_changed(
     Ok(false)
 }
 
-pub(super) fn leave_key(writes: &mut RegionIterator, encoded: &[u8]) -> Result<()> {
+pub(super) fn skip_key(writes: &mut RegionIterator, encoded: &[u8]) -> Result<()> {
     let mut steps = 0;
-    while on_key(writes, encoded) {
+    while is_at_key(writes, encoded) {
         steps += 1;
         if steps == STEPS_BEFORE_SEEK_MAX {
             writes.seek(&append_ts(encoded, Timestamp::ZERO))?;

@@ -6,7 +6,7 @@ use rutile_proto::export::Writer;
 use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::kvrpcpb::{CommandPri, ExportRequest, ExportResponse};
 
-use super::changes::{check_locks, leave_key, on_key};
+use super::changes::{check_locks, is_at_key, skip_key};
 use super::key::{append_ts, split_ts};
 use super::write::{WriteRef, WriteType};
 use super::{Error, ReadOptions, Result};
@@ -15,7 +15,7 @@ use crate::raftstore::{RegionIterator, RegionSnapshot};
 
 const READ_BYTES_MAX: u64 = 32 << 20;
 /// Number of keys between yields of a low-priority export, which is a few milliseconds of work.
-const KEYS_BETWEEN_RESTS: u64 = 8192;
+const KEYS_PER_YIELD: u64 = 8192;
 
 struct Export<'a> {
     request: &'a ExportRequest,
@@ -24,7 +24,7 @@ struct Export<'a> {
     /// The current key, in request form.
     key: Vec<u8>,
     file: Writer,
-    answer: ExportResponse,
+    response: ExportResponse,
 }
 
 /// Exports `[lower, upper)`, which is in PD form and within the region. If `changed` is given, only those
@@ -51,9 +51,10 @@ pub fn export(
         values,
         key: Vec::new(),
         file: Writer::default(),
-        answer: ExportResponse::default(),
+        response: ExportResponse::default(),
     };
-    let gives_way = request.context.as_ref().is_some_and(|context| context.priority() == CommandPri::Low);
+    let is_low_priority =
+        request.context.as_ref().is_some_and(|context| context.priority() == CommandPri::Low);
     let (mut changed, mut encoded) = (changed.map(Vec::into_iter), Vec::new());
     export.writes.seek_to_first()?;
     for count in 1u64.. {
@@ -68,19 +69,19 @@ pub fn export(
                 break;
             }
         }
-        if export.answer.read_bytes > request.max_bytes.min(READ_BYTES_MAX) {
+        if export.response.read_bytes > request.max_bytes.min(READ_BYTES_MAX) {
             break;
         }
         export.add(&encoded)?;
-        leave_key(&mut export.writes, &encoded)?;
-        if gives_way && count.is_multiple_of(KEYS_BETWEEN_RESTS) {
-            background::rest();
+        skip_key(&mut export.writes, &encoded)?;
+        if is_low_priority && count.is_multiple_of(KEYS_PER_YIELD) {
+            background::throttle();
         }
     }
     Ok(ExportResponse {
         file: export.file.finish(),
         end_key: codec::decode_bytes_exact(&encoded)?.into(),
-        ..export.answer
+        ..export.response
     })
 }
 
@@ -90,8 +91,8 @@ impl Export<'_> {
         let (request, content) = (self.request, self.request.content());
         self.key.clear();
         codec::decode_bytes_into(&mut &*encoded, &mut self.key)?;
-        self.answer.read_bytes += self.key.len() as u64;
-        while on_key(&self.writes, encoded) {
+        self.response.read_bytes += self.key.len() as u64;
+        while is_at_key(&self.writes, encoded) {
             let (commit_ts, write) = (split_ts(self.writes.key())?.1, WriteRef::parse(self.writes.value())?);
             if commit_ts.0 <= request.version
                 && matches!(write.write_type, WriteType::Put | WriteType::Delete)
@@ -101,7 +102,7 @@ impl Export<'_> {
                     break;
                 }
                 let value = value_of(&write, encoded, &mut self.values)?;
-                self.answer.read_bytes += value.map_or(0, <[u8]>::len) as u64;
+                self.response.read_bytes += value.map_or(0, <[u8]>::len) as u64;
                 if content != Content::Checksum && (is_new || request.whole && value.is_some()) {
                     self.file.add(&self.key, commit_ts, value);
                 }
@@ -109,8 +110,8 @@ impl Export<'_> {
                     let mut digest = crc64fast::Digest::new();
                     digest.write(self.key.get(request.unsummed_len as usize..).unwrap_or_default());
                     digest.write(value);
-                    self.answer.checksum = self.answer.checksum.wrapping_add(digest.sum64());
-                    self.answer.pairs += 1;
+                    self.response.checksum = self.response.checksum.wrapping_add(digest.sum64());
+                    self.response.pairs += 1;
                 }
                 if content != Content::History || !is_new {
                     break;

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms() {
+    fn key_forms_round_trip() {
         let key = Key::from_raw(&Bytes::from_static(b"abc"));
         assert_eq!(Key::from_encoded(key.encoded()).unwrap(), key);
         let versioned = key.at(Timestamp(9));

@@ -13,8 +13,8 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{LockInfo, Op};
 use smallvec::{SmallVec, smallvec};
 
-use super::tagged::{decode_compact_bytes, decode_slice, decode_u8, decode_var_u64};
-use super::tagged::{encode_compact_bytes, encode_var_u64};
+use super::varint::{decode_compact_bytes, decode_slice, decode_u8, decode_var_u64};
+use super::varint::{encode_compact_bytes, encode_var_u64};
 
 const TAG_SHORT_VALUE: u8 = b'v';
 const TAG_FOR_UPDATE_TS: u8 = b'f';
@@ -300,7 +300,7 @@ pub fn parse_locks(stored: &[u8]) -> Result<KeyLocks, CodecError> {
 /// Builds the `LockInfo` for all locks on a key. Shared locks are listed in `shared_lock_infos`, and the
 /// outer fields describe the first one.
 #[must_use]
-pub fn info_of(locks: &[Lock], key: &Bytes) -> LockInfo {
+pub fn to_lock_info(locks: &[Lock], key: &Bytes) -> LockInfo {
     let mut info = locks[0].to_info(key.clone());
     if locks[0].shared {
         info.shared_lock_infos = locks.iter().map(|lock| lock.to_info(key.clone())).collect();
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn shared_locks_lie_together() {
+    fn shared_locks_are_stored_in_one_record() {
         let shared = |ts| Lock { shared: true, ..Lock::new(LockType::Lock, Bytes::new(), Timestamp(ts), 0) };
         let both = [shared(1), shared(2)];
         let stored = locks_to_bytes(&both);

@@ -16,8 +16,8 @@ pub mod pair;
 pub mod point_getter;
 pub mod reader;
 pub mod scanner;
-pub mod tagged;
 pub mod txn;
+pub mod varint;
 pub mod version_cache;
 pub mod write;
 
@@ -132,7 +132,7 @@ fn lock_effect(lock: &lock::Lock, raw_key: &[u8], options: &ReadOptions) -> Lock
     }
 }
 
-fn blocked(lock: &lock::Lock, raw_key: bytes::Bytes, options: &ReadOptions) -> Error {
+fn lock_error(lock: &lock::Lock, raw_key: bytes::Bytes, options: &ReadOptions) -> Error {
     if options.isolation == kvrpcpb::IsolationLevel::RcCheckTs {
         return rc_check_ts(options.ts, lock.start_ts, Timestamp::ZERO, raw_key);
     }

@@ -48,20 +48,20 @@ impl PairKey<'_> {
 /// its whole chunk alive.
 #[derive(Default)]
 pub struct Arena {
-    piece: BytesMut,
-    piece_bytes: usize,
+    chunk: BytesMut,
+    chunk_bytes: usize,
 }
 
-const PIECE_BYTES_MIN: usize = 1 << 10;
-const PIECE_BYTES_MAX: usize = 32 << 10;
+const CHUNK_BYTES_MIN: usize = 1 << 10;
+const CHUNK_BYTES_MAX: usize = 32 << 10;
 /// Values longer than this get their own allocation.
 const SHARED_BYTES_MAX: usize = 2 << 10;
 
 impl Arena {
     fn reserve(&mut self, bytes: usize) {
-        if self.piece.capacity() < bytes {
-            self.piece_bytes = (self.piece_bytes * 2).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
-            self.piece = BytesMut::with_capacity(self.piece_bytes.max(bytes));
+        if self.chunk.capacity() < bytes {
+            self.chunk_bytes = (self.chunk_bytes * 2).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX);
+            self.chunk = BytesMut::with_capacity(self.chunk_bytes.max(bytes));
         }
     }
 
@@ -83,16 +83,16 @@ impl Arena {
             return Bytes::copy_from_slice(value);
         }
         self.reserve(value.len());
-        self.piece.put_slice(value);
-        self.piece.split().freeze()
+        self.chunk.put_slice(value);
+        self.chunk.split().freeze()
     }
 
     /// Decodes an encoded key into the arena.
     pub(super) fn raw_key(&mut self, mut encoded: &[u8]) -> Result<Bytes> {
         self.reserve(encoded.len());
-        codec::decode_bytes_into(&mut encoded, &mut self.piece)?;
+        codec::decode_bytes_into(&mut encoded, &mut self.chunk)?;
         match encoded {
-            [] => Ok(self.piece.split().freeze()),
+            [] => Ok(self.chunk.split().freeze()),
             _ => Err(codec::CodecError::InvalidPadding.into()),
         }
     }

@@ -9,13 +9,13 @@ use super::key::{Key, split_ts};
 use super::lock::{Lock, LockType};
 use super::reader::load_long_value;
 use super::write::{WriteRef, WriteType};
-use super::{LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, blocked, lock_effect, rc_check_ts};
+use super::{LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, lock_effect, lock_error, rc_check_ts};
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
 /// A value and its commit timestamp (zero if the value was read through a lock).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Version {
+pub struct VersionedValue {
     pub value: Bytes,
     pub commit_ts: Timestamp,
 }
@@ -40,14 +40,14 @@ impl<'a> PointGetter<'a> {
     ///
     /// Fails with `KeyIsLocked` or `RcCheckTs` if the read conflicts with a lock or a newer version, or if
     /// storage cannot be read.
-    pub fn get(&mut self, key: &Key) -> Result<Option<Version>> {
+    pub fn get(&mut self, key: &Key) -> Result<Option<VersionedValue>> {
         if self.options.checks_locks()
             && let Some(stored) = self.snapshot.get(Cf::Lock, key.encoded())?
             && let Some(lock) = Lock::parse_exclusive(&stored)?
         {
             match lock_effect(&lock, key.raw(), self.options) {
                 LockEffect::Ignore => {}
-                LockEffect::Block => return Err(blocked(&lock, key.raw().clone(), self.options)),
+                LockEffect::Block => return Err(lock_error(&lock, key.raw().clone(), self.options)),
                 LockEffect::ReadThrough => match lock.lock_type {
                     LockType::Put => return self.value_of_lock(key, lock).map(Some),
                     LockType::Delete => return Ok(None),
@@ -55,25 +55,25 @@ impl<'a> PointGetter<'a> {
                 },
             }
         }
-        self.committed(key)
+        self.get_committed(key)
     }
 
-    fn value_of_lock(&self, key: &Key, lock: Lock) -> Result<Version> {
+    fn value_of_lock(&self, key: &Key, lock: Lock) -> Result<VersionedValue> {
         let value = match lock.short_value {
             Some(value) => value,
             None => load_long_value(self.snapshot, key.encoded(), lock.start_ts)?,
         };
-        Ok(Version { value, commit_ts: Timestamp::ZERO })
+        Ok(VersionedValue { value, commit_ts: Timestamp::ZERO })
     }
 
-    fn committed(&mut self, key: &Key) -> Result<Option<Version>> {
+    fn get_committed(&mut self, key: &Key) -> Result<Option<VersionedValue>> {
         let (snapshot, options) = (self.snapshot, self.options);
         let cursor = self.cursor.get_or_insert_with(|| {
             let skip_cache = options.skip_cache;
             snapshot.iter(Cf::Write, IterOptions { prefix_seek: true, skip_cache, ..IterOptions::default() })
         });
         if options.isolation == IsolationLevel::RcCheckTs {
-            check_nothing_newer(cursor, key, options.ts)?;
+            check_no_newer_version(cursor, key, options.ts)?;
         }
         let mut valid = cursor.seek(&key.at(options.ts))?;
         let mut steps = 0;
@@ -90,7 +90,7 @@ impl<'a> PointGetter<'a> {
                         Some(value) => Bytes::copy_from_slice(value),
                         None => load_long_value(snapshot, key.encoded(), write.start_ts)?,
                     };
-                    return Ok(Some(Version { value, commit_ts }));
+                    return Ok(Some(VersionedValue { value, commit_ts }));
                 }
                 WriteType::Delete => return Ok(None),
                 WriteType::Lock | WriteType::Rollback => {}
@@ -106,7 +106,7 @@ impl<'a> PointGetter<'a> {
     }
 }
 
-fn check_nothing_newer(cursor: &mut RegionIterator, key: &Key, ts: Timestamp) -> Result<()> {
+fn check_no_newer_version(cursor: &mut RegionIterator, key: &Key, ts: Timestamp) -> Result<()> {
     let mut valid = cursor.seek(&key.at(Timestamp::MAX))?;
     while valid {
         let (encoded, commit_ts) = split_ts(cursor.key())?;

@@ -32,23 +32,23 @@ pub struct MvccReader {
     snapshot: RegionSnapshot,
     write_cursor: Option<RegionIterator>,
     /// Cache of the newest records of some keys.
-    known: Option<Arc<VersionCache>>,
+    cache: Option<Arc<VersionCache>>,
     /// The last record came from the cache, so the cursor is not positioned on it.
-    is_from_known: bool,
+    is_from_cache: bool,
 }
 
 impl MvccReader {
     /// Creates a reader over `snapshot`.
     #[must_use]
     pub fn new(snapshot: RegionSnapshot) -> Self {
-        MvccReader { snapshot, write_cursor: None, known: None, is_from_known: false }
+        MvccReader { snapshot, write_cursor: None, cache: None, is_from_cache: false }
     }
 
     /// Makes the reader consult the version cache. The caller must prevent concurrent changes to the keys
     /// that it reads.
     #[must_use]
-    pub fn knowing(self, known: Option<Arc<VersionCache>>) -> Self {
-        MvccReader { known, ..self }
+    pub fn with_cache(self, cache: Option<Arc<VersionCache>>) -> Self {
+        MvccReader { cache, ..self }
     }
 
     /// Returns the underlying snapshot.
@@ -63,7 +63,7 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn load_locks(&self, key: &Key) -> Result<KeyLocks> {
-        if self.known.as_ref().is_some_and(|known| known.is_unlocked(key.encoded())) {
+        if self.cache.as_ref().is_some_and(|known| known.is_unlocked(key.encoded())) {
             return Ok(KeyLocks::default());
         }
         let stored = self.snapshot.get(Cf::Lock, key.encoded())?;
@@ -76,8 +76,8 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the record is corrupt.
     pub fn seek_write(&mut self, key: &Key, ts: Timestamp) -> Result<Option<(Timestamp, Write)>> {
-        let found = self.known.as_ref().and_then(|known| known.newest_record(key.encoded(), ts));
-        self.is_from_known = found.is_some();
+        let found = self.cache.as_ref().and_then(|known| known.newest_record(key.encoded(), ts));
+        self.is_from_cache = found.is_some();
         match found {
             Some(found) => Ok(found),
             None => self.seek_stored(key, ts),
@@ -99,7 +99,7 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the record is corrupt.
     pub fn next_write(&mut self, key: &Key) -> Result<Option<(Timestamp, Write)>> {
-        if std::mem::take(&mut self.is_from_known) {
+        if std::mem::take(&mut self.is_from_cache) {
             // The cache only returns the newest record, so position the cursor there.
             self.seek_stored(key, Timestamp::MAX)?;
         }
@@ -193,7 +193,7 @@ impl MvccReader {
         start: &[u8],
         end: &[u8],
         limit: usize,
-        want: impl Fn(&Lock) -> bool,
+        filter: impl Fn(&Lock) -> bool,
     ) -> Result<Vec<(Key, Lock)>> {
         let options = IterOptions { lower: start.to_vec(), upper: end.to_vec(), ..IterOptions::default() };
         let mut cursor = self.snapshot.iter(Cf::Lock, options);
@@ -201,7 +201,7 @@ impl MvccReader {
         let mut valid = cursor.seek_to_first()?;
         while valid && (limit == 0 || found.len() < limit) {
             for lock in parse_locks(cursor.value())? {
-                if want(&lock) {
+                if filter(&lock) {
                     found.push((Key::from_encoded(cursor.key())?, lock));
                 }
             }
@@ -228,6 +228,6 @@ pub(super) fn load_long_value(
     encoded: &[u8],
     start_ts: Timestamp,
 ) -> Result<Bytes> {
-    let at = super::key::append_ts(encoded, start_ts);
-    snapshot.get(Cf::Default, &at)?.ok_or(Error::ValueMissing { start_ts })
+    let value_key = super::key::append_ts(encoded, start_ts);
+    snapshot.get(Cf::Default, &value_key)?.ok_or(Error::ValueMissing { start_ts })
 }

@@ -13,20 +13,20 @@ use rutile_proto::kvrpcpb::IsolationLevel;
 use super::key::{append_ts, split_ts};
 use super::lock::{Lock, LockType};
 use super::pair::{Arena, PairKey};
-use super::point_getter::Version;
+use super::point_getter::VersionedValue;
 use super::reader::load_long_value;
 use super::write::{Write, WriteRef, WriteType};
 use super::{
-    Error, LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, blocked, lock_effect, rc_check_ts,
+    Error, LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, lock_effect, lock_error, rc_check_ts,
 };
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
 /// A raw key with its visible version, or with the error caused by its lock.
-pub type ScanItem = (Bytes, std::result::Result<Version, Error>);
+pub type ScanItem = (Bytes, std::result::Result<VersionedValue, Error>);
 
 /// Iterates over the visible versions in `[lower, upper)`.
-pub struct Scanner {
+pub struct MvccScanner {
     snapshot: RegionSnapshot,
     options: ReadOptions,
     reverse: bool,
@@ -42,14 +42,14 @@ pub struct Scanner {
     visited: bool,
     newer_seen: bool,
     /// Largest commit timestamp among the visited keys.
-    newest: Timestamp,
+    commit_ts_max: Timestamp,
     /// Bounds of the range, as encoded keys.
     bounds: (Vec<u8>, Vec<u8>),
     /// Exclusive end of the range that `visit` has already checked for locks.
     checked_to: Vec<u8>,
 }
 
-impl Scanner {
+impl MvccScanner {
     /// Creates a scanner over `[lower, upper)` (encoded keys; empty means unbounded), clamped to the region.
     #[must_use]
     pub fn new(
@@ -66,7 +66,7 @@ impl Scanner {
             skip_cache: options.skip_cache,
         };
         let write = snapshot.iter(Cf::Write, bounds());
-        Scanner {
+        MvccScanner {
             snapshot: snapshot.clone(),
             options,
             reverse,
@@ -78,7 +78,7 @@ impl Scanner {
             values: None,
             visited: false,
             newer_seen: false,
-            newest: Timestamp::ZERO,
+            commit_ts_max: Timestamp::ZERO,
             bounds: (lower.to_vec(), upper.to_vec()),
             checked_to: lower.to_vec(),
         }
@@ -96,31 +96,31 @@ impl Scanner {
     /// nearby pairs were visited; the caller must then discard them.
     pub fn visit<E: From<Error>>(
         &mut self,
-        take: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
+        visitor: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
     ) -> std::result::Result<bool, E> {
         let simple = !self.reverse
             && self.options.isolation == IsolationLevel::Si
             && self.options.access_locks.is_empty();
         if !simple || self.lock.is_some() {
-            return self.visit_merged(take);
+            return self.visit_merged(visitor);
         }
         if !self.started {
             self.started = true;
             self.write.seek_to_first().map_err(Error::from)?;
         }
         let more = loop {
-            let go_on = match self.visit_plain(take)? {
-                Some(go_on) => go_on,
+            let proceed = match self.visit_fast_path(visitor)? {
+                Some(should_continue) => should_continue,
                 None if !self.write.valid() => break false,
                 None => match self.step_committed()? {
                     None => true,
                     Some(version) => {
                         self.visited = true;
-                        take(PairKey::Encoded(&self.encoded), &version.value)?
+                        visitor(PairKey::Encoded(&self.encoded), &version.value)?
                     }
                 },
             };
-            if !go_on {
+            if !proceed {
                 break true;
             }
         };
@@ -136,15 +136,15 @@ impl Scanner {
     pub fn visit_keys<E: From<Error>>(
         &mut self,
         keys: &[Vec<u8>],
-        take: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
+        visitor: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
     ) -> std::result::Result<(), E> {
         for key in keys {
             self.write.seek(key).map_err(Error::from)?;
             if self.on_key(key)
-                && self.visit_plain(take)?.is_none()
+                && self.visit_fast_path(visitor)?.is_none()
                 && let Some(version) = self.step_committed()?
             {
-                take(PairKey::Encoded(key), &version.value)?;
+                visitor(PairKey::Encoded(key), &version.value)?;
             }
         }
         Ok(self.check_locks(false)?)
@@ -153,7 +153,7 @@ impl Scanner {
     /// General path of `visit`, for any direction and isolation level.
     fn visit_merged<E: From<Error>>(
         &mut self,
-        take: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
+        visitor: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
     ) -> std::result::Result<bool, E> {
         self.newer_seen = true;
         loop {
@@ -164,7 +164,7 @@ impl Scanner {
                     self.encoded.clear();
                     codec::encode_bytes(&mut self.encoded, &key);
                     self.visited = true;
-                    if !take(PairKey::Raw(&key), &version.value)? {
+                    if !visitor(PairKey::Raw(&key), &version.value)? {
                         return Ok(true);
                     }
                 }
@@ -173,7 +173,7 @@ impl Scanner {
     }
 
     /// Returns the visible version of the key under the write cursor and copies the key to `encoded`.
-    fn step_committed(&mut self) -> Result<Option<Version>> {
+    fn step_committed(&mut self) -> Result<Option<VersionedValue>> {
         let mut encoded = std::mem::take(&mut self.encoded);
         encoded.clear();
         encoded.extend_from_slice(split_ts(self.write.key())?.0);
@@ -203,7 +203,7 @@ impl Scanner {
             if let Some(lock) = Lock::parse_exclusive(locks.value())? {
                 let raw = raw_key(locks.key())?;
                 if lock_effect(&lock, &raw, &self.options) != LockEffect::Ignore {
-                    return Err(blocked(&lock, raw, &self.options));
+                    return Err(lock_error(&lock, raw, &self.options));
                 }
             }
             found = locks.next()?;
@@ -213,9 +213,9 @@ impl Scanner {
 
     /// Forward fast path: if the newest version of the current key is visible, passes it to `visitor` and
     /// returns whether to continue. Returns `None` if the fast path does not apply or the range is exhausted.
-    fn visit_plain<E: From<Error>>(
+    fn visit_fast_path<E: From<Error>>(
         &mut self,
-        take: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
+        visitor: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
     ) -> std::result::Result<Option<bool>, E> {
         if !self.write.valid() {
             return Ok(None);
@@ -225,24 +225,24 @@ impl Scanner {
             self.newer_seen = true;
             return Ok(None);
         }
-        self.newest = self.newest.max(commit_ts);
+        self.commit_ts_max = self.commit_ts_max.max(commit_ts);
         let mut encoded = std::mem::take(&mut self.encoded);
         encoded.clear();
         encoded.extend_from_slice(key);
-        let taken = self.take_newest(&encoded, take);
+        let outcome = self.visit_newest(&encoded, visitor);
         self.encoded = encoded;
-        let Some(go_on) = taken? else { return Ok(Some(true)) };
+        let Some(proceed) = outcome? else { return Ok(Some(true)) };
         self.visited = true;
-        Ok(Some(go_on))
+        Ok(Some(proceed))
     }
 
     /// Passes the newest version of the current key to `visitor` if it is a Put, then moves past the key.
-    fn take_newest<E: From<Error>>(
+    fn visit_newest<E: From<Error>>(
         &mut self,
         encoded: &[u8],
-        take: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
+        visitor: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
     ) -> std::result::Result<Option<bool>, E> {
-        let mut go_on = None;
+        let mut proceed = None;
         loop {
             let write = WriteRef::parse(self.write.value()).map_err(Error::from)?;
             match (write.write_type, write.short_value) {
@@ -256,24 +256,24 @@ impl Scanner {
                 }
                 (WriteType::Delete, _) => {}
                 (WriteType::Put, _) if self.options.key_only => {
-                    go_on = Some(take(PairKey::Encoded(encoded), &[])?);
+                    proceed = Some(visitor(PairKey::Encoded(encoded), &[])?);
                 }
-                (WriteType::Put, Some(value)) => go_on = Some(take(PairKey::Encoded(encoded), value)?),
+                (WriteType::Put, Some(value)) => proceed = Some(visitor(PairKey::Encoded(encoded), value)?),
                 (WriteType::Put, None) => {
                     let start_ts = write.start_ts;
                     let cursor = self.seek_value(encoded, start_ts)?;
-                    go_on = Some(take(PairKey::Encoded(encoded), cursor.value())?);
+                    proceed = Some(visitor(PairKey::Encoded(encoded), cursor.value())?);
                 }
             }
-            self.leave_key(encoded)?;
-            return Ok(go_on);
+            self.skip_key(encoded)?;
+            return Ok(proceed);
         }
     }
 
     /// Positions the value cursor on a long value. Values are stored in key order, so the next one is usually
     /// close.
     fn seek_value(&mut self, encoded: &[u8], start_ts: Timestamp) -> Result<&RegionIterator> {
-        let wanted = append_ts(encoded, start_ts);
+        let value_key = append_ts(encoded, start_ts);
         let snapshot = &self.snapshot;
         let skip_cache = self.options.skip_cache;
         let cursor = self.values.get_or_insert_with(|| {
@@ -281,14 +281,14 @@ impl Scanner {
             snapshot.iter(Cf::Default, bounds)
         });
         let mut steps = 0;
-        while cursor.valid() && cursor.key() < &wanted[..] && steps < STEPS_BEFORE_SEEK_MAX {
+        while cursor.valid() && cursor.key() < &value_key[..] && steps < STEPS_BEFORE_SEEK_MAX {
             cursor.next()?;
             steps += 1;
         }
-        if !(cursor.valid() && cursor.key() == &wanted[..]) {
-            cursor.seek(&wanted)?;
+        if !(cursor.valid() && cursor.key() == &value_key[..]) {
+            cursor.seek(&value_key)?;
         }
-        if cursor.valid() && cursor.key() == &wanted[..] {
+        if cursor.valid() && cursor.key() == &value_key[..] {
             return Ok(cursor);
         }
         Err(Error::ValueMissing { start_ts })
@@ -309,8 +309,8 @@ impl Scanner {
     /// Returns and resets the timestamp from which every snapshot sees the recently visited keys as this scan
     /// did, provided that nothing is written. Returns `None` if the scan met a newer version or a lock, so
     /// that a later snapshot may differ.
-    pub fn take_settled(&mut self) -> Option<Timestamp> {
-        let newest = std::mem::take(&mut self.newest);
+    pub fn take_stable_since(&mut self) -> Option<Timestamp> {
+        let newest = std::mem::take(&mut self.commit_ts_max);
         (!std::mem::take(&mut self.newer_seen)).then_some(newest)
     }
 
@@ -346,13 +346,13 @@ impl Scanner {
             let item = match visible {
                 Err(error) => {
                     if written {
-                        self.leave_key(encoded)?;
+                        self.skip_key(encoded)?;
                     }
                     Some(Err(error))
                 }
                 Ok(LockView::Value(version)) => {
                     if written {
-                        self.leave_key(encoded)?;
+                        self.skip_key(encoded)?;
                     }
                     version.map(Ok)
                 }
@@ -387,7 +387,7 @@ impl Scanner {
     fn current(&self, encoded: &mut Vec<u8>) -> Result<Option<(bool, bool)>> {
         let written = if self.write.valid() { Some(split_ts(self.write.key())?.0) } else { None };
         let locked = self.lock.as_ref().filter(|c| c.valid()).map(RegionIterator::key);
-        let (key, stand) = match (locked, written) {
+        let (key, positioned) = match (locked, written) {
             (None, None) => return Ok(None),
             (Some(l), None) => (l, (true, false)),
             (None, Some(w)) => (w, (false, true)),
@@ -398,7 +398,7 @@ impl Scanner {
             },
         };
         encoded.extend_from_slice(key);
-        Ok(Some(stand))
+        Ok(Some(positioned))
     }
 
     /// Evaluates the lock under the lock cursor and moves past it. The inner error applies to this key only.
@@ -414,7 +414,7 @@ impl Scanner {
         let raw = raw_key(encoded)?;
         Ok(match lock_effect(&lock, &raw, &self.options) {
             LockEffect::Ignore => Ok(LockView::Committed),
-            LockEffect::Block => Err(blocked(&lock, raw, &self.options)),
+            LockEffect::Block => Err(lock_error(&lock, raw, &self.options)),
             LockEffect::ReadThrough => match lock.lock_type {
                 LockType::Put => {
                     let value = match lock.short_value {
@@ -422,7 +422,7 @@ impl Scanner {
                         Some(value) => value,
                         None => load_long_value(&self.snapshot, encoded, lock.start_ts)?,
                     };
-                    Ok(LockView::Value(Some(Version { value, commit_ts: Timestamp::ZERO })))
+                    Ok(LockView::Value(Some(VersionedValue { value, commit_ts: Timestamp::ZERO })))
                 }
                 LockType::Delete => Ok(LockView::Value(None)),
                 LockType::Lock | LockType::Pessimistic => Ok(LockView::Committed),
@@ -431,7 +431,7 @@ impl Scanner {
     }
 
     /// Returns the visible version of the key under the write cursor and moves past the key.
-    fn committed(&mut self, encoded: &[u8]) -> Result<Option<Version>> {
+    fn committed(&mut self, encoded: &[u8]) -> Result<Option<VersionedValue>> {
         if self.reverse { self.committed_backward(encoded) } else { self.committed_forward(encoded) }
     }
 
@@ -440,7 +440,7 @@ impl Scanner {
     }
 
     /// Finds the visible version, moving from the newest version to older ones.
-    fn committed_forward(&mut self, encoded: &[u8]) -> Result<Option<Version>> {
+    fn committed_forward(&mut self, encoded: &[u8]) -> Result<Option<VersionedValue>> {
         let ts = self.options.ts;
         let mut steps = 0;
         while self.on_key(encoded) {
@@ -452,7 +452,7 @@ impl Scanner {
                 let write = WriteRef::parse(self.write.value())?;
                 if matches!(write.write_type, WriteType::Put | WriteType::Delete) {
                     let error = rc_check_ts(ts, write.start_ts, commit_ts, raw_key(encoded)?);
-                    self.leave_key(encoded)?;
+                    self.skip_key(encoded)?;
                     return Err(error);
                 }
             }
@@ -464,13 +464,13 @@ impl Scanner {
             }
         }
         let version = self.newest_from_here(encoded)?;
-        self.leave_key(encoded)?;
+        self.skip_key(encoded)?;
         Ok(version)
     }
 
     /// Returns the value of the first Put or Delete at or after the cursor, which must be on a version at or
     /// below the read timestamp.
-    fn newest_from_here(&mut self, encoded: &[u8]) -> Result<Option<Version>> {
+    fn newest_from_here(&mut self, encoded: &[u8]) -> Result<Option<VersionedValue>> {
         while self.on_key(encoded) {
             let (_, commit_ts) = split_ts(self.write.key())?;
             let write = WriteRef::parse(self.write.value())?;
@@ -481,7 +481,7 @@ impl Scanner {
                         Some(value) => self.arena.value(value),
                         None => load_long_value(&self.snapshot, encoded, write.start_ts)?,
                     };
-                    return Ok(Some(Version { value, commit_ts }));
+                    return Ok(Some(VersionedValue { value, commit_ts }));
                 }
                 WriteType::Delete => return Ok(None),
                 WriteType::Lock | WriteType::Rollback => {}
@@ -492,7 +492,7 @@ impl Scanner {
     }
 
     /// Finds the visible version, moving from the oldest version to newer ones.
-    fn committed_backward(&mut self, encoded: &[u8]) -> Result<Option<Version>> {
+    fn committed_backward(&mut self, encoded: &[u8]) -> Result<Option<VersionedValue>> {
         let ts = self.options.ts;
         let mut best: Option<(Timestamp, Write)> = None;
         let mut steps = 0;
@@ -503,7 +503,7 @@ impl Scanner {
             if commit_ts > ts {
                 if is_data && self.options.isolation == IsolationLevel::RcCheckTs {
                     let error = rc_check_ts(ts, write.start_ts, commit_ts, raw_key(encoded)?);
-                    self.leave_key(encoded)?;
+                    self.skip_key(encoded)?;
                     return Err(error);
                 }
                 if self.options.isolation != IsolationLevel::RcCheckTs {
@@ -516,12 +516,12 @@ impl Scanner {
             if steps > STEPS_BEFORE_SEEK_MAX && self.options.isolation != IsolationLevel::RcCheckTs {
                 self.write.seek(&append_ts(encoded, ts))?;
                 let version = self.newest_from_here(encoded)?;
-                self.leave_key(encoded)?;
+                self.skip_key(encoded)?;
                 return Ok(version);
             }
             self.write.prev()?;
         }
-        self.leave_key(encoded)?;
+        self.skip_key(encoded)?;
         let Some((commit_ts, write)) = best.filter(|(_, w)| w.write_type == WriteType::Put) else {
             return Ok(None);
         };
@@ -530,11 +530,11 @@ impl Scanner {
             Some(value) => value,
             None => load_long_value(&self.snapshot, encoded, write.start_ts)?,
         };
-        Ok(Some(Version { value, commit_ts }))
+        Ok(Some(VersionedValue { value, commit_ts }))
     }
 
     /// Moves the write cursor past all versions of `encoded`, in scan direction.
-    fn leave_key(&mut self, encoded: &[u8]) -> Result<()> {
+    fn skip_key(&mut self, encoded: &[u8]) -> Result<()> {
         if !self.write.valid() && self.reverse {
             // A seek within the key ran off the upper bound.
             self.write.seek_for_prev(&append_ts(encoded, Timestamp::MAX))?;
@@ -566,7 +566,7 @@ enum LockView {
     /// The committed versions.
     Committed,
     /// The lock's own value; `None` for a delete.
-    Value(Option<Version>),
+    Value(Option<VersionedValue>),
 }
 
 fn raw_key(encoded: &[u8]) -> Result<Bytes> {

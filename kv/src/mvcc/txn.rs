@@ -16,7 +16,7 @@ use crate::raftstore::Modify;
 
 /// A change to the in-memory pessimistic locks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MemoryChange {
+pub enum MemoryLockChange {
     /// Sets the lock of a key.
     Put(Key, Lock),
     /// Removes the lock that a transaction has on a key.
@@ -25,7 +25,7 @@ pub enum MemoryChange {
 
 /// A change to one transaction's persisted shared lock on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SharedChange {
+pub struct SharedLockChange {
     pub key: Key,
     pub start_ts: Timestamp,
     /// The new lock; `None` removes it.
@@ -38,9 +38,9 @@ pub struct SharedChange {
 /// # Errors
 ///
 /// Fails if the existing locks cannot be read.
-pub fn merge_shared(reader: &MvccReader, changes: Vec<SharedChange>) -> Result<Vec<Modify>> {
+pub fn merge_shared_locks(reader: &MvccReader, changes: Vec<SharedLockChange>) -> Result<Vec<Modify>> {
     let mut by_key: BTreeMap<Key, KeyLocks> = BTreeMap::new();
-    for SharedChange { key, start_ts, lock } in changes {
+    for SharedLockChange { key, start_ts, lock } in changes {
         if !by_key.contains_key(&key) {
             by_key.insert(key.clone(), reader.load_locks(&key)?);
         }
@@ -64,8 +64,8 @@ pub struct TxnParts {
     /// Writes to replicate.
     pub modifies: Vec<Modify>,
     /// Shared lock changes, replicated after they are merged with the other locks on their keys.
-    pub shared: Vec<SharedChange>,
-    pub memory: Vec<MemoryChange>,
+    pub shared: Vec<SharedLockChange>,
+    pub memory: Vec<MemoryLockChange>,
     /// Keys on which a lock is released.
     pub released: Vec<Key>,
     /// Whether the command adds data and is therefore rejected when the disk is full. Other commands only
@@ -121,7 +121,7 @@ impl MvccTxn {
     pub fn put_lock(&mut self, key: &Key, lock: &Lock) {
         if lock.shared {
             let (start_ts, lock) = (lock.start_ts, Some(lock.clone()));
-            self.parts.shared.push(SharedChange { key: key.clone(), start_ts, lock });
+            self.parts.shared.push(SharedLockChange { key: key.clone(), start_ts, lock });
             return;
         }
         self.put(Cf::Lock, Bytes::copy_from_slice(key.encoded()), lock.to_bytes());
@@ -138,20 +138,24 @@ impl MvccTxn {
 
     /// Sets an in-memory pessimistic lock. The scheduler persists it instead if the memory limit is reached.
     pub fn put_memory_lock(&mut self, key: &Key, lock: Lock) {
-        self.parts.memory.push(MemoryChange::Put(key.clone(), lock));
+        self.parts.memory.push(MemoryLockChange::Put(key.clone(), lock));
     }
 
     /// Removes an in-memory lock that is being replaced by a persisted one.
     pub fn replace_memory_lock(&mut self, key: &Key, start_ts: Timestamp) {
-        self.parts.memory.push(MemoryChange::Remove(key.clone(), start_ts));
+        self.parts.memory.push(MemoryLockChange::Remove(key.clone(), start_ts));
     }
 
     /// Releases a lock, in memory or in storage, and records the key so that its waiters are woken.
     pub fn unlock(&mut self, key: &Key, lock: &Lock, in_memory: bool) {
         if in_memory {
-            self.parts.memory.push(MemoryChange::Remove(key.clone(), lock.start_ts));
+            self.parts.memory.push(MemoryLockChange::Remove(key.clone(), lock.start_ts));
         } else if lock.shared {
-            self.parts.shared.push(SharedChange { key: key.clone(), start_ts: lock.start_ts, lock: None });
+            self.parts.shared.push(SharedLockChange {
+                key: key.clone(),
+                start_ts: lock.start_ts,
+                lock: None,
+            });
         } else {
             self.delete(Cf::Lock, Bytes::copy_from_slice(key.encoded()));
         }

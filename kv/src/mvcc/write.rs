@@ -10,7 +10,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::Op;
 
 use super::lock::LockType;
-use super::tagged::{decode_slice, decode_u8, decode_var_u64, encode_var_u64};
+use super::varint::{decode_slice, decode_u8, decode_var_u64, encode_var_u64};
 
 const TAG_SHORT_VALUE: u8 = b'v';
 const TAG_OVERLAPPED_ROLLBACK: u8 = b'R';
@@ -18,7 +18,7 @@ const TAG_GC_FENCE: u8 = b'F';
 /// The short value of a rollback that must not be collapsed.
 const PROTECTED_ROLLBACK: &[u8] = b"p";
 /// The short value of a Lock record left by a shared lock. The next such record replaces it.
-const SHARED_MARK: &[u8] = b"s";
+const SHARED_LOCK_MARKER: &[u8] = b"s";
 
 /// The effect of a committed or rolled-back transaction on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,14 +122,15 @@ impl Write {
     /// that modify the key. Only the newest one is needed, because it is never used to determine transaction
     /// status.
     #[must_use]
-    pub fn new_shared_mark(start_ts: Timestamp) -> Self {
-        Write::new(WriteType::Lock, start_ts, Some(Bytes::from_static(SHARED_MARK)))
+    pub fn new_shared_lock_record(start_ts: Timestamp) -> Self {
+        Write::new(WriteType::Lock, start_ts, Some(Bytes::from_static(SHARED_LOCK_MARKER)))
     }
 
     /// Returns whether this record was left by a shared lock.
     #[must_use]
-    pub fn is_shared_mark(&self) -> bool {
-        self.write_type == WriteType::Lock && self.short_value.as_deref().is_some_and(|v| v == SHARED_MARK)
+    pub fn is_shared_lock_record(&self) -> bool {
+        self.write_type == WriteType::Lock
+            && self.short_value.as_deref().is_some_and(|v| v == SHARED_LOCK_MARKER)
     }
 
     /// Returns whether the record is a Put or a Delete.

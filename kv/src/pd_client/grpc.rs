@@ -40,7 +40,7 @@ impl GrpcPdClient {
     }
 
     async fn dial(url: &str) -> Result<Stub<Channel>> {
-        let endpoint = rutile_net::endpoint(url).map_err(|e| Error::Refused(format!("{url}: {e}")))?;
+        let endpoint = rutile_net::endpoint(url).map_err(|e| Error::Rejected(format!("{url}: {e}")))?;
         // Keepalives make a heartbeat stream to a dead member fail quickly.
         let endpoint = endpoint
             .connect_timeout(PROBE_TIMEOUT)
@@ -57,52 +57,52 @@ impl GrpcPdClient {
             return Ok(leader);
         }
         let endpoints = self.endpoints.lock().clone();
-        let mut last = Error::Unavailable("no endpoint given".to_owned());
+        let mut last_error = Error::Unavailable("no endpoint given".to_owned());
         // Probe all endpoints concurrently, so that an unresponsive one causes no delay.
-        let mut answers: FuturesUnordered<_> = endpoints.iter().map(|e| Self::members_of(e)).collect();
-        while let Some(answer) = answers.next().await {
+        let mut responses: FuturesUnordered<_> = endpoints.iter().map(|e| Self::get_members(e)).collect();
+        while let Some(answer) = responses.next().await {
             let (members, _) = match answer {
                 Ok(answer) => answer,
                 Err(e) => {
-                    last = e;
+                    last_error = e;
                     continue;
                 }
             };
-            self.learn_endpoints(&members);
-            match Self::leader_of(members).await {
+            self.update_endpoints(&members);
+            match Self::connect_to_leader(members).await {
                 Ok(leader) => {
                     *self.leader.lock() = Some(leader.clone());
                     return Ok(leader);
                 }
-                Err(e) => last = e,
+                Err(e) => last_error = e,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
-    async fn members_of(url: &str) -> Result<(pdpb::GetMembersResponse, Stub<Channel>)> {
-        let asked = async {
+    async fn get_members(url: &str) -> Result<(pdpb::GetMembersResponse, Stub<Channel>)> {
+        let request = async {
             let mut stub = Self::dial(url).await?;
             let members = stub.get_members(pdpb::GetMembersRequest::default()).await.map_err(unavailable)?;
             Ok((members.into_inner(), stub))
         };
-        let answer = tokio::time::timeout(PROBE_TIMEOUT, asked).await;
+        let answer = tokio::time::timeout(PROBE_TIMEOUT, request).await;
         answer.unwrap_or_else(|_| Err(Error::Unavailable(format!("{url} is not responding"))))
     }
 
     /// Connects to the member that is reported as leader, and verifies that it agrees.
-    async fn leader_of(members: pdpb::GetMembersResponse) -> Result<(ClusterId, Stub<Channel>)> {
+    async fn connect_to_leader(members: pdpb::GetMembersResponse) -> Result<(ClusterId, Stub<Channel>)> {
         let no_leader = || Error::Unavailable("the placement driver has no leader".to_owned());
         let url = members.leader.and_then(|m| m.client_urls.into_iter().next()).ok_or_else(no_leader)?;
-        let (members, stub) = Self::members_of(&url).await?;
+        let (members, stub) = Self::get_members(&url).await?;
         let cluster_id = members.header.and_then(|h| ClusterId::new(h.cluster_id));
         let cluster_id = cluster_id.ok_or_else(|| Error::Unavailable(format!("{url}: no cluster id yet")))?;
-        let leads = members.leader.is_some_and(|m| m.client_urls.contains(&url));
-        if leads { Ok((cluster_id, stub)) } else { Err(no_leader()) }
+        let is_leader = members.leader.is_some_and(|m| m.client_urls.contains(&url));
+        if is_leader { Ok((cluster_id, stub)) } else { Err(no_leader()) }
     }
 
     /// Adds newly discovered members. Configured endpoints are never removed.
-    fn learn_endpoints(&self, members: &pdpb::GetMembersResponse) {
+    fn update_endpoints(&self, members: &pdpb::GetMembersResponse) {
         let mut endpoints = self.endpoints.lock();
         for url in members.members.iter().flat_map(|member| &member.client_urls) {
             if !endpoints.contains(url) {
@@ -111,7 +111,7 @@ impl GrpcPdClient {
         }
     }
 
-    fn forget_leader(&self) {
+    fn reset_leader(&self) {
         *self.leader.lock() = None;
     }
 
@@ -123,7 +123,7 @@ impl GrpcPdClient {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let answer = match self.leader().await {
+            let error = match self.leader().await {
                 Ok((cluster_id, stub)) => {
                     match tokio::time::timeout(CALL_TIMEOUT, rpc(stub, header(cluster_id))).await {
                         Ok(Ok(response)) => return Ok(response.into_inner()),
@@ -133,10 +133,10 @@ impl GrpcPdClient {
                 }
                 Err(e) => e,
             };
-            if attempt == ATTEMPTS_MAX || !matches!(answer, Error::Unavailable(_)) {
-                return Err(answer);
+            if attempt == ATTEMPTS_MAX || !matches!(error, Error::Unavailable(_)) {
+                return Err(error);
             }
-            self.forget_leader();
+            self.reset_leader();
             tokio::time::sleep(BACKOFF).await;
         }
     }
@@ -149,7 +149,7 @@ fn header(cluster_id: ClusterId) -> pdpb::RequestHeader {
 fn unavailable(status: tonic::Status) -> Error {
     match status.code() {
         tonic::Code::FailedPrecondition | tonic::Code::InvalidArgument | tonic::Code::Unimplemented => {
-            Error::Refused(status.message().to_owned())
+            Error::Rejected(status.message().to_owned())
         }
         _ => Error::Unavailable(status.message().to_owned()),
     }
@@ -160,11 +160,11 @@ fn check(header: Option<pdpb::ResponseHeader>) -> Result<()> {
         None => Ok(()),
         Some(e) if e.r#type() == pdpb::ErrorType::Ok => Ok(()),
         Some(e) if e.r#type() == pdpb::ErrorType::AlreadyBootstrapped => Err(Error::AlreadyBootstrapped),
-        Some(e) => Err(Error::Refused(e.message)),
+        Some(e) => Err(Error::Rejected(e.message)),
     }
 }
 
-fn found(response: pdpb::GetRegionResponse) -> Option<(metapb::Region, Option<metapb::Peer>)> {
+fn region_and_leader(response: pdpb::GetRegionResponse) -> Option<(metapb::Region, Option<metapb::Peer>)> {
     let leader = response.leader.filter(|p| p.id() != PeerId::UNSET);
     response.region.map(|region| (region, leader))
 }
@@ -176,7 +176,7 @@ impl PdClient for GrpcPdClient {
             .call(|mut stub, _| async move { stub.get_members(pdpb::GetMembersRequest::default()).await })
             .await?;
         let id = response.header.and_then(|h| ClusterId::new(h.cluster_id));
-        id.ok_or_else(|| Error::Refused("no cluster id".to_owned()))
+        id.ok_or_else(|| Error::Rejected("no cluster id".to_owned()))
     }
 
     async fn is_bootstrapped(&self) -> Result<bool> {
@@ -230,7 +230,7 @@ impl PdClient for GrpcPdClient {
             })
             .await?;
         check(response.header)?;
-        response.store.ok_or_else(|| Error::Refused(format!("store {store_id} is unknown")))
+        response.store.ok_or_else(|| Error::Rejected(format!("store {store_id} is unknown")))
     }
 
     async fn get_all_stores(&self) -> Result<Vec<metapb::Store>> {
@@ -255,7 +255,7 @@ impl PdClient for GrpcPdClient {
             })
             .await?;
         check(response.header.clone())?;
-        Ok(found(response))
+        Ok(region_and_leader(response))
     }
 
     async fn get_region_by_id(
@@ -274,7 +274,7 @@ impl PdClient for GrpcPdClient {
             })
             .await?;
         check(response.header.clone())?;
-        Ok(found(response))
+        Ok(region_and_leader(response))
     }
 
     async fn timestamps(&self, count: u32) -> Result<Timestamp> {
@@ -287,7 +287,7 @@ impl PdClient for GrpcPdClient {
             })
             .await?;
         check(response.header)?;
-        let timestamp = response.timestamp.ok_or_else(|| Error::Refused("no timestamp".to_owned()))?;
+        let timestamp = response.timestamp.ok_or_else(|| Error::Rejected("no timestamp".to_owned()))?;
         Ok(Timestamp::from(&timestamp))
     }
 
@@ -312,15 +312,15 @@ impl PdClient for GrpcPdClient {
         });
         // PD sends the stream's headers with its first response, so heartbeats must not wait for them.
         let opening = async move { stub.region_heartbeat(requests).await };
-        let answers = opening.map_ok(tonic::Response::into_inner).try_flatten_stream();
+        let responses = opening.map_ok(tonic::Response::into_inner).try_flatten_stream();
         // When the stream ends, reset the leader so that the next stream rediscovers it.
         let (failed, ended) = (Arc::clone(&self.leader), Arc::clone(&self.leader));
-        let forget = move |status| {
+        let on_error = move |status| {
             *failed.lock() = None;
             unavailable(status)
         };
         let end = stream::once(async move { *ended.lock() = None }).filter_map(|()| ready(None));
-        Ok(answers.map(move |answer| answer.map_err(&forget)).chain(end).boxed())
+        Ok(responses.map(move |answer| answer.map_err(&on_error)).chain(end).boxed())
     }
 
     async fn ask_batch_split(&self, region: metapb::Region, count: u32) -> Result<Vec<pdpb::SplitId>> {

@@ -32,7 +32,7 @@ pub enum Error {
     },
     /// PD returned an error.
     #[error("placement driver: {0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 /// The PD operations that a store uses, over gRPC or in process.

@@ -8,7 +8,7 @@ use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
 use super::RegionSnapshot;
-use super::region::snapshot::Flow;
+use super::region::snapshot::FlowCounter;
 use crate::engine::Cf;
 
 /// A result, or the region error to return to the client.
@@ -39,15 +39,15 @@ pub struct WriteData {
     pub modifies: Vec<Modify>,
     /// Allowed even when the disk is almost full, because the write frees space or finishes an existing
     /// transaction.
-    pub urgent: bool,
+    pub allowed_on_disk_full: bool,
 }
 
 impl WriteData {
     /// Creates a write. It is allowed on a full disk if it contains no puts.
     #[must_use]
     pub fn new(modifies: Vec<Modify>) -> Self {
-        let urgent = !modifies.iter().any(|m| matches!(m, Modify::Put(..)));
-        Self { modifies, urgent }
+        let allowed_on_disk_full = !modifies.iter().any(|m| matches!(m, Modify::Put(..)));
+        Self { modifies, allowed_on_disk_full }
     }
 
     /// Returns the total size of the keys and values.
@@ -106,7 +106,7 @@ pub trait RegionObserver: Send + Sync {
     fn on_region_event(&self, event: &RegionEvent);
 
     /// Returns work that should complete before the region's leadership is transferred.
-    fn before_hand_over(
+    fn before_leader_transfer(
         &self,
         _region: &kvrpcpb::Context,
     ) -> Option<futures::future::BoxFuture<'static, ()>> {
@@ -116,29 +116,29 @@ pub trait RegionObserver: Send + Sync {
 
 /// Observer of the lock changes in one region. An apply thread calls it after the changes are visible and
 /// before they are reported as applied.
-pub trait LockWatch: Send + Sync {
+pub trait LockObserver: Send + Sync {
     /// Extracts the timestamp to track from a stored lock, or `None` if the lock is irrelevant.
-    fn digest(&self, lock: &[u8]) -> Option<Timestamp>;
+    fn tracked_ts(&self, lock: &[u8]) -> Option<Timestamp>;
     /// Reports locks that were written (with their tracked timestamp) or removed, in order. Keys are encoded.
     fn on_changes(&self, changes: &mut Vec<(Box<[u8]>, Option<Timestamp>)>);
     /// Reports that changes were missed.
-    fn on_lost(&self);
+    fn on_changes_missed(&self);
 }
 
 /// Observer of the record changes in one region, called by an apply thread.
-pub trait RecordWatch: Send + Sync {
+pub trait RecordObserver: Send + Sync {
     /// Announces a put, or a delete if `value` is `None`. Readers may see the change from now on. The key is
     /// encoded.
     fn on_change(&self, cf: Cf, key: &[u8], value: Option<&[u8]>);
     /// Reports that all announced changes are visible. Called before they are reported as applied.
     fn on_visible(&self);
     /// Reports that data has changed, or will change, without individual notifications.
-    fn on_lost(&self);
+    fn on_changes_missed(&self);
 }
 
 /// A point-in-time view of a peer on this store, available to any thread.
 #[derive(Clone, Debug)]
-pub struct PeerState {
+pub struct PeerStatus {
     /// The region metadata.
     pub region: Arc<metapb::Region>,
     /// The current Raft term.
@@ -186,7 +186,7 @@ pub trait RaftKv: Send + Sync + 'static {
 
     /// Like [`RaftKv::write`], but invokes a callback, which must be fast, on a store thread. The callback
     /// receives `server_is_busy` if the proposal queue is full.
-    fn write_with(&self, ctx: &kvrpcpb::Context, data: WriteData, callback: WriteCallback);
+    fn write_with_callback(&self, ctx: &kvrpcpb::Context, data: WriteData, callback: WriteCallback);
 
     /// Splits a region at the given encoded keys, which must be valid region boundaries. Keys that are not
     /// strictly inside the region are ignored. Returns all resulting regions in key order.
@@ -205,7 +205,7 @@ pub trait RaftKv: Send + Sync + 'static {
     fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<metapb::Region>, u64)>;
 
     /// Returns the current status of a local peer without contacting or waking it.
-    fn peer_state(&self, region_id: RegionId) -> Option<PeerState>;
+    fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus>;
 
     /// Waits until the local peer of a region has applied `index`.
     ///
@@ -223,15 +223,19 @@ pub trait RaftKv: Send + Sync + 'static {
     fn local_snapshot(&self, ctx: &kvrpcpb::Context) -> RegionResult<RegionSnapshot>;
 
     /// Sets or clears the lock observer of a region. Returns false if the region does not exist.
-    fn watch_locks(&self, region_id: RegionId, watch: Option<Arc<dyn LockWatch>>) -> bool;
+    fn set_lock_observer(&self, region_id: RegionId, observer: Option<Arc<dyn LockObserver>>) -> bool;
 
     /// Sets the record observer of a region. A newly registered observer is notified that it missed changes.
     /// Returns false if the region does not exist.
-    fn watch_records(&self, region_id: RegionId, watch: Arc<dyn RecordWatch>) -> bool;
+    fn set_record_observer(&self, region_id: RegionId, observer: Arc<dyn RecordObserver>) -> bool;
 
     /// Checks whether a leader read may be served from the observer's cache: the lease must be valid and the
     /// observer must be the registered one. If so, returns the region's read counter.
-    fn serves_from(&self, ctx: &kvrpcpb::Context, watch: &dyn RecordWatch) -> Option<Arc<Flow>>;
+    fn check_cached_read(
+        &self,
+        ctx: &kvrpcpb::Context,
+        observer: &dyn RecordObserver,
+    ) -> Option<Arc<FlowCounter>>;
 
     /// Returns the local region that contains an encoded key.
     fn region_of_key(&self, key: &[u8]) -> Option<Arc<metapb::Region>>;

@@ -4,34 +4,36 @@ use std::time::{Duration, Instant};
 
 /// A monotonic clock. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Clock(Source);
+pub(crate) struct MonotonicClock(ClockSource);
 
 #[derive(Clone, Debug)]
-enum Source {
+enum ClockSource {
     System(Instant),
     /// Nanoseconds.
     #[cfg(test)]
     Manual(std::sync::Arc<std::sync::atomic::AtomicU64>),
 }
 
-impl Clock {
+impl MonotonicClock {
     /// Returns a clock backed by the system's monotonic time.
     pub(crate) fn system() -> Self {
-        Clock(Source::System(Instant::now()))
+        MonotonicClock(ClockSource::System(Instant::now()))
     }
 
     /// Returns a clock that reads a caller-controlled nanosecond counter.
     #[cfg(test)]
     pub(crate) fn manual(nanos: std::sync::Arc<std::sync::atomic::AtomicU64>) -> Self {
-        Clock(Source::Manual(nanos))
+        MonotonicClock(ClockSource::Manual(nanos))
     }
 
     /// Returns the time since the clock was created.
     pub(crate) fn now(&self) -> Duration {
         match &self.0 {
-            Source::System(start) => start.elapsed(),
+            ClockSource::System(start) => start.elapsed(),
             #[cfg(test)]
-            Source::Manual(nanos) => Duration::from_nanos(nanos.load(std::sync::atomic::Ordering::Acquire)),
+            ClockSource::Manual(nanos) => {
+                Duration::from_nanos(nanos.load(std::sync::atomic::Ordering::Acquire))
+            }
         }
     }
 }

@@ -26,7 +26,7 @@ const KIND_VERIFY_HASH: u8 = 7;
 /// First byte of an [`IngestCommand`].
 pub(crate) const KIND_INGEST: u8 = 8;
 /// First byte of a GC write, whose effect depends on the engine's contents.
-pub(crate) const KIND_COLLECT: u8 = 9;
+pub(crate) const KIND_GC: u8 = 9;
 const OP_PUT: u8 = 1;
 const OP_DELETE: u8 = 2;
 const OP_DELETE_RANGE: u8 = 3;
@@ -34,11 +34,11 @@ const OP_DELETE_VERSIONS: u8 = 4;
 
 /// A decoded entry. Slices borrow from the entry's data.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Command<'a> {
+pub(crate) enum RaftCommand<'a> {
     /// Nothing to do.
     Noop,
     /// Changes to the region's data.
-    Write { version: u64, changes: Changes<'a> },
+    Write { version: u64, changes: ModifyIter<'a> },
     /// A split of the region.
     Split { version: u64, split: SplitCommand },
     /// The region is about to be merged into another.
@@ -58,7 +58,7 @@ pub(crate) enum Command<'a> {
 
 /// One change of a write, borrowed from the entry. Keys are encoded.
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
-pub(crate) enum Change<'a> {
+pub(crate) enum ModifyRef<'a> {
     Put(Cf, &'a [u8], &'a [u8]),
     Delete(Cf, &'a [u8]),
     DeleteRange(Cf, &'a [u8], &'a [u8]),
@@ -70,12 +70,12 @@ pub(crate) enum Change<'a> {
 pub(crate) struct SplitCommand {
     /// One per new region, in key order.
     #[prost(message, repeated, tag = "1")]
-    pub(crate) pieces: Vec<SplitPiece>,
+    pub(crate) new_regions: Vec<NewRegion>,
 }
 
 /// A new region that ends at `end_key` and starts where the previous one ends.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct SplitPiece {
+pub(crate) struct NewRegion {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) end_key: Bytes,
     #[prost(uint64, tag = "2")]
@@ -124,7 +124,7 @@ pub(crate) struct CommitMergeCommand {
 
 /// Context of a configuration change entry: the peers that its IDs refer to. Valid at one epoch only.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct MembersCommand {
+pub(crate) struct ConfChangeContext {
     #[prost(uint64, tag = "1")]
     pub(crate) conf_ver: u64,
     #[prost(uint64, tag = "2")]
@@ -137,7 +137,7 @@ pub(crate) struct MembersCommand {
 /// A log entry cannot be decoded, which means that the log is corrupt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed raft log entry")]
-pub(crate) struct Malformed;
+pub(crate) struct MalformedEntry;
 
 fn put_varint(out: &mut Vec<u8>, mut n: u64) {
     while n >= 0x80 {
@@ -147,17 +147,17 @@ fn put_varint(out: &mut Vec<u8>, mut n: u64) {
     out.push(n as u8);
 }
 
-fn take_varint(input: &mut &[u8]) -> Result<u64, Malformed> {
+fn take_varint(input: &mut &[u8]) -> Result<u64, MalformedEntry> {
     let mut n = 0;
     for shift in (0..64).step_by(7) {
-        let (byte, rest) = input.split_first().ok_or(Malformed)?;
+        let (byte, rest) = input.split_first().ok_or(MalformedEntry)?;
         *input = rest;
         n |= u64::from(byte & 0x7F) << shift;
         if *byte < 0x80 {
             return Ok(n);
         }
     }
-    Err(Malformed)
+    Err(MalformedEntry)
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -165,9 +165,9 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
+fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], MalformedEntry> {
     let len = take_varint(input)? as usize;
-    let (bytes, rest) = input.split_at_checked(len).ok_or(Malformed)?;
+    let (bytes, rest) = input.split_at_checked(len).ok_or(MalformedEntry)?;
     *input = rest;
     Ok(bytes)
 }
@@ -189,7 +189,7 @@ pub(crate) fn encode_write(version: u64, data: &WriteData) -> Vec<u8> {
                 put_bytes(&mut out, key);
             }
             Modify::DeleteVersions(key) => {
-                out[0] = KIND_COLLECT;
+                out[0] = KIND_GC;
                 out.push(OP_DELETE_VERSIONS << 4 | Cf::Write as u8);
                 put_bytes(&mut out, key);
             }
@@ -256,47 +256,47 @@ fn encode_message(kind: u8, version: u64, message: &impl prost::Message) -> Vec<
 }
 
 /// Decodes the data of a log entry.
-pub(crate) fn decode(data: &[u8]) -> Result<Command<'_>, Malformed> {
-    let Some((kind, mut rest)) = data.split_first() else { return Ok(Command::Noop) };
+pub(crate) fn decode(data: &[u8]) -> Result<RaftCommand<'_>, MalformedEntry> {
+    let Some((kind, mut rest)) = data.split_first() else { return Ok(RaftCommand::Noop) };
     let version = take_varint(&mut rest)?;
     match *kind {
-        KIND_WRITE | KIND_COLLECT => Ok(Command::Write { version, changes: Changes { rest } }),
+        KIND_WRITE | KIND_GC => Ok(RaftCommand::Write { version, changes: ModifyIter { rest } }),
         KIND_SPLIT => {
-            let split = SplitCommand::decode(rest).map_err(|_| Malformed)?;
-            Ok(Command::Split { version, split })
+            let split = SplitCommand::decode(rest).map_err(|_| MalformedEntry)?;
+            Ok(RaftCommand::Split { version, split })
         }
         KIND_PREPARE_MERGE => {
-            let prepare = PrepareMergeCommand::decode(rest).map_err(|_| Malformed)?;
-            Ok(Command::PrepareMerge { version, prepare })
+            let prepare = PrepareMergeCommand::decode(rest).map_err(|_| MalformedEntry)?;
+            Ok(RaftCommand::PrepareMerge { version, prepare })
         }
         KIND_COMMIT_MERGE => {
-            let commit = CommitMergeCommand::decode(rest).map_err(|_| Malformed)?;
-            Ok(Command::CommitMerge { version, commit })
+            let commit = CommitMergeCommand::decode(rest).map_err(|_| MalformedEntry)?;
+            Ok(RaftCommand::CommitMerge { version, commit })
         }
-        KIND_ROLLBACK_MERGE => Ok(Command::RollbackMerge { version }),
-        KIND_COMPUTE_HASH => Ok(Command::ComputeHash { safe_point: Timestamp(version) }),
-        KIND_VERIFY_HASH => Ok(Command::VerifyHash { index: version, hash: take_varint(&mut rest)? }),
+        KIND_ROLLBACK_MERGE => Ok(RaftCommand::RollbackMerge { version }),
+        KIND_COMPUTE_HASH => Ok(RaftCommand::ComputeHash { safe_point: Timestamp(version) }),
+        KIND_VERIFY_HASH => Ok(RaftCommand::VerifyHash { index: version, hash: take_varint(&mut rest)? }),
         KIND_INGEST => {
-            let ingest = IngestCommand::decode(rest).map_err(|_| Malformed)?;
-            Ok(Command::Ingest { version, ingest })
+            let ingest = IngestCommand::decode(rest).map_err(|_| MalformedEntry)?;
+            Ok(RaftCommand::Ingest { version, ingest })
         }
-        _ => Err(Malformed),
+        _ => Err(MalformedEntry),
     }
 }
 
 /// Iterator that lazily decodes the changes of a write.
 #[derive(Debug, PartialEq, Clone)]
-pub(crate) struct Changes<'a> {
+pub(crate) struct ModifyIter<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Iterator for Changes<'a> {
-    type Item = Result<Change<'a>, Malformed>;
+impl<'a> Iterator for ModifyIter<'a> {
+    type Item = Result<ModifyRef<'a>, MalformedEntry>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let (tag, rest) = self.rest.split_first()?;
         self.rest = rest;
-        let change = self.change(*tag);
+        let change = self.decode_modify(*tag);
         if change.is_err() {
             self.rest = &[];
         }
@@ -304,16 +304,16 @@ impl<'a> Iterator for Changes<'a> {
     }
 }
 
-impl<'a> Changes<'a> {
-    fn change(&mut self, tag: u8) -> Result<Change<'a>, Malformed> {
-        let cf = Cf::from_u8(tag & 0xF).ok_or(Malformed)?;
+impl<'a> ModifyIter<'a> {
+    fn decode_modify(&mut self, tag: u8) -> Result<ModifyRef<'a>, MalformedEntry> {
+        let cf = Cf::from_u8(tag & 0xF).ok_or(MalformedEntry)?;
         let key = take_bytes(&mut self.rest)?;
         match tag >> 4 {
-            OP_PUT => Ok(Change::Put(cf, key, take_bytes(&mut self.rest)?)),
-            OP_DELETE => Ok(Change::Delete(cf, key)),
-            OP_DELETE_VERSIONS => Ok(Change::DeleteVersions(key)),
-            OP_DELETE_RANGE => Ok(Change::DeleteRange(cf, key, take_bytes(&mut self.rest)?)),
-            _ => Err(Malformed),
+            OP_PUT => Ok(ModifyRef::Put(cf, key, take_bytes(&mut self.rest)?)),
+            OP_DELETE => Ok(ModifyRef::Delete(cf, key)),
+            OP_DELETE_VERSIONS => Ok(ModifyRef::DeleteVersions(key)),
+            OP_DELETE_RANGE => Ok(ModifyRef::DeleteRange(cf, key, take_bytes(&mut self.rest)?)),
+            _ => Err(MalformedEntry),
         }
     }
 }
@@ -340,15 +340,15 @@ mod tests {
         fn writes_round_trip(version: u64, modifies in proptest::collection::vec(modify(), 0..20)) {
             let data = WriteData::new(modifies);
             let entry = encode_write(version, &data);
-            let Ok(Command::Write { version: decoded, changes }) = decode(&entry) else { panic!("not a write") };
+            let Ok(RaftCommand::Write { version: decoded, changes }) = decode(&entry) else { panic!("not a write") };
             prop_assert_eq!(decoded, version);
             let copy = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
             let back: Vec<Modify> = changes
                 .map(|c| match c.unwrap() {
-                    Change::Put(cf, k, v) => Modify::Put(cf, copy(k), copy(v)),
-                    Change::Delete(cf, k) => Modify::Delete(cf, copy(k)),
-                    Change::DeleteVersions(k) => Modify::DeleteVersions(copy(k)),
-                    Change::DeleteRange(cf, s, e) => Modify::DeleteRange(cf, copy(s), copy(e)),
+                    ModifyRef::Put(cf, k, v) => Modify::Put(cf, copy(k), copy(v)),
+                    ModifyRef::Delete(cf, k) => Modify::Delete(cf, copy(k)),
+                    ModifyRef::DeleteVersions(k) => Modify::DeleteVersions(copy(k)),
+                    ModifyRef::DeleteRange(cf, s, e) => Modify::DeleteRange(cf, copy(s), copy(e)),
                 })
                 .collect();
             prop_assert_eq!(back, data.modifies);
@@ -356,7 +356,7 @@ mod tests {
 
         #[test]
         fn garbage_never_panics(data in proptest::collection::vec(any::<u8>(), 0..100)) {
-            if let Ok(Command::Write { changes, .. }) = decode(&data) {
+            if let Ok(RaftCommand::Write { changes, .. }) = decode(&data) {
                 changes.for_each(drop);
             }
         }
@@ -364,9 +364,9 @@ mod tests {
 
     #[test]
     fn splits_round_trip() {
-        let piece = SplitPiece { end_key: Bytes::from_static(b"k"), region_id: 7, peer_ids: vec![8] };
-        let split = SplitCommand { pieces: vec![piece] };
-        assert_eq!(decode(&encode_split(3, &split)), Ok(Command::Split { version: 3, split }));
-        assert_eq!(decode(b""), Ok(Command::Noop));
+        let new_region = NewRegion { end_key: Bytes::from_static(b"k"), region_id: 7, peer_ids: vec![8] };
+        let split = SplitCommand { new_regions: vec![new_region] };
+        assert_eq!(decode(&encode_split(3, &split)), Ok(RaftCommand::Split { version: 3, split }));
+        assert_eq!(decode(b""), Ok(RaftCommand::Noop));
     }
 }

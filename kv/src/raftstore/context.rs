@@ -15,7 +15,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::api::{RegionEvent, RegionObserver};
 use super::apply::{ApplyMsg, Backlog};
-use super::clock::Clock;
+use super::clock::MonotonicClock;
 use super::keys;
 use super::messages::{PdEvent, RegionTask, StoreMsg};
 use super::registry::Registry;
@@ -25,7 +25,7 @@ use crate::config::RaftConfig;
 use crate::engine::{Cf, Engine, RaftLog, WeakEngine};
 
 /// Sends Raft messages to other stores. May drop messages, but must not block.
-pub trait Transport: Send + Sync {
+pub trait RaftTransport: Send + Sync {
     /// Called once before any message is sent. `router` receives incoming messages and delivery reports.
     fn start(&self, _router: RaftRouter) {}
     /// Sends a message to the store of `message.to_peer`.
@@ -39,9 +39,9 @@ pub trait Transport: Send + Sync {
 }
 
 /// A transport that drops all messages, for a standalone store.
-pub struct NoTransport;
+pub struct NoopTransport;
 
-impl Transport for NoTransport {
+impl RaftTransport for NoopTransport {
     fn send(&self, _message: RaftMessage) {}
 
     fn send_snapshot(&self, _message: RaftMessage, _source: SnapshotSource) {}
@@ -82,8 +82,8 @@ impl RaftRouter {
     }
 
     /// Reports whether a snapshot was delivered to a peer.
-    pub fn snapshot_sent(&self, region_id: RegionId, peer_id: PeerId, arrived: bool) {
-        self.send(region_id, StoreMsg::SnapshotSent { region_id, peer_id, arrived });
+    pub fn snapshot_sent(&self, region_id: RegionId, peer_id: PeerId, delivered: bool) {
+        self.send(region_id, StoreMsg::SnapshotSent { region_id, peer_id, delivered });
     }
 
     /// Receives the chunks of a snapshot, and passes the message to Raft once they are complete and
@@ -111,13 +111,13 @@ pub(crate) struct StoreContext {
     pub(crate) engine: Engine,
     pub(crate) raft_log: RaftLog,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) transport: Arc<dyn RaftTransport>,
     pub(crate) stores: Vec<Sender<StoreMsg>>,
     pub(crate) appliers: Vec<Sender<ApplyMsg>>,
     pub(crate) region_tasks: Sender<RegionTask>,
     pub(crate) pd: UnboundedSender<PdEvent>,
     pub(crate) observers: RwLock<Vec<Arc<dyn RegionObserver>>>,
-    pub(crate) clock: Clock,
+    pub(crate) clock: MonotonicClock,
     /// Seed for the peers' randomized election timeouts.
     pub(crate) seed: u64,
     /// Logger for raft-rs, shared by all peers. Discards all output.
@@ -129,13 +129,13 @@ pub(crate) struct StoreContext {
     /// Ingested SST files that are retained until the next flush.
     pub(crate) ingested: IngestedFiles,
     /// Start time of each store thread's current round, in clock nanoseconds; 0 between rounds.
-    pub(crate) rounds: Vec<AtomicU64>,
+    pub(crate) round_started_at: Vec<AtomicU64>,
 }
 
 impl StoreContext {
     /// Notifies the observers, then publishes. An observer that registers concurrently sees either the event
     /// or its outcome.
-    pub(crate) fn tell_then(&self, event: &RegionEvent, publish: impl FnOnce()) {
+    pub(crate) fn notify_then_publish(&self, event: &RegionEvent, publish: impl FnOnce()) {
         let observers = self.observers.read();
         for observer in observers.iter() {
             observer.on_region_event(event);
@@ -153,14 +153,14 @@ impl StoreContext {
 
     /// Returns whether the disk has space for a write. Writes that are allowed on a full disk may use most of
     /// the reserve.
-    pub(crate) fn has_room(&self, urgent: bool) -> bool {
+    pub(crate) fn has_disk_space(&self, allowed_on_disk_full: bool) -> bool {
         let reserve = self.config.disk_reserve.bytes();
-        let needed = if urgent { reserve / 4 } else { reserve };
+        let needed = if allowed_on_disk_full { reserve / 4 } else { reserve };
         self.disk_available.load(Ordering::Relaxed) >= needed
     }
 
     /// Returns the persisted state of a region, or `None` if there is none or the engine has failed.
-    pub(crate) fn state_of(&self, region_id: RegionId) -> Option<RegionLocalState> {
+    pub(crate) fn load_region_state(&self, region_id: RegionId) -> Option<RegionLocalState> {
         match self.engine.get(Cf::Raft, &keys::region_state(region_id)) {
             Ok(state) => state.map(|state| RegionLocalState::decode(state).unwrap_or_default()),
             Err(error) => {
@@ -175,7 +175,7 @@ impl StoreContext {
     }
 
     /// Returns this store's peer in `region`.
-    pub(crate) fn own_peer<'a>(&self, region: &'a metapb::Region) -> Option<&'a metapb::Peer> {
+    pub(crate) fn local_peer<'a>(&self, region: &'a metapb::Region) -> Option<&'a metapb::Peer> {
         region.peers.iter().find(|p| p.store_id() == self.store_id)
     }
 }

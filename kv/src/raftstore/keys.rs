@@ -14,7 +14,7 @@ pub(crate) const REGIONS_MIN: &[u8] = &[LOCAL_PREFIX];
 pub(crate) const REGIONS_MAX: &[u8] = &[LOCAL_PREFIX + 1];
 
 /// Key of the store's identity, which ties the engine's data to its Raft logs.
-pub(crate) const STORE_MARK: &[u8] = &[LOCAL_PREFIX - 1, 0x01];
+pub(crate) const STORE_IDENT: &[u8] = &[LOCAL_PREFIX - 1, 0x01];
 /// Key of the ID of the cluster's first region, on the store that created it.
 pub(crate) const FIRST_REGION: &[u8] = &[LOCAL_PREFIX - 1, 0x02];
 

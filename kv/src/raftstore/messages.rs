@@ -10,7 +10,7 @@ use rutile_proto::{errorpb, metapb};
 
 use super::api::{RegionResult, WriteCallback};
 use super::command::CommitMergeCommand;
-use crate::engine::{EngineSnapshot, GarbageRule};
+use crate::engine::{EngineSnapshot, GcRule};
 
 /// Receives all resulting regions in key order.
 pub(crate) type AdminCallback = Box<dyn FnOnce(RegionResult<Vec<metapb::Region>>) + Send>;
@@ -37,7 +37,7 @@ impl Callback {
 /// A message to a store thread.
 pub(crate) enum StoreMsg {
     /// The log writer has completed a write.
-    Written,
+    LogWritten,
     /// Propose an entry. `term` is the term in which the request was validated.
     Propose {
         region_id: RegionId,
@@ -103,10 +103,10 @@ pub(crate) enum StoreMsg {
     SnapshotSent {
         region_id: RegionId,
         peer_id: PeerId,
-        arrived: bool,
+        delivered: bool,
     },
     /// All applied data is flushed, so a received snapshot may be passed to Raft.
-    Settled {
+    FlushedForSnapshot {
         region_id: RegionId,
         from: metapb::Peer,
         message: Box<Message>,
@@ -143,7 +143,7 @@ pub(crate) enum StoreMsg {
         tombstone: metapb::Region,
     },
     /// Other stores have merged the region, and no local target is waiting for it: destroy the peer.
-    EndMerged {
+    DestroyMerged {
         region_id: RegionId,
     },
     /// The next entry needs something that this store lacks (a merge source or an SST file), so the peer
@@ -156,7 +156,7 @@ pub(crate) enum StoreMsg {
         region_id: RegionId,
     },
     /// The checksum of a peer's data at an index.
-    Hashed {
+    HashComputed {
         region_id: RegionId,
         index: u64,
         hash: u64,
@@ -173,9 +173,9 @@ pub(crate) enum ExecResult {
     /// The region was split. `regions` is in key order, with the original region last.
     Split { regions: Vec<Arc<metapb::Region>>, callback: Option<AdminCallback> },
     /// A split had no effect.
-    SplitRefused,
+    SplitRejected,
     /// A configuration change was applied. `changed` is `None` if the entry had no effect.
-    Members {
+    ConfChange {
         index: u64,
         changed: Option<(Arc<metapb::Region>, ConfChangeV2)>,
         callback: Option<AdminCallback>,
@@ -185,7 +185,7 @@ pub(crate) enum ExecResult {
     /// The region no longer accepts writes and is waiting to be merged.
     MergePrepared { region: Arc<metapb::Region>, state: MergeState, callback: Option<AdminCallback> },
     /// The merge was aborted. `region` is the new metadata, or `None` if it is unchanged.
-    MergeEnded { region: Option<Arc<metapb::Region>> },
+    MergeAborted { region: Option<Arc<metapb::Region>> },
     /// The region has absorbed the source region.
     MergeCommitted {
         region: Arc<metapb::Region>,
@@ -197,7 +197,7 @@ pub(crate) enum ExecResult {
 /// A task for the region worker, which operates on a region's entire data.
 pub(crate) enum RegionTask {
     /// Flush all applied data before a received snapshot is accepted.
-    Settle {
+    FlushForSnapshot {
         region_id: RegionId,
         from: metapb::Peer,
         message: Box<Message>,
@@ -227,7 +227,7 @@ pub(crate) struct HashTask {
     pub(crate) index: u64,
     pub(crate) snapshot: Arc<EngineSnapshot>,
     /// Versions to exclude, because replicas drop them at different times.
-    pub(crate) garbage: GarbageRule,
+    pub(crate) garbage: GcRule,
 }
 
 /// A request to clean up a destroyed peer.
@@ -250,5 +250,5 @@ pub(crate) enum PdEvent {
     /// A split has completed. `regions` is in key order.
     Split { regions: Vec<Arc<metapb::Region>> },
     /// A peer has had no leader for a long time; ask PD whether it is still a member.
-    IsMember { region_id: RegionId, peer: metapb::Peer },
+    ValidatePeer { region_id: RegionId, peer: metapb::Peer },
 }

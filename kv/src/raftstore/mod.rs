@@ -18,7 +18,7 @@ macro_rules! crash_point {
     ($name:literal) => {
         fail::fail_point!($name);
         #[cfg(test)]
-        $crate::raftstore::sim_hooks::edge($name);
+        $crate::raftstore::sim_hooks::crash_point($name);
     };
 }
 
@@ -26,7 +26,7 @@ macro_rules! crash_point {
 #[cfg(test)]
 macro_rules! injected_bug {
     ($bug:ident) => {
-        $crate::raftstore::sim_hooks::is_planted($crate::raftstore::sim_hooks::Bug::$bug)
+        $crate::raftstore::sim_hooks::is_injected($crate::raftstore::sim_hooks::Bug::$bug)
     };
 }
 #[cfg(not(test))]
@@ -57,13 +57,13 @@ pub(crate) mod worker;
 
 pub use admin::split::split_bound;
 pub use api::{
-    LockWatch, Modify, PeerState, RaftKv, RecordWatch, RegionEvent, RegionObserver, RegionResult,
+    LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver, RegionResult,
     WriteCallback, WriteData,
 };
-pub use context::{NoTransport, RaftRouter, Transport};
-pub use region::changed_key_index::Journal;
-pub use region::dirty_keys::{Changed, Notes};
-pub use region::snapshot::{Flow, RegionIterator, RegionSnapshot};
+pub use context::{NoopTransport, RaftRouter, RaftTransport};
+pub use region::changed_key_index::ChangeJournal;
+pub use region::dirty_keys::{DirtyKeyTracker, RegionChanges};
+pub use region::snapshot::{FlowCounter, RegionIterator, RegionSnapshot};
 pub use storage::peer_storage::FIRST_TERM;
-pub use storage::snapshot::{Chunks, SnapshotSource};
+pub use storage::snapshot::{SnapshotChunks, SnapshotSource};
 pub use store::{RaftStore, StoreOptions, bootstrap, recover};

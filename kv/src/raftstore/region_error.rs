@@ -122,10 +122,10 @@ pub fn raft_entry_too_large(region_id: RegionId, entry_size: u64) -> Error {
 }
 
 /// The write may or may not take effect.
-pub fn undetermined(why: &str) -> Error {
+pub fn undetermined(reason: &str) -> Error {
     Error {
-        message: why.to_owned(),
-        undetermined_result: Some(errorpb::UndeterminedResult { message: why.to_owned() }),
+        message: reason.to_owned(),
+        undetermined_result: Some(errorpb::UndeterminedResult { message: reason.to_owned() }),
         ..Default::default()
     }
 }

@@ -17,18 +17,18 @@ use parking_lot::{Mutex, RwLock};
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::{errorpb, key, kvrpcpb, metapb};
 
-use super::api::{LockWatch, RecordWatch, RegionResult};
-use super::clock::Clock;
-use super::region::dirty_keys::Changed;
-use super::region::snapshot::Flow;
+use super::api::{LockObserver, RecordObserver, RegionResult};
+use super::clock::MonotonicClock;
+use super::region::dirty_keys::RegionChanges;
+use super::region::snapshot::FlowCounter;
 use super::region_error;
 
 /// Lease expiry of a sole voter, whose lease lasts as long as its leadership.
-const FOREVER: u64 = u64::MAX;
+const LEASE_UNBOUNDED: u64 = u64::MAX;
 
 /// The immutable peer state that readers need. Counterpart of TiKV's `ReadDelegate`.
 #[derive(Debug)]
-pub(crate) struct Published {
+pub(crate) struct ReadDelegate {
     pub(crate) region: Arc<metapb::Region>,
     pub(crate) term: u64,
     pub(crate) is_leader: bool,
@@ -42,35 +42,35 @@ pub(crate) struct Published {
 pub(crate) struct RegionHandle {
     pub(crate) region_id: RegionId,
     pub(crate) peer: metapb::Peer,
-    published: RwLock<Arc<Published>>,
+    delegate: RwLock<Arc<ReadDelegate>>,
     applied_index: AtomicU64,
     applied_term: AtomicU64,
     /// The store thread is notified when this index is applied; `u64::MAX` for none.
-    notice_at: AtomicU64,
+    notify_index: AtomicU64,
     /// Lease expiry, in nanoseconds of the store's clock.
     lease_until: AtomicU64,
     /// Bytes written since the last split check.
     pub(crate) unchecked_bytes: AtomicU64,
     /// A split check is pending.
-    pub(crate) checking: AtomicBool,
+    pub(crate) split_check_pending: AtomicBool,
     pub(crate) approximate_size: AtomicU64,
-    pub(crate) flow: Flows,
-    pub(crate) changed: Arc<Changed>,
+    pub(crate) flow: PeerFlow,
+    pub(crate) changes: Arc<RegionChanges>,
     /// The peer is hibernating: it does not tick and must be woken to handle requests.
-    pub(crate) asleep: AtomicBool,
+    pub(crate) hibernating: AtomicBool,
     /// Set if other stores have merged the region.
-    pub(crate) merged: Mutex<Option<Box<Merged>>>,
+    pub(crate) merged: Mutex<Option<Box<RemoteMerge>>>,
     /// Lagging or unresponsive followers, as seen by the leader.
-    pub(crate) followers: Mutex<Followers>,
+    pub(crate) followers: Mutex<FollowerHealth>,
     /// Observer of lock changes.
-    pub(crate) lock_watch: RwLock<Option<Arc<dyn LockWatch>>>,
+    pub(crate) lock_observer: RwLock<Option<Arc<dyn LockObserver>>>,
     /// Observer of record changes.
-    pub(crate) record_watch: RwLock<Option<Arc<dyn RecordWatch>>>,
+    pub(crate) record_observer: RwLock<Option<Arc<dyn RecordObserver>>>,
 }
 
 /// A merge that other stores completed while this store was unreachable.
 #[derive(Clone, Debug)]
-pub(crate) struct Merged {
+pub(crate) struct RemoteMerge {
     /// The target region immediately after the merge.
     pub(crate) target: metapb::Region,
     /// Epoch of the source region's tombstone.
@@ -79,7 +79,7 @@ pub(crate) struct Merged {
     pub(crate) since: Duration,
 }
 
-impl Merged {
+impl RemoteMerge {
     /// Returns the target's epoch version immediately after the merge.
     pub(crate) fn version(&self) -> u64 {
         self.target.region_epoch.unwrap_or_default().version
@@ -88,7 +88,7 @@ impl Merged {
 
 /// Lagging and unresponsive followers, as seen by the leader.
 #[derive(Clone, Default)]
-pub(crate) struct Followers {
+pub(crate) struct FollowerHealth {
     /// Peers that are still catching up with the log.
     pub(crate) pending: Vec<metapb::Peer>,
     /// Unresponsive peers, with the time at which they were last heard from.
@@ -97,14 +97,14 @@ pub(crate) struct Followers {
 
 /// Read and write traffic of a peer.
 #[derive(Default)]
-pub(crate) struct Flows {
-    pub(crate) written: Flow,
-    pub(crate) read: Arc<Flow>,
+pub(crate) struct PeerFlow {
+    pub(crate) written: FlowCounter,
+    pub(crate) read: Arc<FlowCounter>,
 }
 
 impl RegionHandle {
     pub(crate) fn new(region: Arc<metapb::Region>, peer: metapb::Peer, applied: (u64, u64)) -> Self {
-        let published = Published {
+        let delegate = ReadDelegate {
             term: 0,
             is_leader: false,
             merging: false,
@@ -114,21 +114,21 @@ impl RegionHandle {
         Self {
             region_id: region.id(),
             peer,
-            published: RwLock::new(Arc::new(published)),
+            delegate: RwLock::new(Arc::new(delegate)),
             applied_index: AtomicU64::new(applied.0),
             applied_term: AtomicU64::new(applied.1),
-            notice_at: AtomicU64::new(u64::MAX),
+            notify_index: AtomicU64::new(u64::MAX),
             lease_until: AtomicU64::new(0),
             unchecked_bytes: AtomicU64::new(0),
-            checking: AtomicBool::new(false),
+            split_check_pending: AtomicBool::new(false),
             approximate_size: AtomicU64::new(0),
-            flow: Flows::default(),
-            changed: Arc::default(),
-            asleep: AtomicBool::new(false),
+            flow: PeerFlow::default(),
+            changes: Arc::default(),
+            hibernating: AtomicBool::new(false),
             merged: Mutex::default(),
             followers: Mutex::default(),
-            lock_watch: RwLock::default(),
-            record_watch: RwLock::default(),
+            lock_observer: RwLock::default(),
+            record_observer: RwLock::default(),
         }
     }
 
@@ -136,12 +136,12 @@ impl RegionHandle {
         self.peer.id()
     }
 
-    pub(crate) fn published(&self) -> Arc<Published> {
-        Arc::clone(&self.published.read())
+    pub(crate) fn delegate(&self) -> Arc<ReadDelegate> {
+        Arc::clone(&self.delegate.read())
     }
 
-    pub(crate) fn is_current(&self, seen: &Arc<Published>) -> bool {
-        Arc::ptr_eq(&self.published.read(), seen)
+    pub(crate) fn is_current(&self, seen: &Arc<ReadDelegate>) -> bool {
+        Arc::ptr_eq(&self.delegate.read(), seen)
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
@@ -153,15 +153,15 @@ impl RegionHandle {
     }
 
     /// Asks the apply thread for a notification once `index` is applied. Returns false if it already is.
-    pub(crate) fn want_notice(&self, index: u64) -> bool {
-        self.notice_at.fetch_min(index, Ordering::SeqCst);
+    pub(crate) fn request_apply_notification(&self, index: u64) -> bool {
+        self.notify_index.fetch_min(index, Ordering::SeqCst);
         self.applied_index.load(Ordering::SeqCst) < index
     }
 
     /// Returns whether a notification is due now that `index` is applied, and clears the request if so.
-    pub(crate) fn take_notice(&self, index: u64) -> bool {
+    pub(crate) fn take_apply_notification(&self, index: u64) -> bool {
         let due = |at: u64| (at <= index).then_some(u64::MAX);
-        self.notice_at.fetch_update(Ordering::SeqCst, Ordering::SeqCst, due).is_ok()
+        self.notify_index.fetch_update(Ordering::SeqCst, Ordering::SeqCst, due).is_ok()
     }
 
     /// Called by the apply thread after the effects are visible.
@@ -174,7 +174,7 @@ impl RegionHandle {
 /// All regions of a store.
 pub(crate) struct Registry {
     store_id: StoreId,
-    clock: Clock,
+    clock: MonotonicClock,
     regions: DashMap<RegionId, Arc<RegionHandle>, ahash::RandomState>,
     /// Region IDs by end key, in data key form.
     ranges: RwLock<BTreeMap<Vec<u8>, RegionId>>,
@@ -183,7 +183,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(store_id: StoreId, clock: Clock) -> Self {
+    pub(crate) fn new(store_id: StoreId, clock: MonotonicClock) -> Self {
         Self {
             store_id,
             clock,
@@ -198,7 +198,7 @@ impl Registry {
     }
 
     pub(crate) fn insert(&self, handle: Arc<RegionHandle>) {
-        let end = key::data_end_key(&handle.published().region.end_key);
+        let end = key::data_end_key(&handle.delegate().region.end_key);
         let region_id = handle.region_id;
         self.regions.insert(region_id, handle);
         self.ranges.write().insert(end, region_id);
@@ -206,7 +206,7 @@ impl Registry {
 
     /// Removes a region that is no longer served here.
     pub(crate) fn remove(&self, handle: &RegionHandle) {
-        let end = key::data_end_key(&handle.published().region.end_key);
+        let end = key::data_end_key(&handle.delegate().region.end_key);
         let mut ranges = self.ranges.write();
         if ranges.get(&end) == Some(&handle.region_id) {
             ranges.remove(&end);
@@ -218,10 +218,10 @@ impl Registry {
     /// regions that were merged into it.
     pub(crate) fn overlaps(&self, start: &[u8], end: &[u8], except: RegionId) -> bool {
         let ranges = self.ranges.read();
-        let counts = |handle: &RegionHandle| {
-            handle.region_id != except && self.merged_at_last(handle).is_none_or(|m| m.target.id() != except)
+        let is_relevant = |handle: &RegionHandle| {
+            handle.region_id != except && self.final_merge(handle).is_none_or(|m| m.target.id() != except)
         };
-        self.overlaps_locked(&ranges, &self.reserved.lock(), (start, end), except, counts)
+        self.overlaps_locked(&ranges, &self.reserved.lock(), (start, end), except, is_relevant)
     }
 
     fn overlaps_locked(
@@ -230,7 +230,7 @@ impl Registry {
         reserved: &[(RegionId, Bytes, Bytes)],
         (start, end): (&[u8], &[u8]),
         except: RegionId,
-        counts: impl Fn(&RegionHandle) -> bool,
+        is_relevant: impl Fn(&RegionHandle) -> bool,
     ) -> bool {
         let (from, to) = (key::data_key(start), key::data_end_key(end));
         if reserved.iter().any(|(id, s, e)| *id != except && s[..] < to[..] && from[..] < e[..]) {
@@ -239,10 +239,10 @@ impl Registry {
         let after = (std::ops::Bound::Excluded(from), std::ops::Bound::Unbounded);
         for (_, id) in ranges.range::<Vec<u8>, _>(after) {
             let Some(handle) = self.get(*id) else { continue };
-            if key::data_key(&handle.published().region.start_key) >= to {
+            if key::data_key(&handle.delegate().region.start_key) >= to {
                 return false;
             }
-            if counts(&handle) {
+            if is_relevant(&handle) {
                 return true;
             }
         }
@@ -263,7 +263,7 @@ impl Registry {
     }
 
     /// Follows the chain of known remote merges from a region and returns the last one.
-    fn merged_at_last(&self, handle: &RegionHandle) -> Option<Merged> {
+    fn final_merge(&self, handle: &RegionHandle) -> Option<RemoteMerge> {
         const STEPS_MAX: usize = 64;
         let merged_of = |handle: &RegionHandle| handle.merged.lock().as_deref().cloned();
         let mut last = merged_of(handle)?;
@@ -278,14 +278,14 @@ impl Registry {
     }
 
     /// Returns the regions in a range that other stores have merged, each with its final merge.
-    pub(crate) fn merged_in(&self, start: &[u8], end: &[u8]) -> Vec<(RegionId, Merged)> {
+    pub(crate) fn merged_in(&self, start: &[u8], end: &[u8]) -> Vec<(RegionId, RemoteMerge)> {
         let overlaps = |h: &RegionHandle| {
-            let region = Arc::clone(&h.published().region);
+            let region = Arc::clone(&h.delegate().region);
             let (from, to) = data_range(&region);
             from[..] < key::data_end_key(end)[..] && key::data_key(start)[..] < to[..]
         };
         let merged = |h: Arc<RegionHandle>| {
-            let merged = self.merged_at_last(&h)?;
+            let merged = self.final_merge(&h)?;
             overlaps(&h).then_some((h.region_id, merged))
         };
         self.all().into_iter().filter_map(merged).collect()
@@ -303,10 +303,10 @@ impl Registry {
     }
 
     /// Publishes a peer's new state, and updates the range index if its range changed.
-    pub(crate) fn publish(&self, handle: &RegionHandle, state: Published) {
-        let (old_end, new_end) = (handle.published().region.end_key.clone(), state.region.end_key.clone());
+    pub(crate) fn publish(&self, handle: &RegionHandle, state: ReadDelegate) {
+        let (old_end, new_end) = (handle.delegate().region.end_key.clone(), state.region.end_key.clone());
         if old_end == new_end {
-            *handle.published.write() = Arc::new(state);
+            *handle.delegate.write() = Arc::new(state);
             return;
         }
         let mut ranges = self.ranges.write();
@@ -315,7 +315,7 @@ impl Registry {
             ranges.remove(&old);
         }
         ranges.insert(key::data_end_key(&new_end), handle.region_id);
-        *handle.published.write() = Arc::new(state);
+        *handle.delegate.write() = Arc::new(state);
     }
 
     /// Returns all regions in key order.
@@ -329,7 +329,7 @@ impl Registry {
         let after = (std::ops::Bound::Excluded(data_key), std::ops::Bound::Unbounded);
         let id = self.ranges.read().range::<Vec<u8>, _>(after).next().map(|(_, id)| *id)?;
         let handle = self.get(id)?;
-        let contains = pd_key >= &handle.published().region.start_key[..];
+        let contains = pd_key >= &handle.delegate().region.start_key[..];
         contains.then_some(handle)
     }
 
@@ -343,24 +343,27 @@ impl Registry {
             let before = ranges.range(..key::data_end_key(&region.end_key)).rev();
             before.take(newer.min(SIBLINGS_MAX) as usize).map(|(_, id)| *id).collect()
         };
-        found.extend(ids.into_iter().filter_map(|id| self.get(id)).map(|h| (*h.published().region).clone()));
+        found.extend(ids.into_iter().filter_map(|id| self.get(id)).map(|h| (*h.delegate().region).clone()));
         found
     }
 
     /// Looks up the addressed region and validates the request, in the same order as TiKV.
-    pub(crate) fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<RegionHandle>, Arc<Published>)> {
+    pub(crate) fn check(
+        &self,
+        ctx: &kvrpcpb::Context,
+    ) -> RegionResult<(Arc<RegionHandle>, Arc<ReadDelegate>)> {
         let handle =
             self.get(ctx.region_id()).ok_or_else(|| region_error::region_not_found(ctx.region_id()))?;
-        let published = handle.published();
-        self.check_published(ctx, &handle, &published)?;
-        Ok((handle, published))
+        let delegate = handle.delegate();
+        self.check_request(ctx, &handle, &delegate)?;
+        Ok((handle, delegate))
     }
 
-    fn check_published(
+    fn check_request(
         &self,
         ctx: &kvrpcpb::Context,
         handle: &RegionHandle,
-        published: &Published,
+        delegate: &ReadDelegate,
     ) -> Result<(), errorpb::Error> {
         if let Some(peer) = &ctx.peer {
             if peer.store_id() != self.store_id {
@@ -370,14 +373,14 @@ impl Registry {
                 return Err(region_error::mismatch_peer_id(peer.id(), handle.peer.id()));
             }
         }
-        if !published.is_leader && !ctx.replica_read && !ctx.stale_read {
-            return Err(region_error::not_leader(ctx.region_id(), published.leader));
+        if !delegate.is_leader && !ctx.replica_read && !ctx.stale_read {
+            return Err(region_error::not_leader(ctx.region_id(), delegate.leader));
         }
-        if ctx.term != 0 && published.term > ctx.term + 1 {
+        if ctx.term != 0 && delegate.term > ctx.term + 1 {
             return Err(region_error::stale_command());
         }
-        self.check_version(ctx.region_epoch.unwrap_or_default().version, &published.region)?;
-        if published.merging { Err(region_error::merging(ctx.region_id())) } else { Ok(()) }
+        self.check_version(ctx.region_epoch.unwrap_or_default().version, &delegate.region)?;
+        if delegate.merging { Err(region_error::merging(ctx.region_id())) } else { Ok(()) }
     }
 
     /// Checks that a request's epoch version matches the region's.
@@ -389,36 +392,36 @@ impl Registry {
     }
 
     /// Returns whether the peer may serve reads under its leader lease.
-    pub(crate) fn lease_holds(&self, handle: &RegionHandle, published: &Published) -> bool {
-        if !published.is_leader || published.merging || handle.applied_term() != published.term {
+    pub(crate) fn has_valid_lease(&self, handle: &RegionHandle, delegate: &ReadDelegate) -> bool {
+        if !delegate.is_leader || delegate.merging || handle.applied_term() != delegate.term {
             return false;
         }
         match handle.lease_until.load(Ordering::Acquire) {
-            FOREVER => true,
+            LEASE_UNBOUNDED => true,
             until => (self.clock.now().as_nanos() as u64) < until,
         }
     }
 
     /// Grants an unbounded lease to the sole voter of a region.
-    pub(crate) fn lease_forever(&self, handle: &RegionHandle) {
-        handle.lease_until.store(FOREVER, Ordering::Release);
+    pub(crate) fn grant_unbounded_lease(&self, handle: &RegionHandle) {
+        handle.lease_until.store(LEASE_UNBOUNDED, Ordering::Release);
     }
 
     /// Revokes an unbounded lease because the region has gained other voters.
-    pub(crate) fn end_lease_forever(&self, handle: &RegionHandle) {
-        let _ = handle.lease_until.compare_exchange(FOREVER, 0, Ordering::AcqRel, Ordering::Acquire);
+    pub(crate) fn revoke_unbounded_lease(&self, handle: &RegionHandle) {
+        let _ = handle.lease_until.compare_exchange(LEASE_UNBOUNDED, 0, Ordering::AcqRel, Ordering::Acquire);
     }
 
     /// Extends the lease after a quorum confirmed leadership as of `at`.
     pub(crate) fn extend_lease(&self, handle: &RegionHandle, at: Duration, lease: Duration) {
         let until = (at + lease).as_nanos() as u64;
         let _ = handle.lease_until.fetch_update(Ordering::AcqRel, Ordering::Acquire, |old| {
-            (old == FOREVER || old < until).then_some(until)
+            (old == LEASE_UNBOUNDED || old < until).then_some(until)
         });
     }
 
     /// Expires the lease immediately.
-    pub(crate) fn end_lease(&self, handle: &RegionHandle) {
+    pub(crate) fn expire_lease(&self, handle: &RegionHandle) {
         handle.lease_until.store(0, Ordering::Release);
     }
 }
@@ -443,13 +446,13 @@ mod tests {
         })
     }
 
-    fn leading(registry: &Registry, region: Arc<metapb::Region>) -> Arc<RegionHandle> {
+    fn insert_leader(registry: &Registry, region: Arc<metapb::Region>) -> Arc<RegionHandle> {
         let peer = region.peers[0];
         let handle = Arc::new(RegionHandle::new(Arc::clone(&region), peer, (5, 6)));
         registry.insert(Arc::clone(&handle));
         registry.publish(
             &handle,
-            Published { region, term: 6, is_leader: true, merging: false, leader: Some(peer) },
+            ReadDelegate { region, term: 6, is_leader: true, merging: false, leader: Some(peer) },
         );
         handle
     }
@@ -464,10 +467,10 @@ mod tests {
     }
 
     #[test]
-    fn checks_come_in_order() {
-        let registry = Registry::new(StoreId(1), Clock::system());
+    fn request_checks_run_in_order() {
+        let registry = Registry::new(StoreId(1), MonotonicClock::system());
         let r = region(1, "", "", 3);
-        let handle = leading(&registry, Arc::clone(&r));
+        let handle = insert_leader(&registry, Arc::clone(&r));
         let good = ctx(&r);
         assert!(registry.check(&good).is_ok());
         let with = |change: fn(&mut kvrpcpb::Context)| {
@@ -494,16 +497,16 @@ mod tests {
         }
         registry.publish(
             &handle,
-            Published { region: r, term: 7, is_leader: false, merging: false, leader: None },
+            ReadDelegate { region: r, term: 7, is_leader: false, merging: false, leader: None },
         );
         assert!(with(|c| c.region_epoch = None).not_leader.is_some(), "leadership comes before the epoch");
     }
 
     #[test]
-    fn ranges_follow_splits_and_siblings_are_told() {
-        let registry = Registry::new(StoreId(1), Clock::system());
-        let parent = leading(&registry, region(1, "", "", 1));
-        let new = Published {
+    fn split_updates_ranges_and_epoch_error_lists_siblings() {
+        let registry = Registry::new(StoreId(1), MonotonicClock::system());
+        let parent = insert_leader(&registry, region(1, "", "", 1));
+        let new = ReadDelegate {
             region: region(1, "m", "", 2),
             term: 6,
             is_leader: true,
@@ -511,11 +514,11 @@ mod tests {
             leader: None,
         };
         registry.publish(&parent, new);
-        leading(&registry, region(2, "", "m", 2));
+        insert_leader(&registry, region(2, "", "m", 2));
         assert_eq!(registry.by_key(b"a").unwrap().region_id, RegionId(2));
         assert_eq!(registry.by_key(b"m").unwrap().region_id, RegionId(1));
         assert_eq!(registry.by_key(b"").unwrap().region_id, RegionId(2));
-        let error = registry.check_version(1, &parent.published().region).unwrap_err();
+        let error = registry.check_version(1, &parent.delegate().region).unwrap_err();
         let ids: Vec<u64> = error.epoch_not_match.unwrap().current_regions.iter().map(|r| r.id).collect();
         assert_eq!(ids, [1, 2]);
         assert_eq!(registry.all().len(), 2);
@@ -523,17 +526,17 @@ mod tests {
 
     #[test]
     fn leases_need_leadership_and_an_applied_entry_of_the_term() {
-        let registry = Registry::new(StoreId(1), Clock::system());
-        let handle = leading(&registry, region(1, "", "", 1));
-        assert!(!registry.lease_holds(&handle, &handle.published()));
-        registry.lease_forever(&handle);
-        assert!(registry.lease_holds(&handle, &handle.published()));
+        let registry = Registry::new(StoreId(1), MonotonicClock::system());
+        let handle = insert_leader(&registry, region(1, "", "", 1));
+        assert!(!registry.has_valid_lease(&handle, &handle.delegate()));
+        registry.grant_unbounded_lease(&handle);
+        assert!(registry.has_valid_lease(&handle, &handle.delegate()));
         handle.set_applied(9, 5);
-        assert!(!registry.lease_holds(&handle, &handle.published()), "not applied in this term yet");
+        assert!(!registry.has_valid_lease(&handle, &handle.delegate()), "not applied in this term yet");
         handle.set_applied(9, 6);
         registry.extend_lease(&handle, registry.clock.now(), Duration::from_secs(60));
-        assert!(registry.lease_holds(&handle, &handle.published()));
-        registry.end_lease(&handle);
-        assert!(!registry.lease_holds(&handle, &handle.published()));
+        assert!(registry.has_valid_lease(&handle, &handle.delegate()));
+        registry.expire_lease(&handle);
+        assert!(!registry.has_valid_lease(&handle, &handle.delegate()));
     }
 }

@@ -41,7 +41,7 @@ pub(crate) fn crash_point(_name: &'static str) {
 }
 
 /// Returns the number of crash points passed on this thread.
-pub(crate) fn edges() -> u64 {
+pub(crate) fn crash_points_passed() -> u64 {
     CRASH_POINTS_PASSED.get()
 }
 
@@ -62,9 +62,13 @@ pub(crate) fn on_apply(region_id: RegionId, entry: &Entry) {
         let mut digest = crc64fast::Digest::new();
         digest.write(&entry.data);
         digest.write(&entry.context);
-        let what = (entry.term, digest.sum64());
-        let first = *log.entry((region_id, entry.index)).or_insert(what);
-        assert!(first == what, "two peers of region {region_id} apply different entries at {}", entry.index);
+        let fingerprint = (entry.term, digest.sum64());
+        let first = *log.entry((region_id, entry.index)).or_insert(fingerprint);
+        assert!(
+            first == fingerprint,
+            "two peers of region {region_id} apply different entries at {}",
+            entry.index
+        );
     });
 }
 

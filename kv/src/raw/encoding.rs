@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_families() {
+    fn keys_and_column_families() {
         assert!(RawApi::V2.key(&Bytes::from_static(b"x")).is_err());
         let key = Bytes::from_static(b"r\0\0\0k");
         assert_eq!(RawApi::V2.user_key(&RawApi::V2.key(&key).unwrap()).unwrap(), key);

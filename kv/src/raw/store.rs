@@ -19,17 +19,17 @@ const INLINE_SCAN_LIMIT: usize = 512;
 /// Key ranges of the SQL catalog and tables. Their long values share the `default` CF with API V1 raw keys.
 const SQL_RANGES: [(&[u8], &[u8]); 2] = [(b"m", b"n"), (b"t\x80", b"t\x81")];
 /// Number of raw keys deleted per batch within those ranges.
-const DELETE_PAGE: usize = 4096;
+const DELETE_BATCH_KEYS: usize = 4096;
 
 /// A clock that returns Unix seconds.
-pub type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
+pub type UnixClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The RawKV interface of a store. Cheap to clone.
 #[derive(Clone)]
 pub struct RawStore {
     raft: Arc<dyn RaftKv>,
     latches: Latches,
-    clock: Clock,
+    clock: UnixClock,
 }
 
 /// A storage range and its scan options.
@@ -47,7 +47,7 @@ struct RangeScan {
 }
 
 /// Returns whether a key is an encoded SQL key followed by a timestamp.
-fn is_of_sql(mut key: &[u8]) -> bool {
+fn is_sql_key(mut key: &[u8]) -> bool {
     SQL_RANGES.iter().any(|(prefix, _)| key.starts_with(prefix))
         && rutile_proto::codec::decode_bytes(&mut key).is_ok()
         && key.len() == size_of::<u64>()
@@ -80,7 +80,7 @@ impl RawStore {
 
     /// Replaces the clock used for TTLs.
     #[must_use]
-    pub fn with_clock(self, clock: Clock) -> Self {
+    pub fn with_clock(self, clock: UnixClock) -> Self {
         RawStore { clock, ..self }
     }
 
@@ -219,7 +219,7 @@ impl RawStore {
             (false, true) => upper,
             (false, false) => upper.min(region.end_key.clone()),
         };
-        let cut = |bound| {
+        let clamp = |bound| {
             if upper.is_empty() {
                 Bytes::from_static(bound)
             } else {
@@ -228,7 +228,7 @@ impl RawStore {
         };
         let mut modifies = Vec::new();
         for (start, end) in SQL_RANGES {
-            let (start, end) = (cut(start).max(lower.clone()), cut(end));
+            let (start, end) = (clamp(start).max(lower.clone()), clamp(end));
             if cf == Cf::Default && start < end {
                 modifies
                     .extend((lower < start).then(|| Modify::DeleteRange(cf, lower.clone(), start.clone())));
@@ -249,7 +249,7 @@ impl RawStore {
         let ctx = Context { api_version: kvrpcpb::ApiVersion::V1.into(), ..ctx.clone() };
         loop {
             let found =
-                self.scan_ranges(&ctx, "", &[(start, end.clone())], (false, true), DELETE_PAGE).await?;
+                self.scan_ranges(&ctx, "", &[(start, end.clone())], (false, true), DELETE_BATCH_KEYS).await?;
             let keys: Vec<Bytes> = found.into_iter().map(|pair| pair.key).collect();
             let Some(last) = keys.last() else { return Ok(()) };
             start = [last, &[0][..]].concat().into();
@@ -327,7 +327,11 @@ impl RawStore {
             snapshot.count_read(pairs.len(), bytes);
             Ok(pairs)
         };
-        if limit.saturating_mul(ranges.len()) <= INLINE_SCAN_LIMIT { work() } else { off_thread(work).await }
+        if limit.saturating_mul(ranges.len()) <= INLINE_SCAN_LIMIT {
+            work()
+        } else {
+            run_blocking(work).await
+        }
     }
 
     /// Returns the XOR of the CRC64 of every pair in the ranges, the number of pairs and their total size.
@@ -354,7 +358,7 @@ impl RawStore {
                 skip_cache: true,
             });
         }
-        off_thread(move || {
+        run_blocking(move || {
             let (mut checksum, mut kvs, mut bytes) = (0, 0, 0);
             for scan in &scans {
                 scan.run(&snapshot, |key, value| {
@@ -408,7 +412,7 @@ impl RawStore {
 }
 
 impl RangeScan {
-    fn run(&self, snapshot: &RegionSnapshot, mut found: impl FnMut(Bytes, Bytes)) -> Result<()> {
+    fn run(&self, snapshot: &RegionSnapshot, mut visitor: impl FnMut(Bytes, Bytes)) -> Result<()> {
         let options = IterOptions {
             lower: self.lower.to_vec(),
             upper: self.upper.to_vec(),
@@ -422,12 +426,12 @@ impl RangeScan {
         let mut valid = if self.reverse { cursor.seek_to_last()? } else { cursor.seek_to_first()? };
         let mut count = 0;
         while valid && count < self.limit {
-            if !(self.cf == Cf::Default && is_of_sql(cursor.key()))
+            if !(self.cf == Cf::Default && is_sql_key(cursor.key()))
                 && let value = self.api.decode(Bytes::copy_from_slice(cursor.value()))?
                 && !value.is_expired(self.now_secs)
             {
                 let key = self.api.user_key(cursor.key())?;
-                found(key, if self.key_only { Bytes::new() } else { value.value });
+                visitor(key, if self.key_only { Bytes::new() } else { value.value });
                 count += 1;
             }
             valid = if self.reverse { cursor.prev()? } else { cursor.next()? };
@@ -436,7 +440,7 @@ impl RangeScan {
     }
 }
 
-async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work)
         .await
         .map_err(|e| Error::InvalidRequest(format!("scan stopped: {e}")))?

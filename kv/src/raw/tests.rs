@@ -105,25 +105,25 @@ async fn scans_and_checksums() {
         ..Default::default()
     };
     assert_eq!(keys(&raw.batch_scan(&batch).await.unwrap()), ["a", "b", "c", "d"]);
-    let whole = |ranges| RawChecksumRequest { ranges, ..Default::default() };
-    let (all, kvs, bytes) = raw.checksum(&whole(vec![range("", "")])).await.unwrap();
+    let request = |ranges| RawChecksumRequest { ranges, ..Default::default() };
+    let (all, kvs, bytes) = raw.checksum(&request(vec![range("", "")])).await.unwrap();
     assert_eq!((kvs, bytes), (4, 8));
-    let (one, ..) = raw.checksum(&whole(vec![range("", "b")])).await.unwrap();
-    let (rest, ..) = raw.checksum(&whole(vec![range("b", "")])).await.unwrap();
+    let (one, ..) = raw.checksum(&request(vec![range("", "b")])).await.unwrap();
+    let (rest, ..) = raw.checksum(&request(vec![range("b", "")])).await.unwrap();
     assert_eq!(all, one ^ rest);
 }
 
 #[tokio::test]
-async fn ranges_pass_over_the_values_of_tables() {
+async fn range_operations_skip_sql_values() {
     let ((raw, _), v1) = (store(), ctx(ApiVersion::V1));
-    let theirs = [&b"mtable"[..], b"t\x80row"]
+    let sql_keys = [&b"mtable"[..], b"t\x80row"]
         .map(|key| Bytes::from([rutile_proto::codec::encoded_bytes(key), vec![7; 8]].concat()));
-    let all = ["a", "m", "mine", "n", "z"].map(b).into_iter().chain(theirs.clone());
+    let all = ["a", "m", "mine", "n", "z"].map(b).into_iter().chain(sql_keys.clone());
     raw.put(&v1, "", all.map(|key| (key, b("v"), 0)), false).await.unwrap();
     let everything = RawScanRequest { limit: 10, ..Default::default() };
     raw.delete_range(&v1, "", b"ma", b"mz").await.unwrap();
     assert_eq!(keys(&raw.scan(&everything).await.unwrap()), ["a", "m", "n", "z"]);
     raw.delete_range(&v1, "", b"", b"").await.unwrap();
     assert!(raw.scan(&everything).await.unwrap().is_empty());
-    assert_eq!(raw.batch_get(&v1, "", &theirs).await.unwrap().len(), 2);
+    assert_eq!(raw.batch_get(&v1, "", &sql_keys).await.unwrap().len(), 2);
 }

@@ -31,8 +31,8 @@ pub fn serve(
     service: Service,
     requests: Streaming<BatchCommandsRequest>,
 ) -> impl Stream<Item = Result<BatchCommandsResponse, Status>> + Send {
-    let (answers, mut finished) = mpsc::channel(1024);
-    tokio::spawn(read_requests(service, requests, answers));
+    let (responses, mut finished) = mpsc::channel(1024);
+    tokio::spawn(read_requests(service, requests, responses));
     async_stream::stream! {
         let mut batch: Vec<Finished> = Vec::with_capacity(RESPONSES_PER_MESSAGE_MAX);
         while finished.recv_many(&mut batch, RESPONSES_PER_MESSAGE_MAX).await > 0 {
@@ -61,7 +61,7 @@ pub fn serve(
 async fn read_requests(
     service: Service,
     mut requests: Streaming<BatchCommandsRequest>,
-    answers: mpsc::Sender<Finished>,
+    responses: mpsc::Sender<Finished>,
 ) {
     let in_progress = Arc::new(Semaphore::new(IN_PROGRESS_MAX));
     while let Ok(Some(batch)) = requests.message().await {
@@ -69,28 +69,28 @@ async fn read_requests(
             let mut work = match start(&service, request.cmd) {
                 Ok(work) => work,
                 Err(status) => {
-                    let _ = answers.send(Err(status)).await;
+                    let _ = responses.send(Err(status)).await;
                     return;
                 }
             };
             if let Some(cmd) = (&mut work).now_or_never() {
-                if answers.send(Ok((id, Response { cmd }))).await.is_err() {
+                if responses.send(Ok((id, Response { cmd }))).await.is_err() {
                     return;
                 }
                 continue;
             }
             let Ok(permit) = in_progress.clone().acquire_owned().await else { return };
-            let answers = answers.clone();
+            let responses = responses.clone();
             tokio::spawn(async move {
                 let cmd = work.await;
                 drop(permit);
-                let _ = answers.send(Ok((id, Response { cmd }))).await;
+                let _ = responses.send(Ok((id, Response { cmd }))).await;
             });
         }
     }
 }
 
-type Work = BoxFuture<'static, Option<ResponseCmd>>;
+type ResponseFuture = BoxFuture<'static, Option<ResponseCmd>>;
 
 macro_rules! dispatch {
     ($service:expr, $cmd:expr, { $($arm:ident => $method:ident,)* }) => {
@@ -116,8 +116,8 @@ macro_rules! dispatch {
     };
 }
 
-fn start(service: &Service, cmd: Option<RequestCmd>) -> Result<Work, Status> {
-    let work: Work = dispatch!(service, cmd, {
+fn start(service: &Service, cmd: Option<RequestCmd>) -> Result<ResponseFuture, Status> {
+    let work: ResponseFuture = dispatch!(service, cmd, {
         Get => kv_get,
         Scan => kv_scan,
         Prewrite => kv_prewrite,

@@ -35,90 +35,94 @@ use crate::metrics;
 use crate::pd_client::PdClient;
 use crate::raftstore::RaftKv;
 use crate::txn::lock_manager::deadlock::{Edge, WaitForGraph, key_hash};
-use crate::txn::lock_manager::lock_wait::LockWait;
+use crate::txn::lock_manager::lock_wait::LockWaitQueues;
 
 /// Maximum number of queued wait-for updates.
 const QUEUE_MAX: usize = 16_384;
 /// Maximum number of suspected cycles awaiting confirmation.
 const SUSPECTS_MAX: usize = 1024;
 /// Interval between checks of which store is the detector.
-const ROLE_POLL: Duration = Duration::from_millis(100);
+const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of polls without any waiter after which a session ends.
 const IDLE_POLLS_MAX: u32 = 100;
 /// Delay before starting a new session, or before resending an edge whose cycle was not confirmed.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// Delay before a suspected cycle is confirmed.
-const SETTLE: Duration = Duration::from_millis(4);
+const CONFIRM_DELAY: Duration = Duration::from_millis(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// The location of the deadlock detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
+enum DetectorRole {
     /// This store is the detector, for one term.
-    Own {
+    Local {
         region_id: RegionId,
         term: u64,
     },
     /// The store with this ID is the detector.
-    Other(StoreId),
+    Remote(StoreId),
     Unknown,
 }
 
-fn role(raft: &dyn RaftKv) -> Role {
+fn role(raft: &dyn RaftKv) -> DetectorRole {
     let region = raft.region_of_key(b"");
-    match region.and_then(|region| raft.peer_state(region.id())) {
-        Some(state) if state.is_leader => Role::Own { region_id: state.region.id(), term: state.term },
-        Some(state) => state.leader.map_or(Role::Unknown, |leader| Role::Other(leader.store_id())),
-        None => Role::Unknown,
+    match region.and_then(|region| raft.peer_status(region.id())) {
+        Some(state) if state.is_leader => {
+            DetectorRole::Local { region_id: state.region.id(), term: state.term }
+        }
+        Some(state) => {
+            state.leader.map_or(DetectorRole::Unknown, |leader| DetectorRole::Remote(leader.store_id()))
+        }
+        None => DetectorRole::Unknown,
     }
 }
 
 /// The detector's wait-for graph, valid for one term.
 #[derive(Default)]
-struct Table {
+struct DetectTable {
     graph: WaitForGraph,
-    of: Option<Role>,
+    role: Option<DetectorRole>,
 }
 
 /// Holds the wait-for edges of all stores while this store is the detector. Cheap to clone.
 #[derive(Clone)]
 struct Detector {
     raft: Arc<dyn RaftKv>,
-    table: Arc<Mutex<Table>>,
-    owners: Arc<AtomicU64>,
+    table: Arc<Mutex<DetectTable>>,
+    next_session_id: Arc<AtomicU64>,
 }
 
 impl Detector {
-    fn is_here(&self) -> bool {
-        matches!(role(&*self.raft), Role::Own { .. })
+    fn is_local(&self) -> bool {
+        matches!(role(&*self.raft), DetectorRole::Local { .. })
     }
 
     /// Handles one request. Fails if this store is not, or is no longer, the detector.
-    fn handle(&self, owner: u64, request: DeadlockRequest) -> Result<Option<DeadlockResponse>, Status> {
+    fn handle(&self, session_id: u64, request: DeadlockRequest) -> Result<Option<DeadlockResponse>, Status> {
         let role = role(&*self.raft);
-        if !matches!(role, Role::Own { .. }) {
+        if !matches!(role, DetectorRole::Local { .. }) {
             return Err(Status::failed_precondition("this store is not the deadlock detector"));
         }
         let mut table = self.table.lock();
-        if table.of.replace(role) != Some(role) {
+        if table.role.replace(role) != Some(role) {
             table.graph = WaitForGraph::default();
         }
-        Ok(apply(&mut table.graph, owner, request, Instant::now()))
+        Ok(apply(&mut table.graph, session_id, request, Instant::now()))
     }
 
-    fn forget(&self, owner: u64) {
-        self.table.lock().graph.remove_owner(owner, Instant::now());
+    fn remove_session(&self, session_id: u64) {
+        self.table.lock().graph.remove_session(session_id, Instant::now());
     }
 
-    fn new_owner(&self) -> u64 {
-        self.owners.fetch_add(1, Ordering::Relaxed)
+    fn new_session_id(&self) -> u64 {
+        self.next_session_id.fetch_add(1, Ordering::Relaxed)
     }
 }
 
 fn apply(
     graph: &mut WaitForGraph,
-    owner: u64,
+    session_id: u64,
     request: DeadlockRequest,
     now: Instant,
 ) -> Option<DeadlockResponse> {
@@ -126,10 +130,10 @@ fn apply(
     let entry = request.entry.unwrap_or_default();
     let (waiter, holder) = (Timestamp(entry.txn), Timestamp(entry.wait_for_txn));
     match tp {
-        DeadlockRequestType::CleanUpWaitFor => graph.remove(owner, waiter, holder, &entry.key),
+        DeadlockRequestType::CleanUpWaitFor => graph.remove(session_id, waiter, holder, &entry.key),
         DeadlockRequestType::CleanUp => graph.remove_waiter(waiter),
         DeadlockRequestType::Detect => {
-            let edge = Edge { holder, key: entry.key.clone(), owner, at: now };
+            let edge = Edge { holder, key: entry.key.clone(), session_id, reported_at: now };
             if let Err(mut found) = graph.add(waiter, edge) {
                 found.wait_chain.pop();
                 return Some(DeadlockResponse {
@@ -147,11 +151,11 @@ fn apply(
 /// The gRPC service for deadlock detection between stores.
 pub struct DeadlockService {
     detector: Detector,
-    lock_wait: LockWait,
+    lock_wait: LockWaitQueues,
     stop: watch::Receiver<bool>,
 }
 
-type Answers = std::pin::Pin<Box<dyn Stream<Item = Result<DeadlockResponse, Status>> + Send>>;
+type ResponseStream = std::pin::Pin<Box<dyn Stream<Item = Result<DeadlockResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Deadlock for DeadlockService {
@@ -162,25 +166,25 @@ impl Deadlock for DeadlockService {
         Ok(Response::new(WaitForEntriesResponse { entries: self.lock_wait.edges(|| ()) }))
     }
 
-    type DetectStream = Answers;
+    type DetectStream = ResponseStream;
 
     /// Responds until the stream ends or this store is no longer the detector.
     async fn detect(
         &self,
         request: Request<Streaming<DeadlockRequest>>,
-    ) -> Result<Response<Answers>, Status> {
+    ) -> Result<Response<ResponseStream>, Status> {
         let (detector, mut stop) = (self.detector.clone(), self.stop.clone());
         let mut requests = request.into_inner();
-        let owner = Owner { id: detector.new_owner(), detector };
-        let answers = async_stream::stream! {
-            let mut role_poll = tokio::time::interval(ROLE_POLL);
+        let session = SessionGuard { id: detector.new_session_id(), detector };
+        let responses = async_stream::stream! {
+            let mut role_poll = tokio::time::interval(ROLE_POLL_INTERVAL);
             loop {
                 let answer = tokio::select! {
                     request = requests.message() => match request {
-                        Ok(Some(request)) => owner.detector.handle(owner.id, request),
+                        Ok(Some(request)) => session.detector.handle(session.id, request),
                         Ok(None) | Err(_) => return,
                     },
-                    _ = role_poll.tick() => match owner.detector.is_here() {
+                    _ = role_poll.tick() => match session.detector.is_local() {
                         true => Ok(None),
                         false => Err(Status::failed_precondition("this store is not the deadlock detector")),
                     },
@@ -196,35 +200,35 @@ impl Deadlock for DeadlockService {
                 }
             }
         };
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 }
 
 /// One store's session with the detector. Its edges are removed when it is dropped.
-struct Owner {
+struct SessionGuard {
     id: u64,
     detector: Detector,
 }
 
-impl Drop for Owner {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
-        self.detector.forget(self.id);
+        self.detector.remove_session(self.id);
     }
 }
 
 /// The action to take after a detector session ends.
-enum Ended {
+enum SessionEnd {
     /// Start a new session.
-    Again,
+    Restart,
     /// The store is stopping.
     Stop,
 }
 
 /// Reports this store's waits to the detector and forwards suspected cycles for confirmation.
-pub struct DetectorLink {
+pub struct DetectorClient {
     raft: Arc<dyn RaftKv>,
     pd: Arc<dyn PdClient>,
-    lock_wait: LockWait,
+    lock_wait: LockWaitQueues,
     detector: Detector,
     events: mpsc::Receiver<DeadlockRequest>,
     suspects: mpsc::Sender<DeadlockResponse>,
@@ -235,14 +239,14 @@ pub struct DetectorLink {
 pub fn start(
     raft: Arc<dyn RaftKv>,
     pd: Arc<dyn PdClient>,
-    lock_wait: &LockWait,
+    lock_wait: &LockWaitQueues,
     stop: &watch::Sender<bool>,
 ) -> (DeadlockServer<DeadlockService>, Vec<tokio::task::JoinHandle<()>>) {
     let (events_tx, events) = mpsc::channel(QUEUE_MAX);
-    lock_wait.tell_to(events_tx);
+    lock_wait.set_detector(events_tx);
     let (suspects, suspects_rx) = mpsc::channel(SUSPECTS_MAX);
-    let owners = Arc::new(AtomicU64::new(1));
-    let detector = Detector { raft: Arc::clone(&raft), table: Arc::default(), owners };
+    let next_session_id = Arc::new(AtomicU64::new(1));
+    let detector = Detector { raft: Arc::clone(&raft), table: Arc::default(), next_session_id };
     let confirmer = Confirmer {
         store_id: raft.store_id(),
         pd: Arc::clone(&pd),
@@ -251,9 +255,9 @@ pub fn start(
     };
     let service =
         DeadlockService { detector: detector.clone(), lock_wait: lock_wait.clone(), stop: stop.subscribe() };
-    let link = DetectorLink { raft, pd, lock_wait: lock_wait.clone(), detector, events, suspects };
+    let client = DetectorClient { raft, pd, lock_wait: lock_wait.clone(), detector, events, suspects };
     let tasks = vec![
-        tokio::spawn(link.run(stop.subscribe())),
+        tokio::spawn(client.run(stop.subscribe())),
         tokio::spawn(confirmer.run(suspects_rx, stop.subscribe())),
     ];
     (DeadlockServer::new(service), tasks)
@@ -269,11 +273,11 @@ async fn dial(pd: &dyn PdClient, store_id: StoreId) -> Result<DeadlockClient<Cha
     Ok(DeadlockClient::new(endpoint.dial_lazy()))
 }
 
-impl DetectorLink {
+impl DetectorClient {
     async fn run(mut self, mut stop: watch::Receiver<bool>) {
         loop {
             // No session is needed while there are no waiters.
-            if self.lock_wait.waiting() == 0 {
+            if self.lock_wait.waiter_count() == 0 {
                 tokio::select! {
                     event = self.events.recv() => if event.is_none() { return },
                     _ = stop.wait_for(|stop| *stop) => return,
@@ -281,33 +285,33 @@ impl DetectorLink {
             }
             let ended = tokio::select! {
                 ended = self.session() => ended,
-                _ = stop.wait_for(|stop| *stop) => Ended::Stop,
+                _ = stop.wait_for(|stop| *stop) => SessionEnd::Stop,
             };
             match ended {
-                Ended::Again => tokio::time::sleep(RETRY).await,
-                Ended::Stop => return,
+                SessionEnd::Restart => tokio::time::sleep(RETRY_BACKOFF).await,
+                SessionEnd::Stop => return,
             }
         }
     }
 
-    async fn session(&mut self) -> Ended {
+    async fn session(&mut self) -> SessionEnd {
         match role(&*self.raft) {
-            own @ Role::Own { .. } => self.here(own).await,
-            Role::Other(store_id) => self.there(store_id).await,
+            local @ DetectorRole::Local { .. } => self.run_local(local).await,
+            DetectorRole::Remote(store_id) => self.run_remote(store_id).await,
             // This store has no peer of the first region, or that peer knows no leader.
-            Role::Unknown => match self.pd.get_region(b"").await {
+            DetectorRole::Unknown => match self.pd.get_region(b"").await {
                 Ok(Some((_, Some(leader)))) if leader.store_id() != self.raft.store_id() => {
-                    self.there(leader.store_id()).await
+                    self.run_remote(leader.store_id()).await
                 }
-                _ => Ended::Again,
+                _ => SessionEnd::Restart,
             },
         }
     }
 
     /// Returns all current waits and discards the queued updates, which they supersede.
-    fn all(&mut self) -> Vec<DeadlockRequest> {
+    fn snapshot_edges(&mut self) -> Vec<DeadlockRequest> {
         let events = &mut self.events;
-        let _ = self.lock_wait.take_lost();
+        let _ = self.lock_wait.take_updates_dropped();
         let edges = self.lock_wait.edges(|| while events.try_recv().is_ok() {});
         let detect = |entry| DeadlockRequest {
             tp: DeadlockRequestType::Detect.into(),
@@ -317,56 +321,56 @@ impl DetectorLink {
     }
 
     /// Runs a session with the local detector.
-    async fn here(&mut self, own: Role) -> Ended {
-        let owner = Owner { id: self.detector.new_owner(), detector: self.detector.clone() };
-        let (mut role_poll, mut idle) = (tokio::time::interval(ROLE_POLL), 0);
-        let mut requests = self.all();
+    async fn run_local(&mut self, local: DetectorRole) -> SessionEnd {
+        let session = SessionGuard { id: self.detector.new_session_id(), detector: self.detector.clone() };
+        let (mut role_poll, mut idle) = (tokio::time::interval(ROLE_POLL_INTERVAL), 0);
+        let mut requests = self.snapshot_edges();
         loop {
             for request in requests.drain(..) {
-                match owner.detector.handle(owner.id, request) {
-                    Ok(found) => self.suspect(found),
-                    Err(_) => return Ended::Again,
+                match session.detector.handle(session.id, request) {
+                    Ok(found) => self.report_suspect(found),
+                    Err(_) => return SessionEnd::Restart,
                 }
             }
             tokio::select! {
                 event = self.events.recv() => match event {
                     Some(event) => requests.push(event),
-                    None => return Ended::Stop,
+                    None => return SessionEnd::Stop,
                 },
-                _ = role_poll.tick() => if role(&*self.raft) != own || self.is_over(&mut idle) {
-                    return Ended::Again;
+                _ = role_poll.tick() => if role(&*self.raft) != local || self.should_restart(&mut idle) {
+                    return SessionEnd::Restart;
                 },
             }
         }
     }
 
     /// Runs a session with the detector on another store.
-    async fn there(&mut self, store_id: StoreId) -> Ended {
-        let Ok(mut client) = dial(&*self.pd, store_id).await else { return Ended::Again };
+    async fn run_remote(&mut self, store_id: StoreId) -> SessionEnd {
+        let Ok(mut client) = dial(&*self.pd, store_id).await else { return SessionEnd::Restart };
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
         // The response headers arrive with the first request at the latest.
-        let mut requests = self.all();
+        let mut requests = self.snapshot_edges();
         let opened = tokio::time::timeout(CALL_TIMEOUT * 2, client.detect(ReceiverStream::new(rx))).await;
-        let Ok(Ok(answers)) = opened else { return Ended::Again };
-        let mut answers = answers.into_inner();
-        let (mut poll, mut idle) = (tokio::time::interval(ROLE_POLL), 0);
+        let Ok(Ok(responses)) = opened else { return SessionEnd::Restart };
+        let mut responses = responses.into_inner();
+        let (mut poll, mut idle) = (tokio::time::interval(ROLE_POLL_INTERVAL), 0);
         loop {
             for request in requests.drain(..) {
                 if tx.try_send(request).is_err() {
-                    return Ended::Again;
+                    return SessionEnd::Restart;
                 }
             }
             tokio::select! {
                 event = self.events.recv() => match event {
                     Some(event) => requests.push(event),
-                    None => return Ended::Stop,
+                    None => return SessionEnd::Stop,
                 },
-                answer = answers.message() => match answer {
-                    Ok(Some(found)) => self.suspect(Some(found)),
-                    Ok(None) | Err(_) => return Ended::Again,
+                answer = responses.message() => match answer {
+                    Ok(Some(found)) => self.report_suspect(Some(found)),
+                    Ok(None) | Err(_) => return SessionEnd::Restart,
                 },
-                _ = poll.tick() => if self.is_over(&mut idle) {
-                    return Ended::Again;
+                _ = poll.tick() => if self.should_restart(&mut idle) {
+                    return SessionEnd::Restart;
                 },
             }
         }
@@ -374,17 +378,20 @@ impl DetectorLink {
 
     /// Returns whether the session should end, because an update was dropped or there have been no waiters
     /// for a long time.
-    fn is_over(&self, idle_polls: &mut u32) -> bool {
-        *idle_polls = if self.lock_wait.waiting() == 0 { *idle_polls + 1 } else { 0 };
-        *idle_polls >= IDLE_POLLS_MAX || self.lock_wait.take_lost()
+    fn should_restart(&self, idle_polls: &mut u32) -> bool {
+        *idle_polls = if self.lock_wait.waiter_count() == 0 { *idle_polls + 1 } else { 0 };
+        *idle_polls >= IDLE_POLLS_MAX || self.lock_wait.take_updates_dropped()
     }
 
-    fn suspect(&self, found: Option<DeadlockResponse>) {
+    fn report_suspect(&self, found: Option<DeadlockResponse>) {
         if let Some(found) = found
             && let Err(mpsc::error::TrySendError::Full(found)) = self.suspects.try_send(found)
         {
             // The wait times out and its transaction retries.
-            tracing::debug!(txn = found.entry.map_or(0, |e| e.txn), "too many suspected deadlocks to confirm");
+            tracing::debug!(
+                txn = found.entry.map_or(0, |e| e.txn),
+                "too many suspected deadlocks to confirm"
+            );
         }
     }
 }
@@ -393,12 +400,12 @@ impl DetectorLink {
 struct Confirmer {
     store_id: StoreId,
     pd: Arc<dyn PdClient>,
-    lock_wait: LockWait,
+    lock_wait: LockWaitQueues,
     clients: HashMap<StoreId, DeadlockClient<Channel>>,
 }
 
 /// Wait-for edges from all stores that existed at the same instant.
-type Seen = std::collections::HashSet<(u64, u64, Bytes)>;
+type EdgeSet = std::collections::HashSet<(u64, u64, Bytes)>;
 
 impl Confirmer {
     async fn run(mut self, mut suspects: mpsc::Receiver<DeadlockResponse>, mut stop: watch::Receiver<bool>) {
@@ -409,39 +416,39 @@ impl Confirmer {
                 _ = stop.wait_for(|stop| *stop) => return,
             }
             // The edge that closes the cycle is too recent to be counted yet; see `collect_edges`.
-            tokio::time::sleep(SETTLE).await;
-            let seen = self.look().await;
-            let mut doubtful = Vec::new();
+            tokio::time::sleep(CONFIRM_DELAY).await;
+            let edges = self.collect_edges().await;
+            let mut unconfirmed = Vec::new();
             for suspect in batch.drain(..) {
-                if !self.judge(&suspect, &seen) {
-                    metrics::DEADLOCKS_REFUTED.inc();
-                    doubtful.extend(suspect.entry);
+                if !self.confirm(&suspect, &edges) {
+                    metrics::UNCONFIRMED_DEADLOCKS.inc();
+                    unconfirmed.extend(suspect.entry);
                 }
             }
-            if !doubtful.is_empty() {
+            if !unconfirmed.is_empty() {
                 let lock_wait = self.lock_wait.clone();
                 tokio::spawn(async move {
-                    tokio::time::sleep(RETRY).await;
-                    doubtful.iter().for_each(|wait| lock_wait.tell_again(wait));
+                    tokio::time::sleep(RETRY_BACKOFF).await;
+                    unconfirmed.iter().for_each(|wait| lock_wait.report_again(wait));
                 });
             }
         }
     }
 
     /// Returns the waits on all stores that already existed when this call began.
-    async fn look(&mut self) -> Seen {
-        let begun = Instant::now();
-        let mut seen = Seen::new();
+    async fn collect_edges(&mut self) -> EdgeSet {
+        let started_at = Instant::now();
+        let mut edges = EdgeSet::new();
         let mut take = |entries: Vec<WaitForEntry>| {
-            let elapsed_ms = begun.elapsed().as_millis() as u64 + 1;
+            let elapsed_ms = started_at.elapsed().as_millis() as u64 + 1;
             let old = entries.into_iter().filter(|entry| entry.wait_time >= elapsed_ms);
-            seen.extend(old.map(|entry| (entry.txn, entry.wait_for_txn, entry.key)));
+            edges.extend(old.map(|entry| (entry.txn, entry.wait_for_txn, entry.key)));
         };
         take(self.lock_wait.edges(|| ()));
         let stores = self.pd.get_all_stores().await.unwrap_or_default();
         let others =
             stores.into_iter().filter(|s| s.id() != self.store_id && s.state() != StoreState::Tombstone);
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for store in others {
             let client = match self.clients.get(&store.id()) {
                 Some(client) => client.clone(),
@@ -450,23 +457,23 @@ impl Confirmer {
                     Err(_) => continue,
                 },
             };
-            asked.push(ask(store.id(), client));
+            requests.push(fetch_edges(store.id(), client));
         }
-        for (store_id, answer) in futures::future::join_all(asked).await {
-            match answer {
+        for (store_id, response) in futures::future::join_all(requests).await {
+            match response {
                 Some(entries) => take(entries),
                 // The store may come back at a different address.
                 None => drop(self.clients.remove(&store_id)),
             }
         }
-        seen
+        edges
     }
 
     /// Aborts the wait if its whole cycle is in `edges`. Returns false if the cycle is not confirmed.
-    fn judge(&self, suspect: &DeadlockResponse, seen: &Seen) -> bool {
+    fn confirm(&self, suspect: &DeadlockResponse, edges: &EdgeSet) -> bool {
         let Some(entry) = &suspect.entry else { return true };
-        let is_there = |e: &WaitForEntry| seen.contains(&(e.txn, e.wait_for_txn, e.key.clone()));
-        if !is_there(entry) || !suspect.wait_chain.iter().all(is_there) {
+        let exists = |e: &WaitForEntry| edges.contains(&(e.txn, e.wait_for_txn, e.key.clone()));
+        if !exists(entry) || !suspect.wait_chain.iter().all(exists) {
             return false;
         }
         let deadlock = kvrpcpb::Deadlock {
@@ -477,20 +484,19 @@ impl Confirmer {
             wait_chain: suspect.wait_chain.iter().chain([entry]).cloned().collect(),
         };
         if self.lock_wait.fail(entry, deadlock) {
-            metrics::DEADLOCKS_OVER_STORES.inc();
-            tracing::debug!(
-                txn = entry.txn,
-                waits_for = entry.wait_for_txn,
-                "cross-store deadlock detected"
-            );
+            metrics::CROSS_STORE_DEADLOCKS.inc();
+            tracing::debug!(txn = entry.txn, waits_for = entry.wait_for_txn, "cross-store deadlock detected");
         }
         true
     }
 }
 
-async fn ask(store_id: StoreId, mut client: DeadlockClient<Channel>) -> (StoreId, Option<Vec<WaitForEntry>>) {
-    let asked = tokio::time::timeout(CALL_TIMEOUT, client.get_wait_for_entries(WaitForEntriesRequest {}));
-    let answer = asked.await.ok().and_then(Result::ok);
+async fn fetch_edges(
+    store_id: StoreId,
+    mut client: DeadlockClient<Channel>,
+) -> (StoreId, Option<Vec<WaitForEntry>>) {
+    let request = tokio::time::timeout(CALL_TIMEOUT, client.get_wait_for_entries(WaitForEntriesRequest {}));
+    let answer = request.await.ok().and_then(Result::ok);
     (store_id, answer.map(|answer| answer.into_inner().entries))
 }
 
@@ -504,21 +510,21 @@ mod tests {
     }
 
     #[test]
-    fn circles_over_streams() {
+    fn detects_cycles_across_sessions() {
         use DeadlockRequestType::{CleanUp, CleanUpWaitFor, Detect};
         let (mut graph, now) = (WaitForGraph::default(), Instant::now());
-        let mut told = |owner, request| apply(&mut graph, owner, request, now);
-        assert!(told(1, request(Detect, 10, 20, "a")).is_none());
-        assert!(told(2, request(Detect, 20, 30, "b")).is_none());
-        let found = told(3, request(Detect, 30, 10, "c")).unwrap();
+        let mut send = |owner, request| apply(&mut graph, owner, request, now);
+        assert!(send(1, request(Detect, 10, 20, "a")).is_none());
+        assert!(send(2, request(Detect, 20, 30, "b")).is_none());
+        let found = send(3, request(Detect, 30, 10, "c")).unwrap();
         assert_eq!(found.entry.unwrap().txn, 30);
         let chain: Vec<_> = found.wait_chain.iter().map(|e| (e.txn, e.wait_for_txn, &e.key[..])).collect();
         assert_eq!(chain, [(10, 20, &b"a"[..]), (20, 30, &b"b"[..])]);
         assert_eq!((&found.deadlock_key[..], found.deadlock_key_hash), (&b"b"[..], key_hash(b"b")));
-        assert!(told(1, request(CleanUpWaitFor, 10, 20, "a")).is_none());
-        assert!(told(3, request(Detect, 30, 10, "c")).is_none(), "the cycle is broken");
-        assert!(told(1, request(Detect, 10, 20, "a")).is_some());
-        told(3, request(CleanUp, 30, 0, ""));
-        assert!(told(1, request(Detect, 10, 20, "a")).is_none());
+        assert!(send(1, request(CleanUpWaitFor, 10, 20, "a")).is_none());
+        assert!(send(3, request(Detect, 30, 10, "c")).is_none(), "the cycle is broken");
+        assert!(send(1, request(Detect, 10, 20, "a")).is_some());
+        send(3, request(CleanUp, 30, 0, ""));
+        assert!(send(1, request(Detect, 10, 20, "a")).is_none());
     }
 }

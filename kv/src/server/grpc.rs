@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::Stream;
-use rutile_net::{Certificates, Door, Role};
+use rutile_net::{AccessPolicy, CertRole, ClientAuth};
 use rutile_proto::import_sstpb::import_sst_server::ImportSstServer;
 use rutile_proto::kvrpcpb::*;
 use rutile_proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
@@ -21,23 +21,24 @@ use super::service::Service;
 const MESSAGE_SIZE_BYTES_MAX: usize = 256 << 20;
 
 /// Access policy of the gRPC port. Methods that are not listed are restricted to cluster nodes.
-pub(super) const DOOR: Door = Door { certificates: Certificates::Required, role_for };
+pub(super) const ACCESS_POLICY: AccessPolicy =
+    AccessPolicy { client_auth: ClientAuth::Required, required_role: role_for };
 
-fn role_for(path: &str) -> Role {
+fn role_for(path: &str) -> CertRole {
     match path.rsplit_once('/').unwrap_or_default() {
         ("/grpc.health.v1.Health", _)
         | ("/tikvpb.Tikv", "BatchCommands" | "Coprocessor" | "GetStoreSafeTS" | "GetHealthFeedback") => {
-            Role::Client
+            CertRole::Client
         }
         ("/tikvpb.Tikv", method) if ["Kv", "KV", "Raw"].iter().any(|family| method.starts_with(family)) => {
-            Role::Client
+            CertRole::Client
         }
         (
             "/tikvpb.Tikv",
             "SplitRegion" | "UnsafeDestroyRange" | "MvccGetByKey" | "GetLockWaitInfo" | "Export",
         )
-        | ("/import_sstpb.ImportSST" | "", _) => Role::Admin,
-        _ => Role::Node,
+        | ("/import_sstpb.ImportSST" | "", _) => CertRole::Admin,
+        _ => CertRole::Node,
     }
 }
 
@@ -89,9 +90,11 @@ impl GrpcService {
 
 /// Rejects requests addressed to another cluster.
 pub(super) fn check_cluster(service: &Service, ctx: Option<&kvrpcpb::Context>) -> Result<(), Status> {
-    let (asked, own) = (ctx.map_or(0, |c| c.cluster_id), service.cluster_id());
-    if asked != 0 && own != 0 && asked != own {
-        return Err(Status::failed_precondition(format!("mismatch cluster id, need {own} but got {asked}")));
+    let (requested, actual) = (ctx.map_or(0, |c| c.cluster_id), service.cluster_id());
+    if requested != 0 && actual != 0 && requested != actual {
+        return Err(Status::failed_precondition(format!(
+            "mismatch cluster id, need {actual} but got {requested}"
+        )));
     }
     Ok(())
 }

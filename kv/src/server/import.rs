@@ -12,7 +12,7 @@ use super::grpc::check_cluster;
 use super::service::Service;
 
 /// Maximum number of received batches waiting to be written.
-const BATCHES_AHEAD: usize = 4;
+const QUEUED_BATCHES_MAX: usize = 4;
 
 /// The import RPCs of [`Service`] as a tonic service.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ impl ImportSst for ImportService {
         let Some(Chunk::Meta(meta)) = head.chunk else {
             return Err(Status::invalid_argument("the first message must contain the SST metadata"));
         };
-        let (tx, mut rx) = tokio::sync::mpsc::channel(BATCHES_AHEAD);
+        let (tx, mut rx) = tokio::sync::mpsc::channel(QUEUED_BATCHES_MAX);
         let service = self.0.clone();
         let writer = tokio::spawn(async move {
             service.write_files(priority, meta, std::iter::from_fn(move || rx.blocking_recv())).await
@@ -77,6 +77,6 @@ impl ImportSst for ImportService {
     }
 }
 
-pub(super) fn failed(message: impl Into<String>) -> WriteResponse {
+pub(super) fn error_response(message: impl Into<String>) -> WriteResponse {
     WriteResponse { error: Some(import_sstpb::Error { message: message.into() }), ..Default::default() }
 }

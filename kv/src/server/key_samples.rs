@@ -23,7 +23,7 @@ pub enum KeyAccess {
 #[derive(Default)]
 pub struct KeySamples {
     /// Number of requests skipped per sampled request; one less than a power of two.
-    left_out: AtomicU64,
+    skip_mask: AtomicU64,
     samples: Mutex<Vec<KeySample>>,
 }
 
@@ -31,15 +31,15 @@ impl KeySamples {
     /// Records the keys of a request.
     pub fn record<'a>(
         &self,
-        used: KeyAccess,
+        access: KeyAccess,
         keys: impl IntoIterator<Item = &'a Bytes, IntoIter: ExactSizeIterator>,
     ) {
-        if rand::random::<u64>() & self.left_out.load(Ordering::Relaxed) != 0 {
+        if rand::random::<u64>() & self.skip_mask.load(Ordering::Relaxed) != 0 {
             return;
         }
         let keys = keys.into_iter();
         let step = keys.len().div_ceil(KEYS_MAX).max(1);
-        let (reads, writes) = if used == KeyAccess::Read { (step as u64, 0) } else { (0, step as u64) };
+        let (reads, writes) = if access == KeyAccess::Read { (step as u64, 0) } else { (0, step as u64) };
         let mut samples = self.samples.lock();
         for key in keys.skip(rand::random_range(0..step)).step_by(step) {
             samples.push(KeySample {
@@ -50,20 +50,20 @@ impl KeySamples {
         }
         if samples.len() >= SAMPLES_MAX {
             samples.retain(|_| rand::random());
-            self.left_out.store(self.left_out.load(Ordering::Relaxed) * 2 + 1, Ordering::Relaxed);
+            self.skip_mask.store(self.skip_mask.load(Ordering::Relaxed) * 2 + 1, Ordering::Relaxed);
         }
     }
 
     /// Returns the weighted samples and resets the sampler.
     pub fn take(&self) -> Vec<KeySample> {
         let mut samples = self.samples.lock();
-        let each = self.left_out.swap(0, Ordering::Relaxed) + 1;
+        let weight = self.skip_mask.swap(0, Ordering::Relaxed) + 1;
         samples
             .drain(..)
             .map(|KeySample { key, reads, writes }| KeySample {
                 key,
-                reads: reads * each,
-                writes: writes * each,
+                reads: reads * weight,
+                writes: writes * weight,
             })
             .collect()
     }
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_samples_stand_for_many_requests() {
+    fn weighted_samples_estimate_request_count() {
         let (samples, key) = (KeySamples::default(), Bytes::from("k"));
         for _ in 0..100_000 {
             samples.record(KeyAccess::Write, [&key; 10]);

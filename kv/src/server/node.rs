@@ -23,7 +23,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fs2::FileExt;
 use parking_lot::Mutex;
-use rutile_net::{Door, Vitals};
+use rutile_net::{AccessPolicy, Vitals};
 use rutile_proto::deadlock::deadlock_server::DeadlockServer;
 use rutile_proto::health::health_server::HealthServer;
 use rutile_proto::ids::StoreId;
@@ -39,14 +39,14 @@ use tonic::{Status, Streaming};
 use super::deadlock::{self, DeadlockService};
 use super::grpc::{GrpcService, RaftReceiver};
 use super::health::HealthService;
-use super::raft_client::GrpcTransport;
+use super::raft_client::RaftClient;
 use super::service::Service;
 use super::status;
 use super::store_client::StoreClient;
 use crate::config::{Config, ConfigError};
 use crate::copr;
 use crate::copr::cache::ColumnCache;
-use crate::copr::files::Files;
+use crate::copr::spill::SpillFiles;
 use crate::engine::{self, Engine, RaftLog};
 use crate::import::Importer;
 use crate::pd_client::{self, PdClient};
@@ -57,12 +57,12 @@ use crate::txn::gc::{GcWorker, garbage_rule};
 /// Time that in-flight requests get to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time that startup waits for PD to learn of the locally led regions.
-const KNOWN_TIMEOUT: Duration = Duration::from_millis(500);
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
-const HAND_OVER_POLL: Duration = Duration::from_millis(50);
+const PD_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of transfer attempts before another target peer is tried.
-const HAND_OVER_ROUNDS: usize = 10;
-const KNOWN_POLL: Duration = Duration::from_millis(2);
+const TRANSFER_ATTEMPTS_PER_PEER: usize = 10;
+const PD_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// An error that prevents a store from starting or serving. Displays as one line for the user.
 #[derive(Debug, thiserror::Error)]
@@ -89,13 +89,13 @@ pub enum Error {
     },
 }
 
-struct Ports {
+struct ServerTasks {
     tasks: Vec<JoinHandle<()>>,
     stop: watch::Sender<bool>,
 }
 
 /// A running store.
-pub struct Node {
+pub struct StoreNode {
     config: Config,
     cluster_id: u64,
     raft: Arc<RaftStore>,
@@ -105,19 +105,19 @@ pub struct Node {
     deadlocks: DeadlockServer<DeadlockService>,
     health: HealthService,
     failed: watch::Receiver<Option<String>>,
-    ports: Mutex<Ports>,
+    server_tasks: Mutex<ServerTasks>,
     /// The data directory lock, held for the node's lifetime.
     _lock: File,
 }
 
 /// The opened on-disk state of a store, before any thread starts.
-struct Disk {
+struct OpenedStorage {
     lock: File,
     raft_log: RaftLog,
     engine: Engine,
 }
 
-impl Disk {
+impl OpenedStorage {
     fn open(config: &Config) -> Result<Self, Error> {
         let dir = &config.data_dir;
         std::fs::create_dir_all(dir).map_err(|e| engine::Error::io(dir, &e))?;
@@ -125,7 +125,9 @@ impl Disk {
         let raft_log = RaftLog::open(&dir.join("raft"), &config.raft_log)?;
         let engine = Engine::open(&dir.join("db"), &config.engine)?;
         if !engine.verify(config.engine.verify_at_start_max.bytes())? {
-            tracing::debug!("skipping SST verification at startup because of the data size; files are verified when read");
+            tracing::debug!(
+                "skipping SST verification at startup because of the data size; files are verified when read"
+            );
         }
         Ok(Self { lock, raft_log, engine })
     }
@@ -136,8 +138,8 @@ impl Disk {
 /// # Errors
 ///
 /// Fails if the directory is locked or unreadable, or the store cannot be recovered.
-pub async fn recover(config: &Config, survivors: &[StoreId]) -> Result<recover::Recovered, Error> {
-    let Disk { lock: _lock, raft_log, engine } = Disk::open(config)?;
+pub async fn recover(config: &Config, survivors: &[StoreId]) -> Result<recover::RecoveryReport, Error> {
+    let OpenedStorage { lock: _lock, raft_log, engine } = OpenedStorage::open(config)?;
     let recovered = recover::recover(&config.raft, &engine, &raft_log, survivors).await?;
     raft_log.close()?;
     Ok(recovered)
@@ -151,7 +153,7 @@ fn lock_dir(dir: &Path) -> Result<File, engine::Error> {
     Ok(file)
 }
 
-impl Node {
+impl StoreNode {
     /// Starts a store on its data directory, without opening any listener.
     ///
     /// # Errors
@@ -161,12 +163,12 @@ impl Node {
     pub async fn start(config: Config, pd: Arc<dyn PdClient>) -> Result<Self, Error> {
         config.validate()?;
         let opening = config.clone();
-        let opened = tokio::task::spawn_blocking(move || Disk::open(&opening)).await;
-        let Disk { lock, raft_log, engine } =
+        let opened = tokio::task::spawn_blocking(move || OpenedStorage::open(&opening)).await;
+        let OpenedStorage { lock, raft_log, engine } =
             opened.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))?;
         let (failed_tx, failed) = watch::channel(None);
         engine.on_failure(move |error| drop(failed_tx.send_replace(Some(error.to_string()))));
-        let ident = bootstrap::identify(&engine, &raft_log, &*pd).await?;
+        let ident = bootstrap::load_or_create_ident(&engine, &raft_log, &*pd).await?;
         let start_time_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let meta = store_meta(&config, ident.store_id(), start_time_s as i64);
         bootstrap::bootstrap(&engine, &*pd, &meta).await?;
@@ -176,7 +178,7 @@ impl Node {
             engine: engine.clone(),
             raft_log: raft_log.clone(),
             pd: Arc::clone(&pd),
-            transport: Arc::new(GrpcTransport::new(Arc::clone(&pd))),
+            transport: Arc::new(RaftClient::new(Arc::clone(&pd))),
             start_time_s: start_time_s as u32,
         };
         // Register before the threads start, because PD rejects heartbeats from unknown stores.
@@ -184,16 +186,16 @@ impl Node {
         // Set before any checksum is computed, because compactions in an earlier run may have dropped
         // versions up to this point.
         let safe_point = pd.gc_safe_point().await?;
-        engine.set_garbage_rule(garbage_rule(safe_point));
+        engine.set_gc_rule(garbage_rule(safe_point));
         let raft = RaftStore::start(options).await?;
         if config.raft.split_at_bootstrap {
             bootstrap::split_keyspace(&raft).await;
         }
-        wait_until_known(&raft, &*pd).await;
+        wait_for_pd_sync(&raft, &*pd).await;
         let service = Service::new(Arc::clone(&raft) as Arc<dyn RaftKv>, Arc::clone(&pd), ident.cluster_id);
         let scheduler = service.scheduler().clone();
-        scheduler.versions().set_bytes_max(config.version_cache_size.bytes() as usize);
-        let files = Files::new(config.data_dir.clone(), config.copr.column_files_size.bytes());
+        scheduler.version_caches().set_bytes_max(config.version_cache_size.bytes() as usize);
+        let files = SpillFiles::new(config.data_dir.clone(), config.copr.column_files_size.bytes());
         let columns = ColumnCache::new(config.copr.column_cache_size.bytes() as usize, files);
         let endpoint = copr::Endpoint::start(scheduler.clone(), config.copr.threads(), columns)
             .map_err(|e| engine::Error::io(&config.data_dir, &e))?;
@@ -201,7 +203,7 @@ impl Node {
             service.with_coprocessor(Arc::new(endpoint)).with_importer(Importer::new(Arc::clone(&raft)));
         scheduler.raise_safe_point(safe_point);
         let stop = watch::channel(false).0;
-        scheduler.connect(Arc::new(StoreClient::new(Arc::clone(&pd))));
+        scheduler.set_store_rpc(Arc::new(StoreClient::new(Arc::clone(&pd))));
         let (deadlocks, mut tasks) = deadlock::start(
             Arc::clone(&raft) as Arc<dyn RaftKv>,
             Arc::clone(&pd),
@@ -212,10 +214,10 @@ impl Node {
             let interval = config.resolved_ts.advance_interval.0;
             tasks.push(tokio::spawn(scheduler.clone().advance_resolved_ts(interval, stop.subscribe())));
         }
-        let garbage =
+        let gc_worker =
             GcWorker::new(scheduler, Arc::clone(&raft), pd, config.gc.poll_interval.0).run(stop.subscribe());
-        tasks.push(tokio::spawn(garbage));
-        let ports = Mutex::new(Ports { tasks, stop });
+        tasks.push(tokio::spawn(gc_worker));
+        let server_tasks = Mutex::new(ServerTasks { tasks, stop });
         let (cluster_id, health) = (ident.cluster_id, HealthService::default());
         tracing::info!(
             store_id = %ident.store_id(),
@@ -233,7 +235,7 @@ impl Node {
             deadlocks,
             health,
             failed,
-            ports,
+            server_tasks,
             _lock: lock,
         })
     }
@@ -268,8 +270,10 @@ impl Node {
     ///
     /// Fails with `Listen` if the listener's local address cannot be read.
     pub fn serve_grpc(&self, listener: TcpListener) -> Result<SocketAddr, Error> {
-        let receiver =
-            Arc::new(Receiver { raft: Arc::clone(&self.raft), stop: self.ports.lock().stop.subscribe() });
+        let receiver = Arc::new(RaftMessageReceiver {
+            raft: Arc::clone(&self.raft),
+            stop: self.server_tasks.lock().stop.subscribe(),
+        });
         let routes = tonic::service::Routes::new(GrpcService::server(self.service.clone(), receiver))
             .add_service(GrpcService::imports(self.service.clone()))
             .add_service(self.deadlocks.clone())
@@ -278,7 +282,7 @@ impl Node {
             listener,
             &self.config.addr,
             routes.prepare().into_axum_router().merge(Vitals::router()),
-            super::grpc::DOOR,
+            super::grpc::ACCESS_POLICY,
         )
     }
 
@@ -289,39 +293,40 @@ impl Node {
     /// Fails with `Listen` if the listener's local address cannot be read.
     pub fn serve_status(&self, listener: TcpListener) -> Result<SocketAddr, Error> {
         let router = status::router(self.config.clone(), self.cluster_id, Arc::clone(&self.raft));
-        self.serve(listener, &self.config.status_addr, router, status::DOOR)
+        self.serve(listener, &self.config.status_addr, router, status::ACCESS_POLICY)
     }
 
     fn serve(
         &self,
         listener: TcpListener,
-        asked: &str,
+        configured_addr: &str,
         router: axum::Router,
-        door: Door,
+        policy: AccessPolicy,
     ) -> Result<SocketAddr, Error> {
-        let addr =
-            listener.local_addr().map_err(|source| Error::Listen { addr: asked.to_owned(), source })?;
-        let mut ports = self.ports.lock();
-        let mut stop = ports.stop.subscribe();
+        let addr = listener
+            .local_addr()
+            .map_err(|source| Error::Listen { addr: configured_addr.to_owned(), source })?;
+        let mut server_tasks = self.server_tasks.lock();
+        let mut stop = server_tasks.stop.subscribe();
         let stopped = async move { drop(stop.wait_for(|stop| *stop).await) };
-        ports.tasks.push(tokio::spawn(rutile_net::serve(listener, router, door, stopped, drop)));
+        server_tasks.tasks.push(tokio::spawn(rutile_net::serve(listener, router, policy, stopped, drop)));
         Ok(addr)
     }
 
     /// Transfers leadership to other stores before a planned shutdown, so that clients neither wait for
     /// elections nor lose locks.
-    pub async fn hand_over(&self) {
-        let deadline = Instant::now() + HAND_OVER_TIMEOUT;
+    pub async fn transfer_leaders(&self) {
+        let deadline = Instant::now() + LEADER_TRANSFER_TIMEOUT;
         for round in 0.. {
-            let successors = self.raft.successors(round / HAND_OVER_ROUNDS);
-            if successors.is_empty() || Instant::now() > deadline {
-                return tracing::info!(remaining = successors.len(), "leader transfer finished");
+            let candidates = self.raft.transfer_candidates(round / TRANSFER_ATTEMPTS_PER_PEER);
+            if candidates.is_empty() || Instant::now() > deadline {
+                return tracing::info!(remaining = candidates.len(), "leader transfer finished");
             }
             futures::future::join_all(
-                successors.iter().map(|(region, peer)| self.raft.hand_over(region, *peer)),
+                candidates.iter().map(|(region, peer)| self.raft.transfer_leader_gracefully(region, *peer)),
             )
             .await;
-            tokio::time::sleep(HAND_OVER_POLL).await;
+            tokio::time::sleep(LEADER_TRANSFER_POLL_INTERVAL).await;
         }
     }
 
@@ -338,9 +343,9 @@ impl Node {
     pub async fn shutdown(&self) {
         self.health.set_serving(false);
         let tasks = {
-            let mut ports = self.ports.lock();
-            ports.stop.send_replace(true);
-            std::mem::take(&mut ports.tasks)
+            let mut server_tasks = self.server_tasks.lock();
+            server_tasks.stop.send_replace(true);
+            std::mem::take(&mut server_tasks.tasks)
         };
         for mut task in tasks {
             if tokio::time::timeout(DRAIN_TIMEOUT, &mut task).await.is_err() {
@@ -363,13 +368,13 @@ impl Node {
 
 /// Waits briefly until PD knows the leaders of the locally led regions, because clients locate regions
 /// through PD.
-async fn wait_until_known(raft: &RaftStore, pd: &dyn PdClient) {
-    let deadline = Instant::now() + KNOWN_TIMEOUT;
-    for (region, _) in raft.regions().into_iter().filter(|(_, leads)| *leads) {
+async fn wait_for_pd_sync(raft: &RaftStore, pd: &dyn PdClient) {
+    let deadline = Instant::now() + PD_SYNC_TIMEOUT;
+    for (region, _) in raft.regions().into_iter().filter(|(_, is_leader)| *is_leader) {
         while Instant::now() < deadline {
             match pd.get_region_by_id(region.id()).await {
-                Ok(Some((known, Some(_)))) if known.region_epoch == region.region_epoch => break,
-                _ => tokio::time::sleep(KNOWN_POLL).await,
+                Ok(Some((reported, Some(_)))) if reported.region_epoch == region.region_epoch => break,
+                _ => tokio::time::sleep(PD_SYNC_POLL_INTERVAL).await,
             }
         }
     }
@@ -382,7 +387,7 @@ fn store_meta(config: &Config, store_id: StoreId, start_timestamp: i64) -> metap
         id: store_id.get(),
         address: config.advertised().to_owned(),
         labels: config.labels.iter().map(label).collect(),
-        version: Release::own().store_version(),
+        version: Release::current().store_version(),
         status_address: config.status_addr.clone(),
         start_timestamp,
         deploy_path: config.data_dir.to_string_lossy().into_owned(),
@@ -392,12 +397,12 @@ fn store_meta(config: &Config, store_id: StoreId, start_timestamp: i64) -> metap
 }
 
 /// Passes Raft messages and snapshots from other stores to the raftstore.
-struct Receiver {
+struct RaftMessageReceiver {
     raft: Arc<RaftStore>,
     stop: watch::Receiver<bool>,
 }
 
-impl Receiver {
+impl RaftMessageReceiver {
     /// Returns the next message of a stream, or `None` when it ends or this store stops.
     async fn next<T>(&self, stream: &mut Streaming<T>) -> Result<Option<T>, Status> {
         let mut stop = self.stop.clone();
@@ -409,7 +414,7 @@ impl Receiver {
 }
 
 #[tonic::async_trait]
-impl RaftReceiver for Receiver {
+impl RaftReceiver for RaftMessageReceiver {
     async fn raft(&self, mut messages: Streaming<RaftMessage>) -> Result<Done, Status> {
         while let Some(message) = self.next(&mut messages).await? {
             self.raft.step(message);
@@ -426,7 +431,9 @@ impl RaftReceiver for Receiver {
 
     async fn snapshot(&self, mut chunks: Streaming<SnapshotChunk>) -> Result<Done, Status> {
         let head = self.next(&mut chunks).await?.and_then(|chunk| chunk.message);
-        let head = head.ok_or_else(|| Status::invalid_argument("the first snapshot chunk must contain the raft message"))?;
+        let head = head.ok_or_else(|| {
+            Status::invalid_argument("the first snapshot chunk must contain the raft message")
+        })?;
         let (tx, mut rx) = tokio::sync::mpsc::channel(4);
         let router = self.raft.router();
         let writer = tokio::task::spawn_blocking(move || {

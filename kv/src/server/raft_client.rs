@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 
 use crate::metrics;
 use crate::pd_client::PdClient;
-use crate::raftstore::{RaftRouter, SnapshotSource, Transport};
+use crate::raftstore::{RaftRouter, RaftTransport, SnapshotSource};
 
 /// Maximum number of messages queued for one store.
 const QUEUE_MAX: usize = 8192;
@@ -34,11 +34,11 @@ const BATCHES_IN_FLIGHT_MAX: usize = 16;
 const SNAPSHOTS_MAX: usize = 8;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-const RETRY: Duration = Duration::from_millis(300);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(300);
 
 /// The Raft transport to the other stores of a cluster. Cheap to clone.
 #[derive(Clone)]
-pub struct GrpcTransport {
+pub struct RaftClient {
     inner: Arc<Inner>,
 }
 
@@ -55,7 +55,7 @@ struct Connection {
     task: JoinHandle<()>,
 }
 
-impl GrpcTransport {
+impl RaftClient {
     /// Creates a transport that resolves addresses through PD. Must be called within the tokio runtime that
     /// will send the messages.
     #[must_use]
@@ -75,7 +75,7 @@ impl GrpcTransport {
         let mut stores = self.inner.stores.lock();
         let connection = stores.entry(store_id).or_insert_with(|| {
             let (queue, messages) = mpsc::channel(QUEUE_MAX);
-            let sender = Sender { store_id, pd: Arc::clone(&self.inner.pd), router, messages };
+            let sender = StoreSender { store_id, pd: Arc::clone(&self.inner.pd), router, messages };
             Connection { queue, task: self.inner.runtime.spawn(sender.run()) }
         });
         Some(connection.queue.clone())
@@ -86,7 +86,7 @@ fn to_peer(message: &RaftMessage) -> (StoreId, PeerId) {
     message.to_peer.map_or((StoreId::UNSET, PeerId::UNSET), |peer| (peer.store_id(), peer.id()))
 }
 
-impl Transport for GrpcTransport {
+impl RaftTransport for RaftClient {
     fn start(&self, router: RaftRouter) {
         *self.inner.router.lock() = Some(router);
     }
@@ -94,10 +94,10 @@ impl Transport for GrpcTransport {
     fn send(&self, message: RaftMessage) {
         let (store_id, peer_id) = to_peer(&message);
         let Some(queue) = self.queue_to(store_id) else { return };
-        if let Err(refused) = queue.try_send(message) {
+        if let Err(rejected) = queue.try_send(message) {
             metrics::RAFT_MESSAGES_DROPPED.inc();
             if let Some(router) = &*self.inner.router.lock() {
-                router.unreachable(refused.into_inner().region_id(), peer_id);
+                router.unreachable(rejected.into_inner().region_id(), peer_id);
             }
         }
     }
@@ -145,14 +145,14 @@ async fn dial(pd: &dyn PdClient, store_id: StoreId) -> Result<TikvClient<Channel
 }
 
 /// The task that sends messages to one store.
-struct Sender {
+struct StoreSender {
     store_id: StoreId,
     pd: Arc<dyn PdClient>,
     router: RaftRouter,
     messages: mpsc::Receiver<RaftMessage>,
 }
 
-impl Sender {
+impl StoreSender {
     /// Runs until the transport is dropped.
     async fn run(mut self) {
         let mut reported = false;
@@ -165,7 +165,7 @@ impl Sender {
                     self.stream(client, first).await
                 }
                 Err(error) => {
-                    self.lost([first]);
+                    self.report_dropped([first]);
                     Err(error)
                 }
             };
@@ -178,14 +178,14 @@ impl Sender {
                 Err(_) => {}
             }
             self.router.store_unreachable(self.store_id);
-            self.drop_for(RETRY).await;
+            self.drop_for(RECONNECT_BACKOFF).await;
         }
     }
 
     /// Sends over one stream until it breaks. Returns `Ok` when the transport is dropped.
     async fn stream(&mut self, mut client: TikvClient<Channel>, first: RaftMessage) -> Result<(), String> {
         let (batches, rx) = mpsc::channel::<BatchRaftMessage>(BATCHES_IN_FLIGHT_MAX);
-        let mut answer = tokio::spawn(async move { client.batch_raft(ReceiverStream::new(rx)).await });
+        let mut call = tokio::spawn(async move { client.batch_raft(ReceiverStream::new(rx)).await });
         let mut next = Some(first);
         loop {
             let first = match next.take() {
@@ -195,16 +195,16 @@ impl Sender {
                         Some(message) => message,
                         None => return Ok(()),
                     },
-                    ended = &mut answer => return Err(broken(ended)),
+                    ended = &mut call => return Err(describe_stream_end(ended)),
                 },
             };
             let batch = self.batch(first);
             tokio::select! {
                 sent = batches.send(batch) => if let Err(refused) = sent {
-                    self.lost(refused.0.msgs);
-                    return Err(broken(answer.await));
+                    self.report_dropped(refused.0.msgs);
+                    return Err(describe_stream_end(call.await));
                 },
-                ended = &mut answer => return Err(broken(ended)),
+                ended = &mut call => return Err(describe_stream_end(ended)),
             }
         }
     }
@@ -221,7 +221,7 @@ impl Sender {
         BatchRaftMessage { msgs, ..Default::default() }
     }
 
-    fn lost(&self, messages: impl IntoIterator<Item = RaftMessage>) {
+    fn report_dropped(&self, messages: impl IntoIterator<Item = RaftMessage>) {
         for message in messages {
             metrics::RAFT_MESSAGES_DROPPED.inc();
             self.router.unreachable(message.region_id(), to_peer(&message).1);
@@ -229,19 +229,19 @@ impl Sender {
     }
 
     /// Drops messages for `duration`, because they would be stale by the time the store is back.
-    async fn drop_for(&mut self, span: Duration) {
-        let until = tokio::time::Instant::now() + span;
+    async fn drop_for(&mut self, duration: Duration) {
+        let until = tokio::time::Instant::now() + duration;
         while let Ok(Some(message)) = tokio::time::timeout_at(until, self.messages.recv()).await {
-            self.lost([message]);
+            self.report_dropped([message]);
         }
     }
 }
 
-type Ended =
+type StreamResult =
     Result<Result<tonic::Response<rutile_proto::raft_serverpb::Done>, tonic::Status>, tokio::task::JoinError>;
 
-fn broken(ended: Ended) -> String {
-    match ended {
+fn describe_stream_end(result: StreamResult) -> String {
+    match result {
         Ok(Ok(_)) => "the store ended the stream".to_owned(),
         Ok(Err(status)) => status.message().to_owned(),
         Err(error) => error.to_string(),
@@ -270,7 +270,7 @@ async fn send_snapshot(
         }
         Ok(())
     });
-    let answer = client.snapshot(ReceiverStream::new(rx)).await;
+    let response = client.snapshot(ReceiverStream::new(rx)).await;
     reader.await.map_err(|e| e.to_string())??;
-    answer.map(drop).map_err(|status| status.message().to_owned())
+    response.map(drop).map_err(|status| status.message().to_owned())
 }

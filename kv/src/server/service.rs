@@ -12,7 +12,7 @@ use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, Wr
 use rutile_proto::kvrpcpb::*;
 use rutile_proto::{coprocessor, errorpb, key};
 
-use super::import::failed;
+use super::import::error_response;
 use super::key_samples::{KeyAccess, KeySamples};
 use crate::copr::Endpoint;
 use crate::import::Importer;
@@ -250,7 +250,7 @@ impl Service {
         let raft = self.raft().clone();
         let range = (start.clone(), end.clone());
         let done = tokio::task::spawn_blocking(move || raft.unsafe_destroy_range(&range.0, &range.1)).await;
-        self.0.scheduler.resolved().forget_locks(&start, &end);
+        self.0.scheduler.resolved_ts().remove_locks(&start, &end);
         let error = match done {
             Ok(Ok(())) => String::new(),
             Ok(Err(e)) => e.to_string(),
@@ -285,11 +285,11 @@ impl Service {
     pub async fn coprocessor(&self, req: coprocessor::Request) -> coprocessor::Response {
         self.0.samples.record(KeyAccess::Read, req.ranges.iter().map(|range| &range.start));
         let tp = req.tp;
-        let answer = match &self.0.coprocessor {
+        let response = match &self.0.coprocessor {
             Some(endpoint) => endpoint.handle(req).await,
             None => None,
         };
-        answer.unwrap_or_else(|| coprocessor::Response {
+        response.unwrap_or_else(|| coprocessor::Response {
             other_error: format!("unknown coprocessor request type {tp}"),
             ..Default::default()
         })
@@ -303,7 +303,9 @@ impl Service {
         meta: SstMeta,
         batches: impl Iterator<Item = WriteBatch> + Send + 'static,
     ) -> WriteResponse {
-        let Some(importer) = self.0.importer.clone() else { return failed("SST import is not enabled on this store") };
+        let Some(importer) = self.0.importer.clone() else {
+            return error_response("SST import is not enabled on this store");
+        };
         let write = move || importer.write(&meta, batches);
         let written = match priority {
             CommandPri::Low => background::run(write).await.map_err(|error| error.to_string()),
@@ -311,8 +313,8 @@ impl Service {
         };
         match written {
             Ok(Ok(metas)) => WriteResponse { metas, error: None },
-            Ok(Err(error)) => failed(error),
-            Err(error) => failed(error),
+            Ok(Err(error)) => error_response(error),
+            Err(error) => error_response(error),
         }
     }
 
@@ -329,7 +331,10 @@ impl Service {
         }
         let done = match &self.0.importer {
             Some(importer) => importer.ingest(&req.context.unwrap_or_default(), req.ssts).await,
-            None => Err(errorpb::Error { message: "SST import is not enabled on this store".into(), ..Default::default() }),
+            None => Err(errorpb::Error {
+                message: "SST import is not enabled on this store".into(),
+                ..Default::default()
+            }),
         };
         IngestResponse { error: done.err(), overlapped: true, ..Default::default() }
     }
@@ -371,7 +376,7 @@ impl Service {
 
     /// Returns the lock waits on this store.
     pub async fn get_lock_wait_info(&self, _: GetLockWaitInfoRequest) -> GetLockWaitInfoResponse {
-        GetLockWaitInfoResponse { entries: self.0.scheduler.lock_wait().all(), ..Default::default() }
+        GetLockWaitInfoResponse { entries: self.0.scheduler.lock_wait().all_waits(), ..Default::default() }
     }
 
     /// Reports the store as healthy.

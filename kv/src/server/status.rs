@@ -6,7 +6,7 @@ use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use rutile_net::{Certificates, Door, Role, Vitals};
+use rutile_net::{AccessPolicy, CertRole, ClientAuth, Vitals};
 use rutile_proto::ids::StoreId;
 use serde::Serialize;
 
@@ -15,9 +15,11 @@ use crate::metrics;
 use crate::raftstore::{RaftKv, RaftStore};
 
 /// Health probes and Prometheus do not present a client certificate.
-pub(super) const DOOR: Door = Door {
-    certificates: Certificates::Optional,
-    role_for: |path| if matches!(path, "/status" | "/metrics") { Role::Anybody } else { Role::Admin },
+pub(super) const ACCESS_POLICY: AccessPolicy = AccessPolicy {
+    client_auth: ClientAuth::Optional,
+    required_role: |path| {
+        if matches!(path, "/status" | "/metrics") { CertRole::Anonymous } else { CertRole::Admin }
+    },
 };
 
 /// The response body of `/status`.
@@ -43,7 +45,7 @@ pub(super) fn router(config: Config, cluster_id: u64, raft: Arc<RaftStore>) -> R
             cluster_id,
             store_id: raft.store_id(),
             regions: regions.len(),
-            leaders: regions.iter().filter(|(_, leads)| *leads).count(),
+            leaders: regions.iter().filter(|(_, is_leader)| *is_leader).count(),
             data_size_bytes: raft.engine().used_size_bytes(),
             raft_log_size_bytes: raft.raft_log_size_bytes(),
             engine_memory_bytes: raft.engine().memory_bytes(),

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::pd_client::PdClient;
-use crate::txn::scheduler::other_stores::OtherStores;
+use crate::txn::scheduler::store_rpc::StoreRpc;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -34,8 +34,8 @@ impl StoreClient {
     }
 
     async fn store(&self, store_id: StoreId) -> Result<TikvClient<Channel>, String> {
-        if let Some(known) = self.stores.lock().get(&store_id) {
-            return Ok(known.clone());
+        if let Some(cached) = self.stores.lock().get(&store_id) {
+            return Ok(cached.clone());
         }
         let store = self.pd.get_store(store_id).await.map_err(|e| e.to_string())?;
         let endpoint = rutile_net::endpoint(&store.address).map_err(|e| e.to_string())?;
@@ -49,7 +49,11 @@ impl StoreClient {
 
     /// Unwraps a response. Drops the connection on failure, because the store may come back at a different
     /// address.
-    fn answer<T>(&self, store_id: StoreId, response: Result<Response<T>, Status>) -> Result<T, String> {
+    fn handle_response<T>(
+        &self,
+        store_id: StoreId,
+        response: Result<Response<T>, Status>,
+    ) -> Result<T, String> {
         response.map(Response::into_inner).map_err(|status| {
             self.stores.lock().remove(&store_id);
             status.message().to_owned()
@@ -58,14 +62,14 @@ impl StoreClient {
 }
 
 #[async_trait]
-impl OtherStores for StoreClient {
+impl StoreRpc for StoreClient {
     async fn read_index(
         &self,
         store_id: StoreId,
         request: ReadIndexRequest,
     ) -> Result<ReadIndexResponse, String> {
-        let answer = self.store(store_id).await?.read_index(request).await;
-        self.answer(store_id, answer)
+        let response = self.store(store_id).await?.read_index(request).await;
+        self.handle_response(store_id, response)
     }
 
     async fn check_leader(
@@ -73,7 +77,7 @@ impl OtherStores for StoreClient {
         store_id: StoreId,
         request: CheckLeaderRequest,
     ) -> Result<CheckLeaderResponse, String> {
-        let answer = self.store(store_id).await?.check_leader(request).await;
-        self.answer(store_id, answer)
+        let response = self.store(store_id).await?.check_leader(request).await;
+        self.handle_response(store_id, response)
     }
 }

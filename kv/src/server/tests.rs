@@ -103,7 +103,7 @@ async fn unary_calls() {
 }
 
 #[tokio::test]
-async fn batches_are_answered_as_they_finish() {
+async fn batch_responses_are_sent_as_requests_complete() {
     let (channel, _) = serve().await;
     let mut store = TikvClient::new(channel);
     let (requests, stream) = tokio::sync::mpsc::channel(4);
@@ -112,17 +112,18 @@ async fn batches_are_answered_as_they_finish() {
         let cmds = cmds.into_iter().map(|cmd| BatchRequest { cmd: Some(cmd) }).collect();
         requests.send(BatchCommandsRequest { requests: cmds, request_ids, ..Default::default() })
     };
-    let mut answers = store.batch_commands(ReceiverStream::new(stream)).await.unwrap().into_inner();
+    let mut responses = store.batch_commands(ReceiverStream::new(stream)).await.unwrap().into_inner();
     let put = RawPutRequest { key: b("r"), value: b("v"), ..Default::default() };
     let slow = BatchCommandsEmptyRequest { test_id: 9, delay_time: 60_000 };
     // Request 3 waits for the lock of request 2, and request 4 for a timer. They must not delay the others.
-    let first = vec![(1, RequestCmd::RawPut(Box::new(put))), (2, RequestCmd::PessimisticLock(Box::new(lock(10))))];
+    let first =
+        vec![(1, RequestCmd::RawPut(Box::new(put))), (2, RequestCmd::PessimisticLock(Box::new(lock(10))))];
     send(first).await.unwrap();
     let mut seen = std::collections::HashMap::new();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     let mut sent = 2;
     while seen.len() < 6 {
-        let message = tokio::time::timeout_at(deadline, answers.message()).await.unwrap().unwrap().unwrap();
+        let message = tokio::time::timeout_at(deadline, responses.message()).await.unwrap().unwrap().unwrap();
         assert_eq!(message.request_ids.len(), message.responses.len());
         seen.extend(message.request_ids.into_iter().zip(message.responses));
         if seen.len() == 2 && sent == 2 {
@@ -145,14 +146,19 @@ async fn batches_are_answered_as_they_finish() {
                 ..Default::default()
             };
             let soon = BatchCommandsEmptyRequest { test_id: 1, delay_time: 0 };
-            send(vec![(6, RequestCmd::PessimisticRollback(Box::new(unlock))), (7, RequestCmd::Empty(Box::new(soon)))])
-                .await
-                .unwrap();
+            send(vec![
+                (6, RequestCmd::PessimisticRollback(Box::new(unlock))),
+                (7, RequestCmd::Empty(Box::new(soon))),
+            ])
+            .await
+            .unwrap();
             sent = 7;
         }
     }
     assert!(!seen.contains_key(&4));
-    let Some(ResponseCmd::PessimisticLock(locked)) = &seen[&3].cmd else { panic!("unexpected response type") };
+    let Some(ResponseCmd::PessimisticLock(locked)) = &seen[&3].cmd else {
+        panic!("unexpected response type")
+    };
     assert!(locked.errors.is_empty(), "{:?}", locked.errors);
     let Some(ResponseCmd::RawGet(got)) = &seen[&5].cmd else { panic!("unexpected response type") };
     assert_eq!(got.value, b("v"));

@@ -15,7 +15,7 @@ use rutile_proto::{key, metapb};
 use super::world::{MS, World};
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::RaftKv;
-use crate::raftstore::apply::members::is_joint;
+use crate::raftstore::apply::conf_change::is_joint;
 use crate::raftstore::keys;
 use crate::raftstore::messages::HashTask;
 use crate::raftstore::sim_hooks;
@@ -24,10 +24,10 @@ use crate::raftstore::worker::region;
 impl World {
     /// Checks Raft's log matching property: entries with the same index and term are identical.
     pub(super) fn check_logs(&self) {
-        let mut known: BTreeMap<(RegionId, u64, u64), (StoreId, Vec<u8>)> = BTreeMap::new();
+        let mut seen: BTreeMap<(RegionId, u64, u64), (StoreId, Vec<u8>)> = BTreeMap::new();
         for i in self.running() {
             let Some(live) = &self.nodes[i].live else { continue };
-            self.be_another();
+            self.switch_store();
             for region_id in live.log.regions().expect("the log can be read") {
                 let last = live.log.last_index(region_id).expect("the log can be read").unwrap_or(0);
                 let truncated = live.log.truncated(region_id).expect("the log can be read");
@@ -39,7 +39,7 @@ impl World {
                 {
                     let at = (region_id, entry.index, entry.term);
                     let id = self.nodes[i].id;
-                    let (other, data) = known.entry(at).or_insert_with(|| (id, entry.data.to_vec()));
+                    let (other, data) = seen.entry(at).or_insert_with(|| (id, entry.data.to_vec()));
                     assert!(
                         data[..] == entry.data[..],
                         "the logs of stores {other} and {id} differ at {at:?}"
@@ -51,10 +51,13 @@ impl World {
 
     /// Returns the regions in key order, as their leaders see them, if the cluster has converged. Otherwise
     /// returns the reason why it has not.
-    fn settled(&self) -> Result<Vec<(usize, Arc<metapb::Region>)>, String> {
+    fn converged(&self) -> Result<Vec<(usize, Arc<metapb::Region>)>, String> {
         if self.is_busy() || self.running().len() < self.nodes.len() {
-            let asked: Vec<_> = self.admin.iter().map(|(_, what, _)| what).collect();
-            return Err(format!("{} client operations are pending; admin requests: {asked:?}", self.pending.len()));
+            let admin_requests: Vec<_> = self.admin.iter().map(|(_, what, _)| what).collect();
+            return Err(format!(
+                "{} client operations are pending; admin requests: {admin_requests:?}",
+                self.pending.len()
+            ));
         }
         let mut regions = Vec::new();
         let mut start = bytes::Bytes::new();
@@ -78,9 +81,9 @@ impl World {
         for i in self.running() {
             let id = self.nodes[i].id;
             let expected = regions.iter().filter(|(_, r)| r.peers.iter().any(|p| p.store_id() == id)).count();
-            let there = self.store(i).map_or(0, |s| s.regions().len());
-            if expected != there {
-                return Err(format!("store {id} has {there} regions instead of {expected}"));
+            let actual = self.store(i).map_or(0, |s| s.regions().len());
+            if expected != actual {
+                return Err(format!("store {id} has {actual} regions instead of {expected}"));
             }
         }
         Ok(regions)
@@ -99,8 +102,8 @@ impl World {
             let Some(handle) = handle(self.index_of(peer.store_id())) else {
                 return Err(format!("store {} lacks region {}", peer.store_id(), region.id()));
             };
-            let known = handle.published();
-            if *known.region != *region || known.merging || handle.applied_index() != applied {
+            let delegate = handle.delegate();
+            if *delegate.region != *region || delegate.merging || handle.applied_index() != applied {
                 return Err(format!("store {} lags in region {}", peer.store_id(), region.id()));
             }
         }
@@ -108,30 +111,31 @@ impl World {
     }
 
     /// Describes the regions of all stores, for failure messages.
-    fn what_stores_have(&self) -> String {
+    fn describe_stores(&self) -> String {
         let mut text = String::new();
         for i in self.running() {
             let Some(live) = &self.nodes[i].live else { continue };
             let registry = &live.store.ctx.registry;
             let _ = write!(text, "\nstore {}, reserved {:?}:", self.nodes[i].id, registry.reserved());
             for handle in registry.all() {
-                let known = handle.published();
-                let epoch = known.region.region_epoch.unwrap_or_default();
-                let peers: Vec<_> = known.region.peers.iter().map(|p| (p.store_id, p.id, p.role())).collect();
+                let delegate = handle.delegate();
+                let epoch = delegate.region.region_epoch.unwrap_or_default();
+                let peers: Vec<_> =
+                    delegate.region.peers.iter().map(|p| (p.store_id, p.id, p.role())).collect();
                 let _ = write!(
                     text,
                     "\n  region {} {:?}..{:?} version {} conf_ver {} term {} leads {} merging {} into {} applied {} asleep {} {peers:?}",
-                    known.region.id,
-                    known.region.start_key,
-                    known.region.end_key,
+                    delegate.region.id,
+                    delegate.region.start_key,
+                    delegate.region.end_key,
                     epoch.version,
                     epoch.conf_ver,
-                    known.term,
-                    known.is_leader,
-                    known.merging,
+                    delegate.term,
+                    delegate.is_leader,
+                    delegate.merging,
                     handle.merged.lock().as_ref().map_or(0, |m| m.target.id),
                     handle.applied_index(),
-                    handle.asleep.load(Ordering::Acquire),
+                    handle.hibernating.load(Ordering::Acquire),
                 );
             }
             let states = IterOptions::default();
@@ -156,33 +160,40 @@ impl World {
         sim_hooks::crash_in(None);
         self.clients = 0;
         let deadline = self.now + 60_000 * MS;
-        let mut turns = 0u64;
+        let mut steps = 0u64;
         let regions = loop {
-            match self.settled() {
+            match self.converged() {
                 Ok(regions) => break regions,
-                Err(why) => {
-                    assert!(self.now < deadline, "the cluster did not converge: {why}{}", self.what_stores_have())
+                Err(reason) => {
+                    assert!(
+                        self.now < deadline,
+                        "the cluster did not converge: {reason}{}",
+                        self.describe_stores()
+                    )
                 }
             }
             for _ in 0..20 {
-                self.turn();
+                self.step();
             }
-            turns += 1;
-            if turns.is_multiple_of(10) {
+            steps += 1;
+            if steps.is_multiple_of(10) {
                 self.leave_joint();
             }
         };
         let registers: Vec<usize> = self.histories.keys().copied().collect();
         for register in &registers {
-            self.read_last(*register);
+            self.final_read(*register);
         }
         for register in registers {
             let ops = &self.histories[&register];
-            assert!(is_linearizable(ops), "the history of register {register} is not linearizable:\n{ops:#?}");
+            assert!(
+                is_linearizable(ops),
+                "the history of register {register} is not linearizable:\n{ops:#?}"
+            );
         }
         self.check_logs();
         self.check_replicas(&regions);
-        self.check_strays();
+        self.check_no_orphan_data();
     }
 
     fn check_replicas(&self, regions: &[(usize, Arc<metapb::Region>)]) {
@@ -223,16 +234,16 @@ impl World {
     }
 
     /// Checks that no store holds data outside its regions.
-    fn check_strays(&self) {
+    fn check_no_orphan_data(&self) {
         for i in self.running() {
             let Some(live) = &self.nodes[i].live else { continue };
             let mut iter = Arc::new(live.engine.snapshot()).iter(Cf::Default, IterOptions::default());
             let mut valid = iter.seek_to_first().expect("the engine can be read");
             while valid {
                 let pd_key = &iter.key()[1..];
-                let own = live.store.ctx.registry.by_key(pd_key).is_some();
+                let is_owned = live.store.ctx.registry.by_key(pd_key).is_some();
                 assert!(
-                    own && iter.key()[0] == key::DATA_PREFIX,
+                    is_owned && iter.key()[0] == key::DATA_PREFIX,
                     "store {i} has a stray key {:?}",
                     iter.key()
                 );

@@ -7,16 +7,16 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use rand::Rng;
-use rutile_linear::{Kind, NEVER, OPS_MAX, Op};
+use rutile_linear::{NEVER, OPS_MAX, Op, OpKind};
 
 use super::world::{MS, World};
 use crate::engine::Cf;
 use crate::raftstore::{Modify, RaftKv, WriteData};
 
-pub(super) type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub(super) type SimFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Simulated time after which a client abandons an operation.
-const PATIENCE: u64 = 400 * MS;
+const OPERATION_TIMEOUT: u64 = 400 * MS;
 
 /// Registers in use at a time.
 pub(super) const REGISTERS: usize = 8;
@@ -25,20 +25,20 @@ pub(super) const REGISTERS: usize = 8;
 pub(super) const OPS_PER_REGISTER: usize = OPS_MAX - 8;
 
 /// The outcome of a client operation.
-pub(super) enum Outcome {
+pub(super) enum OpOutcome {
     Done(u64),
     /// The operation will never take effect.
-    Refused,
+    Rejected,
     Unknown,
 }
 
-pub(super) struct Pending {
+pub(super) struct PendingOp {
     pub(super) register: usize,
     pub(super) write: Option<u64>,
     pub(super) node: usize,
     pub(super) start: u64,
     pub(super) deadline: u64,
-    pub(super) task: Task<Outcome>,
+    pub(super) task: SimFuture<OpOutcome>,
 }
 
 /// Returns the key of a register.
@@ -61,13 +61,13 @@ impl World {
             let pending = &mut self.pending[i];
             let outcome = match pending.task.as_mut().poll(&mut context) {
                 Poll::Ready(outcome) => outcome,
-                Poll::Pending if pending.deadline <= self.now => Outcome::Unknown,
+                Poll::Pending if pending.deadline <= self.now => OpOutcome::Unknown,
                 Poll::Pending => {
                     i += 1;
                     continue;
                 }
             };
-            let Pending { register, write, start, .. } = self.pending.swap_remove(i);
+            let PendingOp { register, write, start, .. } = self.pending.swap_remove(i);
             self.finish(register, write, start, &outcome);
         }
     }
@@ -77,20 +77,20 @@ impl World {
         self.stamp
     }
 
-    pub(super) fn finish(&mut self, register: usize, write: Option<u64>, start: u64, outcome: &Outcome) {
+    pub(super) fn finish(&mut self, register: usize, write: Option<u64>, start: u64, outcome: &OpOutcome) {
         let now = self.next_stamp();
         let (kind, end) = match (write, outcome) {
-            (Some(value), Outcome::Done(_)) => (Kind::Write(value), now),
-            (Some(value), Outcome::Unknown) => (Kind::Write(value), NEVER),
-            (None, Outcome::Done(value)) => (Kind::Read(*value), now),
-            (None, Outcome::Unknown) | (_, Outcome::Refused) => return,
+            (Some(value), OpOutcome::Done(_)) => (OpKind::Write(value), now),
+            (Some(value), OpOutcome::Unknown) => (OpKind::Write(value), NEVER),
+            (None, OpOutcome::Done(value)) => (OpKind::Read(*value), now),
+            (None, OpOutcome::Unknown) | (_, OpOutcome::Rejected) => return,
         };
-        let (what, value) = match (write, outcome) {
+        let (event, value) = match (write, outcome) {
             (Some(value), _) => ("wrote", value),
-            (None, Outcome::Done(value)) => ("read", *value),
+            (None, OpOutcome::Done(value)) => ("read", *value),
             (None, _) => return,
         };
-        self.note(what, &[register as u64, value, start, end]);
+        self.record(event, &[register as u64, value, start, end]);
         let history = self.histories.entry(register).or_default();
         history.push(Op { kind, start, end });
         if history.len() == OPS_PER_REGISTER
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// Starts a client operation, usually on the leader and sometimes on a random store.
-    pub(super) fn operate(&mut self) {
+    pub(super) fn start_operation(&mut self) {
         let running = self.running();
         if running.is_empty() || self.registers.is_empty() {
             return;
@@ -127,61 +127,62 @@ impl World {
         let start = self.next_stamp();
         let region = self.store(node).and_then(|s| s.region_of_key(&key_of(register)));
         let (id, region_id) = (self.nodes[node].id, region.map_or(0, |r| r.id));
-        self.note(
+        self.record(
             "ask",
             &[id.get(), region_id, register as u64, write.unwrap_or(0), start, u64::from(replica)],
         );
-        let pending = Pending { register, write, node, start, deadline: self.now + PATIENCE, task };
+        let pending =
+            PendingOp { register, write, node, start, deadline: self.now + OPERATION_TIMEOUT, task };
         self.pending.push(pending);
     }
 
-    fn task(&self, node: usize, register: usize, write: Option<u64>, replica: bool) -> Task<Outcome> {
+    fn task(&self, node: usize, register: usize, write: Option<u64>, replica: bool) -> SimFuture<OpOutcome> {
         let store = Arc::clone(self.store(node).expect("the store is running"));
         let key = key_of(register);
         Box::pin(async move {
-            let Some(region) = store.region_of_key(&key) else { return Outcome::Refused };
+            let Some(region) = store.region_of_key(&key) else { return OpOutcome::Rejected };
             let mut ctx = store.context_of(&region);
             let Some(value) = write else {
                 ctx.replica_read = replica;
-                let Ok(snapshot) = store.snapshot(&ctx).await else { return Outcome::Refused };
+                let Ok(snapshot) = store.snapshot(&ctx).await else { return OpOutcome::Rejected };
                 if !snapshot.contains(&key) {
-                    return Outcome::Refused;
+                    return OpOutcome::Rejected;
                 }
                 let value = snapshot.get(Cf::Default, &key).expect("the engine can be read");
                 let value = value.map_or(0, |v| String::from_utf8_lossy(&v).parse().expect("a number"));
-                return Outcome::Done(value);
+                return OpOutcome::Done(value);
             };
             let put = Modify::Put(Cf::Default, key, value.to_string().into());
             match store.write(&ctx, WriteData::new(vec![put])).await {
-                Ok(()) => Outcome::Done(value),
-                Err(error) if error.undetermined_result.is_some() => Outcome::Unknown,
-                Err(_) => Outcome::Refused,
+                Ok(()) => OpOutcome::Done(value),
+                Err(error) if error.undetermined_result.is_some() => OpOutcome::Unknown,
+                Err(_) => OpOutcome::Rejected,
             }
         })
     }
 
     /// Performs the final read of a register.
-    pub(super) fn read_last(&mut self, register: usize) {
+    pub(super) fn final_read(&mut self, register: usize) {
         let deadline = self.now + 20_000 * MS;
         loop {
             assert!(self.now < deadline, "register {register} cannot be read");
             let Some((node, _)) = self.leader(&key_of(register)) else {
-                self.turn();
+                self.step();
                 continue;
             };
             let task = self.task(node, register, None, false);
             let start = self.next_stamp();
             let history = self.histories.get(&register).map_or(0, Vec::len);
-            self.pending.push(Pending {
+            self.pending.push(PendingOp {
                 register,
                 write: None,
                 node,
                 start,
-                deadline: self.now + PATIENCE,
+                deadline: self.now + OPERATION_TIMEOUT,
                 task,
             });
             while self.pending.iter().any(|p| p.register == register) {
-                self.turn();
+                self.step();
             }
             if self.histories.get(&register).map_or(0, Vec::len) > history {
                 return;

@@ -13,19 +13,19 @@ use crate::engine::lossy_fs::LossyFs;
 /// A dummy Raft log used to evict raft-engine's block cache. raft-engine caches the last block read by each
 /// thread, keyed by file position. Here a single thread runs all stores, across restarts, and their files
 /// have the same names.
-pub(super) struct Blocks {
+pub(super) struct BlockCacheEvictor {
     log: RaftLog,
     _dir: tempfile::TempDir,
 }
 
-impl Blocks {
+impl BlockCacheEvictor {
     /// Offset of the dummy block, chosen so that no store's log has a block there.
-    const APART_BYTES: usize = 1 << 20;
+    const DUMMY_OFFSET_BYTES: usize = 1 << 20;
 
     pub(super) fn new(config: &crate::config::RaftLogConfig) -> Self {
         let dir = temporary_dir();
         let log = RaftLog::open(dir.path(), config).expect("a log opens");
-        for (index, size) in [(1, Self::APART_BYTES), (2, 1)] {
+        for (index, size) in [(1, Self::DUMMY_OFFSET_BYTES), (2, 1)] {
             let mut batch = log.batch();
             let mut noise = StdRng::seed_from_u64(0);
             let data: Vec<u8> = (0..size).map(|_| noise.random()).collect();
@@ -37,7 +37,7 @@ impl Blocks {
     }
 
     /// Evicts any store's block from this thread's cache.
-    pub(super) fn forget(&self) {
+    pub(super) fn evict(&self) {
         self.log.entry(RegionId(1), 2).expect("the log can be read");
     }
 }
@@ -49,7 +49,7 @@ pub(super) fn temporary_dir() -> tempfile::TempDir {
 }
 
 impl World {
-    pub(super) fn switch_off(&mut self, fs: &LossyFs) {
+    pub(super) fn power_off(&mut self, fs: &LossyFs) {
         let rng = &mut self.rng;
         fs.crash(|n| match rng.random_range(0..3) {
             0 => 0,

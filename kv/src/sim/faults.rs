@@ -9,17 +9,17 @@ use rutile_proto::import_sstpb::{Pair, SstMeta, WriteBatch};
 use rutile_proto::metapb::{self, PeerRole};
 
 use super::clients::{REGISTERS_MAX, key_of};
-use super::net::Noise;
+use super::net::FaultRates;
 use super::world::{MS, World};
 use crate::import::Importer;
 use crate::raftstore::RaftKv;
-use crate::raftstore::apply::members::is_joint;
+use crate::raftstore::apply::conf_change::is_joint;
 use crate::raftstore::sim_hooks;
 use crate::raftstore::worker::log_gc;
 
 impl World {
     /// Performs a random split, merge or leader transfer.
-    pub(super) fn reshape(&mut self) {
+    pub(super) fn random_region_change(&mut self) {
         match self.rng.random_range(0..10) {
             0..4 => self.split(),
             4..8 => self.merge(),
@@ -28,23 +28,23 @@ impl World {
     }
 
     /// Mixes SST ingestion with region changes and faults.
-    pub(super) fn fill(&mut self) {
+    pub(super) fn random_ingest_step(&mut self) {
         match self.rng.random_range(0..10) {
             0..3 => self.ingest(),
-            3..8 => self.reshape(),
-            _ => self.disturb(),
+            3..8 => self.random_region_change(),
+            _ => self.random_fault(),
         }
     }
 
     /// Ingests a file that has reached only a bare majority of the region's stores.
     fn ingest(&mut self) {
-        let key = self.any_key();
+        let key = self.random_key();
         let Some((leader, region)) = self.leader(&key) else { return };
         let mut others: Vec<usize> = region.peers.iter().map(|p| self.index_of(p.store_id())).collect();
         others.retain(|i| *i != leader && self.store(*i).is_some());
         others.shuffle(&mut self.rng);
         let Some(others) = others.get(..region.peers.len() / 2) else { return };
-        self.note("ingest", &[region.id]);
+        self.record("ingest", &[region.id]);
         let uuid = self.now.to_be_bytes().to_vec().into();
         let meta =
             SstMeta { uuid, region_id: region.id, region_epoch: region.region_epoch, ..Default::default() };
@@ -55,131 +55,131 @@ impl World {
         };
         others.iter().for_each(|i| drop(write(*i)));
         let (files, store) = (write(leader), Arc::clone(self.store(leader).expect("the store is running")));
-        self.ask(leader, format!("ingest {}", region.id()), async move {
+        self.spawn_admin(leader, format!("ingest {}", region.id()), async move {
             drop(store.ingest(&store.context_of(&region), files).await)
         });
     }
 
     /// Truncates a store's logs or crashes a store.
-    pub(super) fn wreck(&mut self) {
+    pub(super) fn random_truncate_or_crash(&mut self) {
         match self.rng.random_range(0..10) {
-            0..6 => self.cut_logs(),
+            0..6 => self.truncate_random_logs(),
             _ => {
-                let i = self.any();
+                let i = self.random_node();
                 self.crash(i, 20 * MS);
             }
         }
     }
 
     /// Injects one random fault or administrative operation.
-    pub(super) fn disturb(&mut self) {
+    pub(super) fn random_fault(&mut self) {
         match self.rng.random_range(0..100) {
             0..12 => self.split(),
             12..24 => self.merge(),
             24..32 => self.transfer(),
             32..48 => self.change_members(),
-            48..56 => self.cut_logs(),
+            48..56 => self.truncate_random_logs(),
             56..60 => self.flush(),
-            60..63 => self.compare(),
+            60..63 => self.check_consistency(),
             63..71 => self.partition(),
-            71..77 => self.make_noise(),
-            77..82 => self.quiet(),
+            71..77 => self.degrade_network(),
+            77..82 => self.heal_network(),
             82..87 => {
-                let (i, away) = (self.any(), self.rng.random_range(MS..500 * MS));
-                self.crash(i, away);
+                let (i, downtime) = (self.random_node(), self.rng.random_range(MS..500 * MS));
+                self.crash(i, downtime);
             }
             87..92 => {
                 let n = self.rng.random_range(1..120);
                 sim_hooks::crash_in(Some(n));
             }
             92..96 => {
-                let (i, until) = (self.any(), self.now + self.rng.random_range(MS..400 * MS));
+                let (i, until) = (self.random_node(), self.now + self.rng.random_range(MS..400 * MS));
                 self.nodes[i].paused_until = until;
             }
             _ => {
-                let (i, by) = (self.any(), self.rng.random_range(MS..2000 * MS));
-                self.jump(i, by);
+                let (i, by) = (self.random_node(), self.rng.random_range(MS..2000 * MS));
+                self.advance_clock(i, by);
             }
         }
     }
 
-    fn any(&mut self) -> usize {
+    fn random_node(&mut self) -> usize {
         self.rng.random_range(0..self.nodes.len())
     }
 
-    fn any_key(&mut self) -> bytes::Bytes {
+    fn random_key(&mut self) -> bytes::Bytes {
         key_of(self.rng.random_range(0..REGISTERS_MAX))
     }
 
     /// Heals all faults.
     pub(super) fn heal(&mut self) {
-        self.quiet();
+        self.heal_network();
         for node in &mut self.nodes {
             node.paused_until = 0;
             node.restart_at = node.restart_at.min(self.now);
         }
     }
 
-    fn quiet(&mut self) {
-        self.note("quiet", &[]);
+    fn heal_network(&mut self) {
+        self.record("quiet", &[]);
         // Both ends notice that the connection was dead.
-        for (from, to) in std::mem::take(&mut self.net.cut) {
-            for (here, there) in [(from, to), (to, from)] {
-                if let Some(live) = &self.nodes[self.index_of(here)].live {
-                    live.router.store_unreachable(there);
+        for (from, to) in std::mem::take(&mut self.net.blocked_links) {
+            for (local, remote) in [(from, to), (to, from)] {
+                if let Some(live) = &self.nodes[self.index_of(local)].live {
+                    live.router.store_unreachable(remote);
                 }
             }
         }
-        self.net.noise = Noise::default();
+        self.net.fault_rates = FaultRates::default();
     }
 
-    fn make_noise(&mut self) {
-        self.note("noise", &[]);
-        self.net.noise = Noise {
+    fn degrade_network(&mut self) {
+        self.record("noise", &[]);
+        self.net.fault_rates = FaultRates {
             drop: self.rng.random_range(0..150),
-            twice: self.rng.random_range(0..100),
-            late: self.rng.random_range(0..150),
+            duplicate: self.rng.random_range(0..100),
+            delay: self.rng.random_range(0..150),
         };
     }
 
     fn partition(&mut self) {
-        let victim = self.any();
-        let (deaf, mute) = match self.rng.random_range(0..3) {
+        let victim = self.random_node();
+        let (block_inbound, block_outbound) = match self.rng.random_range(0..3) {
             0 => (true, true),
             1 => (true, false),
             _ => (false, true),
         };
-        self.isolate(victim, deaf, mute);
+        self.isolate(victim, block_inbound, block_outbound);
     }
 
     /// Blocks a store's inbound traffic, outbound traffic, or both.
-    pub(super) fn isolate(&mut self, i: usize, deaf: bool, mute: bool) {
+    pub(super) fn isolate(&mut self, i: usize, block_inbound: bool, block_outbound: bool) {
         let id = self.nodes[i].id;
-        self.note("isolate", &[id.get(), u64::from(deaf), u64::from(mute)]);
+        self.record("isolate", &[id.get(), u64::from(block_inbound), u64::from(block_outbound)]);
         for other in self.nodes.iter().map(|n| n.id).filter(|other| *other != id) {
-            self.net.cut.extend(deaf.then_some((other, id)));
-            self.net.cut.extend(mute.then_some((id, other)));
+            self.net.blocked_links.extend(block_inbound.then_some((other, id)));
+            self.net.blocked_links.extend(block_outbound.then_some((id, other)));
         }
     }
 
     fn split(&mut self) {
-        let key = self.any_key();
+        let key = self.random_key();
         self.split_at(&key);
     }
 
     /// Requests a split at `key` from the leader of its region.
     pub(super) fn split_at(&mut self, key: &bytes::Bytes) {
         let Some((i, region)) = self.leader(key) else { return };
-        self.note("split", &[region.id]);
+        self.record("split", &[region.id]);
         let store = Arc::clone(self.store(i).expect("the store is running"));
         let key = key.clone();
-        self.ask(i, format!("split {}", region.id()), async move {
+        self.spawn_admin(i, format!("split {}", region.id()), async move {
             let _ = store.split(&store.context_of(&region), vec![key]).await;
         });
     }
 
     fn merge(&mut self) {
-        let key = self.any_key();
+        let key = self.random_key();
         let Some((_, region)) = self.leader(&key) else { return };
         let left = self.rng.random_bool(0.5) && !region.start_key.is_empty();
         let next = if left { key_before(&region.start_key) } else { region.end_key.clone() };
@@ -195,15 +195,19 @@ impl World {
         if region.id() == into.id() {
             return;
         }
-        self.note("merge", &[region.id, into.id]);
+        self.record("merge", &[region.id, into.id]);
         let store = Arc::clone(self.store(i).expect("the store is running"));
-        let what = format!("merge {} into {}", region.id(), into.id());
-        self.ask(i, what, async move { drop(store.merge(region.id(), (*into).clone()).await) });
+        let description = format!("merge {} into {}", region.id(), into.id());
+        self.spawn_admin(
+            i,
+            description,
+            async move { drop(store.merge(region.id(), (*into).clone()).await) },
+        );
     }
 
     fn transfer(&mut self) {
-        let key = self.any_key();
-        let to = self.any();
+        let key = self.random_key();
+        let to = self.random_node();
         self.transfer_to(&key, to);
     }
 
@@ -213,14 +217,14 @@ impl World {
         let id = self.nodes[to].id;
         let peer = region.peers.iter().find(|p| p.store_id() == id && p.role() == PeerRole::Voter);
         if let Some(peer) = peer {
-            self.note("transfer", &[region.id, id.get()]);
+            self.record("transfer", &[region.id, id.get()]);
             self.store(i).expect("the store is running").transfer_leader(region.id(), *peer);
         }
     }
 
     /// Proposes a random membership change, as a PD that aims for about three voters might.
     fn change_members(&mut self) {
-        let key = self.any_key();
+        let key = self.random_key();
         let Some((i, region)) = self.leader(&key) else { return };
         if is_joint(&region) {
             return self.leave_joint();
@@ -242,32 +246,34 @@ impl World {
                 vec![(RemoveNode, leaving)]
             }
             (None, Some(free), _) => {
-                let peer = metapb::Peer { id: self.pd.id(), store_id: free.get(), ..Default::default() };
+                let peer =
+                    metapb::Peer { id: self.pd.alloc_id(), store_id: free.get(), ..Default::default() };
                 vec![(AddLearnerNode, peer)]
             }
             _ => return,
         };
-        self.propose_members(i, &region, changes);
+        self.propose_conf_change(i, &region, changes);
     }
 
-    pub(super) fn propose_members(
+    pub(super) fn propose_conf_change(
         &mut self,
         i: usize,
         region: &metapb::Region,
         changes: Vec<(raft::eraftpb::ConfChangeType, metapb::Peer)>,
     ) {
-        self.note("members", &[region.id, changes.len() as u64]);
+        self.record("members", &[region.id, changes.len() as u64]);
         let store = Arc::clone(self.store(i).expect("the store is running"));
         let (id, epoch) = (region.id(), region.region_epoch);
-        let what = format!("members {id} {epoch:?} {changes:?}");
-        self.ask(i, what, async move { drop(store.change_peers(id, epoch, changes).await) });
+        let description = format!("members {id} {epoch:?} {changes:?}");
+        self.spawn_admin(i, description, async move { drop(store.change_peers(id, epoch, changes).await) });
     }
 
     /// Leaves all joint configurations, as PD does.
     pub(super) fn leave_joint(&mut self) {
         for i in self.running() {
             let Some(store) = self.store(i) else { continue };
-            let joint = store.regions().into_iter().filter(|(region, leads)| *leads && is_joint(region));
+            let joint =
+                store.regions().into_iter().filter(|(region, is_leader)| *is_leader && is_joint(region));
             for (region, _) in joint.collect::<Vec<_>>() {
                 let demoted = |p: &metapb::Peer| {
                     p.store_id() == self.nodes[i].id && p.role() == PeerRole::DemotingVoter
@@ -281,19 +287,19 @@ impl World {
                     Some(to) if region.peers.iter().any(demoted) => {
                         self.store(i).expect("the store is running").transfer_leader(region.id(), *to);
                     }
-                    _ => self.propose_members(i, &region, Vec::new()),
+                    _ => self.propose_conf_change(i, &region, Vec::new()),
                 }
             }
         }
     }
 
     /// Truncates a random store's logs up to the flushed index, even if a follower still needs the entries.
-    pub(super) fn cut_logs(&mut self) {
-        let i = self.any();
-        self.cut_logs_of(i);
+    pub(super) fn truncate_random_logs(&mut self) {
+        let i = self.random_node();
+        self.truncate_logs_of(i);
     }
 
-    pub(super) fn cut_logs_of(&mut self, i: usize) {
+    pub(super) fn truncate_logs_of(&mut self, i: usize) {
         let keep = self.rng.random_range(0..4);
         let flush = self.rng.random_bool(0.7);
         let Some(live) = &self.nodes[i].live else { return };
@@ -302,19 +308,19 @@ impl World {
         }
         log_gc::truncate_all(&live.store.ctx, keep, true);
         live.log.purge().expect("the log can be purged");
-        self.note("cut logs", &[self.nodes[i].id.get(), keep]);
+        self.record("cut logs", &[self.nodes[i].id.get(), keep]);
     }
 
     fn flush(&mut self) {
-        let i = self.any();
+        let i = self.random_node();
         if let Some(live) = &self.nodes[i].live {
             live.engine.flush().expect("the engine can be flushed");
-            self.note("flush", &[self.nodes[i].id.get()]);
+            self.record("flush", &[self.nodes[i].id.get()]);
         }
     }
 
-    fn compare(&mut self) {
-        let key = self.any_key();
+    fn check_consistency(&mut self) {
+        let key = self.random_key();
         let Some((i, region)) = self.leader(&key) else { return };
         let store = self.store(i).expect("the store is running");
         let check = crate::raftstore::messages::StoreMsg::CheckConsistency { region_id: region.id() };

@@ -8,24 +8,24 @@ use rand::rngs::StdRng;
 use rutile_proto::ids::StoreId;
 use rutile_proto::raft_serverpb::RaftMessage;
 
-use crate::raftstore::{SnapshotSource, Transport};
+use crate::raftstore::{RaftTransport, SnapshotSource};
 
 /// A message in flight.
-pub(super) struct Parcel {
+pub(super) struct Packet {
     pub(super) due: u64,
     /// Send order, which breaks ties between messages that are due at the same time.
-    pub(super) number: u64,
+    pub(super) sequence: u64,
     pub(super) message: RaftMessage,
     pub(super) snapshot: Option<SnapshotSource>,
 }
 
 /// Messages that the stores have sent since the network last collected them.
-pub(super) type Outbox = Arc<Mutex<Vec<(RaftMessage, Option<SnapshotSource>)>>>;
+pub(super) type SimOutbox = Arc<Mutex<Vec<(RaftMessage, Option<SnapshotSource>)>>>;
 
 /// A store's transport in the simulated network.
-pub(super) struct Sender(pub(super) Outbox);
+pub(super) struct SimTransport(pub(super) SimOutbox);
 
-impl Transport for Sender {
+impl RaftTransport for SimTransport {
     fn send(&self, message: RaftMessage) {
         self.0.lock().push((message, None));
     }
@@ -36,7 +36,7 @@ impl Transport for Sender {
 }
 
 /// Returns the source and destination store IDs of a message.
-pub(super) fn ends(message: &RaftMessage) -> (StoreId, StoreId) {
+pub(super) fn endpoints(message: &RaftMessage) -> (StoreId, StoreId) {
     (
         message.from_peer.map_or(StoreId::UNSET, |p| p.store_id()),
         message.to_peer.map_or(StoreId::UNSET, |p| p.store_id()),
@@ -45,40 +45,40 @@ pub(super) fn ends(message: &RaftMessage) -> (StoreId, StoreId) {
 
 /// Probabilities of network faults, per thousand messages.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Noise {
+pub(super) struct FaultRates {
     pub(super) drop: u32,
-    pub(super) twice: u32,
-    pub(super) late: u32,
+    pub(super) duplicate: u32,
+    pub(super) delay: u32,
 }
 
 /// The simulated network.
 #[derive(Default)]
-pub(super) struct Net {
-    pub(super) parcels: Vec<Parcel>,
+pub(super) struct SimNetwork {
+    pub(super) packets: Vec<Packet>,
     /// Blocked links, as (source, destination) store IDs.
-    pub(super) cut: Vec<(StoreId, StoreId)>,
-    pub(super) noise: Noise,
+    pub(super) blocked_links: Vec<(StoreId, StoreId)>,
+    pub(super) fault_rates: FaultRates,
     sent: u64,
 }
 
-impl Net {
-    pub(super) fn is_cut(&self, from: StoreId, to: StoreId) -> bool {
-        self.cut.contains(&(from, to))
+impl SimNetwork {
+    pub(super) fn is_blocked(&self, from: StoreId, to: StoreId) -> bool {
+        self.blocked_links.contains(&(from, to))
     }
 
     /// Accepts a message for delivery. Returns it if it is dropped immediately.
-    pub(super) fn take(
+    pub(super) fn send(
         &mut self,
         rng: &mut StdRng,
         now: u64,
         message: RaftMessage,
         snapshot: Option<SnapshotSource>,
     ) -> Option<RaftMessage> {
-        let (from, to) = ends(&message);
-        if self.is_cut(from, to) || rng.random_ratio(self.noise.drop, 1000) {
+        let (from, to) = endpoints(&message);
+        if self.is_blocked(from, to) || rng.random_ratio(self.fault_rates.drop, 1000) {
             return Some(message);
         }
-        if rng.random_ratio(self.noise.twice, 1000) {
+        if rng.random_ratio(self.fault_rates.duplicate, 1000) {
             let delay = self.delay(rng);
             self.put(now + delay, message.clone(), snapshot.clone());
         }
@@ -88,7 +88,7 @@ impl Net {
     }
 
     fn delay(&self, rng: &mut StdRng) -> u64 {
-        if rng.random_ratio(self.noise.late, 1000) {
+        if rng.random_ratio(self.fault_rates.delay, 1000) {
             return rng.random_range(1_000_000..300_000_000);
         }
         rng.random_range(50_000..1_500_000)
@@ -96,19 +96,19 @@ impl Net {
 
     fn put(&mut self, due: u64, message: RaftMessage, snapshot: Option<SnapshotSource>) {
         self.sent += 1;
-        self.parcels.push(Parcel { due, number: self.sent, message, snapshot });
+        self.packets.push(Packet { due, sequence: self.sent, message, snapshot });
     }
 
     /// Removes and returns the packets that are due, in delivery order.
-    pub(super) fn due(&mut self, now: u64) -> Vec<Parcel> {
-        let (mut due, kept): (Vec<_>, Vec<_>) = self.parcels.drain(..).partition(|p| p.due <= now);
-        self.parcels = kept;
-        due.sort_by_key(|p| (p.due, p.number));
+    pub(super) fn due(&mut self, now: u64) -> Vec<Packet> {
+        let (mut due, remaining): (Vec<_>, Vec<_>) = self.packets.drain(..).partition(|p| p.due <= now);
+        self.packets = remaining;
+        due.sort_by_key(|p| (p.due, p.sequence));
         due
     }
 
     /// Drops the snapshots that a crashed store was sending.
-    pub(super) fn forget_snapshots_of(&mut self, store_id: StoreId) {
-        self.parcels.retain(|p| p.snapshot.is_none() || ends(&p.message).0 != store_id);
+    pub(super) fn drop_snapshots_from(&mut self, store_id: StoreId) {
+        self.packets.retain(|p| p.snapshot.is_none() || endpoints(&p.message).0 != store_id);
     }
 }

@@ -30,12 +30,12 @@ fn overlap(a: &metapb::Region, b: &metapb::Region) -> bool {
 }
 
 impl SimPd {
-    pub(super) fn id(&self) -> u64 {
+    pub(super) fn alloc_id(&self) -> u64 {
         1000 + self.ids.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Handles a region heartbeat.
-    pub(super) fn heard(&self, region: &metapb::Region) {
+    pub(super) fn on_heartbeat(&self, region: &metapb::Region) {
         let mut regions = self.regions.lock();
         let stale = |known: &metapb::Region| {
             if known.id() == region.id() {
@@ -56,55 +56,55 @@ impl SimPd {
     }
 }
 
-fn unused<T>() -> Result<T> {
+fn unsupported<T>() -> Result<T> {
     Err(Error::Unavailable("not supported in the simulation".to_owned()))
 }
 
 #[async_trait]
 impl PdClient for SimPd {
     async fn cluster_id(&self) -> Result<ClusterId> {
-        unused()
+        unsupported()
     }
     async fn is_bootstrapped(&self) -> Result<bool> {
-        unused()
+        unsupported()
     }
     async fn bootstrap(&self, _: metapb::Store, _: metapb::Region) -> Result<()> {
-        unused()
+        unsupported()
     }
     async fn alloc_ids(&self, _: u32) -> Result<u64> {
-        unused()
+        unsupported()
     }
     async fn put_store(&self, _: metapb::Store) -> Result<()> {
-        unused()
+        unsupported()
     }
     async fn get_store(&self, _: StoreId) -> Result<metapb::Store> {
-        unused()
+        unsupported()
     }
     async fn get_all_stores(&self) -> Result<Vec<metapb::Store>> {
-        unused()
+        unsupported()
     }
     async fn get_region(&self, _: &[u8]) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
-        unused()
+        unsupported()
     }
     async fn get_region_by_id(&self, id: RegionId) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
         Ok(self.region(id).map(|region| (region, None)))
     }
     async fn timestamps(&self, _: u32) -> Result<Timestamp> {
-        unused()
+        unsupported()
     }
     async fn store_heartbeat(&self, _: pdpb::StoreStats) -> Result<()> {
-        unused()
+        unsupported()
     }
     async fn region_heartbeats(
         &self,
         _: mpsc::Receiver<pdpb::RegionHeartbeatRequest>,
     ) -> Result<BoxStream<'static, Result<pdpb::RegionHeartbeatResponse>>> {
-        unused()
+        unsupported()
     }
     async fn ask_batch_split(&self, region: metapb::Region, count: u32) -> Result<Vec<pdpb::SplitId>> {
         let ids = |_| pdpb::SplitId {
-            new_region_id: self.id(),
-            new_peer_ids: region.peers.iter().map(|_| self.id()).collect(),
+            new_region_id: self.alloc_id(),
+            new_peer_ids: region.peers.iter().map(|_| self.alloc_id()).collect(),
         };
         Ok((0..count).map(ids).collect())
     }
@@ -112,6 +112,6 @@ impl PdClient for SimPd {
         Ok(())
     }
     async fn gc_safe_point(&self) -> Result<Timestamp> {
-        unused()
+        unsupported()
     }
 }

@@ -5,17 +5,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use rand::Rng;
 
 use super::world::{MS, World};
-use crate::raftstore::sim_hooks::{Bug, edges};
+use crate::raftstore::sim_hooks::{Bug, crash_points_passed};
 
 /// Number of stores. Three of them host the first region.
 const STORES: usize = 4;
 /// Simulated time during which faults are injected.
-const SPAN_MS: u64 = 2_500;
+const FAULT_DURATION_MS: u64 = 2_500;
 
 /// Statistics of a run.
 struct Report {
     trace: u64,
-    edges: u64,
+    crash_points: u64,
     ops: usize,
     crashes: u64,
     snapshots: u64,
@@ -24,13 +24,13 @@ struct Report {
 /// Injects random faults, then runs the checks.
 fn run(seed: u64, bug: Option<Bug>) -> Report {
     let mut world = World::new(seed, STORES, bug);
-    world.until("the first region has a leader", |w| w.leader(b"").is_some());
-    let end = world.now + SPAN_MS * MS;
+    world.run_until("the first region has a leader", |w| w.leader(b"").is_some());
+    let end = world.now + FAULT_DURATION_MS * MS;
     let mut logs_at = end / 2;
     while world.now < end {
-        world.turn();
+        world.step();
         if world.rng.random_bool(0.04) {
-            world.disturb();
+            world.random_fault();
         }
         if world.now > logs_at {
             world.check_logs();
@@ -43,7 +43,13 @@ fn run(seed: u64, bug: Option<Bug>) -> Report {
 
 fn report(world: &World) -> Report {
     let ops = world.histories.values().map(Vec::len).sum();
-    Report { trace: world.trace(), edges: edges(), ops, crashes: world.crashes, snapshots: world.snapshots }
+    Report {
+        trace: world.trace(),
+        crash_points: crash_points_passed(),
+        ops,
+        crashes: world.crashes,
+        snapshots: world.snapshots,
+    }
 }
 
 /// Runs a seeded test and prints the replay command if it fails.
@@ -61,30 +67,33 @@ fn replayable<T>(seed: u64, run: impl FnOnce() -> T) -> T {
 
 /// Returns the seeds from `SIM_SEEDS` (such as `17,42` or `1-1000`), or the default ones.
 fn seeds(default: &str) -> Vec<u64> {
-    let asked = std::env::var("SIM_SEEDS").unwrap_or_else(|_| default.to_owned());
+    let spec = std::env::var("SIM_SEEDS").unwrap_or_else(|_| default.to_owned());
     let range = |part: &str| {
         let (from, to) = part.split_once('-').unwrap_or((part, part));
-        let number = |text: &str| text.trim().parse::<u64>().unwrap_or_else(|_| panic!("SIM_SEEDS={asked}"));
+        let number = |text: &str| text.trim().parse::<u64>().unwrap_or_else(|_| panic!("SIM_SEEDS={spec}"));
         number(from)..=number(to)
     };
-    asked.split(',').flat_map(range).collect()
+    spec.split(',').flat_map(range).collect()
 }
 
 #[test]
-fn seeds_keep_all_promises() {
+fn seeds_satisfy_all_invariants() {
     // The seeds after the first ten are regression cases.
     let seeds = seeds("1-10,20,78,118,188,243,811,1439,1556,1810,2528,2594");
     let mut total = 0;
     for seed in seeds.iter().copied() {
-        let Report { edges, ops, crashes, snapshots, .. } = replayable(seed, || run(seed, None));
-        println!("seed {seed}: {ops} operations, {crashes} crashes, {snapshots} snapshots, {edges} crash points");
+        let Report { crash_points: edges, ops, crashes, snapshots, .. } =
+            replayable(seed, || run(seed, None));
+        println!(
+            "seed {seed}: {ops} operations, {crashes} crashes, {snapshots} snapshots, {edges} crash points"
+        );
         total += ops;
     }
     assert!(seeds.len() < 10 || total > 100 * seeds.len(), "only {total} operations");
 }
 
 #[test]
-fn a_seed_says_all() {
+fn same_seed_gives_same_trace() {
     let seed = seeds("11")[0];
     let (one, two) = (run(seed, None).trace, run(seed, None).trace);
     assert_eq!(one, two, "seed {seed} runs differently each time");
@@ -94,22 +103,22 @@ fn a_seed_says_all() {
 /// Crashes at every N-th crash point of a fixed scenario. `SIM_EDGES=1` tests all of them, and `SIM_EDGE=17`
 /// a single one.
 #[test]
-fn a_crash_at_any_edge_loses_nothing() {
+fn crash_at_any_point_loses_no_data() {
     let seed = 5;
     let number = |name: &str| std::env::var(name).ok().map(|n| n.parse::<u64>().expect("a number"));
-    if let Some(edge) = number("SIM_EDGE") {
-        super::scenarios::course(seed, Some(edge));
+    if let Some(point) = number("SIM_EDGE") {
+        super::scenarios::mixed_scenario(seed, Some(point));
         return;
     }
-    let all = super::scenarios::course(seed, None).1;
+    let all = super::scenarios::mixed_scenario(seed, None).1;
     let step = number("SIM_EDGES").unwrap_or((all / 20).max(1));
     let mut crashed = 0;
-    for edge in (1..=all).step_by(step as usize) {
-        let run = || super::scenarios::course(seed, Some(edge)).0.crashes;
+    for point in (1..=all).step_by(step as usize) {
+        let run = || super::scenarios::mixed_scenario(seed, Some(point)).0.crashes;
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(crashes) => crashed += crashes,
             Err(panic) => {
-                eprintln!("failed with a crash at point {edge} of {all}; SIM_EDGE={edge} replays it");
+                eprintln!("failed with a crash at point {point} of {all}; SIM_EDGE={point} replays it");
                 std::panic::resume_unwind(panic);
             }
         }
@@ -118,20 +127,20 @@ fn a_crash_at_any_edge_loses_nothing() {
 }
 
 /// Fault mixes: the probability per step, and the action.
-const RESHAPE: (f64, fn(&mut World)) = (0.1, World::reshape);
-const FILL: (f64, fn(&mut World)) = (0.1, World::fill);
-const WRECK: (f64, fn(&mut World)) = (0.03, World::wreck);
+const REGION_CHANGES: (f64, fn(&mut World)) = (0.1, World::random_region_change);
+const INGESTS: (f64, fn(&mut World)) = (0.1, World::random_ingest_step);
+const CRASHES: (f64, fn(&mut World)) = (0.03, World::random_truncate_or_crash);
 
 /// Runs many clients under one fault mix, then runs the checks.
-fn crowd(seed: u64, bug: Option<Bug>, (often, disturb): (f64, fn(&mut World))) -> Report {
+fn run_under_load(seed: u64, bug: Option<Bug>, (probability, inject): (f64, fn(&mut World))) -> Report {
     let mut world = World::new(seed, STORES, bug);
-    world.until("the first region has a leader", |w| w.leader(b"").is_some());
+    world.run_until("the first region has a leader", |w| w.leader(b"").is_some());
     world.clients = 12;
-    let end = world.now + SPAN_MS / 2 * MS;
+    let end = world.now + FAULT_DURATION_MS / 2 * MS;
     while world.now < end {
-        world.turn();
-        if world.rng.random_bool(often) {
-            disturb(&mut world);
+        world.step();
+        if world.rng.random_bool(probability) {
+            inject(&mut world);
         }
     }
     world.finish_and_check();
@@ -141,41 +150,41 @@ fn crowd(seed: u64, bug: Option<Bug>, (often, disturb): (f64, fn(&mut World))) -
 #[test]
 fn regions_change_under_load() {
     for seed in seeds("1-6,13,55,110,154") {
-        let ops = replayable(seed, || crowd(seed, None, RESHAPE)).ops;
+        let ops = replayable(seed, || run_under_load(seed, None, REGION_CHANGES)).ops;
         assert!(ops > 100, "seed {seed}: only {ops} operations");
     }
 }
 
 #[test]
-fn peers_that_lack_table_files_catch_up() {
+fn peers_missing_sst_files_catch_up() {
     for seed in seeds("1-6,181,227,818") {
-        replayable(seed, || crowd(seed, None, FILL));
+        replayable(seed, || run_under_load(seed, None, INGESTS));
     }
 }
 
 /// Returns whether one of about twenty seeds detects the bug and passes without it.
-fn is_found(bug: Bug, disturb: (f64, fn(&mut World))) -> bool {
+fn is_detected(bug: Bug, fault_mix: (f64, fn(&mut World))) -> bool {
     (2..=20).any(|seed| {
-        let found = catch_unwind(AssertUnwindSafe(|| crowd(seed, Some(bug), disturb))).is_err();
+        let found = catch_unwind(AssertUnwindSafe(|| run_under_load(seed, Some(bug), fault_mix))).is_err();
         if found {
             println!("{bug:?} is found with seed {seed}");
-            replayable(seed, || crowd(seed, None, disturb));
+            replayable(seed, || run_under_load(seed, None, fault_mix));
         }
         found
     })
 }
 
 #[test]
-fn what_is_acknowledged_too_early_is_noticed() {
-    assert!(is_found(Bug::AnswerBeforeSync, WRECK));
+fn detects_acknowledgement_before_sync() {
+    assert!(is_detected(Bug::AnswerBeforeSync, CRASHES));
 }
 
 #[test]
-fn entries_of_old_epochs_are_noticed() {
-    assert!(is_found(Bug::ForgetEpoch, RESHAPE));
+fn detects_applying_stale_epochs() {
+    assert!(is_detected(Bug::ForgetEpoch, REGION_CHANGES));
 }
 
 #[test]
-fn a_merge_that_waits_for_ever_is_noticed() {
-    assert!(is_found(Bug::MergeUnapplied, FILL));
+fn detects_stuck_merge() {
+    assert!(is_detected(Bug::MergeUnapplied, INGESTS));
 }

@@ -17,36 +17,36 @@ use rutile_linear::Op;
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb;
 
-use super::clients::{Outcome, Pending, REGISTERS, REGISTERS_MAX, Task};
-use super::disk::{Blocks, temporary_dir};
-use super::net::{Net, Outbox, Sender, ends};
+use super::clients::{OpOutcome, PendingOp, REGISTERS, REGISTERS_MAX, SimFuture};
+use super::disk::{BlockCacheEvictor, temporary_dir};
+use super::net::{SimNetwork, SimOutbox, SimTransport, endpoints};
 use super::pd::SimPd;
-use crate::config::{ByteSize, Config, Span};
+use crate::config::{ByteSize, Config, ReadableDuration};
 use crate::engine::lossy_fs::LossyFs;
 use crate::engine::{Engine, RaftLog};
-use crate::raftstore::clock::Clock;
+use crate::raftstore::clock::MonotonicClock;
 use crate::raftstore::context::RaftRouter;
 use crate::raftstore::messages::PdEvent;
 use crate::raftstore::sim_hooks;
 use crate::raftstore::sim_hooks::{Bug, Crash};
-use crate::raftstore::store::Machines;
+use crate::raftstore::store::StoreComponents;
 use crate::raftstore::store::bootstrap;
 use crate::raftstore::{RaftKv, RaftStore, RegionEvent, RegionObserver, StoreOptions, worker};
 
 pub(super) const MS: u64 = 1_000_000;
 
 /// A running store.
-pub(super) struct Live {
+pub(super) struct RunningStore {
     pub(super) store: Arc<RaftStore>,
     pub(super) engine: Engine,
     pub(super) log: RaftLog,
-    machines: Machines,
+    components: StoreComponents,
     pub(super) router: RaftRouter,
     fs: LossyFs,
 }
 
 /// A simulated store, running or stopped.
-pub(super) struct Node {
+pub(super) struct SimNode {
     pub(super) id: StoreId,
     dir: tempfile::TempDir,
     clock: Arc<AtomicU64>,
@@ -56,26 +56,27 @@ pub(super) struct Node {
     pub(super) paused_until: u64,
     /// Time at which a crashed store restarts.
     pub(super) restart_at: u64,
-    pub(super) live: Option<Live>,
+    pub(super) live: Option<RunningStore>,
 }
 
 /// The leader observed for each region and term, and any violations of election safety.
 #[derive(Clone, Default)]
 struct Leaders(Arc<Mutex<(BTreeMap<(RegionId, u64), StoreId>, Vec<String>)>>);
 
-struct Watch {
+struct LeaderObserver {
     store_id: StoreId,
     leaders: Leaders,
 }
 
-impl RegionObserver for Watch {
+impl RegionObserver for LeaderObserver {
     fn on_region_event(&self, event: &RegionEvent) {
         if let RegionEvent::BecameLeader { region, term } = event {
-            let (known, wrong) = &mut *self.leaders.0.lock();
-            let first = *known.entry((region.id(), *term)).or_insert(self.store_id);
+            let (leaders, violations) = &mut *self.leaders.0.lock();
+            let first = *leaders.entry((region.id(), *term)).or_insert(self.store_id);
             if first != self.store_id {
                 let id = region.id();
-                wrong.push(format!("stores {first} and {} lead region {id} in term {term}", self.store_id));
+                violations
+                    .push(format!("stores {first} and {} lead region {id} in term {term}", self.store_id));
             }
         }
     }
@@ -88,15 +89,15 @@ pub(super) struct World {
     pub(super) now: u64,
     /// Logical clock that orders client events.
     pub(super) stamp: u64,
-    pub(super) nodes: Vec<Node>,
-    pub(super) net: Net,
-    outbox: Outbox,
-    pub(super) blocks: Blocks,
+    pub(super) nodes: Vec<SimNode>,
+    pub(super) net: SimNetwork,
+    outbox: SimOutbox,
+    pub(super) block_cache: BlockCacheEvictor,
     pub(super) pd: SimPd,
     config: Config,
     leaders: Leaders,
-    pub(super) pending: Vec<Pending>,
-    pub(super) admin: Vec<(usize, String, Task<()>)>,
+    pub(super) pending: Vec<PendingOp>,
+    pub(super) admin: Vec<(usize, String, SimFuture<()>)>,
     pub(super) histories: BTreeMap<usize, Vec<Op>>,
     pub(super) registers: Vec<usize>,
     pub(super) unused_registers: Vec<usize>,
@@ -140,9 +141,9 @@ impl World {
         config.engine.background_jobs = 1;
         config.raft_log.file_size = ByteSize(64 << 10);
         config.raft_log.purge_threshold = ByteSize(128 << 10);
-        config.raft.tick = Span::ms(10);
+        config.raft.tick = ReadableDuration::ms(10);
         config.raft.hibernate_ticks = if rng.random_bool(0.6) { 8 } else { 0 };
-        config.raft.leaderless_max = Span::ms(500);
+        config.raft.leaderless_max = ReadableDuration::ms(500);
         config.raft.store_threads = rng.random_range(1..3);
         config.raft.apply_threads = rng.random_range(1..3);
         let mut unused: Vec<usize> = (0..REGISTERS_MAX).collect();
@@ -153,9 +154,9 @@ impl World {
             now: 0,
             stamp: 0,
             nodes: Vec::new(),
-            net: Net::default(),
-            outbox: Outbox::default(),
-            blocks: Blocks::new(&config.raft_log),
+            net: SimNetwork::default(),
+            outbox: SimOutbox::default(),
+            block_cache: BlockCacheEvictor::new(&config.raft_log),
             pd: SimPd::default(),
             config,
             leaders: Leaders::default(),
@@ -190,7 +191,7 @@ impl World {
             let engine = Engine::open(&dir.path().join("db"), &self.config.engine).expect("an engine");
             bootstrap::write_first_region(&engine, region).expect("a first region");
         }
-        self.nodes.push(Node {
+        self.nodes.push(SimNode {
             id,
             dir,
             clock: Arc::new(AtomicU64::new(self.rng.random_range(0..1_000_000 * MS))),
@@ -203,11 +204,11 @@ impl World {
     }
 
     /// Records an event in the trace.
-    pub(super) fn note(&mut self, what: &str, numbers: &[u64]) {
-        self.trace.write(what.as_bytes());
+    pub(super) fn record(&mut self, event: &str, numbers: &[u64]) {
+        self.trace.write(event.as_bytes());
         numbers.iter().for_each(|n| self.trace.write_u64(*n));
         if self.verbose {
-            eprintln!("{:>9.3} ms {what} {numbers:?}", self.now as f64 / MS as f64);
+            eprintln!("{:>9.3} ms {event} {numbers:?}", self.now as f64 / MS as f64);
         }
     }
 
@@ -220,7 +221,7 @@ impl World {
     pub(super) fn start(&mut self, i: usize) {
         let node = &self.nodes[i];
         let (dir, id) = (node.dir.path().to_owned(), node.id);
-        self.be_another();
+        self.switch_store();
         let fs = LossyFs::default();
         let log = RaftLog::open_on(&dir.join("raft"), &self.config.raft_log, fs.clone());
         let log = log.unwrap_or_else(|e| panic!("the logs of store {id} do not open: {e}"));
@@ -232,57 +233,57 @@ impl World {
             engine: engine.clone(),
             raft_log: log.clone(),
             pd: Arc::new(self.pd.clone()),
-            transport: Arc::new(Sender(Arc::clone(&self.outbox))),
+            transport: Arc::new(SimTransport(Arc::clone(&self.outbox))),
             start_time_s: 0,
         };
-        let clock = Clock::manual(Arc::clone(&node.clock));
+        let clock = MonotonicClock::manual(Arc::clone(&node.clock));
         let seed = self.rng.random();
-        self.note("start", &[id.get()]);
+        self.record("start", &[id.get()]);
         let assembled = catch_unwind(AssertUnwindSafe(|| RaftStore::assemble(options, clock, seed)));
         match assembled {
-            Ok(Ok((store, machines))) => {
-                store.observe(Arc::new(Watch { store_id: id, leaders: self.leaders.clone() }));
+            Ok(Ok((store, components))) => {
+                store.observe(Arc::new(LeaderObserver { store_id: id, leaders: self.leaders.clone() }));
                 let router = store.router();
                 let store = Arc::new(store);
-                self.nodes[i].live = Some(Live { store, engine, log, machines, router, fs });
+                self.nodes[i].live = Some(RunningStore { store, engine, log, components, router, fs });
             }
             Ok(Err(error)) => panic!("store {id} does not start: {error}"),
             Err(panic) if panic.is::<Crash>() => {
-                self.switch_off(&fs);
-                let image = engine.image().expect("files can be copied");
+                self.power_off(&fs);
+                let image = engine.crash_image().expect("files can be copied");
                 drop((engine, log));
                 image.restore().expect("files can be moved");
                 self.nodes[i].restart_at = self.now + 50 * MS;
-                self.note("crash at start", &[id.get()]);
+                self.record("crash at start", &[id.get()]);
             }
             Err(panic) => resume_unwind(panic),
         }
     }
 
     /// Crashes a store as a power failure would, and restarts it after `downtime`.
-    pub(super) fn crash(&mut self, i: usize, away: u64) {
+    pub(super) fn crash(&mut self, i: usize, downtime: u64) {
         let Some(live) = self.nodes[i].live.take() else { return };
         let id = self.nodes[i].id;
-        self.note("crash", &[id.get()]);
+        self.record("crash", &[id.get()]);
         self.crashes += 1;
-        self.switch_off(&live.fs);
-        let image = live.engine.image().expect("files can be copied");
+        self.power_off(&live.fs);
+        let image = live.engine.crash_image().expect("files can be copied");
         let weak = live.engine.downgrade();
-        let gone: Vec<Pending> = {
-            let (gone, kept) = self.pending.drain(..).partition(|p| p.node == i);
-            self.pending = kept;
-            gone
+        let aborted: Vec<PendingOp> = {
+            let (dropped, remaining) = self.pending.drain(..).partition(|p| p.node == i);
+            self.pending = remaining;
+            dropped
         };
-        for pending in gone {
-            self.finish(pending.register, pending.write, pending.start, &Outcome::Unknown);
+        for pending in aborted {
+            self.finish(pending.register, pending.write, pending.start, &OpOutcome::Unknown);
         }
         self.admin.retain(|(node, ..)| *node != i);
-        self.outbox.lock().retain(|(m, _)| ends(m).0 != id);
-        self.net.forget_snapshots_of(id);
+        self.outbox.lock().retain(|(m, _)| endpoints(m).0 != id);
+        self.net.drop_snapshots_from(id);
         drop(live);
         assert!(weak.upgrade().is_none(), "the engine of store {id} is still referenced");
         image.restore().expect("files can be moved");
-        self.nodes[i].restart_at = self.now + away;
+        self.nodes[i].restart_at = self.now + downtime;
         for j in 0..self.nodes.len() {
             if self.rng.random_bool(0.8)
                 && let Some(live) = &self.nodes[j].live
@@ -306,24 +307,29 @@ impl World {
 
     /// Returns the node that leads a key's region at the newest epoch and term, and its view of the region.
     pub(super) fn leader(&self, key: &[u8]) -> Option<(usize, Arc<metapb::Region>)> {
-        let leads = |i: usize| {
+        let leadership = |i: usize| {
             let store = self.store(i)?;
             let region = store.region_of_key(key)?;
-            let (_, published) = store.ctx.registry.check(&store.context_of(&region)).ok()?;
-            let version = published.region.region_epoch.unwrap_or_default().version;
-            Some(((version, published.term), i, Arc::clone(&published.region)))
+            let (_, delegate) = store.ctx.registry.check(&store.context_of(&region)).ok()?;
+            let version = delegate.region.region_epoch.unwrap_or_default().version;
+            Some(((version, delegate.term), i, Arc::clone(&delegate.region)))
         };
-        let newest = self.running().into_iter().filter_map(leads).max_by_key(|(newest, ..)| *newest);
+        let newest = self.running().into_iter().filter_map(leadership).max_by_key(|(newest, ..)| *newest);
         newest.map(|(_, i, region)| (i, region))
     }
 
     /// Starts an asynchronous admin operation on a store.
-    pub(super) fn ask(&mut self, i: usize, what: String, task: impl Future<Output = ()> + Send + 'static) {
-        self.admin.push((i, what, Box::pin(task)));
+    pub(super) fn spawn_admin(
+        &mut self,
+        i: usize,
+        description: String,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.admin.push((i, description, Box::pin(task)));
     }
 
     /// Advances time slightly and lets some components of some stores do part of their work.
-    pub(super) fn turn(&mut self) {
+    pub(super) fn step(&mut self) {
         let step = self.rng.random_range(300_000..1_700_000);
         self.now += step;
         for node in &self.nodes {
@@ -339,25 +345,25 @@ impl World {
         order.shuffle(&mut self.rng);
         for i in order {
             if self.nodes[i].paused_until <= self.now {
-                self.pump_store(i);
+                self.step_store(i);
             }
         }
-        self.placement_driver();
+        self.step_pd();
         self.collect();
         self.poll_all();
         while self.pending.len() < self.clients && self.rng.random_bool(0.5) {
-            self.operate();
+            self.start_operation();
         }
-        if let Some(wrong) = self.leaders.0.lock().1.pop() {
-            panic!("{wrong}");
+        if let Some(violation) = self.leaders.0.lock().1.pop() {
+            panic!("{violation}");
         }
     }
 
     /// Steps a store's components in random order, each with a random number of messages.
-    fn pump_store(&mut self, i: usize) {
-        self.be_another();
+    fn step_store(&mut self, i: usize) {
+        self.switch_store();
         let Some(live) = &self.nodes[i].live else { return };
-        let (loops, appliers) = (live.machines.loops.len(), live.machines.appliers.len());
+        let (loops, appliers) = (live.components.loops.len(), live.components.appliers.len());
         let mut parts: Vec<usize> = (0..=loops + appliers).collect();
         parts.shuffle(&mut self.rng);
         for part in parts {
@@ -366,33 +372,33 @@ impl World {
             }
             let limit = *[1, 3, 4096].get(self.rng.random_range(0..3)).expect("three");
             let Some(live) = &mut self.nodes[i].live else { return };
-            let machines = &mut live.machines;
+            let components = &mut live.components;
             let has_work = match part {
-                0 => machines.region_worker.has_work(),
-                p if p <= loops => machines.loops[p - 1].has_work(),
-                p => machines.appliers[p - loops - 1].has_work(),
+                0 => components.region_worker.has_work(),
+                p if p <= loops => components.loops[p - 1].has_work(),
+                p => components.appliers[p - loops - 1].has_work(),
             };
             if !has_work {
                 continue;
             }
             let result = catch_unwind(AssertUnwindSafe(|| match part {
-                0 => machines.region_worker.pump(),
+                0 => components.region_worker.run_once(),
                 p if p <= loops => {
-                    let machine = &mut machines.loops[p - 1];
-                    machine.take(limit) && machine.round().is_ok()
+                    let store_loop = &mut components.loops[p - 1];
+                    store_loop.poll_messages(limit) && store_loop.round().is_ok()
                 }
-                p => machines.appliers[p - loops - 1].pump(None, limit),
+                p => components.appliers[p - loops - 1].run_once(None, limit),
             }));
             let id = self.nodes[i].id;
-            self.note("step", &[id.get(), part as u64, limit as u64]);
+            self.record("step", &[id.get(), part as u64, limit as u64]);
             match result {
-                Ok(goes_on) => {
+                Ok(is_running) => {
                     let failure = self.nodes[i].live.as_ref().and_then(|l| l.engine.failure());
-                    assert!(goes_on && failure.is_none(), "store {id} fails: {failure:?}");
+                    assert!(is_running && failure.is_none(), "store {id} fails: {failure:?}");
                 }
                 Err(panic) if panic.is::<Crash>() => {
-                    let away = self.rng.random_range(MS..500 * MS);
-                    return self.crash(i, away);
+                    let downtime = self.rng.random_range(MS..500 * MS);
+                    return self.crash(i, downtime);
                 }
                 Err(panic) => resume_unwind(panic),
             }
@@ -403,18 +409,23 @@ impl World {
     fn collect(&mut self) {
         let sent = std::mem::take(&mut *self.outbox.lock());
         for (message, snapshot) in sent {
-            let ends = ends(&message);
+            let stores = endpoints(&message);
             let (is_snapshot, region_id) = (snapshot.is_some(), message.region_id());
             if self.verbose {
                 eprintln!("                {}", describe(&message));
             }
-            self.note(
+            self.record(
                 "send",
-                &[ends.0.get(), ends.1.get(), region_id.get(), u64::from(crc32fast::hash(&message.message))],
+                &[
+                    stores.0.get(),
+                    stores.1.get(),
+                    region_id.get(),
+                    u64::from(crc32fast::hash(&message.message)),
+                ],
             );
-            let lost = self.net.take(&mut self.rng, self.now, message, snapshot);
+            let lost = self.net.send(&mut self.rng, self.now, message, snapshot);
             let to = lost.and_then(|m| m.to_peer);
-            if let (Some(to), Some(live)) = (to, &self.nodes[self.index_of(ends.0)].live) {
+            if let (Some(to), Some(live)) = (to, &self.nodes[self.index_of(stores.0)].live) {
                 if is_snapshot {
                     live.router.snapshot_sent(region_id, to.id(), false);
                 } else if self.rng.random_bool(0.3) {
@@ -425,58 +436,62 @@ impl World {
     }
 
     fn deliver(&mut self) {
-        for parcel in self.net.due(self.now) {
-            let (from, to) = ends(&parcel.message);
-            if self.net.is_cut(from, to) && parcel.snapshot.is_none() {
+        for packet in self.net.due(self.now) {
+            let (from, to) = endpoints(&packet.message);
+            if self.net.is_blocked(from, to) && packet.snapshot.is_none() {
                 continue;
             }
-            let region_id = parcel.message.region_id();
+            let region_id = packet.message.region_id();
             if self.verbose {
-                eprintln!("                {}", describe(&parcel.message));
+                eprintln!("                {}", describe(&packet.message));
             }
             let target = &self.nodes[self.index_of(to)].live;
-            let mut arrived = false;
-            match (target, parcel.snapshot) {
-                (Some(target), None) => target.router.step(parcel.message),
+            let mut delivered = false;
+            match (target, packet.snapshot) {
+                (Some(target), None) => target.router.step(packet.message),
                 (target, Some(source)) => {
-                    let peer_id = parcel.message.to_peer.map_or(PeerId::UNSET, |p| p.id());
-                    if let Some(target) = target.as_ref().filter(|_| !self.net.is_cut(from, to)) {
+                    let peer_id = packet.message.to_peer.map_or(PeerId::UNSET, |p| p.id());
+                    if let Some(target) = target.as_ref().filter(|_| !self.net.is_blocked(from, to)) {
                         // Sometimes the connection breaks before the last chunk.
                         let chunks = source.chunks().map(|chunk| chunk.expect("the engine can be read"));
                         let all: Vec<Bytes> = chunks.collect();
                         let count = if self.rng.random_bool(0.1) { all.len() - 1 } else { all.len() };
                         let received =
-                            target.router.receive_snapshot(parcel.message, all.into_iter().take(count));
-                        arrived = received.is_ok();
-                        self.snapshots += u64::from(arrived);
+                            target.router.receive_snapshot(packet.message, all.into_iter().take(count));
+                        delivered = received.is_ok();
+                        self.snapshots += u64::from(delivered);
                     } else {
                         drop(source);
                     }
                     if let Some(sender) = &self.nodes[self.index_of(from)].live {
-                        sender.router.snapshot_sent(region_id, peer_id, arrived);
+                        sender.router.snapshot_sent(region_id, peer_id, delivered);
                     }
                 }
                 (None, None) => {}
             }
-            self.note("arrive", &[from.get(), to.get(), region_id.get(), parcel.number]);
+            self.record("arrive", &[from.get(), to.get(), region_id.get(), packet.sequence]);
         }
     }
 
     /// Simulates PD: records region heartbeats and sends tombstones to removed peers.
-    fn placement_driver(&mut self) {
+    fn step_pd(&mut self) {
         for node in &mut self.nodes {
             let Some(live) = &mut node.live else { continue };
-            while live.machines.size_checks.try_recv().is_ok() {}
-            while let Ok(event) = live.machines.pd_events.try_recv() {
+            while live.components.size_checks.try_recv().is_ok() {}
+            while let Ok(event) = live.components.pd_events.try_recv() {
                 match event {
                     PdEvent::Heartbeat { region_id } => {
-                        let known = live.store.ctx.registry.get(region_id).map(|h| h.published());
-                        known.filter(|p| p.is_leader).into_iter().for_each(|p| self.pd.heard(&p.region));
+                        let delegate = live.store.ctx.registry.get(region_id).map(|h| h.delegate());
+                        delegate
+                            .filter(|p| p.is_leader)
+                            .into_iter()
+                            .for_each(|p| self.pd.on_heartbeat(&p.region));
                     }
-                    PdEvent::IsMember { region_id, peer } => {
+                    PdEvent::ValidatePeer { region_id, peer } => {
                         let region = self.pd.region(region_id);
-                        let gone = region.and_then(|region| worker::pd::gone(&region, peer));
-                        gone.into_iter().for_each(|gone| live.router.step(gone));
+                        let tombstone =
+                            region.and_then(|region| worker::pd::tombstone_message(&region, peer));
+                        tombstone.into_iter().for_each(|tombstone| live.router.step(tombstone));
                     }
                     PdEvent::Split { .. } => {}
                 }
@@ -485,29 +500,29 @@ impl World {
     }
 
     /// Clears thread-local state before this thread acts as another store.
-    pub(super) fn be_another(&self) {
-        self.blocks.forget();
+    pub(super) fn switch_store(&self) {
+        self.block_cache.evict();
     }
 
     /// Runs the simulation until a condition holds.
-    pub(super) fn until(&mut self, what: &str, mut holds: impl FnMut(&World) -> bool) {
+    pub(super) fn run_until(&mut self, description: &str, mut condition: impl FnMut(&World) -> bool) {
         let deadline = self.now + 60_000 * MS;
-        while !holds(self) {
-            assert!(self.now < deadline, "timed out waiting until {what}");
-            self.turn();
+        while !condition(self) {
+            assert!(self.now < deadline, "timed out waiting until {description}");
+            self.step();
         }
     }
 
     /// Runs the simulation for `ms` simulated milliseconds.
-    pub(super) fn pass(&mut self, ms: u64) {
+    pub(super) fn run_for(&mut self, ms: u64) {
         let end = self.now + ms * MS;
         while self.now < end {
-            self.turn();
+            self.step();
         }
     }
 
     /// Moves a store's clock forward.
-    pub(super) fn jump(&self, i: usize, by: u64) {
+    pub(super) fn advance_clock(&self, i: usize, by: u64) {
         self.nodes[i].clock.fetch_add(by, Ordering::Relaxed);
     }
 }
@@ -517,7 +532,7 @@ impl Drop for World {
         // Futures and snapshots hold engines, so drop them before the directories.
         self.pending.clear();
         self.admin.clear();
-        self.net.parcels.clear();
+        self.net.packets.clear();
         self.outbox.lock().clear();
         for node in &mut self.nodes {
             drop(node.live.take());

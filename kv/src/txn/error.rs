@@ -12,7 +12,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 /// Details of a write conflict: a version newer than the transaction may overwrite.
 #[derive(Debug, Clone)]
-pub struct Conflict {
+pub struct WriteConflictInfo {
     /// Start timestamp of the failing transaction.
     pub start_ts: Timestamp,
     pub conflict_start_ts: Timestamp,
@@ -34,7 +34,7 @@ pub enum Error {
     Mvcc(#[from] mvcc::Error),
     /// A newer version exists. The client should retry with a newer timestamp.
     #[error("write conflict with commit_ts {}", .0.conflict_commit_ts)]
-    WriteConflict(Box<Conflict>),
+    WriteConflict(Box<WriteConflictInfo>),
     /// An insert found that the key already exists.
     #[error("key already exists")]
     AlreadyExists { key: Bytes },

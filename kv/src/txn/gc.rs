@@ -2,7 +2,7 @@
 //!
 //! The SQL server that leads GC resolves the locks of old transactions and advances the safe point. Every
 //! store polls the safe point, rejects reads and new locks below it, and lets compaction drop what it can
-//! (`GarbageFilter`). A leader sweeps a region for the remaining garbage once enough has been written to it.
+//! (`GcFilter`). A leader sweeps a region for the remaining garbage once enough has been written to it.
 //! Removal is an ordinary command (latches, a fresh snapshot, one replicated write), so it is ordered with
 //! other commands on the same keys and all replicas remove the same records.
 //!
@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use super::actions::gc::collect_garbage;
 use super::error::{Error, Result};
 use super::scheduler::Scheduler;
-use crate::engine::{Cf, GarbageFilter, GarbageRule, IterOptions, Record};
+use crate::engine::{Cf, GcFilter, GcRule, IterOptions, WriteRecordKind};
 use crate::mvcc::key::{Key, split_ts};
 use crate::mvcc::write::{WriteRef, WriteType};
 use crate::pd_client::PdClient;
@@ -35,29 +35,29 @@ const KEYS_MAX: usize = 64;
 /// Maximum number of modifications per GC command.
 const MODIFIES_MAX: usize = 2048;
 /// Number of polls for which a safe point must be known before it is acted on.
-const LOOKS: usize = 2;
+const SAFE_POINT_DELAY_POLLS: usize = 2;
 /// A region is swept when at least one in this many records may be garbage, which bounds the records scanned
 /// per write.
-const GARBAGE_PART: u64 = 16;
+const RECORDS_PER_GARBAGE_MAX: u64 = 16;
 /// Regions with at most this many records are swept for any amount of garbage.
-const RECORDS_FEW: u64 = 100_000;
+const SMALL_REGION_RECORDS: u64 = 100_000;
 /// A region with any garbage is swept at least this often.
-const SWEEP_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
+const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// With this many writes between two sweeps, compaction runs often enough to be relied on.
-const WRITTEN_MANY: u64 = 500_000;
+const WRITE_HEAVY_RECORDS: u64 = 500_000;
 
 /// Returns the compaction filter rule for a safe point.
 #[must_use]
-pub fn garbage_rule(safe_point: Timestamp) -> GarbageRule {
+pub fn garbage_rule(safe_point: Timestamp) -> GcRule {
     let record = |bytes: &[u8]| {
         let write = WriteRef::parse(bytes).ok()?;
         Some(match write.write_type {
-            WriteType::Put if write.short_value.is_none() => Record::LongVersion,
-            WriteType::Put | WriteType::Delete => Record::Version,
-            WriteType::Lock | WriteType::Rollback => Record::Mark,
+            WriteType::Put if write.short_value.is_none() => WriteRecordKind::LongVersion,
+            WriteType::Put | WriteType::Delete => WriteRecordKind::Version,
+            WriteType::Lock | WriteType::Rollback => WriteRecordKind::LockOrRollback,
         })
     };
-    GarbageRule { safe_point, record }
+    GcRule { safe_point, classify: record }
 }
 
 /// The parameters and statistics of one GC scan of a region.
@@ -65,15 +65,15 @@ pub fn garbage_rule(safe_point: Timestamp) -> GarbageRule {
 pub(crate) struct Sweep {
     pub safe_point: Timestamp,
     /// Garbage that compaction can drop is left to it.
-    pub trusts_compactions: bool,
+    pub rely_on_compaction: bool,
     /// Number of records scanned.
     pub records: u64,
     /// Number of scanned records that remain but are, or may produce, garbage.
-    pub left: u64,
+    pub pending_garbage: u64,
 }
 
 /// A region's last sweep, with its epoch version and write count at that time.
-struct Swept {
+struct LastSweep {
     sweep: Sweep,
     at: Instant,
     version: u64,
@@ -83,12 +83,12 @@ struct Swept {
 impl Sweep {
     /// Returns whether another sweep is worthwhile, given the records written and the time elapsed since this
     /// one.
-    pub(crate) fn is_outdated(&self, written: u64, after: Duration) -> bool {
-        let garbage = self.left + written;
+    pub(crate) fn is_outdated(&self, written: u64, elapsed: Duration) -> bool {
+        let garbage = self.pending_garbage + written;
         garbage > 0
-            && (garbage * GARBAGE_PART >= self.records
-                || self.records <= RECORDS_FEW
-                || after >= SWEEP_PAUSE_MAX)
+            && (garbage * RECORDS_PER_GARBAGE_MAX >= self.records
+                || self.records <= SMALL_REGION_RECORDS
+                || elapsed >= SWEEP_INTERVAL_MAX)
     }
 }
 
@@ -99,9 +99,9 @@ pub struct GcWorker {
     pd: Arc<dyn PdClient>,
     interval: Duration,
     /// The safe points from the latest polls, oldest first.
-    seen: VecDeque<Timestamp>,
+    recent_safe_points: VecDeque<Timestamp>,
     /// The last sweep of each locally led region.
-    done: HashMap<RegionId, Swept>,
+    last_sweeps: HashMap<RegionId, LastSweep>,
 }
 
 impl GcWorker {
@@ -113,7 +113,14 @@ impl GcWorker {
         pd: Arc<dyn PdClient>,
         interval: Duration,
     ) -> Self {
-        GcWorker { scheduler, raft, pd, interval, seen: VecDeque::new(), done: HashMap::new() }
+        GcWorker {
+            scheduler,
+            raft,
+            pd,
+            interval,
+            recent_safe_points: VecDeque::new(),
+            last_sweeps: HashMap::new(),
+        }
     }
 
     /// Runs until it is stopped.
@@ -125,13 +132,13 @@ impl GcWorker {
             }
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
-                () = self.look() => {}
+                () = self.run_once() => {}
             }
         }
     }
 
     /// Polls the safe point once and sweeps the regions that need it.
-    pub async fn look(&mut self) {
+    pub async fn run_once(&mut self) {
         match self.pd.gc_safe_point().await {
             Ok(safe_point) => self.scheduler.raise_safe_point(safe_point),
             Err(error) => {
@@ -139,31 +146,35 @@ impl GcWorker {
                 return;
             }
         }
-        self.seen.push_back(self.scheduler.safe_point());
-        if self.seen.len() <= LOOKS {
+        self.recent_safe_points.push_back(self.scheduler.safe_point());
+        if self.recent_safe_points.len() <= SAFE_POINT_DELAY_POLLS {
             return;
         }
-        let Some(safe_point) = self.seen.pop_front().filter(|ts| !ts.is_zero()) else { return };
-        self.raft.engine().set_garbage_rule(garbage_rule(safe_point));
+        let Some(safe_point) = self.recent_safe_points.pop_front().filter(|ts| !ts.is_zero()) else { return };
+        self.raft.engine().set_gc_rule(garbage_rule(safe_point));
         let mut led: Vec<Arc<metapb::Region>> =
             self.scheduler.raft().regions().into_iter().filter(|r| r.1).map(|r| r.0).collect();
-        self.done.retain(|id, _| led.iter().any(|region| region.id() == *id));
+        self.last_sweeps.retain(|id, _| led.iter().any(|region| region.id() == *id));
         led.retain(|region| {
-            self.done.get(&region.id()).is_none_or(|done| done.sweep.safe_point < safe_point)
+            self.last_sweeps.get(&region.id()).is_none_or(|done| done.sweep.safe_point < safe_point)
         });
         for region in led {
             let (version, written) =
                 (region.region_epoch.unwrap_or_default().version, self.raft.written_keys(region.id()));
-            let last =
-                self.done.get(&region.id()).filter(|last| last.version == version && last.written <= written);
+            let last = self
+                .last_sweeps
+                .get(&region.id())
+                .filter(|last| last.version == version && last.written <= written);
             let since = written - last.map_or(0, |last| last.written);
             if last.is_some_and(|last| !last.sweep.is_outdated(since, last.at.elapsed())) {
                 continue;
             }
-            let sweep = Sweep { safe_point, trusts_compactions: since >= WRITTEN_MANY, ..Sweep::default() };
+            let sweep =
+                Sweep { safe_point, rely_on_compaction: since >= WRITE_HEAVY_RECORDS, ..Sweep::default() };
             match collect_region(&self.scheduler, &region, sweep).await {
                 Ok(sweep) => {
-                    self.done.insert(region.id(), Swept { sweep, at: Instant::now(), version, written });
+                    self.last_sweeps
+                        .insert(region.id(), LastSweep { sweep, at: Instant::now(), version, written });
                 }
                 // The region moved or changed; the next poll picks up its new state.
                 Err(error) => tracing::debug!(%error, region_id = %region.id(), "GC of the region postponed"),
@@ -206,7 +217,7 @@ pub(crate) fn find_garbage(
     let mut keys: Vec<Key> = Vec::new();
     let mut current = Vec::new();
     let mut covered = false;
-    let mut compaction = GarbageFilter::new(garbage_rule(sweep.safe_point));
+    let mut compaction = GcFilter::new(garbage_rule(sweep.safe_point));
     let mut valid = cursor.seek_to_first().map_err(crate::mvcc::Error::from)?;
     while valid {
         let (encoded, commit_ts) = split_ts(cursor.key()).map_err(crate::mvcc::Error::from)?;
@@ -219,9 +230,9 @@ pub(crate) fn find_garbage(
         }
         sweep.records += 1;
         if commit_ts > sweep.safe_point
-            || (sweep.trusts_compactions && compaction.drops(cursor.key(), cursor.value()))
+            || (sweep.rely_on_compaction && compaction.should_drop(cursor.key(), cursor.value()))
         {
-            sweep.left += 1;
+            sweep.pending_garbage += 1;
         } else {
             let write = WriteRef::parse(cursor.value()).map_err(crate::mvcc::Error::from)?;
             let garbage = covered || write.write_type != WriteType::Put;
@@ -249,11 +260,11 @@ impl Scheduler {
     ) -> Result<bool> {
         assert!(safe_point <= self.safe_point(), "reads at {safe_point} are still served");
         self.run(ctx, keys, |txn, reader| {
-            let mut left = false;
+            let mut has_more = false;
             for key in keys {
-                left |= collect_garbage(txn, reader, key, safe_point, MODIFIES_MAX)?;
+                has_more |= collect_garbage(txn, reader, key, safe_point, MODIFIES_MAX)?;
             }
-            Ok(left)
+            Ok(has_more)
         })
         .await
     }

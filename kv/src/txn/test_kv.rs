@@ -19,8 +19,8 @@ use crate::mvcc::version_cache::VersionCache;
 use crate::pd_client;
 use crate::raftstore::keys::apply_state;
 use crate::raftstore::{
-    Changed, Flow, LockWatch, Modify, PeerState, RaftKv, RecordWatch, RegionObserver, RegionResult,
-    RegionSnapshot, WriteCallback, WriteData,
+    FlowCounter, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionChanges, RegionObserver,
+    RegionResult, RegionSnapshot, WriteCallback, WriteData,
 };
 
 /// One region without replication.
@@ -29,17 +29,17 @@ pub struct TestKv {
     region: Mutex<Arc<metapb::Region>>,
     term: AtomicU64,
     writes: AtomicU64,
-    changed: Arc<Changed>,
+    changes: Arc<RegionChanges>,
     /// Injected fault: changes are not reported to the dirty-key trackers.
-    pub unnoted: AtomicBool,
-    watch: Mutex<Option<Arc<dyn LockWatch>>>,
-    records: Mutex<Option<Arc<dyn RecordWatch>>>,
+    pub skip_change_tracking: AtomicBool,
+    lock_observer: Mutex<Option<Arc<dyn LockObserver>>>,
+    record_observer: Mutex<Option<Arc<dyn RecordObserver>>>,
     /// Counts the reads served from the version cache.
-    pub known: Arc<Flow>,
+    pub cache_flow: Arc<FlowCounter>,
     /// Injected fault: every fifth write is hidden from the record observer.
-    pub forgets: AtomicBool,
+    pub drops_notifications: AtomicBool,
     /// A cache to fill between a write's announcement and its visibility.
-    pub fills: Mutex<Option<Arc<VersionCache>>>,
+    pub cache_to_fill: Mutex<Option<Arc<VersionCache>>>,
     _dir: tempfile::TempDir,
 }
 
@@ -71,13 +71,13 @@ impl TestKv {
             region,
             term,
             writes,
-            watch: Mutex::default(),
-            records: Mutex::default(),
-            known: Arc::default(),
-            forgets: AtomicBool::new(false),
-            fills: Mutex::default(),
-            changed: Arc::default(),
-            unnoted: AtomicBool::new(false),
+            lock_observer: Mutex::default(),
+            record_observer: Mutex::default(),
+            cache_flow: Arc::default(),
+            drops_notifications: AtomicBool::new(false),
+            cache_to_fill: Mutex::default(),
+            changes: Arc::default(),
+            skip_change_tracking: AtomicBool::new(false),
             _dir: dir,
         })
     }
@@ -98,11 +98,11 @@ impl TestKv {
 
     /// While set, writes bypass change tracking, like data from a merge or an SST file. Clearing it applies a
     /// command that invalidates the whole region.
-    pub fn change_elsewhere(&self, is_elsewhere: bool) {
-        self.unnoted.store(is_elsewhere, Ordering::Relaxed);
-        if !is_elsewhere {
+    pub fn set_untracked_writes(&self, is_untracked: bool) {
+        self.skip_change_tracking.store(is_untracked, Ordering::Relaxed);
+        if !is_untracked {
             let index = self.writes.fetch_add(1, Ordering::SeqCst) + 1;
-            self.changed.note_all(index);
+            self.changes.invalidate_all(index);
             let mut batch = self.engine.batch();
             self.put_applied(&mut batch, index);
             self.engine.write(batch).unwrap();
@@ -116,32 +116,32 @@ impl TestKv {
 
     fn apply(&self, data: WriteData) {
         let mut batch = self.engine.batch();
-        let watch = self.watch.lock();
+        let lock_observer = self.lock_observer.lock();
         let index = self.writes.fetch_add(1, Ordering::SeqCst) + 1;
-        let forgets = self.forgets.load(Ordering::SeqCst) && index.is_multiple_of(5);
-        let records = self.records.lock().clone().filter(|_| !forgets);
+        let skip_notification = self.drops_notifications.load(Ordering::SeqCst) && index.is_multiple_of(5);
+        let record_observer = self.record_observer.lock().clone().filter(|_| !skip_notification);
         let mut changes = Vec::new();
-        let noting = self.changed.begin(index);
+        let recorder = self.changes.begin(index);
         for modify in data.modifies {
-            if let (Some(watch), Modify::Put(Cf::Lock, key, lock)) = (&*watch, &modify) {
-                changes.push((key[..].into(), watch.digest(lock)));
+            if let (Some(observer), Modify::Put(Cf::Lock, key, lock)) = (&*lock_observer, &modify) {
+                changes.push((key[..].into(), observer.tracked_ts(lock)));
             }
             if let Modify::Delete(Cf::Lock, key) = &modify {
                 changes.push((key[..].into(), None));
             }
             match &modify {
-                _ if self.unnoted.load(Ordering::Relaxed) => {}
-                Modify::Put(cf, key, _) => noting.put(*cf, key),
-                Modify::Delete(cf, key) => noting.delete(*cf, key),
-                Modify::DeleteRange(_, start, end) => noting.note_range(start, end),
+                _ if self.skip_change_tracking.load(Ordering::Relaxed) => {}
+                Modify::Put(cf, key, _) => recorder.put(*cf, key),
+                Modify::Delete(cf, key) => recorder.delete(*cf, key),
+                Modify::DeleteRange(_, start, end) => recorder.record_range(start, end),
                 Modify::DeleteVersions(_) => {}
             }
-            if let Some(records) = &records {
+            if let Some(observer) = &record_observer {
                 match &modify {
-                    Modify::Put(cf, key, value) => records.on_change(*cf, key, Some(value)),
-                    Modify::Delete(cf, key) => records.on_change(*cf, key, None),
-                    Modify::DeleteRange(..) => records.on_lost(),
-                    Modify::DeleteVersions(key) => records.on_change(Cf::Write, key, None),
+                    Modify::Put(cf, key, value) => observer.on_change(*cf, key, Some(value)),
+                    Modify::Delete(cf, key) => observer.on_change(*cf, key, None),
+                    Modify::DeleteRange(..) => observer.on_changes_missed(),
+                    Modify::DeleteVersions(key) => observer.on_change(Cf::Write, key, None),
                 }
             }
             match modify {
@@ -162,23 +162,23 @@ impl TestKv {
         if index.is_multiple_of(3) {
             self.fill();
         }
-        if let Some(records) = &records {
-            records.on_visible();
+        if let Some(observer) = &record_observer {
+            observer.on_visible();
         }
-        if let Some(watch) = &*watch {
-            watch.on_changes(&mut changes);
+        if let Some(observer) = &*lock_observer {
+            observer.on_changes(&mut changes);
         }
     }
 
     fn fill(&self) {
-        let cache = self.fills.lock().clone();
+        let cache = self.cache_to_fill.lock().clone();
         let writes = self.writes.load(Ordering::SeqCst);
         if let Some(cache) = cache.as_ref().filter(|_| writes.is_multiple_of(7)) {
             // Simulate an eviction.
-            cache.on_lost();
+            cache.on_changes_missed();
         }
-        if let Some(filling) = cache.as_ref().and_then(|cache| cache.fill(Vec::new())) {
-            filling.read(&self.snapshot_now()).unwrap();
+        if let Some(fill) = cache.as_ref().and_then(|cache| cache.fill(Vec::new())) {
+            fill.read(&self.snapshot_now()).unwrap();
         }
     }
 
@@ -205,7 +205,7 @@ impl TestKv {
 pub fn test_scheduler() -> (Scheduler, Arc<TestKv>) {
     let kv = TestKv::new();
     let scheduler = Scheduler::new(kv.clone(), Arc::new(TestClock::default()));
-    scheduler.versions().set_bytes_max(64 << 20);
+    scheduler.version_caches().set_bytes_max(64 << 20);
     (scheduler, kv)
 }
 
@@ -215,7 +215,7 @@ impl RaftKv for TestKv {
         let region = self.region.lock().clone();
         let term = self.term.load(Ordering::SeqCst);
         let snapshot = RegionSnapshot::new(Arc::new(self.engine.snapshot()), region, term);
-        Some(Ok(snapshot.with_changed(Arc::clone(&self.changed))))
+        Some(Ok(snapshot.with_changes(Arc::clone(&self.changes))))
     }
 
     async fn snapshot(&self, ctx: &kvrpcpb::Context) -> RegionResult<RegionSnapshot> {
@@ -233,7 +233,7 @@ impl RaftKv for TestKv {
         Ok(())
     }
 
-    fn write_with(&self, _: &kvrpcpb::Context, data: WriteData, callback: WriteCallback) {
+    fn write_with_callback(&self, _: &kvrpcpb::Context, data: WriteData, callback: WriteCallback) {
         self.apply(data);
         callback(Ok(()));
     }
@@ -246,10 +246,10 @@ impl RaftKv for TestKv {
         Ok((self.region.lock().clone(), self.term.load(Ordering::SeqCst)))
     }
 
-    fn peer_state(&self, _: RegionId) -> Option<PeerState> {
+    fn peer_status(&self, _: RegionId) -> Option<PeerStatus> {
         let term = self.term.load(Ordering::SeqCst);
         let region = self.region.lock().clone();
-        Some(PeerState {
+        Some(PeerStatus {
             leader: region.peers.first().copied(),
             region,
             term,
@@ -269,24 +269,29 @@ impl RaftKv for TestKv {
         self.try_snapshot(ctx).unwrap()
     }
 
-    fn watch_locks(&self, _: RegionId, watch: Option<Arc<dyn LockWatch>>) -> bool {
-        *self.watch.lock() = watch;
+    fn set_lock_observer(&self, _: RegionId, observer: Option<Arc<dyn LockObserver>>) -> bool {
+        *self.lock_observer.lock() = observer;
         true
     }
 
-    fn watch_records(&self, _: RegionId, watch: Arc<dyn RecordWatch>) -> bool {
-        let mut told = self.records.lock();
-        if !told.as_ref().is_some_and(|told| Arc::ptr_eq(told, &watch)) {
-            watch.on_lost();
-            *told = Some(watch);
+    fn set_record_observer(&self, _: RegionId, observer: Arc<dyn RecordObserver>) -> bool {
+        let mut registered = self.record_observer.lock();
+        if !registered.as_ref().is_some_and(|told| Arc::ptr_eq(told, &observer)) {
+            observer.on_changes_missed();
+            *registered = Some(observer);
         }
         true
     }
 
-    fn serves_from(&self, _: &kvrpcpb::Context, watch: &dyn RecordWatch) -> Option<Arc<Flow>> {
-        let told = self.records.lock();
-        let is_told = told.as_ref().is_some_and(|told| std::ptr::addr_eq(Arc::as_ptr(told), watch));
-        is_told.then(|| Arc::clone(&self.known))
+    fn check_cached_read(
+        &self,
+        _: &kvrpcpb::Context,
+        observer: &dyn RecordObserver,
+    ) -> Option<Arc<FlowCounter>> {
+        let registered = self.record_observer.lock();
+        let is_registered =
+            registered.as_ref().is_some_and(|told| std::ptr::addr_eq(Arc::as_ptr(told), observer));
+        is_registered.then(|| Arc::clone(&self.cache_flow))
     }
 
     fn region_of_key(&self, _: &[u8]) -> Option<Arc<metapb::Region>> {

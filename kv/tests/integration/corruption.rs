@@ -42,7 +42,7 @@ const ENTRIES: usize = 40;
 
 /// Prepares a directory as a killed store leaves it: nothing is flushed, and all acknowledged writes are in
 /// the log.
-async fn killed(dir: &Path) -> (Config, MemoryPd) {
+async fn prepare_killed_store(dir: &Path) -> (Config, MemoryPd) {
     let (config, pd) = (config(dir), MemoryPd::new(7));
     let store = TestStore::start(&config, &pd).await;
     for i in 0..ENTRIES {
@@ -66,10 +66,10 @@ async fn count(store: &TestStore) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_bit_of_the_raft_log_is_refused() {
+async fn bit_flip_in_raft_log_is_detected() {
     let base = tempfile::tempdir().unwrap();
     let original = base.path().join("original");
-    let (config, pd) = killed(&original).await;
+    let (config, pd) = prepare_killed_store(&original).await;
     let log = files(&original.join("raft"), "raftlog").pop().unwrap();
     let used = fs::read(&log).unwrap().iter().rposition(|b| *b != 0).unwrap() + 1;
     let mut rng = StdRng::seed_from_u64(1);
@@ -92,7 +92,7 @@ async fn a_flipped_bit_of_the_raft_log_is_refused() {
 async fn a_torn_tail_is_tolerated_and_a_hole_is_not() {
     let base = tempfile::tempdir().unwrap();
     let original = base.path().join("original");
-    let (config, pd) = killed(&original).await;
+    let (config, pd) = prepare_killed_store(&original).await;
     let log = files(&original.join("raft"), "raftlog").pop().unwrap();
     let data = fs::read(&log).unwrap();
     let used = data.iter().rposition(|b| *b != 0).unwrap() + 1;
@@ -125,7 +125,7 @@ async fn a_torn_tail_is_tolerated_and_a_hole_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_clean_stop_every_byte_must_be_there() {
+async fn truncated_log_is_rejected_after_clean_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let (config, pd) = (config(dir.path()), MemoryPd::new(7));
     let store = TestStore::start(&config, &pd).await;
@@ -141,7 +141,7 @@ async fn after_a_clean_stop_every_byte_must_be_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_table_file_is_refused() {
+async fn corrupt_sst_file_is_detected() {
     let base = tempfile::tempdir().unwrap();
     let original = base.path().join("original");
     let (config, pd) = (config(&original), MemoryPd::new(7));

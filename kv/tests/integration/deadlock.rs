@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use crate::support::nodes::{TestNodes, lock_request};
-use rutile_kv::config::Span;
+use rutile_kv::config::ReadableDuration;
 use rutile_kv::metrics;
 use rutile_kv::txn::lock_manager::deadlock::key_hash;
 use rutile_proto::deadlock::DeadlockRequest;
@@ -14,7 +14,8 @@ use rutile_proto::kvrpcpb::{KeyError, PessimisticRollbackRequest, WaitForEntry};
 
 /// Starts three regions, beginning at "", "b" and "c", each led by a different node.
 async fn three_regions() -> TestNodes {
-    let nodes = TestNodes::start(3, |config| config.resolved_ts.advance_interval = Span::ms(0)).await;
+    let nodes =
+        TestNodes::start(3, |config| config.resolved_ts.advance_interval = ReadableDuration::ms(0)).await;
     for (i, key) in ["a", "b", "c"].into_iter().enumerate() {
         if i > 0 {
             nodes.split(key).await;
@@ -30,11 +31,11 @@ async fn lock(nodes: &TestNodes, key: &str, txn: Timestamp) -> Result<(), KeyErr
     loop {
         assert!(Instant::now() < deadline, "{txn} timed out waiting for {key}");
         let (leader, ctx) = nodes.wait_leader(key).await;
-        let answer = nodes.nodes[leader].service().kv_pessimistic_lock(lock_request(&ctx, key, txn)).await;
-        match answer.errors.into_iter().next() {
+        let response = nodes.nodes[leader].service().kv_pessimistic_lock(lock_request(&ctx, key, txn)).await;
+        match response.errors.into_iter().next() {
             Some(error) if error.locked.is_some() => {}
             Some(error) => return Err(error),
-            None if answer.region_error.is_none() => return Ok(()),
+            None if response.region_error.is_none() => return Ok(()),
             None => tokio::time::sleep(Duration::from_millis(5)).await,
         }
     }
@@ -48,26 +49,26 @@ async fn unlock(nodes: &TestNodes, key: &str, txn: Timestamp) {
         for_update_ts: u64::MAX,
         keys: vec![key.to_owned().into()],
     };
-    let answer = nodes.nodes[leader].service().kv_pessimistic_rollback(request).await;
-    assert!(answer.errors.is_empty() && answer.region_error.is_none(), "{answer:?}");
+    let response = nodes.nodes[leader].service().kv_pessimistic_rollback(request).await;
+    assert!(response.errors.is_empty() && response.region_error.is_none(), "{response:?}");
 }
 
 /// Makes each transaction hold its key and request the next one's. Exactly one must be aborted; it releases
 /// its lock and the others proceed.
-async fn circle(nodes: &TestNodes, keys: &[&str]) {
+async fn run_deadlock_cycle(nodes: &TestNodes, keys: &[&str]) {
     let mut txns = Vec::new();
     for key in keys {
         let txn = nodes.timestamp().await;
         lock(nodes, key, txn).await.unwrap();
         txns.push(txn);
     }
-    let begun = Instant::now();
-    let wants = (0..keys.len()).map(|i| {
+    let started_at = Instant::now();
+    let requests = (0..keys.len()).map(|i| {
         let (txn, next) = (txns[i], keys[(i + 1) % keys.len()]);
         let (own, txns) = (keys[i], &txns);
         async move {
             let result = lock(nodes, next, txn).await;
-            let told = result.is_err();
+            let aborted = result.is_err();
             if let Err(error) = result {
                 let deadlock = error.deadlock.unwrap_or_else(|| panic!("no deadlock: {}", error.abort));
                 assert_eq!(&deadlock.lock_key[..], next.as_bytes());
@@ -80,35 +81,35 @@ async fn circle(nodes: &TestNodes, keys: &[&str]) {
                 waiting.sort_unstable();
                 assert_eq!(waiting, txns.iter().map(|ts| ts.0).collect::<Vec<_>>());
                 unlock(nodes, own, txn).await;
-                return (told, begun.elapsed());
+                return (aborted, started_at.elapsed());
             }
             unlock(nodes, own, txn).await;
             unlock(nodes, next, txn).await;
-            (told, begun.elapsed())
+            (aborted, started_at.elapsed())
         }
     });
-    let results = futures::future::join_all(wants).await;
-    let told: Vec<_> = results.iter().filter(|(told, _)| *told).collect();
-    assert_eq!(told.len(), 1, "exactly one of {} is aborted", keys.len());
-    println!("cycle of {}: detected after {:?}", keys.len(), told[0].1);
+    let results = futures::future::join_all(requests).await;
+    let victims: Vec<_> = results.iter().filter(|(told, _)| *told).collect();
+    assert_eq!(victims.len(), 1, "exactly one of {} is aborted", keys.len());
+    println!("cycle of {}: detected after {:?}", keys.len(), victims[0].1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_circle_over_stores_ends_before_and_after_the_detector_moved() {
+async fn deadlock_is_detected_before_and_after_detector_moves() {
     let nodes = three_regions().await;
-    circle(&nodes, &["a1", "b1"]).await;
-    circle(&nodes, &["b2", "c2"]).await;
-    circle(&nodes, &["a3", "b3", "c3"]).await;
+    run_deadlock_cycle(&nodes, &["a1", "b1"]).await;
+    run_deadlock_cycle(&nodes, &["b2", "c2"]).await;
+    run_deadlock_cycle(&nodes, &["a3", "b3", "c3"]).await;
     // Move the detector to another store, which starts with an empty graph.
     nodes.lead("a", 2).await;
-    circle(&nodes, &["b4", "c4"]).await;
-    circle(&nodes, &["a5", "b5", "c5"]).await;
+    run_deadlock_cycle(&nodes, &["b4", "c4"]).await;
+    run_deadlock_cycle(&nodes, &["a5", "b5", "c5"]).await;
     nodes.shutdown().await;
 }
 
 /// The detector moves after one of the waits was reported to it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_detector_is_told_of_old_waits() {
+async fn new_detector_receives_existing_waits() {
     let nodes = three_regions().await;
     let (first, second) = (nodes.timestamp().await, nodes.timestamp().await);
     lock(&nodes, "b1", first).await.unwrap();
@@ -116,7 +117,7 @@ async fn a_new_detector_is_told_of_old_waits() {
     let waits = lock(&nodes, "c1", first);
     let closes = async {
         // Wait until the first edge exists under the old detector.
-        let waiting = || nodes.nodes[2].service().scheduler().lock_wait().waiting() == 1;
+        let waiting = || nodes.nodes[2].service().scheduler().lock_wait().waiter_count() == 1;
         crate::support::cluster::wait_until("the first one waits", waiting).await;
         nodes.lead("a", 1).await;
         lock(&nodes, "b1", second).await
@@ -134,14 +135,14 @@ async fn a_new_detector_is_told_of_old_waits() {
         },
     )
     .await;
-    let told = [&waits, &closes].into_iter().filter(|r| r.as_ref().is_err_and(|e| e.deadlock.is_some()));
-    assert_eq!(told.count(), 1, "{waits:?} {closes:?}");
+    let victims = [&waits, &closes].into_iter().filter(|r| r.as_ref().is_err_and(|e| e.deadlock.is_some()));
+    assert_eq!(victims.count(), 1, "{waits:?} {closes:?}");
     nodes.shutdown().await;
 }
 
 /// Keeps reporting a nonexistent wait to the current detector. Notifies `registered` once the detector has
 /// recorded it.
-async fn tell_forged(nodes: &TestNodes, wait: &WaitForEntry, known: &tokio::sync::Notify) {
+async fn report_forged_wait(nodes: &TestNodes, wait: &WaitForEntry, registered: &tokio::sync::Notify) {
     // The reverse edge gets a response once the forged one is recorded, and is not stored itself.
     let probe = WaitForEntry {
         txn: wait.wait_for_txn,
@@ -154,22 +155,22 @@ async fn tell_forged(nodes: &TestNodes, wait: &WaitForEntry, known: &tokio::sync
         let address = nodes.pd.address_of(nodes.nodes[leader].store_id().get());
         let mut client = DeadlockClient::connect(format!("http://{address}")).await.unwrap();
         let (forged, probe) = (wait.clone(), probe.clone());
-        let told = async_stream::stream! {
+        let requests = async_stream::stream! {
             loop {
                 yield DeadlockRequest { entry: Some(forged.clone()), ..Default::default() };
                 yield DeadlockRequest { entry: Some(probe.clone()), ..Default::default() };
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        let Ok(answers) = client.detect(told).await else {
+        let Ok(responses) = client.detect(requests).await else {
             tokio::time::sleep(Duration::from_millis(10)).await;
             continue;
         };
-        let mut answers = answers.into_inner();
+        let mut responses = responses.into_inner();
         // The stream ends when another store becomes the detector.
-        while let Ok(Some(answer)) = answers.message().await {
-            if answer.entry.is_some_and(|entry| entry.txn == wait.wait_for_txn) {
-                known.notify_one();
+        while let Ok(Some(response)) = responses.message().await {
+            if response.entry.is_some_and(|entry| entry.txn == wait.wait_for_txn) {
+                registered.notify_one();
             }
         }
     }
@@ -177,17 +178,17 @@ async fn tell_forged(nodes: &TestNodes, wait: &WaitForEntry, known: &tokio::sync
 
 /// A stale edge in the detector's graph must not abort any transaction.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_circle_that_is_not_there_aborts_nobody() {
+async fn phantom_cycle_aborts_no_transaction() {
     let nodes = three_regions().await;
     let (first, second) = (nodes.timestamp().await, nodes.timestamp().await);
     lock(&nodes, "b1", first).await.unwrap();
     let wait = WaitForEntry { txn: first.0, wait_for_txn: second.0, key: "c1".into(), ..Default::default() };
-    let known = tokio::sync::Notify::new();
-    let before = metrics::DEADLOCKS_REFUTED.get();
+    let registered = tokio::sync::Notify::new();
+    let before = metrics::UNCONFIRMED_DEADLOCKS.get();
     let scenario = async {
-        known.notified().await;
+        registered.notified().await;
         let frees = async {
-            let refuted = || metrics::DEADLOCKS_REFUTED.get() > before;
+            let refuted = || metrics::UNCONFIRMED_DEADLOCKS.get() > before;
             crate::support::cluster::wait_until("the cycle is refuted", refuted).await;
             unlock(&nodes, "b1", first).await;
         };
@@ -196,7 +197,7 @@ async fn a_circle_that_is_not_there_aborts_nobody() {
     };
     tokio::select! {
         () = scenario => {}
-        () = tell_forged(&nodes, &wait, &known) => {}
+        () = report_forged_wait(&nodes, &wait, &registered) => {}
     }
     nodes.shutdown().await;
 }

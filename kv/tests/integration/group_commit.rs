@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rutile_kv::engine::Cf;
 use rutile_kv::raftstore::{Modify, RaftKv, WriteData};
 
-const SPAN: Duration = Duration::from_secs(3);
+const MEASURE_DURATION: Duration = Duration::from_secs(3);
 
 async fn writes_per_second(store: &Arc<TestStore>, writers: u64) -> f64 {
     let (count, start) = (Arc::new(AtomicU64::new(0)), Instant::now());
@@ -22,7 +22,7 @@ async fn writes_per_second(store: &Arc<TestStore>, writers: u64) -> f64 {
                 let ctx = store.ctx(b"k");
                 let value = Bytes::from(vec![b'v'; 100]);
                 let mut i = 0u64;
-                while start.elapsed() < SPAN {
+                while start.elapsed() < MEASURE_DURATION {
                     let key = format!("k{w:03}{i:08}").into_bytes();
                     let put = Modify::Put(Cf::Default, key.into(), value.clone());
                     store.store.write(&ctx, WriteData::new(vec![put])).await.unwrap();
@@ -44,7 +44,7 @@ fn syncs_per_second(dir: &std::path::Path) -> f64 {
     file.sync_all().unwrap();
     let mut file = File::options().write(true).open(dir.join("raw")).unwrap();
     let (mut count, start) = (0u64, Instant::now());
-    while start.elapsed() < SPAN {
+    while start.elapsed() < MEASURE_DURATION {
         file.write_all(&[1; 250]).unwrap();
         file.sync_data().unwrap();
         count += 1;

@@ -10,14 +10,14 @@ use raft::eraftpb::ConfChangeType;
 use rutile_kv::engine::Cf;
 use rutile_kv::pd_client::PdClient;
 use rutile_kv::raftstore::{Modify, RaftKv, WriteData};
-use rutile_kv::server::node::Node;
+use rutile_kv::server::node::StoreNode;
 use rutile_proto::metapb;
 
-async fn start(dir: &Path, pd: &MemoryPd) -> Node {
+async fn start(dir: &Path, pd: &MemoryPd) -> StoreNode {
     crate::support::nodes::start_node(dir, pd, |_| ()).await
 }
 
-async fn put(nodes: &[Option<Node>], key: &str, value: &[u8]) {
+async fn put(nodes: &[Option<StoreNode>], key: &str, value: &[u8]) {
     for _ in 0..400 {
         for node in nodes.iter().flatten() {
             let store = node.raft();
@@ -34,7 +34,7 @@ async fn put(nodes: &[Option<Node>], key: &str, value: &[u8]) {
     panic!("no store accepted the write");
 }
 
-async fn wait_value(node: &Node, key: &str, value: &[u8]) {
+async fn wait_value(node: &StoreNode, key: &str, value: &[u8]) {
     let data_key = rutile_proto::key::data_key(key.as_bytes());
     wait_until(&format!("store {} has {key}", node.store_id()), || {
         node.raft().engine().get(Cf::Default, &data_key).unwrap().as_deref() == Some(value)

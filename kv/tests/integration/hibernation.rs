@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use rutile_kv::config::Span;
+use rutile_kv::config::ReadableDuration;
 use rutile_kv::metrics;
 
 use crate::support::nodes::{TestNodes, value};
 use crate::support::run_in_own_process;
 
 /// Waits until no Raft message has been sent for a while, and returns the total sent so far.
-async fn asleep() -> u64 {
+async fn wait_for_hibernation() -> u64 {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let before = metrics::RAFT_MESSAGES_SENT.get();
@@ -22,32 +22,32 @@ async fn asleep() -> u64 {
 }
 
 #[test]
-fn a_sleeping_region_is_resolved_and_sleeps_on() {
+fn resolved_ts_advances_without_waking_the_region() {
     run_in_own_process(async { read_from_hibernating_region().await });
 }
 
 async fn read_from_hibernating_region() {
     let nodes = TestNodes::start(3, |config| {
         config.raft.hibernate_ticks = 5;
-        config.resolved_ts.advance_interval = Span::ms(30);
+        config.resolved_ts.advance_interval = ReadableDuration::ms(30);
     })
     .await;
     nodes.lead("k", 0).await;
     nodes.write("k", "v", nodes.timestamp().await).await;
-    let sent = asleep().await;
+    let sent = wait_for_hibernation().await;
     for _ in 0..3 {
         let ts = nodes.timestamp().await;
         for i in 0..3 {
             let deadline = Instant::now() + Duration::from_secs(60);
-            let answer = loop {
-                let answer = nodes.get(i, "k", ts, |ctx| ctx.stale_read = true).await;
-                if answer.region_error.is_none() {
-                    break answer;
+            let response = loop {
+                let reply = nodes.get(i, "k", ts, |ctx| ctx.stale_read = true).await;
+                if reply.region_error.is_none() {
+                    break reply;
                 }
-                assert!(Instant::now() < deadline, "node {i} does not serve {ts}: {answer:?}");
+                assert!(Instant::now() < deadline, "node {i} does not serve {ts}: {reply:?}");
                 tokio::time::sleep(Duration::from_millis(5)).await;
             };
-            assert_eq!(value(&answer), Some("v".into()), "node {i}");
+            assert_eq!(value(&response), Some("v".into()), "node {i}");
         }
     }
     assert_eq!(metrics::RAFT_MESSAGES_SENT.get(), sent, "the region was woken");

@@ -55,7 +55,7 @@ async fn ingest(
 }
 
 /// Returns whether a store's engine contains row `i` as it was written.
-fn has(store: &TestStore, i: usize) -> bool {
+fn has_row(store: &TestStore, i: usize) -> bool {
     let mut at = data_key(&txn_pd_key(&key(i)));
     codec::encode_u64_desc(&mut at, TS);
     let record = store.engine.get(Cf::Write, &at).unwrap();
@@ -85,14 +85,14 @@ async fn files_outlive_a_crash_before_the_flush() {
     write(&store, &region, 2, 0..10);
     ingest(&store, &region, files.clone()).await.unwrap();
     store.put(b"after", b"3").await;
-    assert!((0..1000).all(|i| has(&store, i)));
+    assert!((0..1000).all(|i| has_row(&store, i)));
     assert_eq!(files_of(&config), 4);
     store.crash().await;
 
     let store = TestStore::start(&config, &pd).await;
     wait_until("the log is applied again", || store.engine.get(Cf::Default, b"zafter").unwrap().is_some())
         .await;
-    assert!((0..1000).all(|i| has(&store, i)));
+    assert!((0..1000).all(|i| has_row(&store, i)));
     assert_eq!(store.get(b"memory").await.as_deref(), Some(&b"2"[..]));
     assert_eq!(files_of(&config), 4, "a future entry may still reference the other files");
     // Ingestion is idempotent.
@@ -101,12 +101,12 @@ async fn files_outlive_a_crash_before_the_flush() {
     wait_until("flushed files are deleted", || files_of(&config) == 2).await;
     store.crash().await;
     let store = TestStore::start(&config, &pd).await;
-    assert!((0..1000).all(|i| has(&store, i)));
+    assert!((0..1000).all(|i| has_row(&store, i)));
     store.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_region_that_was_split_refuses_files() {
+async fn ingest_is_rejected_after_split() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let store = TestStore::start(&crate::support::config(dir.path()), &pd).await;
     let region = store.store.region_of_key(b"").unwrap();
@@ -122,19 +122,19 @@ async fn a_region_that_was_split_refuses_files() {
     assert!(error.key_not_in_region.is_some(), "{error:?}");
     let files = write(&store, &right, 3, 50..100);
     ingest(&store, &right, files.clone()).await.unwrap();
-    assert!(has(&store, 50) && !has(&store, 49));
+    assert!(has_row(&store, 50) && !has_row(&store, 49));
     let unknown = SstMeta { uuid: vec![9; 16].into(), ..files[0].clone() };
     assert!(ingest(&store, &right, vec![unknown]).await.unwrap_err().message.contains("not found"));
     store.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_was_away_gets_a_snapshot() {
+async fn store_that_missed_the_files_gets_a_snapshot() {
     let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
-    let away = (leader + 1) % 3;
-    cluster.crash(away).await;
+    let offline = (leader + 1) % 3;
+    cluster.crash(offline).await;
     let mut files = Vec::new();
     for i in cluster.running() {
         files = write(cluster.store(i), &region, 1, 0..500);
@@ -143,19 +143,19 @@ async fn a_store_that_was_away_gets_a_snapshot() {
     cluster.put(b"after", b"1").await;
     for i in cluster.running() {
         cluster.wait_value(i, b"after", Some(b"1")).await;
-        assert!((0..500).all(|row| has(cluster.store(i), row)));
+        assert!((0..500).all(|row| has_row(cluster.store(i), row)));
     }
-    cluster.restart(away).await;
+    cluster.restart(offline).await;
     // Its log has an entry that references files that it lacks.
-    cluster.wait_value(away, b"after", Some(b"1")).await;
-    wait_until("all rows are present", || (0..500).all(|row| has(cluster.store(away), row))).await;
+    cluster.wait_value(offline, b"after", Some(b"1")).await;
+    wait_until("all rows are present", || (0..500).all(|row| has_row(cluster.store(offline), row))).await;
     cluster.put(b"later", b"2").await;
-    cluster.wait_value(away, b"later", Some(b"2")).await;
+    cluster.wait_value(offline, b"later", Some(b"2")).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_the_files_lets_another_lead() {
+async fn leader_without_the_files_transfers_leadership() {
     let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
@@ -168,7 +168,7 @@ async fn a_leader_without_the_files_lets_another_lead() {
     cluster.put(b"after", b"1").await;
     for i in [with, without] {
         cluster.wait_value(i, b"after", Some(b"1")).await;
-        wait_until("all rows are present", || (0..500).all(|row| has(cluster.store(i), row))).await;
+        wait_until("all rows are present", || (0..500).all(|row| has_row(cluster.store(i), row))).await;
     }
     cluster.restart(leader).await;
     cluster.wait_value(leader, b"after", Some(b"1")).await;

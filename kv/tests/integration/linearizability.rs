@@ -11,7 +11,7 @@ use crate::support::net::{FilterAction, endpoints};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rutile_linear::{Kind, NEVER, Op, is_linearizable};
+use rutile_linear::{NEVER, Op, OpKind, is_linearizable};
 use rutile_proto::metapb::PeerRole;
 use tokio::sync::RwLock;
 
@@ -25,7 +25,7 @@ struct Run {
     cluster: RwLock<TestCluster>,
     histories: Mutex<BTreeMap<usize, Vec<Op>>>,
     epoch: Instant,
-    over: std::sync::atomic::AtomicBool,
+    finished: std::sync::atomic::AtomicBool,
 }
 
 impl Run {
@@ -49,15 +49,15 @@ impl Run {
                 match tokio::time::timeout(limit, put).await {
                     Ok(Ok(())) => {}
                     Ok(Err(e)) if e.undetermined_result.is_none() => return,
-                    _ => return self.record(key, Op { kind: Kind::Write(value), start, end: NEVER }),
+                    _ => return self.record(key, Op { kind: OpKind::Write(value), start, end: NEVER }),
                 }
-                Kind::Write(value)
+                OpKind::Write(value)
             }
             None => match tokio::time::timeout(limit, cluster.try_get(store, name.as_bytes(), replica)).await
             {
                 Ok(Ok(value)) => {
                     let value = value.map_or(0, |v| String::from_utf8_lossy(&v).parse().unwrap());
-                    Kind::Read(value)
+                    OpKind::Read(value)
                 }
                 _ => return,
             },
@@ -72,7 +72,7 @@ impl Run {
     async fn client(self: Arc<Self>, id: u64, seed: u64) {
         let mut rng = StdRng::seed_from_u64(seed.wrapping_mul(1009) + id);
         let mut next = id + 1;
-        while !self.over.load(std::sync::atomic::Ordering::Relaxed) {
+        while !self.finished.load(std::sync::atomic::Ordering::Relaxed) {
             let key = rng.random_range(0..KEYS);
             let full = |h: &BTreeMap<usize, Vec<Op>>| h.get(&key).map_or(0, Vec::len) >= OPS_PER_KEY_MAX;
             if full(&self.histories.lock()) {
@@ -93,22 +93,26 @@ impl Run {
     /// Injects one fault and heals it.
     async fn fault(&self, rng: &mut StdRng) -> &'static str {
         let victim = rng.random_range(0..STORES);
-        let span = Duration::from_millis(rng.random_range(50..600));
+        let duration = Duration::from_millis(rng.random_range(50..600));
         let id = self.cluster.read().await.id(victim);
         match rng.random_range(0..6) {
             0 => {
                 self.cluster.read().await.net.isolate(&[id]);
-                tokio::time::sleep(span).await;
+                tokio::time::sleep(duration).await;
                 self.cluster.read().await.net.heal();
                 "isolated"
             }
             1 => {
-                let deaf = rng.random_bool(0.5);
+                let block_inbound = rng.random_bool(0.5);
                 self.cluster.read().await.net.filter("one way", move |m| {
                     let (from, to) = endpoints(m);
-                    if (if deaf { to } else { from }) == id { FilterAction::Drop } else { FilterAction::Pass }
+                    if (if block_inbound { to } else { from }) == id {
+                        FilterAction::Drop
+                    } else {
+                        FilterAction::Pass
+                    }
                 });
-                tokio::time::sleep(span).await;
+                tokio::time::sleep(duration).await;
                 self.cluster.read().await.net.heal();
                 "one way"
             }
@@ -123,7 +127,7 @@ impl Run {
                         _ => FilterAction::Pass,
                     }
                 });
-                tokio::time::sleep(span).await;
+                tokio::time::sleep(duration).await;
                 self.cluster.read().await.net.heal();
                 "noise"
             }
@@ -140,7 +144,7 @@ impl Run {
                 // Stop the store first, so that its pending requests fail immediately.
                 self.cluster.read().await.store(victim).store.stop().await;
                 self.cluster.write().await.crash(victim).await;
-                tokio::time::sleep(span).await;
+                tokio::time::sleep(duration).await;
                 self.cluster.write().await.restart(victim).await;
                 "crash"
             }
@@ -155,7 +159,7 @@ async fn run(seed: u64) {
         cluster: RwLock::new(cluster),
         histories: Mutex::default(),
         epoch: Instant::now(),
-        over: std::sync::atomic::AtomicBool::new(false),
+        finished: std::sync::atomic::AtomicBool::new(false),
     });
     let clients: Vec<_> =
         (0..CLIENTS as u64).map(|id| tokio::spawn(Arc::clone(&run).client(id, seed))).collect();
@@ -165,7 +169,7 @@ async fn run(seed: u64) {
         faults.push(run.fault(&mut rng).await);
         tokio::time::sleep(Duration::from_millis(rng.random_range(10..300))).await;
     }
-    run.over.store(true, std::sync::atomic::Ordering::Relaxed);
+    run.finished.store(true, std::sync::atomic::Ordering::Relaxed);
     for client in clients {
         client.await.unwrap();
     }
@@ -176,7 +180,7 @@ async fn run(seed: u64) {
         let value = cluster.get(format!("r{key}").as_bytes()).await;
         let value = value.map_or(0, |v| String::from_utf8_lossy(&v).parse().unwrap());
         let end = run.epoch.elapsed().as_nanos() as u64;
-        run.histories.lock().entry(key).or_default().push(Op { kind: Kind::Read(value), start, end });
+        run.histories.lock().entry(key).or_default().push(Op { kind: OpKind::Read(value), start, end });
     }
     let histories = run.histories.into_inner();
     let total: usize = histories.values().map(Vec::len).sum();

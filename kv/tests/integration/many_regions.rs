@@ -19,10 +19,10 @@ const IDLE_CPU_PERCENT: f64 = 2.5;
 /// Bytes allocated and not freed.
 static LIVE: AtomicUsize = AtomicUsize::new(0);
 
-struct Counting;
+struct CountingAllocator;
 
 // SAFETY: every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LIVE.fetch_add(layout.size(), Ordering::Relaxed);
         // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
@@ -37,10 +37,10 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// Returns the CPU time of all threads in the process.
-fn cpu() -> Duration {
+fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
     let ticks = fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap();
@@ -58,9 +58,9 @@ async fn measure_idle_regions() {
     let config = config(dir.path());
     let store = TestStore::start(&config, &pd).await;
     let keys: Vec<String> = (0..REGIONS).map(|i| format!("k{i:06}")).collect();
-    for some in keys.chunks(PER_SPLIT) {
-        let some: Vec<&[u8]> = some.iter().map(String::as_bytes).collect();
-        store.split(&some).await;
+    for batch in keys.chunks(PER_SPLIT) {
+        let batch: Vec<&[u8]> = batch.iter().map(String::as_bytes).collect();
+        store.split(&batch).await;
     }
     assert_eq!(store.store.regions().len(), REGIONS + 1);
     store.close().await;
@@ -69,22 +69,24 @@ async fn measure_idle_regions() {
     let start = Instant::now();
     let store = TestStore::start(&config, &pd).await;
     let took = start.elapsed();
-    assert!(store.store.regions().iter().all(|(_, leads)| *leads));
+    assert!(store.store.regions().iter().all(|(_, is_leader)| *is_leader));
 
     // The store is idle once the first heartbeats are sent and the peers are unloaded.
-    let (mut last, mut idle, mut each) = (cpu(), f64::MAX, usize::MAX);
+    let (mut last, mut idle, mut bytes_per_region) = (cpu_time(), f64::MAX, usize::MAX);
     for _ in 0..60 {
         let at = Instant::now();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        idle = (cpu() - last).as_secs_f64() / at.elapsed().as_secs_f64() * 100.0;
-        last = cpu();
-        each = LIVE.load(Ordering::Relaxed).saturating_sub(before) / REGIONS;
-        if idle < IDLE_CPU_PERCENT && each < REGION_SIZE_BYTES_MAX {
+        idle = (cpu_time() - last).as_secs_f64() / at.elapsed().as_secs_f64() * 100.0;
+        last = cpu_time();
+        bytes_per_region = LIVE.load(Ordering::Relaxed).saturating_sub(before) / REGIONS;
+        if idle < IDLE_CPU_PERCENT && bytes_per_region < REGION_SIZE_BYTES_MAX {
             break;
         }
     }
-    println!("{REGIONS} regions: start {took:?}, {each} bytes each, {idle:.1} % of a core when idle");
-    assert!(each < REGION_SIZE_BYTES_MAX, "{each} bytes for each region");
+    println!(
+        "{REGIONS} regions: start {took:?}, {bytes_per_region} bytes each, {idle:.1} % of a core when idle"
+    );
+    assert!(bytes_per_region < REGION_SIZE_BYTES_MAX, "{bytes_per_region} bytes for each region");
     store.put(b"k005000", b"v").await;
     assert_eq!(store.get(b"k005000").await.unwrap(), "v");
     store.close().await;

@@ -38,7 +38,7 @@ async fn wait_regions(cluster: &TestCluster, stores: &[usize], count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn neighbours_become_one_on_all_stores() {
+async fn adjacent_regions_merge_on_all_stores() {
     let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, _) = cluster.wait_leader(b"").await;
@@ -67,8 +67,8 @@ async fn neighbours_become_one_on_all_stores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_missed_a_merge_follows() {
-    for cut in [false, true] {
+async fn store_that_missed_a_merge_catches_up() {
+    for truncate_logs in [false, true] {
         let cluster = TestCluster::start(3).await;
         cluster.replicate(b"").await;
         let (leader, _) = cluster.wait_leader(b"").await;
@@ -83,16 +83,16 @@ async fn a_store_that_missed_a_merge_follows() {
                 cluster.wait_value(i, key, Some(b"1")).await;
             }
         }
-        let late = (leader + 1) % 3;
+        let lagging = (leader + 1) % 3;
         let others = [leader, (leader + 2) % 3];
-        cluster.net.isolate(&[cluster.id(late)]);
+        cluster.net.isolate(&[cluster.id(lagging)]);
         cluster.put(b"a", b"2").await;
         merge(&cluster, b"a", b"z").await;
         wait_regions(&cluster, &others, 1).await;
         for key in [b"a", b"b", b"z"] {
             cluster.put(key, b"3").await;
         }
-        if cut {
+        if truncate_logs {
             for i in others {
                 cluster.store(i).engine.flush().unwrap();
                 cluster.store(i).store.truncate_logs();
@@ -101,9 +101,9 @@ async fn a_store_that_missed_a_merge_follows() {
         }
         cluster.net.heal();
         for key in [b"a", b"b", b"z"] {
-            cluster.wait_value(late, key, Some(b"3")).await;
+            cluster.wait_value(lagging, key, Some(b"3")).await;
         }
-        wait_regions(&cluster, &[late], 1).await;
+        wait_regions(&cluster, &[lagging], 1).await;
         cluster.shutdown().await;
     }
 }

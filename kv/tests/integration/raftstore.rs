@@ -15,7 +15,7 @@ use rutile_kv::raftstore::{Modify, RaftKv, RegionEvent, RegionObserver, WriteDat
 use rutile_proto::metapb;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_written_is_read() {
+async fn reads_return_written_values() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let store = TestStore::start(&config(dir.path()), &pd).await;
     store.put(b"k", b"v1").await;
@@ -47,14 +47,14 @@ async fn restarts_and_crashes_keep_acknowledged_writes() {
     let config = config(dir.path());
     let mut rng = StdRng::seed_from_u64(42);
     let mut model: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
-    for life in 0..12 {
+    for run in 0..12 {
         let store = TestStore::start(&config, &pd).await;
         for (key, value) in &model {
-            assert_eq!(store.get(key).await.as_deref(), Some(&value[..]), "run {life}, key {key:?}");
+            assert_eq!(store.get(key).await.as_deref(), Some(&value[..]), "run {run}, key {key:?}");
         }
         for i in 0..rng.random_range(1..200) {
             let key = format!("key{:04}", rng.random_range(0..500)).into_bytes();
-            let value = format!("{life}-{i}").into_bytes();
+            let value = format!("{run}-{i}").into_bytes();
             store.put(&key, &value).await;
             model.insert(key, value);
         }
@@ -79,10 +79,10 @@ async fn restarts_and_crashes_keep_acknowledged_writes() {
 }
 
 /// Waits until there are `count` regions and all of them have a leader.
-async fn all_lead(store: &TestStore, count: usize) {
+async fn wait_for_leaders(store: &TestStore, count: usize) {
     let done = || {
         let regions = store.store.regions();
-        regions.len() == count && regions.iter().all(|(_, leads)| *leads)
+        regions.len() == count && regions.iter().all(|(_, is_leader)| *is_leader)
     };
     wait_until(&format!("the store leads {count} regions"), done).await;
 }
@@ -110,7 +110,7 @@ async fn splits_under_concurrent_writes_lose_nothing() {
     for writer in writers {
         writer.await.unwrap();
     }
-    all_lead(&store, 20).await;
+    wait_for_leaders(&store, 20).await;
     let regions: Vec<_> = store.store.regions().into_iter().collect();
     assert!(regions.windows(2).all(|w| w[0].0.end_key == w[1].0.start_key), "the regions tile the key space");
     let read_all = async |store: &TestStore| {
@@ -125,13 +125,13 @@ async fn splits_under_concurrent_writes_lose_nothing() {
     Arc::into_inner(store).unwrap().crash().await;
     let store = TestStore::start(&config, &pd).await;
     // Unflushed entries, including splits, are replayed.
-    all_lead(&store, 20).await;
+    wait_for_leaders(&store, 20).await;
     read_all(&store).await;
     store.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stale_epochs_and_foreign_keys_are_refused() {
+async fn stale_epochs_and_out_of_range_keys_are_rejected() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let store = TestStore::start(&config(dir.path()), &pd).await;
     let old = store.ctx(b"x");
@@ -163,7 +163,7 @@ impl RegionObserver for Recorder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn observers_and_the_placement_driver_hear_of_events() {
+async fn observers_and_pd_are_notified_of_events() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let store = TestStore::start(&config(dir.path()), &pd).await;
     let recorder = Arc::new(Recorder::default());
@@ -173,15 +173,16 @@ async fn observers_and_the_placement_driver_hear_of_events() {
     store.put(b"a", b"v").await;
     assert_eq!(recorder.0.lock()[1..], ["split into 2", "leads b\"\""]);
     wait_until("the split is reported to PD", || {
-        let told = pd.heartbeats.lock().iter().any(|h| h.region.as_ref().is_some_and(|r| r.end_key == "m"));
-        told && !pd.reported.lock().is_empty()
+        let has_heartbeat =
+            pd.heartbeats.lock().iter().any(|h| h.region.as_ref().is_some_and(|r| r.end_key == "m"));
+        has_heartbeat && !pd.reported.lock().is_empty()
     })
     .await;
     store.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_regions_split_by_themselves() {
+async fn large_regions_split_automatically() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let mut config = config(dir.path());
     config.raft.region_size_max = ByteSize(256 << 10);

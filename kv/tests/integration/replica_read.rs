@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::nodes::{TestNodes, value};
 use bytes::Bytes;
-use rutile_kv::config::{Config, Span};
+use rutile_kv::config::{Config, ReadableDuration};
 use rutile_kv::mvcc::key::Key;
 use rutile_kv::mvcc::lock::{Lock, LockType};
 use rutile_kv::raftstore::RaftKv;
@@ -24,18 +24,18 @@ fn stale(ctx: &mut Context) {
 }
 
 fn without_resolving(config: &mut Config) {
-    config.resolved_ts.advance_interval = Span::ms(0);
+    config.resolved_ts.advance_interval = ReadableDuration::ms(0);
 }
 
 /// Reads from node `i`, retrying on region errors.
 async fn read(nodes: &TestNodes, i: usize, key: &str, ts: Timestamp, kind: fn(&mut Context)) -> GetResponse {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let answer = nodes.get(i, key, ts, kind).await;
-        if answer.region_error.is_none() {
-            return answer;
+        let response = nodes.get(i, key, ts, kind).await;
+        if response.region_error.is_none() {
+            return response;
         }
-        assert!(Instant::now() < deadline, "node {i} does not serve {key} at {ts}: {answer:?}");
+        assert!(Instant::now() < deadline, "node {i} does not serve {key} at {ts}: {response:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -73,19 +73,19 @@ async fn followers_see_every_acknowledged_write() {
         let mut context = nodes.context(i, "raw");
         replica(&mut context);
         let get = RawGetRequest { context: Some(context), key: "raw".into(), ..Default::default() };
-        let answer = nodes.nodes[i].service().raw_get(get).await;
-        assert_eq!(&answer.value[..], b"v", "node {i}: {answer:?}");
+        let response = nodes.nodes[i].service().raw_get(get).await;
+        assert_eq!(&response.value[..], b"v", "node {i}: {response:?}");
     }
     // A follower rejects a read that is not marked as a follower read.
-    let refused = nodes.get(1, "k", nodes.timestamp().await, |_| ()).await;
-    assert!(refused.region_error.unwrap().not_leader.is_some());
+    let rejected = nodes.get(1, "k", nodes.timestamp().await, |_| ()).await;
+    assert!(rejected.region_error.unwrap().not_leader.is_some());
     nodes.shutdown().await;
 }
 
 /// A 1PC transaction derives its commit timestamp from the leader's `max_ts`, so it could commit below a read
 /// that the leader does not know about.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_hears_of_a_followers_read() {
+async fn follower_read_raises_the_leaders_max_ts() {
     let nodes = TestNodes::start(3, without_resolving).await;
     nodes.lead("k", 0).await;
     nodes.write("k", "old", nodes.timestamp().await).await;
@@ -93,9 +93,9 @@ async fn the_leader_hears_of_a_followers_read() {
     // A plain Raft read index gives up-to-date data, but does not report the read timestamp to the leader.
     let read_ts = Timestamp(nodes.timestamp().await.0 + 1_000);
     let ctx = Context { replica_read: true, ..nodes.context(1, "k") };
-    let untold = nodes.nodes[1].raft().snapshot(&ctx).await.unwrap();
+    let unreported = nodes.nodes[1].raft().snapshot(&ctx).await.unwrap();
     let pd_key = rutile_proto::key::txn_pd_key(b"k");
-    assert!(untold.contains(&pd_key));
+    assert!(unreported.contains(&pd_key));
     let committed = nodes.write("k", "new", nodes.timestamp().await).await;
     assert!(committed < read_ts, "the anomaly: another read at {read_ts} would see a commit at {committed}");
 
@@ -122,8 +122,8 @@ async fn a_followers_read_waits_for_writes_in_flight() {
     assert_eq!(value(&read(&nodes, 1, "k", before, replica).await), None, "an earlier read is not blocked");
 
     let after = Timestamp(lock.min_commit_ts.0 + 10);
-    let answer = read(&nodes, 1, "k", after, replica).await;
-    assert_eq!(answer.error.expect("locked").locked.expect("locked").lock_version, start_ts.0);
+    let response = read(&nodes, 1, "k", after, replica).await;
+    assert_eq!(response.error.expect("locked").locked.expect("locked").lock_version, start_ts.0);
     // Repeat the check over gRPC, with key ranges.
     let mut client =
         TikvClient::connect(format!("http://{}", nodes.pd.address_of(nodes.nodes[0].store_id().get())))
@@ -134,16 +134,19 @@ async fn a_followers_read_waits_for_writes_in_flight() {
         start_ts: after.0,
         ranges: vec![KeyRange { start_key: "a".into(), end_key: "z".into() }],
     };
-    let answer = client.read_index(request.clone()).await.unwrap().into_inner();
-    assert_eq!(answer.locked.expect("locked").key, "k");
+    let response = client.read_index(request.clone()).await.unwrap().into_inner();
+    assert_eq!(response.locked.expect("locked").key, "k");
     request.ranges[0].start_key = "l".into();
-    let answer = client.read_index(request.clone()).await.unwrap().into_inner();
-    assert!(answer.locked.is_none() && answer.region_error.is_none() && answer.read_index > 0, "{answer:?}");
+    let response = client.read_index(request.clone()).await.unwrap().into_inner();
+    assert!(
+        response.locked.is_none() && response.region_error.is_none() && response.read_index > 0,
+        "{response:?}"
+    );
     request.context = Some(nodes.context(1, "k"));
     let address = nodes.pd.address_of(nodes.nodes[1].store_id().get());
     let mut follower = TikvClient::connect(format!("http://{address}")).await.unwrap();
-    let answer = follower.read_index(request).await.unwrap().into_inner();
-    assert!(answer.region_error.expect("not its leader").not_leader.is_some());
+    let response = follower.read_index(request).await.unwrap().into_inner();
+    assert!(response.region_error.expect("not its leader").not_leader.is_some());
 
     // The read proceeds once the in-flight lock is released.
     let waiting = async { value(&read(&nodes, 1, "k", Timestamp(after.0 + 10), replica).await) };
@@ -158,7 +161,8 @@ async fn a_followers_read_waits_for_writes_in_flight() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_reads_are_bounded_by_locks() {
-    let nodes = TestNodes::start(3, |config| config.resolved_ts.advance_interval = Span::ms(20)).await;
+    let nodes =
+        TestNodes::start(3, |config| config.resolved_ts.advance_interval = ReadableDuration::ms(20)).await;
     nodes.lead("k", 0).await;
     let first = nodes.write("k", "first", nodes.timestamp().await).await;
     let old = nodes.timestamp().await;
@@ -171,16 +175,16 @@ async fn stale_reads_are_bounded_by_locks() {
     }
     // Run a two-phase commit with a pause between the phases.
     let start_ts = nodes.timestamp().await;
-    let answer = nodes.prewrite("k", |request| request.start_version = start_ts.0).await;
-    assert!(answer.errors.is_empty(), "{answer:?}");
+    let response = nodes.prewrite("k", |request| request.start_version = start_ts.0).await;
+    assert!(response.errors.is_empty(), "{response:?}");
     for i in 0..3 {
         let just_before = Timestamp(start_ts.0 - 1);
         assert_eq!(value(&read(&nodes, i, "k", just_before, stale).await), Some("first".into()), "node {i}");
     }
     let now = nodes.timestamp().await;
     for i in 0..3 {
-        let answer = nodes.get(i, "k", now, stale).await;
-        assert!(answer.region_error.is_some_and(|e| e.data_is_not_ready.is_some()), "node {i}");
+        let response = nodes.get(i, "k", now, stale).await;
+        assert!(response.region_error.is_some_and(|e| e.data_is_not_ready.is_some()), "node {i}");
         let safe_ts = nodes.nodes[i].service().get_store_safe_ts(Default::default()).await.safe_ts;
         assert!(safe_ts < now.0, "node {i}: {safe_ts}, and a lock since before {now}");
     }
@@ -208,12 +212,14 @@ async fn stale_reads_are_bounded_by_locks() {
 /// timestamp.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_reads_under_load_are_never_wrong() {
-    let nodes = Arc::new(TestNodes::start(3, |config| config.resolved_ts.advance_interval = Span::ms(10)).await);
+    let nodes = Arc::new(
+        TestNodes::start(3, |config| config.resolved_ts.advance_interval = ReadableDuration::ms(10)).await,
+    );
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> =
-        (0..3).map(|n| tokio::spawn(write_on(Arc::clone(&nodes), Arc::clone(&stop), n))).collect();
+        (0..3).map(|n| tokio::spawn(write_loop(Arc::clone(&nodes), Arc::clone(&stop), n))).collect();
     let readers: Vec<_> =
-        (0..3).map(|i| tokio::spawn(read_on(Arc::clone(&nodes), Arc::clone(&stop), i))).collect();
+        (0..3).map(|i| tokio::spawn(stale_read_loop(Arc::clone(&nodes), Arc::clone(&stop), i))).collect();
     // Split regions and transfer leaders concurrently.
     for (key, leader) in [("k1", 1), ("k0", 2), ("k2", 0), ("k0", 1), ("k1", 0)] {
         if leader != 2 {
@@ -233,8 +239,8 @@ async fn stale_reads_under_load_are_never_wrong() {
         served += seen.len();
         for (key, ts, found) in seen {
             let (leader, _) = nodes.wait_leader(&key).await;
-            let truth = value(&read(&nodes, leader, &key, ts, |_| ()).await);
-            assert_eq!(found, truth, "{key} at {ts}");
+            let expected = value(&read(&nodes, leader, &key, ts, |_| ()).await);
+            assert_eq!(found, expected, "{key} at {ts}");
         }
     }
     println!("{served} stale reads");
@@ -242,7 +248,7 @@ async fn stale_reads_under_load_are_never_wrong() {
 }
 
 /// Writes one key repeatedly, mixing one-phase and two-phase commits.
-async fn write_on(nodes: Arc<TestNodes>, stop: Arc<AtomicBool>, n: usize) {
+async fn write_loop(nodes: Arc<TestNodes>, stop: Arc<AtomicBool>, n: usize) {
     let key = format!("k{n}");
     let mut round = 0;
     while !stop.load(Ordering::SeqCst) {
@@ -278,30 +284,30 @@ async fn write_on(nodes: Arc<TestNodes>, stop: Arc<AtomicBool>, n: usize) {
 }
 
 /// Performs stale reads on one node and returns each key, timestamp and value read.
-async fn read_on(
+async fn stale_read_loop(
     nodes: Arc<TestNodes>,
     stop: Arc<AtomicBool>,
     i: usize,
 ) -> Vec<(String, Timestamp, Option<Bytes>)> {
     let mut seen = Vec::new();
     let mut round = 0;
-    let mut asked = nodes.timestamp().await;
+    let mut read_ts = nodes.timestamp().await;
     while !stop.load(Ordering::SeqCst) {
         round += 1;
         let key = format!("k{}", round % 3);
-        let answer = nodes.get(i, &key, asked, stale).await;
-        match &answer.region_error {
+        let response = nodes.get(i, &key, read_ts, stale).await;
+        match &response.region_error {
             // Reads at the current safe timestamp are the most likely to expose a bug.
             Some(e) => {
                 let safe = e.data_is_not_ready.as_ref().map_or(0, |e| e.safe_ts);
-                asked = if safe == 0 { nodes.timestamp().await } else { Timestamp(safe) };
+                read_ts = if safe == 0 { nodes.timestamp().await } else { Timestamp(safe) };
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             None => {
-                if answer.error.is_none() {
-                    seen.push((key, asked, value(&answer)));
+                if response.error.is_none() {
+                    seen.push((key, read_ts, value(&response)));
                 }
-                asked = Timestamp(asked.0 + 1);
+                read_ts = Timestamp(read_ts.0 + 1);
             }
         }
     }
@@ -310,14 +316,15 @@ async fn read_on(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_without_its_leader_serves_stale_reads_only() {
-    let nodes = TestNodes::start(2, |config| config.resolved_ts.advance_interval = Span::ms(20)).await;
+    let nodes =
+        TestNodes::start(2, |config| config.resolved_ts.advance_interval = ReadableDuration::ms(20)).await;
     nodes.lead("k", 0).await;
     nodes.write("k", "v", nodes.timestamp().await).await;
     let ts = nodes.timestamp().await;
     assert_eq!(value(&read(&nodes, 1, "k", ts, stale).await), Some("v".into()));
     nodes.nodes[0].shutdown().await;
     assert_eq!(value(&read(&nodes, 1, "k", ts, stale).await), Some("v".into()));
-    let refused = nodes.get(1, "k", nodes.timestamp().await, replica).await;
-    assert!(refused.region_error.is_some(), "{refused:?}");
+    let rejected = nodes.get(1, "k", nodes.timestamp().await, replica).await;
+    assert!(rejected.region_error.is_some(), "{rejected:?}");
     nodes.nodes[1].shutdown().await;
 }

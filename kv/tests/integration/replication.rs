@@ -56,7 +56,7 @@ async fn a_minority_neither_writes_nor_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_end_when_their_leader_has_lost_its_quorum() {
+async fn writes_fail_when_the_leader_loses_its_quorum() {
     let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (old, _) = cluster.wait_leader(b"k").await;
@@ -71,11 +71,11 @@ async fn writes_end_when_their_leader_has_lost_its_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_disk_is_slow_for_a_moment_stays() {
+async fn leader_survives_a_short_disk_stall() {
     let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
-    let term = |i: usize| cluster.store(i).store.peer_state(region.id()).unwrap().term;
+    let term = |i: usize| cluster.store(i).store.peer_status(region.id()).unwrap().term;
     let before = term(leader);
     let (from, once) = (cluster.id(leader), std::sync::atomic::AtomicBool::new(true));
     // The transport runs on the store thread, so sleeping here stalls it like a slow disk. Followers would
@@ -86,20 +86,20 @@ async fn a_leader_whose_disk_is_slow_for_a_moment_stays() {
         }
         FilterAction::Pass
     });
-    let begun = Instant::now();
+    let started_at = Instant::now();
     cluster.put(b"k", b"v").await;
-    assert!(begun.elapsed() >= Duration::from_millis(600), "it was not stuck");
+    assert!(started_at.elapsed() >= Duration::from_millis(600), "it was not stuck");
     assert_eq!((cluster.wait_leader(b"").await.0, term(leader)), (leader, before));
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forged_messages_stop_nobody() {
+async fn forged_messages_do_not_crash_stores() {
     let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
     let peer = |i: usize| region.peers.iter().find(|p| p.store_id == cluster.id(i)).copied();
-    let term = cluster.store(leader).store.peer_state(region.id()).unwrap().term;
+    let term = cluster.store(leader).store.peer_status(region.id()).unwrap().term;
     for victim in 0..3 {
         for kind in [
             MessageType::MsgHeartbeat,
@@ -141,7 +141,9 @@ async fn a_one_way_partition_does_not_depose_the_leader() {
     let term = cluster.store(leader).store.check(&cluster.store(leader).ctx(b"")).unwrap().1;
     let follower = (leader + 1) % 3;
     let to = cluster.id(follower);
-    cluster.net.filter("block inbound", move |m| if endpoints(m).1 == to { FilterAction::Drop } else { FilterAction::Pass });
+    cluster.net.filter("block inbound", move |m| {
+        if endpoints(m).1 == to { FilterAction::Drop } else { FilterAction::Pass }
+    });
     for i in 0..20 {
         cluster.put(format!("k{i}").as_bytes(), b"v").await;
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -150,7 +152,12 @@ async fn a_one_way_partition_does_not_depose_the_leader() {
     cluster.wait_value(follower, b"k19", Some(b"v")).await;
     let (now, _) = cluster.wait_leader(b"").await;
     let after = cluster.store(now).store.check(&cluster.store(now).ctx(b"")).unwrap().1;
-    assert_eq!((now, after), (leader, term), "region {}: a partitioned follower disrupted its leader", region.id);
+    assert_eq!(
+        (now, after),
+        (leader, term),
+        "region {}: a partitioned follower disrupted its leader",
+        region.id
+    );
     cluster.shutdown().await;
 }
 
@@ -159,17 +166,17 @@ async fn followers_catch_up_from_the_log_and_from_snapshots() {
     let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, _) = cluster.wait_leader(b"").await;
-    let away = (leader + 1) % 3;
+    let offline = (leader + 1) % 3;
     let snapshots = cluster.net.snapshots();
-    cluster.crash(away).await;
+    cluster.crash(offline).await;
     cluster.put(b"log", b"v").await;
-    cluster.restart(away).await;
-    cluster.wait_value(away, b"log", Some(b"v")).await;
+    cluster.restart(offline).await;
+    cluster.wait_value(offline, b"log", Some(b"v")).await;
     assert_eq!(cluster.net.snapshots(), snapshots, "a short absence needs no snapshot");
 
     cluster.put(b"gone", b"v").await;
-    cluster.wait_value(away, b"gone", Some(b"v")).await;
-    cluster.crash(away).await;
+    cluster.wait_value(offline, b"gone", Some(b"v")).await;
+    cluster.crash(offline).await;
     for i in 0..200 {
         cluster.put(format!("s{i}").as_bytes(), &[b'x'; 1000]).await;
     }
@@ -183,18 +190,18 @@ async fn followers_catch_up_from_the_log_and_from_snapshots() {
         cluster.store(i).store.truncate_logs();
     }
     cluster.put(b"cut", b"v").await;
-    cluster.restart(away).await;
-    cluster.wait_value(away, b"cut", Some(b"v")).await;
+    cluster.restart(offline).await;
+    cluster.wait_value(offline, b"cut", Some(b"v")).await;
     assert!(cluster.net.snapshots() > snapshots, "the log was truncated, so a snapshot is required");
-    assert_eq!(cluster.local(away, b"gone"), None, "a snapshot replaces what was there");
-    assert_eq!(cluster.local(away, b"s199").unwrap().len(), 1000);
+    assert_eq!(cluster.local(offline, b"gone"), None, "a snapshot replaces what was there");
+    assert_eq!(cluster.local(offline, b"s199").unwrap().len(), 1000);
     // Data received by snapshot survives a crash, and the peer keeps replicating.
-    cluster.crash(away).await;
-    cluster.restart(away).await;
+    cluster.crash(offline).await;
+    cluster.restart(offline).await;
     cluster.put(b"again", b"v").await;
-    cluster.wait_value(away, b"again", Some(b"v")).await;
-    assert_eq!(cluster.local(away, b"s0").unwrap().len(), 1000);
-    cluster.transfer(b"", away).await;
+    cluster.wait_value(offline, b"again", Some(b"v")).await;
+    assert_eq!(cluster.local(offline, b"s0").unwrap().len(), 1000);
+    cluster.transfer(b"", offline).await;
     assert_eq!(cluster.get(b"s100").await.unwrap().len(), 1000);
     cluster.shutdown().await;
 }
@@ -233,7 +240,7 @@ async fn members_change_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_removed_while_away_destroys_itself() {
+async fn peer_removed_while_offline_destroys_itself() {
     let mut cluster = TestCluster::start(4).await;
     cluster.replicate(b"").await;
     cluster.transfer(b"", 0).await;
@@ -263,9 +270,9 @@ async fn a_joint_configuration_outlives_its_leader() {
     cluster.transfer(b"", 0).await;
     let (_, region) = cluster.wait_leader(b"").await;
     let leaving = region.peers.iter().find(|p| p.store_id == cluster.id(2)).copied().unwrap();
-    let coming = cluster.new_peer(3).await;
-    cluster.change(b"", &[(ConfChangeType::AddLearnerNode, coming)]).await;
-    let changes = [(ConfChangeType::AddNode, coming), (ConfChangeType::AddLearnerNode, leaving)];
+    let joining = cluster.new_peer(3).await;
+    cluster.change(b"", &[(ConfChangeType::AddLearnerNode, joining)]).await;
+    let changes = [(ConfChangeType::AddNode, joining), (ConfChangeType::AddLearnerNode, leaving)];
     let joint = cluster.change(b"", &changes).await;
     assert!(joint.peers.iter().any(|p| p.role() == PeerRole::IncomingVoter));
     cluster.crash(0).await;
@@ -274,7 +281,7 @@ async fn a_joint_configuration_outlives_its_leader() {
     cluster.transfer(b"", 1).await;
     let left = cluster.change(b"", &[]).await;
     let role = |id: u64| left.peers.iter().find(|p| p.id == id).unwrap().role();
-    assert_eq!((role(coming.id), role(leaving.id)), (PeerRole::Voter, PeerRole::Learner));
+    assert_eq!((role(joining.id), role(leaving.id)), (PeerRole::Voter, PeerRole::Learner));
     cluster.restart(0).await;
     cluster.wait_value(0, b"k", Some(b"2")).await;
     cluster.shutdown().await;
@@ -341,8 +348,8 @@ async fn regions_split_on_all_stores() {
     cluster.replicate(b"").await;
     // A follower that misses the split gets the new regions later.
     let (leader, _) = cluster.wait_leader(b"").await;
-    let late = (leader + 1) % 3;
-    cluster.net.isolate(&[cluster.id(late)]);
+    let lagging = (leader + 1) % 3;
+    cluster.net.isolate(&[cluster.id(lagging)]);
     for at in [b"g", b"p"] {
         cluster.store(leader).split(&[at]).await;
     }
@@ -372,7 +379,7 @@ async fn regions_split_on_all_stores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_repeated_and_late_messages_do_no_harm() {
+async fn dropped_duplicated_and_delayed_messages_are_tolerated() {
     let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let count = std::sync::atomic::AtomicU64::new(0);
@@ -398,7 +405,7 @@ async fn lost_repeated_and_late_messages_do_no_harm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_regions_sleep_and_wake() {
+async fn idle_regions_hibernate_and_wake() {
     let mut cluster = TestCluster::start_with(3, |config| config.raft.hibernate_ticks = 8).await;
     cluster.replicate(b"").await;
     let sent = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
@@ -463,7 +470,7 @@ async fn modify(cluster: &TestCluster, modifies: Vec<Modify>) {
 /// Writes two versions below the safe point, then compacts only the first store.
 async fn write_versions(cluster: &TestCluster, timestamps: [u64; 2]) {
     let record = Write::new(WriteType::Put, Timestamp(1), Some("v".into())).to_bytes();
-    (0..3).for_each(|i| cluster.store(i).engine.set_garbage_rule(garbage_rule(Timestamp(100))));
+    (0..3).for_each(|i| cluster.store(i).engine.set_gc_rule(garbage_rule(Timestamp(100))));
     modify(
         cluster,
         timestamps.map(|ts| Modify::Put(Cf::Write, version(ts).into(), record.clone().into())).into(),
@@ -475,7 +482,7 @@ async fn write_versions(cluster: &TestCluster, timestamps: [u64; 2]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_version_takes_the_older_ones_of_each_replica_along() {
+async fn delete_versions_removes_older_versions_on_every_replica() {
     let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     write_versions(&cluster, [10, 20]).await;
@@ -486,10 +493,12 @@ async fn a_removed_version_takes_the_older_ones_of_each_replica_along() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_that_differ_are_reported() {
-    use rutile_kv::config::Span;
+    use rutile_kv::config::ReadableDuration;
     use rutile_kv::metrics::{CONSISTENCY_CHECKS, CONSISTENCY_ERRORS};
-    let cluster =
-        TestCluster::start_with(3, |config| config.raft.consistency_check_interval = Span::ms(100)).await;
+    let cluster = TestCluster::start_with(3, |config| {
+        config.raft.consistency_check_interval = ReadableDuration::ms(100)
+    })
+    .await;
     cluster.replicate(b"").await;
     // One replica has dropped an old version that the others still have.
     write_versions(&cluster, [10, 20]).await;
@@ -507,7 +516,7 @@ async fn replicas_that_differ_are_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_takes_a_snapshot_in_may_be_asked_to_lead() {
+async fn leader_transfer_to_a_peer_applying_a_snapshot_is_safe() {
     let cluster = TestCluster::start(3).await;
     for i in 0..200 {
         cluster.put(format!("k{i}").as_bytes(), &[b'x'; 2000]).await;

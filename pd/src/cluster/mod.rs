@@ -18,10 +18,10 @@ use rutile_proto::metapb::{self, NodeState, Peer, Region, Store, StoreState};
 use rutile_proto::pdpb::{self, RegionHeartbeatRequest, StoreStats};
 use tokio::sync::Notify;
 
-use self::region_tree::{RegionInfo, RegionTree, Update};
-use self::stores::{StoreRefused, Stores};
+use self::region_tree::{RegionInfo, RegionTree, RegionUpdate};
+use self::stores::{PutStoreError, Stores};
 use crate::error::{Error, Result};
-use crate::replicated::Replicated;
+use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
 
 /// Key of the replicated record that holds the big-endian cluster id.
@@ -37,7 +37,7 @@ const FLUSH_REGIONS_MAX: usize = 4096;
 
 /// The in-memory cluster metadata, guarded by one lock.
 #[derive(Debug, Default)]
-pub struct View {
+pub struct ClusterState {
     /// Whether the cluster has been bootstrapped with its first store and region.
     pub bootstrapped: bool,
     /// All regions.
@@ -48,41 +48,41 @@ pub struct View {
 
 /// Ids of regions whose changes have not been persisted.
 #[derive(Debug, Default)]
-struct Dirty {
+struct DirtyRegions {
     changed: BTreeSet<RegionId>,
     removed: BTreeSet<RegionId>,
 }
 
 /// Reason for rejecting a bootstrap or store registration.
 #[derive(Debug)]
-pub enum Refused {
+pub enum RegisterError {
     /// Another store has already bootstrapped the cluster.
     AlreadyBootstrapped,
     /// The cluster has not been bootstrapped.
     NotBootstrapped,
     /// The store cannot join.
-    Store(StoreRefused),
+    Store(PutStoreError),
     /// The request is malformed.
     Invalid(String),
 }
 
 /// Owns the store and region metadata, like `RaftCluster` in TiKV's PD.
-pub struct Cluster {
+pub struct RaftCluster {
     id: u64,
-    store: Arc<Replicated>,
-    view: RwLock<View>,
-    dirty: Mutex<Dirty>,
+    store: Arc<ReplicatedStore>,
+    view: RwLock<ClusterState>,
+    dirty: Mutex<DirtyRegions>,
     dirtied: Notify,
     changing: tokio::sync::Mutex<()>,
 }
 
-impl Cluster {
+impl RaftCluster {
     /// Loads the cluster metadata, generating the cluster id on first start.
     ///
     /// # Errors
     ///
     /// Fails if the cluster id cannot be persisted or a stored record cannot be decoded.
-    pub async fn open(store: Arc<Replicated>, now_ms: u64) -> Result<Arc<Self>> {
+    pub async fn open(store: Arc<ReplicatedStore>, now_ms: u64) -> Result<Arc<Self>> {
         if store.system_get(CLUSTER_ID_KEY).is_none() {
             let id = (rand::random::<u64>() >> 1).max(1);
             let batch = SystemBatch::default().when(CLUSTER_ID_KEY, None);
@@ -91,7 +91,7 @@ impl Cluster {
         let id = store.system_get_u64(CLUSTER_ID_KEY);
         assert!(id != 0, "the cluster id is never 0");
         let view = load(&store, now_ms)?;
-        Ok(Arc::new(Cluster {
+        Ok(Arc::new(RaftCluster {
             id,
             store,
             view: RwLock::new(view),
@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     /// Locks the metadata for reading. The guard must not be held across an await.
-    pub fn view(&self) -> RwLockReadGuard<'_, View> {
+    pub fn view(&self) -> RwLockReadGuard<'_, ClusterState> {
         self.view.read()
     }
 
@@ -123,17 +123,17 @@ impl Cluster {
         store: Store,
         region: Region,
         now_ms: u64,
-    ) -> Result<std::result::Result<(), Refused>> {
+    ) -> Result<std::result::Result<(), RegisterError>> {
         let _changing = self.changing.lock().await;
         if self.view().bootstrapped {
-            return Ok(Err(Refused::AlreadyBootstrapped));
+            return Ok(Err(RegisterError::AlreadyBootstrapped));
         }
         if let Err(text) = check_first_region(&store, &region) {
-            return Ok(Err(Refused::Invalid(text)));
+            return Ok(Err(RegisterError::Invalid(text)));
         }
         let store = match self.view().stores.check(store) {
             Ok(store) => store,
-            Err(refused) => return Ok(Err(Refused::Store(refused))),
+            Err(error) => return Ok(Err(RegisterError::Store(error))),
         };
         let info = RegionInfo { leader: region.peers.first().copied(), meta: region, ..Default::default() };
         let batch = SystemBatch::default()
@@ -142,7 +142,7 @@ impl Cluster {
             .put(id_key(STORE_PREFIX, store.id), store.encode_to_vec())
             .put(id_key(REGION_PREFIX, info.meta.id), encode_region(&info));
         if !self.store.write_system(batch).await? {
-            return Ok(Err(Refused::AlreadyBootstrapped));
+            return Ok(Err(RegisterError::AlreadyBootstrapped));
         }
         let mut view = self.view.write();
         view.bootstrapped = true;
@@ -157,17 +157,21 @@ impl Cluster {
     ///
     /// The outer error is a replication failure. The inner error reports a rejected store or a cluster that
     /// is not bootstrapped.
-    pub async fn put_store(&self, store: Store, now_ms: u64) -> Result<std::result::Result<(), Refused>> {
+    pub async fn put_store(
+        &self,
+        store: Store,
+        now_ms: u64,
+    ) -> Result<std::result::Result<(), RegisterError>> {
         let _changing = self.changing.lock().await;
         if !self.view().bootstrapped {
-            return Ok(Err(Refused::NotBootstrapped));
+            return Ok(Err(RegisterError::NotBootstrapped));
         }
         let checked = self.view().stores.check(store);
         let store = match checked {
             Ok(store) => store,
-            Err(refused) => return Ok(Err(Refused::Store(refused))),
+            Err(error) => return Ok(Err(RegisterError::Store(error))),
         };
-        let unchanged = self.view().stores.get(store.id()).is_some_and(|known| known.meta == store);
+        let unchanged = self.view().stores.get(store.id()).is_some_and(|existing| existing.meta == store);
         if !unchanged {
             let batch = SystemBatch::default().put(id_key(STORE_PREFIX, store.id), store.encode_to_vec());
             self.store.write_system(batch).await?;
@@ -225,7 +229,7 @@ impl Cluster {
         heartbeat: &RegionHeartbeatRequest,
         now_ms: u64,
         hot_bytes_per_s: u64,
-    ) -> std::result::Result<Update, String> {
+    ) -> std::result::Result<RegionUpdate, String> {
         let Some(meta) = heartbeat.region.clone() else { return Err("invalid request, no region".into()) };
         if meta.id() == RegionId::UNSET || meta.region_epoch.is_none() || meta.peers.is_empty() {
             return Err(format!("invalid region {}: id, epoch and peers must be set", meta.id()));
@@ -233,27 +237,29 @@ impl Cluster {
         if !meta.end_key.is_empty() && meta.start_key >= meta.end_key {
             return Err(format!("invalid region {}: its range is empty", meta.id()));
         }
-        let (flow, heard_ms) = {
+        let (flow, last_heartbeat_ms) = {
             let view = self.view();
-            view.regions.by_id(meta.id()).map_or_else(Default::default, |known| (known.flow, known.heard_ms))
+            view.regions
+                .by_id(meta.id())
+                .map_or_else(Default::default, |existing| (existing.flow, existing.last_heartbeat_ms))
         };
-        let flow = match heard_ms {
+        let flow = match last_heartbeat_ms {
             0 => flow,
-            _ => flow.after(
+            _ => flow.updated(
                 heartbeat.bytes_written,
                 heartbeat.bytes_read,
-                now_ms.saturating_sub(heard_ms),
+                now_ms.saturating_sub(last_heartbeat_ms),
                 hot_bytes_per_s,
             ),
         };
         let info = RegionInfo {
             flow,
-            heard_ms: now_ms,
+            last_heartbeat_ms: now_ms,
             split_ms: now_ms,
             meta,
             leader: heartbeat.leader,
             term: heartbeat.term,
-            since_ms: now_ms,
+            meta_changed_ms: now_ms,
             down_peers: heartbeat.down_peers.clone(),
             pending_peers: heartbeat.pending_peers.clone(),
             approximate_size_bytes: heartbeat.approximate_size,
@@ -281,18 +287,18 @@ impl Cluster {
         }
     }
 
-    fn update_region(&self, info: RegionInfo) -> Update {
+    fn update_region(&self, info: RegionInfo) -> RegionUpdate {
         let id = info.meta.id();
         let mut view = self.view.write();
         let update = view.regions.update(info);
-        if let Update::Changed { removed } = &update {
+        if let RegionUpdate::Changed { removed } = &update {
             // Update the dirty set under the metadata lock, so that it never misses a later change.
             let mut dirty = self.dirty.lock();
             dirty.changed.insert(id);
             dirty.removed.remove(&id);
-            for gone in removed {
-                dirty.changed.remove(gone);
-                dirty.removed.insert(*gone);
+            for removed_id in removed {
+                dirty.changed.remove(removed_id);
+                dirty.removed.insert(*removed_id);
             }
             self.dirtied.notify_one();
         }
@@ -324,7 +330,7 @@ impl Cluster {
                 let mut dirty = self.dirty.lock();
                 let rest = dirty.changed.iter().nth(FLUSH_REGIONS_MAX).copied();
                 let rest = rest.map(|id| dirty.changed.split_off(&id)).unwrap_or_default();
-                let taken = Dirty {
+                let taken = DirtyRegions {
                     changed: std::mem::replace(&mut dirty.changed, rest),
                     removed: std::mem::take(&mut dirty.removed),
                 };
@@ -366,17 +372,20 @@ fn encode_region(info: &RegionInfo) -> Vec<u8> {
         .encode_to_vec()
 }
 
-fn load(store: &Replicated, now_ms: u64) -> Result<View> {
+fn load(store: &ReplicatedStore, now_ms: u64) -> Result<ClusterState> {
     let state = store.read();
-    let damaged = |what: &str, e: prost::DecodeError| {
+    let corrupt = |what: &str, e: prost::DecodeError| {
         Error::Undetermined(format!("stored {what} does not decode: {e}"))
     };
-    let mut view = View { bootstrapped: state.system_get(BOOTSTRAPPED_KEY).is_some(), ..View::default() };
+    let mut view = ClusterState {
+        bootstrapped: state.system_get(BOOTSTRAPPED_KEY).is_some(),
+        ..ClusterState::default()
+    };
     for (_, value) in state.system_scan(STORE_PREFIX) {
-        view.stores.put(metapb::Store::decode(value).map_err(|e| damaged("store", e))?, now_ms);
+        view.stores.put(metapb::Store::decode(value).map_err(|e| corrupt("store", e))?, now_ms);
     }
     for (_, value) in state.system_scan(REGION_PREFIX) {
-        let region = pdpb::Region::decode(value).map_err(|e| damaged("region", e))?;
+        let region = pdpb::Region::decode(value).map_err(|e| corrupt("region", e))?;
         let info = RegionInfo {
             meta: region.region.unwrap_or_default(),
             leader: region.leader,

@@ -21,7 +21,7 @@ pub struct RegionInfo {
     /// Raft term of the reporting leader.
     pub term: u64,
     /// Time of the last change to `meta`, in Unix milliseconds, or 0 before the first heartbeat.
-    pub since_ms: u64,
+    pub meta_changed_ms: u64,
     /// Peers that do not respond to the leader.
     pub down_peers: Vec<PeerStats>,
     /// Peers that are catching up.
@@ -35,16 +35,16 @@ pub struct RegionInfo {
     /// Bytes read in the last heartbeat interval.
     pub read_bytes: u64,
     /// Time of the last heartbeat, in Unix milliseconds.
-    pub heard_ms: u64,
+    pub last_heartbeat_ms: u64,
     /// Time at which the region was last split or first seen, in Unix milliseconds.
     pub split_ms: u64,
     /// Average read and write rates.
-    pub flow: Flow,
+    pub flow: RegionFlow,
 }
 
 /// Moving averages of a region's read and write rates over recent heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Flow {
+pub struct RegionFlow {
     /// Write rate in bytes per second.
     pub written_bytes_per_s: u64,
     /// Read rate in bytes per second.
@@ -55,10 +55,16 @@ pub struct Flow {
     pub hot_read_heartbeats: u32,
 }
 
-impl Flow {
+impl RegionFlow {
     /// Returns the averages updated with one more heartbeat.
     #[must_use]
-    pub fn after(self, written_bytes: u64, read_bytes: u64, interval_ms: u64, hot_bytes_per_s: u64) -> Self {
+    pub fn updated(
+        self,
+        written_bytes: u64,
+        read_bytes: u64,
+        interval_ms: u64,
+        hot_bytes_per_s: u64,
+    ) -> Self {
         let interval_ms = interval_ms.max(1);
         let average = |old: u64, bytes: u64| {
             let new = bytes.saturating_mul(1000) / interval_ms;
@@ -67,7 +73,7 @@ impl Flow {
         let written_bytes_per_s = average(self.written_bytes_per_s, written_bytes);
         let read_bytes_per_s = average(self.read_bytes_per_s, read_bytes);
         let count = |old: u32, rate: u64| if rate >= hot_bytes_per_s { old.saturating_add(1) } else { 0 };
-        Flow {
+        RegionFlow {
             written_bytes_per_s,
             read_bytes_per_s,
             hot_write_heartbeats: count(self.hot_write_heartbeats, written_bytes_per_s),
@@ -100,7 +106,7 @@ impl RegionInfo {
 
 /// Result of updating the region tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Update {
+pub enum RegionUpdate {
     /// The report is older than the cached region and was ignored.
     Stale,
     /// Only statistics changed.
@@ -176,15 +182,15 @@ impl RegionTree {
     }
 
     /// Applies a leader's report unless it is stale, and removes overlapping regions.
-    pub fn update(&mut self, mut region: RegionInfo) -> Update {
+    pub fn update(&mut self, mut region: RegionInfo) -> RegionUpdate {
         let epoch = region.epoch();
-        let known = self.by_id(region.meta.id()).cloned();
-        if let Some(known) = &known {
-            let old = known.epoch();
+        let existing = self.by_id(region.meta.id()).cloned();
+        if let Some(previous) = &existing {
+            let old = previous.epoch();
             let older_epoch = epoch.version < old.version || epoch.conf_ver < old.conf_ver;
-            let older_term = epoch == old && region.term != 0 && region.term < known.term;
+            let older_term = epoch == old && region.term != 0 && region.term < previous.term;
             if older_epoch || older_term {
-                return Update::Stale;
+                return RegionUpdate::Stale;
             }
         }
         let overlapping: Vec<Arc<RegionInfo>> = self
@@ -193,19 +199,19 @@ impl RegionTree {
             .cloned()
             .collect();
         if overlapping.iter().any(|other| epoch.version < other.epoch().version) {
-            return Update::Stale;
+            return RegionUpdate::Stale;
         }
-        let same = known.as_ref().is_some_and(|known| {
+        let same = existing.as_ref().is_some_and(|known| {
             known.meta == region.meta && known.leader == region.leader && overlapping.is_empty()
         });
-        if let Some(known) = known {
-            if known.meta == region.meta && known.since_ms != 0 {
-                region.since_ms = known.since_ms;
+        if let Some(previous) = existing {
+            if previous.meta == region.meta && previous.meta_changed_ms != 0 {
+                region.meta_changed_ms = previous.meta_changed_ms;
             }
-            if region.covers(&known) {
-                region.split_ms = known.split_ms;
+            if region.covers(&previous) {
+                region.split_ms = previous.split_ms;
             }
-            self.by_start.remove(&known.meta.start_key);
+            self.by_start.remove(&previous.meta.start_key);
         }
         let removed: Vec<RegionId> = overlapping.iter().map(|other| other.meta.id()).collect();
         for other in overlapping {
@@ -214,7 +220,7 @@ impl RegionTree {
         }
         self.start_of.insert(region.meta.id(), region.meta.start_key.clone());
         self.by_start.insert(region.meta.start_key.clone(), Arc::new(region));
-        if same { Update::Statistics } else { Update::Changed { removed } }
+        if same { RegionUpdate::Statistics } else { RegionUpdate::Changed { removed } }
     }
 }
 
@@ -239,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_makes_a_region_young_and_a_merge_does_not() {
+    fn split_time_is_reset_by_split_but_not_merge() {
         let mut tree = RegionTree::default();
         let mut split_ms = |start, end, version| {
             tree.update(RegionInfo { split_ms: version, ..region(1, start, end, version) });
@@ -253,10 +259,10 @@ mod tests {
     }
 
     #[test]
-    fn look_ups() {
+    fn lookups() {
         let mut tree = RegionTree::default();
         for r in [region(1, "", "b", 1), region(2, "b", "d", 1), region(3, "d", "", 1)] {
-            assert_eq!(tree.update(r), Update::Changed { removed: vec![] });
+            assert_eq!(tree.update(r), RegionUpdate::Changed { removed: vec![] });
         }
         let by_key = |key: &str| tree.by_key(key.as_bytes()).map(|r| r.meta.id);
         assert_eq!(
@@ -269,34 +275,34 @@ mod tests {
         assert_eq!(ids(tree.scan(b"", b"b")), [1]);
         assert_eq!(ids(tree.scan(b"a", b"bb")), [1, 2]);
         assert_eq!(tree.by_id(RegionId(3)).map(|r| r.meta.start_key.clone()), Some("d".into()));
-        assert_eq!(tree.update(region(2, "b", "d", 1)), Update::Statistics);
+        assert_eq!(tree.update(region(2, "b", "d", 1)), RegionUpdate::Statistics);
     }
 
     #[test]
-    fn a_split_told_in_any_order_leaves_no_overlap() {
+    fn split_reported_in_any_order_leaves_no_overlap() {
         for order in [[0, 1], [1, 0]] {
             let mut tree = RegionTree::default();
             tree.update(region(1, "", "", 1));
             let halves = [region(1, "m", "", 2), region(2, "", "m", 2)];
             for at in order {
-                assert!(matches!(tree.update(halves[at].clone()), Update::Changed { .. }));
+                assert!(matches!(tree.update(halves[at].clone()), RegionUpdate::Changed { .. }));
             }
             assert_eq!(ids(tree.iter()), [2, 1], "order {order:?}");
-            assert_eq!(tree.update(region(1, "", "", 1)), Update::Stale);
+            assert_eq!(tree.update(region(1, "", "", 1)), RegionUpdate::Stale);
             assert_eq!(tree.len(), 2);
         }
     }
 
     #[test]
-    fn a_merge_pushes_the_neighbour_out() {
+    fn merge_removes_the_neighbor() {
         let mut tree = RegionTree::default();
         tree.update(region(1, "", "m", 2));
         tree.update(region(2, "m", "", 2));
-        assert_eq!(tree.update(region(1, "", "", 3)), Update::Changed { removed: vec![RegionId(2)] });
-        assert_eq!(tree.update(region(2, "m", "", 2)), Update::Stale);
+        assert_eq!(tree.update(region(1, "", "", 3)), RegionUpdate::Changed { removed: vec![RegionId(2)] });
+        assert_eq!(tree.update(region(2, "m", "", 2)), RegionUpdate::Stale);
         assert_eq!(tree.by_id(RegionId(2)), None);
         let mut old_leader = region(1, "", "", 3);
         old_leader.term = 4;
-        assert_eq!(tree.update(old_leader), Update::Stale);
+        assert_eq!(tree.update(old_leader), RegionUpdate::Stale);
     }
 }

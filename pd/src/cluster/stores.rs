@@ -17,7 +17,7 @@ pub struct StoreInfo {
     /// Time of the last heartbeat, in Unix milliseconds, or 0 if none has arrived since this leader started.
     pub last_heartbeat_ms: u64,
     /// Time of the last heartbeat, or of registration or loading if there was none, in Unix milliseconds.
-    pub heard_ms: u64,
+    pub last_seen_ms: u64,
 }
 
 impl StoreInfo {
@@ -38,7 +38,7 @@ impl StoreInfo {
 
 /// Reason for rejecting a store registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StoreRefused {
+pub enum PutStoreError {
     /// The id is 0 or the address is not `host:port`.
     Invalid(String),
     /// The store was permanently removed.
@@ -70,13 +70,13 @@ impl Stores {
     /// # Errors
     ///
     /// Fails if the id or address is invalid, the address is in use, or the store is a tombstone.
-    pub fn check(&self, mut store: Store) -> Result<Store, StoreRefused> {
+    pub fn check(&self, mut store: Store) -> Result<Store, PutStoreError> {
         if store.id() == StoreId::UNSET {
-            return Err(StoreRefused::Invalid("invalid put store request: store id is 0".into()));
+            return Err(PutStoreError::Invalid("invalid put store request: store id is 0".into()));
         }
         if store.address.is_empty() || store.address.contains("://") {
             let address = &store.address;
-            return Err(StoreRefused::Invalid(format!(
+            return Err(PutStoreError::Invalid(format!(
                 "store address must be host:port, not \"{address}\""
             )));
         }
@@ -89,15 +89,15 @@ impl Stores {
                 store.address,
                 other.meta.id()
             );
-            return Err(StoreRefused::DuplicateAddress(text));
+            return Err(PutStoreError::DuplicateAddress(text));
         }
-        if let Some(known) = self.get(store.id()) {
-            if known.is_tombstone() {
-                return Err(StoreRefused::Tombstone(store.id()));
+        if let Some(existing) = self.get(store.id()) {
+            if existing.is_tombstone() {
+                return Err(PutStoreError::Tombstone(store.id()));
             }
             // PD owns the store's state; ignore what the store reports.
-            store.state = known.meta.state;
-            store.node_state = known.meta.node_state;
+            store.state = existing.meta.state;
+            store.node_state = existing.meta.node_state;
         } else {
             store.state = StoreState::Up as i32;
             store.node_state = rutile_proto::metapb::NodeState::Serving as i32;
@@ -111,8 +111,8 @@ impl Stores {
         let mut info = self.by_id.get(&meta.id()).map(|info| info.as_ref().clone()).unwrap_or_default();
         let id = meta.id();
         info.meta = meta;
-        if info.heard_ms == 0 {
-            info.heard_ms = now_ms;
+        if info.last_seen_ms == 0 {
+            info.last_seen_ms = now_ms;
         }
         self.by_id.insert(id, Arc::new(info));
     }
@@ -123,7 +123,7 @@ impl Stores {
         let info = Arc::make_mut(info);
         info.stats = Some(stats);
         info.last_heartbeat_ms = now_ms;
-        info.heard_ms = now_ms;
+        info.last_seen_ms = now_ms;
         true
     }
 }

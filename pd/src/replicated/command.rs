@@ -5,15 +5,15 @@ use rutile_proto::etcdserverpb::{TxnRequest, TxnResponse};
 
 /// A Raft log entry, applied atomically.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Command {
+pub struct LogCommand {
     /// The operation to apply.
-    #[prost(oneof = "Op", tags = "1, 2, 3, 4, 5")]
-    pub op: Option<Op>,
+    #[prost(oneof = "CommandOp", tags = "1, 2, 3, 4, 5")]
+    pub op: Option<CommandOp>,
 }
 
 /// The operation in a log entry.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Op {
+pub enum CommandOp {
     /// Changes PD's internal records.
     #[prost(message, tag = "1")]
     System(SystemBatch),
@@ -36,7 +36,7 @@ pub enum Op {
 pub struct SystemBatch {
     /// Preconditions. Nothing is changed unless all of them hold.
     #[prost(message, repeated, tag = "1")]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<Precondition>,
     /// Records to write.
     #[prost(message, repeated, tag = "2")]
     pub puts: Vec<Pair>,
@@ -73,14 +73,14 @@ impl SystemBatch {
     /// Requires a record to have the value `expected`, or not to exist if it is `None`.
     #[must_use]
     pub fn when(mut self, key: impl Into<Bytes>, expected: Option<Bytes>) -> Self {
-        self.conditions.push(Condition { key: key.into(), expected });
+        self.conditions.push(Precondition { key: key.into(), expected });
         self
     }
 }
 
 /// A precondition on the value of a record.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Condition {
+pub struct Precondition {
     /// Key of the record.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
@@ -121,7 +121,7 @@ pub struct LeaseRevoke {
 
 /// Result of applying a command.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Outcome {
+pub enum ApplyResult {
     /// Result of a system batch.
     System {
         /// Whether the preconditions held and the batch was applied.
@@ -136,7 +136,7 @@ pub enum Outcome {
     /// The history was compacted.
     Compacted,
     /// The command was rejected with this etcd error message; nothing was changed.
-    Refused(String),
+    Rejected(String),
 }
 
 /// The complete state machine, as stored in a snapshot.

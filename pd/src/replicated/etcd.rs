@@ -13,9 +13,9 @@ use rutile_proto::etcdserverpb::{
 };
 use rutile_proto::mvccpb::{Event, KeyValue, event};
 
-use super::state::State;
+use super::state::StateMachine;
 
-type Refusal = String;
+type EtcdError = String;
 
 /// Maximum number of operations in a transaction.
 const TXN_OPS_MAX: usize = 4096;
@@ -30,7 +30,7 @@ fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> Option<(Bound<&'a [u8]>, Bo
     }
 }
 
-fn header(state: &State) -> Option<ResponseHeader> {
+fn header(state: &StateMachine) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision: state.revision, ..Default::default() })
 }
 
@@ -39,7 +39,7 @@ fn header(state: &State) -> Option<ResponseHeader> {
 /// # Errors
 ///
 /// Fails if the requested revision is compacted or in the future.
-pub fn range(state: &State, request: &RangeRequest) -> Result<RangeResponse, Refusal> {
+pub fn range(state: &StateMachine, request: &RangeRequest) -> Result<RangeResponse, EtcdError> {
     if request.revision > 0 {
         state.check_revision(request.revision)?;
     }
@@ -100,7 +100,7 @@ fn sort(found: &mut [&KeyValue], request: &RangeRequest) {
 /// # Errors
 ///
 /// Fails if the transaction is malformed or too large, or refers to a missing lease, key or revision.
-pub fn apply_txn(state: &mut State, txn: TxnRequest) -> Result<TxnResponse, Refusal> {
+pub fn apply_txn(state: &mut StateMachine, txn: TxnRequest) -> Result<TxnResponse, EtcdError> {
     check(state, &txn, 0)?;
     let before = state.revision;
     state.revision += 1;
@@ -109,7 +109,7 @@ pub fn apply_txn(state: &mut State, txn: TxnRequest) -> Result<TxnResponse, Refu
         state.revision = before;
     }
     state.limit_history();
-    stamp(&mut response, state.revision);
+    set_revision(&mut response, state.revision);
     Ok(response)
 }
 
@@ -128,7 +128,7 @@ pub fn is_read_only(txn: &TxnRequest) -> bool {
 /// # Errors
 ///
 /// Fails if the transaction is invalid or contains a write.
-pub fn read_txn(state: &State, txn: &TxnRequest) -> Result<TxnResponse, Refusal> {
+pub fn read_txn(state: &StateMachine, txn: &TxnRequest) -> Result<TxnResponse, EtcdError> {
     check(state, txn, 0)?;
     let succeeded = txn.compare.iter().all(|compare| holds(state, compare));
     let ops = if succeeded { &txn.success } else { &txn.failure };
@@ -149,7 +149,7 @@ pub fn read_txn(state: &State, txn: &TxnRequest) -> Result<TxnResponse, Refusal>
 }
 
 /// Rejects anything that could fail partway through: invalid ranges, unknown leases and duplicate puts.
-fn check(state: &State, txn: &TxnRequest, depth: usize) -> Result<(), Refusal> {
+fn check(state: &StateMachine, txn: &TxnRequest, depth: usize) -> Result<(), EtcdError> {
     if depth > 8 {
         return Err("etcdserver: transactions nest too deeply".into());
     }
@@ -168,7 +168,12 @@ fn check(state: &State, txn: &TxnRequest, depth: usize) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_op(state: &State, op: &RequestOp, put: &mut BTreeSet<Bytes>, depth: usize) -> Result<(), Refusal> {
+fn check_op(
+    state: &StateMachine,
+    op: &RequestOp,
+    put: &mut BTreeSet<Bytes>,
+    depth: usize,
+) -> Result<(), EtcdError> {
     let no_key = || Err("etcdserver: key is not provided".to_string());
     match &op.request {
         None => Err("etcdserver: empty operation in txn request".into()),
@@ -196,7 +201,7 @@ fn check_op(state: &State, op: &RequestOp, put: &mut BTreeSet<Bytes>, depth: usi
     }
 }
 
-fn run(state: &mut State, txn: TxnRequest) -> Result<(TxnResponse, bool), Refusal> {
+fn run(state: &mut StateMachine, txn: TxnRequest) -> Result<(TxnResponse, bool), EtcdError> {
     let succeeded = txn.compare.iter().all(|compare| holds(state, compare));
     let ops = if succeeded { txn.success } else { txn.failure };
     let mut changed = false;
@@ -228,7 +233,7 @@ fn run(state: &mut State, txn: TxnRequest) -> Result<(TxnResponse, bool), Refusa
 }
 
 /// Writes the transaction's revision into every header.
-fn stamp(response: &mut TxnResponse, revision: i64) {
+fn set_revision(response: &mut TxnResponse, revision: i64) {
     let set = |header: &mut Option<ResponseHeader>| header.get_or_insert_default().revision = revision;
     set(&mut response.header);
     for op in &mut response.responses {
@@ -236,13 +241,13 @@ fn stamp(response: &mut TxnResponse, revision: i64) {
             Some(response_op::Response::ResponseRange(r)) => set(&mut r.header),
             Some(response_op::Response::ResponsePut(r)) => set(&mut r.header),
             Some(response_op::Response::ResponseDeleteRange(r)) => set(&mut r.header),
-            Some(response_op::Response::ResponseTxn(r)) => stamp(r, revision),
+            Some(response_op::Response::ResponseTxn(r)) => set_revision(r, revision),
             None => {}
         }
     }
 }
 
-fn put(state: &mut State, request: PutRequest) -> PutResponse {
+fn put(state: &mut StateMachine, request: PutRequest) -> PutResponse {
     let revision = state.revision;
     let old = state.keys.get(&request.key).cloned();
     let mut kv = KeyValue {
@@ -274,7 +279,7 @@ fn put(state: &mut State, request: PutRequest) -> PutResponse {
     PutResponse { header: None, prev_kv: old.filter(|_| request.prev_kv) }
 }
 
-fn delete_range(state: &mut State, request: &DeleteRangeRequest) -> DeleteRangeResponse {
+fn delete_range(state: &mut StateMachine, request: &DeleteRangeRequest) -> DeleteRangeResponse {
     let keys: Vec<Bytes> = match bounds(&request.key, &request.range_end) {
         Some(bounds) => state.keys.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect(),
         None => Vec::new(),
@@ -288,22 +293,22 @@ fn delete_range(state: &mut State, request: &DeleteRangeRequest) -> DeleteRangeR
 }
 
 /// Removes a key at the state's current revision.
-pub(super) fn delete_key(state: &mut State, key: &Bytes) -> Option<KeyValue> {
+pub(super) fn delete_key(state: &mut StateMachine, key: &Bytes) -> Option<KeyValue> {
     let old = state.keys.remove(key)?;
     if let Some(lease) = state.leases.get_mut(&old.lease) {
         lease.keys.remove(key);
     }
-    let gone = KeyValue { key: key.clone(), mod_revision: state.revision, ..Default::default() };
+    let tombstone = KeyValue { key: key.clone(), mod_revision: state.revision, ..Default::default() };
     state.record_event(Event {
         r#type: event::EventType::Delete as i32,
-        kv: Some(gone),
+        kv: Some(tombstone),
         prev_kv: Some(old.clone()),
     });
     Some(old)
 }
 
 /// Evaluates a comparison. A range comparison must hold for every key in the range.
-fn holds(state: &State, compare: &Compare) -> bool {
+fn holds(state: &StateMachine, compare: &Compare) -> bool {
     if compare.range_end.is_empty() {
         return holds_for(compare, state.keys.get(&compare.key));
     }
@@ -320,17 +325,19 @@ fn holds_for(compare: &Compare, kv: Option<&KeyValue>) -> bool {
     let ordering = match (compare.target(), &compare.target_union) {
         (CompareTarget::Value, target) => {
             let Some(kv) = kv else { return false };
-            let wanted: &[u8] = if let Some(TargetUnion::Value(value)) = target { value } else { &[] };
-            kv.value.as_ref().cmp(wanted)
+            let expected: &[u8] = if let Some(TargetUnion::Value(value)) = target { value } else { &[] };
+            kv.value.as_ref().cmp(expected)
         }
-        (CompareTarget::Version, Some(TargetUnion::Version(wanted))) => number(|kv| kv.version).cmp(wanted),
-        (CompareTarget::Create, Some(TargetUnion::CreateRevision(wanted))) => {
-            number(|kv| kv.create_revision).cmp(wanted)
+        (CompareTarget::Version, Some(TargetUnion::Version(expected))) => {
+            number(|kv| kv.version).cmp(expected)
         }
-        (CompareTarget::Mod, Some(TargetUnion::ModRevision(wanted))) => {
-            number(|kv| kv.mod_revision).cmp(wanted)
+        (CompareTarget::Create, Some(TargetUnion::CreateRevision(expected))) => {
+            number(|kv| kv.create_revision).cmp(expected)
         }
-        (CompareTarget::Lease, Some(TargetUnion::Lease(wanted))) => number(|kv| kv.lease).cmp(wanted),
+        (CompareTarget::Mod, Some(TargetUnion::ModRevision(expected))) => {
+            number(|kv| kv.mod_revision).cmp(expected)
+        }
+        (CompareTarget::Lease, Some(TargetUnion::Lease(expected))) => number(|kv| kv.lease).cmp(expected),
         (CompareTarget::Version, _) => number(|kv| kv.version).cmp(&0),
         (CompareTarget::Create, _) => number(|kv| kv.create_revision).cmp(&0),
         (CompareTarget::Mod, _) => number(|kv| kv.mod_revision).cmp(&0),

@@ -13,8 +13,8 @@ const FOREVER: u64 = u64::MAX;
 /// The leader lease, renewed by the Raft thread and checked by request handlers.
 #[derive(Debug)]
 pub struct LeaderLease {
-    alone: bool,
-    length: Duration,
+    single_member: bool,
+    duration: Duration,
     base: Instant,
     term: AtomicU64,
     /// Expiry in microseconds after `base`, or 0 if no lease is held. Written after `term` and read before
@@ -24,9 +24,9 @@ pub struct LeaderLease {
 
 impl LeaderLease {
     /// Creates a lease that is not yet held.
-    pub fn new(alone: bool, length: Duration) -> Self {
+    pub fn new(single_member: bool, duration: Duration) -> Self {
         let (term, until_us) = (AtomicU64::new(0), AtomicU64::new(0));
-        LeaderLease { alone, length, base: Instant::now(), term, until_us }
+        LeaderLease { single_member, duration, base: Instant::now(), term, until_us }
     }
 
     /// Renews the lease after a quorum acknowledged, in `term`, a heartbeat sent at `sent`.
@@ -35,12 +35,12 @@ impl LeaderLease {
             self.until_us.store(0, Ordering::Release);
             self.term.store(term, Ordering::Release);
         }
-        let until = (sent + self.length).saturating_duration_since(self.base).as_micros() as u64;
-        self.until_us.store(if self.alone { FOREVER } else { until }, Ordering::Release);
+        let until = (sent + self.duration).saturating_duration_since(self.base).as_micros() as u64;
+        self.until_us.store(if self.single_member { FOREVER } else { until }, Ordering::Release);
     }
 
     /// Expires the lease immediately.
-    pub fn end(&self) {
+    pub fn expire(&self) {
         self.until_us.store(0, Ordering::Release);
     }
 
@@ -59,17 +59,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_belongs_to_its_term_and_ends() {
+    fn lease_is_bound_to_its_term_and_expires() {
         let lease = LeaderLease::new(false, Duration::from_secs(60));
         assert!(!lease.holds(0) && !lease.holds(2));
         lease.renew(2, Instant::now());
         assert!(lease.holds(2) && !lease.holds(1) && !lease.holds(3));
-        lease.end();
+        lease.expire();
         assert!(!lease.holds(2));
         lease.renew(3, Instant::now().checked_sub(Duration::from_secs(61)).unwrap());
         assert!(!lease.holds(3), "sent too long ago");
-        let alone = LeaderLease::new(true, Duration::ZERO);
-        alone.renew(4, Instant::now());
-        assert!(alone.holds(4));
+        let single_member = LeaderLease::new(true, Duration::ZERO);
+        single_member.renew(4, Instant::now());
+        assert!(single_member.holds(4));
     }
 }

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn every_torn_tail_is_cut_off() {
+    fn every_torn_tail_is_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let (records, content) = sample(&path);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_refused_by_name() {
+    fn every_bit_flip_is_reported_with_the_file_name() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("raft-1.log");
         let (_, content) = sample(&path);

@@ -24,11 +24,11 @@ use prost::Message as _;
 use raft::eraftpb::{HardState, Message, Snapshot};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use self::command::{Command, Op, Outcome, SystemBatch};
+use self::command::{ApplyResult, CommandOp, LogCommand, SystemBatch};
 use self::lease::LeaderLease;
-use self::node::{Node, Request};
-use self::raft_log::RaftLog;
-use self::state::State;
+use self::node::{RaftNode, RaftRequest};
+use self::raft_log::RaftStorage;
+use self::state::StateMachine;
 use crate::error::{Error, Result};
 
 /// Capacity of the Raft thread's request queue.
@@ -41,17 +41,17 @@ const ELECTION_TICKS: u64 = 20;
 const HEARTBEAT_TICKS: u64 = 3;
 
 /// Raft ids that are congruent modulo this value share a member slot: the larger id replaces the smaller.
-pub const SEATS: u64 = 8;
+pub const MEMBER_SLOTS: u64 = 8;
 
 /// Sends Raft messages to other members. Messages may be lost, duplicated or reordered.
-pub trait Outbox: Send {
+pub trait PeerTransport: Send {
     /// Queues a message for the member `message.to` without blocking. The result of sending a snapshot is
     /// reported later through the [`Inbox`].
     fn send(&mut self, message: Message);
 }
 
 /// Options for opening a Raft group member.
-pub struct Options {
+pub struct GroupOptions {
     /// Raft id of this member.
     pub raft_id: u64,
     /// Raft ids of all members, used when the data directory is created.
@@ -61,12 +61,12 @@ pub struct Options {
     /// Election timeout. The actual timeout is randomized between this value and twice this value.
     pub election_timeout: Duration,
     /// Transport to the other members.
-    pub outbox: Box<dyn Outbox>,
+    pub transport: Box<dyn PeerTransport>,
 }
 
 /// This member's view of the group's leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Role {
+pub struct Leadership {
     /// The latest Raft term.
     pub term: u64,
     /// The leader's Raft id, or 0 if unknown.
@@ -101,8 +101,8 @@ pub struct GroupStats {
 }
 
 struct Shared {
-    state: RwLock<State>,
-    role: watch::Sender<Role>,
+    state: RwLock<StateMachine>,
+    role: watch::Sender<Leadership>,
     lease: LeaderLease,
     revision: watch::Sender<i64>,
     stats: GroupStats,
@@ -111,57 +111,57 @@ struct Shared {
 /// Handle through which the transport delivers events to the Raft thread.
 #[derive(Clone)]
 pub struct Inbox {
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<RaftRequest>,
 }
 
 impl Inbox {
     /// Delivers a message from another member. The message is dropped if the queue is full.
     pub fn step(&self, message: Message) {
-        drop(self.requests.try_send(Request::Step(Box::new(message))));
+        drop(self.requests.try_send(RaftRequest::Step(Box::new(message))));
     }
 
     /// Reports that a member is unreachable.
-    pub fn unreachable(&self, raft_id: u64) {
-        drop(self.requests.try_send(Request::Unreachable(raft_id)));
+    pub fn report_unreachable(&self, raft_id: u64) {
+        drop(self.requests.try_send(RaftRequest::Unreachable(raft_id)));
     }
 
     /// Reports whether a snapshot was sent successfully.
-    pub async fn snapshot_sent(&self, raft_id: u64, ok: bool) {
-        drop(self.requests.send(Request::SnapshotSent(raft_id, ok)).await);
+    pub async fn report_snapshot(&self, raft_id: u64, ok: bool) {
+        drop(self.requests.send(RaftRequest::SnapshotSent(raft_id, ok)).await);
     }
 
     /// Reports a snapshot result without waiting. The report is dropped if the queue is full.
-    pub fn snapshot_sent_now(&self, raft_id: u64, ok: bool) {
-        drop(self.requests.try_send(Request::SnapshotSent(raft_id, ok)));
+    pub fn try_report_snapshot(&self, raft_id: u64, ok: bool) {
+        drop(self.requests.try_send(RaftRequest::SnapshotSent(raft_id, ok)));
     }
 }
 
 /// A handle to the replicated store, optionally bound to a Raft term. The group stops when its last handle is
 /// dropped.
 #[derive(Clone)]
-pub struct Replicated {
+pub struct ReplicatedStore {
     shared: Arc<Shared>,
-    requests: mpsc::Sender<Request>,
-    thread: Arc<Thread>,
+    requests: mpsc::Sender<RaftRequest>,
+    thread: Arc<RaftThread>,
     /// The only term in which proposals are accepted, or 0 for any term.
     term: u64,
 }
 
-struct Thread {
+struct RaftThread {
     handle: Mutex<Option<JoinHandle<()>>>,
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<RaftRequest>,
 }
 
 /// Transport of a single-member group, which never sends messages.
-struct Nobody;
+struct SingleMemberTransport;
 
-impl Outbox for Nobody {
+impl PeerTransport for SingleMemberTransport {
     fn send(&mut self, message: Message) {
         tracing::error!(to = message.to, "single-member group tried to send a Raft message");
     }
 }
 
-impl Replicated {
+impl ReplicatedStore {
     /// Opens or creates a single-member group in `dir` and becomes its leader. All previously acknowledged
     /// writes are applied before this returns.
     ///
@@ -169,12 +169,12 @@ impl Replicated {
     ///
     /// Fails on I/O errors, or if the log is corrupt or belongs to a group with other members.
     pub fn open(dir: &Path, log_size_bytes_max: u64) -> Result<Self> {
-        let options = Options {
+        let options = GroupOptions {
             raft_id: 1,
             voters: vec![1],
             log_size_bytes_max,
             election_timeout: Duration::from_secs(1),
-            outbox: Box::new(Nobody),
+            transport: Box::new(SingleMemberTransport),
         };
         Self::open_group(dir, mpsc::channel(QUEUE_MAX), options)
     }
@@ -182,7 +182,7 @@ impl Replicated {
     /// Creates the request channel in advance, because the transport needs the inbox before the group is
     /// opened.
     #[must_use]
-    pub fn channel() -> (Inbox, mpsc::Receiver<Request>) {
+    pub fn channel() -> (Inbox, mpsc::Receiver<RaftRequest>) {
         let (requests, receiver) = mpsc::channel(QUEUE_MAX);
         (Inbox { requests }, receiver)
     }
@@ -194,20 +194,20 @@ impl Replicated {
     /// Fails on I/O errors, or if the log is corrupt or its voters do not match `options`.
     pub fn open_member(
         dir: &Path,
-        (inbox, receiver): (Inbox, mpsc::Receiver<Request>),
-        options: Options,
+        (inbox, receiver): (Inbox, mpsc::Receiver<RaftRequest>),
+        options: GroupOptions,
     ) -> Result<Self> {
         Self::open_group(dir, (inbox.requests, receiver), options)
     }
 
     fn open_group(
         dir: &Path,
-        (requests, receiver): (mpsc::Sender<Request>, mpsc::Receiver<Request>),
-        options: Options,
+        (requests, receiver): (mpsc::Sender<RaftRequest>, mpsc::Receiver<RaftRequest>),
+        options: GroupOptions,
     ) -> Result<Self> {
         let fresh = !dir.exists();
-        let (log, image) = RaftLog::open(dir, &options.voters)?;
-        if !log.voters().iter().all(|id| options.voters.contains(&(id % SEATS))) {
+        let (log, image) = RaftStorage::open(dir, &options.voters)?;
+        if !log.voters().iter().all(|id| options.voters.contains(&(id % MEMBER_SLOTS))) {
             return Err(Error::Config(format!(
                 "the raft group in {} has {} members, the configuration {}",
                 dir.display(),
@@ -215,21 +215,21 @@ impl Replicated {
                 options.voters.len()
             )));
         }
-        let state = State::from_image(image);
+        let state = StateMachine::from_image(image);
         let (revision, _) = watch::channel(state.revision());
-        let alone = options.voters.len() == 1;
+        let single_member = options.voters.len() == 1;
         let tick = options.election_timeout / ELECTION_TICKS as u32;
         let shared = Arc::new(Shared {
             state: RwLock::new(state),
-            role: watch::channel(Role::default()).0,
+            role: watch::channel(Leadership::default()).0,
             // Subtract two ticks because followers count ticks rather than time, and 10% for clock drift.
-            lease: LeaderLease::new(alone, tick * (ELECTION_TICKS as u32 - 2) * 9 / 10),
+            lease: LeaderLease::new(single_member, tick * (ELECTION_TICKS as u32 - 2) * 9 / 10),
             revision,
             stats: GroupStats::default(),
         });
-        let mut node = Node::new(options, log, shared.clone(), fresh)?;
-        if alone {
-            node.lead()?;
+        let mut node = RaftNode::new(options, log, shared.clone(), fresh)?;
+        if single_member {
+            node.become_leader()?;
         } else {
             spawn_ticker(tick, requests.clone())?;
         }
@@ -237,14 +237,14 @@ impl Replicated {
             .name("pd-raft".into())
             .spawn(move || node.run(receiver))
             .map_err(Error::io(dir))?;
-        let thread = Thread { handle: Mutex::new(Some(handle)), requests: requests.clone() };
-        Ok(Replicated { shared, requests, thread: Arc::new(thread), term: 0 })
+        let thread = RaftThread { handle: Mutex::new(Some(handle)), requests: requests.clone() };
+        Ok(ReplicatedStore { shared, requests, thread: Arc::new(thread), term: 0 })
     }
 
     /// Returns a handle whose proposals are rejected in any term other than `term`.
     #[must_use]
     pub fn in_term(&self, term: u64) -> Arc<Self> {
-        Arc::new(Replicated { term, ..self.clone() })
+        Arc::new(ReplicatedStore { term, ..self.clone() })
     }
 
     /// Returns the term that this handle is bound to, or 0 if it is unbound.
@@ -260,26 +260,26 @@ impl Replicated {
     /// Returns `Error::NotLeader` if this member is not the leader in the bound term, `Error::Invalid` if the
     /// command is too large, `Error::Stopping` during shutdown, and `Error::Undetermined` if the outcome is
     /// unknown.
-    pub async fn propose(&self, op: Op) -> Result<Outcome> {
+    pub async fn propose(&self, op: CommandOp) -> Result<ApplyResult> {
         let data = encode(op)?;
         let (sender, receiver) = oneshot::channel();
         let reply = Box::new(move |result| drop(sender.send(result)));
-        let request = Request::Propose { term: self.term, data, reply };
+        let request = RaftRequest::Propose { term: self.term, data, reply };
         self.requests.send(request).await.map_err(|_| Error::Stopping)?;
         receiver.await.map_err(|_| Error::Undetermined("the raft thread ended".into()))?
     }
 
     /// Proposes a command without waiting. `reply` runs on the Raft thread and must not block.
-    pub fn propose_with(&self, op: Op, reply: impl FnOnce(Result<Outcome>) + Send + 'static) {
+    pub fn propose_with(&self, op: CommandOp, reply: impl FnOnce(Result<ApplyResult>) + Send + 'static) {
         let data = match encode(op) {
             Ok(data) => data,
             Err(error) => return reply(Err(error)),
         };
-        let request = Request::Propose { term: self.term, data, reply: Box::new(reply) };
+        let request = RaftRequest::Propose { term: self.term, data, reply: Box::new(reply) };
         if let Err(error) = self.requests.try_send(request) {
             let (mpsc::error::TrySendError::Full(request) | mpsc::error::TrySendError::Closed(request)) =
                 error;
-            if let Request::Propose { reply, .. } = request {
+            if let RaftRequest::Propose { reply, .. } = request {
                 reply(Err(Error::Stopping));
             }
         }
@@ -291,14 +291,14 @@ impl Replicated {
     ///
     /// Fails if the proposal fails; see [`Self::propose`].
     pub async fn write_system(&self, batch: SystemBatch) -> Result<bool> {
-        match self.propose(Op::System(batch)).await? {
-            Outcome::System { applied } => Ok(applied),
+        match self.propose(CommandOp::System(batch)).await? {
+            ApplyResult::System { applied } => Ok(applied),
             other => Err(Error::Undetermined(format!("a system batch gave {other:?}"))),
         }
     }
 
     /// Locks this member's applied state for reading. The guard must not be held across an await.
-    pub fn read(&self) -> RwLockReadGuard<'_, State> {
+    pub fn read(&self) -> RwLockReadGuard<'_, StateMachine> {
         self.shared.state.read()
     }
 
@@ -318,13 +318,13 @@ impl Replicated {
 
     /// Returns this member's view of the leadership.
     #[must_use]
-    pub fn role(&self) -> Role {
+    pub fn leadership(&self) -> Leadership {
         *self.shared.role.borrow()
     }
 
     /// Subscribes to leadership changes.
     #[must_use]
-    pub fn roles(&self) -> watch::Receiver<Role> {
+    pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.role.subscribe()
     }
 
@@ -343,23 +343,23 @@ impl Replicated {
 
     /// Subscribes to the revision of the etcd service.
     #[must_use]
-    pub fn revisions(&self) -> watch::Receiver<i64> {
+    pub fn watch_revision(&self) -> watch::Receiver<i64> {
         self.shared.revision.subscribe()
     }
 
     /// Transfers leadership to member `to`, or to the most up-to-date member if `to` is 0. Returns whether
     /// this member stepped down within `timeout`.
     pub async fn transfer_leader(&self, to: u64, timeout: Duration) -> bool {
-        let mut roles = self.roles();
-        drop(self.requests.send(Request::TransferLeader(to)).await);
-        let gone = roles.wait_for(|role| !role.leading);
-        tokio::time::timeout(timeout, gone).await.is_ok_and(|role| role.is_ok())
+        let mut leadership = self.watch_leadership();
+        drop(self.requests.send(RaftRequest::TransferLeader(to)).await);
+        let stepped_down = leadership.wait_for(|role| !role.leading);
+        tokio::time::timeout(timeout, stepped_down).await.is_ok_and(|role| role.is_ok())
     }
 
     /// Sets the replacement members. While it is the leader, this member makes each of them a voter in place
     /// of the current holder of its slot.
-    pub async fn seat(&self, successors: Vec<u64>) {
-        drop(self.requests.send(Request::Seat(successors)).await);
+    pub async fn set_successors(&self, successors: Vec<u64>) {
+        drop(self.requests.send(RaftRequest::SetSuccessors(successors)).await);
     }
 
     /// Makes the stopped member in `dir` the only voter, for disaster recovery. Its entire log is treated as
@@ -368,21 +368,25 @@ impl Replicated {
     /// # Errors
     ///
     /// Fails on I/O errors or if the log is corrupt.
-    pub fn go_on_alone(dir: &Path, raft_id: u64, change: impl FnOnce(&State) -> SystemBatch) -> Result<()> {
-        let (mut log, image) = RaftLog::open(dir, &[raft_id])?;
-        let mut state = State::from_image(image);
+    pub fn force_single_member(
+        dir: &Path,
+        raft_id: u64,
+        change: impl FnOnce(&StateMachine) -> SystemBatch,
+    ) -> Result<()> {
+        let (mut log, image) = RaftStorage::open(dir, &[raft_id])?;
+        let mut state = StateMachine::from_image(image);
         for data in log.commands() {
             state.apply(
-                Command::decode(data)
+                LogCommand::decode(data)
                     .map_err(|e| Error::Undetermined(format!("a log entry does not decode: {e}")))?,
             );
         }
-        state.apply(Command { op: Some(Op::System(change(&state))) });
+        state.apply(LogCommand { op: Some(CommandOp::System(change(&state))) });
         let hard_state = HardState { term: log.hard_state().term + 1, ..HardState::default() };
         let mut snapshot = Snapshot::default();
-        let described = snapshot.mut_metadata();
-        (described.index, described.term) = (log.last_entry() + 1, hard_state.term);
-        described.mut_conf_state().voters = vec![raft_id];
+        let metadata = snapshot.mut_metadata();
+        (metadata.index, metadata.term) = (log.last_entry() + 1, hard_state.term);
+        metadata.mut_conf_state().voters = vec![raft_id];
         log.install(&snapshot, &hard_state, state.image())
     }
 
@@ -392,11 +396,11 @@ impl Replicated {
     }
 }
 
-impl Thread {
+impl RaftThread {
     fn stop(&self) {
         let Some(thread) = self.handle.lock().take() else { return };
         // A full queue always drains, because the Raft thread never waits for this thread.
-        while let Err(mpsc::error::TrySendError::Full(_)) = self.requests.try_send(Request::Stop) {
+        while let Err(mpsc::error::TrySendError::Full(_)) = self.requests.try_send(RaftRequest::Stop) {
             std::thread::yield_now();
         }
         if thread.join().is_err() {
@@ -405,17 +409,17 @@ impl Thread {
     }
 }
 
-impl Drop for Thread {
+impl Drop for RaftThread {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
-fn spawn_ticker(tick: Duration, requests: mpsc::Sender<Request>) -> Result<()> {
+fn spawn_ticker(tick: Duration, requests: mpsc::Sender<RaftRequest>) -> Result<()> {
     let tick_until_closed = move || {
         loop {
             std::thread::sleep(tick);
-            if let Err(mpsc::error::TrySendError::Closed(_)) = requests.try_send(Request::Tick) {
+            if let Err(mpsc::error::TrySendError::Closed(_)) = requests.try_send(RaftRequest::Tick) {
                 return;
             }
         }
@@ -424,8 +428,8 @@ fn spawn_ticker(tick: Duration, requests: mpsc::Sender<Request>) -> Result<()> {
     spawned.map(drop).map_err(Error::io("pd-tick"))
 }
 
-fn encode(op: Op) -> Result<Vec<u8>> {
-    let data = Command { op: Some(op) }.encode_to_vec();
+fn encode(op: CommandOp) -> Result<Vec<u8>> {
+    let data = LogCommand { op: Some(op) }.encode_to_vec();
     if data.len() > COMMAND_SIZE_BYTES_MAX {
         return Err(Error::Invalid(format!("request is too large: {} bytes", data.len())));
     }

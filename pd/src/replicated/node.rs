@@ -18,20 +18,20 @@ use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, Messa
 use raft::{INVALID_ID, RawNode, ReadState, Ready, SnapshotStatus, StateRole};
 use tokio::sync::mpsc;
 
-use super::command::{Command, Outcome, StateImage};
-use super::raft_log::RaftLog;
-use super::state::State;
-use super::{ELECTION_TICKS, HEARTBEAT_TICKS, Options, Outbox, Role, SEATS, Shared};
+use super::command::{ApplyResult, LogCommand, StateImage};
+use super::raft_log::RaftStorage;
+use super::state::StateMachine;
+use super::{ELECTION_TICKS, GroupOptions, HEARTBEAT_TICKS, Leadership, MEMBER_SLOTS, PeerTransport, Shared};
 use crate::error::{Error, Result};
 
 /// Maximum number of requests handled per log sync.
 const BATCH_MAX: usize = 256;
 
 /// Callback invoked once on the Raft thread with the result of a proposal.
-pub type Reply = Box<dyn FnOnce(Result<Outcome>) + Send>;
+pub type ProposeCallback = Box<dyn FnOnce(Result<ApplyResult>) + Send>;
 
 /// A request to the Raft thread.
-pub enum Request {
+pub enum RaftRequest {
     /// Replicates a command and reports the result.
     Propose {
         /// The required term, or 0 for any term.
@@ -39,7 +39,7 @@ pub enum Request {
         /// The encoded command.
         data: Vec<u8>,
         /// Receives the result.
-        reply: Reply,
+        reply: ProposeCallback,
     },
     /// Delivers a message from another member.
     Step(Box<Message>),
@@ -52,25 +52,25 @@ pub enum Request {
     /// Transfers leadership to a member, or to the most up-to-date member if the id is 0.
     TransferLeader(u64),
     /// Sets the replacement members that should become voters.
-    Seat(Vec<u64>),
+    SetSuccessors(Vec<u64>),
     /// Responds to all pending proposals and exits.
     Stop,
 }
 
-pub(super) struct Node {
-    raft: RawNode<RaftLog>,
+pub(super) struct RaftNode {
+    raft: RawNode<RaftStorage>,
     shared: Arc<Shared>,
-    outbox: Box<dyn Outbox>,
+    transport: Box<dyn PeerTransport>,
     /// Callbacks of this process's proposals in the current term, by number. An entry's context is
     /// `(instance_id, number)`.
-    pending: HashMap<u64, Reply>,
+    pending: HashMap<u64, ProposeCallback>,
     next_proposal: u64,
-    life: u64,
+    instance_id: u64,
     applied: u64,
     /// Term of the last applied entry.
     applied_term: u64,
     log_size_bytes_max: u64,
-    alone: bool,
+    single_member: bool,
     ticks: u64,
     /// Send times of the outstanding heartbeats that renew the lease when acknowledged.
     heartbeats: HashMap<u64, Instant>,
@@ -80,14 +80,14 @@ pub(super) struct Node {
     no_vote_until: Option<Instant>,
     /// Replacement members that should become voters.
     successors: Vec<u64>,
-    role: Role,
+    role: Leadership,
 }
 
-impl Node {
+impl RaftNode {
     /// # Errors
     ///
     /// Returns `Error::Raft` if the Raft configuration is invalid.
-    pub fn new(options: Options, log: RaftLog, shared: Arc<Shared>, fresh: bool) -> Result<Self> {
+    pub fn new(options: GroupOptions, log: RaftStorage, shared: Arc<Shared>, fresh: bool) -> Result<Self> {
         let applied = log.snapshot_index();
         let config = raft::Config {
             id: options.raft_id,
@@ -101,24 +101,24 @@ impl Node {
             ..Default::default()
         };
         let raft = RawNode::new(&config, log, &slog::Logger::root(slog::Discard, slog::o!()))?;
-        let alone = options.voters.len() == 1;
-        Ok(Node {
+        let single_member = options.voters.len() == 1;
+        Ok(RaftNode {
             raft,
             shared,
-            outbox: options.outbox,
+            transport: options.transport,
             pending: HashMap::new(),
             next_proposal: 1,
-            life: rand::random(),
+            instance_id: rand::random(),
             applied,
             applied_term: 0,
             log_size_bytes_max: options.log_size_bytes_max,
-            alone,
+            single_member,
             ticks: 0,
             heartbeats: HashMap::new(),
             next_heartbeat: 1,
             no_vote_until: (!fresh).then(|| Instant::now() + options.election_timeout),
             successors: Vec::new(),
-            role: Role::default(),
+            role: Leadership::default(),
         })
     }
 
@@ -127,7 +127,7 @@ impl Node {
     /// # Errors
     ///
     /// Fails if the campaign fails or the log cannot be written or applied.
-    pub fn lead(&mut self) -> Result<()> {
+    pub fn become_leader(&mut self) -> Result<()> {
         self.raft.campaign()?;
         self.drive()?;
         assert!(self.raft.raft.state == StateRole::Leader, "the only voter leads after its campaign");
@@ -135,14 +135,14 @@ impl Node {
     }
 
     /// Runs until stopped or until the log fails.
-    pub fn run(mut self, mut requests: mpsc::Receiver<Request>) {
+    pub fn run(mut self, mut requests: mpsc::Receiver<RaftRequest>) {
         let mut stopping = false;
         while !stopping {
             let Some(request) = requests.blocking_recv() else { break };
-            stopping = self.take(request);
+            stopping = self.handle_request(request);
             for _ in 1..BATCH_MAX {
                 let Ok(request) = requests.try_recv() else { break };
-                stopping |= self.take(request);
+                stopping |= self.handle_request(request);
             }
             if let Err(error) = self.drive() {
                 tracing::error!(%error, "PD Raft log failed; rejecting all further writes");
@@ -150,44 +150,44 @@ impl Node {
                 return;
             }
         }
-        self.step_down_role();
+        self.publish_step_down();
         for (_, reply) in self.pending.drain() {
             reply(Err(Error::Undetermined("the placement driver is stopping".into())));
         }
         requests.close();
         while let Ok(request) = requests.try_recv() {
-            if let Request::Propose { reply, .. } = request {
+            if let RaftRequest::Propose { reply, .. } = request {
                 reply(Err(Error::Stopping));
             }
         }
     }
 
     /// Handles a request. Returns `true` if the thread should stop after this batch.
-    fn take(&mut self, request: Request) -> bool {
+    fn handle_request(&mut self, request: RaftRequest) -> bool {
         match request {
-            Request::Propose { term, data, reply } => self.propose(term, data, reply),
-            Request::Step(message) => self.step(*message),
-            Request::Tick => self.tick(),
-            Request::Unreachable(id) => self.raft.report_unreachable(id),
-            Request::SnapshotSent(id, ok) => {
+            RaftRequest::Propose { term, data, reply } => self.propose(term, data, reply),
+            RaftRequest::Step(message) => self.step(*message),
+            RaftRequest::Tick => self.tick(),
+            RaftRequest::Unreachable(id) => self.raft.report_unreachable(id),
+            RaftRequest::SnapshotSent(id, ok) => {
                 let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.raft.report_snapshot(id, status);
             }
-            Request::TransferLeader(to) => self.transfer_leader(to),
-            Request::Seat(successors) => self.successors = successors,
-            Request::Stop => return true,
+            RaftRequest::TransferLeader(to) => self.transfer_leader(to),
+            RaftRequest::SetSuccessors(successors) => self.successors = successors,
+            RaftRequest::Stop => return true,
         }
         false
     }
 
-    fn propose(&mut self, term: u64, data: Vec<u8>, reply: Reply) {
+    fn propose(&mut self, term: u64, data: Vec<u8>, reply: ProposeCallback) {
         let raft = &self.raft.raft;
         if raft.state != StateRole::Leader || (term != 0 && term != raft.term) {
             return reply(Err(Error::NotLeader));
         }
         let number = self.next_proposal;
         self.next_proposal += 1;
-        let context = [self.life.to_le_bytes(), number.to_le_bytes()].concat();
+        let context = [self.instance_id.to_le_bytes(), number.to_le_bytes()].concat();
         match self.raft.propose(context, data) {
             Ok(()) => {
                 self.shared.stats.proposals.fetch_add(1, Ordering::Relaxed);
@@ -204,9 +204,9 @@ impl Node {
             // The message is addressed to the member that this one replaced.
             return;
         }
-        let asks_for_vote =
+        let is_vote_request =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
-        if asks_for_vote && self.no_vote_until.is_some_and(|until| Instant::now() < until) {
+        if is_vote_request && self.no_vote_until.is_some_and(|until| Instant::now() < until) {
             return;
         }
         if let Err(error) = self.raft.step(message) {
@@ -217,20 +217,20 @@ impl Node {
     fn tick(&mut self) {
         self.raft.tick();
         self.ticks += 1;
-        let handing_over = self.raft.raft.lead_transferee.is_some();
-        if self.role.leading && !handing_over && self.ticks.is_multiple_of(HEARTBEAT_TICKS) {
+        let transferring = self.raft.raft.lead_transferee.is_some();
+        if self.role.leading && !transferring && self.ticks.is_multiple_of(HEARTBEAT_TICKS) {
             let number = self.next_heartbeat;
             self.next_heartbeat += 1;
             self.heartbeats.insert(number, Instant::now());
             self.raft.read_index(number.to_le_bytes().to_vec());
-            self.seat_next();
+            self.advance_replacement();
         }
     }
 
     /// Proposes the next step of a member replacement: first remove the lost member, then add its successor.
-    fn seat_next(&mut self) {
+    fn advance_replacement(&mut self) {
         let voters = self.raft.store().voters();
-        let holder = |id: u64| voters.iter().copied().find(|voter| voter % SEATS == id % SEATS);
+        let holder = |id: u64| voters.iter().copied().find(|voter| voter % MEMBER_SLOTS == id % MEMBER_SLOTS);
         let Some(&next) = self.successors.iter().find(|id| holder(**id) < Some(**id)) else { return };
         let (change_type, node_id) =
             holder(next).map_or((ConfChangeType::AddNode, next), |lost| (ConfChangeType::RemoveNode, lost));
@@ -261,28 +261,28 @@ impl Node {
         let best = candidates.max_by_key(|(_, progress)| progress.matched).map(|(id, _)| *id);
         let Some(to) = Some(to).filter(|to| *to != 0).or(best) else { return };
         // The transferee can win at any moment from now on, because its election ignores the lease.
-        self.shared.lease.end();
+        self.shared.lease.expire();
         self.heartbeats.clear();
         self.raft.transfer_leader(to);
     }
 
     fn drive(&mut self) -> Result<()> {
         while self.raft.has_ready() {
-            self.round()?;
+            self.handle_ready()?;
         }
-        self.publish_role();
-        self.compact_if_long()
+        self.publish_leadership();
+        self.maybe_compact()
     }
 
-    fn round(&mut self) -> Result<()> {
+    fn handle_ready(&mut self) -> Result<()> {
         let mut ready: Ready = self.raft.ready();
         if ready.ss().is_some() {
-            self.publish_role();
+            self.publish_leadership();
         }
         self.send(ready.take_messages());
-        self.confirm(&ready.take_read_states());
+        self.renew_lease(&ready.take_read_states());
         if !ready.snapshot().is_empty() {
-            self.install(ready.snapshot(), &ready)?;
+            self.install_snapshot(ready.snapshot(), &ready)?;
         }
         let hard_state = ready.hs().cloned();
         let sync = ready.must_sync();
@@ -305,10 +305,10 @@ impl Node {
         Ok(())
     }
 
-    fn count_sync(&self, took: Duration) {
+    fn count_sync(&self, elapsed: Duration) {
         let stats = &self.shared.stats;
         stats.syncs.fetch_add(1, Ordering::Relaxed);
-        stats.sync_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
+        stats.sync_us.fetch_add(elapsed.as_micros() as u64, Ordering::Relaxed);
         stats.size_bytes.store(self.raft.store().log_size_bytes(), Ordering::Relaxed);
         stats.last_index.store(self.raft.store().last_entry(), Ordering::Relaxed);
     }
@@ -316,12 +316,12 @@ impl Node {
     fn send(&mut self, messages: Vec<Message>) {
         self.shared.stats.messages_sent.fetch_add(messages.len() as u64, Ordering::Relaxed);
         for message in messages {
-            self.outbox.send(message);
+            self.transport.send(message);
         }
     }
 
     /// Renews the lease from the newest heartbeat that a quorum has acknowledged.
-    fn confirm(&mut self, states: &[ReadState]) {
+    fn renew_lease(&mut self, states: &[ReadState]) {
         let numbers = states.iter().filter_map(|state| state.request_ctx.as_slice().try_into().ok());
         let Some(newest) = numbers.map(u64::from_le_bytes).max() else { return };
         let sent = self.heartbeats.get(&newest).copied();
@@ -336,12 +336,12 @@ impl Node {
     }
 
     /// Installs a snapshot from the leader, sent because the required log entries were compacted.
-    fn install(&mut self, snapshot: &Snapshot, ready: &Ready) -> Result<()> {
+    fn install_snapshot(&mut self, snapshot: &Snapshot, ready: &Ready) -> Result<()> {
         let image = StateImage::decode(snapshot.get_data())
             .map_err(|e| Error::Undetermined(format!("failed to decode the leader's snapshot: {e}")))?;
         let hard_state = ready.hs().cloned().unwrap_or_else(|| self.raft.store().hard_state().clone());
         self.raft.mut_store().install(snapshot, &hard_state, image.clone())?;
-        let state = State::from_image(image);
+        let state = StateMachine::from_image(image);
         let revision = state.revision();
         *self.shared.state.write() = state;
         self.applied = snapshot.get_metadata().index;
@@ -353,7 +353,7 @@ impl Node {
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<()> {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut revision = None;
         for entry in entries {
             let index = entry.get_index();
@@ -366,51 +366,51 @@ impl Node {
             if entry.get_entry_type() != EntryType::EntryNormal || entry.get_data().is_empty() {
                 continue;
             }
-            let command = Command::decode(entry.get_data())
+            let command = LogCommand::decode(entry.get_data())
                 .map_err(|e| Error::Undetermined(format!("log entry {index} does not decode: {e}")))?;
             let mut state = self.shared.state.write();
             let outcome = state.apply(command);
             revision = Some(state.revision());
             drop(state);
-            if let Some(reply) = self.waiting_for(entry.get_context()) {
-                answers.push((reply, outcome));
+            if let Some(reply) = self.take_callback(entry.get_context()) {
+                responses.push((reply, outcome));
             }
         }
         self.shared.stats.applied_index.store(self.applied, Ordering::Relaxed);
         if let Some(revision) = revision {
             self.shared.revision.send_if_modified(|old| std::mem::replace(old, revision) != revision);
         }
-        for (reply, outcome) in answers {
+        for (reply, outcome) in responses {
             reply(Ok(outcome));
         }
         Ok(())
     }
 
     /// Takes the callback of an entry. Returns `None` if another member or an earlier process proposed it.
-    fn waiting_for(&mut self, context: &[u8]) -> Option<Reply> {
-        let number = context.strip_prefix(self.life.to_le_bytes().as_slice())?;
+    fn take_callback(&mut self, context: &[u8]) -> Option<ProposeCallback> {
+        let number = context.strip_prefix(self.instance_id.to_le_bytes().as_slice())?;
         self.pending.remove(&u64::from_le_bytes(number.try_into().ok()?))
     }
 
     /// Publishes leadership changes. Proposals still pending from an ended term fail as undetermined.
-    fn publish_role(&mut self) {
+    fn publish_leadership(&mut self) {
         let raft = &self.raft.raft;
-        let leads = raft.state == StateRole::Leader;
-        let role = Role {
+        let is_leader = raft.state == StateRole::Leader;
+        let role = Leadership {
             term: raft.term,
             leader: if raft.leader_id == INVALID_ID { 0 } else { raft.leader_id },
-            leading: leads && self.applied_term == raft.term,
+            leading: is_leader && self.applied_term == raft.term,
         };
         if role == self.role {
             return;
         }
-        let lost = (!leads || role.term != self.role.term) && !self.pending.is_empty();
+        let lost = (!is_leader || role.term != self.role.term) && !self.pending.is_empty();
         if !role.leading {
-            self.shared.lease.end();
+            self.shared.lease.expire();
             self.heartbeats.clear();
         } else if !self.role.leading {
             self.shared.stats.elections_won.fetch_add(1, Ordering::Relaxed);
-            if self.alone {
+            if self.single_member {
                 self.shared.lease.renew(role.term, Instant::now());
             }
         }
@@ -423,13 +423,13 @@ impl Node {
         }
     }
 
-    fn step_down_role(&mut self) {
-        self.shared.lease.end();
-        self.role = Role { leader: 0, leading: false, ..self.role };
+    fn publish_step_down(&mut self) {
+        self.shared.lease.expire();
+        self.role = Leadership { leader: 0, leading: false, ..self.role };
         self.shared.role.send_replace(self.role);
     }
 
-    fn compact_if_long(&mut self) -> Result<()> {
+    fn maybe_compact(&mut self) -> Result<()> {
         if self.raft.store().log_size_bytes() <= self.log_size_bytes_max {
             return Ok(());
         }
@@ -437,15 +437,15 @@ impl Node {
         self.raft.mut_store().compact(self.applied, image)
     }
 
-    fn fail_all(mut self, mut requests: mpsc::Receiver<Request>, error: &Error) {
-        self.step_down_role();
+    fn fail_all(mut self, mut requests: mpsc::Receiver<RaftRequest>, error: &Error) {
+        self.publish_step_down();
         for (_, reply) in self.pending.drain() {
             reply(Err(Error::Undetermined(error.to_string())));
         }
         while let Some(request) = requests.blocking_recv() {
             match request {
-                Request::Propose { reply, .. } => reply(Err(Error::Undetermined(error.to_string()))),
-                Request::Stop => break,
+                RaftRequest::Propose { reply, .. } => reply(Err(Error::Undetermined(error.to_string()))),
+                RaftRequest::Stop => break,
                 _ => {}
             }
         }

@@ -45,7 +45,7 @@ struct SnapshotFile {
 
 /// The `raft::Storage` implementation of PD's Raft group.
 #[derive(Debug)]
-pub struct RaftLog {
+pub struct RaftStorage {
     dir: PathBuf,
     log: LogFile,
     hard_state: HardState,
@@ -56,7 +56,7 @@ pub struct RaftLog {
     entries: Vec<Entry>,
 }
 
-impl RaftLog {
+impl RaftStorage {
     /// Opens the directory, or creates it with the given voters. Also returns the state stored in the
     /// snapshot.
     ///
@@ -105,9 +105,9 @@ impl RaftLog {
         hard_state.set_commit(1);
         let conf_state = ConfState::from((voters.to_vec(), vec![]));
         let log = write_log(dir, 1, &hard_state, &[])?;
-        let image = super::state::State::default().image();
+        let image = super::state::StateMachine::default().image();
         write_snapshot(dir, 1, 1, &conf_state, image.clone())?;
-        let this = RaftLog {
+        let this = RaftStorage {
             dir: dir.into(),
             log,
             hard_state,
@@ -141,7 +141,7 @@ impl RaftLog {
             Ok(())
         })?;
         hard_state.set_commit(hard_state.get_commit().max(snapshot.index));
-        let this = RaftLog {
+        let this = RaftStorage {
             dir: dir.into(),
             log,
             hard_state,
@@ -284,7 +284,7 @@ impl RaftLog {
     }
 }
 
-impl Storage for RaftLog {
+impl Storage for RaftStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(RaftState { hard_state: self.hard_state.clone(), conf_state: self.conf_state.clone() })
     }

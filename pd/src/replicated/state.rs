@@ -9,7 +9,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use rutile_proto::mvccpb::{Event, KeyValue};
 
-use super::command::{Command, LeaseGrant, Op, Outcome, Pair, StateImage, SystemBatch};
+use super::command::{ApplyResult, CommandOp, LeaseGrant, LogCommand, Pair, StateImage, SystemBatch};
 use super::etcd;
 
 /// Maximum number of retained events; beyond it, the history is compacted automatically.
@@ -19,7 +19,7 @@ const EVENTS_SIZE_BYTES_MAX: usize = 64 << 20;
 
 /// A lease and the keys bound to it.
 #[derive(Debug, Default)]
-pub struct Lease {
+pub struct LeaseEntry {
     /// TTL in seconds.
     pub ttl_s: i64,
     /// Keys that are deleted when the lease ends.
@@ -28,10 +28,10 @@ pub struct Lease {
 
 /// The replicated state machine.
 #[derive(Debug)]
-pub struct State {
+pub struct StateMachine {
     pub(super) system: BTreeMap<Bytes, Bytes>,
     pub(super) keys: BTreeMap<Bytes, KeyValue>,
-    pub(super) leases: BTreeMap<i64, Lease>,
+    pub(super) leases: BTreeMap<i64, LeaseEntry>,
     pub(super) revision: i64,
     /// All changes since the last compaction as `(revision, event)`, oldest first. Each event includes the
     /// previous version.
@@ -44,9 +44,9 @@ pub struct State {
     pub(super) compacted_revision: i64,
 }
 
-impl Default for State {
+impl Default for StateMachine {
     fn default() -> Self {
-        State {
+        StateMachine {
             system: BTreeMap::new(),
             keys: BTreeMap::new(),
             leases: BTreeMap::new(),
@@ -59,22 +59,22 @@ impl Default for State {
     }
 }
 
-impl State {
+impl StateMachine {
     /// Applies one command.
-    pub fn apply(&mut self, command: Command) -> Outcome {
+    pub fn apply(&mut self, command: LogCommand) -> ApplyResult {
         match command.op {
-            None => Outcome::Refused("unknown command".into()),
-            Some(Op::System(batch)) => Outcome::System { applied: self.apply_system(batch) },
-            Some(Op::Etcd(txn)) => match etcd::apply_txn(self, txn) {
-                Ok(response) => Outcome::Etcd(response),
-                Err(text) => Outcome::Refused(text),
+            None => ApplyResult::Rejected("unknown command".into()),
+            Some(CommandOp::System(batch)) => ApplyResult::System { applied: self.apply_system(batch) },
+            Some(CommandOp::Etcd(txn)) => match etcd::apply_txn(self, txn) {
+                Ok(response) => ApplyResult::Etcd(response),
+                Err(text) => ApplyResult::Rejected(text),
             },
-            Some(Op::LeaseGrant(grant)) => Outcome::LeaseGranted(self.grant_lease(&grant)),
-            Some(Op::Compact(revision)) => match self.compact(revision) {
-                Ok(()) => Outcome::Compacted,
-                Err(text) => Outcome::Refused(text),
+            Some(CommandOp::LeaseGrant(grant)) => ApplyResult::LeaseGranted(self.grant_lease(&grant)),
+            Some(CommandOp::Compact(revision)) => match self.compact(revision) {
+                Ok(()) => ApplyResult::Compacted,
+                Err(text) => ApplyResult::Rejected(text),
             },
-            Some(Op::LeaseRevoke(revoke)) => Outcome::LeaseRevoked(self.revoke_lease(revoke.id)),
+            Some(CommandOp::LeaseRevoke(revoke)) => ApplyResult::LeaseRevoked(self.revoke_lease(revoke.id)),
         }
     }
 
@@ -88,7 +88,7 @@ impl State {
                 self.system.insert(pair.key, pair.value);
             }
             for pair in batch.raises {
-                if self.system.get(&pair.key).is_none_or(|known| *known < pair.value) {
+                if self.system.get(&pair.key).is_none_or(|current| *current < pair.value) {
                     self.system.insert(pair.key, pair.value);
                 }
             }
@@ -100,7 +100,7 @@ impl State {
         if self.leases.contains_key(&grant.id) {
             return false;
         }
-        self.leases.insert(grant.id, Lease { ttl_s: grant.ttl_s, keys: BTreeSet::new() });
+        self.leases.insert(grant.id, LeaseEntry { ttl_s: grant.ttl_s, keys: BTreeSet::new() });
         true
     }
 
@@ -120,8 +120,8 @@ impl State {
         if let Some(old) = &event.prev_kv {
             self.history.entry(old.key.clone()).or_default().push(old.clone());
         }
-        if let Some(gone) = event.kv.as_ref().filter(|kv| kv.version == 0) {
-            self.history.entry(gone.key.clone()).or_default().push(gone.clone());
+        if let Some(tombstone) = event.kv.as_ref().filter(|kv| kv.version == 0) {
+            self.history.entry(tombstone.key.clone()).or_default().push(tombstone.clone());
         }
         self.events_size_bytes += event_size_bytes(&event);
         self.events.push_back((event.kv.as_ref().map_or(self.revision, |kv| kv.mod_revision), event));
@@ -132,7 +132,7 @@ impl State {
     pub(super) fn limit_history(&mut self) {
         if self.events.len() > EVENTS_MAX || self.events_size_bytes > EVENTS_SIZE_BYTES_MAX {
             let revision = self.events[self.events.len() / 2].0;
-            self.forget_below(revision);
+            self.discard_below(revision);
         }
     }
 
@@ -142,11 +142,11 @@ impl State {
         if revision == self.compacted_revision {
             return Err("etcdserver: mvcc: required revision has been compacted".into());
         }
-        self.forget_below(revision);
+        self.discard_below(revision);
         Ok(())
     }
 
-    fn forget_below(&mut self, revision: i64) {
+    fn discard_below(&mut self, revision: i64) {
         self.compacted_revision = self.compacted_revision.max(revision);
         while self.events.front().is_some_and(|(at, _)| *at < revision) {
             let Some((_, event)) = self.events.pop_front() else { break };
@@ -240,7 +240,7 @@ impl State {
 
     /// Returns the lease with the given id.
     #[must_use]
-    pub fn lease(&self, id: i64) -> Option<&Lease> {
+    pub fn lease(&self, id: i64) -> Option<&LeaseEntry> {
         self.leases.get(&id)
     }
 
@@ -280,7 +280,7 @@ impl State {
     /// Restores the state from a snapshot.
     #[must_use]
     pub fn from_image(image: StateImage) -> Self {
-        let mut state = State {
+        let mut state = StateMachine {
             revision: image.revision.max(1),
             // Snapshots written by older releases contain no events.
             compacted_revision: if image.events.is_empty() && image.revision > 1 {
@@ -289,10 +289,10 @@ impl State {
                 image.compacted_revision
             },
             system: image.system.into_iter().map(|pair| (pair.key, pair.value)).collect(),
-            ..State::default()
+            ..StateMachine::default()
         };
         for lease in image.leases {
-            state.leases.insert(lease.id, Lease { ttl_s: lease.ttl_s, keys: BTreeSet::new() });
+            state.leases.insert(lease.id, LeaseEntry { ttl_s: lease.ttl_s, keys: BTreeSet::new() });
         }
         for kv in image.keys {
             if let Some(lease) = state.leases.get_mut(&kv.lease) {

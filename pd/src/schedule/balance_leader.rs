@@ -4,14 +4,14 @@
 use rutile_proto::ids::PeerId;
 use rutile_proto::metapb::PeerRole;
 
-use super::proposal::{Goal, Kind, Proposal};
-use super::view::{ClusterView, Health, StoreView};
+use super::proposal::{Goal, OperatorKind, Proposal};
+use super::view::{ClusterView, StoreHealth, StoreView};
 
 /// Proposes at most `count` leader transfers. `seed` selects the region at which the scan starts.
 #[must_use]
 pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal> {
     let mut stores: Vec<StoreView> =
-        view.stores.values().filter(|store| store.health == Health::Up).cloned().collect();
+        view.stores.values().filter(|store| store.health == StoreHealth::Up).cloned().collect();
     let total: i64 = stores.iter().map(|store| store.leaders).sum();
     let mut proposals = Vec::new();
     for region in view.regions_from(seed) {
@@ -24,17 +24,18 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
         if stores[source].leaders < largest {
             continue;
         }
-        let is_well = |id: PeerId| {
+        let is_healthy = |id: PeerId| {
             region.pending_peers.iter().all(|peer| peer.id() != id)
                 && region.down_peers.iter().all(|down| down.peer.is_none_or(|peer| peer.id() != id))
         };
-        let followers = region.meta.peers.iter().filter(|p| p.role() == PeerRole::Voter && is_well(p.id()));
+        let followers =
+            region.meta.peers.iter().filter(|p| p.role() == PeerRole::Voter && is_healthy(p.id()));
         let target = followers
             .filter_map(|peer| stores.iter().position(|store| store.id == peer.store_id()))
             .filter(|at| *at != source && stores[*at].can_take_leader())
             .min_by_key(|at| (stores[*at].leaders, stores[*at].id));
         let Some(target) = target else { continue };
-        if !view.is_uneven(stores[source].leaders, stores[target].leaders, total) {
+        if !view.should_balance(stores[source].leaders, stores[target].leaders, total) {
             continue;
         }
         stores[source].leaders -= 1;
@@ -43,7 +44,7 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
         proposals.push(Proposal {
             region_id: region.meta.id(),
             reason: "balance-leader",
-            kind: Kind::Leader,
+            kind: OperatorKind::Leader,
             goal: Goal::Place {
                 voters: voters.map(|peer| peer.store_id()).collect(),
                 leader: Some(stores[target].id),

@@ -5,25 +5,25 @@ use std::collections::BTreeSet;
 use rutile_proto::ids::StoreId;
 
 use super::placement::isolation;
-use super::proposal::{Goal, Kind, Proposal};
-use super::view::{ClusterView, Health, StoreView};
+use super::proposal::{Goal, OperatorKind, Proposal};
+use super::view::{ClusterView, StoreHealth, StoreView};
 use crate::cluster::region_tree::RegionInfo;
 
 /// Proposes at most `count` peer moves. `seed` selects the region at which the scan starts.
 #[must_use]
 pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal> {
     let mut stores: Vec<StoreView> =
-        view.stores.values().filter(|store| store.health == Health::Up).cloned().collect();
+        view.stores.values().filter(|store| store.health == StoreHealth::Up).cloned().collect();
     let total: i64 = stores.iter().map(|store| store.peers).sum();
     let mut proposals: Vec<Proposal> = Vec::new();
     // Skip the region scan if the stores are already balanced.
     let limits = (stores.iter().map(|s| s.peers).max(), stores.iter().map(|s| s.peers).min());
     let (Some(largest), Some(smallest)) = limits else { return proposals };
-    if !view.is_uneven(largest, smallest, total) {
+    if !view.should_balance(largest, smallest, total) {
         return proposals;
     }
     // Prefer moving followers, because moving a leader also requires a leader transfer.
-    for leaders_too in [false, true] {
+    for include_leaders in [false, true] {
         for region in view.regions_from(seed) {
             if proposals.len() >= count {
                 return proposals;
@@ -31,7 +31,7 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
             if !view.is_healthy(region) || proposals.iter().any(|p| p.region_id == region.meta.id()) {
                 continue;
             }
-            let Some((source, target)) = best_move(view, &stores, region, total, leaders_too) else {
+            let Some((source, target)) = best_move(view, &stores, region, total, include_leaders) else {
                 continue;
             };
             stores[source].peers -= 1;
@@ -46,7 +46,7 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
             proposals.push(Proposal {
                 region_id: region.meta.id(),
                 reason: "balance-region",
-                kind: Kind::Region,
+                kind: OperatorKind::Region,
                 goal,
             });
         }
@@ -60,20 +60,20 @@ fn best_move(
     stores: &[StoreView],
     region: &RegionInfo,
     total: i64,
-    leaders_too: bool,
+    include_leaders: bool,
 ) -> Option<(usize, usize)> {
     let labels = &view.config.location_labels;
-    let held = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
-    let leads = |id: StoreId| region.leader.is_some_and(|leader| leader.store_id() == id);
+    let has_peer = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
+    let is_leader = |id: StoreId| region.leader.is_some_and(|leader| leader.store_id() == id);
     let source = (0..stores.len())
-        .filter(|at| held(stores[*at].id) && (leaders_too || !leads(stores[*at].id)))
+        .filter(|at| has_peer(stores[*at].id) && (include_leaders || !is_leader(stores[*at].id)))
         .filter(|at| stores[*at].removing < view.config.store_limit)
         .max_by_key(|at| (stores[*at].peers, stores[*at].id))?;
-    let far = isolation(labels, &stores[source], view.stores_of(region));
-    let staying = || view.stores_of(region).filter(|store| store.id != stores[source].id);
+    let current_isolation = isolation(labels, &stores[source], view.stores_of(region));
+    let remaining = || view.stores_of(region).filter(|store| store.id != stores[source].id);
     let target = (0..stores.len())
-        .filter(|at| !held(stores[*at].id) && stores[*at].can_take_peer(view.config))
-        .filter(|at| isolation(labels, &stores[*at], staying()) >= far)
+        .filter(|at| !has_peer(stores[*at].id) && stores[*at].can_take_peer(view.config))
+        .filter(|at| isolation(labels, &stores[*at], remaining()) >= current_isolation)
         .min_by_key(|at| (stores[*at].peers, stores[*at].id))?;
-    view.is_uneven(stores[source].peers, stores[target].peers, total).then_some((source, target))
+    view.should_balance(stores[source].peers, stores[target].peers, total).then_some((source, target))
 }

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole};
 
-use super::operator::Step;
+use super::operator::OperatorStep;
 use super::proposal::Goal;
-use super::view::{ClusterView, Health};
+use super::view::{ClusterView, StoreHealth};
 use crate::cluster::region_tree::RegionInfo;
 
 /// Returns the number of new peers that a goal requires.
@@ -30,11 +30,11 @@ pub fn build(
     region: &RegionInfo,
     goal: &Goal,
     new_ids: impl Iterator<Item = PeerId>,
-) -> Result<Vec<Step>, String> {
+) -> Result<Vec<OperatorStep>, String> {
     match goal {
         Goal::LeaveJoint => leave_joint(cluster, region),
         Goal::Place { voters, leader } => {
-            let can_lead = |id| cluster.stores.get(&id).is_some_and(|store| store.health == Health::Up);
+            let can_lead = |id| cluster.stores.get(&id).is_some_and(|store| store.health == StoreHealth::Up);
             place(region, voters, *leader, can_lead, new_ids)
         }
         Goal::MergeInto { .. } => Err("a merge requires two regions".into()),
@@ -55,7 +55,7 @@ pub fn place(
     leader: Option<StoreId>,
     can_lead: impl Fn(StoreId) -> bool,
     mut new_ids: impl Iterator<Item = PeerId>,
-) -> Result<Vec<Step>, String> {
+) -> Result<Vec<OperatorStep>, String> {
     if voters.is_empty() || leader.is_some_and(|leader| !voters.contains(&leader)) {
         return Err("the goal has no voters, or none on the requested leader store".into());
     }
@@ -73,7 +73,7 @@ pub fn place(
                     role: PeerRole::Learner as i32,
                     is_witness: false,
                 };
-                steps.push(Step::AddLearner(peer));
+                steps.push(OperatorStep::AddLearner(peer));
                 promote.push(peer);
             }
         }
@@ -81,40 +81,44 @@ pub fn place(
     let leaving: Vec<Peer> =
         region.meta.peers.iter().filter(|peer| !voters.contains(&peer.store_id())).copied().collect();
     let demote: Vec<Peer> = leaving.iter().filter(|peer| peer.role() == PeerRole::Voter).copied().collect();
-    let leads = region.leader.map_or(StoreId::UNSET, |leader| leader.store_id());
-    let goes = |store: StoreId| demote.iter().any(|peer| peer.store_id() == store);
+    let leader_store = region.leader.map_or(StoreId::UNSET, |leader| leader.store_id());
+    let is_demoted = |store: StoreId| demote.iter().any(|peer| peer.store_id() == store);
     // A remaining voter can become the leader before any membership change; a new voter only in or after the
     // joint state.
     let stays =
-        |store: &StoreId| peer_on(*store).is_some_and(|p| p.role() == PeerRole::Voter) && !goes(*store);
-    let heir = leader.or_else(|| {
+        |store: &StoreId| peer_on(*store).is_some_and(|p| p.role() == PeerRole::Voter) && !is_demoted(*store);
+    let transferee = leader.or_else(|| {
         let candidates = || voters.iter().copied().filter(|store| can_lead(*store));
         candidates().find(|store| stays(store)).or_else(|| candidates().next())
     });
-    let heir = if goes(leads) || leader.is_some() { heir.filter(|heir| *heir != leads) } else { None };
-    if goes(leads) && heir.is_none() {
+    let transferee = if is_demoted(leader_store) || leader.is_some() {
+        transferee.filter(|heir| *heir != leader_store)
+    } else {
+        None
+    };
+    if is_demoted(leader_store) && transferee.is_none() {
         return Err("no store can take over from the leader being removed".into());
     }
-    let early = heir.filter(|heir| stays(heir));
-    steps.extend(early.map(Step::TransferLeader));
-    let late = heir.filter(|_| early.is_none()).map(Step::TransferLeader);
+    let early = transferee.filter(|heir| stays(heir));
+    steps.extend(early.map(OperatorStep::TransferLeader));
+    let late = transferee.filter(|_| early.is_none()).map(OperatorStep::TransferLeader);
     match (promote.len(), demote.len()) {
         (0, 0) => {}
-        (1, 0) => steps.push(Step::Promote(promote[0])),
+        (1, 0) => steps.push(OperatorStep::Promote(promote[0])),
         // The leader has already moved away, so voters can be removed one at a time.
         (0, _) => {}
         _ => {
-            steps.push(Step::EnterJoint { promote, demote: demote.clone() });
-            if goes(leads) {
+            steps.push(OperatorStep::EnterJoint { promote, demote: demote.clone() });
+            if is_demoted(leader_store) {
                 steps.extend(late.clone());
             }
-            steps.push(Step::LeaveJoint);
+            steps.push(OperatorStep::LeaveJoint);
         }
     }
-    if !goes(leads) {
+    if !is_demoted(leader_store) {
         steps.extend(late);
     }
-    steps.extend(leaving.into_iter().map(Step::Remove));
+    steps.extend(leaving.into_iter().map(OperatorStep::Remove));
     Ok(steps)
 }
 
@@ -124,18 +128,21 @@ pub fn place(
 /// # Errors
 ///
 /// Fails if the region has no leader or no store can take over from a demoted leader.
-pub fn leave_joint(view: &ClusterView<'_>, region: &RegionInfo) -> Result<Vec<Step>, String> {
+pub fn leave_joint(view: &ClusterView<'_>, region: &RegionInfo) -> Result<Vec<OperatorStep>, String> {
     let leader = region.leader.ok_or("the region has no leader")?;
     let role = region.meta.peers.iter().find(|peer| peer.id() == leader.id()).map(Peer::role);
     let mut steps = Vec::new();
     if role == Some(PeerRole::DemotingVoter) {
         let votes = |peer: &&Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
-        let can_lead =
-            |peer: &&Peer| view.stores.get(&peer.store_id()).is_some_and(|store| store.health == Health::Up);
-        let heir = region.meta.peers.iter().filter(votes).find(can_lead);
-        steps.push(Step::TransferLeader(heir.ok_or("no store can become the leader")?.store_id()));
+        let can_lead = |peer: &&Peer| {
+            view.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Up)
+        };
+        let transferee = region.meta.peers.iter().filter(votes).find(can_lead);
+        steps.push(OperatorStep::TransferLeader(
+            transferee.ok_or("no store can become the leader")?.store_id(),
+        ));
     }
-    steps.push(Step::LeaveJoint);
+    steps.push(OperatorStep::LeaveJoint);
     Ok(steps)
 }
 
@@ -173,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_to_a_place() {
+    fn builds_steps_for_placement_goals() {
         for (from, to, leader, steps) in [
             ("1L 2 3", &[1, 2, 3][..], None, ""),
             ("1L 2 3", &[1, 2, 3], Some(2), "transfer leader to 2"),

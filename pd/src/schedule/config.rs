@@ -117,7 +117,7 @@ impl ScheduleConfig {
 
     /// Returns whether a scheduler is enabled.
     #[must_use]
-    pub fn is_on(&self, scheduler: &str) -> bool {
+    pub fn is_enabled(&self, scheduler: &str) -> bool {
         !self.paused_schedulers.contains(scheduler)
     }
 
@@ -153,7 +153,7 @@ mod tests {
         let config = ScheduleConfig::default();
         assert_eq!(config.set("max-replicas", "5").unwrap().max_replicas, 5);
         assert_eq!(config.set("location-labels", "zone, host").unwrap().location_labels, ["zone", "host"]);
-        assert!(!config.set("paused-schedulers", "balance-region").unwrap().is_on(BALANCE_REGION));
+        assert!(!config.set("paused-schedulers", "balance-region").unwrap().is_enabled(BALANCE_REGION));
         for (name, text, word) in [
             ("max-replicas", "0", "between 1 and 15"),
             ("max-replicas", "many", "must be a number"),

@@ -7,50 +7,50 @@ use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::pdpb::RegionHeartbeatResponse;
 
 use super::config::ScheduleConfig;
-use super::operator::{Operator, Status, Step};
-use super::proposal::Kind;
+use super::operator::{Operator, OperatorStatus, OperatorStep};
+use super::proposal::OperatorKind;
 use super::view::Influence;
 use crate::cluster::region_tree::{RegionInfo, RegionTree};
 
 /// Interval after which a step is resent if no heartbeat has arrived.
-const RESEND_MS: u64 = 5_000;
+const RESEND_INTERVAL_MS: u64 = 5_000;
 /// Interval for requesting a heartbeat while a new peer catches up.
-const ASK_MS: u64 = 1_000;
+const POLL_INTERVAL_MS: u64 = 1_000;
 /// Maximum number of finished operators retained.
 const HISTORY_MAX: usize = 1024;
 
 /// The running and recently finished operators.
 #[derive(Debug, Default)]
-pub struct Controller {
-    running: BTreeMap<RegionId, Running>,
-    ended: VecDeque<Operator>,
+pub struct OperatorController {
+    running: BTreeMap<RegionId, RunningOperator>,
+    history: VecDeque<Operator>,
     counts: BTreeMap<(String, &'static str), u64>,
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningOperator {
     operator: Operator,
     sent_ms: u64,
 }
 
-impl Controller {
+impl OperatorController {
     /// Returns whether another operator of this kind is within the schedule limit.
     #[must_use]
-    pub fn has_room(&self, kind: Kind, config: &ScheduleConfig) -> bool {
+    pub fn is_below_limit(&self, kind: OperatorKind, config: &ScheduleConfig) -> bool {
         let limit = match kind {
-            Kind::Leader => config.leader_schedule_limit,
-            Kind::Region => config.region_schedule_limit,
-            Kind::Replica => config.replica_schedule_limit,
-            Kind::Hot => config.hot_region_schedule_limit,
-            Kind::Merge => config.merge_schedule_limit,
-            Kind::Split | Kind::Admin => usize::MAX,
+            OperatorKind::Leader => config.leader_schedule_limit,
+            OperatorKind::Region => config.region_schedule_limit,
+            OperatorKind::Replica => config.replica_schedule_limit,
+            OperatorKind::Hot => config.hot_region_schedule_limit,
+            OperatorKind::Merge => config.merge_schedule_limit,
+            OperatorKind::Split | OperatorKind::Admin => usize::MAX,
         };
         self.count(kind) < limit
     }
 
     /// Returns the number of running operators of a kind.
     #[must_use]
-    pub fn count(&self, kind: Kind) -> usize {
+    pub fn count(&self, kind: OperatorKind) -> usize {
         self.running.values().filter(|running| running.operator.kind == kind).count()
     }
 
@@ -63,14 +63,14 @@ impl Controller {
         if operator.steps.is_empty() {
             return Err(format!("region {} is already in the requested state", operator.region_id));
         }
-        if let Some(known) = self.running.get(&operator.region_id) {
-            if known.operator.kind.priority() >= operator.kind.priority() {
-                return Err(format!("region {} has an operator: {}", operator.region_id, known.operator));
+        if let Some(existing) = self.running.get(&operator.region_id) {
+            if existing.operator.kind.priority() >= operator.kind.priority() {
+                return Err(format!("region {} has an operator: {}", operator.region_id, existing.operator));
             }
-            self.end(operator.region_id, Status::Replaced);
+            self.finish(operator.region_id, OperatorStatus::Replaced);
         }
         *self.counts.entry((operator.reason.clone(), "created")).or_default() += 1;
-        self.running.insert(operator.region_id, Running { operator, sent_ms: 0 });
+        self.running.insert(operator.region_id, RunningOperator { operator, sent_ms: 0 });
         Ok(())
     }
 
@@ -78,53 +78,57 @@ impl Controller {
     pub fn on_heartbeat(&mut self, region: &RegionInfo, now_ms: u64) -> Option<RegionHeartbeatResponse> {
         let running = self.running.get_mut(&region.meta.id())?;
         running.operator.advance(region, now_ms);
-        if running.operator.status != Status::Running {
+        if running.operator.status != OperatorStatus::Running {
             let status = running.operator.status;
-            self.end(region.meta.id(), status);
+            self.finish(region.meta.id(), status);
             return None;
         }
         running.sent_ms = now_ms;
-        running.operator.current()?.instruct(region).filter(has_action)
+        running.operator.current()?.to_response(region).filter(has_action)
     }
 
     /// Returns the commands to send without waiting for a heartbeat: first steps of new operators and overdue
     /// resends. Also finishes operators that have timed out or whose region no longer exists.
     pub fn tick(&mut self, regions: &RegionTree, now_ms: u64) -> Vec<RegionHeartbeatResponse> {
-        let mut over = Vec::new();
-        let mut answers = Vec::new();
+        let mut finished = Vec::new();
+        let mut responses = Vec::new();
         for (id, running) in &mut self.running {
             let operator = &mut running.operator;
             let Some(region) = regions.by_id(*id) else {
-                let merged = matches!(operator.current(), Some(Step::Merge(_)));
-                over.push((*id, if merged { Status::Success } else { Status::Cancelled }));
+                let merged = matches!(operator.current(), Some(OperatorStep::Merge(_)));
+                finished
+                    .push((*id, if merged { OperatorStatus::Success } else { OperatorStatus::Cancelled }));
                 continue;
             };
-            operator.check_time(now_ms);
-            if operator.status != Status::Running {
-                over.push((*id, operator.status));
+            operator.check_timeout(now_ms);
+            if operator.status != OperatorStatus::Running {
+                finished.push((*id, operator.status));
                 continue;
             }
-            let Some(answer) = operator.current().and_then(|step| step.instruct(region)) else { continue };
-            let wait_ms = if has_action(&answer) { RESEND_MS } else { ASK_MS };
+            let Some(response) = operator.current().and_then(|step| step.to_response(region)) else {
+                continue;
+            };
+            let wait_ms = if has_action(&response) { RESEND_INTERVAL_MS } else { POLL_INTERVAL_MS };
             if now_ms.saturating_sub(running.sent_ms) >= wait_ms {
                 running.sent_ms = now_ms;
-                answers.push(answer);
+                responses.push(response);
             }
         }
-        for (id, status) in over {
-            self.end(id, status);
+        for (id, status) in finished {
+            self.finish(id, status);
         }
-        answers
+        responses
     }
 
     /// Cancels the operators that depend on one of `stores`, which are down or being removed. The checkers
     /// clean up any partial changes.
-    pub fn give_up_on(&mut self, stores: &[StoreId]) {
-        let stranded = |running: &Running| stores.iter().any(|store| running.operator.needs(*store));
+    pub fn cancel_for_stores(&mut self, stores: &[StoreId]) {
+        let stranded =
+            |running: &RunningOperator| stores.iter().any(|store| running.operator.depends_on(*store));
         let ids: Vec<RegionId> =
             self.running.iter().filter(|(_, running)| stranded(running)).map(|(id, _)| *id).collect();
         for id in ids {
-            self.end(id, Status::Cancelled);
+            self.finish(id, OperatorStatus::Cancelled);
         }
     }
 
@@ -132,27 +136,27 @@ impl Controller {
     pub fn cancel(&mut self, region_id: RegionId) -> bool {
         let Some(running) = self.running.get(&region_id) else { return false };
         let partner = running.operator.steps.iter().find_map(|step| match step {
-            Step::Merge(target) => Some(target.id()),
-            Step::AwaitMerge { source } => Some(*source),
+            OperatorStep::Merge(target) => Some(target.id()),
+            OperatorStep::AwaitMerge { source } => Some(*source),
             _ => None,
         });
-        self.end(region_id, Status::Cancelled);
+        self.finish(region_id, OperatorStatus::Cancelled);
         if let Some(partner) = partner {
-            self.end(partner, Status::Cancelled);
+            self.finish(partner, OperatorStatus::Cancelled);
         }
         true
     }
 
-    fn end(&mut self, region_id: RegionId, status: Status) {
+    fn finish(&mut self, region_id: RegionId, status: OperatorStatus) {
         let Some(mut running) = self.running.remove(&region_id) else { return };
         running.operator.status = status;
         *self.counts.entry((running.operator.reason.clone(), status.name())).or_default() += 1;
-        if status != Status::Success {
+        if status != OperatorStatus::Success {
             tracing::info!(operator = %running.operator, status = status.name(), "operator finished");
         }
-        self.ended.push_back(running.operator);
-        if self.ended.len() > HISTORY_MAX {
-            self.ended.pop_front();
+        self.history.push_back(running.operator);
+        if self.history.len() > HISTORY_MAX {
+            self.history.pop_front();
         }
     }
 
@@ -169,14 +173,14 @@ impl Controller {
 
     /// Returns a region's running operator, or else its most recently finished one.
     #[must_use]
-    pub fn of_region(&self, region_id: RegionId) -> Option<&Operator> {
+    pub fn latest_for_region(&self, region_id: RegionId) -> Option<&Operator> {
         let running = self.running.get(&region_id).map(|running| &running.operator);
-        running.or_else(|| self.ended.iter().rev().find(|operator| operator.region_id == region_id))
+        running.or_else(|| self.history.iter().rev().find(|operator| operator.region_id == region_id))
     }
 
     /// Iterates over the finished operators, oldest first.
-    pub fn ended(&self) -> impl Iterator<Item = &Operator> {
-        self.ended.iter()
+    pub fn history(&self) -> impl Iterator<Item = &Operator> {
+        self.history.iter()
     }
 
     /// Iterates over `(reason, event, count)` for operator creations and outcomes.
@@ -201,8 +205,8 @@ impl Controller {
                 store.peers -= 1;
             }
             let region = regions.by_id(operator.region_id);
-            let leads = region.and_then(|region| region.leader).map(|leader| leader.store_id());
-            if let (Some(from), Some(to)) = (leads, operator.leader_goes_to())
+            let leader_store = region.and_then(|region| region.leader).map(|leader| leader.store_id());
+            if let (Some(from), Some(to)) = (leader_store, operator.leader_target())
                 && from != to
             {
                 influence.stores.entry(from).or_default().leaders -= 1;
@@ -214,12 +218,12 @@ impl Controller {
 }
 
 /// Returns whether a response carries a command, rather than only requesting a heartbeat.
-fn has_action(answer: &RegionHeartbeatResponse) -> bool {
-    answer.change_peer.is_some()
-        || answer.change_peer_v2.is_some()
-        || answer.transfer_leader.is_some()
-        || answer.merge.is_some()
-        || answer.split_region.is_some()
+fn has_action(response: &RegionHeartbeatResponse) -> bool {
+    response.change_peer.is_some()
+        || response.change_peer_v2.is_some()
+        || response.transfer_leader.is_some()
+        || response.merge.is_some()
+        || response.split_region.is_some()
 }
 
 #[cfg(test)]
@@ -240,11 +244,16 @@ mod tests {
             peers: peers.iter().map(|(id, role)| peer(*id, *role)).collect(),
             ..Default::default()
         };
-        RegionInfo { meta, leader: Some(peer(leader, PeerRole::Voter)), since_ms: 1, ..Default::default() }
+        RegionInfo {
+            meta,
+            leader: Some(peer(leader, PeerRole::Voter)),
+            meta_changed_ms: 1,
+            ..Default::default()
+        }
     }
 
     #[test]
-    fn heartbeats_lead_from_step_to_step() {
+    fn heartbeats_advance_operator_steps() {
         use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
         let start = region(1, &[(1, Voter), (2, Voter), (3, Voter)], 1);
         let steps = builder::place(
@@ -255,14 +264,14 @@ mod tests {
             (4..).map(PeerId),
         )
         .unwrap();
-        let mut controller = Controller::default();
+        let mut controller = OperatorController::default();
         let operator = |kind| Operator::new(&start, "test", kind, steps.clone(), 0);
-        controller.add(operator(Kind::Region)).unwrap();
-        assert!(controller.add(operator(Kind::Region)).unwrap_err().contains("has an operator"));
-        controller.add(operator(Kind::Replica)).unwrap();
+        controller.add(operator(OperatorKind::Region)).unwrap();
+        assert!(controller.add(operator(OperatorKind::Region)).unwrap_err().contains("has an operator"));
+        controller.add(operator(OperatorKind::Replica)).unwrap();
 
-        let answer = controller.on_heartbeat(&start, 10).unwrap();
-        assert_eq!(answer.change_peer.unwrap().change_type, 2);
+        let response = controller.on_heartbeat(&start, 10).unwrap();
+        assert_eq!(response.change_peer.unwrap().change_type, 2);
         let mut added = region(2, &[(1, Voter), (2, Voter), (3, Voter), (4, Learner)], 1);
         added.pending_peers = vec![added.meta.peers[3]];
         assert_eq!(controller.on_heartbeat(&added, 20), None, "the learner is still catching up");
@@ -275,24 +284,24 @@ mod tests {
         assert_eq!(controller.on_heartbeat(&left, 50).unwrap().change_peer.unwrap().change_type, 1);
         let end = region(7, &[(1, Voter), (2, Voter), (4, Voter)], 1);
         assert_eq!(controller.on_heartbeat(&end, 60), None);
-        assert_eq!(controller.of_region(RegionId(1)).unwrap().status, Status::Success);
+        assert_eq!(controller.latest_for_region(RegionId(1)).unwrap().status, OperatorStatus::Success);
         assert_eq!(controller.running().count(), 0);
     }
 
     #[test]
-    fn operators_end_when_others_change_the_region_or_time_is_over() {
+    fn operators_finish_on_epoch_change_or_timeout() {
         use PeerRole::Voter;
         let start = region(1, &[(1, Voter), (2, Voter)], 1);
         let transfer = || {
-            let steps = vec![Step::TransferLeader(StoreId(2))];
-            Operator::new(&start, "test", Kind::Leader, steps, 101_000)
+            let steps = vec![OperatorStep::TransferLeader(StoreId(2))];
+            Operator::new(&start, "test", OperatorKind::Leader, steps, 101_000)
         };
-        let mut controller = Controller::default();
+        let mut controller = OperatorController::default();
         controller.add(transfer()).unwrap();
         let mut split = start.clone();
         split.meta.region_epoch = Some(RegionEpoch { conf_ver: 1, version: 2 });
         assert_eq!(controller.on_heartbeat(&split, 2_000), None);
-        assert_eq!(controller.of_region(RegionId(1)).unwrap().status, Status::Cancelled);
+        assert_eq!(controller.latest_for_region(RegionId(1)).unwrap().status, OperatorStatus::Cancelled);
 
         controller.add(transfer()).unwrap();
         let mut tree = RegionTree::default();
@@ -301,30 +310,32 @@ mod tests {
         assert_eq!(controller.tick(&tree, 103_000).len(), 0);
         assert_eq!(controller.tick(&tree, 108_000).len(), 1, "sent again");
         assert_eq!(controller.tick(&tree, 200_000).len(), 0);
-        assert_eq!(controller.of_region(RegionId(1)).unwrap().status, Status::Timeout);
+        assert_eq!(controller.latest_for_region(RegionId(1)).unwrap().status, OperatorStatus::Timeout);
         controller.add(transfer()).unwrap();
-        controller.give_up_on(&[StoreId(3)]);
+        controller.cancel_for_stores(&[StoreId(3)]);
         assert!(controller.is_running(RegionId(1)));
-        controller.give_up_on(&[StoreId(2)]);
+        controller.cancel_for_stores(&[StoreId(2)]);
         assert!(!controller.is_running(RegionId(1)), "the target store of the transfer is down");
         controller.add(transfer()).unwrap();
         assert!(controller.cancel(RegionId(1)) && !controller.cancel(RegionId(1)));
     }
 
     #[test]
-    fn a_region_that_prepares_its_merge_is_not_taken_for_another() {
+    fn prepare_merge_epoch_change_does_not_cancel_operator() {
         use PeerRole::Voter;
         let peers = [(1, Voter), (2, Voter)];
         let source = region(5, &peers, 1);
-        let mut controller = Controller::default();
+        let mut controller = OperatorController::default();
         let target = Region { id: 2, ..Default::default() };
-        controller.add(Operator::new(&source, "merge", Kind::Merge, vec![Step::Merge(target)], 0)).unwrap();
+        controller
+            .add(Operator::new(&source, "merge", OperatorKind::Merge, vec![OperatorStep::Merge(target)], 0))
+            .unwrap();
         assert!(controller.on_heartbeat(&source, 0).unwrap().merge.is_some());
         let mut prepared = region(6, &peers, 1);
         prepared.meta.region_epoch.as_mut().unwrap().version += 1;
         controller.on_heartbeat(&prepared, 1);
-        assert_eq!(controller.of_region(RegionId(1)).unwrap().status, Status::Running);
+        assert_eq!(controller.latest_for_region(RegionId(1)).unwrap().status, OperatorStatus::Running);
         controller.tick(&RegionTree::default(), 2);
-        assert_eq!(controller.of_region(RegionId(1)).unwrap().status, Status::Success);
+        assert_eq!(controller.latest_for_region(RegionId(1)).unwrap().status, OperatorStatus::Success);
     }
 }

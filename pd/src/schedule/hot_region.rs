@@ -7,98 +7,98 @@ use std::sync::Arc;
 use rutile_proto::ids::StoreId;
 
 use super::placement::isolation;
-use super::proposal::{Goal, Kind, Proposal};
+use super::proposal::{Goal, OperatorKind, Proposal};
 use super::view::ClusterView;
 use crate::cluster::region_tree::RegionInfo;
 
 /// The kind of load to balance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flow {
+pub enum LoadKind {
     /// Bytes read, which are served by leaders.
     Read,
     /// Bytes written, for which leaders do most of the work.
     Write,
 }
 
-impl Flow {
-    fn of(self, region: &RegionInfo) -> u64 {
+impl LoadKind {
+    fn bytes_per_s(self, region: &RegionInfo) -> u64 {
         match self {
-            Flow::Read => region.flow.read_bytes_per_s,
-            Flow::Write => region.flow.written_bytes_per_s,
+            LoadKind::Read => region.flow.read_bytes_per_s,
+            LoadKind::Write => region.flow.written_bytes_per_s,
         }
     }
 
-    fn heartbeats(self, region: &RegionInfo) -> u32 {
+    fn hot_heartbeats(self, region: &RegionInfo) -> u32 {
         match self {
-            Flow::Read => region.flow.hot_read_heartbeats,
-            Flow::Write => region.flow.hot_write_heartbeats,
+            LoadKind::Read => region.flow.hot_read_heartbeats,
+            LoadKind::Write => region.flow.hot_write_heartbeats,
         }
     }
 }
 
 /// Returns the regions that are hot for this kind of load, hottest first.
 #[must_use]
-pub fn hot_regions<'a>(view: &ClusterView<'a>, flow: Flow) -> Vec<&'a Arc<RegionInfo>> {
+pub fn hot_regions<'a>(view: &ClusterView<'a>, flow: LoadKind) -> Vec<&'a Arc<RegionInfo>> {
     let mut hot: Vec<&Arc<RegionInfo>> = view
         .regions
         .iter()
-        .filter(|region| flow.heartbeats(region) >= view.config.hot_region_heartbeats)
+        .filter(|region| flow.hot_heartbeats(region) >= view.config.hot_region_heartbeats)
         .collect();
-    hot.sort_by_key(|region| (std::cmp::Reverse(flow.of(region)), region.meta.id()));
+    hot.sort_by_key(|region| (std::cmp::Reverse(flow.bytes_per_s(region)), region.meta.id()));
     hot
 }
 
 /// Proposes one move that reduces the maximum store load, if there is one.
 #[must_use]
-pub fn schedule(view: &ClusterView<'_>, flow: Flow) -> Option<Proposal> {
+pub fn schedule(view: &ClusterView<'_>, flow: LoadKind) -> Option<Proposal> {
     let hot = hot_regions(view, flow);
     let mut load: BTreeMap<StoreId, u64> =
         view.stores.values().filter(|store| store.can_take_leader()).map(|store| (store.id, 0)).collect();
     for region in &hot {
         if let Some(sum) = region.leader.and_then(|leader| load.get_mut(&leader.store_id())) {
-            *sum += flow.of(region);
+            *sum += flow.bytes_per_s(region);
         }
     }
     let (source, heaviest) =
         load.iter().max_by_key(|(id, sum)| (**sum, **id)).map(|(id, sum)| (*id, *sum))?;
-    let led_there = hot
+    let candidates = hot
         .iter()
         .filter(|region| region.leader.is_some_and(|leader| leader.store_id() == source))
         .filter(|region| view.is_healthy(region));
     // A move helps only if the target's new load is more than 10% below the source's current load.
     let helps = |region: &RegionInfo, target: StoreId| {
-        let after = load.get(&target).copied().unwrap_or(u64::MAX).saturating_add(flow.of(region));
+        let after = load.get(&target).copied().unwrap_or(u64::MAX).saturating_add(flow.bytes_per_s(region));
         after < heaviest && (heaviest - after) * 10 > heaviest
     };
-    for region in led_there {
-        let held: BTreeSet<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();
+    for region in candidates {
+        let peer_stores: BTreeSet<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();
         let best = |stores: &mut dyn Iterator<Item = StoreId>| {
             stores.filter(|id| helps(region, *id)).min_by_key(|id| (load.get(id).copied(), *id))
         };
-        let (voters, leader) = if let Some(target) = best(&mut held.iter().copied()) {
-            (held, target)
+        let (voters, leader) = if let Some(target) = best(&mut peer_stores.iter().copied()) {
+            (peer_stores, target)
         } else {
             let labels = &view.config.location_labels;
             let from = view.stores.get(&source)?;
-            let far = isolation(labels, from, view.stores_of(region));
+            let current_isolation = isolation(labels, from, view.stores_of(region));
             let mut others = view
                 .stores
                 .values()
-                .filter(|store| store.can_take_peer(view.config) && !held.contains(&store.id))
+                .filter(|store| store.can_take_peer(view.config) && !peer_stores.contains(&store.id))
                 .filter(|store| {
-                    let staying = view.stores_of(region).filter(|other| other.id != source);
-                    isolation(labels, store, staying) >= far
+                    let remaining = view.stores_of(region).filter(|other| other.id != source);
+                    isolation(labels, store, remaining) >= current_isolation
                 })
                 .map(|store| store.id);
             let Some(target) = best(&mut others) else { continue };
-            let mut voters = held.clone();
+            let mut voters = peer_stores.clone();
             voters.remove(&source);
             voters.insert(target);
             (voters, target)
         };
-        let reason = if flow == Flow::Read { "move-hot-read-region" } else { "move-hot-write-region" };
+        let reason = if flow == LoadKind::Read { "move-hot-read-region" } else { "move-hot-write-region" };
         let goal = Goal::Place { voters, leader: Some(leader) };
-        return Some(Proposal { region_id: region.meta.id(), reason, kind: Kind::Hot, goal });
+        return Some(Proposal { region_id: region.meta.id(), reason, kind: OperatorKind::Hot, goal });
     }
     None
 }

@@ -24,15 +24,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_region_is_cut_into_five_and_then_left_alone() {
-        let whole = Region::default();
-        let keys = split_keys(&whole, &[0]);
+    fn first_region_is_split_into_five_only_once() {
+        let first_region = Region::default();
+        let keys = split_keys(&first_region, &[0]);
         assert_eq!(keys, keyspace_bounds(0));
         let bounds: Vec<Bytes> = [Bytes::new()].into_iter().chain(keys).chain([Bytes::new()]).collect();
         for pair in bounds.windows(2) {
             let part = Region { start_key: pair[0].clone(), end_key: pair[1].clone(), ..Default::default() };
             assert!(split_keys(&part, &[0]).is_empty());
         }
-        assert_eq!(split_keys(&whole, &[0, 1]).len(), 6, "neighbours share a bound");
+        assert_eq!(split_keys(&first_region, &[0, 1]).len(), 6, "neighbours share a bound");
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rutile_proto::ids::StoreId;
 use rutile_proto::key::keyspace_bounds;
 
-use super::proposal::{Goal, Kind, Proposal};
+use super::proposal::{Goal, OperatorKind, Proposal};
 use super::view::ClusterView;
 use crate::cluster::region_tree::RegionInfo;
 
@@ -33,20 +33,25 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
     let fits = region.approximate_size_bytes + target.approximate_size_bytes
         <= view.config.max_merge_region_size_bytes * 2;
     // Of two neighbors that could merge into each other, the one with the larger id is the source.
-    let goes = region.meta.id() > target.meta.id();
-    if !fits || !goes {
+    let is_source = region.meta.id() > target.meta.id();
+    if !fits || !is_source {
         return None;
     }
     let stores = |region: &RegionInfo| -> BTreeSet<StoreId> {
         region.meta.peers.iter().map(|p| p.store_id()).collect()
     };
-    let (own, others) = (stores(region), stores(target));
-    let goal = if own == others {
+    let (source_stores, target_stores) = (stores(region), stores(target));
+    let goal = if source_stores == target_stores {
         Goal::MergeInto { target: target.meta.id() }
     } else {
-        Goal::Place { voters: others, leader: None }
+        Goal::Place { voters: target_stores, leader: None }
     };
-    Some(Proposal { region_id: region.meta.id(), reason: "merge-small-region", kind: Kind::Merge, goal })
+    Some(Proposal {
+        region_id: region.meta.id(),
+        reason: "merge-small-region",
+        kind: OperatorKind::Merge,
+        goal,
+    })
 }
 
 fn is_small(view: &ClusterView<'_>, region: &RegionInfo) -> bool {

@@ -9,18 +9,18 @@ use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 use rutile_proto::pdpb::{self, RegionHeartbeatResponse};
 
-use super::proposal::Kind;
+use super::proposal::OperatorKind;
 use crate::cluster::region_tree::RegionInfo;
 
 /// Timeout of a step that moves no data.
-const STEP_MS: u64 = 60_000;
+const STEP_TIMEOUT_MS: u64 = 60_000;
 /// Timeout of a leader transfer. It is short because the target may be down and the operator blocks other
 /// scheduling of the region.
-const TRANSFER_MS: u64 = 10_000;
+const TRANSFER_TIMEOUT_MS: u64 = 10_000;
 /// Base timeout for a new peer to catch up, before adding the time for its size.
-const ADD_MS: u64 = 600_000;
+const ADD_PEER_TIMEOUT_MS: u64 = 600_000;
 /// Assumed minimum snapshot transfer rate, in bytes per millisecond.
-const ADD_BYTES_PER_MS: u64 = 2048;
+const SNAPSHOT_BYTES_PER_MS_MIN: u64 = 2048;
 
 /// `eraftpb.ConfChangeType`.
 const ADD_NODE: i32 = 0;
@@ -29,7 +29,7 @@ const ADD_LEARNER: i32 = 2;
 
 /// One action executed by a region's leader.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
+pub enum OperatorStep {
     /// Adds a learner and waits for it to catch up.
     AddLearner(Peer),
     /// Promotes a learner to a voter.
@@ -58,47 +58,49 @@ pub enum Step {
     },
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for OperatorStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let stores = |peers: &[Peer]| peers.iter().map(|peer| peer.store_id()).collect::<Vec<_>>();
         match self {
-            Step::AddLearner(peer) => write!(f, "add learner on {}", peer.store_id()),
-            Step::Promote(peer) => write!(f, "promote on {}", peer.store_id()),
-            Step::EnterJoint { promote, demote } => {
+            OperatorStep::AddLearner(peer) => write!(f, "add learner on {}", peer.store_id()),
+            OperatorStep::Promote(peer) => write!(f, "promote on {}", peer.store_id()),
+            OperatorStep::EnterJoint { promote, demote } => {
                 write!(f, "enter joint: promote {:?}, demote {:?}", stores(promote), stores(demote))
             }
-            Step::LeaveJoint => write!(f, "leave joint"),
-            Step::Remove(peer) => write!(f, "remove from {}", peer.store_id()),
-            Step::TransferLeader(store) => write!(f, "transfer leader to {store}"),
-            Step::Split(keys) => write!(f, "split at {} keys", keys.len()),
-            Step::Merge(target) => write!(f, "merge into {}", target.id()),
-            Step::AwaitMerge { source } => write!(f, "await the merge of {source}"),
+            OperatorStep::LeaveJoint => write!(f, "leave joint"),
+            OperatorStep::Remove(peer) => write!(f, "remove from {}", peer.store_id()),
+            OperatorStep::TransferLeader(store) => write!(f, "transfer leader to {store}"),
+            OperatorStep::Split(keys) => write!(f, "split at {} keys", keys.len()),
+            OperatorStep::Merge(target) => write!(f, "merge into {}", target.id()),
+            OperatorStep::AwaitMerge { source } => write!(f, "await the merge of {source}"),
         }
     }
 }
 
-impl Step {
+impl OperatorStep {
     /// Returns whether `region` shows this step as complete. `version` is the region's epoch version when the
     /// operator was created.
     #[must_use]
     pub fn is_done(&self, region: &RegionInfo, version: u64) -> bool {
         let role = |peer: &Peer| region.meta.peers.iter().find(|p| p.id() == peer.id()).map(Peer::role);
         match self {
-            Step::AddLearner(peer) => {
+            OperatorStep::AddLearner(peer) => {
                 role(peer).is_some() && region.pending_peers.iter().all(|pending| pending.id() != peer.id())
             }
-            Step::Promote(peer) => role(peer) == Some(PeerRole::Voter),
-            Step::EnterJoint { promote, demote } => {
+            OperatorStep::Promote(peer) => role(peer) == Some(PeerRole::Voter),
+            OperatorStep::EnterJoint { promote, demote } => {
                 let votes = |p| matches!(role(p), Some(PeerRole::Voter | PeerRole::IncomingVoter));
                 let leaves = |p| matches!(role(p), None | Some(PeerRole::Learner | PeerRole::DemotingVoter));
                 promote.iter().all(votes) && demote.iter().all(leaves)
             }
-            Step::LeaveJoint => !region.is_in_joint_state(),
-            Step::Remove(peer) => role(peer).is_none(),
-            Step::TransferLeader(store) => region.leader.is_some_and(|leader| leader.store_id() == *store),
-            Step::Split(_) => region.epoch().version > version,
-            Step::Merge(_) => false, // A merged region no longer exists, so no heartbeat shows this.
-            Step::AwaitMerge { .. } => region.epoch().version > version,
+            OperatorStep::LeaveJoint => !region.is_in_joint_state(),
+            OperatorStep::Remove(peer) => role(peer).is_none(),
+            OperatorStep::TransferLeader(store) => {
+                region.leader.is_some_and(|leader| leader.store_id() == *store)
+            }
+            OperatorStep::Split(_) => region.epoch().version > version,
+            OperatorStep::Merge(_) => false, // A merged region no longer exists, so no heartbeat shows this.
+            OperatorStep::AwaitMerge { .. } => region.epoch().version > version,
         }
     }
 
@@ -106,27 +108,32 @@ impl Step {
     fn conf_changes(&self) -> u64 {
         match self {
             // Preparing a merge increments both `version` and `conf_ver`.
-            Step::AddLearner(_) | Step::Promote(_) | Step::Remove(_) | Step::Merge(_) => 1,
-            Step::EnterJoint { promote, demote } => (promote.len() + demote.len()) as u64,
-            Step::LeaveJoint => 16,
+            OperatorStep::AddLearner(_)
+            | OperatorStep::Promote(_)
+            | OperatorStep::Remove(_)
+            | OperatorStep::Merge(_) => 1,
+            OperatorStep::EnterJoint { promote, demote } => (promote.len() + demote.len()) as u64,
+            OperatorStep::LeaveJoint => 16,
             _ => 0,
         }
     }
 
-    fn time_limit_ms(&self, region_size_bytes: u64) -> u64 {
+    fn timeout_ms(&self, region_size_bytes: u64) -> u64 {
         match self {
-            Step::AddLearner(_) => ADD_MS + region_size_bytes / ADD_BYTES_PER_MS,
-            Step::TransferLeader(_) => TRANSFER_MS,
-            Step::AwaitMerge { .. } | Step::Merge(_) => 4 * STEP_MS,
-            _ => STEP_MS,
+            OperatorStep::AddLearner(_) => {
+                ADD_PEER_TIMEOUT_MS + region_size_bytes / SNAPSHOT_BYTES_PER_MS_MIN
+            }
+            OperatorStep::TransferLeader(_) => TRANSFER_TIMEOUT_MS,
+            OperatorStep::AwaitMerge { .. } | OperatorStep::Merge(_) => 4 * STEP_TIMEOUT_MS,
+            _ => STEP_TIMEOUT_MS,
         }
     }
 
     /// Builds the command for the region's leader. A response without an action requests an immediate
     /// heartbeat. The caller sets the header.
     #[must_use]
-    pub fn instruct(&self, region: &RegionInfo) -> Option<RegionHeartbeatResponse> {
-        let mut answer = RegionHeartbeatResponse {
+    pub fn to_response(&self, region: &RegionInfo) -> Option<RegionHeartbeatResponse> {
+        let mut response = RegionHeartbeatResponse {
             region_id: region.meta.id,
             region_epoch: region.meta.region_epoch,
             target_peer: region.leader,
@@ -138,40 +145,42 @@ impl Step {
         };
         match self {
             // The learner exists and is catching up, so only request a heartbeat.
-            Step::AddLearner(peer) if region.meta.peers.iter().any(|p| p.id() == peer.id()) => {}
-            Step::AddLearner(peer) => answer.change_peer = Some(change(peer, ADD_LEARNER)),
-            Step::Promote(peer) => answer.change_peer = Some(change(peer, ADD_NODE)),
-            Step::Remove(peer) => {
+            OperatorStep::AddLearner(peer) if region.meta.peers.iter().any(|p| p.id() == peer.id()) => {}
+            OperatorStep::AddLearner(peer) => response.change_peer = Some(change(peer, ADD_LEARNER)),
+            OperatorStep::Promote(peer) => response.change_peer = Some(change(peer, ADD_NODE)),
+            OperatorStep::Remove(peer) => {
                 let peer = Some(*peer);
-                answer.change_peer = Some(pdpb::ChangePeer { peer, change_type: REMOVE_NODE });
+                response.change_peer = Some(pdpb::ChangePeer { peer, change_type: REMOVE_NODE });
             }
-            Step::EnterJoint { promote, demote } => {
+            OperatorStep::EnterJoint { promote, demote } => {
                 let promote = promote.iter().map(|peer| change(peer, ADD_NODE));
                 let changes = promote.chain(demote.iter().map(|peer| change(peer, ADD_LEARNER))).collect();
-                answer.change_peer_v2 = Some(pdpb::ChangePeerV2 { changes });
+                response.change_peer_v2 = Some(pdpb::ChangePeerV2 { changes });
             }
-            Step::LeaveJoint => answer.change_peer_v2 = Some(pdpb::ChangePeerV2::default()),
-            Step::TransferLeader(store) => {
+            OperatorStep::LeaveJoint => response.change_peer_v2 = Some(pdpb::ChangePeerV2::default()),
+            OperatorStep::TransferLeader(store) => {
                 let peer = region.meta.peers.iter().find(|peer| peer.store_id() == *store).copied();
-                answer.transfer_leader = Some(pdpb::TransferLeader { peer: Some(peer?), peers: vec![] });
+                response.transfer_leader = Some(pdpb::TransferLeader { peer: Some(peer?), peers: vec![] });
             }
-            Step::Split(keys) => {
+            OperatorStep::Split(keys) => {
                 let policy = match keys.is_empty() {
                     true => pdpb::split_region::Policy::Scan,
                     false => pdpb::split_region::Policy::Usekey,
                 };
-                answer.split_region = Some(pdpb::SplitRegion { policy: policy as i32, keys: keys.clone() });
+                response.split_region = Some(pdpb::SplitRegion { policy: policy as i32, keys: keys.clone() });
             }
-            Step::Merge(target) => answer.merge = Some(pdpb::Merge { target: Some(target.clone()) }),
-            Step::AwaitMerge { .. } => return None,
+            OperatorStep::Merge(target) => {
+                response.merge = Some(pdpb::Merge { target: Some(target.clone()) })
+            }
+            OperatorStep::AwaitMerge { .. } => return None,
         }
-        Some(answer)
+        Some(response)
     }
 }
 
 /// Status of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
+pub enum OperatorStatus {
     /// The operator is in progress.
     Running,
     /// All steps are done.
@@ -184,16 +193,16 @@ pub enum Status {
     Replaced,
 }
 
-impl Status {
+impl OperatorStatus {
     /// Returns the name used in API responses and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Status::Running => "running",
-            Status::Success => "success",
-            Status::Timeout => "timeout",
-            Status::Cancelled => "cancelled",
-            Status::Replaced => "replaced",
+            OperatorStatus::Running => "running",
+            OperatorStatus::Success => "success",
+            OperatorStatus::Timeout => "timeout",
+            OperatorStatus::Cancelled => "cancelled",
+            OperatorStatus::Replaced => "replaced",
         }
     }
 }
@@ -206,21 +215,21 @@ pub struct Operator {
     /// Reason for the operator, used as a metric label.
     pub reason: String,
     /// Kind of operator, which determines its priority and schedule limit.
-    pub kind: Kind,
+    pub kind: OperatorKind,
     /// The region's epoch when the operator was created.
     pub epoch: RegionEpoch,
     /// The steps, in execution order.
-    pub steps: Vec<Step>,
+    pub steps: Vec<OperatorStep>,
     /// Number of completed steps.
     pub done: usize,
     /// Creation time, in Unix milliseconds.
     pub created_ms: u64,
     /// Start time of the current step, in Unix milliseconds.
-    pub step_ms: u64,
+    pub step_started_ms: u64,
     /// Size of the region, used to compute step timeouts.
     pub region_size_bytes: u64,
     /// Current status.
-    pub status: Status,
+    pub status: OperatorStatus,
 }
 
 impl Operator {
@@ -229,8 +238,8 @@ impl Operator {
     pub fn new(
         region: &RegionInfo,
         reason: impl Into<String>,
-        kind: Kind,
-        steps: Vec<Step>,
+        kind: OperatorKind,
+        steps: Vec<OperatorStep>,
         now_ms: u64,
     ) -> Self {
         Operator {
@@ -241,15 +250,15 @@ impl Operator {
             steps,
             done: 0,
             created_ms: now_ms,
-            step_ms: now_ms,
+            step_started_ms: now_ms,
             region_size_bytes: region.approximate_size_bytes,
-            status: Status::Running,
+            status: OperatorStatus::Running,
         }
     }
 
     /// Returns the step in progress.
     #[must_use]
-    pub fn current(&self) -> Option<&Step> {
+    pub fn current(&self) -> Option<&OperatorStep> {
         self.steps.get(self.done)
     }
 
@@ -258,34 +267,35 @@ impl Operator {
     pub fn advance(&mut self, region: &RegionInfo, now_ms: u64) {
         while self.current().is_some_and(|step| step.is_done(region, self.epoch.version)) {
             self.done += 1;
-            self.step_ms = now_ms;
+            self.step_started_ms = now_ms;
         }
         if self.current().is_none() {
-            self.status = Status::Success;
+            self.status = OperatorStatus::Success;
             return;
         }
         let epoch = region.epoch();
-        let changes: u64 = self.steps[..=self.done].iter().map(Step::conf_changes).sum();
-        let is_merge = self.steps.iter().any(|s| matches!(s, Step::Merge(_) | Step::AwaitMerge { .. }));
-        let elsewhere = epoch.conf_ver > self.epoch.conf_ver + changes;
-        if elsewhere || (epoch.version != self.epoch.version && !is_merge) {
-            self.status = Status::Cancelled;
+        let changes: u64 = self.steps[..=self.done].iter().map(OperatorStep::conf_changes).sum();
+        let is_merge =
+            self.steps.iter().any(|s| matches!(s, OperatorStep::Merge(_) | OperatorStep::AwaitMerge { .. }));
+        let changed_externally = epoch.conf_ver > self.epoch.conf_ver + changes;
+        if changed_externally || (epoch.version != self.epoch.version && !is_merge) {
+            self.status = OperatorStatus::Cancelled;
         }
     }
 
     /// Marks the operator as timed out if the current step is overdue.
-    pub fn check_time(&mut self, now_ms: u64) {
+    pub fn check_timeout(&mut self, now_ms: u64) {
         if let Some(step) = self.current()
-            && now_ms.saturating_sub(self.step_ms) > step.time_limit_ms(self.region_size_bytes)
+            && now_ms.saturating_sub(self.step_started_ms) > step.timeout_ms(self.region_size_bytes)
         {
-            self.status = Status::Timeout;
+            self.status = OperatorStatus::Timeout;
         }
     }
 
     /// Iterates over the stores to which the remaining steps add a peer.
     pub fn adds(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.steps[self.done.min(self.steps.len())..].iter().filter_map(|step| match step {
-            Step::AddLearner(peer) => Some(peer.store_id()),
+            OperatorStep::AddLearner(peer) => Some(peer.store_id()),
             _ => None,
         })
     }
@@ -293,23 +303,23 @@ impl Operator {
     /// Iterates over the stores from which the remaining steps remove a peer.
     pub fn removes(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.steps[self.done.min(self.steps.len())..].iter().filter_map(|step| match step {
-            Step::Remove(peer) => Some(peer.store_id()),
+            OperatorStep::Remove(peer) => Some(peer.store_id()),
             _ => None,
         })
     }
 
     /// Returns whether the remaining steps add a peer to `store` or move the leader there.
     #[must_use]
-    pub fn needs(&self, store: StoreId) -> bool {
-        self.leader_goes_to() == Some(store) || self.adds().any(|added| added == store)
+    pub fn depends_on(&self, store: StoreId) -> bool {
+        self.leader_target() == Some(store) || self.adds().any(|added| added == store)
     }
 
     /// Returns the store to which the remaining steps move the leader.
     #[must_use]
-    pub fn leader_goes_to(&self) -> Option<StoreId> {
+    pub fn leader_target(&self) -> Option<StoreId> {
         let rest = &self.steps[self.done.min(self.steps.len())..];
         rest.iter().rev().find_map(|step| match step {
-            Step::TransferLeader(store) => Some(*store),
+            OperatorStep::TransferLeader(store) => Some(*store),
             _ => None,
         })
     }

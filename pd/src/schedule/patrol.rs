@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::config::{self, ScheduleConfig};
-use super::controller::Controller;
-use super::hot_region::{self, Flow};
-use super::proposal::{Kind, Proposal};
+use super::controller::OperatorController;
+use super::hot_region::{self, LoadKind};
+use super::proposal::{OperatorKind, Proposal};
 use super::view::ClusterView;
 use super::{balance_leader, balance_region, merge_checker, replica_checker};
 
@@ -19,37 +19,41 @@ const BALANCE_MAX: usize = 32;
 #[must_use]
 pub fn propose(
     cluster: &mut ClusterView<'_>,
-    controller: &Controller,
+    controller: &OperatorController,
     keyspace_ids: &[u32],
     seed: u64,
 ) -> Vec<Proposal> {
     let config = cluster.config;
-    let is_open = |kind: Kind, name: &str| config.is_on(name) && controller.has_room(kind, config);
-    let mut found = check_regions(cluster, config, &is_open, keyspace_ids, seed);
-    if is_open(Kind::Region, config::BALANCE_REGION) {
-        found.extend(balance_region::schedule(cluster, seed, BALANCE_MAX));
+    let can_schedule =
+        |kind: OperatorKind, name: &str| config.is_enabled(name) && controller.is_below_limit(kind, config);
+    let mut proposals = check_regions(cluster, config, &can_schedule, keyspace_ids, seed);
+    if can_schedule(OperatorKind::Region, config::BALANCE_REGION) {
+        proposals.extend(balance_region::schedule(cluster, seed, BALANCE_MAX));
     }
-    if is_open(Kind::Leader, config::BALANCE_LEADER) {
-        found.extend(balance_leader::schedule(cluster, seed, config.leader_schedule_limit));
+    if can_schedule(OperatorKind::Leader, config::BALANCE_LEADER) {
+        proposals.extend(balance_leader::schedule(cluster, seed, config.leader_schedule_limit));
     }
-    if is_open(Kind::Hot, config::HOT_REGION) {
-        found.extend(hot_region::schedule(cluster, Flow::Write));
-        found.extend(hot_region::schedule(cluster, Flow::Read));
+    if can_schedule(OperatorKind::Hot, config::HOT_REGION) {
+        proposals.extend(hot_region::schedule(cluster, LoadKind::Write));
+        proposals.extend(hot_region::schedule(cluster, LoadKind::Read));
     }
     let mut regions = BTreeSet::new();
-    found.retain(|proposal| regions.insert(proposal.region_id));
-    found
+    proposals.retain(|proposal| regions.insert(proposal.region_id));
+    proposals
 }
 
 fn check_regions(
     cluster: &mut ClusterView<'_>,
     config: &ScheduleConfig,
-    is_open: &impl Fn(Kind, &str) -> bool,
+    can_schedule: &impl Fn(OperatorKind, &str) -> bool,
     keyspace_ids: &[u32],
     seed: u64,
 ) -> Vec<Proposal> {
-    let mut found: Vec<Proposal> = Vec::new();
-    let (replicas, merges) = (is_open(Kind::Replica, config::REPLICA), is_open(Kind::Merge, config::MERGE));
+    let mut proposals: Vec<Proposal> = Vec::new();
+    let (replicas, merges) = (
+        can_schedule(OperatorKind::Replica, config::REPLICA),
+        can_schedule(OperatorKind::Merge, config::MERGE),
+    );
     let (mut replicas_left, mut merges_left) = (config.replica_schedule_limit, config.merge_schedule_limit);
     let regions: Vec<_> = cluster.regions_from(seed).take(REGIONS_MAX).cloned().collect();
     for region in regions {
@@ -63,9 +67,9 @@ fn check_regions(
             merges_left -= usize::from(proposal.is_some());
         }
         if let Some(proposal) = proposal {
-            cluster.take(&region, &proposal);
-            found.push(proposal);
+            cluster.apply_proposal(&region, &proposal);
+            proposals.push(proposal);
         }
     }
-    found
+    proposals
 }

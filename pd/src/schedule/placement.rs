@@ -48,7 +48,9 @@ pub fn best_store<'a>(
             let others = staying.iter().filter_map(|id| view.stores.get(id));
             (store, isolation(labels, store, others))
         })
-        .max_by(|(a, far_a), (b, far_b)| far_a.cmp(far_b).then(b.peers.cmp(&a.peers)).then(b.id.cmp(&a.id)))
+        .max_by(|(a, score_a), (b, score_b)| {
+            score_a.cmp(score_b).then(b.peers.cmp(&a.peers)).then(b.id.cmp(&a.id))
+        })
 }
 
 #[cfg(test)]
@@ -56,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_widest_difference_counts() {
+    fn widest_differing_label_determines_distance() {
         let labels = ["zone".to_owned(), "host".to_owned()];
         let at = |zone: &str, host: &str| {
             BTreeMap::from([("zone".to_owned(), zone.to_owned()), ("host".to_owned(), host.to_owned())])

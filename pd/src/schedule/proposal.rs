@@ -7,7 +7,7 @@ use std::fmt;
 
 /// Kind of operator, which determines its priority and the schedule limit it counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum OperatorKind {
     /// Repairs missing, extra, dead or misplaced replicas.
     Replica,
     /// Balances peers.
@@ -24,15 +24,15 @@ pub enum Kind {
     Admin,
 }
 
-impl Kind {
+impl OperatorKind {
     /// Returns the priority. An operator replaces one of lower priority on the same region.
     #[must_use]
     pub fn priority(self) -> u8 {
         match self {
-            Kind::Admin => 3,
-            Kind::Replica => 2,
-            Kind::Hot | Kind::Merge | Kind::Split => 1,
-            Kind::Region | Kind::Leader => 0,
+            OperatorKind::Admin => 3,
+            OperatorKind::Replica => 2,
+            OperatorKind::Hot | OperatorKind::Merge | OperatorKind::Split => 1,
+            OperatorKind::Region | OperatorKind::Leader => 0,
         }
     }
 
@@ -40,13 +40,13 @@ impl Kind {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Replica => "replica",
-            Kind::Region => "region",
-            Kind::Leader => "leader",
-            Kind::Hot => "hot-region",
-            Kind::Merge => "merge",
-            Kind::Split => "split",
-            Kind::Admin => "admin",
+            OperatorKind::Replica => "replica",
+            OperatorKind::Region => "region",
+            OperatorKind::Leader => "leader",
+            OperatorKind::Hot => "hot-region",
+            OperatorKind::Merge => "merge",
+            OperatorKind::Split => "split",
+            OperatorKind::Admin => "admin",
         }
     }
 }
@@ -78,7 +78,7 @@ pub struct Proposal {
     /// Reason for the proposal. It is a metric label and must remain stable.
     pub reason: &'static str,
     /// Kind of the resulting operator.
-    pub kind: Kind,
+    pub kind: OperatorKind,
     /// The desired state.
     pub goal: Goal,
 }

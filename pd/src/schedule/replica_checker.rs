@@ -10,8 +10,8 @@ use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::{Peer, PeerRole};
 
 use super::placement::{best_store, isolation};
-use super::proposal::{Goal, Kind, Proposal};
-use super::view::{ClusterView, Health};
+use super::proposal::{Goal, OperatorKind, Proposal};
+use super::view::{ClusterView, StoreHealth};
 use crate::cluster::region_tree::RegionInfo;
 
 /// Returns the most urgent repair that a region needs, if any.
@@ -23,13 +23,19 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
     if region.is_in_joint_state() {
         return Some(propose(region, "leave-joint-state", Goal::LeaveJoint));
     }
-    let by_urgency =
-        [replace_dead, add_missing, settle_learner, replace_leaving, remove_extra, improve_location];
+    let by_urgency = [
+        replace_dead,
+        add_missing,
+        promote_or_remove_learner,
+        replace_leaving,
+        remove_extra,
+        improve_location,
+    ];
     by_urgency.into_iter().find_map(|check| check(view, region))
 }
 
 fn propose(region: &RegionInfo, reason: &'static str, goal: Goal) -> Proposal {
-    Proposal { region_id: region.meta.id(), reason, kind: Kind::Replica, goal }
+    Proposal { region_id: region.meta.id(), reason, kind: OperatorKind::Replica, goal }
 }
 
 fn place(region: &RegionInfo, reason: &'static str, voters: BTreeSet<StoreId>) -> Option<Proposal> {
@@ -43,14 +49,15 @@ fn voters(region: &RegionInfo) -> BTreeSet<StoreId> {
 
 fn is_dead(view: &ClusterView<'_>, region: &RegionInfo, peer: &Peer) -> bool {
     let down_s = region.down_peers.iter().find(|down| down.peer.is_some_and(|p| p.id() == peer.id()));
-    let silent_for_long = down_s.is_some_and(|down| down.down_seconds >= view.config.max_store_down_time_s);
-    let leads = region.leader.is_some_and(|leader| leader.id() == peer.id());
+    let down_too_long = down_s.is_some_and(|down| down.down_seconds >= view.config.max_store_down_time_s);
+    let is_leader = region.leader.is_some_and(|leader| leader.id() == peer.id());
     let store = view.stores.get(&peer.store_id());
     // A store that is being decommissioned may die as well.
     let dead_store = store.is_none_or(|store| {
-        store.health == Health::Down || (store.health == Health::Offline && store.silent && down_s.is_some())
+        store.health == StoreHealth::Down
+            || (store.health == StoreHealth::Offline && store.disconnected && down_s.is_some())
     });
-    !leads && (silent_for_long || dead_store)
+    !is_leader && (down_too_long || dead_store)
 }
 
 fn replace(
@@ -61,9 +68,9 @@ fn replace(
 ) -> Option<Proposal> {
     let mut voters = voters(region);
     voters.remove(&peer.store_id());
-    if voters.len() < view.replicas_wanted() {
-        let staying: Vec<StoreId> = voters.iter().copied().collect();
-        voters.insert(best_store(view, region, &staying)?.0.id);
+    if voters.len() < view.target_replica_count() {
+        let remaining: Vec<StoreId> = voters.iter().copied().collect();
+        voters.insert(best_store(view, region, &remaining)?.0.id);
     }
     place(region, reason, voters)
 }
@@ -74,28 +81,29 @@ fn replace_dead(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal>
 }
 
 fn replace_leaving(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
-    let leaves =
-        |peer: &&Peer| view.stores.get(&peer.store_id()).is_some_and(|store| store.health == Health::Offline);
+    let leaves = |peer: &&Peer| {
+        view.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Offline)
+    };
     let peer = region.meta.peers.iter().find(leaves)?;
     replace(view, region, peer, "replace-leaving-replica")
 }
 
 fn add_missing(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
-    if region.meta.peers.len() >= view.replicas_wanted() {
+    if region.meta.peers.len() >= view.target_replica_count() {
         return None;
     }
     let mut voters = voters(region);
-    let staying: Vec<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();
-    voters.insert(best_store(view, region, &staying)?.0.id);
+    let existing: Vec<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();
+    voters.insert(best_store(view, region, &existing)?.0.id);
     place(region, "add-missing-replica", voters)
 }
 
 /// Promotes a learner left behind by an operator if a voter is missing, and removes it otherwise.
-fn settle_learner(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
+fn promote_or_remove_learner(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
     let learner = region.meta.peers.iter().find(|peer| peer.role() == PeerRole::Learner)?;
     let mut voters = voters(region);
-    let usable = view.stores.get(&learner.store_id()).is_some_and(|store| store.health == Health::Up);
-    if voters.len() < view.replicas_wanted() && usable {
+    let usable = view.stores.get(&learner.store_id()).is_some_and(|store| store.health == StoreHealth::Up);
+    if voters.len() < view.target_replica_count() && usable {
         voters.insert(learner.store_id());
         return place(region, "promote-learner", voters);
     }
@@ -104,7 +112,7 @@ fn settle_learner(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposa
 
 fn remove_extra(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
     let mut voters = voters(region);
-    if voters.len() <= view.replicas_wanted() || !region.pending_peers.is_empty() {
+    if voters.len() <= view.target_replica_count() || !region.pending_peers.is_empty() {
         return None;
     }
     let labels = &view.config.location_labels;
@@ -113,8 +121,8 @@ fn remove_extra(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal>
         .stores_of(region)
         .filter(|store| voters.contains(&store.id))
         .min_by_key(|store| {
-            let far = isolation(labels, store, view.stores_of(region));
-            (store.health == Health::Up, far, Some(store.id) == leader, -store.peers, store.id)
+            let score = isolation(labels, store, view.stores_of(region));
+            (store.health == StoreHealth::Up, score, Some(store.id) == leader, -store.peers, store.id)
         })?
         .id;
     voters.remove(&worst);
@@ -129,12 +137,12 @@ fn improve_location(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Propo
     let nearest = view
         .stores_of(region)
         .min_by_key(|store| (isolation(labels, store, view.stores_of(region)), -store.peers, store.id))?;
-    let far = isolation(labels, nearest, view.stores_of(region));
+    let score = isolation(labels, nearest, view.stores_of(region));
     let mut voters = voters(region);
     voters.remove(&nearest.id);
-    let staying: Vec<StoreId> = voters.iter().copied().collect();
-    let (better, farther) = best_store(view, region, &staying)?;
-    if farther <= far {
+    let remaining: Vec<StoreId> = voters.iter().copied().collect();
+    let (better, new_score) = best_store(view, region, &remaining)?;
+    if new_score <= score {
         return None;
     }
     voters.insert(better.id);

@@ -17,7 +17,7 @@ const LOW_SPACE_BYTES_MAX: u64 = 8 << 30;
 
 /// Scheduling state of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
+pub enum StoreHealth {
     /// The store is fully available.
     Up,
     /// The store has missed recent heartbeats and gets no new peers or leaders.
@@ -30,17 +30,17 @@ pub enum Health {
     Tombstone,
 }
 
-impl Health {
+impl StoreHealth {
     /// Derives the health from the store's state and the age of its last heartbeat.
     #[must_use]
     pub fn of(store: &StoreInfo, config: &ScheduleConfig, now_ms: u64) -> Self {
-        let silent_s = now_ms.saturating_sub(store.heard_ms) / 1000;
+        let heartbeat_age_s = now_ms.saturating_sub(store.last_seen_ms) / 1000;
         match store.meta.state() {
-            StoreState::Tombstone => Health::Tombstone,
-            StoreState::Offline => Health::Offline,
-            StoreState::Up if silent_s >= config.max_store_down_time_s => Health::Down,
-            StoreState::Up if silent_s >= config.store_disconnected_s => Health::Disconnected,
-            StoreState::Up => Health::Up,
+            StoreState::Tombstone => StoreHealth::Tombstone,
+            StoreState::Offline => StoreHealth::Offline,
+            StoreState::Up if heartbeat_age_s >= config.max_store_down_time_s => StoreHealth::Down,
+            StoreState::Up if heartbeat_age_s >= config.store_disconnected_s => StoreHealth::Disconnected,
+            StoreState::Up => StoreHealth::Up,
         }
     }
 
@@ -48,11 +48,11 @@ impl Health {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Health::Up => "Up",
-            Health::Disconnected => "Disconnected",
-            Health::Down => "Down",
-            Health::Offline => "Offline",
-            Health::Tombstone => "Tombstone",
+            StoreHealth::Up => "Up",
+            StoreHealth::Disconnected => "Disconnected",
+            StoreHealth::Down => "Down",
+            StoreHealth::Offline => "Offline",
+            StoreHealth::Tombstone => "Tombstone",
         }
     }
 }
@@ -63,9 +63,9 @@ pub struct StoreView {
     /// Store id.
     pub id: StoreId,
     /// Scheduling state.
-    pub health: Health,
+    pub health: StoreHealth,
     /// Whether the store has missed recent heartbeats, regardless of its state.
-    pub silent: bool,
+    pub disconnected: bool,
     /// Location labels.
     pub labels: BTreeMap<String, String>,
     /// Number of peers.
@@ -77,20 +77,20 @@ pub struct StoreView {
     /// Number of peers being removed.
     pub removing: usize,
     /// Whether its free space and snapshot load allow another peer.
-    pub has_room: bool,
+    pub has_capacity: bool,
 }
 
 impl StoreView {
     /// Returns whether a peer may be added to this store.
     #[must_use]
     pub fn can_take_peer(&self, config: &ScheduleConfig) -> bool {
-        self.health == Health::Up && self.has_room && self.adding < config.store_limit
+        self.health == StoreHealth::Up && self.has_capacity && self.adding < config.store_limit
     }
 
     /// Returns whether a leader may be transferred to this store.
     #[must_use]
     pub fn can_take_leader(&self) -> bool {
-        self.health == Health::Up
+        self.health == StoreHealth::Up
     }
 }
 
@@ -142,8 +142,8 @@ impl<'a> ClusterView<'a> {
     ) -> Self {
         let mut views = BTreeMap::new();
         for store in stores.iter() {
-            let health = Health::of(store, config, now_ms);
-            if health != Health::Tombstone {
+            let health = StoreHealth::of(store, config, now_ms);
+            if health != StoreHealth::Tombstone {
                 let pending = influence.stores.get(&store.meta.id()).copied().unwrap_or_default();
                 views.insert(store.meta.id(), store_view(store, health, config, now_ms, pending));
             }
@@ -162,11 +162,11 @@ impl<'a> ClusterView<'a> {
     }
 
     /// Applies a proposal to the store counts, so that later decisions see its effect.
-    pub fn take(&mut self, region: &RegionInfo, proposal: &Proposal) {
+    pub fn apply_proposal(&mut self, region: &RegionInfo, proposal: &Proposal) {
         let Goal::Place { voters, .. } = &proposal.goal else { return };
-        let held = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
+        let has_peer = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
         for store in self.stores.values_mut() {
-            match (held(store.id), voters.contains(&store.id)) {
+            match (has_peer(store.id), voters.contains(&store.id)) {
                 (false, true) => {
                     store.peers += 1;
                     store.adding += 1;
@@ -183,7 +183,7 @@ impl<'a> ClusterView<'a> {
     /// Returns the target replica count, capped by the number of stores. An offline store counts until it is
     /// empty, so that its replicas wait for replacements.
     #[must_use]
-    pub fn replicas_wanted(&self) -> usize {
+    pub fn target_replica_count(&self) -> usize {
         (self.config.max_replicas as usize).min(self.stores.len().max(1))
     }
 
@@ -193,7 +193,7 @@ impl<'a> ClusterView<'a> {
     pub fn is_idle(&self, region: &RegionInfo) -> bool {
         !self.busy.contains(&region.meta.id())
             && region.leader.is_some()
-            && region.since_ms != 0
+            && region.meta_changed_ms != 0
             && !region.is_in_joint_state()
     }
 
@@ -204,10 +204,10 @@ impl<'a> ClusterView<'a> {
         self.is_idle(region)
             && region.down_peers.is_empty()
             && region.pending_peers.is_empty()
-            && region.meta.peers.len() == self.replicas_wanted()
+            && region.meta.peers.len() == self.target_replica_count()
             && region.meta.peers.iter().all(|peer| {
                 peer.role() == PeerRole::Voter
-                    && self.stores.get(&peer.store_id()).is_some_and(|store| store.health == Health::Up)
+                    && self.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Up)
             })
     }
 
@@ -226,7 +226,7 @@ impl<'a> ClusterView<'a> {
     /// Returns whether two stores' counts differ enough to justify moving a peer or leader. The difference
     /// must be at least 2.
     #[must_use]
-    pub fn is_uneven(&self, source: i64, target: i64, total: i64) -> bool {
+    pub fn should_balance(&self, source: i64, target: i64, total: i64) -> bool {
         let average = total / self.stores.len().max(1) as i64;
         let tolerated = average * i64::from(self.config.tolerance_percent) / 100;
         source - target >= tolerated.max(2)
@@ -235,7 +235,7 @@ impl<'a> ClusterView<'a> {
 
 fn store_view(
     store: &StoreInfo,
-    health: Health,
+    health: StoreHealth,
     config: &ScheduleConfig,
     now_ms: u64,
     pending: StoreInfluence,
@@ -248,12 +248,12 @@ fn store_view(
     StoreView {
         id: store.meta.id(),
         health,
-        silent: now_ms.saturating_sub(store.heard_ms) / 1000 >= config.store_disconnected_s,
+        disconnected: now_ms.saturating_sub(store.last_seen_ms) / 1000 >= config.store_disconnected_s,
         labels: store.meta.labels.iter().map(|l| (l.key.clone(), l.value.clone())).collect(),
         peers: pending.peers,
         leaders: pending.leaders,
         adding: pending.adding,
         removing: pending.removing,
-        has_room: !low_space && !stats.is_busy && snapshots < config.max_snapshot_count,
+        has_capacity: !low_space && !stats.is_busy && snapshots < config.max_snapshot_count,
     }
 }

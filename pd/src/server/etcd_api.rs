@@ -16,13 +16,13 @@ use tonic::Status;
 
 use super::PdService;
 use crate::error::Error;
-use crate::replicated::command::{Op, Outcome};
+use crate::replicated::command::{ApplyResult, CommandOp};
 use crate::replicated::etcd;
 
 /// Version reported to clients. The API matches etcd 3.4.
 const ETCD_VERSION: &str = "3.4.23";
 /// Timeout for a leader transfer.
-const TRANSFER_MAX: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl PdService {
     /// Returns an etcd response header at the current revision.
@@ -36,11 +36,11 @@ impl PdService {
             cluster_id: self.cluster_id(),
             member_id: self.member_id(),
             revision,
-            raft_term: self.store.role().term,
+            raft_term: self.store.leadership().term,
         }
     }
 
-    fn fill(&self, header: &mut Option<ResponseHeader>) {
+    fn fill_header(&self, header: &mut Option<ResponseHeader>) {
         *header = Some(self.etcd_header_at(header.map_or(0, |header| header.revision)));
     }
 
@@ -50,12 +50,12 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the key is empty or the revision is unavailable.
     pub async fn etcd_range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let leading = self.leading()?;
+        let leader_state = self.leader_state()?;
         if request.key.is_empty() {
-            return Err(refusal("etcdserver: key is not provided".into()));
+            return Err(etcd_error_status("etcdserver: key is not provided".into()));
         }
-        let mut response = etcd::range(&leading.store.read(), &request).map_err(refusal)?;
-        self.fill(&mut response.header);
+        let mut response = etcd::range(&leader_state.store.read(), &request).map_err(etcd_error_status)?;
+        self.fill_header(&mut response.header);
         Ok(response)
     }
 
@@ -99,28 +99,28 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the request is invalid or replication fails.
     pub async fn etcd_txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let leading = self.leading()?;
+        let leader_state = self.leader_state()?;
         let mut response = if etcd::is_read_only(&request) {
-            etcd::read_txn(&leading.store.read(), &request).map_err(refusal)?
+            etcd::read_txn(&leader_state.store.read(), &request).map_err(etcd_error_status)?
         } else {
-            match self.metrics.time_write(leading.store.propose(Op::Etcd(request))).await? {
-                Outcome::Etcd(response) => response,
-                Outcome::Refused(text) => return Err(refusal(text)),
+            match self.metrics.time_write(leader_state.store.propose(CommandOp::Etcd(request))).await? {
+                ApplyResult::Etcd(response) => response,
+                ApplyResult::Rejected(text) => return Err(etcd_error_status(text)),
                 other => return Err(Status::internal(format!("a transaction gave {other:?}"))),
             }
         };
-        self.fill_txn(&mut response);
+        self.fill_txn_headers(&mut response);
         Ok(response)
     }
 
-    fn fill_txn(&self, response: &mut TxnResponse) {
-        self.fill(&mut response.header);
+    fn fill_txn_headers(&self, response: &mut TxnResponse) {
+        self.fill_header(&mut response.header);
         for op in &mut response.responses {
             match &mut op.response {
-                Some(response_op::Response::ResponseRange(r)) => self.fill(&mut r.header),
-                Some(response_op::Response::ResponsePut(r)) => self.fill(&mut r.header),
-                Some(response_op::Response::ResponseDeleteRange(r)) => self.fill(&mut r.header),
-                Some(response_op::Response::ResponseTxn(r)) => self.fill_txn(r),
+                Some(response_op::Response::ResponseRange(r)) => self.fill_header(&mut r.header),
+                Some(response_op::Response::ResponsePut(r)) => self.fill_header(&mut r.header),
+                Some(response_op::Response::ResponseDeleteRange(r)) => self.fill_header(&mut r.header),
+                Some(response_op::Response::ResponseTxn(r)) => self.fill_txn_headers(r),
                 None => {}
             }
         }
@@ -132,9 +132,9 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the revision is unavailable or replication fails.
     pub async fn etcd_compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Status> {
-        let leading = self.leading()?;
-        match leading.store.propose(Op::Compact(request.revision)).await? {
-            Outcome::Refused(text) => Err(refusal(text)),
+        let leader_state = self.leader_state()?;
+        match leader_state.store.propose(CommandOp::Compact(request.revision)).await? {
+            ApplyResult::Rejected(text) => Err(etcd_error_status(text)),
             _ => Ok(CompactionResponse { header: Some(self.etcd_header()) }),
         }
     }
@@ -145,7 +145,7 @@ impl PdService {
     ///
     /// Fails if this member is not the leader.
     pub async fn lease_leases(&self, _request: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
-        let leases = self.leading()?.store.read().leases();
+        let leases = self.leader_state()?.store.read().leases();
         Ok(LeaseLeasesResponse {
             header: Some(self.etcd_header()),
             leases: leases.into_iter().map(|(id, _)| LeaseStatus { id }).collect(),
@@ -158,7 +158,7 @@ impl PdService {
     ///
     /// Never fails; the `Result` matches the gRPC handler signature.
     pub async fn etcd_status(&self, _request: StatusRequest) -> Result<StatusResponse, Status> {
-        let (role, stats) = (self.store.role(), self.store.stats());
+        let (role, stats) = (self.store.leadership(), self.store.stats());
         let size_bytes = stats.size_bytes.load(Ordering::Relaxed) as i64;
         Ok(StatusResponse {
             header: Some(self.etcd_header()),
@@ -200,8 +200,8 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or another revision is requested.
     pub async fn etcd_hash(&self, request: HashKvRequest) -> Result<HashKvResponse, Status> {
-        let leading = self.leading()?;
-        let state = leading.store.read();
+        let leader_state = self.leader_state()?;
+        let state = leader_state.store.read();
         if request.revision != 0 && request.revision != state.revision() {
             return Err(Status::unimplemented("only the newest revision is hashed"));
         }
@@ -215,11 +215,13 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the target is unknown or the transfer times out.
     pub async fn move_leader(&self, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
-        self.leading()?;
+        self.leader_state()?;
         let all = self.members.all().iter();
         let target = all.into_iter().find(|member| self.member_id_of(&member.name) == request.target_id);
         let target = target.ok_or_else(|| Status::not_found("etcdserver: member not found"))?;
-        if target != self.members.me() && !self.store.transfer_leader(target.raft_id, TRANSFER_MAX).await {
+        if target != self.members.local()
+            && !self.store.transfer_leader(target.raft_id, TRANSFER_TIMEOUT).await
+        {
             return Err(Status::deadline_exceeded(
                 "etcdserver: request timed out, leader transfer took too long",
             ));
@@ -233,11 +235,11 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the TTL is not positive, the id is taken or replication fails.
     pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
-        let leading = self.leading()?;
+        let leader_state = self.leader_state()?;
         if request.ttl <= 0 {
-            return Err(refusal("etcdserver: lease TTL must be at least one second".into()));
+            return Err(etcd_error_status("etcdserver: lease TTL must be at least one second".into()));
         }
-        match leading.leases.grant(request.id, request.ttl).await? {
+        match leader_state.leases.grant(request.id, request.ttl).await? {
             Some(grant) => Ok(LeaseGrantResponse {
                 header: Some(self.etcd_header()),
                 id: grant.id,
@@ -254,8 +256,8 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the lease does not exist or replication fails.
     pub async fn lease_revoke(&self, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
-        let leading = self.leading()?;
-        if leading.leases.revoke(request.id).await? {
+        let leader_state = self.leader_state()?;
+        if leader_state.leases.revoke(request.id).await? {
             Ok(LeaseRevokeResponse { header: Some(self.etcd_header()) })
         } else {
             Err(Status::not_found("etcdserver: requested lease not found"))
@@ -268,7 +270,7 @@ impl PdService {
     ///
     /// Fails if this member is not the leader.
     pub fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        let ttl = self.leading()?.leases.keep_alive(id).unwrap_or(0);
+        let ttl = self.leader_state()?.leases.keep_alive(id).unwrap_or(0);
         Ok(LeaseKeepAliveResponse { header: Some(self.etcd_header()), id, ttl })
     }
 
@@ -281,9 +283,9 @@ impl PdService {
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let leading = self.leading()?;
+        let leader_state = self.leader_state()?;
         let header = Some(self.etcd_header());
-        let left = leading.leases.seconds_left(request.id);
+        let left = leader_state.leases.seconds_left(request.id);
         let state = self.store.read();
         let (Some(lease), Some(ttl)) = (state.lease(request.id), left) else {
             return Ok(LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() });
@@ -311,7 +313,7 @@ impl PdService {
 }
 
 /// Maps an etcd error message to the status code that etcd uses for it. Clients check both.
-fn refusal(text: String) -> Status {
+fn etcd_error_status(text: String) -> Status {
     if text.contains("lease not found") {
         Status::not_found(text)
     } else if text.contains("revision") {

@@ -54,16 +54,17 @@ fn destination(service: &PdService, request: &Request) -> Option<String> {
     }
     if let Some(url) = request.headers().get(FORWARDED_HOST).and_then(|url| url.to_str().ok()) {
         let url = url.trim_end_matches('/');
-        let known = service.all_members().iter().any(|member| member.client_urls.iter().any(|u| u == url));
-        return (known && url != service.config.client_url()).then(|| url.to_owned());
+        let is_member =
+            service.all_members().iter().any(|member| member.client_urls.iter().any(|u| u == url));
+        return (is_member && url != service.config.client_url()).then(|| url.to_owned());
     }
     let path = request.uri().path();
-    let anywhere = path.ends_with("/MemberList") || path.ends_with("Maintenance/Status");
-    let etcd = path.starts_with("/etcdserverpb.") && !anywhere;
+    let any_member = path.ends_with("/MemberList") || path.ends_with("Maintenance/Status");
+    let etcd = path.starts_with("/etcdserverpb.") && !any_member;
     let http = path.strip_prefix("/pd/api/v1/").is_some_and(|rest| {
         !matches!(rest, "members" | "leader" | "health" | "version" | "config/self" | "status")
     });
-    if !(etcd || http) || service.leading().is_ok() {
+    if !(etcd || http) || service.leader_state().is_ok() {
         return None;
     }
     let leader = service.leader_member()?;
@@ -71,7 +72,11 @@ fn destination(service: &PdService, request: &Request) -> Option<String> {
 }
 
 /// Middleware that forwards a request to the leader when necessary.
-pub async fn to_leader(State(service): State<Arc<PdService>>, request: Request, next: Next) -> Response {
+pub async fn forward_to_leader(
+    State(service): State<Arc<PdService>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let Some(url) = destination(&service, &request) else { return next.run(request).await };
     let grpc = request
         .headers()

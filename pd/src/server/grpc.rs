@@ -26,7 +26,7 @@ use super::{PdService, forward, http, meta_storage, watch};
 /// Maximum request size, large enough for an etcd transaction or a long split report.
 const MESSAGE_SIZE_BYTES_MAX: usize = 32 << 20;
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Builds the router for the client port.
 pub fn router(service: Arc<PdService>) -> axum::Router {
@@ -45,7 +45,7 @@ pub fn router(service: Arc<PdService>) -> axum::Router {
         .into_axum_router()
         .merge(http::router(service.clone()))
         .merge(rutile_net::Vitals::router())
-        .layer(axum::middleware::from_fn_with_state(service, forward::to_leader))
+        .layer(axum::middleware::from_fn_with_state(service, forward::forward_to_leader))
 }
 
 #[derive(Clone)]
@@ -104,7 +104,7 @@ impl Pd for Api {
         advance_txn_safe_point, advance_txn_safe_point, AdvanceTxnSafePointRequest, AdvanceTxnSafePointResponse;
     }
 
-    type TsoStream = Answers<TsoResponse>;
+    type TsoStream = ResponseStream<TsoResponse>;
 
     /// Sends one response per request, in order. The response headers are sent before the first request is
     /// read.
@@ -113,14 +113,14 @@ impl Pd for Api {
         request: Request<Streaming<TsoRequest>>,
     ) -> Result<Response<Self::TsoStream>, Status> {
         let service = self.0.clone();
-        let answers = request.into_inner().then(move |request| {
+        let responses = request.into_inner().then(move |request| {
             let service = service.clone();
             async move { service.tso(request?).await }
         });
-        Ok(Response::new(Box::pin(until_error(answers))))
+        Ok(Response::new(Box::pin(until_error(responses))))
     }
 
-    type RegionHeartbeatStream = Answers<RegionHeartbeatResponse>;
+    type RegionHeartbeatStream = ResponseStream<RegionHeartbeatResponse>;
 
     async fn region_heartbeat(
         &self,
@@ -132,12 +132,12 @@ impl Pd for Api {
 
 /// Ends a stream after its first error, as gRPC does.
 fn until_error<T: Send + 'static>(
-    answers: impl Stream<Item = Result<T, Status>> + Send,
+    responses: impl Stream<Item = Result<T, Status>> + Send,
 ) -> impl Stream<Item = Result<T, Status>> + Send {
-    answers.scan(false, |failed, answer| {
+    responses.scan(false, |failed, response| {
         let end = *failed;
-        *failed = answer.is_err();
-        std::future::ready((!end).then_some(answer))
+        *failed = response.is_err();
+        std::future::ready((!end).then_some(response))
     })
 }
 
@@ -159,7 +159,7 @@ impl Kv for Api {
 
 #[tonic::async_trait]
 impl Watch for Api {
-    type WatchStream = Answers<WatchResponse>;
+    type WatchStream = ResponseStream<WatchResponse>;
 
     async fn watch(
         &self,
@@ -178,17 +178,17 @@ impl Lease for Api {
         lease_leases, lease_leases, LeaseLeasesRequest, LeaseLeasesResponse;
     }
 
-    type LeaseKeepAliveStream = Answers<LeaseKeepAliveResponse>;
+    type LeaseKeepAliveStream = ResponseStream<LeaseKeepAliveResponse>;
 
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let service = self.0.clone();
-        let answers = request
+        let responses = request
             .into_inner()
             .map(move |request| request.and_then(|request| service.lease_keep_alive(request.id)));
-        Ok(Response::new(Box::pin(until_error(answers))))
+        Ok(Response::new(Box::pin(until_error(responses))))
     }
 }
 
@@ -222,7 +222,7 @@ impl Health for Api {
         Ok(Response::new(HealthCheckResponse { status: ServingStatus::Serving as i32 }))
     }
 
-    type WatchStream = Answers<HealthCheckResponse>;
+    type WatchStream = ResponseStream<HealthCheckResponse>;
 
     async fn watch(
         &self,

@@ -8,7 +8,7 @@ use rutile_proto::pdpb::{self, ErrorType, RequestHeader, ResponseHeader};
 use tonic::Status;
 
 use super::PdService;
-use super::leading::Leading;
+use super::leader::LeaderState;
 use crate::cluster::CLUSTER_ID_KEY;
 
 impl PdService {
@@ -31,23 +31,26 @@ impl PdService {
         Some(RequestHeader { cluster_id: self.cluster_id(), ..Default::default() })
     }
 
-    pub(super) fn ok(&self) -> Option<ResponseHeader> {
+    pub(super) fn ok_header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader { cluster_id: self.cluster_id(), error: None })
     }
 
-    pub(super) fn error(&self, kind: ErrorType, message: impl Into<String>) -> Option<ResponseHeader> {
+    pub(super) fn error_header(&self, kind: ErrorType, message: impl Into<String>) -> Option<ResponseHeader> {
         let error = pdpb::Error { r#type: kind as i32, message: message.into() };
         Some(ResponseHeader { cluster_id: self.cluster_id(), error: Some(error) })
     }
 
     pub(super) fn not_bootstrapped(&self) -> Option<ResponseHeader> {
-        self.error(ErrorType::NotBootstrapped, "cluster is not bootstrapped")
+        self.error_header(ErrorType::NotBootstrapped, "cluster is not bootstrapped")
     }
 
     /// Checks the cluster id and returns the leader state. Fails if this member is not the leader.
-    pub(super) fn check(&self, header: Option<&RequestHeader>) -> Result<Arc<Leading>, Status> {
+    pub(super) fn validate_request(
+        &self,
+        header: Option<&RequestHeader>,
+    ) -> Result<Arc<LeaderState>, Status> {
         self.check_cluster(header)?;
-        self.leading()
+        self.leader_state()
     }
 
     /// Rejects requests addressed to another cluster.

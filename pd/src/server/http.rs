@@ -17,8 +17,8 @@ use super::{PdService, http_admin};
 use crate::cluster::region_tree::RegionInfo;
 use crate::cluster::stores::StoreInfo;
 use crate::schedule::config::ScheduleConfig;
-use crate::schedule::hot_region::{self, Flow};
-use crate::schedule::view::Health;
+use crate::schedule::hot_region::{self, LoadKind};
+use crate::schedule::view::StoreHealth;
 
 type Service = State<Arc<PdService>>;
 
@@ -45,48 +45,48 @@ pub fn router(service: Arc<PdService>) -> Router {
 }
 
 /// HTTP 503 response: this member is not the leader.
-pub struct NotLeading;
+pub struct NotLeader;
 
-impl From<tonic::Status> for NotLeading {
+impl From<tonic::Status> for NotLeader {
     fn from(_: tonic::Status) -> Self {
-        NotLeading
+        NotLeader
     }
 }
 
-impl IntoResponse for NotLeading {
+impl IntoResponse for NotLeader {
     fn into_response(self) -> Response {
         (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "error": "not leader" }))).into_response()
     }
 }
 
-async fn regions(State(service): Service) -> Result<Json<Value>, NotLeading> {
-    let leading = service.leading()?;
-    let view = leading.cluster.view();
+async fn regions(State(service): Service) -> Result<Json<Value>, NotLeader> {
+    let leader_state = service.leader_state()?;
+    let view = leader_state.cluster.view();
     let regions: Vec<Value> = view.regions.iter().map(|info| region(info)).collect();
     Ok(Json(json!({ "count": regions.len(), "regions": regions })))
 }
 
-async fn region_by_id(State(service): Service, Path(id): Path<RegionId>) -> Result<Response, NotLeading> {
-    let leading = service.leading()?;
-    let view = leading.cluster.view();
-    Ok(found(view.regions.by_id(id).map(|info| region(info)), "region not found"))
+async fn region_by_id(State(service): Service, Path(id): Path<RegionId>) -> Result<Response, NotLeader> {
+    let leader_state = service.leader_state()?;
+    let view = leader_state.cluster.view();
+    Ok(json_or_not_found(view.regions.by_id(id).map(|info| region(info)), "region not found"))
 }
 
-async fn region_by_key(State(service): Service, Path(key): Path<String>) -> Result<Response, NotLeading> {
+async fn region_by_key(State(service): Service, Path(key): Path<String>) -> Result<Response, NotLeader> {
     let Some(key) = from_hex(&key) else {
         let error = json!({ "error": "the key must be hexadecimal" });
         return Ok((StatusCode::BAD_REQUEST, Json(error)).into_response());
     };
-    let leading = service.leading()?;
-    let view = leading.cluster.view();
-    Ok(found(view.regions.by_key(&key).map(|info| region(info)), "region not found"))
+    let leader_state = service.leader_state()?;
+    let view = leader_state.cluster.view();
+    Ok(json_or_not_found(view.regions.by_key(&key).map(|info| region(info)), "region not found"))
 }
 
-async fn stores(State(service): Service) -> Result<Json<Value>, NotLeading> {
+async fn stores(State(service): Service) -> Result<Json<Value>, NotLeader> {
     let now_ms = service.clock.now_ms();
-    let leading = service.leading()?;
-    let view = leading.cluster.view();
-    let config = leading.scheduling.config();
+    let leader_state = service.leader_state()?;
+    let view = leader_state.cluster.view();
+    let config = leader_state.scheduling.config();
     let stores: Vec<Value> = view
         .stores
         .iter()
@@ -96,13 +96,13 @@ async fn stores(State(service): Service) -> Result<Json<Value>, NotLeading> {
     Ok(Json(json!({ "count": stores.len(), "stores": stores })))
 }
 
-async fn store(State(service): Service, Path(id): Path<StoreId>) -> Result<Response, NotLeading> {
+async fn store(State(service): Service, Path(id): Path<StoreId>) -> Result<Response, NotLeader> {
     let now_ms = service.clock.now_ms();
-    let leading = service.leading()?;
-    let view = leading.cluster.view();
+    let leader_state = service.leader_state()?;
+    let view = leader_state.cluster.view();
     let info = view.stores.get(id);
-    Ok(found(
-        info.map(|info| store_json(&view, info, now_ms, &leading.scheduling.config())),
+    Ok(json_or_not_found(
+        info.map(|info| store_json(&view, info, now_ms, &leader_state.scheduling.config())),
         "store not found",
     ))
 }
@@ -119,11 +119,13 @@ async fn members(State(service): Service) -> Json<Value> {
 
 async fn status(State(service): Service) -> Json<Value> {
     let state = if service.leader_member().is_some() { "ready" } else { "waiting" };
-    Json(json!({ "version": env!("CARGO_PKG_VERSION"), "state": state, "leads": service.leading().is_ok() }))
+    Json(
+        json!({ "version": env!("CARGO_PKG_VERSION"), "state": state, "leads": service.leader_state().is_ok() }),
+    )
 }
 
 async fn leader(State(service): Service) -> Response {
-    found(service.leader_member().as_ref().map(member), "no leader")
+    json_or_not_found(service.leader_member().as_ref().map(member), "no leader")
 }
 
 async fn health(State(service): Service) -> Json<Value> {
@@ -136,43 +138,47 @@ async fn health(State(service): Service) -> Json<Value> {
     }]))
 }
 
-async fn cluster(State(service): Service) -> Result<Json<Value>, NotLeading> {
-    let (leading, release) = (service.leading()?, service.release());
-    let (config, view) = (leading.scheduling.config(), leading.cluster.view());
+async fn cluster(State(service): Service) -> Result<Json<Value>, NotLeader> {
+    let (leader_state, release) = (service.leader_state()?, service.release());
+    let (config, view) = (leader_state.scheduling.config(), leader_state.cluster.view());
     Ok(Json(json!({
         "id": service.cluster_id(),
         "release": release.map(|release| release.to_string()),
         "max_peer_count": config.max_replicas,
         "is_bootstrapped": view.bootstrapped,
         "regions": view.regions.len(),
-        "regions_lacking_replicas": lacking_replicas(&view, &config, service.clock.now_ms()),
+        "regions_lacking_replicas": under_replicated_count(&view, &config, service.clock.now_ms()),
     })))
 }
 
 /// Counts the regions that have fewer replicas on live stores than the target.
-fn lacking_replicas(view: &crate::cluster::View, config: &ScheduleConfig, now_ms: u64) -> usize {
-    let wanted =
+fn under_replicated_count(
+    view: &crate::cluster::ClusterState,
+    config: &ScheduleConfig,
+    now_ms: u64,
+) -> usize {
+    let target =
         view.stores.iter().filter(|store| !store.is_tombstone()).count().min(config.max_replicas as usize);
-    let answers = |peer: &&Peer| {
-        view.stores
-            .get(peer.store_id())
-            .is_some_and(|store| matches!(Health::of(store, config, now_ms), Health::Up | Health::Offline))
+    let is_live = |peer: &&Peer| {
+        view.stores.get(peer.store_id()).is_some_and(|store| {
+            matches!(StoreHealth::of(store, config, now_ms), StoreHealth::Up | StoreHealth::Offline)
+        })
     };
-    view.regions.iter().filter(|region| region.meta.peers.iter().filter(answers).count() < wanted).count()
+    view.regions.iter().filter(|region| region.meta.peers.iter().filter(is_live).count() < target).count()
 }
 
-async fn hot_write(State(service): Service) -> Result<Json<Value>, NotLeading> {
-    hot(&service, Flow::Write)
+async fn hot_write(State(service): Service) -> Result<Json<Value>, NotLeader> {
+    hot(&service, LoadKind::Write)
 }
 
-async fn hot_read(State(service): Service) -> Result<Json<Value>, NotLeading> {
-    hot(&service, Flow::Read)
+async fn hot_read(State(service): Service) -> Result<Json<Value>, NotLeader> {
+    hot(&service, LoadKind::Read)
 }
 
 /// Lists the hot regions, hottest first.
-fn hot(service: &PdService, flow: Flow) -> Result<Json<Value>, NotLeading> {
-    let leading = service.leading()?;
-    let regions: Vec<Value> = leading.with_view(service.clock.now_ms(), |cluster, _| {
+fn hot(service: &PdService, flow: LoadKind) -> Result<Json<Value>, NotLeader> {
+    let leader_state = service.leader_state()?;
+    let regions: Vec<Value> = leader_state.with_view(service.clock.now_ms(), |cluster, _| {
         hot_region::hot_regions(cluster, flow).into_iter().map(|info| region(info)).collect()
     });
     Ok(Json(json!({ "count": regions.len(), "regions": regions })))
@@ -182,15 +188,15 @@ async fn metrics(State(service): Service) -> String {
     // Only the leader has these values.
     service.metrics.store_states.reset();
     service.metrics.store_bytes.reset();
-    service.metrics.regions_unwell.set(0);
-    if let Ok(leading) = service.leading() {
-        let view = leading.cluster.view();
+    service.metrics.regions_under_replicated.set(0);
+    if let Ok(leader_state) = service.leader_state() {
+        let view = leader_state.cluster.view();
         service.metrics.regions.set(view.regions.len() as i64);
         service.metrics.stores.set(view.stores.iter().count() as i64);
 
-        let (config, now_ms) = (leading.scheduling.config(), service.clock.now_ms());
+        let (config, now_ms) = (leader_state.scheduling.config(), service.clock.now_ms());
         for store in view.stores.iter() {
-            let state = Health::of(store, &config, now_ms).name();
+            let state = StoreHealth::of(store, &config, now_ms).name();
             service.metrics.store_states.with_label_values(&[state]).inc();
             if let Some(stats) = store.stats.filter(|_| !store.is_tombstone()) {
                 for (kind, bytes) in
@@ -204,8 +210,8 @@ async fn metrics(State(service): Service) -> String {
                 }
             }
         }
-        service.metrics.regions_unwell.set(lacking_replicas(&view, &config, now_ms) as i64);
-        let controller = leading.scheduling.controller.lock();
+        service.metrics.regions_under_replicated.set(under_replicated_count(&view, &config, now_ms) as i64);
+        let controller = leader_state.scheduling.controller.lock();
         for (reason, event, count) in controller.counts() {
             service.metrics.operators.with_label_values(&[reason, event]).set(count as i64);
         }
@@ -214,11 +220,11 @@ async fn metrics(State(service): Service) -> String {
             service.metrics.operators_running.with_label_values(&[operator.kind.name()]).inc();
         }
     }
-    let (role, stats) = (service.store.role(), service.store.stats());
-    let leads = i64::from(service.leading().is_ok());
+    let (role, stats) = (service.store.leadership(), service.store.stats());
+    let is_leader = i64::from(service.leader_state().is_ok());
     for (name, value) in [
         ("term", role.term as i64),
-        ("leads", leads),
+        ("leads", is_leader),
         ("last_index", stats.last_index.load(Ordering::Relaxed) as i64),
         ("applied_index", stats.applied_index.load(Ordering::Relaxed) as i64),
         ("log_size_bytes", stats.size_bytes.load(Ordering::Relaxed) as i64),
@@ -235,7 +241,7 @@ async fn metrics(State(service): Service) -> String {
     service.metrics.text() + &rutile_net::Vitals::metrics()
 }
 
-fn found(value: Option<Value>, missing: &str) -> Response {
+fn json_or_not_found(value: Option<Value>, missing: &str) -> Response {
     match value {
         Some(value) => Json(value).into_response(),
         None => (StatusCode::NOT_FOUND, Json(json!({ "error": missing }))).into_response(),
@@ -266,15 +272,21 @@ fn peer(peer: &Peer) -> Value {
     json!({ "id": peer.id(), "store_id": peer.store_id(), "role_name": peer.role().as_str_name() })
 }
 
-fn store_json(view: &crate::cluster::View, info: &StoreInfo, now_ms: u64, config: &ScheduleConfig) -> Value {
+fn store_json(
+    view: &crate::cluster::ClusterState,
+    info: &StoreInfo,
+    now_ms: u64,
+    config: &ScheduleConfig,
+) -> Value {
     let (id, stats) = (info.meta.id(), info.stats.unwrap_or_default());
-    let led = view.regions.iter().filter(|r| r.leader.is_some_and(|leader| leader.store_id() == id));
-    let held = view.regions.iter().filter(|r| r.meta.peers.iter().any(|peer| peer.store_id() == id));
+    let with_leader = view.regions.iter().filter(|r| r.leader.is_some_and(|leader| leader.store_id() == id));
+    let with_peer = view.regions.iter().filter(|r| r.meta.peers.iter().any(|peer| peer.store_id() == id));
     let mib = |regions: Vec<&Arc<RegionInfo>>| {
         let bytes: u64 = regions.iter().map(|region| region.approximate_size_bytes).sum();
         (regions.len(), bytes >> 20)
     };
-    let ((leaders, leader_mib), (regions, region_mib)) = (mib(led.collect()), mib(held.collect()));
+    let ((leaders, leader_mib), (regions, region_mib)) =
+        (mib(with_leader.collect()), mib(with_peer.collect()));
     let labels = info.meta.labels.iter();
     let interval = stats.interval.unwrap_or_default();
     let interval_s = interval.end_timestamp.saturating_sub(interval.start_timestamp).max(1);
@@ -287,14 +299,14 @@ fn store_json(view: &crate::cluster::View, info: &StoreInfo, now_ms: u64, config
             "version": info.meta.version,
             "labels": labels.map(|l| json!({ "key": l.key, "value": l.value })).collect::<Vec<_>>(),
             "state": info.meta.state,
-            "state_name": Health::of(info, config, now_ms).name(),
+            "state_name": StoreHealth::of(info, config, now_ms).name(),
             "node_state_name": info.meta.node_state().as_str_name(),
             "last_heartbeat": info.last_heartbeat_ms.saturating_mul(1_000_000),
         },
         "status": {
-            "capacity": size(stats.capacity),
-            "available": size(stats.available),
-            "used_size": size(stats.used_size),
+            "capacity": format_size(stats.capacity),
+            "available": format_size(stats.available),
+            "used_size": format_size(stats.used_size),
             "capacity_bytes": stats.capacity,
             "available_bytes": stats.available,
             "used_bytes": stats.used_size,
@@ -319,7 +331,7 @@ fn store_json(view: &crate::cluster::View, info: &StoreInfo, now_ms: u64, config
 }
 
 /// Formats a byte count in human-readable units.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let at = (0..units.len() - 1).take_while(|at| bytes >> (10 * (at + 1)) > 0).count();
     let scaled = bytes as f64 / (1u64 << (10 * at)) as f64;

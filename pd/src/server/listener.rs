@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use rutile_net::{Certificates, Door, Role};
+use rutile_net::{AccessPolicy, CertRole, ClientAuth};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -19,8 +19,8 @@ pub struct Listener {
 impl Listener {
     /// Serves the client port, used by clients, stores and administrators.
     pub fn for_clients(listener: TcpListener, router: Router, service: Arc<PdService>) -> Self {
-        let door = Door { certificates: Certificates::Optional, role_for };
-        Listener::spawn(listener, router, door, move |count| service.metrics.connections.set(count as i64))
+        let policy = AccessPolicy { client_auth: ClientAuth::Optional, required_role: required_role };
+        Listener::spawn(listener, router, policy, move |count| service.metrics.connections.set(count as i64))
     }
 
     /// Serves the peer port, used by the other members.
@@ -28,7 +28,7 @@ impl Listener {
         Listener::spawn(
             listener,
             router,
-            Door { certificates: Certificates::Required, role_for: |_| Role::Node },
+            AccessPolicy { client_auth: ClientAuth::Required, required_role: |_| CertRole::Node },
             drop,
         )
     }
@@ -36,12 +36,12 @@ impl Listener {
     fn spawn(
         listener: TcpListener,
         router: Router,
-        door: Door,
+        policy: AccessPolicy,
         count: impl Fn(usize) + Send + 'static,
     ) -> Self {
         let (stop, stopped) = oneshot::channel();
         let stopped = async { stopped.await.unwrap_or_default() };
-        Listener { stop, task: tokio::spawn(rutile_net::serve(listener, router, door, stopped, count)) }
+        Listener { stop, task: tokio::spawn(rutile_net::serve(listener, router, policy, stopped, count)) }
     }
 
     /// Stops accepting connections, briefly waits for running requests and closes the port.
@@ -54,18 +54,18 @@ impl Listener {
 }
 
 /// Returns the role required for a path. Unlisted paths require the admin role.
-fn role_for(path: &str) -> Role {
+fn required_role(path: &str) -> CertRole {
     match path.rsplit_once('/').unwrap_or_default() {
-        ("", "status" | "health" | "metrics") => Role::Anybody,
+        ("", "status" | "health" | "metrics") => CertRole::Anonymous,
         ("/pdpb.PD", "Bootstrap" | "PutStore" | "StoreHeartbeat" | "RegionHeartbeat")
-        | ("/pdpb.PD", "AskBatchSplit" | "ReportBatchSplit" | "ReportMinResolvedTS") => Role::Node,
-        ("/pdpb.PD", method) if method.starts_with("Get") => Role::Client,
+        | ("/pdpb.PD", "AskBatchSplit" | "ReportBatchSplit" | "ReportMinResolvedTS") => CertRole::Node,
+        ("/pdpb.PD", method) if method.starts_with("Get") => CertRole::Client,
         ("/pdpb.PD", "Tso" | "ScanRegions" | "BatchScanRegions" | "IsBootstrapped")
         | ("/keyspacepb.Keyspace" | "/grpc.health.v1.Health" | "/etcdserverpb.Watch", _)
         | ("/etcdserverpb.KV", "Range")
         | ("/etcdserverpb.Cluster", "MemberList")
         | ("/meta_storagepb.MetaStorage", "Get" | "Watch")
-        | ("/pd/api/v1", "members" | "leader" | "health" | "version") => Role::Client,
-        _ => Role::Admin,
+        | ("/pd/api/v1", "members" | "leader" | "health" | "version") => CertRole::Client,
+        _ => CertRole::Admin,
     }
 }

@@ -6,7 +6,7 @@ mod grpc;
 mod header;
 mod http;
 mod http_admin;
-mod leading;
+mod leader;
 mod listener;
 mod meta_storage;
 mod peers;
@@ -32,15 +32,15 @@ use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::members::Members;
 use crate::metrics::Metrics;
-use crate::replicated::{Inbox, Options, Replicated};
-use crate::tso::{Clock, SystemClock, Tso};
+use crate::replicated::{GroupOptions, Inbox, ReplicatedStore};
+use crate::tso::{SystemClock, Tso, WallClock};
 
 use self::listener::Listener;
 pub use self::recover::recover;
 pub use self::service::PdService;
 
 /// Timeout for the leader transfer during shutdown.
-const HAND_OVER: Duration = Duration::from_secs(1);
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running placement driver.
 pub struct Server {
@@ -70,22 +70,22 @@ impl Server {
     /// # Errors
     ///
     /// Fails in the same cases as [`Server::start`].
-    pub async fn start_with_clock(config: Config, clock: Arc<dyn Clock>) -> Result<Self> {
+    pub async fn start_with_clock(config: Config, clock: Arc<dyn WallClock>) -> Result<Self> {
         config.validate()?;
         let lock = lock_dir(&config)?;
         let mut members = Members::parse(&config)?;
         members.claim(&config.data_dir)?;
-        let (inbox, receiver) = Replicated::channel();
-        let (outbox, queues) = peers::GrpcOutbox::new(&members, inbox.clone());
-        let options = Options {
+        let (inbox, receiver) = ReplicatedStore::channel();
+        let (transport, queues) = peers::GrpcPeerTransport::new(&members, inbox.clone());
+        let options = GroupOptions {
             raft_id: members.raft_id(),
             voters: members.all().iter().map(|member| member.raft_id).collect(),
             log_size_bytes_max: config.log_size_bytes_max,
             election_timeout: Duration::from_millis(config.election_timeout_ms),
-            outbox: Box::new(outbox),
+            transport: Box::new(transport),
         };
         let (dir, channel) = (config.data_dir.join("raft"), (inbox.clone(), receiver));
-        let store = tokio::task::spawn_blocking(move || Replicated::open_member(&dir, channel, options))
+        let store = tokio::task::spawn_blocking(move || ReplicatedStore::open_member(&dir, channel, options))
             .await
             .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;
         let store = Arc::new(store);
@@ -94,7 +94,7 @@ impl Server {
             config,
             members,
             store,
-            leading: Default::default(),
+            leader_state: Default::default(),
             introductions: Default::default(),
             introduced: Default::default(),
             cluster_id: Default::default(),
@@ -104,13 +104,13 @@ impl Server {
         });
         let mut tasks = Vec::new();
         if service.members.is_group() {
-            peers::ask_all(&service).await.map_err(Error::Refused)?;
+            peers::check_accepted_by_peers(&service).await.map_err(Error::Rejected)?;
             for (raft_id, queue) in queues {
                 tasks.push(tokio::spawn(peers::run_sender(service.clone(), inbox.clone(), raft_id, queue)));
             }
-            tasks.push(tokio::spawn(service.clone().follow_role()));
+            tasks.push(tokio::spawn(service.clone().run_leader_loop()));
         } else {
-            service.begin(service.store.role().term).await?;
+            service.become_leader(service.store.leadership().term).await?;
         }
         Ok(Server {
             service,
@@ -154,8 +154,8 @@ impl Server {
 
     /// Returns whether this member is the serving leader.
     #[must_use]
-    pub fn is_leading(&self) -> bool {
-        self.service.leading().is_ok()
+    pub fn is_leader(&self) -> bool {
+        self.service.leader_state().is_ok()
     }
 
     /// Flushes pending state, transfers leadership, closes connections and stops. Idempotent.
@@ -164,12 +164,14 @@ impl Server {
             return;
         }
         let service = &self.service;
-        if let Ok(leading) = service.leading() {
-            leading.close().await;
+        if let Ok(leader_state) = service.leader_state() {
+            leader_state.close().await;
             if let Err(error) = service.tso.close().await {
                 tracing::warn!(%error, "failed to release the timestamp window; the next start skips past it");
             }
-            if service.members.is_group() && !service.store.transfer_leader(0, HAND_OVER).await {
+            if service.members.is_group()
+                && !service.store.transfer_leader(0, SHUTDOWN_TRANSFER_TIMEOUT).await
+            {
                 tracing::info!("leader transfer timed out during shutdown");
             }
         }
@@ -179,7 +181,7 @@ impl Server {
         for task in std::mem::take(&mut *self.tasks.lock()) {
             task.abort();
         }
-        drop(service.end());
+        drop(service.step_down());
         let store = service.store.clone();
         if tokio::task::spawn_blocking(move || store.shutdown()).await.is_err() {
             tracing::error!("stopping the log failed");

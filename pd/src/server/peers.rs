@@ -25,7 +25,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::PdService;
 use crate::config::Member;
 use crate::members::Members;
-use crate::replicated::{Inbox, Outbox, SEATS};
+use crate::replicated::{Inbox, MEMBER_SLOTS, PeerTransport};
 
 /// Capacity of each member's send queue.
 const QUEUE_MAX: usize = 4096;
@@ -34,12 +34,12 @@ const CHUNK_SIZE_BYTES: usize = 1 << 20;
 /// Maximum size of a reassembled message, far above any real snapshot.
 const MESSAGE_SIZE_BYTES_MAX: usize = 2 << 30;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-const RETRY: Duration = Duration::from_millis(100);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 /// Minimum interval between log messages about being rejected by a member.
-const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(30);
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Queues the Raft thread's messages for the other members.
-pub struct GrpcOutbox {
+pub struct GrpcPeerTransport {
     queues: HashMap<u64, mpsc::Sender<Message>>,
     inbox: Inbox,
 }
@@ -47,7 +47,7 @@ pub struct GrpcOutbox {
 /// The send queue of each other member, with its Raft id.
 pub type Queues = Vec<(u64, mpsc::Receiver<Message>)>;
 
-impl GrpcOutbox {
+impl GrpcPeerTransport {
     /// Creates the transport and the queues that the sender tasks must drain.
     pub fn new(members: &Members, inbox: Inbox) -> (Self, Queues) {
         let (mut queues, mut receivers) = (HashMap::new(), Vec::new());
@@ -56,18 +56,18 @@ impl GrpcOutbox {
             queues.insert(member.raft_id, sender);
             receivers.push((member.raft_id, receiver));
         }
-        (GrpcOutbox { queues, inbox }, receivers)
+        (GrpcPeerTransport { queues, inbox }, receivers)
     }
 }
 
-impl Outbox for GrpcOutbox {
+impl PeerTransport for GrpcPeerTransport {
     fn send(&mut self, message: Message) {
         let (to, snapshot) = (message.to, message.get_msg_type() == MessageType::MsgSnapshot);
-        let Some(queue) = self.queues.get(&(to % SEATS)) else { return };
+        let Some(queue) = self.queues.get(&(to % MEMBER_SLOTS)) else { return };
         if queue.try_send(message).is_err() {
-            self.inbox.unreachable(to);
+            self.inbox.report_unreachable(to);
             if snapshot {
-                self.inbox.snapshot_sent_now(to, false);
+                self.inbox.try_report_snapshot(to, false);
             }
         }
     }
@@ -81,30 +81,30 @@ pub async fn run_sender(
     mut queue: mpsc::Receiver<Message>,
 ) {
     let Some(member) = service.members.by_raft_id(raft_id) else { return };
-    let mut refused_at: Option<tokio::time::Instant> = None;
+    let mut rejected_at: Option<tokio::time::Instant> = None;
     loop {
         let url = service.peer_url(member);
-        let refused = match session(&service, &inbox, &url, &mut queue).await {
+        let error = match run_connection(&service, &inbox, &url, &mut queue).await {
             Ok(()) => return,
             Err(status) => status,
         };
-        inbox.unreachable(
-            service.member_record(&member.name).map_or(0, |known| known.successor_id).max(raft_id),
+        inbox.report_unreachable(
+            service.member_record(&member.name).map_or(0, |record| record.successor_id).max(raft_id),
         );
-        if refused.code() == Code::FailedPrecondition
-            && refused_at.is_none_or(|at| at.elapsed() > REFUSAL_LOG_INTERVAL)
+        if error.code() == Code::FailedPrecondition
+            && rejected_at.is_none_or(|at| at.elapsed() > REJECTION_LOG_INTERVAL)
         {
-            refused_at = Some(tokio::time::Instant::now());
-            tracing::error!("{url} refuses this member: {}", refused.message());
+            rejected_at = Some(tokio::time::Instant::now());
+            tracing::error!("{url} refuses this member: {}", error.message());
         }
         // Drop messages during the backoff; they would be stale by the time the member is reachable.
-        let pause = tokio::time::sleep(RETRY);
-        tokio::pin!(pause);
+        let backoff = tokio::time::sleep(RECONNECT_BACKOFF);
+        tokio::pin!(backoff);
         loop {
             tokio::select! {
-                () = &mut pause => break,
+                () = &mut backoff => break,
                 message = queue.recv() => match message {
-                    Some(message) => lost(&inbox, &message).await,
+                    Some(message) => report_dropped(&inbox, &message).await,
                     None => return,
                 },
             }
@@ -112,23 +112,23 @@ pub async fn run_sender(
     }
 }
 
-async fn lost(inbox: &Inbox, message: &Message) {
+async fn report_dropped(inbox: &Inbox, message: &Message) {
     if message.get_msg_type() == MessageType::MsgSnapshot {
-        inbox.snapshot_sent(message.to, false).await;
+        inbox.report_snapshot(message.to, false).await;
     }
 }
 
 /// Sends messages over one connection. Returns `Ok` when the queue closes.
-async fn session(
+async fn run_connection(
     service: &Arc<PdService>,
     inbox: &Inbox,
     url: &str,
     queue: &mut mpsc::Receiver<Message>,
 ) -> Result<(), Status> {
     let mut client = PeerClient::new(connect(url).await?);
-    let answer = client.introduce(service.introduction()).await?.into_inner();
-    service.check_introduction(&answer)?;
-    service.take_introduction(answer);
+    let response = client.introduce(service.introduction()).await?.into_inner();
+    service.check_introduction(&response)?;
+    service.record_introduction(response);
     let (chunks, receiver) = mpsc::channel(QUEUE_MAX);
     let mut stream_client = client.clone();
     let mut ended =
@@ -149,7 +149,7 @@ async fn session(
                     tokio::spawn(send_snapshot(service.clone(), inbox.clone(), message.to, client.clone(), message));
                     continue;
                 }
-                for chunk in cut(&message) {
+                for chunk in into_chunks(&message) {
                     if chunks.send(chunk).await.is_err() {
                         return Err(Status::unavailable("the stream ended"));
                     }
@@ -167,15 +167,15 @@ async fn send_snapshot(
     message: Message,
 ) {
     let first = Chunk { from: Some(service.introduction()), ..Default::default() };
-    let chunks = futures::stream::iter(std::iter::once(first).chain(cut(&message)));
+    let chunks = futures::stream::iter(std::iter::once(first).chain(into_chunks(&message)));
     let sent = client.messages(chunks).await;
     if let Err(status) = &sent {
         tracing::warn!(to = raft_id, error = status.message(), "failed to send a snapshot");
     }
-    inbox.snapshot_sent(raft_id, sent.is_ok()).await;
+    inbox.report_snapshot(raft_id, sent.is_ok()).await;
 }
 
-fn cut(message: &Message) -> Vec<Chunk> {
+fn into_chunks(message: &Message) -> Vec<Chunk> {
     let bytes = Bytes::from(message.write_to_bytes().expect("raft messages always encode"));
     let count = bytes.len().div_ceil(CHUNK_SIZE_BYTES).max(1);
     (0..count)
@@ -200,20 +200,20 @@ async fn connect(url: &str) -> Result<Channel, Status> {
 /// # Errors
 ///
 /// Returns the first rejection reason. Unreachable members are ignored.
-pub async fn ask_all(service: &PdService) -> Result<(), String> {
-    let ask = |url: String| async move {
-        let asked = async {
+pub async fn check_accepted_by_peers(service: &PdService) -> Result<(), String> {
+    let check = |url: String| async move {
+        let request = async {
             let mut client = PeerClient::new(connect(&url).await?);
-            let answer = client.introduce(service.introduction()).await?.into_inner();
-            service.check_introduction(&answer)
+            let response = client.introduce(service.introduction()).await?.into_inner();
+            service.check_introduction(&response)
         };
-        match tokio::time::timeout(2 * CONNECT_TIMEOUT, asked).await {
+        match tokio::time::timeout(2 * CONNECT_TIMEOUT, request).await {
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => Err(status.message().to_owned()),
             _ => Ok(()), // The member is unreachable or not ready.
         }
     };
-    let asked = service.members.others().map(|member| ask(service.peer_url(member)));
-    futures::future::join_all(asked).await.into_iter().collect()
+    let checks = service.members.others().map(|member| check(service.peer_url(member)));
+    futures::future::join_all(checks).await.into_iter().collect()
 }
 
 /// Builds the router for the peer port.
@@ -232,7 +232,7 @@ impl Peer for Api {
     async fn introduce(&self, request: Request<Introduction>) -> Result<Response<Introduction>, Status> {
         let other = request.into_inner();
         self.service.check_introduction(&other)?;
-        self.service.take_introduction(other);
+        self.service.record_introduction(other);
         Ok(Response::new(self.service.introduction()))
     }
 
@@ -258,7 +258,9 @@ impl Peer for Api {
                 .map_err(|e| Status::invalid_argument(format!("not a raft message: {e}")))?;
             data.clear();
             if message.from != sender {
-                return Err(Status::invalid_argument("Raft message sender does not match the introduced member"));
+                return Err(Status::invalid_argument(
+                    "Raft message sender does not match the introduced member",
+                ));
             }
             self.inbox.step(message);
         }
@@ -270,26 +272,26 @@ impl PdService {
     /// Returns this member's identity, as sent to the other members.
     pub(super) fn introduction(&self) -> Introduction {
         Introduction {
-            name: self.members.me().name.clone(),
+            name: self.members.local().name.clone(),
             members: self.members.list(),
             cluster_id: self.cluster_id(),
             incarnation: self.members.incarnation,
             client_url: self.config.client_url(),
             successor_id: self.members.successor_id,
-            peer_url: self.members.me().peer_url.clone(),
+            peer_url: self.members.local().peer_url.clone(),
             version: format!("v{}", env!("CARGO_PKG_VERSION")),
         }
     }
 
     pub(super) fn check_introduction(&self, other: &Introduction) -> Result<(), Status> {
-        let known = self.member_record(&other.name);
-        let checked = self.members.check(other, self.cluster_id(), known.as_ref());
+        let record = self.member_record(&other.name);
+        let checked = self.members.check(other, self.cluster_id(), record.as_ref());
         checked.map_err(Status::failed_precondition)?;
         if other.successor_id != 0 {
             let is_old = |member: &rutile_proto::pdpb::Member| {
                 member.name != other.name
                     && Release::parse(&member.binary_version)
-                        .is_some_and(|release| !release.has(Feature::MemberChanges))
+                        .is_some_and(|release| !release.supports(Feature::MemberChanges))
             };
             if let Some(old) = self.all_members().into_iter().find(is_old) {
                 return Err(Status::failed_precondition(format!(
@@ -299,24 +301,25 @@ impl PdService {
             }
         }
         Release::parse(&other.version)
-            .map_or(Ok(()), |release| self.admits(release))
+            .map_or(Ok(()), |release| self.check_release(release))
             .map_err(Status::failed_precondition)
     }
 
     /// Returns a member's peer URL. A replacement member may have a different URL from the configured one.
     pub(super) fn peer_url(&self, member: &Member) -> String {
-        let told = self
+        let introduced = self
             .introductions
             .lock()
             .get(&member.name)
-            .map(|told| (told.successor_id, told.peer_url.clone()));
-        let known = self.member_record(&member.name).map(|known| (known.successor_id, known.peer_url));
-        told.max(known)
+            .map(|introduction| (introduction.successor_id, introduction.peer_url.clone()));
+        let stored = self.member_record(&member.name).map(|known| (known.successor_id, known.peer_url));
+        introduced
+            .max(stored)
             .filter(|(successor_id, _)| *successor_id != 0)
             .map_or_else(|| member.peer_url.clone(), |(_, url)| url)
     }
 
-    pub(super) fn take_introduction(&self, other: Introduction) {
+    pub(super) fn record_introduction(&self, other: Introduction) {
         let mut introductions = self.introductions.lock();
         if introductions.get(&other.name) != Some(&other) {
             introductions.insert(other.name.clone(), other);

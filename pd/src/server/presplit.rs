@@ -12,26 +12,26 @@ use rutile_proto::pdpb::{
 use tonic::Status;
 
 use super::PdService;
-use super::leading::Leading;
-use crate::schedule::operator::{Operator, Step};
-use crate::schedule::proposal::Kind;
+use super::leader::LeaderState;
+use crate::schedule::operator::{Operator, OperatorStep};
+use crate::schedule::proposal::OperatorKind;
 
 /// Maximum number of split keys per request.
 const KEYS_MAX: usize = 4096;
 /// Interval between progress checks.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Duration of one attempt. The request's `retry_limit` sets the number of attempts.
-const TRY: Duration = Duration::from_secs(2);
-const TRIES_DEFAULT: u64 = 5;
-const TRIES_MAX: u64 = 30;
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+const ATTEMPTS_DEFAULT: u64 = 5;
+const ATTEMPTS_MAX: u64 = 30;
 
-fn patience(retry_limit: u64) -> Duration {
-    let tries = if retry_limit == 0 { TRIES_DEFAULT } else { retry_limit.min(TRIES_MAX) };
-    TRY * tries as u32
+fn split_timeout(retry_limit: u64) -> Duration {
+    let attempts = if retry_limit == 0 { ATTEMPTS_DEFAULT } else { retry_limit.min(ATTEMPTS_MAX) };
+    ATTEMPT_TIMEOUT * attempts as u32
 }
 
-fn percentage(done: usize, of: usize) -> u64 {
-    (done * 100).checked_div(of).map_or(100, |percent| percent as u64)
+fn percentage(done: usize, total: usize) -> u64 {
+    (done * 100).checked_div(total).map_or(100, |percent| percent as u64)
 }
 
 /// Converts region ids for a repeated protobuf field.
@@ -49,7 +49,7 @@ impl PdService {
         &self,
         request: ScatterRegionRequest,
     ) -> Result<ScatterRegionResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
+        let leader_state = self.validate_request(request.header.as_ref())?;
         let ids = match request.regions_id.is_empty() {
             false => request.regions_id.iter().copied().map(RegionId).collect(),
             true if request.region_id() != RegionId::UNSET => vec![request.region_id()],
@@ -57,17 +57,18 @@ impl PdService {
         };
         // PD may not have heard of a newly split region yet.
         if let Some(region) = request.region
-            && leading.cluster.view().regions.by_id(region.id()).is_none()
+            && leader_state.cluster.view().regions.by_id(region.id()).is_none()
         {
-            leading.cluster.report_split(vec![region], self.clock.now_ms());
+            leader_state.cluster.report_split(vec![region], self.clock.now_ms());
         }
-        let asked = ids.len();
-        let (failed, why) = self.scatter_all(&leading, ids, &request.group, request.retry_limit.min(1)).await;
-        let header = match why {
-            Some(text) if failed.len() == asked => self.error(ErrorType::Unknown, text),
-            _ => self.ok(),
+        let requested = ids.len();
+        let (failed, last_error) =
+            self.scatter_all(&leader_state, ids, &request.group, request.retry_limit.min(1)).await;
+        let header = match last_error {
+            Some(text) if failed.len() == requested => self.error_header(ErrorType::Unknown, text),
+            _ => self.ok_header(),
         };
-        let finished_percentage = percentage(asked - failed.len(), asked);
+        let finished_percentage = percentage(requested - failed.len(), requested);
         Ok(ScatterRegionResponse { header, finished_percentage, failed_regions_id: to_wire(failed) })
     }
 
@@ -75,24 +76,24 @@ impl PdService {
     /// error.
     async fn scatter_all(
         &self,
-        leading: &Leading,
+        leader_state: &LeaderState,
         mut ids: Vec<RegionId>,
         group: &str,
-        tries: u64,
+        attempts: u64,
     ) -> (Vec<RegionId>, Option<String>) {
-        let deadline = tokio::time::Instant::now() + TRY * tries as u32;
+        let deadline = tokio::time::Instant::now() + ATTEMPT_TIMEOUT * attempts as u32;
         loop {
-            let (mut failed, mut why) = (Vec::new(), None);
+            let (mut failed, mut last_error) = (Vec::new(), None);
             for id in ids {
-                if let Err(error) = leading.scatter(id, group, self.clock.now_ms()).await {
+                if let Err(error) = leader_state.scatter(id, group, self.clock.now_ms()).await {
                     failed.push(id);
-                    why = Some(error.to_string());
+                    last_error = Some(error.to_string());
                 }
             }
             if failed.is_empty() || tokio::time::Instant::now() >= deadline {
-                return (failed, why);
+                return (failed, last_error);
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             ids = failed;
         }
     }
@@ -103,15 +104,15 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn split_regions(&self, request: SplitRegionsRequest) -> Result<SplitRegionsResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        match self.split_at(&leading, request.split_keys, request.retry_limit).await {
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        match self.split_at(&leader_state, request.split_keys, request.retry_limit).await {
             Ok((regions_id, finished_percentage)) => Ok(SplitRegionsResponse {
-                header: self.ok(),
+                header: self.ok_header(),
                 finished_percentage,
                 regions_id: to_wire(regions_id),
             }),
             Err(text) => {
-                let header = self.error(ErrorType::InvalidValue, text);
+                let header = self.error_header(ErrorType::InvalidValue, text);
                 Ok(SplitRegionsResponse { header, ..Default::default() })
             }
         }
@@ -126,19 +127,20 @@ impl PdService {
         &self,
         request: SplitAndScatterRegionsRequest,
     ) -> Result<SplitAndScatterRegionsResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        let split = self.split_at(&leading, request.split_keys, request.retry_limit).await;
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        let split = self.split_at(&leader_state, request.split_keys, request.retry_limit).await;
         let (regions_id, split_finished_percentage) = match split {
             Ok(done) => done,
             Err(text) => {
-                let header = self.error(ErrorType::InvalidValue, text);
+                let header = self.error_header(ErrorType::InvalidValue, text);
                 return Ok(SplitAndScatterRegionsResponse { header, ..Default::default() });
             }
         };
-        let tries = if request.retry_limit == 0 { TRIES_DEFAULT } else { request.retry_limit.min(TRIES_MAX) };
-        let (failed, _) = self.scatter_all(&leading, regions_id.clone(), &request.group, tries).await;
+        let attempts =
+            if request.retry_limit == 0 { ATTEMPTS_DEFAULT } else { request.retry_limit.min(ATTEMPTS_MAX) };
+        let (failed, _) = self.scatter_all(&leader_state, regions_id.clone(), &request.group, attempts).await;
         Ok(SplitAndScatterRegionsResponse {
-            header: self.ok(),
+            header: self.ok_header(),
             split_finished_percentage,
             scatter_finished_percentage: percentage(regions_id.len() - failed.len(), regions_id.len()),
             regions_id: to_wire(regions_id),
@@ -149,7 +151,7 @@ impl PdService {
     /// that were split.
     async fn split_at(
         &self,
-        leading: &Leading,
+        leader_state: &LeaderState,
         mut keys: Vec<Bytes>,
         retry_limit: u64,
     ) -> Result<(Vec<RegionId>, u64), String> {
@@ -157,40 +159,44 @@ impl PdService {
         keys.dedup();
         keys.retain(|key| !key.is_empty());
         if keys.is_empty() || keys.len() > KEYS_MAX {
-            return Err(format!("the number of split keys must be between 1 and {KEYS_MAX}, not {}", keys.len()));
+            return Err(format!(
+                "the number of split keys must be between 1 and {KEYS_MAX}, not {}",
+                keys.len()
+            ));
         }
-        let deadline = tokio::time::Instant::now() + patience(retry_limit);
+        let deadline = tokio::time::Instant::now() + split_timeout(retry_limit);
         loop {
-            let (mut begun, mut inside) = (Vec::new(), BTreeMap::<RegionId, Vec<Bytes>>::new());
+            let (mut split_ids, mut pending) = (Vec::new(), BTreeMap::<RegionId, Vec<Bytes>>::new());
             {
-                let view = leading.cluster.view();
+                let view = leader_state.cluster.view();
                 for key in &keys {
                     match view.regions.by_key(key) {
-                        Some(region) if region.meta.start_key == *key => begun.push(region.meta.id()),
-                        Some(region) => inside.entry(region.meta.id()).or_default().push(key.clone()),
+                        Some(region) if region.meta.start_key == *key => split_ids.push(region.meta.id()),
+                        Some(region) => pending.entry(region.meta.id()).or_default().push(key.clone()),
                         None => {}
                     }
                 }
             }
-            if begun.len() == keys.len() || tokio::time::Instant::now() >= deadline {
-                let done = percentage(begun.len(), keys.len());
-                return Ok((begun, done));
+            if split_ids.len() == keys.len() || tokio::time::Instant::now() >= deadline {
+                let done = percentage(split_ids.len(), keys.len());
+                return Ok((split_ids, done));
             }
-            for (id, keys) in inside {
-                let region = leading.cluster.view().regions.by_id(id).cloned();
-                let Some(region) = region.filter(|_| !leading.scheduling.controller.lock().is_running(id))
+            for (id, keys) in pending {
+                let region = leader_state.cluster.view().regions.by_id(id).cloned();
+                let Some(region) =
+                    region.filter(|_| !leader_state.scheduling.controller.lock().is_running(id))
                 else {
                     continue;
                 };
-                let steps = vec![Step::Split(keys)];
+                let steps = vec![OperatorStep::Split(keys)];
                 let operator =
-                    Operator::new(&region, "split-regions", Kind::Split, steps, self.clock.now_ms());
-                if let Err(error) = leading.add_operator(operator) {
+                    Operator::new(&region, "split-regions", OperatorKind::Split, steps, self.clock.now_ms());
+                if let Err(error) = leader_state.add_operator(operator) {
                     tracing::debug!(region = %id, %error, "cannot split the region now");
                 }
             }
-            leading.scheduling.wake();
-            tokio::time::sleep(POLL).await;
+            leader_state.scheduling.wake();
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

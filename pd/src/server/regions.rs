@@ -14,10 +14,10 @@ use rutile_proto::pdpb::{
 use tonic::Status;
 
 use super::PdService;
-use super::leading::Leading;
+use super::leader::LeaderState;
 use super::scheduling::KEYSPACE_IDS;
-use crate::cluster::View;
-use crate::cluster::region_tree::{RegionInfo, Update};
+use crate::cluster::ClusterState;
+use crate::cluster::region_tree::{RegionInfo, RegionUpdate};
 use crate::schedule::{keyspace_split, operator};
 
 /// Maximum number of new regions per split.
@@ -33,8 +33,8 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_region(&self, request: GetRegionRequest) -> Result<GetRegionResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        Ok(self.look_up(&leading, |view| view.regions.by_key(&request.region_key)))
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        Ok(self.lookup(&leader_state, |view| view.regions.by_key(&request.region_key)))
     }
 
     /// Returns the left neighbor of the region that contains a key.
@@ -43,8 +43,8 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_prev_region(&self, request: GetRegionRequest) -> Result<GetRegionResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        Ok(self.look_up(&leading, |view| view.regions.before_key(&request.region_key)))
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        Ok(self.lookup(&leader_state, |view| view.regions.before_key(&request.region_key)))
     }
 
     /// Returns the region with the given id.
@@ -53,23 +53,23 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_region_by_id(&self, request: GetRegionByIdRequest) -> Result<GetRegionResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        Ok(self.look_up(&leading, |view| view.regions.by_id(request.region_id())))
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        Ok(self.lookup(&leader_state, |view| view.regions.by_id(request.region_id())))
     }
 
-    fn look_up(
+    fn lookup(
         &self,
-        leading: &Leading,
-        find: impl FnOnce(&View) -> Option<&Arc<RegionInfo>>,
+        leader_state: &LeaderState,
+        find: impl FnOnce(&ClusterState) -> Option<&Arc<RegionInfo>>,
     ) -> GetRegionResponse {
-        let view = leading.cluster.view();
+        let view = leader_state.cluster.view();
         if !view.bootstrapped {
             return GetRegionResponse { header: self.not_bootstrapped(), ..Default::default() };
         }
         match find(&view) {
-            None => GetRegionResponse { header: self.ok(), ..Default::default() },
+            None => GetRegionResponse { header: self.ok_header(), ..Default::default() },
             Some(info) => GetRegionResponse {
-                header: self.ok(),
+                header: self.ok_header(),
                 region: Some(info.meta.clone()),
                 leader: info.leader,
                 down_peers: info.down_peers.clone(),
@@ -85,8 +85,8 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn scan_regions(&self, request: ScanRegionsRequest) -> Result<ScanRegionsResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        let view = leading.cluster.view();
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        let view = leader_state.cluster.view();
         if !view.bootstrapped {
             return Ok(ScanRegionsResponse { header: self.not_bootstrapped(), ..Default::default() });
         }
@@ -97,7 +97,7 @@ impl PdService {
             .map(|info| to_region(info))
             .collect();
         Ok(ScanRegionsResponse {
-            header: self.ok(),
+            header: self.ok_header(),
             region_metas: regions.iter().filter_map(|region| region.region.clone()).collect(),
             leaders: regions.iter().map(|region| region.leader.unwrap_or_default()).collect(),
             regions,
@@ -113,8 +113,8 @@ impl PdService {
         &self,
         request: BatchScanRegionsRequest,
     ) -> Result<BatchScanRegionsResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        let view = leading.cluster.view();
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        let view = leader_state.cluster.view();
         if !view.bootstrapped {
             return Ok(BatchScanRegionsResponse { header: self.not_bootstrapped(), ..Default::default() });
         }
@@ -123,8 +123,8 @@ impl PdService {
             .windows(2)
             .any(|pair| pair[0].end_key.is_empty() || pair[0].end_key > pair[1].start_key);
         if unordered {
-            let header =
-                self.error(ErrorType::InvalidValue, "the ranges must be in order and must not overlap");
+            let header = self
+                .error_header(ErrorType::InvalidValue, "the ranges must be in order and must not overlap");
             return Ok(BatchScanRegionsResponse { header, regions: vec![] });
         }
         let (mut seen, mut regions) = (HashSet::new(), Vec::new());
@@ -147,14 +147,14 @@ impl PdService {
             }
             if request.contain_all_key_range && !complete && regions.len() < limit {
                 let text = "found regions do not contain all the key ranges";
-                let header = self.error(ErrorType::RegionsNotContainAllKeyRange, text);
+                let header = self.error_header(ErrorType::RegionsNotContainAllKeyRange, text);
                 return Ok(BatchScanRegionsResponse { header, regions: vec![] });
             }
             if regions.len() >= limit {
                 break;
             }
         }
-        Ok(BatchScanRegionsResponse { header: self.ok(), regions })
+        Ok(BatchScanRegionsResponse { header: self.ok_header(), regions })
     }
 
     /// Handles a region heartbeat and returns a command for the region's leader, if there is one.
@@ -166,40 +166,42 @@ impl PdService {
         &self,
         request: &RegionHeartbeatRequest,
     ) -> Result<Option<RegionHeartbeatResponse>, Status> {
-        let leading = self.check(request.header.as_ref())?;
+        let leader_state = self.validate_request(request.header.as_ref())?;
         self.metrics.region_heartbeats.inc();
-        if !leading.cluster.view().bootstrapped {
+        if !leader_state.cluster.view().bootstrapped {
             return Ok(Some(RegionHeartbeatResponse {
                 header: self.not_bootstrapped(),
                 ..Default::default()
             }));
         }
         let now_ms = self.clock.now_ms();
-        let hot_bytes_per_s = leading.scheduling.config().hot_region_bytes_per_s;
-        match leading.cluster.region_heartbeat(request, now_ms, hot_bytes_per_s) {
+        let hot_bytes_per_s = leader_state.scheduling.config().hot_region_bytes_per_s;
+        match leader_state.cluster.region_heartbeat(request, now_ms, hot_bytes_per_s) {
             Err(text) => {
-                let header = self.error(ErrorType::Unknown, text);
+                let header = self.error_header(ErrorType::Unknown, text);
                 Ok(Some(RegionHeartbeatResponse { header, ..Default::default() }))
             }
-            Ok(Update::Stale) => {
+            Ok(RegionUpdate::Stale) => {
                 tracing::debug!(region = request.region.as_ref().map(|r| r.id), "stale region heartbeat");
                 Ok(None)
             }
             Ok(update) => {
-                let step = self.operator_step(&leading, request, now_ms);
-                let unchanged = update == Update::Statistics;
-                Ok(step.or_else(|| unchanged.then(|| self.next_step(&leading, request)).flatten()))
+                let step = self.operator_step(&leader_state, request, now_ms);
+                let unchanged = update == RegionUpdate::Statistics;
+                Ok(step.or_else(|| {
+                    unchanged.then(|| self.keyspace_split_step(&leader_state, request)).flatten()
+                }))
             }
         }
     }
 
-    fn next_step(
+    fn keyspace_split_step(
         &self,
-        leading: &Leading,
+        leader_state: &LeaderState,
         request: &RegionHeartbeatRequest,
     ) -> Option<RegionHeartbeatResponse> {
         let region = request.region.as_ref()?;
-        let since_ms = leading.cluster.view().regions.by_id(region.id())?.since_ms;
+        let since_ms = leader_state.cluster.view().regions.by_id(region.id())?.meta_changed_ms;
         if self.clock.now_ms().saturating_sub(since_ms) < KEYSPACE_SPLIT_AFTER_MS {
             return None;
         }
@@ -208,7 +210,7 @@ impl PdService {
             return None;
         }
         Some(RegionHeartbeatResponse {
-            header: self.ok(),
+            header: self.ok_header(),
             region_id: region.id,
             region_epoch: region.region_epoch,
             target_peer: request.leader,
@@ -220,22 +222,22 @@ impl PdService {
     /// Advances the region's operator and returns its next command, if any.
     fn operator_step(
         &self,
-        leading: &Leading,
+        leader_state: &LeaderState,
         request: &RegionHeartbeatRequest,
         now_ms: u64,
     ) -> Option<RegionHeartbeatResponse> {
-        let region = leading.cluster.view().regions.by_id(request.region.as_ref()?.id())?.clone();
-        let mut controller = leading.scheduling.controller.lock();
+        let region = leader_state.cluster.view().regions.by_id(request.region.as_ref()?.id())?.clone();
+        let mut controller = leader_state.scheduling.controller.lock();
         let running = controller.is_running(region.meta.id());
-        let mut answer = controller.on_heartbeat(&region, now_ms);
-        let goes_on = controller.is_running(region.meta.id());
-        if running && !goes_on {
-            leading.scheduling.wake(); // An operator slot has become free.
+        let mut response = controller.on_heartbeat(&region, now_ms);
+        let still_running = controller.is_running(region.meta.id());
+        if running && !still_running {
+            leader_state.scheduling.wake(); // An operator slot has become free.
         }
-        if let Some(answer) = &mut answer {
-            answer.header = self.ok();
+        if let Some(reply) = &mut response {
+            reply.header = self.ok_header();
         }
-        answer
+        response
     }
 
     /// Allocates ids for the regions and peers of a split.
@@ -247,25 +249,25 @@ impl PdService {
         &self,
         request: AskBatchSplitRequest,
     ) -> Result<AskBatchSplitResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        let refuse = |header| Ok(AskBatchSplitResponse { header, ids: vec![] });
-        if !leading.cluster.view().bootstrapped {
-            return refuse(self.not_bootstrapped());
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        let reject = |header| Ok(AskBatchSplitResponse { header, ids: vec![] });
+        if !leader_state.cluster.view().bootstrapped {
+            return reject(self.not_bootstrapped());
         }
         let Some(region) = request.region else {
-            return refuse(self.error(ErrorType::Unknown, "missing region for split"));
+            return reject(self.error_header(ErrorType::Unknown, "missing region for split"));
         };
         if request.split_count == 0 || request.split_count > SPLIT_COUNT_MAX {
             let text = format!("split_count must be between 1 and {SPLIT_COUNT_MAX}");
-            return refuse(self.error(ErrorType::InvalidValue, text));
+            return reject(self.error_header(ErrorType::InvalidValue, text));
         }
-        if is_older(&leading, &region) {
+        if has_stale_epoch(&leader_state, &region) {
             let text = format!("region {} has a newer epoch: it was split or merged meanwhile", region.id());
-            return refuse(self.error(ErrorType::Unknown, text));
+            return reject(self.error_header(ErrorType::Unknown, text));
         }
         let peers = region.peers.len() as u64;
         let count = u64::from(request.split_count) * (1 + peers);
-        let last = self.metrics.time_write(leading.ids.allocate(count)).await?;
+        let last = self.metrics.time_write(leader_state.ids.allocate(count)).await?;
         let mut next = last + 1 - count..=last;
         let ids = (0..request.split_count)
             .map(|_| SplitId {
@@ -273,7 +275,7 @@ impl PdService {
                 new_peer_ids: next.by_ref().take(peers as usize).collect(),
             })
             .collect();
-        Ok(AskBatchSplitResponse { header: self.ok(), ids })
+        Ok(AskBatchSplitResponse { header: self.ok_header(), ids })
     }
 
     /// Returns a region's running or most recently finished operator.
@@ -282,22 +284,23 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_operator(&self, request: GetOperatorRequest) -> Result<GetOperatorResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        let controller = leading.scheduling.controller.lock();
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        let controller = leader_state.scheduling.controller.lock();
         let region_id = request.region_id();
-        let Some(operator) = controller.of_region(region_id) else {
-            let header = self.error(ErrorType::RegionNotFound, format!("region {region_id} has no operator"));
+        let Some(operator) = controller.latest_for_region(region_id) else {
+            let header =
+                self.error_header(ErrorType::RegionNotFound, format!("region {region_id} has no operator"));
             return Ok(GetOperatorResponse { header, region_id: region_id.get(), ..Default::default() });
         };
         let status = match operator.status {
-            operator::Status::Running => OperatorStatus::Running,
-            operator::Status::Success => OperatorStatus::Success,
-            operator::Status::Timeout => OperatorStatus::Timeout,
-            operator::Status::Cancelled => OperatorStatus::Cancel,
-            operator::Status::Replaced => OperatorStatus::Replace,
+            operator::OperatorStatus::Running => OperatorStatus::Running,
+            operator::OperatorStatus::Success => OperatorStatus::Success,
+            operator::OperatorStatus::Timeout => OperatorStatus::Timeout,
+            operator::OperatorStatus::Cancelled => OperatorStatus::Cancel,
+            operator::OperatorStatus::Replaced => OperatorStatus::Replace,
         };
         Ok(GetOperatorResponse {
-            header: self.ok(),
+            header: self.ok_header(),
             region_id: region_id.get(),
             status: status as i32,
             desc: operator.to_string().into(),
@@ -314,19 +317,19 @@ impl PdService {
         &self,
         request: ReportBatchSplitRequest,
     ) -> Result<ReportBatchSplitResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        if !leading.cluster.view().bootstrapped {
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        if !leader_state.cluster.view().bootstrapped {
             return Ok(ReportBatchSplitResponse { header: self.not_bootstrapped() });
         }
-        leading.cluster.report_split(request.regions, self.clock.now_ms());
-        Ok(ReportBatchSplitResponse { header: self.ok() })
+        leader_state.cluster.report_split(request.regions, self.clock.now_ms());
+        Ok(ReportBatchSplitResponse { header: self.ok_header() })
     }
 }
 
-fn is_older(leading: &Leading, region: &Region) -> bool {
+fn has_stale_epoch(leader_state: &LeaderState, region: &Region) -> bool {
     let epoch = region.region_epoch.unwrap_or_default();
-    let view = leading.cluster.view();
-    view.regions.by_id(region.id()).is_some_and(|known| epoch.version < known.epoch().version)
+    let view = leader_state.cluster.view();
+    view.regions.by_id(region.id()).is_some_and(|current| epoch.version < current.epoch().version)
 }
 
 fn limit(limit: i32) -> usize {

@@ -4,7 +4,7 @@
 use rutile_proto::release::Release;
 
 use super::PdService;
-use super::leading::Leading;
+use super::leader::LeaderState;
 use crate::error::Result;
 use crate::replicated::command::SystemBatch;
 
@@ -17,10 +17,10 @@ impl PdService {
     }
 
     /// Checks that a process of the given release may join the cluster.
-    pub(super) fn admits(&self, release: Release) -> std::result::Result<(), String> {
-        match self.release().filter(|reached| release < *reached) {
-            Some(reached) => Err(format!(
-                "the cluster release is Rutile {reached}: older or non-Rutile processes cannot join it"
+    pub(super) fn check_release(&self, release: Release) -> std::result::Result<(), String> {
+        match self.release().filter(|current| release < *current) {
+            Some(current) => Err(format!(
+                "the cluster release is Rutile {current}: older or non-Rutile processes cannot join it"
             )),
             None => Ok(()),
         }
@@ -28,21 +28,21 @@ impl PdService {
 
     /// Raises the cluster release if every member and store has been upgraded. The caller must hold
     /// `release_lock`.
-    pub(super) async fn raise_release(&self, leading: &Leading) -> Result<()> {
-        let stores = leading
+    pub(super) async fn raise_release(&self, leader_state: &LeaderState) -> Result<()> {
+        let stores = leader_state
             .cluster
             .view()
             .stores
             .iter()
             .filter(|store| !store.is_tombstone())
-            .map(|store| Release::of_store(&store.meta.version))
+            .map(|store| Release::from_store_version(&store.meta.version))
             .min();
         let members =
             self.all_members().iter().filter_map(|member| Release::parse(&member.binary_version)).min();
         if let Some(oldest) =
             stores.min(members).map(Release::series).filter(|oldest| Some(*oldest) > self.release())
         {
-            leading.store.write_system(SystemBatch::default().put(KEY, oldest.to_string())).await?;
+            leader_state.store.write_system(SystemBatch::default().put(KEY, oldest.to_string())).await?;
             tracing::info!(release = %oldest, "raised the cluster release");
         }
         Ok(())

@@ -15,48 +15,48 @@ use tokio::sync::{Notify, mpsc};
 use tonic::Status;
 
 use super::PdService;
-use super::leading::Leading;
-use crate::cluster::View;
+use super::leader::LeaderState;
+use crate::cluster::ClusterState;
 use crate::cluster::region_tree::RegionInfo;
 use crate::error::{Error, Result};
 use crate::id_alloc::IdAllocator;
-use crate::replicated::Replicated;
+use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
 use crate::schedule::config::ScheduleConfig;
-use crate::schedule::controller::Controller;
-use crate::schedule::operator::{Operator, Step};
-use crate::schedule::proposal::{Goal, Kind, Proposal};
-use crate::schedule::scatter::{self, Group};
-use crate::schedule::view::{ClusterView, Health};
+use crate::schedule::controller::OperatorController;
+use crate::schedule::operator::{Operator, OperatorStep};
+use crate::schedule::proposal::{Goal, OperatorKind, Proposal};
+use crate::schedule::scatter::{self, ScatterGroup};
+use crate::schedule::view::{ClusterView, StoreHealth};
 use crate::schedule::{builder, patrol};
 
 /// Key of the scheduling configuration, stored as JSON.
 const CONFIG_KEY: &[u8] = b"config/schedule";
 /// Interval between scheduling rounds.
-const INTERVAL: Duration = Duration::from_millis(500);
+const SCHEDULE_INTERVAL: Duration = Duration::from_millis(500);
 /// Capacity of each store's queue of heartbeat responses.
-const ANSWERS_MAX: usize = 1024;
+const RESPONSES_MAX: usize = 1024;
 /// Keyspaces whose boundaries must be region boundaries.
 pub const KEYSPACE_IDS: [u32; 1] = [0];
 /// Maximum number of scatter groups retained.
 const GROUPS_MAX: usize = 256;
 
 /// The scheduling configuration, the operators and the stores' heartbeat streams.
-pub struct Scheduling {
+pub struct Coordinator {
     config: RwLock<Arc<ScheduleConfig>>,
     /// The operator controller.
-    pub controller: Mutex<Controller>,
+    pub controller: Mutex<OperatorController>,
     streams: Mutex<HashMap<StoreId, mpsc::Sender<RegionHeartbeatResponse>>>,
-    groups: Mutex<HashMap<String, Group>>,
+    groups: Mutex<HashMap<String, ScatterGroup>>,
     wake: Notify,
     seed: AtomicU64,
 }
 
-impl Scheduling {
+impl Coordinator {
     /// Loads the stored configuration, or uses `initial` if there is none.
-    pub fn open(store: &Replicated, initial: ScheduleConfig) -> Self {
+    pub fn open(store: &ReplicatedStore, initial: ScheduleConfig) -> Self {
         let stored = store.system_get(CONFIG_KEY).and_then(|json| serde_json::from_slice(&json).ok());
-        Scheduling {
+        Coordinator {
             config: RwLock::new(Arc::new(stored.unwrap_or(initial))),
             controller: Mutex::default(),
             streams: Mutex::default(),
@@ -77,13 +77,13 @@ impl Scheduling {
     }
 
     /// Sends each response to the store of its target peer.
-    fn dispatch(&self, answers: Vec<RegionHeartbeatResponse>, service: &PdService) {
+    fn dispatch(&self, responses: Vec<RegionHeartbeatResponse>, service: &PdService) {
         let mut streams = self.streams.lock();
-        for mut answer in answers {
-            answer.header = service.ok();
-            let Some(store) = answer.target_peer.map(|peer| peer.store_id()) else { continue };
+        for mut response in responses {
+            response.header = service.ok_header();
+            let Some(store) = response.target_peer.map(|peer| peer.store_id()) else { continue };
             if let Some(stream) = streams.get(&store)
-                && let Err(mpsc::error::TrySendError::Closed(_)) = stream.try_send(answer)
+                && let Err(mpsc::error::TrySendError::Closed(_)) = stream.try_send(response)
             {
                 streams.remove(&store);
             }
@@ -91,7 +91,7 @@ impl Scheduling {
     }
 }
 
-impl Leading {
+impl LeaderState {
     /// Validates, persists and applies a new scheduling configuration.
     ///
     /// # Errors
@@ -107,12 +107,12 @@ impl Leading {
     }
 
     /// Calls `f` with the schedulers' view of the cluster.
-    pub fn with_view<T>(&self, now_ms: u64, look: impl FnOnce(&mut ClusterView<'_>, &View) -> T) -> T {
+    pub fn with_view<T>(&self, now_ms: u64, f: impl FnOnce(&mut ClusterView<'_>, &ClusterState) -> T) -> T {
         let view = self.cluster.view();
         let influence = self.scheduling.controller.lock().influence(&view.regions);
         let config = self.scheduling.config();
         let mut cluster = ClusterView::new(&view.regions, &view.stores, &config, &influence, now_ms);
-        look(&mut cluster, &view)
+        f(&mut cluster, &view)
     }
 
     /// Runs the schedulers and returns their proposals.
@@ -129,7 +129,7 @@ impl Leading {
     ///
     /// Returns `Error::Invalid` if the region is unknown, the goal is unreachable or already met, or a
     /// conflicting operator is running. Also fails if ids cannot be allocated.
-    pub async fn start(&self, proposal: &Proposal, reason: &str, now_ms: u64) -> Result<()> {
+    pub async fn start_proposal(&self, proposal: &Proposal, reason: &str, now_ms: u64) -> Result<()> {
         let region = self.cluster.view().regions.by_id(proposal.region_id).cloned();
         let region =
             region.ok_or_else(|| Error::Invalid(format!("there is no region {}", proposal.region_id)))?;
@@ -158,7 +158,7 @@ impl Leading {
         &self,
         source: &RegionInfo,
         target: RegionId,
-        kind: Kind,
+        kind: OperatorKind,
         reason: &str,
         now_ms: u64,
     ) -> Result<()> {
@@ -176,9 +176,9 @@ impl Leading {
             return Err(Error::Invalid(text.into()));
         }
         let mut controller = self.scheduling.controller.lock();
-        let wait = Step::AwaitMerge { source: source.meta.id() };
+        let wait = OperatorStep::AwaitMerge { source: source.meta.id() };
         controller.add(Operator::new(&target, reason, kind, vec![wait], now_ms)).map_err(Error::Invalid)?;
-        let merge = Step::Merge(target.meta.clone());
+        let merge = OperatorStep::Merge(target.meta.clone());
         let added = controller.add(Operator::new(source, reason, kind, vec![merge], now_ms));
         if added.is_err() {
             controller.cancel(target.meta.id());
@@ -204,7 +204,7 @@ impl Leading {
         });
         let busy = || Error::Invalid(format!("region {region_id} cannot be moved now"));
         let proposal = proposal.ok_or_else(busy)?;
-        match self.start(&proposal, proposal.reason, now_ms).await {
+        match self.start_proposal(&proposal, proposal.reason, now_ms).await {
             Err(Error::Invalid(text)) if text.contains("already in the requested state") => Ok(()),
             result => {
                 self.scheduling.wake();
@@ -216,7 +216,7 @@ impl Leading {
     /// Marks offline stores that no longer hold any peer as tombstones.
     async fn bury_empty_stores(&self, now_ms: u64) -> Result<()> {
         let empty: Vec<StoreId> = self.with_view(now_ms, |cluster, view| {
-            let leaving = cluster.stores.values().filter(|store| store.health == Health::Offline);
+            let leaving = cluster.stores.values().filter(|store| store.health == StoreHealth::Offline);
             leaving
                 .filter(|store| {
                     view.regions.iter().all(|r| r.meta.peers.iter().all(|p| p.store_id() != store.id))
@@ -255,44 +255,45 @@ impl PdService {
     }
 
     /// Runs scheduling rounds while this member is the leader. Runs until dropped.
-    pub(super) async fn run_schedulers(self: Arc<Self>, leading: Arc<Leading>) {
+    pub(super) async fn run_schedulers(self: Arc<Self>, leader_state: Arc<LeaderState>) {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(INTERVAL) => {}
-                () = leading.scheduling.wake.notified() => {}
+                () = tokio::time::sleep(SCHEDULE_INTERVAL) => {}
+                () = leader_state.scheduling.wake.notified() => {}
             }
-            if leading.is_valid() {
-                self.schedule_once(&leading).await;
+            if leader_state.is_valid() {
+                self.schedule_once(&leader_state).await;
             }
         }
     }
 
-    async fn schedule_once(&self, leading: &Leading) {
+    async fn schedule_once(&self, leader_state: &LeaderState) {
         let now_ms = self.clock.now_ms();
-        let alone = leading.cluster.view().stores.iter().filter(|store| !store.is_tombstone()).count() < 2;
-        if !alone {
-            let lost: Vec<StoreId> = leading.with_view(now_ms, |cluster, _| {
-                let lost = cluster.stores.values().filter(|store| store.health != Health::Up);
+        let single_store =
+            leader_state.cluster.view().stores.iter().filter(|store| !store.is_tombstone()).count() < 2;
+        if !single_store {
+            let lost: Vec<StoreId> = leader_state.with_view(now_ms, |cluster, _| {
+                let lost = cluster.stores.values().filter(|store| store.health != StoreHealth::Up);
                 lost.map(|store| store.id).collect()
             });
-            leading.scheduling.controller.lock().give_up_on(&lost);
+            leader_state.scheduling.controller.lock().cancel_for_stores(&lost);
             let begin = std::time::Instant::now();
-            for proposal in leading.propose(now_ms) {
-                if let Err(error) = leading.start(&proposal, proposal.reason, now_ms).await {
+            for proposal in leader_state.propose(now_ms) {
+                if let Err(error) = leader_state.start_proposal(&proposal, proposal.reason, now_ms).await {
                     tracing::debug!(%proposal, %error, "proposal rejected");
                 }
             }
             self.metrics.schedule_seconds.observe(begin.elapsed().as_secs_f64());
-            if let Err(error) = leading.bury_empty_stores(now_ms).await {
+            if let Err(error) = leader_state.bury_empty_stores(now_ms).await {
                 tracing::warn!(%error, "failed to mark an empty store as a tombstone");
             }
         }
-        let answers = {
+        let responses = {
             // Lock order: cluster metadata first, then the controller.
-            let view = leading.cluster.view();
-            leading.scheduling.controller.lock().tick(&view.regions, now_ms)
+            let view = leader_state.cluster.view();
+            leader_state.scheduling.controller.lock().tick(&view.regions, now_ms)
         };
-        leading.scheduling.dispatch(answers, self);
+        leader_state.scheduling.dispatch(responses, self);
     }
 
     /// Serves one store's region heartbeat stream, including commands pushed without a preceding heartbeat.
@@ -302,20 +303,20 @@ impl PdService {
         requests: impl Stream<Item = std::result::Result<RegionHeartbeatRequest, Status>> + Send + 'static,
     ) -> impl Stream<Item = std::result::Result<RegionHeartbeatResponse, Status>> + Send + 'static {
         async_stream::stream! {
-            let (sender, mut pushed) = mpsc::channel(ANSWERS_MAX);
+            let (sender, mut pushed) = mpsc::channel(RESPONSES_MAX);
             let mut requests = Box::pin(requests);
-            let mut roles = self.store.roles();
-            let leading = match self.leading() {
-                Ok(leading) => leading,
+            let mut roles = self.store.watch_leadership();
+            let leader_state = match self.leader_state() {
+                Ok(leadership) => leadership,
                 Err(status) => {
                     yield Err(status);
                     return;
                 }
             };
-            let term = leading.store.bound_term();
+            let term = leader_state.store.bound_term();
             let mut store = StoreId::UNSET;
             loop {
-                let answer = tokio::select! {
+                let response = tokio::select! {
                     request = requests.next() => match request {
                         None => return,
                         Some(Err(status)) => Err(status),
@@ -323,16 +324,16 @@ impl PdService {
                             let from = request.leader.map_or(StoreId::UNSET, |leader| leader.store_id());
                             if from != store {
                                 store = from;
-                                leading.scheduling.streams.lock().insert(store, sender.clone());
+                                leader_state.scheduling.streams.lock().insert(store, sender.clone());
                             }
                             self.region_heartbeat(&request)
                         }
                     },
-                    Some(answer) = pushed.recv() => Ok(Some(answer)),
-                    () = super::watch::until_over(&mut roles, term) => Err(Error::NotLeader.into()),
+                    Some(reply) = pushed.recv() => Ok(Some(reply)),
+                    () = super::watch::wait_for_term_end(&mut roles, term) => Err(Error::NotLeader.into()),
                 };
-                match answer {
-                    Ok(Some(answer)) => yield Ok(answer),
+                match response {
+                    Ok(Some(response)) => yield Ok(response),
                     Ok(None) => {}
                     Err(status) => {
                         yield Err(status);

@@ -25,15 +25,15 @@ use rutile_proto::release::Release;
 use tokio::sync::Notify;
 use tonic::Status;
 
-use super::leading::Leading;
-use crate::cluster::stores::StoreRefused;
-use crate::cluster::{Cluster, Refused};
+use super::leader::LeaderState;
+use crate::cluster::stores::PutStoreError;
+use crate::cluster::{RaftCluster, RegisterError};
 use crate::config::Config;
 use crate::error::Result as PdResult;
 use crate::members::{MemberRecord, Members, RECORD_PREFIX};
 use crate::metrics::Metrics;
-use crate::replicated::Replicated;
-use crate::tso::{Clock, Tso};
+use crate::replicated::ReplicatedStore;
+use crate::tso::{Tso, WallClock};
 
 /// The keyspace that always exists.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
@@ -45,10 +45,10 @@ pub struct PdService {
     pub(super) config: Config,
     pub(super) members: Members,
     /// The store handle without a term binding, for reads and for starting a term.
-    pub(super) store: Arc<Replicated>,
+    pub(super) store: Arc<ReplicatedStore>,
     pub(super) tso: Arc<Tso>,
     /// Set while this member is the leader.
-    pub(super) leading: RwLock<Option<Arc<Leading>>>,
+    pub(super) leader_state: RwLock<Option<Arc<LeaderState>>>,
     /// Latest introductions of the other members, by name.
     pub(super) introductions: Mutex<HashMap<String, Introduction>>,
     /// Notified when an introduction is added or changed.
@@ -58,7 +58,7 @@ pub struct PdService {
     /// Connections to the other members' client ports.
     pub(super) channels: super::forward::Channels,
     pub(super) metrics: Metrics,
-    pub(super) clock: Arc<dyn Clock>,
+    pub(super) clock: Arc<dyn WallClock>,
 }
 
 impl PdService {
@@ -69,7 +69,7 @@ impl PdService {
     /// Fails if this member is not the leader, `count` is out of range or the timestamp window cannot be
     /// extended.
     pub async fn timestamps(&self, count: u32) -> PdResult<Timestamp> {
-        let begun = std::time::Instant::now();
+        let start = std::time::Instant::now();
         let result = match self.try_timestamps(count) {
             Some(ts) => Ok(ts),
             None => {
@@ -81,7 +81,7 @@ impl PdService {
                 result
             }
         };
-        self.metrics.tso_seconds.observe(begun.elapsed().as_secs_f64());
+        self.metrics.tso_seconds.observe(start.elapsed().as_secs_f64());
         result
     }
 
@@ -102,9 +102,9 @@ impl PdService {
     }
 
     /// Returns the leader state, or the "not leader" status that clients recognize.
-    pub(super) fn leading(&self) -> Result<Arc<Leading>, Status> {
-        let leading = self.leading.read().clone().filter(|leading| leading.is_valid());
-        leading.ok_or_else(|| crate::error::Error::NotLeader.into())
+    pub(super) fn leader_state(&self) -> Result<Arc<LeaderState>, Status> {
+        let state = self.leader_state.read().clone().filter(|leading| leading.is_valid());
+        state.ok_or_else(|| crate::error::Error::NotLeader.into())
     }
 
     pub(super) fn progress_interval(&self) -> std::time::Duration {
@@ -116,8 +116,8 @@ impl PdService {
     /// # Errors
     ///
     /// Fails if this member is not the leader.
-    pub fn cluster(&self) -> Result<Arc<Cluster>, Status> {
-        Ok(self.leading()?.cluster.clone())
+    pub fn cluster(&self) -> Result<Arc<RaftCluster>, Status> {
+        Ok(self.leader_state()?.cluster.clone())
     }
 
     /// Returns the replicated record of a member.
@@ -129,19 +129,19 @@ impl PdService {
     /// Returns all members, sorted by name.
     #[must_use]
     pub fn all_members(&self) -> Vec<Member> {
-        let each = self.members.all().iter().map(|member| self.describe(member));
-        each.collect()
+        let members = self.members.all().iter().map(|member| self.describe(member));
+        members.collect()
     }
 
     /// Returns the leader, if it is known.
     #[must_use]
     pub fn leader_member(&self) -> Option<Member> {
-        let leader = self.members.by_raft_id(self.store.role().leader)?;
+        let leader = self.members.by_raft_id(self.store.leadership().leader)?;
         Some(self.describe(leader))
     }
 
     fn describe(&self, member: &crate::config::Member) -> Member {
-        if *member == *self.members.me() {
+        if *member == *self.members.local() {
             return self.member();
         }
         let record = self.member_record(&member.name).unwrap_or_default();
@@ -161,7 +161,7 @@ impl PdService {
         Member {
             name: self.config.name.clone(),
             member_id: self.member_id(),
-            peer_urls: vec![rutile_net::url(&self.members.me().peer_url)],
+            peer_urls: vec![rutile_net::url(&self.members.local().peer_url)],
             client_urls: vec![self.config.client_url()],
             binary_version: format!("v{}", env!("CARGO_PKG_VERSION")),
             deploy_path: self.config.data_dir.display().to_string(),
@@ -196,7 +196,7 @@ impl PdService {
             logical: ts.logical() as i64,
             suffix_bits: 0,
         };
-        Ok(TsoResponse { header: self.ok(), count: request.count, timestamp: Some(timestamp) })
+        Ok(TsoResponse { header: self.ok_header(), count: request.count, timestamp: Some(timestamp) })
     }
 
     /// Returns the members. Clients call this first, so the request's cluster id is not checked.
@@ -207,7 +207,7 @@ impl PdService {
     pub async fn get_members(&self, _request: GetMembersRequest) -> Result<GetMembersResponse, Status> {
         let leader = self.leader_member();
         Ok(GetMembersResponse {
-            header: self.ok(),
+            header: self.ok_header(),
             members: self.all_members(),
             leader: leader.clone(),
             etcd_leader: leader,
@@ -226,7 +226,7 @@ impl PdService {
         _request: GetClusterInfoRequest,
     ) -> Result<GetClusterInfoResponse, Status> {
         Ok(GetClusterInfoResponse {
-            header: self.ok(),
+            header: self.ok_header(),
             service_modes: vec![ServiceMode::PdSvcMode as i32],
             tso_urls: vec![],
         })
@@ -238,30 +238,37 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the cluster id does not match or replication fails.
     pub async fn bootstrap(&self, request: BootstrapRequest) -> Result<BootstrapResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
+        let leader_state = self.validate_request(request.header.as_ref())?;
         let (Some(store), Some(region)) = (request.store, request.region) else {
-            let header =
-                self.error(ErrorType::Unknown, "invalid bootstrap request: store and region must be set");
+            let header = self
+                .error_header(ErrorType::Unknown, "invalid bootstrap request: store and region must be set");
             return Ok(BootstrapResponse { header });
         };
-        let result =
-            self.metrics.time_write(leading.cluster.bootstrap(store, region, self.clock.now_ms())).await?;
-        Ok(BootstrapResponse { header: result.map_or_else(|refused| self.refusal(refused), |()| self.ok()) })
+        let result = self
+            .metrics
+            .time_write(leader_state.cluster.bootstrap(store, region, self.clock.now_ms()))
+            .await?;
+        Ok(BootstrapResponse {
+            header: result.map_or_else(|error| self.register_error_header(error), |()| self.ok_header()),
+        })
     }
 
-    fn refusal(&self, refused: Refused) -> Option<pdpb::ResponseHeader> {
-        match refused {
-            Refused::AlreadyBootstrapped => {
-                self.error(ErrorType::AlreadyBootstrapped, "cluster is already bootstrapped")
+    fn register_error_header(&self, error: RegisterError) -> Option<pdpb::ResponseHeader> {
+        match error {
+            RegisterError::AlreadyBootstrapped => {
+                self.error_header(ErrorType::AlreadyBootstrapped, "cluster is already bootstrapped")
             }
-            Refused::NotBootstrapped => self.not_bootstrapped(),
-            Refused::Invalid(text) | Refused::Store(StoreRefused::Invalid(text)) => {
-                self.error(ErrorType::Unknown, text)
+            RegisterError::NotBootstrapped => self.not_bootstrapped(),
+            RegisterError::Invalid(text) | RegisterError::Store(PutStoreError::Invalid(text)) => {
+                self.error_header(ErrorType::Unknown, text)
             }
-            Refused::Store(StoreRefused::Tombstone(id)) => {
-                self.error(ErrorType::StoreTombstone, format!("store {id} is tombstone and cannot come back"))
+            RegisterError::Store(PutStoreError::Tombstone(id)) => self.error_header(
+                ErrorType::StoreTombstone,
+                format!("store {id} is tombstone and cannot come back"),
+            ),
+            RegisterError::Store(PutStoreError::DuplicateAddress(text)) => {
+                self.error_header(ErrorType::Unknown, text)
             }
-            Refused::Store(StoreRefused::DuplicateAddress(text)) => self.error(ErrorType::Unknown, text),
         }
     }
 
@@ -274,8 +281,11 @@ impl PdService {
         &self,
         request: IsBootstrappedRequest,
     ) -> Result<IsBootstrappedResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        Ok(IsBootstrappedResponse { header: self.ok(), bootstrapped: leading.cluster.view().bootstrapped })
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        Ok(IsBootstrappedResponse {
+            header: self.ok_header(),
+            bootstrapped: leader_state.cluster.view().bootstrapped,
+        })
     }
 
     /// Allocates consecutive ids and returns the largest.
@@ -284,10 +294,10 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the cluster id or count is invalid, or replication fails.
     pub async fn alloc_id(&self, request: AllocIdRequest) -> Result<AllocIdResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
+        let leader_state = self.validate_request(request.header.as_ref())?;
         let count = request.count.max(1);
-        let id = self.metrics.time_write(leading.ids.allocate(u64::from(count))).await?;
-        Ok(AllocIdResponse { header: self.ok(), id, count })
+        let id = self.metrics.time_write(leader_state.ids.allocate(u64::from(count))).await?;
+        Ok(AllocIdResponse { header: self.ok_header(), id, count })
     }
 
     /// Returns the store with the given id.
@@ -296,18 +306,23 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_store(&self, request: GetStoreRequest) -> Result<GetStoreResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        let view = leading.cluster.view();
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        let view = leader_state.cluster.view();
         if !view.bootstrapped {
             return Ok(GetStoreResponse { header: self.not_bootstrapped(), ..Default::default() });
         }
         match view.stores.get(request.store_id()) {
-            Some(info) => {
-                Ok(GetStoreResponse { header: self.ok(), store: Some(info.to_meta()), stats: info.stats })
-            }
+            Some(info) => Ok(GetStoreResponse {
+                header: self.ok_header(),
+                store: Some(info.to_meta()),
+                stats: info.stats,
+            }),
             None => {
                 let text = format!("invalid store ID {}, not found", request.store_id());
-                Ok(GetStoreResponse { header: self.error(ErrorType::Unknown, text), ..Default::default() })
+                Ok(GetStoreResponse {
+                    header: self.error_header(ErrorType::Unknown, text),
+                    ..Default::default()
+                })
             }
         }
     }
@@ -318,19 +333,22 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the cluster id does not match or replication fails.
     pub async fn put_store(&self, request: PutStoreRequest) -> Result<PutStoreResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
+        let leader_state = self.validate_request(request.header.as_ref())?;
         let Some(store) = request.store else {
             return Ok(PutStoreResponse {
-                header: self.error(ErrorType::Unknown, "invalid put store request"),
+                header: self.error_header(ErrorType::Unknown, "invalid put store request"),
             });
         };
-        let _releasing = leading.releasing.lock().await;
-        if let Err(text) = self.admits(Release::of_store(&store.version)) {
-            return Ok(PutStoreResponse { header: self.error(ErrorType::IncompatibleVersion, text) });
+        let _release_guard = leader_state.release_lock.lock().await;
+        if let Err(text) = self.check_release(Release::from_store_version(&store.version)) {
+            return Ok(PutStoreResponse { header: self.error_header(ErrorType::IncompatibleVersion, text) });
         }
-        let result = self.metrics.time_write(leading.cluster.put_store(store, self.clock.now_ms())).await?;
-        self.raise_release(&leading).await?;
-        Ok(PutStoreResponse { header: result.map_or_else(|refused| self.refusal(refused), |()| self.ok()) })
+        let result =
+            self.metrics.time_write(leader_state.cluster.put_store(store, self.clock.now_ms())).await?;
+        self.raise_release(&leader_state).await?;
+        Ok(PutStoreResponse {
+            header: result.map_or_else(|error| self.register_error_header(error), |()| self.ok_header()),
+        })
     }
 
     /// Returns all stores.
@@ -339,16 +357,16 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_all_stores(&self, request: GetAllStoresRequest) -> Result<GetAllStoresResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        let view = leading.cluster.view();
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        let view = leader_state.cluster.view();
         if !view.bootstrapped {
             return Ok(GetAllStoresResponse { header: self.not_bootstrapped(), stores: vec![] });
         }
-        let wanted = |info: &&Arc<crate::cluster::stores::StoreInfo>| {
+        let is_included = |info: &&Arc<crate::cluster::stores::StoreInfo>| {
             !(request.exclude_tombstone_stores && info.is_tombstone())
         };
-        let stores = view.stores.iter().filter(wanted).map(|info| info.to_meta()).collect();
-        Ok(GetAllStoresResponse { header: self.ok(), stores })
+        let stores = view.stores.iter().filter(is_included).map(|info| info.to_meta()).collect();
+        Ok(GetAllStoresResponse { header: self.ok_header(), stores })
     }
 
     /// Handles a store heartbeat.
@@ -360,27 +378,28 @@ impl PdService {
         &self,
         request: StoreHeartbeatRequest,
     ) -> Result<StoreHeartbeatResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
+        let leader_state = self.validate_request(request.header.as_ref())?;
         self.metrics.store_heartbeats.inc();
-        if !leading.cluster.view().bootstrapped {
+        if !leader_state.cluster.view().bootstrapped {
             return Ok(StoreHeartbeatResponse { header: self.not_bootstrapped() });
         }
         let Some(stats) = request.stats else {
-            let header = self.error(ErrorType::Unknown, "invalid store heartbeat: no stats");
+            let header = self.error_header(ErrorType::Unknown, "invalid store heartbeat: no stats");
             return Ok(StoreHeartbeatResponse { header });
         };
-        if let Ok(_releasing) = leading.releasing.try_lock() {
+        if let Ok(_release_guard) = leader_state.release_lock.try_lock() {
             // Members may have been upgraded or replaced.
-            self.raise_release(&leading).await?;
+            self.raise_release(&leader_state).await?;
         }
         let store_id = stats.store_id();
-        let tombstone = leading.cluster.view().stores.get(store_id).is_some_and(|info| info.is_tombstone());
+        let tombstone =
+            leader_state.cluster.view().stores.get(store_id).is_some_and(|info| info.is_tombstone());
         let header = if tombstone {
-            self.error(ErrorType::StoreTombstone, format!("store {store_id} is tombstone"))
-        } else if leading.cluster.store_heartbeat(stats, self.clock.now_ms()) {
-            self.ok()
+            self.error_header(ErrorType::StoreTombstone, format!("store {store_id} is tombstone"))
+        } else if leader_state.cluster.store_heartbeat(stats, self.clock.now_ms()) {
+            self.ok_header()
         } else {
-            self.error(ErrorType::Unknown, format!("invalid store ID {store_id}, not found"))
+            self.error_header(ErrorType::Unknown, format!("invalid store ID {store_id}, not found"))
         };
         Ok(StoreHeartbeatResponse { header })
     }
@@ -395,8 +414,8 @@ impl PdService {
         &self,
         request: pdpb::IsSnapshotRecoveringRequest,
     ) -> Result<pdpb::IsSnapshotRecoveringResponse, Status> {
-        self.check(request.header.as_ref())?;
-        Ok(pdpb::IsSnapshotRecoveringResponse { header: self.ok(), marked: false })
+        self.validate_request(request.header.as_ref())?;
+        Ok(pdpb::IsSnapshotRecoveringResponse { header: self.ok_header(), marked: false })
     }
 
     /// Accepts and ignores the report, which TiKV sends every second. Stale reads query the stores directly.
@@ -408,8 +427,8 @@ impl PdService {
         &self,
         request: pdpb::ReportMinResolvedTsRequest,
     ) -> Result<pdpb::ReportMinResolvedTsResponse, Status> {
-        self.check(request.header.as_ref())?;
-        Ok(pdpb::ReportMinResolvedTsResponse { header: self.ok() })
+        self.validate_request(request.header.as_ref())?;
+        Ok(pdpb::ReportMinResolvedTsResponse { header: self.ok_header() })
     }
 
     /// Returns the GC safe point.
@@ -421,8 +440,8 @@ impl PdService {
         &self,
         request: GetGcSafePointRequest,
     ) -> Result<GetGcSafePointResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
-        Ok(GetGcSafePointResponse { header: self.ok(), safe_point: leading.safe_points.gc() })
+        let leader_state = self.validate_request(request.header.as_ref())?;
+        Ok(GetGcSafePointResponse { header: self.ok_header(), safe_point: leader_state.safe_points.gc() })
     }
 
     /// Advances the GC safe point, which never decreases.
@@ -434,10 +453,10 @@ impl PdService {
         &self,
         request: UpdateGcSafePointRequest,
     ) -> Result<UpdateGcSafePointResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
+        let leader_state = self.validate_request(request.header.as_ref())?;
         let now = self.tso.allocate(1).await?;
-        let new_safe_point = leading.safe_points.update_gc(request.safe_point, now).await?;
-        Ok(UpdateGcSafePointResponse { header: self.ok(), new_safe_point })
+        let new_safe_point = leader_state.safe_points.update_gc(request.safe_point, now).await?;
+        Ok(UpdateGcSafePointResponse { header: self.ok_header(), new_safe_point })
     }
 
     /// Registers, renews or removes a service safe point.
@@ -449,13 +468,13 @@ impl PdService {
         &self,
         request: UpdateServiceGcSafePointRequest,
     ) -> Result<UpdateServiceGcSafePointResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
+        let leader_state = self.validate_request(request.header.as_ref())?;
         let now_s = self.now_s();
-        let points = &leading.safe_points;
+        let points = &leader_state.safe_points;
         let smallest =
             points.update_service(request.service_id, request.ttl, request.safe_point, now_s).await?;
         Ok(UpdateServiceGcSafePointResponse {
-            header: self.ok(),
+            header: self.ok_header(),
             service_id: smallest.service_id,
             ttl: smallest.expires_at_s.saturating_sub(now_s),
             min_safe_point: smallest.safe_point,
@@ -468,15 +487,15 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_gc_state(&self, request: GetGcStateRequest) -> Result<GetGcStateResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
+        let leader_state = self.validate_request(request.header.as_ref())?;
         let scope = request.keyspace_scope.unwrap_or_else(null_keyspace);
         let gc_state = GcState {
             keyspace_scope: Some(scope),
             is_keyspace_level_gc: false,
-            txn_safe_point: leading.safe_points.txn(),
-            gc_safe_point: leading.safe_points.gc(),
+            txn_safe_point: leader_state.safe_points.txn(),
+            gc_safe_point: leader_state.safe_points.gc(),
         };
-        Ok(GetGcStateResponse { header: self.ok(), gc_state: Some(gc_state) })
+        Ok(GetGcStateResponse { header: self.ok_header(), gc_state: Some(gc_state) })
     }
 
     /// Advances the transaction safe point as far as the service safe points allow.
@@ -488,17 +507,17 @@ impl PdService {
         &self,
         request: AdvanceTxnSafePointRequest,
     ) -> Result<AdvanceTxnSafePointResponse, Status> {
-        let leading = self.check(request.header.as_ref())?;
+        let leader_state = self.validate_request(request.header.as_ref())?;
         let now = self.tso.allocate(1).await?;
-        match leading.safe_points.advance_txn(request.target, now, self.now_s()).await {
+        match leader_state.safe_points.advance_txn(request.target, now, self.now_s()).await {
             Ok(advanced) => Ok(AdvanceTxnSafePointResponse {
-                header: self.ok(),
+                header: self.ok_header(),
                 old_txn_safe_point: advanced.old,
                 new_txn_safe_point: advanced.new,
                 blocker_description: advanced.blocker,
             }),
             Err(crate::error::Error::Invalid(text)) => {
-                let header = self.error(ErrorType::InvalidValue, text);
+                let header = self.error_header(ErrorType::InvalidValue, text);
                 Ok(AdvanceTxnSafePointResponse { header, ..Default::default() })
             }
             Err(error) => Err(error.into()),
@@ -511,15 +530,15 @@ impl PdService {
     ///
     /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn load_keyspace(&self, request: LoadKeyspaceRequest) -> Result<LoadKeyspaceResponse, Status> {
-        self.check(request.header.as_ref())?;
+        self.validate_request(request.header.as_ref())?;
         if request.name != DEFAULT_KEYSPACE {
-            let header =
-                self.error(ErrorType::EntryNotFound, format!("keyspace {} does not exist", request.name));
+            let header = self
+                .error_header(ErrorType::EntryNotFound, format!("keyspace {} does not exist", request.name));
             return Ok(LoadKeyspaceResponse { header, keyspace: None });
         }
         let keyspace =
             KeyspaceMeta { name: request.name, state: KeyspaceState::Enabled as i32, ..Default::default() };
-        Ok(LoadKeyspaceResponse { header: self.ok(), keyspace: Some(keyspace) })
+        Ok(LoadKeyspaceResponse { header: self.ok_header(), keyspace: Some(keyspace) })
     }
 
     fn now_s(&self) -> i64 {

@@ -13,7 +13,7 @@ use rutile_proto::mvccpb::{Event, event};
 use tonic::Status;
 
 use super::PdService;
-use crate::replicated::Role;
+use crate::replicated::Leadership;
 
 /// Maximum number of watches per stream.
 const WATCHES_MAX: usize = 4096;
@@ -35,7 +35,7 @@ struct Watcher {
 
 impl Watcher {
     fn new(request: &WatchCreateRequest, revision: i64) -> Self {
-        let filters = |wanted: watch_create_request::FilterType| request.filters.contains(&(wanted as i32));
+        let filters = |filter: watch_create_request::FilterType| request.filters.contains(&(filter as i32));
         Watcher {
             key: if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() },
             range_end: request.range_end.clone(),
@@ -49,7 +49,7 @@ impl Watcher {
         }
     }
 
-    fn wants(&self, event: &Event) -> bool {
+    fn matches(&self, event: &Event) -> bool {
         let Some(kv) = &event.kv else { return false };
         let deletion = event.r#type() == event::EventType::Delete;
         if (deletion && self.no_delete) || (!deletion && self.no_put) {
@@ -71,7 +71,7 @@ struct Watches {
 }
 
 impl Watches {
-    fn take(&mut self, request: WatchRequest) -> Vec<WatchResponse> {
+    fn handle_request(&mut self, request: WatchRequest) -> Vec<WatchResponse> {
         match request.request_union {
             Some(watch_request::RequestUnion::CreateRequest(request)) => vec![self.create(&request)],
             Some(watch_request::RequestUnion::CancelRequest(request)) => {
@@ -90,17 +90,17 @@ impl Watches {
     }
 
     fn create(&mut self, request: &WatchCreateRequest) -> WatchResponse {
-        let refuse = |this: &Self, reason: &str| WatchResponse {
+        let reject = |this: &Self, reason: &str| WatchResponse {
             created: true,
             canceled: true,
             cancel_reason: reason.into(),
             ..this.response(-1)
         };
         if request.watch_id != 0 && self.by_id.contains_key(&request.watch_id) {
-            return refuse(self, "etcdserver: mvcc: duplicate watch ID provided on the WatchStream");
+            return reject(self, "etcdserver: mvcc: duplicate watch ID provided on the WatchStream");
         }
         if self.by_id.len() >= WATCHES_MAX {
-            return refuse(self, "etcdserver: too many watches on one stream");
+            return reject(self, "etcdserver: too many watches on one stream");
         }
         while request.watch_id == 0 && self.by_id.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -140,14 +140,14 @@ impl Watches {
                 continue;
             };
             watcher.next_revision = revision + 1;
-            let wanted: Vec<Event> = events
+            let matched: Vec<Event> = events
                 .into_iter()
                 .map(|(_, event)| event)
-                .filter(|event| watcher.wants(event))
+                .filter(|event| watcher.matches(event))
                 .map(|event| if watcher.prev_kv { event } else { Event { prev_kv: None, ..event } })
                 .collect();
-            watcher.quiet &= wanted.is_empty();
-            let parts = cut(wanted, watcher.fragment);
+            watcher.quiet &= matched.is_empty();
+            let parts = split_events(matched, watcher.fragment);
             for (at, events) in (1..).zip(&parts) {
                 responses.push(WatchResponse {
                     header: Some(self.service.etcd_header_at(revision)),
@@ -174,13 +174,13 @@ impl Watches {
 }
 
 /// Splits events into bounded batches. A revision spans batches only if the client reassembles fragments.
-fn cut(events: Vec<Event>, anywhere: bool) -> Vec<Vec<Event>> {
+fn split_events(events: Vec<Event>, allow_fragments: bool) -> Vec<Vec<Event>> {
     let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
     let mut parts: Vec<Vec<Event>> = Vec::new();
     for event in events {
         match parts.last_mut() {
             Some(part) if part.len() < EVENTS_MAX => part.push(event),
-            Some(part) if !anywhere && part.last().map(revision) == Some(revision(&event)) => {
+            Some(part) if !allow_fragments && part.last().map(revision) == Some(revision(&event)) => {
                 part.push(event)
             }
             _ => parts.push(vec![event]),
@@ -190,8 +190,8 @@ fn cut(events: Vec<Event>, anywhere: bool) -> Vec<Vec<Event>> {
 }
 
 /// Waits until this member is no longer the leader in `term`.
-pub(super) async fn until_over(roles: &mut tokio::sync::watch::Receiver<Role>, term: u64) {
-    drop(roles.wait_for(|role| !role.leading || role.term != term).await);
+pub(super) async fn wait_for_term_end(leadership: &mut tokio::sync::watch::Receiver<Leadership>, term: u64) {
+    drop(leadership.wait_for(|role| !role.leading || role.term != term).await);
 }
 
 /// Serves a stream of watch requests until the client closes it or leadership is lost.
@@ -200,10 +200,10 @@ pub fn run(
     requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + 'static,
 ) -> impl Stream<Item = Result<WatchResponse, Status>> + Send + 'static {
     async_stream::stream! {
-        let mut revisions = service.store.revisions();
-        let mut roles = service.store.roles();
-        let term = match service.leading() {
-            Ok(leading) => leading.store.bound_term(),
+        let mut revisions = service.store.watch_revision();
+        let mut leadership = service.store.watch_leadership();
+        let term = match service.leader_state() {
+            Ok(leader_state) => leader_state.store.bound_term(),
             Err(status) => {
                 yield Err(status);
                 return;
@@ -218,13 +218,13 @@ pub fn run(
             let responses = tokio::select! {
                 request = requests.next() => match request {
                     Some(Ok(request)) => {
-                        let mut responses = watches.take(request);
+                        let mut responses = watches.handle_request(request);
                         responses.extend(watches.poll());
                         responses
                     }
                     Some(Err(_)) | None => break, // The client disconnected.
                 },
-                () = until_over(&mut roles, term) => {
+                () = wait_for_term_end(&mut leadership, term) => {
                     yield Err(crate::error::Error::NotLeader.into());
                     return;
                 }

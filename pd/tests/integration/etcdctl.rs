@@ -41,12 +41,12 @@ impl Group {
             server.serve(client).await.unwrap();
             servers.push(server);
         }
-        let led = async {
-            while !servers.iter().any(Server::is_leading) {
+        let elected = async {
+            while !servers.iter().any(Server::is_leader) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(90), led).await.expect("a leader is elected");
+        tokio::time::timeout(Duration::from_secs(90), elected).await.expect("a leader is elected");
         Group { servers, endpoints, _dir: dir }
     }
 
@@ -73,7 +73,7 @@ impl Group {
     }
 
     /// Runs a command that must fail and returns its stderr.
-    async fn refused(&self, args: &[&str]) -> String {
+    async fn fails(&self, args: &[&str]) -> String {
         let output = self.run(args).await;
         assert!(!output.status.success(), "{args:?}: {output:?}");
         String::from_utf8(output.stderr).unwrap()
@@ -125,15 +125,15 @@ async fn keys_and_older_revisions() {
     let at = format!("--rev={before}");
     assert_eq!(group.ok(&["get", "--prefix", "key", &at]).await, "key0\nv0\nkey1\nv1\nkey2\nv2\n");
     assert_eq!(group.ok(&["get", "--prefix", "key"]).await, "key0\nnew\nkey2\nv2\n");
-    let future = group.refused(&["get", "key0", "--rev=99999"]).await;
+    let future = group.fails(&["get", "key0", "--rev=99999"]).await;
     assert!(future.contains("future revision"), "{future}");
 
     let now = (before + 2).to_string();
     assert!(group.ok(&["compact", &now]).await.contains("compacted revision"));
-    let gone = group.refused(&["get", "key0", &at]).await;
-    assert!(gone.contains("has been compacted"), "{gone}");
-    let gone = group.refused(&["compact", &now]).await;
-    assert!(gone.contains("has been compacted"), "{gone}");
+    let error = group.fails(&["get", "key0", &at]).await;
+    assert!(error.contains("has been compacted"), "{error}");
+    let error = group.fails(&["compact", &now]).await;
+    assert!(error.contains("has been compacted"), "{error}");
     group.shutdown().await;
 }
 
@@ -182,7 +182,7 @@ async fn transactions_watches_and_leases() {
     assert!(group.ok(&["lease", "keep-alive", "--once", &lease]).await.contains("keepalived with TTL(60)"));
     group.ok(&["lease", "revoke", &lease]).await;
     assert_eq!(group.ok(&["get", "held"]).await, "");
-    let unknown = group.refused(&["put", "--lease", &lease, "held", "x"]).await;
+    let unknown = group.fails(&["put", "--lease", &lease, "held", "x"]).await;
     assert!(unknown.contains("lease not found"), "{unknown}");
     // Clients build distributed locks from these primitives.
     assert!(group.ok(&["lock", "mutex", "echo", "held"]).await.contains("held"));
@@ -210,15 +210,17 @@ async fn members_and_their_status() {
     assert!(health.status.success(), "{health:?}");
     let status = group.ok(&["endpoint", "status", "-w", "json"]).await;
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
-    let each = status.as_array().unwrap();
-    let leader = each[0]["Status"]["leader"].as_u64().unwrap();
-    assert!(each.len() == 3 && each.iter().all(|s| s["Status"]["leader"].as_u64() == Some(leader)));
+    let statuses = status.as_array().unwrap();
+    let leader = statuses[0]["Status"]["leader"].as_u64().unwrap();
+    assert!(statuses.len() == 3 && statuses.iter().all(|s| s["Status"]["leader"].as_u64() == Some(leader)));
 
     // Leadership moves to the requested member.
-    let led = each.iter().position(|s| s["Status"]["header"]["member_id"].as_u64() == Some(leader)).unwrap();
-    let other = each.iter().find(|s| s["Status"]["header"]["member_id"].as_u64() != Some(leader)).unwrap();
+    let leader_index =
+        statuses.iter().position(|s| s["Status"]["header"]["member_id"].as_u64() == Some(leader)).unwrap();
+    let other =
+        statuses.iter().find(|s| s["Status"]["header"]["member_id"].as_u64() != Some(leader)).unwrap();
     let other = format!("{:x}", other["Status"]["header"]["member_id"].as_u64().unwrap());
-    let at = [each[led]["Endpoint"].as_str().unwrap().to_owned()];
+    let at = [statuses[leader_index]["Endpoint"].as_str().unwrap().to_owned()];
     let moved = group.run_at(&at, &["move-leader", &other]).await;
     assert!(moved.status.success(), "{moved:?}");
     group.shutdown().await;

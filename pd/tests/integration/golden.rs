@@ -17,9 +17,9 @@ use std::path::Path;
 use rutile_pd::cluster::region_tree::{RegionInfo, RegionTree};
 use rutile_pd::cluster::stores::Stores;
 use rutile_pd::schedule::config::ScheduleConfig;
-use rutile_pd::schedule::hot_region::{self, Flow};
+use rutile_pd::schedule::hot_region::{self, LoadKind};
 use rutile_pd::schedule::proposal::Proposal;
-use rutile_pd::schedule::scatter::{self, Group};
+use rutile_pd::schedule::scatter::{self, ScatterGroup};
 use rutile_pd::schedule::view::{ClusterView, Influence};
 use rutile_pd::schedule::{balance_leader, balance_region, merge_checker, replica_checker};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
@@ -64,23 +64,23 @@ impl Case {
         let mut store =
             Store { id, address: format!("s{id}"), labels: labels.collect(), ..Default::default() };
         let mut stats = StoreStats { store_id: id, capacity: 100, available: 50, ..Default::default() };
-        let mut heard_ms = NOW_MS;
+        let mut last_seen_ms = NOW_MS;
         for (name, value) in options {
             match *name {
                 "offline" => store.state = StoreState::Offline as i32,
                 "full" => stats.available = 1,
-                "silent" => heard_ms -= value.parse::<u64>().unwrap() * 1000,
+                "silent" => last_seen_ms -= value.parse::<u64>().unwrap() * 1000,
                 other => panic!("store [{other}]"),
             }
         }
-        self.stores.put(store, heard_ms);
-        self.stores.heartbeat(stats, heard_ms);
+        self.stores.put(store, last_seen_ms);
+        self.stores.heartbeat(stats, last_seen_ms);
     }
 
     fn region(&mut self, words: &[&str], options: &[(&str, &str)]) {
         let id: u64 = words[0].parse().unwrap();
         let (start, end) = words[1].split_once("..").unwrap();
-        let mut region = RegionInfo { since_ms: 1, ..Default::default() };
+        let mut region = RegionInfo { meta_changed_ms: 1, ..Default::default() };
         region.meta = Region {
             id,
             start_key: start.to_owned().into(),
@@ -136,11 +136,12 @@ impl Case {
             "merge_checker" => regions().filter_map(|r| merge_checker::check(&view, r, &[0])).collect(),
             "balance_region" => balance_region::schedule(&view, 0, 8),
             "balance_leader" => balance_leader::schedule(&view, 0, 8),
-            "hot_region" => {
-                [Flow::Write, Flow::Read].into_iter().filter_map(|f| hot_region::schedule(&view, f)).collect()
-            }
+            "hot_region" => [LoadKind::Write, LoadKind::Read]
+                .into_iter()
+                .filter_map(|f| hot_region::schedule(&view, f))
+                .collect(),
             "scatter" => {
-                let mut group = Group::default();
+                let mut group = ScatterGroup::default();
                 regions().filter_map(|region| scatter::scatter(&view, region, &mut group)).collect()
             }
             other => panic!("no scheduler {other}"),
@@ -149,27 +150,27 @@ impl Case {
 }
 
 fn check(scheduler: &str) {
-    let folder = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
-    let path = Path::new(&folder).join(format!("tests/golden/{scheduler}.txt"));
+    let manifest_dir = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
+    let path = Path::new(&manifest_dir).join(format!("tests/golden/{scheduler}.txt"));
     let text = std::fs::read_to_string(&path).unwrap();
-    let mut found = String::new();
+    let mut actual = String::new();
     for case in text.split("\n\n").filter(|case| !case.trim().is_empty()) {
         let input = case.split("----").next().unwrap().trim_end();
-        found.push_str(input.trim_start());
-        found.push_str("\n----\n");
+        actual.push_str(input.trim_start());
+        actual.push_str("\n----\n");
         let proposals = Case::parse(input).propose(scheduler);
         if proposals.is_empty() {
-            found.push_str("nothing\n");
+            actual.push_str("nothing\n");
         }
         for proposal in proposals {
-            found.push_str(&format!("{proposal}\n"));
+            actual.push_str(&format!("{proposal}\n"));
         }
-        found.push('\n');
+        actual.push('\n');
     }
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        std::fs::write(&path, found).unwrap();
+        std::fs::write(&path, actual).unwrap();
     } else {
-        assert_eq!(found, text, "{}", path.display());
+        assert_eq!(actual, text, "{}", path.display());
     }
 }
 

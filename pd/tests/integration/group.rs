@@ -10,7 +10,7 @@ use raft::eraftpb::{Message, MessageType};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_pd::replicated::command::SystemBatch;
-use rutile_pd::replicated::{Inbox, Options, Outbox, Replicated};
+use rutile_pd::replicated::{GroupOptions, Inbox, PeerTransport, ReplicatedStore};
 use rutile_pd::tso::{SystemClock, Tso};
 use rutile_proto::ids::Timestamp;
 
@@ -23,12 +23,12 @@ struct Network {
     filters: Vec<Filter>,
 }
 
-struct NetworkOutbox {
+struct TestTransport {
     network: Arc<Mutex<Network>>,
     own: u64,
 }
 
-impl Outbox for NetworkOutbox {
+impl PeerTransport for TestTransport {
     fn send(&mut self, message: Message) {
         let mut network = self.network.lock();
         let passes = network.filters.iter_mut().all(|filter| filter(&message));
@@ -37,13 +37,13 @@ impl Outbox for NetworkOutbox {
             inbox.step(message);
         }
         if snapshot && let Some(own) = network.inboxes.get(&self.own) {
-            own.snapshot_sent_now(to, passes);
+            own.try_report_snapshot(to, passes);
         }
     }
 }
 
 struct Member {
-    group: Arc<Replicated>,
+    group: Arc<ReplicatedStore>,
     tso: Arc<Tso>,
 }
 
@@ -71,16 +71,17 @@ impl Group {
     }
 
     fn start_member(&mut self, id: u64) {
-        let (inbox, receiver) = Replicated::channel();
+        let (inbox, receiver) = ReplicatedStore::channel();
         self.network.lock().inboxes.insert(id, inbox.clone());
-        let options = Options {
+        let options = GroupOptions {
             raft_id: id,
             voters: (1..=self.size).collect(),
             log_size_bytes_max: self.log_size_bytes_max,
             election_timeout: Duration::from_millis(400),
-            outbox: Box::new(NetworkOutbox { network: self.network.clone(), own: id }),
+            transport: Box::new(TestTransport { network: self.network.clone(), own: id }),
         };
-        let group = Arc::new(Replicated::open_member(&self.path(id), (inbox, receiver), options).unwrap());
+        let group =
+            Arc::new(ReplicatedStore::open_member(&self.path(id), (inbox, receiver), options).unwrap());
         let tso = Tso::new(group.clone(), Arc::new(SystemClock), 500);
         self.members.insert(id, Member { group, tso });
     }
@@ -106,14 +107,14 @@ impl Group {
     }
 
     /// Waits for a leader other than `excluded` that holds the lease, and returns its id.
-    async fn leader_but(&self, not: u64) -> u64 {
+    async fn leader_other_than(&self, excluded: u64) -> u64 {
         let mut found = 0;
         wait_until("a leader is elected", || {
-            let leads = |(id, m): &(&u64, &Member)| {
-                let role = m.group.role();
-                **id != not && role.leading && m.group.holds_lease(role.term)
+            let is_leader = |(id, m): &(&u64, &Member)| {
+                let role = m.group.leadership();
+                **id != excluded && role.leading && m.group.holds_lease(role.term)
             };
-            found = self.members.iter().find(leads).map_or(0, |(id, _)| *id);
+            found = self.members.iter().find(is_leader).map_or(0, |(id, _)| *id);
             found != 0
         })
         .await;
@@ -121,10 +122,10 @@ impl Group {
     }
 
     async fn leader(&self) -> u64 {
-        self.leader_but(0).await
+        self.leader_other_than(0).await
     }
 
-    fn group_of(&self, id: u64) -> &Arc<Replicated> {
+    fn group_of(&self, id: u64) -> &Arc<ReplicatedStore> {
         &self.members[&id].group
     }
 
@@ -145,21 +146,23 @@ async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(90), waited).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+    tokio::time::timeout(Duration::from_secs(90), waited)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_reaches_all_members_and_followers_refuse() {
+async fn writes_replicate_and_followers_reject_them() {
     for size in [3, 5] {
         let group = Group::start(size, 1 << 20);
         let leader = group.leader().await;
         assert!(group.put(leader, "k", "v").await);
         for id in 1..=size {
             wait_until("the member has the record", || group.get(id, "k").is_some()).await;
-            assert_eq!(group.group_of(id).role().leader, leader);
+            assert_eq!(group.group_of(id).leadership().leader, leader);
             if id != leader {
-                let refused = group.group_of(id).write_system(SystemBatch::default()).await.unwrap_err();
-                assert_eq!(refused.to_string(), "not leader");
+                let error = group.group_of(id).write_system(SystemBatch::default()).await.unwrap_err();
+                assert_eq!(error.to_string(), "not leader");
                 assert!(group.members[&id].tso.allocate(1).await.is_err());
             }
         }
@@ -167,24 +170,24 @@ async fn a_write_reaches_all_members_and_followers_refuse() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_without_a_quorum_loses_the_lease_before_another_leads() {
+async fn isolated_leader_loses_lease_before_new_election() {
     let group = Group::start(3, 1 << 20);
     let mut isolated = group.leader().await;
     let mut last = Timestamp::ZERO;
     for round in 0..3 {
         let old = &group.members[&isolated];
-        let term = old.group.role().term;
-        old.tso.begin(term).await.unwrap();
+        let term = old.group.leadership().term;
+        old.tso.activate(term).await.unwrap();
         let ts = old.tso.allocate(1).await.unwrap();
         assert!(ts > last, "round {round}: {ts} after {last}");
         last = ts;
         group.isolate(isolated);
         // The old leader may keep serving until a new one is elected, but not afterwards.
-        let next = group.leader_but(isolated).await;
+        let next = group.leader_other_than(isolated).await;
         assert!(!old.group.holds_lease(term), "two members hold the lease");
         assert!(old.tso.allocate(1).await.is_err(), "the old leader still allocates timestamps");
         let new = &group.members[&next];
-        new.tso.begin(new.group.role().term).await.unwrap();
+        new.tso.activate(new.group.leadership().term).await.unwrap();
         for _ in 0..100 {
             let ts = new.tso.allocate(3).await.unwrap();
             assert!(ts.0 - 2 > last.0, "round {round}: {ts} after {last}");
@@ -193,7 +196,7 @@ async fn a_leader_without_a_quorum_loses_the_lease_before_another_leads() {
         let lost = group.put(isolated, "lost", "x").await;
         assert!(!lost, "a write without a quorum was acknowledged");
         group.clear_filters();
-        wait_until("the old leader follows", || group.group_of(isolated).role().leader == next).await;
+        wait_until("the old leader follows", || group.group_of(isolated).leadership().leader == next).await;
         let old_term = old.group.in_term(term);
         assert!(old_term.write_system(SystemBatch::default()).await.is_err(), "a write of an old term");
         isolated = next;
@@ -201,37 +204,39 @@ async fn a_leader_without_a_quorum_loses_the_lease_before_another_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_away_gets_a_snapshot() {
+async fn lagging_member_catches_up_by_snapshot() {
     let mut group = Group::start(3, 16 << 10);
     let leader = group.leader().await;
-    let away = 1 + leader % 3;
-    group.stop_member(away);
+    let lagging = 1 + leader % 3;
+    group.stop_member(lagging);
     for i in 0..300 {
         assert!(group.put(leader, &format!("k{}", i % 50), &format!("{i:0>200}")).await);
     }
-    group.start_member(away);
-    wait_until("the member caught up", || group.get(away, "k49") == group.get(leader, "k49")).await;
-    let installed = &group.group_of(away).stats().snapshots_installed;
+    group.start_member(lagging);
+    wait_until("the member caught up", || group.get(lagging, "k49") == group.get(leader, "k49")).await;
+    let installed = &group.group_of(lagging).stats().snapshots_installed;
     assert!(installed.load(std::sync::atomic::Ordering::Relaxed) > 0, "it caught up by the log");
     // The installed snapshot survives a restart, and the member counts toward the quorum again.
-    group.stop_member(away);
-    group.stop_member(1 + away % 3);
-    group.start_member(away);
+    group.stop_member(lagging);
+    group.stop_member(1 + lagging % 3);
+    group.start_member(lagging);
     let leader = group.leader().await;
     assert!(group.put(leader, "after", "x").await);
-    wait_until("both have it", || group.get(away, "after").is_some() && group.get(away, "k0").is_some())
-        .await;
+    wait_until("both have it", || {
+        group.get(lagging, "after").is_some() && group.get(lagging, "k0").is_some()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_hands_over_at_once() {
+async fn leader_transfer_takes_one_election() {
     let group = Group::start(3, 1 << 20);
     let leader = group.leader().await;
-    let term = group.group_of(leader).role().term;
+    let term = group.group_of(leader).leadership().term;
     assert!(group.group_of(leader).transfer_leader(0, Duration::from_secs(5)).await);
     assert!(!group.group_of(leader).holds_lease(term));
     let next = group.leader().await;
-    assert_eq!(group.group_of(next).role().term, term + 1, "one election, without a timeout");
+    assert_eq!(group.group_of(next).leadership().term, term + 1, "one election, without a timeout");
 }
 
 /// With message loss and member restarts, no acknowledged write is lost and all members converge.
@@ -243,8 +248,8 @@ async fn acknowledged_writes_survive_restarts_on_a_lossy_network() {
     let mut group = Group::start(3, 8 << 10);
     let mut acknowledged = BTreeMap::new();
     for round in 0..8u32 {
-        let mut dice = StdRng::seed_from_u64(random.random());
-        group.add_filter(move |_| dice.random_ratio(9, 10));
+        let mut loss_rng = StdRng::seed_from_u64(random.random());
+        group.add_filter(move |_| loss_rng.random_ratio(9, 10));
         let leader = group.leader().await;
         for i in 0..20 {
             let (key, value) = (format!("r{round}-{i}"), "x".repeat(random.random_range(1..300)));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rutile_pd::tso::{Clock, SystemClock};
+use rutile_pd::tso::{SystemClock, WallClock};
 use rutile_pd::{Config, Server};
 use rutile_proto::etcdserverpb::kv_client::KvClient;
 use rutile_proto::etcdserverpb::lease_client::LeaseClient;
@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-struct Running {
+struct TestPd {
     server: Server,
     address: String,
     channel: Channel,
@@ -29,19 +29,19 @@ struct Running {
 
 /// The system clock plus an adjustable offset.
 #[derive(Default)]
-struct LaterClock(AtomicU64);
+struct OffsetClock(AtomicU64);
 
-impl Clock for LaterClock {
+impl WallClock for OffsetClock {
     fn now_ms(&self) -> u64 {
         SystemClock.now_ms() + self.0.load(Ordering::Relaxed)
     }
 }
 
-async fn start(dir: &std::path::Path) -> Running {
+async fn start(dir: &std::path::Path) -> TestPd {
     start_with_clock(dir, Arc::new(SystemClock)).await
 }
 
-async fn start_with_clock(dir: &std::path::Path, clock: Arc<dyn Clock>) -> Running {
+async fn start_with_clock(dir: &std::path::Path, clock: Arc<dyn WallClock>) -> TestPd {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let config = Config { data_dir: dir.into(), client_addr: address.clone(), ..Config::default() };
@@ -49,10 +49,10 @@ async fn start_with_clock(dir: &std::path::Path, clock: Arc<dyn Clock>) -> Runni
     server.serve(listener).await.unwrap();
     let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     let cluster_id = server.service().cluster_id();
-    Running { server, address, channel, cluster_id }
+    TestPd { server, address, channel, cluster_id }
 }
 
-impl Running {
+impl TestPd {
     fn header(&self) -> Option<RequestHeader> {
         Some(RequestHeader { cluster_id: self.cluster_id, ..Default::default() })
     }
@@ -80,9 +80,9 @@ impl Running {
         let mut stream = TcpStream::connect(&self.address).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nHost: pd\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 }
 
@@ -138,7 +138,7 @@ async fn before_and_after_bootstrap() {
 }
 
 #[tokio::test]
-async fn timestamps_on_a_stream_and_over_restarts() {
+async fn tso_stream_is_monotonic_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let mut last = (0, 0);
     let mut cluster_id = None;
@@ -146,21 +146,21 @@ async fn timestamps_on_a_stream_and_over_restarts() {
         let pd = start(dir.path()).await;
         assert_eq!(*cluster_id.get_or_insert(pd.cluster_id), pd.cluster_id);
         let (sender, receiver) = tokio::sync::mpsc::channel(64);
-        let mut answers = pd.pd().tso(ReceiverStream::new(receiver)).await.unwrap().into_inner();
+        let mut responses = pd.pd().tso(ReceiverStream::new(receiver)).await.unwrap().into_inner();
         for count in [1, 64, 10_000, 3] {
             sender.send(TsoRequest { header: pd.header(), count, ..Default::default() }).await.unwrap();
         }
         for count in [1, 64, 10_000, 3] {
-            let answer = answers.message().await.unwrap().unwrap();
-            assert_eq!(answer.count, count);
-            let ts = answer.timestamp.unwrap();
+            let response = responses.message().await.unwrap().unwrap();
+            assert_eq!(response.count, count);
+            let ts = response.timestamp.unwrap();
             let first = (ts.physical, ts.logical + 1 - i64::from(count));
             assert!(first.1 >= 0 && first > last, "{first:?} after {last:?}");
             last = (ts.physical, ts.logical);
         }
         sender.send(TsoRequest { count: 1, ..Default::default() }).await.unwrap();
-        let refused = answers.message().await.unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
+        let error = responses.message().await.unwrap_err();
+        assert_eq!(error.code(), tonic::Code::FailedPrecondition);
         pd.server.shutdown().await;
     }
 }
@@ -168,7 +168,7 @@ async fn timestamps_on_a_stream_and_over_restarts() {
 #[tokio::test]
 async fn splits_reach_clients_and_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let clock = Arc::new(LaterClock::default());
+    let clock = Arc::new(OffsetClock::default());
     let pd = start_with_clock(dir.path(), clock.clone()).await;
     pd.bootstrap().await;
     let ask =
@@ -310,7 +310,7 @@ async fn etcd_service_keeps_revisions_over_restarts() {
 }
 
 #[tokio::test]
-async fn watches_see_changes_and_the_end_of_leases() {
+async fn watches_see_changes_and_lease_expiry() {
     let dir = tempfile::tempdir().unwrap();
     let pd = start(dir.path()).await;
     let (sender, receiver) = tokio::sync::mpsc::channel(8);
@@ -318,27 +318,27 @@ async fn watches_see_changes_and_the_end_of_leases() {
     let create = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
     sender.send(create).await.unwrap();
     let mut watch = WatchClient::new(pd.channel.clone());
-    let mut answers = watch.watch(ReceiverStream::new(receiver)).await.unwrap().into_inner();
-    assert!(answers.message().await.unwrap().unwrap().created);
+    let mut responses = watch.watch(ReceiverStream::new(receiver)).await.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().unwrap().created);
 
     let mut leases = LeaseClient::new(pd.channel.clone());
     let lease = leases.lease_grant(LeaseGrantRequest { ttl: 1, id: 0 }).await.unwrap().into_inner();
     let mut kv = KvClient::new(pd.channel.clone());
     kv.put(put("other", "0", 0)).await.unwrap();
     kv.put(put("k1", "v", lease.id)).await.unwrap();
-    let event = answers.message().await.unwrap().unwrap().events.remove(0);
+    let event = responses.message().await.unwrap().unwrap().events.remove(0);
     assert_eq!(event.kv.unwrap().key, "k1");
     // Without keep-alives, the lease expires and its key is deleted.
-    let gone =
-        tokio::time::timeout(Duration::from_secs(10), answers.message()).await.unwrap().unwrap().unwrap();
-    assert_eq!(gone.events[0].r#type, 1);
+    let deleted =
+        tokio::time::timeout(Duration::from_secs(10), responses.message()).await.unwrap().unwrap().unwrap();
+    assert_eq!(deleted.events[0].r#type, 1);
     let left = LeaseTimeToLiveRequest { id: lease.id, keys: true };
     assert_eq!(leases.lease_time_to_live(left).await.unwrap().into_inner().ttl, -1);
     pd.server.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_directory_belongs_to_one_process_and_damage_is_refused_by_name() {
+async fn data_directory_is_locked_and_corruption_names_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let pd = start(dir.path()).await;
     let config = Config { data_dir: dir.path().into(), ..Config::default() };
@@ -361,7 +361,7 @@ async fn a_directory_belongs_to_one_process_and_damage_is_refused_by_name() {
 }
 
 /// Spawns a fake store that leads every region and executes split commands.
-async fn obedient_store(pd: &Running) -> tokio::task::JoinHandle<()> {
+async fn spawn_fake_store(pd: &TestPd) -> tokio::task::JoinHandle<()> {
     let (heartbeats, rx) = tokio::sync::mpsc::channel(16);
     let header = pd.header();
     let heartbeat = move |region: Region| RegionHeartbeatRequest {
@@ -372,31 +372,31 @@ async fn obedient_store(pd: &Running) -> tokio::task::JoinHandle<()> {
         ..Default::default()
     };
     heartbeats.send(heartbeat(region(2, "", "", 1))).await.unwrap();
-    let mut answers = pd.pd().region_heartbeat(ReceiverStream::new(rx)).await.unwrap().into_inner();
+    let mut responses = pd.pd().region_heartbeat(ReceiverStream::new(rx)).await.unwrap().into_inner();
     let (mut stub, header) = (pd.pd(), pd.header());
-    let mut whole = region(2, "", "", 1);
+    let mut remaining = region(2, "", "", 1);
     tokio::spawn(async move {
-        while let Ok(Some(answer)) = answers.message().await {
-            let Some(split) = answer.split_region else { continue };
+        while let Ok(Some(response)) = responses.message().await {
+            let Some(split) = response.split_region else { continue };
             let ask = AskBatchSplitRequest {
                 header: header.clone(),
-                region: Some(whole.clone()),
+                region: Some(remaining.clone()),
                 split_count: split.keys.len() as u32,
             };
             let ids = stub.ask_batch_split(ask).await.unwrap().into_inner().ids;
-            let mut pieces = Vec::new();
-            whole.region_epoch.as_mut().unwrap().version += split.keys.len() as u64;
+            let mut regions = Vec::new();
+            remaining.region_epoch.as_mut().unwrap().version += split.keys.len() as u64;
             for (id, key) in ids.iter().zip(&split.keys) {
-                let mut piece = whole.clone();
-                (piece.id, piece.peers[0].id) = (id.new_region_id, id.new_peer_ids[0]);
-                (piece.end_key, whole.start_key) = (key.clone(), key.clone());
-                pieces.push(piece);
+                let mut new_region = remaining.clone();
+                (new_region.id, new_region.peers[0].id) = (id.new_region_id, id.new_peer_ids[0]);
+                (new_region.end_key, remaining.start_key) = (key.clone(), key.clone());
+                regions.push(new_region);
             }
-            pieces.push(whole.clone());
-            let report = ReportBatchSplitRequest { header: header.clone(), regions: pieces.clone() };
+            regions.push(remaining.clone());
+            let report = ReportBatchSplitRequest { header: header.clone(), regions: regions.clone() };
             stub.report_batch_split(report).await.unwrap();
-            for piece in pieces {
-                heartbeats.send(heartbeat(piece)).await.unwrap();
+            for new_region in regions {
+                heartbeats.send(heartbeat(new_region)).await.unwrap();
             }
         }
     })
@@ -407,20 +407,20 @@ async fn regions_are_split_and_scattered_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let pd = start(dir.path()).await;
     pd.bootstrap().await;
-    let store = obedient_store(&pd).await;
+    let store = spawn_fake_store(&pd).await;
     let split = |keys: &[&'static str]| SplitRegionsRequest {
         header: pd.header(),
         split_keys: keys.iter().map(|key| (*key).into()).collect(),
         retry_limit: 10,
     };
-    let done = pd.pd().split_regions(split(&["d", "b", "d"])).await.unwrap().into_inner();
-    assert_eq!((error_type(&done.header), done.finished_percentage), (ErrorType::Ok, 100));
+    let response = pd.pd().split_regions(split(&["d", "b", "d"])).await.unwrap().into_inner();
+    assert_eq!((error_type(&response.header), response.finished_percentage), (ErrorType::Ok, 100));
     let (b, d) = (pd.get_region("b").await.region.unwrap(), pd.get_region("dd").await.region.unwrap());
     assert_eq!((&b.start_key[..], &b.end_key[..], &d.start_key[..]), (&b"b"[..], &b"d"[..], &b"d"[..]));
-    assert_eq!(done.regions_id, [b.id, d.id]);
+    assert_eq!(response.regions_id, [b.id, d.id]);
     // The split region reports its finished operator.
-    let asked = GetOperatorRequest { header: pd.header(), region_id: 2 };
-    let operator = pd.pd().get_operator(asked).await.unwrap().into_inner();
+    let request = GetOperatorRequest { header: pd.header(), region_id: 2 };
+    let operator = pd.pd().get_operator(request).await.unwrap().into_inner();
     assert_eq!((operator.status(), &operator.kind[..]), (OperatorStatus::Success, &b"split"[..]));
     assert!(String::from_utf8_lossy(&operator.desc).contains("split-regions"), "{operator:?}");
 
@@ -430,9 +430,13 @@ async fn regions_are_split_and_scattered_on_request() {
         group: "g".into(),
         retry_limit: 10,
     };
-    let done = pd.pd().split_and_scatter_regions(both).await.unwrap().into_inner();
-    assert_eq!((done.split_finished_percentage, done.scatter_finished_percentage), (100, 100), "{done:?}");
-    for (key, id) in [("d", done.regions_id[0]), ("f", done.regions_id[1])] {
+    let response = pd.pd().split_and_scatter_regions(both).await.unwrap().into_inner();
+    assert_eq!(
+        (response.split_finished_percentage, response.scatter_finished_percentage),
+        (100, 100),
+        "{response:?}"
+    );
+    for (key, id) in [("d", response.regions_id[0]), ("f", response.regions_id[1])] {
         assert_eq!(pd.get_region(key).await.region.unwrap().id, id, "{key}");
     }
 
@@ -440,11 +444,11 @@ async fn regions_are_split_and_scattered_on_request() {
     assert_eq!(error_type(&none.header), ErrorType::InvalidValue);
     let scatter =
         |regions_id: Vec<u64>| ScatterRegionRequest { header: pd.header(), regions_id, ..Default::default() };
-    let done = pd.pd().scatter_region(scatter(vec![b.id, 4711])).await.unwrap().into_inner();
-    assert_eq!((done.finished_percentage, &done.failed_regions_id[..]), (50, &[4711][..]));
-    assert_eq!(error_type(&done.header), ErrorType::Ok);
-    let done = pd.pd().scatter_region(scatter(vec![4711])).await.unwrap().into_inner();
-    assert_eq!((error_type(&done.header), done.finished_percentage), (ErrorType::Unknown, 0));
+    let response = pd.pd().scatter_region(scatter(vec![b.id, 4711])).await.unwrap().into_inner();
+    assert_eq!((response.finished_percentage, &response.failed_regions_id[..]), (50, &[4711][..]));
+    assert_eq!(error_type(&response.header), ErrorType::Ok);
+    let response = pd.pd().scatter_region(scatter(vec![4711])).await.unwrap().into_inner();
+    assert_eq!((error_type(&response.header), response.finished_percentage), (ErrorType::Unknown, 0));
 
     // The metrics reflect these operations.
     pd.server.service().timestamps(3).await.unwrap();

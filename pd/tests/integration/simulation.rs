@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rutile_pd::cluster::region_tree::{RegionInfo, RegionTree};
 use rutile_pd::cluster::stores::Stores;
 use rutile_pd::schedule::config::ScheduleConfig;
-use rutile_pd::schedule::controller::Controller;
-use rutile_pd::schedule::operator::{Operator, Step};
+use rutile_pd::schedule::controller::OperatorController;
+use rutile_pd::schedule::operator::{Operator, OperatorStep};
 use rutile_pd::schedule::proposal::Goal;
 use rutile_pd::schedule::view::ClusterView;
 use rutile_pd::schedule::{builder, patrol};
@@ -19,30 +19,30 @@ const TICK_MS: u64 = 1_000;
 /// Ticks until a new peer has caught up.
 const CATCH_UP_TICKS: u64 = 3;
 
-struct Cluster {
+struct SimCluster {
     stores: Stores,
     dead: BTreeSet<u64>,
     regions: BTreeMap<u64, RegionInfo>,
     /// Time at which each pending peer will have caught up, by peer id.
     catching_up: BTreeMap<u64, u64>,
     /// PD's view of the regions.
-    known: RegionTree,
-    controller: Controller,
+    pd_regions: RegionTree,
+    controller: OperatorController,
     config: ScheduleConfig,
     now_ms: u64,
     next_id: u64,
     operators: usize,
 }
 
-impl Cluster {
+impl SimCluster {
     fn new(stores: u64, regions: u64, config: ScheduleConfig) -> Self {
-        let mut cluster = Cluster {
+        let mut cluster = SimCluster {
             stores: Stores::default(),
             dead: BTreeSet::new(),
             regions: BTreeMap::new(),
             catching_up: BTreeMap::new(),
-            known: RegionTree::default(),
-            controller: Controller::default(),
+            pd_regions: RegionTree::default(),
+            controller: OperatorController::default(),
             config,
             now_ms: 1_000_000,
             next_id: 10_000,
@@ -67,7 +67,7 @@ impl Cluster {
                 meta,
                 leader: Some(peers[0]),
                 approximate_size_bytes: 64 << 20,
-                since_ms: cluster.now_ms,
+                meta_changed_ms: cluster.now_ms,
                 split_ms: cluster.now_ms,
                 ..Default::default()
             };
@@ -111,14 +111,14 @@ impl Cluster {
             if self.is_dead(region.leader) {
                 continue;
             }
-            self.known.update(region.clone());
-            if let Some(answer) = self.controller.on_heartbeat(&region, self.now_ms) {
-                self.carry_out(&answer);
+            self.pd_regions.update(region.clone());
+            if let Some(response) = self.controller.on_heartbeat(&region, self.now_ms) {
+                self.execute(&response);
             }
         }
         self.schedule(seed);
-        for answer in self.controller.tick(&self.known, self.now_ms) {
-            self.carry_out(&answer);
+        for response in self.controller.tick(&self.pd_regions, self.now_ms) {
+            self.execute(&response);
         }
         self.check_safety();
     }
@@ -133,7 +133,7 @@ impl Cluster {
         let mut region = self.regions[&id].clone();
         region.pending_peers =
             region.meta.peers.iter().filter(|p| self.catching_up.contains_key(&p.id)).copied().collect();
-        let silent_s = |store: u64| (now_ms - self.stores.get(StoreId(store)).unwrap().heard_ms) / 1000;
+        let silent_s = |store: u64| (now_ms - self.stores.get(StoreId(store)).unwrap().last_seen_ms) / 1000;
         let down = region.meta.peers.iter().filter(|peer| self.dead.contains(&peer.store_id));
         region.down_peers =
             down.map(|p| PeerStats { peer: Some(*p), down_seconds: silent_s(p.store_id) }).collect();
@@ -143,20 +143,20 @@ impl Cluster {
     /// Elects a live voter as the leader of each region whose leader is dead.
     fn elect(&mut self) {
         for region in self.regions.values_mut() {
-            let lives = |peer: &&Peer| !self.dead.contains(&peer.store_id);
-            if region.leader.as_ref().filter(lives).is_none() {
+            let is_alive = |peer: &&Peer| !self.dead.contains(&peer.store_id);
+            if region.leader.as_ref().filter(is_alive).is_none() {
                 region.leader =
-                    region.meta.peers.iter().filter(lives).find(|p| p.role() == PeerRole::Voter).copied();
+                    region.meta.peers.iter().filter(is_alive).find(|p| p.role() == PeerRole::Voter).copied();
             }
         }
     }
 
     fn schedule(&mut self, seed: u64) {
-        let influence = self.controller.influence(&self.known);
+        let influence = self.controller.influence(&self.pd_regions);
         let config = self.config.clone();
-        let mut view = ClusterView::new(&self.known, &self.stores, &config, &influence, self.now_ms);
+        let mut view = ClusterView::new(&self.pd_regions, &self.stores, &config, &influence, self.now_ms);
         for proposal in patrol::propose(&mut view, &self.controller, &[], seed) {
-            let region = self.known.by_id(proposal.region_id).unwrap().clone();
+            let region = self.pd_regions.by_id(proposal.region_id).unwrap().clone();
             if let Goal::MergeInto { .. } = proposal.goal {
                 continue;
             }
@@ -170,14 +170,14 @@ impl Cluster {
     }
 
     /// Executes a PD command as the region's leader would.
-    fn carry_out(&mut self, answer: &RegionHeartbeatResponse) {
-        let Some(region) = self.regions.get_mut(&answer.region_id) else { return };
+    fn execute(&mut self, response: &RegionHeartbeatResponse) {
+        let Some(region) = self.regions.get_mut(&response.region_id) else { return };
         if region.leader.is_none_or(|leader| self.dead.contains(&leader.store_id))
-            || answer.region_epoch != region.meta.region_epoch
+            || response.region_epoch != region.meta.region_epoch
         {
             return;
         }
-        if let Some(transfer) = &answer.transfer_leader {
+        if let Some(transfer) = &response.transfer_leader {
             let to = transfer.peer.unwrap();
             let to = region.meta.peers.iter().find(|peer| peer.id == to.id).unwrap();
             assert!(matches!(to.role(), PeerRole::Voter | PeerRole::IncomingVoter), "a learner cannot lead");
@@ -186,12 +186,12 @@ impl Cluster {
             }
             return;
         }
-        if answer.change_peer.is_none() && answer.change_peer_v2.is_none() {
+        if response.change_peer.is_none() && response.change_peer_v2.is_none() {
             return;
         }
-        let joint = answer.change_peer_v2.as_ref();
+        let joint = response.change_peer_v2.as_ref();
         let changes: Vec<_> =
-            answer.change_peer.iter().chain(joint.iter().flat_map(|j| &j.changes)).collect();
+            response.change_peer.iter().chain(joint.iter().flat_map(|j| &j.changes)).collect();
         let epoch = region.meta.region_epoch.as_mut().unwrap();
         epoch.conf_ver += changes.len().max(1) as u64;
         if let Some(joint) = joint.filter(|joint| joint.changes.is_empty()) {
@@ -206,42 +206,46 @@ impl Cluster {
         }
         let in_joint = joint.is_some();
         for change in changes {
-            let wanted = change.peer.unwrap();
-            let known = region.meta.peers.iter_mut().find(|peer| peer.id == wanted.id);
-            match (change.change_type, known) {
+            let requested = change.peer.unwrap();
+            let existing = region.meta.peers.iter_mut().find(|peer| peer.id == requested.id);
+            match (change.change_type, existing) {
                 (0, Some(peer)) => {
                     assert!(!self.catching_up.contains_key(&peer.id), "a vote for a peer that is behind");
                     peer.role = if in_joint { PeerRole::IncomingVoter } else { PeerRole::Voter } as i32;
                 }
                 (2, Some(peer)) => peer.role = PeerRole::DemotingVoter as i32,
                 (2, None) => {
-                    assert!(region.meta.peers.iter().all(|peer| peer.store_id != wanted.store_id));
-                    self.catching_up.insert(wanted.id, self.now_ms + CATCH_UP_TICKS * TICK_MS);
-                    region.meta.peers.push(wanted);
+                    assert!(region.meta.peers.iter().all(|peer| peer.store_id != requested.store_id));
+                    self.catching_up.insert(requested.id, self.now_ms + CATCH_UP_TICKS * TICK_MS);
+                    region.meta.peers.push(requested);
                 }
                 (1, Some(peer)) => {
-                    let gone = *peer;
-                    assert_ne!(region.leader.map(|leader| leader.id), Some(gone.id), "the leader is removed");
-                    region.meta.peers.retain(|peer| peer.id != gone.id);
+                    let removed = *peer;
+                    assert_ne!(
+                        region.leader.map(|leader| leader.id),
+                        Some(removed.id),
+                        "the leader is removed"
+                    );
+                    region.meta.peers.retain(|peer| peer.id != removed.id);
                 }
                 other => panic!("invalid membership change: {other:?}"),
             }
         }
         let leader = region.leader.unwrap();
         region.leader = region.meta.peers.iter().find(|peer| peer.id == leader.id).copied();
-        region.since_ms = self.now_ms;
+        region.meta_changed_ms = self.now_ms;
     }
 
     /// Asserts that scheduling never reduces a region's up-to-date voters below the target.
     fn check_safety(&self) {
         for region in self.regions.values() {
             let votes = |peer: &&Peer| peer.role() != PeerRole::Learner;
-            let well =
+            let up_to_date =
                 region.meta.peers.iter().filter(votes).filter(|p| !self.catching_up.contains_key(&p.id));
-            let wanted = 3.min(self.stores.iter().count());
+            let target = 3.min(self.stores.iter().count());
             let dead = self.dead.len();
             assert!(
-                well.filter(|peer| !self.dead.contains(&peer.store_id)).count() + dead >= wanted,
+                up_to_date.filter(|peer| !self.dead.contains(&peer.store_id)).count() + dead >= target,
                 "region {} lost a replica: {:?}",
                 region.meta.id,
                 region.meta.peers
@@ -276,7 +280,7 @@ impl Cluster {
         panic!("the schedulers never converge: {:?}", self.controller.running().next());
     }
 
-    fn assert_even(&self, stores: impl Iterator<Item = u64> + Clone) {
+    fn assert_balanced(&self, stores: impl Iterator<Item = u64> + Clone) {
         for (what, counts) in [
             ("peers", stores.clone().map(|id| self.peers_on(id)).collect::<Vec<_>>()),
             ("leaders", stores.clone().map(|id| self.leaders_on(id)).collect()),
@@ -289,27 +293,27 @@ impl Cluster {
 }
 
 #[test]
-fn a_fourth_store_evens_out_and_is_decommissioned_again() {
+fn fourth_store_is_balanced_and_then_decommissioned() {
     for regions in [1, 7, 100, 1000] {
-        let mut cluster = Cluster::new(3, regions, ScheduleConfig::default());
+        let mut cluster = SimCluster::new(3, regions, ScheduleConfig::default());
         cluster.run_until_quiet();
-        cluster.assert_even(1..=3);
+        cluster.assert_balanced(1..=3);
         cluster.add_store(4, &[]);
         let took = cluster.run_until_quiet();
-        cluster.assert_even(1..=4);
+        cluster.assert_balanced(1..=4);
         println!("{regions} regions: even after {took} s and {} operators", cluster.operators);
         cluster.set_state(4, StoreState::Offline);
         cluster.run_until_quiet();
         assert_eq!(cluster.peers_on(4), 0, "the store is empty");
         cluster.set_state(4, StoreState::Tombstone);
         assert!(cluster.regions.values().all(|region| region.meta.peers.len() == 3));
-        cluster.assert_even(1..=3);
+        cluster.assert_balanced(1..=3);
     }
 }
 
 #[test]
-fn a_dead_store_is_replaced_where_another_one_is_left() {
-    let mut cluster = Cluster::new(4, 60, ScheduleConfig::default());
+fn dead_store_is_replaced_if_a_spare_store_exists() {
+    let mut cluster = SimCluster::new(4, 60, ScheduleConfig::default());
     cluster.run_until_quiet();
     cluster.dead.insert(2);
     for seed in 0..100 {
@@ -329,8 +333,8 @@ fn a_dead_store_is_replaced_where_another_one_is_left() {
 }
 
 #[test]
-fn one_store_is_left_alone_and_more_stores_get_replicas() {
-    let mut cluster = Cluster::new(1, 20, ScheduleConfig::default());
+fn replicas_are_added_as_stores_join() {
+    let mut cluster = SimCluster::new(1, 20, ScheduleConfig::default());
     cluster.run_until_quiet();
     assert_eq!(cluster.operators, 0, "nothing to do for one store");
     for (stores, replicas) in [(2, 2), (3, 3), (5, 3)] {
@@ -348,14 +352,14 @@ fn one_store_is_left_alone_and_more_stores_get_replicas() {
         }
         cluster.run_until_quiet_unchecked();
         assert!(cluster.regions.values().all(|region| region.meta.peers.len() == replicas));
-        cluster.assert_even(1..=stores);
+        cluster.assert_balanced(1..=stores);
     }
 }
 
 #[test]
 fn replicas_are_spread_over_zones() {
     let config = ScheduleConfig { location_labels: vec!["zone".into()], ..ScheduleConfig::default() };
-    let mut cluster = Cluster::new(3, 50, config);
+    let mut cluster = SimCluster::new(3, 50, config);
     for (id, zone) in [(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "c"), (6, "c")] {
         cluster.add_store(id, &[("zone", zone)]);
     }
@@ -368,8 +372,8 @@ fn replicas_are_spread_over_zones() {
 }
 
 #[test]
-fn an_unfinished_change_of_members_is_finished() {
-    let mut cluster = Cluster::new(4, 3, ScheduleConfig::default());
+fn abandoned_joint_state_is_completed() {
+    let mut cluster = SimCluster::new(4, 3, ScheduleConfig::default());
     let learner = cluster.peer(4, PeerRole::IncomingVoter);
     let region = cluster.regions.get_mut(&1).unwrap();
     // State left by a crashed PD: store 1 is the leader and is being demoted.
@@ -383,8 +387,8 @@ fn an_unfinished_change_of_members_is_finished() {
 }
 
 #[test]
-fn a_hot_region_leaves_the_hottest_store() {
-    let mut cluster = Cluster::new(3, 30, ScheduleConfig::default());
+fn hot_regions_move_off_the_hottest_store() {
+    let mut cluster = SimCluster::new(3, 30, ScheduleConfig::default());
     cluster.run_until_quiet();
     let led_by_1: Vec<u64> = cluster
         .regions
@@ -409,7 +413,7 @@ fn a_hot_region_leaves_the_hottest_store() {
     assert!(hot_on(1) <= 5 && hot_on(2) >= 2 && hot_on(3) >= 2, "{} {} {}", hot_on(1), hot_on(2), hot_on(3));
 }
 
-impl Cluster {
+impl SimCluster {
     fn tick_unchecked(&mut self, seed: u64) {
         let dead = self.dead.clone();
         // Replicas that are still missing count as dead.
@@ -427,10 +431,10 @@ impl Cluster {
 }
 
 #[test]
-fn steps_are_told_in_the_words_of_the_protocol() {
-    let cluster = Cluster::new(3, 1, ScheduleConfig::default());
+fn steps_convert_to_heartbeat_responses() {
+    let cluster = SimCluster::new(3, 1, ScheduleConfig::default());
     let region = &cluster.regions[&1];
-    let split = Step::Split(vec!["k".into()]).instruct(region).unwrap();
+    let split = OperatorStep::Split(vec!["k".into()]).to_response(region).unwrap();
     assert_eq!(split.split_region.unwrap().keys, ["k"]);
     assert_eq!((split.region_id, split.target_peer), (1, region.leader));
 }

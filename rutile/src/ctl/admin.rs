@@ -14,13 +14,13 @@ use crate::error::{Error, Result};
 /// Polling interval for decommissioning progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-fn print_all(list: &Value, none: &str) {
+fn print_all(list: &Value, if_empty: &str) {
     let lines = list.as_array().map(Vec::as_slice).unwrap_or_default();
     for line in lines {
         say!("{}", line.as_str().unwrap_or_default());
     }
     if lines.is_empty() {
-        say!("{none}");
+        say!("{if_empty}");
     }
 }
 
@@ -30,7 +30,9 @@ impl Pd {
         http::call(&self.address, method, &format!("/pd/api/v1{path}"), body.as_ref()).await.map_err(
             |error| {
                 Error::Ctl(match error {
-                    http::Error::Refused(reason) => format!("the placement driver returned an error: {reason}"),
+                    http::Error::Rejected(reason) => {
+                        format!("the placement driver returned an error: {reason}")
+                    }
                     unreachable => unreachable.to_string(),
                 })
             },
@@ -38,9 +40,9 @@ impl Pd {
     }
 
     /// Calls the HTTP API and prints the response.
-    async fn say(&self, method: &str, path: &str, body: Option<Value>) -> Result<()> {
-        let answer = self.http(method, path, body).await?;
-        say!("{}", answer.as_str().map_or_else(|| answer.to_string(), str::to_owned));
+    async fn call_and_print(&self, method: &str, path: &str, body: Option<Value>) -> Result<()> {
+        let response = self.http(method, path, body).await?;
+        say!("{}", response.as_str().map_or_else(|| response.to_string(), str::to_owned));
         Ok(())
     }
 
@@ -61,14 +63,16 @@ impl Pd {
                 Ok(())
             }
             StoreCommand::Decommission { id, wait } => {
-                self.say("DELETE", &format!("/store/{id}"), None).await?;
+                self.call_and_print("DELETE", &format!("/store/{id}"), None).await?;
                 while *wait && !self.show_progress(*id).await? {
                     tokio::time::sleep(PROGRESS_INTERVAL).await;
                 }
                 Ok(())
             }
             StoreCommand::Progress { id } => self.show_progress(*id).await.map(drop),
-            StoreCommand::Keep { id } => self.say("POST", &format!("/store/{id}/state?state=Up"), None).await,
+            StoreCommand::Keep { id } => {
+                self.call_and_print("POST", &format!("/store/{id}/state?state=Up"), None).await
+            }
         }
     }
 
@@ -102,7 +106,7 @@ impl Pd {
                 Ok(())
             }
             Some(OperatorCommand::Cancel { region }) => {
-                self.say("DELETE", &format!("/operators/{region}"), None).await
+                self.call_and_print("DELETE", &format!("/operators/{region}"), None).await
             }
             Some(OperatorCommand::Add { operator }) => self.add_operator(operator).await,
         }
@@ -149,7 +153,7 @@ impl Pd {
                 return Ok(());
             }
         };
-        self.say("POST", "/operators", Some(body)).await
+        self.call_and_print("POST", "/operators", Some(body)).await
     }
 
     pub(super) async fn scheduler(&self, command: &SchedulerCommand) -> Result<()> {
@@ -158,14 +162,18 @@ impl Pd {
                 print_all(&self.http("GET", "/schedulers", None).await?, "all schedulers are off");
                 Ok(())
             }
-            SchedulerCommand::On { name } => self.say("POST", &format!("/schedulers/{name}"), None).await,
-            SchedulerCommand::Off { name } => self.say("DELETE", &format!("/schedulers/{name}"), None).await,
+            SchedulerCommand::On { name } => {
+                self.call_and_print("POST", &format!("/schedulers/{name}"), None).await
+            }
+            SchedulerCommand::Off { name } => {
+                self.call_and_print("DELETE", &format!("/schedulers/{name}"), None).await
+            }
         }
     }
 
     pub(super) async fn config(&self, command: Option<&ConfigCommand>) -> Result<()> {
         if let Some(ConfigCommand::Set { name, value }) = command {
-            return self.say("POST", "/config", Some(json!({ name: value }))).await;
+            return self.call_and_print("POST", "/config", Some(json!({ name: value }))).await;
         }
         let config = self.http("GET", "/config", None).await?;
         let text = serde_json::to_string_pretty(&config).map_err(|e| Error::Ctl(e.to_string()))?;

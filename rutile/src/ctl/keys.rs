@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_in_text_and_hexadecimal() {
+    fn parses_and_formats_text_and_hex_keys() {
         assert_eq!(parse("abc").unwrap(), b"abc");
         assert_eq!(parse("0x00fF").unwrap(), [0, 255]);
         assert!(parse("0x0").is_err());

@@ -6,7 +6,7 @@ mod show;
 
 use std::collections::BTreeSet;
 
-use rutile_net::{Dial, bare, root_cause};
+use rutile_net::{Dial, root_cause, strip_scheme};
 use rutile_proto::codec;
 use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::key::txn_pd_key;
@@ -36,7 +36,7 @@ struct Pd {
 ///
 /// Fails if PD is unreachable, an argument is invalid, or PD or a store rejects the request.
 pub async fn run(args: &CtlArgs) -> Result<()> {
-    crate::security::of_operator(&args.cluster)?;
+    crate::security::init_admin_tls(&args.cluster)?;
     let mut pd = connect(&args.cluster.pd).await?;
     match &args.command {
         CtlCommand::Members => pd.members().await,
@@ -78,13 +78,13 @@ async fn table_id(endpoints: &[String], table: &str) -> Result<i64> {
 async fn connect(endpoints: &[String]) -> Result<Pd> {
     let mut reason = "no address given".to_string();
     for endpoint in endpoints {
-        let address = bare(endpoint).to_owned();
+        let address = strip_scheme(endpoint).to_owned();
         match dial(&address).await {
             Ok(pd) => return Ok(pd),
             Err(text) => reason = text,
         }
     }
-    Err(Error::PdMissing { endpoints: endpoints.join(","), reason })
+    Err(Error::PdUnreachable { endpoints: endpoints.join(","), reason })
 }
 
 /// Connects to the PD leader through any member. Falls back to that member, so that members can be listed
@@ -109,11 +109,11 @@ async fn dial_member(address: &str) -> std::result::Result<(Pd, Option<String>),
     let cluster_id = members.header.unwrap_or_default().cluster_id;
     let header = Some(RequestHeader { cluster_id, ..Default::default() });
     let leader = members.leader.and_then(|leader| leader.client_urls.into_iter().next());
-    let leader = leader.map(|url| bare(&url).to_owned());
+    let leader = leader.map(|url| strip_scheme(&url).to_owned());
     Ok((Pd { stub, header, address: address.into() }, leader))
 }
 
-fn failed(status: tonic::Status) -> Error {
+fn status_error(status: tonic::Status) -> Error {
     Error::Ctl(format!("the placement driver returned an error: {}", status.message()))
 }
 
@@ -126,7 +126,8 @@ fn check(header: Option<ResponseHeader>) -> Result<()> {
 
 impl Pd {
     async fn members(&mut self) -> Result<()> {
-        let members = self.stub.get_members(GetMembersRequest::default()).await.map_err(failed)?.into_inner();
+        let members =
+            self.stub.get_members(GetMembersRequest::default()).await.map_err(status_error)?.into_inner();
         let leader = members.leader.map_or(0, |leader| leader.member_id);
         say!("cluster {}", members.header.unwrap_or_default().cluster_id);
         for member in members.members {
@@ -143,14 +144,14 @@ impl Pd {
             limit,
             end_key: end.to_vec().into(),
         };
-        let response = self.stub.scan_regions(request).await.map_err(failed)?.into_inner();
+        let response = self.stub.scan_regions(request).await.map_err(status_error)?.into_inner();
         check(response.header)?;
-        let wanted: BTreeSet<RegionId> =
+        let ids: BTreeSet<RegionId> =
             response.regions.iter().filter_map(|region| Some(region.region.as_ref()?.id())).collect();
         let all = self.http("GET", "/regions", None).await?;
         say!("{}", show::REGION_HEADING);
         for region in all["regions"].as_array().into_iter().flatten() {
-            if region["id"].as_u64().is_some_and(|id| wanted.contains(&RegionId(id))) {
+            if region["id"].as_u64().is_some_and(|id| ids.contains(&RegionId(id))) {
                 say!("{}", show::region(region));
             }
         }
@@ -172,9 +173,10 @@ impl Pd {
 
     async fn timestamp(&mut self) -> Result<Timestamp> {
         let request = TsoRequest { header: self.header.clone(), count: 1, ..Default::default() };
-        let mut answers = self.stub.tso(tokio_stream::once(request)).await.map_err(failed)?.into_inner();
-        let answer = answers.message().await.map_err(failed)?;
-        let ts = answer.and_then(|answer| answer.timestamp);
+        let mut responses =
+            self.stub.tso(tokio_stream::once(request)).await.map_err(status_error)?.into_inner();
+        let response = responses.message().await.map_err(status_error)?;
+        let ts = response.and_then(|answer| answer.timestamp);
         ts.map(|ts| Timestamp::from(&ts))
             .ok_or_else(|| Error::Ctl("the placement driver returned no timestamp".into()))
     }
@@ -191,14 +193,14 @@ impl Pd {
     async fn leader_of(&mut self, key: &[u8]) -> Result<(Region, Peer, TikvClient<Channel>)> {
         let region_key = codec::encoded_bytes(key).into();
         let request = GetRegionRequest { header: self.header.clone(), region_key, need_buckets: false };
-        let response = self.stub.get_region(request).await.map_err(failed)?.into_inner();
+        let response = self.stub.get_region(request).await.map_err(status_error)?.into_inner();
         check(response.header)?;
         let region =
             response.region.ok_or_else(|| Error::Ctl("no region holds this key at the moment".into()))?;
         let leader = response.leader.filter(|leader| leader.id != 0);
         let leader = leader.ok_or_else(|| Error::Ctl(format!("region {} has no leader now", region.id)))?;
         let request = GetStoreRequest { header: self.header.clone(), store_id: leader.store_id };
-        let response = self.stub.get_store(request).await.map_err(failed)?.into_inner();
+        let response = self.stub.get_store(request).await.map_err(status_error)?.into_inner();
         check(response.header)?;
         let address = response.store.unwrap_or_default().address;
         let unreachable =
@@ -218,13 +220,15 @@ impl Pd {
             ..Default::default()
         };
         let request = MvccGetByKeyRequest { context: Some(context), key: key.to_vec().into() };
-        let refused = |text: &str| Error::Ctl(format!("store {} returned an error: {text}", leader.store_id));
-        let response = store.mvcc_get_by_key(request).await.map_err(|s| refused(s.message()))?.into_inner();
+        let store_error =
+            |text: &str| Error::Ctl(format!("store {} returned an error: {text}", leader.store_id));
+        let response =
+            store.mvcc_get_by_key(request).await.map_err(|s| store_error(s.message()))?.into_inner();
         if let Some(error) = response.region_error {
-            return Err(refused(&error.message));
+            return Err(store_error(&error.message));
         }
         if !response.error.is_empty() {
-            return Err(refused(&response.error));
+            return Err(store_error(&response.error));
         }
         say!("region {} on store {}", region.id, leader.store_id);
         show::versions(&response.info.unwrap_or_default());

@@ -93,7 +93,7 @@ pub fn versions(info: &MvccInfo) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_region_may_have_no_leader() {
+    fn formats_region_without_leader() {
         for leader in [serde_json::json!({ "role_name": "Voter" }), serde_json::Value::Null] {
             assert!(super::region(&serde_json::json!({ "id": 2, "leader": leader })).contains("\tnone\t"));
         }

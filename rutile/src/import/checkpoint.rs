@@ -81,9 +81,9 @@ fn failed(path: &Path, error: &std::io::Error) -> Error {
 fn title(sources: &[PathBuf]) -> Result<String> {
     let mut title = "import".to_owned();
     for source in sources {
-        let whole = source.canonicalize().map_err(|error| failed(source, &error))?;
-        let size = whole.metadata().map_or(0, |found| found.len());
-        title.push_str(&format!(" {}:{size}", whole.display()));
+        let absolute = source.canonicalize().map_err(|error| failed(source, &error))?;
+        let size = absolute.metadata().map_or(0, |found| found.len());
+        title.push_str(&format!(" {}:{size}", absolute.display()));
     }
     Ok(title)
 }

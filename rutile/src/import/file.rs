@@ -6,16 +6,16 @@ use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
 
-use super::progress::Progress;
+use super::progress::ImportProgress;
 use crate::error::Error;
 
 /// A file reader that reports the bytes read to the progress tracker.
-struct Counted {
+struct CountingReader {
     file: File,
-    progress: Progress,
+    progress: ImportProgress,
 }
 
-impl Read for Counted {
+impl Read for CountingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read(buffer)?;
         self.progress.add_bytes(read as u64);
@@ -24,9 +24,9 @@ impl Read for Counted {
 }
 
 /// Returns the file name without its compression suffix.
-pub fn unpacked_name(name: &str) -> &str {
-    let endings = [".gz", ".zst", ".zstd"];
-    endings.iter().find_map(|ending| name.strip_suffix(ending)).unwrap_or(name)
+pub fn strip_compression_suffix(name: &str) -> &str {
+    let suffixes = [".gz", ".zst", ".zstd"];
+    suffixes.iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name)
 }
 
 /// Returns the error for a file that cannot be read.
@@ -39,10 +39,10 @@ pub fn unreadable(path: &Path, error: &dyn std::fmt::Display) -> Error {
 /// # Errors
 ///
 /// Fails if the file cannot be opened or the decoder cannot be created.
-pub fn open(path: &Path, progress: &Progress) -> io::Result<Box<dyn Read + Send>> {
-    let file = Counted { file: File::open(path)?, progress: progress.clone() };
-    let ending = path.extension().unwrap_or_default();
-    Ok(match ending.to_str() {
+pub fn open(path: &Path, progress: &ImportProgress) -> io::Result<Box<dyn Read + Send>> {
+    let file = CountingReader { file: File::open(path)?, progress: progress.clone() };
+    let extension = path.extension().unwrap_or_default();
+    Ok(match extension.to_str() {
         Some("gz") => Box::new(MultiGzDecoder::new(file)),
         Some("zst" | "zstd") => Box::new(zstd::Decoder::new(file)?),
         _ => Box::new(file),

@@ -10,15 +10,15 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::text::Place;
-use super::values::Form;
+use super::sql_reader::SourceLocation;
+use super::values::ColumnEncoding;
 use crate::error::{Error, Result};
-use crate::remote::{Server, quoted, refused};
+use crate::remote::{RemoteServer, client_error, quoted};
 
 /// Size of the chunks that are sent to the server.
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// Maximum number of chunks queued for the server.
-const CHUNKS_AHEAD: usize = 4;
+const QUEUED_CHUNKS_MAX: usize = 4;
 /// Maximum number of warnings shown per table.
 const WARNINGS_SHOWN: usize = 5;
 
@@ -51,12 +51,17 @@ const SETTINGS: [&str; 4] = ["sql_mode", "time_zone", "foreign_key_checks", "uni
 /// # Errors
 ///
 /// Fails if the settings cannot be read or applied, or the connection fails.
-pub async fn beside(control: &mut Conn, server: &Server, database: &str) -> Result<(Conn, String)> {
-    let asked = SETTINGS.iter().map(|name| format!("CAST(@@{name} AS CHAR)")).collect::<Vec<_>>().join(", ");
+pub async fn connect_like(
+    control: &mut Conn,
+    server: &RemoteServer,
+    database: &str,
+) -> Result<(Conn, String)> {
+    let select_list =
+        SETTINGS.iter().map(|name| format!("CAST(@@{name} AS CHAR)")).collect::<Vec<_>>().join(", ");
     let row: Option<Row> = control
-        .query_first(format!("SELECT {asked}, @@character_set_client"))
+        .query_first(format!("SELECT {select_list}, @@character_set_client"))
         .await
-        .map_err(|error| refused(&error))?;
+        .map_err(|error| client_error(&error))?;
     let texts: Vec<String> = row.map_or_else(Vec::new, |row| {
         (0..row.len())
             .map(|place| row.get::<Option<String>, _>(place).flatten().unwrap_or_default())
@@ -68,7 +73,7 @@ pub async fn beside(control: &mut Conn, server: &Server, database: &str) -> Resu
             Ok(number) => number.to_string(),
             Err(_) => format!("'{value}'"),
         };
-        conn.query_drop(format!("SET {name} = {value}")).await.map_err(|error| refused(&error))?;
+        conn.query_drop(format!("SET {name} = {value}")).await.map_err(|error| client_error(&error))?;
     }
     let charset = texts.last().filter(|name| !name.is_empty()).cloned();
     Ok((conn, charset.unwrap_or_else(|| "utf8mb4".to_owned())))
@@ -79,11 +84,15 @@ pub async fn beside(control: &mut Conn, server: &Server, database: &str) -> Resu
 /// # Errors
 ///
 /// Fails if the table or a column does not exist.
-pub async fn forms_of(conn: &mut Conn, name: &TableName, columns: &mut Vec<String>) -> Result<Vec<Form>> {
+pub async fn column_encodings(
+    conn: &mut Conn,
+    name: &TableName,
+    columns: &mut Vec<String>,
+) -> Result<Vec<ColumnEncoding>> {
     let query = "SELECT column_name, data_type FROM information_schema.columns WHERE table_schema = ? AND \
                  table_name = ? ORDER BY ordinal_position";
     let found: Vec<(String, String)> =
-        conn.exec(query, (&name.database, &name.table)).await.map_err(|error| refused(&error))?;
+        conn.exec(query, (&name.database, &name.table)).await.map_err(|error| client_error(&error))?;
     if found.is_empty() {
         return Err(Error::Import(format!("there is no table {name}")));
     }
@@ -96,10 +105,10 @@ pub async fn forms_of(conn: &mut Conn, name: &TableName, columns: &mut Vec<Strin
             return Err(Error::Import(format!("table {name} has no column {column}")));
         };
         Ok(match ty.to_ascii_lowercase().as_str() {
-            "bit" => Form::Bits,
-            "json" => Form::Document,
-            ty if ty.ends_with("blob") || ty.ends_with("binary") || ty == "vector" => Form::Bytes,
-            _ => Form::Text,
+            "bit" => ColumnEncoding::Bits,
+            "json" => ColumnEncoding::Json,
+            ty if ty.ends_with("blob") || ty.ends_with("binary") || ty == "vector" => ColumnEncoding::Bytes,
+            _ => ColumnEncoding::Text,
         })
     };
     columns.iter().map(form).collect()
@@ -109,7 +118,7 @@ pub async fn forms_of(conn: &mut Conn, name: &TableName, columns: &mut Vec<Strin
 pub fn statement(
     name: &TableName,
     columns: &[String],
-    forms: &[Form],
+    forms: &[ColumnEncoding],
     charset: &str,
     replaces: bool,
 ) -> String {
@@ -117,12 +126,12 @@ pub fn statement(
     for (place, (column, form)) in columns.iter().zip(forms).enumerate() {
         match form {
             // JSON must be loaded as text, even if the other fields are binary.
-            Form::Document if charset == "binary" => {
+            ColumnEncoding::Json if charset == "binary" => {
                 fields.push(format!("@v{place}"));
                 set.push(format!("{} = CONVERT(@v{place} USING utf8mb4)", quoted(column)));
             }
-            Form::Text | Form::Document => fields.push(quoted(column)),
-            Form::Bytes | Form::Bits => {
+            ColumnEncoding::Text | ColumnEncoding::Json => fields.push(quoted(column)),
+            ColumnEncoding::Bytes | ColumnEncoding::Bits => {
                 fields.push(format!("@v{place}"));
                 set.push(format!("{} = UNHEX(@v{place})", quoted(column)));
             }
@@ -139,9 +148,9 @@ pub fn statement(
 
 /// Loads whose input has been read completely. They finish in the background while other tables are read.
 #[derive(Default)]
-pub struct Ending(JoinSet<Result<()>>);
+pub struct PendingLoads(JoinSet<Result<()>>);
 
-impl Ending {
+impl PendingLoads {
     /// Adds a load.
     pub fn add(&mut self, end: impl Future<Output = Result<()>> + Send + 'static) {
         self.0.spawn(end);
@@ -152,8 +161,8 @@ impl Ending {
     /// # Errors
     ///
     /// Returns the error of the first load that failed.
-    pub async fn settle(&mut self, left: usize) -> Result<()> {
-        while self.0.len() > left
+    pub async fn wait_until(&mut self, remaining: usize) -> Result<()> {
+        while self.0.len() > remaining
             && let Some(ended) = self.0.join_next().await
         {
             ended.map_err(|error| Error::Import(error.to_string()))??;
@@ -163,28 +172,28 @@ impl Ending {
 }
 
 /// The result of a finished LOAD DATA statement.
-struct Ended {
+struct LoadOutcome {
     conn: Conn,
     rows: u64,
     warnings: Vec<String>,
 }
 
 /// Maps row numbers to source locations. Each entry holds the first row that comes from its location.
-type Places = Arc<Mutex<Vec<(u64, Place)>>>;
+type RowLocations = Arc<Mutex<Vec<(u64, SourceLocation)>>>;
 
 /// A running load of one table.
 pub struct TableLoad {
     pub name: TableName,
     pub columns: Vec<String>,
-    pub forms: Vec<Form>,
+    pub encodings: Vec<ColumnEncoding>,
     /// Encoded lines that have not been sent yet.
     pub lines: Vec<u8>,
     pub rows: u64,
-    places: Places,
+    locations: RowLocations,
     sender: mpsc::Sender<Bytes>,
-    running: JoinHandle<Result<Ended>>,
+    running: JoinHandle<Result<LoadOutcome>>,
     /// Statements to run after the load.
-    pub late: Vec<Vec<u8>>,
+    pub deferred: Vec<Vec<u8>>,
 }
 
 impl TableLoad {
@@ -194,12 +203,12 @@ impl TableLoad {
         statement: String,
         name: TableName,
         columns: Vec<String>,
-        forms: Vec<Form>,
-        strictly: bool,
+        encodings: Vec<ColumnEncoding>,
+        strict: bool,
     ) -> TableLoad {
-        let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
-        let (places, known) = (Places::default(), name.clone());
-        let of = Arc::clone(&places);
+        let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
+        let (locations, table_name) = (RowLocations::default(), name.clone());
+        let task_locations = Arc::clone(&locations);
         let running = tokio::spawn(async move {
             conn.set_infile_handler(async move {
                 let chunks =
@@ -208,39 +217,41 @@ impl TableLoad {
                     });
                 Ok(chunks.boxed())
             });
-            conn.query_drop(statement).await.map_err(|error| match refused(&error) {
-                Error::Import(message) => {
-                    Error::Import(format!("{known}: {}", with_place(&message, &of.lock())))
-                }
+            conn.query_drop(statement).await.map_err(|error| match client_error(&error) {
+                Error::Import(message) => Error::Import(format!(
+                    "{table_name}: {}",
+                    with_location(&message, &task_locations.lock())
+                )),
                 other => other,
             })?;
             let rows = conn.affected_rows();
-            let warnings = judge(&mut conn, &known, &of).await?;
-            if strictly {
+            let warnings = check_warnings(&mut conn, &table_name, &task_locations).await?;
+            if strict {
                 if let Some(first) = warnings.first() {
-                    let hint = "no rows were imported into this table; use --lenient to convert invalid values";
+                    let hint =
+                        "no rows were imported into this table; use --lenient to convert invalid values";
                     return Err(Error::Import(format!("{first}; {hint}")));
                 }
-                conn.query_drop("COMMIT").await.map_err(|error| refused(&error))?;
+                conn.query_drop("COMMIT").await.map_err(|error| client_error(&error))?;
             }
-            Ok(Ended { conn, rows, warnings })
+            Ok(LoadOutcome { conn, rows, warnings })
         });
         TableLoad {
             name,
             columns,
-            forms,
+            encodings,
             lines: Vec::new(),
             rows: 0,
-            places,
+            locations,
             sender,
             running,
-            late: Vec::new(),
+            deferred: Vec::new(),
         }
     }
 
     /// Records the source location of the next row.
-    pub fn mark(&self, place: Place) {
-        self.places.lock().push((self.rows + 1, place));
+    pub fn mark(&self, location: SourceLocation) {
+        self.locations.lock().push((self.rows + 1, location));
     }
 
     /// Sends the buffered lines. Returns false if the server has stopped reading, in which case
@@ -262,9 +273,9 @@ impl TableLoad {
         self.send().await;
         drop(self.sender);
         let ended = self.running.await.map_err(|error| Error::Import(format!("{}: {error}", self.name)))?;
-        let Ended { mut conn, mut rows, warnings } = ended?;
-        for statement in self.late {
-            conn.query_drop(&statement[..]).await.map_err(|error| refused(&error))?;
+        let LoadOutcome { mut conn, mut rows, warnings } = ended?;
+        for statement in self.deferred {
+            conn.query_drop(&statement[..]).await.map_err(|error| client_error(&error))?;
             rows += conn.affected_rows();
         }
         let _ = conn.disconnect().await;
@@ -273,7 +284,7 @@ impl TableLoad {
 }
 
 /// Returns the load's warnings, or an error if the server skipped rows.
-async fn judge(conn: &mut Conn, name: &TableName, places: &Places) -> Result<Vec<String>> {
+async fn check_warnings(conn: &mut Conn, name: &TableName, locations: &RowLocations) -> Result<Vec<String>> {
     let info = conn.info().into_owned();
     let number = |what: &str| {
         let (_, rest) = info.split_once(what)?;
@@ -284,10 +295,10 @@ async fn judge(conn: &mut Conn, name: &TableName, places: &Places) -> Result<Vec
         return Ok(Vec::new());
     }
     let found: Vec<(String, u16, String)> =
-        conn.query("SHOW WARNINGS").await.map_err(|error| refused(&error))?;
-    let places = places.lock();
+        conn.query("SHOW WARNINGS").await.map_err(|error| client_error(&error))?;
+    let places = locations.lock();
     let mut texts: Vec<String> =
-        found.iter().map(|(_, _, message)| with_place(message, &places)).take(WARNINGS_SHOWN).collect();
+        found.iter().map(|(_, _, message)| with_location(message, &places)).take(WARNINGS_SHOWN).collect();
     if skipped > 0 {
         let first = texts.first().map_or("", String::as_str);
         return Err(Error::Import(format!("{name}: {skipped} rows cannot be stored: {first}")));
@@ -300,9 +311,9 @@ async fn judge(conn: &mut Conn, name: &TableName, places: &Places) -> Result<Vec
 }
 
 /// Appends the source location to a message that ends in `at row N`.
-fn with_place(message: &str, places: &[(u64, Place)]) -> String {
+fn with_location(message: &str, locations: &[(u64, SourceLocation)]) -> String {
     let row = message.rsplit_once("at row ").and_then(|(_, row)| row.trim().parse::<u64>().ok());
-    let place = row.and_then(|row| places.iter().rfind(|(first, _)| *first <= row));
+    let place = row.and_then(|row| locations.iter().rfind(|(first, _)| *first <= row));
     match place {
         Some((first, place)) if row.is_some() => {
             format!("{message} (row {} of the statement at {place})", row.unwrap_or(*first) + 1 - first)

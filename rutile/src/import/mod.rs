@@ -5,7 +5,7 @@
 //! are imported concurrently. Each is imported atomically and then recorded in the checkpoint.
 
 mod checkpoint;
-mod fields;
+mod csv;
 mod file;
 mod follow;
 mod foreign;
@@ -14,7 +14,7 @@ mod parquet;
 mod progress;
 mod script;
 mod sources;
-mod text;
+mod sql_reader;
 mod values;
 
 use std::future::Future;
@@ -26,19 +26,19 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use self::checkpoint::Checkpoint;
 use self::load::TableLoad;
-use self::progress::Progress;
-use self::script::Script;
+use self::progress::ImportProgress;
+use self::script::DumpRunner;
 use self::sources::Sources;
 use crate::cli::{Dialect, ImportArgs};
 use crate::error::Result;
-use crate::remote::Server;
+use crate::remote::RemoteServer;
 
 /// State shared by all parts of an import.
 pub struct Import {
     args: ImportArgs,
-    server: Server,
+    server: RemoteServer,
     jobs: usize,
-    progress: Progress,
+    progress: ImportProgress,
     checkpoint: Checkpoint,
 }
 
@@ -48,7 +48,7 @@ impl Import {
         let name = load.name.to_string();
         let (rows, warnings) = load.finish().await?;
         for warning in warnings {
-            self.progress.say(&format!("warning: {warning}"));
+            self.progress.print_line(&format!("warning: {warning}"));
         }
         self.progress.add_rows(rows);
         self.checkpoint.add(&name)
@@ -56,7 +56,7 @@ impl Import {
 
     async fn run(self: &Arc<Self>, sources: Sources) -> Result<()> {
         let database = self.args.database.clone().unwrap_or_default();
-        for (database, path) in &sources.first {
+        for (database, path) in &sources.schemas {
             self.run_file(database, std::slice::from_ref(path)).await?;
         }
         for path in &sources.dumps {
@@ -66,22 +66,22 @@ impl Import {
             }
             self.run_file(&database, std::slice::from_ref(path)).await?;
         }
-        let statements = sources.rows.iter().filter(|(name, _)| !self.checkpoint.has(&name.to_string()));
+        let statements = sources.inserts.iter().filter(|(name, _)| !self.checkpoint.has(&name.to_string()));
         let statements = statements.map(|(name, files)| boxed(self.run_file(&name.database, files)));
-        let fields = sources.fields.iter().filter(|(name, _)| !self.checkpoint.has(&name.to_string()));
-        let fields = fields.map(|(name, files)| boxed(fields::load(self, name.clone(), files)));
-        let columns = sources.columns.iter().filter(|(name, _)| !self.checkpoint.has(&name.to_string()));
+        let fields = sources.csv.iter().filter(|(name, _)| !self.checkpoint.has(&name.to_string()));
+        let fields = fields.map(|(name, files)| boxed(csv::load(self, name.clone(), files)));
+        let columns = sources.parquet.iter().filter(|(name, _)| !self.checkpoint.has(&name.to_string()));
         let columns = columns.map(|(name, files)| boxed(parquet::load(self, name.clone(), files)));
         let tables: Vec<_> = statements.chain(fields).chain(columns).collect();
         stream::iter(tables).buffer_unordered(self.jobs).try_collect::<()>().await?;
-        for (database, path) in &sources.last {
+        for (database, path) in &sources.post_data {
             self.run_file(database, std::slice::from_ref(path)).await?;
         }
         Ok(())
     }
 
     async fn run_file(self: &Arc<Self>, database: &str, files: &[PathBuf]) -> Result<()> {
-        let mut script = Script::new(self, database).await?;
+        let mut script = DumpRunner::new(self, database).await?;
         for path in files {
             script.run(path).await?;
         }
@@ -105,14 +105,14 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
         return Box::pin(follow::run(url, args)).await;
     }
     let sources = Sources::find(args)?;
-    let server = Server::of(&args.to)?;
-    let progress = Progress::default();
+    let server = RemoteServer::from_args(&args.to)?;
+    let progress = ImportProgress::default();
     for file in sources.files() {
         progress.expect_bytes(file.metadata().map_or(0, |found| found.len()));
     }
     let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources)?;
     if checkpoint.count() > 0 {
-        progress.say(&format!(
+        progress.print_line(&format!(
             "{} tables are already imported ({})",
             checkpoint.count(),
             args.checkpoint.display()
@@ -120,17 +120,17 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
     }
     let jobs = args.jobs.max(1);
     let import = Arc::new(Import { args: args.clone(), server, jobs, progress, checkpoint });
-    let begun = Instant::now();
+    let start = Instant::now();
     import.progress.show();
     let subject: Vec<_> = args.sources.iter().map(|path| path.display().to_string()).collect();
-    let done = import.progress.told(&import.server, &subject.join(", "), import.run(sources)).await;
+    let done = import.progress.run_reported(&import.server, &subject.join(", "), import.run(sources)).await;
     import.progress.end();
     match done {
         Ok(()) => {
             let (rows, tables) = (import.progress.rows(), import.checkpoint.count());
-            let seconds = begun.elapsed().as_secs_f64();
+            let seconds = start.elapsed().as_secs_f64();
             let tables = if tables == 1 { "1 table".to_owned() } else { format!("{tables} tables") };
-            import.progress.say(&format!("{rows} rows, {tables} in {seconds:.1} s"));
+            import.progress.print_line(&format!("{rows} rows, {tables} in {seconds:.1} s"));
             import.checkpoint.remove();
             Ok(())
         }
@@ -139,7 +139,9 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
                 0 => import.checkpoint.remove(),
                 count => {
                     let path = import.args.checkpoint.display();
-                    import.progress.say(&format!("{count} tables were imported; rerun the command to resume ({path})"));
+                    import.progress.print_line(&format!(
+                        "{count} tables were imported; rerun the command to resume ({path})"
+                    ));
                 }
             }
             Err(error)

@@ -13,11 +13,11 @@ use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchR
 
 use super::file::unreadable;
 use super::load::{CHUNK_BYTES, TableLoad, TableName, statement};
-use super::text::Place;
-use super::values::{Form, put};
-use super::{Import, fields};
+use super::sql_reader::SourceLocation;
+use super::values::{ColumnEncoding, encode_value};
+use super::{Import, csv};
 use crate::error::{Error, Result};
-use crate::remote::{quoted, refused};
+use crate::remote::{client_error, quoted};
 
 /// Number of rows per record batch.
 const BATCH_ROWS: usize = 4096;
@@ -32,32 +32,34 @@ pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result
     let columns = names(&open(&files[0])?.1);
     let mut conn = import.server.connect(&name.database).await?;
     // Timestamps are written in UTC.
-    conn.query_drop("SET time_zone = '+00:00'").await.map_err(|error| refused(&error))?;
-    let is_there: Option<u8> = conn
+    conn.query_drop("SET time_zone = '+00:00'").await.map_err(|error| client_error(&error))?;
+    let exists: Option<u8> = conn
         .exec_first(
             "SELECT 1 FROM information_schema.tables WHERE table_schema = ? AND table_name = ?",
             (&name.database, &name.table),
         )
         .await
-        .map_err(|error| refused(&error))?;
-    if is_there.is_none() {
+        .map_err(|error| client_error(&error))?;
+    if exists.is_none() {
         let definition = definition(&name, &open(&files[0])?.1);
-        return Err(Error::Import(format!("there is no table {name}; this definition matches the file:\n{definition}")));
+        return Err(Error::Import(format!(
+            "there is no table {name}; this definition matches the file:\n{definition}"
+        )));
     }
     let (mut load, forms) = begin(import, conn, name, columns.clone()).await?;
     for path in files {
         let (builder, schema) = open(path)?;
-        let places = places(&columns, &schema, path)?;
+        let indices = column_indices(&columns, &schema, path)?;
         let (size, all) =
             (path.metadata().map_or(0, |found| found.len()), builder.metadata().file_metadata());
         let all = all.num_rows().max(1) as u64;
         let failed = |error: &dyn std::fmt::Display| unreadable(path, error);
         let reader: ParquetRecordBatchReader =
             builder.with_batch_size(BATCH_ROWS).build().map_err(|error| failed(&error))?;
-        load.mark(Place { path: path.clone(), line: 1 });
+        load.mark(SourceLocation { path: path.clone(), line: 1 });
         for batch in reader {
             let batch = batch.map_err(|error| failed(&error))?;
-            let arrays = places.iter().zip(&forms).map(|(place, form)| texts(batch.column(*place), *form));
+            let arrays = indices.iter().zip(&forms).map(|(place, form)| texts(batch.column(*place), *form));
             let arrays =
                 arrays.collect::<std::result::Result<Vec<_>, _>>().map_err(|error| failed(&error))?;
             for row in 0..batch.num_rows() {
@@ -70,7 +72,7 @@ pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result
             }
         }
     }
-    fields::end(import, load).await
+    csv::end(import, load).await
 }
 
 async fn begin(
@@ -78,8 +80,8 @@ async fn begin(
     mut conn: mysql_async::Conn,
     name: TableName,
     mut columns: Vec<String>,
-) -> Result<(TableLoad, Vec<Form>)> {
-    let forms = fields::begin(import, &mut conn, &name, &mut columns).await?;
+) -> Result<(TableLoad, Vec<ColumnEncoding>)> {
+    let forms = csv::begin(import, &mut conn, &name, &mut columns).await?;
     let statement = statement(&name, &columns, &forms, "utf8mb4", false);
     let load = TableLoad::begin(conn, statement, name, columns, forms.clone(), !import.args.lenient);
     Ok((load, forms))
@@ -108,7 +110,7 @@ fn names(schema: &Schema) -> Vec<String> {
 }
 
 /// Returns the position of each column in the file's schema.
-fn places(columns: &[String], schema: &Schema, path: &Path) -> Result<Vec<usize>> {
+fn column_indices(columns: &[String], schema: &Schema, path: &Path) -> Result<Vec<usize>> {
     let place = |column: &String| {
         schema.index_of(column).map_err(|_| {
             Error::Import(format!("{} has no column {column}, which the first file has", path.display()))
@@ -120,9 +122,9 @@ fn places(columns: &[String], schema: &Schema, path: &Path) -> Result<Vec<usize>
 type Texts = std::result::Result<LargeBinaryArray, ArrowError>;
 
 /// Converts a column's values to the bytes that are written to a line.
-fn texts(array: &ArrayRef, form: Form) -> Texts {
+fn texts(array: &ArrayRef, form: ColumnEncoding) -> Texts {
     let ty = array.data_type();
-    if form == Form::Bits && (ty.is_integer() || *ty == DataType::Boolean) {
+    if form == ColumnEncoding::Bits && (ty.is_integer() || *ty == DataType::Boolean) {
         let numbers = cast(array, &DataType::UInt64)?;
         let numbers = numbers.as_primitive::<UInt64Type>().iter();
         return Ok(numbers.map(|number| number.map(u64::to_be_bytes)).collect());
@@ -147,14 +149,14 @@ fn texts(array: &ArrayRef, form: Form) -> Texts {
     Ok(LargeBinaryArray::from(texts.as_string::<i64>().clone()))
 }
 
-fn line(arrays: &[LargeBinaryArray], forms: &[Form], row: usize, line: &mut Vec<u8>) {
+fn line(arrays: &[LargeBinaryArray], forms: &[ColumnEncoding], row: usize, line: &mut Vec<u8>) {
     for (place, (array, form)) in arrays.iter().zip(forms).enumerate() {
         if place > 0 {
             line.push(b'\t');
         }
         match array.is_null(row) {
             true => line.extend_from_slice(b"\\N"),
-            false => put(array.value(row), *form, line),
+            false => encode_value(array.value(row), *form, line),
         }
     }
     line.push(b'\n');
@@ -210,7 +212,7 @@ mod tests {
 
     use super::*;
 
-    fn written(array: impl Array + 'static, form: Form) -> String {
+    fn written(array: impl Array + 'static, form: ColumnEncoding) -> String {
         let array: ArrayRef = Arc::new(array);
         let arrays = [texts(&array, form).expect("texts")];
         let mut lines = Vec::new();
@@ -219,24 +221,27 @@ mod tests {
     }
 
     #[test]
-    fn values_are_written_as_mysql_reads_them() {
+    fn values_are_encoded_for_load_data() {
         assert_eq!(
-            written(BooleanArray::from(vec![Some(true), None, Some(false)]), Form::Text),
+            written(BooleanArray::from(vec![Some(true), None, Some(false)]), ColumnEncoding::Text),
             "1\n\\N\n0\n"
         );
-        assert_eq!(written(StringArray::from(vec!["a\tb", "c\\\n", ""]), Form::Text), "a\\tb\nc\\\\\\n\n\n");
-        assert_eq!(written(BinaryArray::from(vec![&[0u8, 255][..]]), Form::Bytes), "00FF\n");
-        assert_eq!(written(Int64Array::from(vec![5]), Form::Bits), "05\n");
-        assert_eq!(written(Float64Array::from(vec![1.5, 1e300]), Form::Text), "1.5\n1e300\n");
-        assert_eq!(written(Date32Array::from(vec![-1]), Form::Text), "1969-12-31\n");
-        let moments = TimestampMicrosecondArray::from(vec![1_000_000, 1_500_000]);
+        assert_eq!(
+            written(StringArray::from(vec!["a\tb", "c\\\n", ""]), ColumnEncoding::Text),
+            "a\\tb\nc\\\\\\n\n\n"
+        );
+        assert_eq!(written(BinaryArray::from(vec![&[0u8, 255][..]]), ColumnEncoding::Bytes), "00FF\n");
+        assert_eq!(written(Int64Array::from(vec![5]), ColumnEncoding::Bits), "05\n");
+        assert_eq!(written(Float64Array::from(vec![1.5, 1e300]), ColumnEncoding::Text), "1.5\n1e300\n");
+        assert_eq!(written(Date32Array::from(vec![-1]), ColumnEncoding::Text), "1969-12-31\n");
+        let timestamps = TimestampMicrosecondArray::from(vec![1_000_000, 1_500_000]);
         let texts = "1970-01-01 00:00:01\n1970-01-01 00:00:01.500\n";
-        assert_eq!(written(moments.clone(), Form::Text), texts);
+        assert_eq!(written(timestamps.clone(), ColumnEncoding::Text), texts);
         let texts = "1970-01-01 00:00:01+00:00\n1970-01-01 00:00:01.500+00:00\n";
-        assert_eq!(written(moments.with_timezone("UTC"), Form::Text), texts);
+        assert_eq!(written(timestamps.with_timezone("UTC"), ColumnEncoding::Text), texts);
         let amounts = Decimal128Array::from(vec![-105]).with_precision_and_scale(5, 2).expect("decimals");
-        assert_eq!(written(amounts, Form::Text), "-1.05\n");
+        assert_eq!(written(amounts, ColumnEncoding::Text), "-1.05\n");
         let words: DictionaryArray<Int8Type> = vec!["x", "y", "x"].into_iter().collect();
-        assert_eq!(written(words, Form::Text), "x\ny\nx\n");
+        assert_eq!(written(words, ColumnEncoding::Text), "x\ny\nx\n");
     }
 }

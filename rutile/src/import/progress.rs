@@ -8,30 +8,30 @@ use std::time::{Duration, Instant};
 use mysql_async::prelude::Queryable;
 
 use crate::error::Result;
-use crate::remote::{Server, literal};
+use crate::remote::{RemoteServer, literal};
 
 const WIDTH: u64 = 30;
 /// Refresh interval when stderr is a terminal.
-const OFTEN: Duration = Duration::from_millis(250);
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(250);
 /// Reporting interval when stderr is redirected.
-const SELDOM: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct Counts {
     bytes: AtomicU64,
     rows: AtomicU64,
-    bytes_all: AtomicU64,
+    total_bytes: AtomicU64,
     ended: AtomicBool,
 }
 
 /// Progress counters, shared by all readers.
 #[derive(Clone, Default)]
-pub struct Progress(Arc<Counts>);
+pub struct ImportProgress(Arc<Counts>);
 
-impl Progress {
+impl ImportProgress {
     /// Adds to the total number of bytes to read.
     pub fn expect_bytes(&self, bytes: u64) {
-        self.0.bytes_all.fetch_add(bytes, Relaxed);
+        self.0.total_bytes.fetch_add(bytes, Relaxed);
     }
 
     pub fn add_bytes(&self, bytes: u64) {
@@ -56,14 +56,14 @@ impl Progress {
     pub fn show(&self) {
         let counts = Arc::clone(&self.0);
         let to_terminal = std::io::stderr().is_terminal();
-        let begun = Instant::now();
+        let start = Instant::now();
         tokio::spawn(async move {
             loop {
-                tokio::time::sleep(if to_terminal { OFTEN } else { SELDOM }).await;
+                tokio::time::sleep(if to_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL }).await;
                 if counts.ended.load(Relaxed) {
                     return;
                 }
-                let line = line(&counts, begun.elapsed());
+                let line = line(&counts, start.elapsed());
                 let _ = match to_terminal {
                     true => write!(std::io::stderr(), "\r{line}\x1b[K"),
                     false => writeln!(std::io::stderr(), "{line}"),
@@ -78,9 +78,9 @@ impl Progress {
     /// # Errors
     ///
     /// Fails if the server is unreachable or `work` fails.
-    pub async fn told<T>(
+    pub async fn run_reported<T>(
         &self,
-        server: &Server,
+        server: &RemoteServer,
         subject: &str,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
@@ -91,11 +91,11 @@ impl Progress {
             end.send_replace(literal(&done.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned())));
             done
         };
-        let telling = async {
+        let reporting = async {
             loop {
                 let (done, all, end) = (
                     self.0.bytes.load(Relaxed),
-                    self.0.bytes_all.load(Relaxed),
+                    self.0.total_bytes.load(Relaxed),
                     ended.borrow_and_update().clone(),
                 );
                 let note = format!("ADMIN NOTE IMPORT {id} {} {done} OF {all} {end}", literal(subject));
@@ -105,18 +105,18 @@ impl Progress {
                 let _ = tokio::time::timeout(Duration::from_secs(1), ended.changed()).await;
             }
         };
-        tokio::join!(working, telling).0
+        tokio::join!(working, reporting).0
     }
 
     /// Prints a message on its own line, clearing the progress bar.
-    pub fn say(&self, line: &str) {
+    pub fn print_line(&self, line: &str) {
         let clear = if std::io::stderr().is_terminal() { "\r\x1b[K" } else { "" };
         eprintln!("{clear}{line}");
     }
 }
 
 fn line(counts: &Counts, elapsed: Duration) -> String {
-    let (bytes, all) = (counts.bytes.load(Relaxed), counts.bytes_all.load(Relaxed).max(1));
+    let (bytes, all) = (counts.bytes.load(Relaxed), counts.total_bytes.load(Relaxed).max(1));
     let (done, seconds) = (bytes.min(all), elapsed.as_secs_f64().max(0.001));
     let bar: String = (0..WIDTH).map(|i| if i * all < done * WIDTH { '#' } else { '.' }).collect();
     let left = match done {

@@ -8,41 +8,43 @@ use mysql_async::prelude::Queryable;
 use rutile_parser::lexer::{Lexer, Tok};
 
 use super::Import;
-use super::load::{CHUNK_BYTES, Ending, TableLoad, TableName, beside, forms_of, statement};
-use super::text::{Next, Text};
-use super::values::{Found, row};
+use super::load::{
+    CHUNK_BYTES, PendingLoads, TableLoad, TableName, column_encodings, connect_like, statement,
+};
+use super::sql_reader::{DumpItem, SqlReader};
+use super::values::{ParsedRow, row};
 use crate::error::{Error, Result};
-use crate::remote::refused;
+use crate::remote::client_error;
 
 /// Runs a dump on one control connection.
-pub struct Script {
+pub struct DumpRunner {
     import: Arc<Import>,
     control: Conn,
     load: Option<TableLoad>,
     /// Loads whose input has been read completely.
-    ending: Ending,
+    pending: PendingLoads,
 }
 
 /// How the import treats a statement.
-enum Kind {
+enum StatementKind {
     /// Creates or drops a table.
     Table(Vec<String>),
     /// Does not depend on any table that is being loaded.
     Setting,
     /// Locks tables or toggles keys, which bulk loads do not need.
-    Needless,
+    Ignored,
     /// Not supported by every server. If it fails, it is skipped with a message.
     Optional(&'static str),
     Other,
 }
 
-impl Script {
+impl DumpRunner {
     /// # Errors
     ///
     /// Fails if the control connection cannot be opened.
-    pub async fn new(import: &Arc<Import>, database: &str) -> Result<Script> {
+    pub async fn new(import: &Arc<Import>, database: &str) -> Result<DumpRunner> {
         let control = import.server.connect(database).await?;
-        Ok(Script { import: Arc::clone(import), control, load: None, ending: Ending::default() })
+        Ok(DumpRunner { import: Arc::clone(import), control, load: None, pending: PendingLoads::default() })
     }
 
     /// Runs a file.
@@ -51,16 +53,16 @@ impl Script {
     ///
     /// Fails if the file cannot be read or parsed, or a statement fails.
     pub async fn run(&mut self, path: &Path) -> Result<()> {
-        let mut text = Text::open(path, &self.import.progress)?;
+        let mut text = SqlReader::open(path, &self.import.progress)?;
         loop {
             let done = match text.next()? {
-                Next::End => return Ok(()),
-                Next::Statement(statement) => self.execute(&statement).await,
-                Next::Rows { table, columns, replaces } => {
+                DumpItem::End => return Ok(()),
+                DumpItem::Statement(statement) => self.execute(&statement).await,
+                DumpItem::Rows { table, columns, replaces } => {
                     self.rows(&mut text, table, columns, replaces).await
                 }
             };
-            done.map_err(|error| text.placed(error))?;
+            done.map_err(|error| text.add_location(error))?;
         }
     }
 
@@ -71,36 +73,36 @@ impl Script {
     /// Returns the error of the first load that failed.
     pub async fn finish(mut self) -> Result<()> {
         self.end_load().await?;
-        self.ending.settle(0).await?;
+        self.pending.wait_until(0).await?;
         let _ = self.control.disconnect().await;
         Ok(())
     }
 
     async fn execute(&mut self, statement: &[u8]) -> Result<()> {
         match kind_of(statement) {
-            Kind::Needless => return Ok(()),
-            Kind::Optional(what) => {
+            StatementKind::Ignored => return Ok(()),
+            StatementKind::Optional(what) => {
                 self.end_load().await?;
-                self.ending.settle(0).await?;
+                self.pending.wait_until(0).await?;
                 if let Err(error) = self.control.query_drop(statement).await {
-                    self.import.progress.say(&format!("skipped {what}: {}", refused(&error)));
+                    self.import.progress.print_line(&format!("skipped {what}: {}", client_error(&error)));
                 }
                 return Ok(());
             }
-            Kind::Table(name) => {
+            StatementKind::Table(name) => {
                 let name = self.name(name).await?;
                 if self.import.checkpoint.has(&name.to_string()) {
                     return Ok(());
                 }
                 self.end_load().await?;
             }
-            Kind::Setting => {}
-            Kind::Other => {
+            StatementKind::Setting => {}
+            StatementKind::Other => {
                 self.end_load().await?;
-                self.ending.settle(0).await?;
+                self.pending.wait_until(0).await?;
             }
         }
-        self.control.query_drop(statement).await.map_err(|error| refused(&error))
+        self.control.query_drop(statement).await.map_err(|error| client_error(&error))
     }
 
     async fn name(&mut self, mut name: Vec<String>) -> Result<TableName> {
@@ -109,7 +111,7 @@ impl Script {
             Some(database) => database,
             None => {
                 let current = self.control.query_first::<Option<String>, _>("SELECT DATABASE()").await;
-                let current = current.map_err(|error| refused(&error))?.flatten();
+                let current = current.map_err(|error| client_error(&error))?.flatten();
                 current
                     .ok_or_else(|| Error::Import("no database selected; choose one with --database".into()))?
             }
@@ -120,7 +122,7 @@ impl Script {
     /// Loads the rows of an INSERT or REPLACE statement.
     async fn rows(
         &mut self,
-        text: &mut Text,
+        text: &mut SqlReader,
         table: Vec<String>,
         columns: Vec<String>,
         replaces: bool,
@@ -129,21 +131,22 @@ impl Script {
         if self.import.checkpoint.has(&name.to_string()) {
             return text.take_statement().map(drop);
         }
-        let goes_on = |load: &TableLoad| load.name == name && (columns.is_empty() || columns == load.columns);
-        if !self.load.as_ref().is_some_and(goes_on) {
+        let is_same_load =
+            |load: &TableLoad| load.name == name && (columns.is_empty() || columns == load.columns);
+        if !self.load.as_ref().is_some_and(is_same_load) {
             self.end_load().await?;
             self.begin_load(name, columns, replaces).await?;
         }
         let Some(load) = &mut self.load else { return Ok(()) };
-        load.mark(text.place());
+        load.mark(text.location());
         loop {
-            let (mut done, mut found) = (0, Found::TooShort);
+            let (mut done, mut found) = (0, ParsedRow::Incomplete);
             let mut tokens = text.tokens(0);
             while load.lines.len() < CHUNK_BYTES {
-                found = row(&mut tokens, &load.forms, &mut load.lines);
-                let (Found::Row(end) | Found::LastRow(end)) = found else { break };
+                found = row(&mut tokens, &load.encodings, &mut load.lines);
+                let (ParsedRow::Row(end) | ParsedRow::LastRow(end)) = found else { break };
                 (done, load.rows) = (end, load.rows + 1);
-                if found == Found::LastRow(end) {
+                if found == ParsedRow::LastRow(end) {
                     break;
                 }
             }
@@ -153,18 +156,20 @@ impl Script {
                 return self.end_load().await.and(Err(Error::Import("the server aborted the load".into())));
             }
             match found {
-                Found::Row(_) => {}
-                Found::LastRow(_) => return Ok(()),
-                Found::TooShort if text.is_whole() => return Err(text.error("unexpected end of file in an INSERT statement")),
-                Found::TooShort => text.fill()?,
-                Found::Other => {
+                ParsedRow::Row(_) => {}
+                ParsedRow::LastRow(_) => return Ok(()),
+                ParsedRow::Incomplete if text.is_eof() => {
+                    return Err(text.error("unexpected end of file in an INSERT statement"));
+                }
+                ParsedRow::Incomplete => text.fill()?,
+                ParsedRow::Unsupported => {
                     let columns: Vec<_> =
                         load.columns.iter().map(|name| crate::remote::quoted(name)).collect();
                     let mut rest =
                         format!("INSERT INTO {} ({}) VALUES ", load.name.quoted(), columns.join(", "))
                             .into_bytes();
                     rest.extend(text.take_statement()?);
-                    load.late.push(rest);
+                    load.deferred.push(rest);
                     return Ok(());
                 }
             }
@@ -173,9 +178,10 @@ impl Script {
 
     async fn begin_load(&mut self, name: TableName, mut columns: Vec<String>, replaces: bool) -> Result<()> {
         // Wait for a free job slot.
-        self.ending.settle(self.import.jobs.saturating_sub(1)).await?;
-        let (mut conn, charset) = beside(&mut self.control, &self.import.server, &name.database).await?;
-        let forms = forms_of(&mut conn, &name, &mut columns).await?;
+        self.pending.wait_until(self.import.jobs.saturating_sub(1)).await?;
+        let (mut conn, charset) =
+            connect_like(&mut self.control, &self.import.server, &name.database).await?;
+        let forms = column_encodings(&mut conn, &name, &mut columns).await?;
         let statement = statement(&name, &columns, &forms, &charset, replaces);
         self.load = Some(TableLoad::begin(conn, statement, name, columns, forms, false));
         Ok(())
@@ -185,12 +191,12 @@ impl Script {
     async fn end_load(&mut self) -> Result<()> {
         let Some(load) = self.load.take() else { return Ok(()) };
         let import = Arc::clone(&self.import);
-        self.ending.add(async move { import.finish(load).await });
+        self.pending.add(async move { import.finish(load).await });
         Ok(())
     }
 }
 
-fn kind_of(statement: &[u8]) -> Kind {
+fn kind_of(statement: &[u8]) -> StatementKind {
     let mut lexer = Lexer::new(statement, false, true);
     let mut words = Vec::new();
     let mut name = Vec::new();
@@ -218,14 +224,16 @@ fn kind_of(statement: &[u8]) -> Kind {
     }
     let has = |word: &str| words.iter().any(|found| found == word);
     match words.first().map(String::as_str) {
-        Some("lock" | "unlock") => Kind::Needless,
-        Some("alter") if has("keys") && (has("disable") || has("enable")) => Kind::Needless,
-        Some("set" | "use") => Kind::Setting,
-        Some("create" | "drop") if names_table && !name.is_empty() => Kind::Table(name),
-        Some("create" | "drop") if has("trigger") => Kind::Optional("a trigger"),
-        Some("create" | "drop") if has("procedure") || has("function") => Kind::Optional("a stored routine"),
-        Some("create" | "drop") if has("event") => Kind::Optional("an event"),
-        Some("create") if has("database") || has("schema") => Kind::Setting,
-        _ => Kind::Other,
+        Some("lock" | "unlock") => StatementKind::Ignored,
+        Some("alter") if has("keys") && (has("disable") || has("enable")) => StatementKind::Ignored,
+        Some("set" | "use") => StatementKind::Setting,
+        Some("create" | "drop") if names_table && !name.is_empty() => StatementKind::Table(name),
+        Some("create" | "drop") if has("trigger") => StatementKind::Optional("a trigger"),
+        Some("create" | "drop") if has("procedure") || has("function") => {
+            StatementKind::Optional("a stored routine")
+        }
+        Some("create" | "drop") if has("event") => StatementKind::Optional("an event"),
+        Some("create") if has("database") || has("schema") => StatementKind::Setting,
+        _ => StatementKind::Other,
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::file::{unpacked_name, unreadable};
+use super::file::{strip_compression_suffix, unreadable};
 use super::load::TableName;
 use crate::cli::ImportArgs;
 use crate::error::{Error, Result};
@@ -12,17 +12,17 @@ use crate::error::{Error, Result};
 #[derive(Debug, Default)]
 pub struct Sources {
     /// Database and table definitions, each with its database. They run sequentially.
-    pub first: Vec<(String, PathBuf)>,
+    pub schemas: Vec<(String, PathBuf)>,
     /// Files that each contain a whole database or server.
     pub dumps: Vec<PathBuf>,
     /// INSERT statement files by table.
-    pub rows: BTreeMap<TableName, Vec<PathBuf>>,
+    pub inserts: BTreeMap<TableName, Vec<PathBuf>>,
     /// CSV files by table.
-    pub fields: BTreeMap<TableName, Vec<PathBuf>>,
+    pub csv: BTreeMap<TableName, Vec<PathBuf>>,
     /// Parquet files by table.
-    pub columns: BTreeMap<TableName, Vec<PathBuf>>,
+    pub parquet: BTreeMap<TableName, Vec<PathBuf>>,
     /// Views, triggers and routines, which run last.
-    pub last: Vec<(String, PathBuf)>,
+    pub post_data: Vec<(String, PathBuf)>,
 }
 
 impl Sources {
@@ -34,8 +34,8 @@ impl Sources {
     pub fn find(args: &ImportArgs) -> Result<Sources> {
         let mut found = Sources::default();
         for path in &args.sources {
-            let is_folder = std::fs::metadata(path).map_err(|error| unreadable(path, &error))?.is_dir();
-            if !is_folder {
+            let is_dir = std::fs::metadata(path).map_err(|error| unreadable(path, &error))?.is_dir();
+            if !is_dir {
                 found.add(path, args, false)?;
                 continue;
             }
@@ -47,7 +47,7 @@ impl Sources {
             }
         }
         // Databases come before tables.
-        found.first.sort_by_key(|(_, path)| !path.to_string_lossy().contains("-schema-create."));
+        found.schemas.sort_by_key(|(_, path)| !path.to_string_lossy().contains("-schema-create."));
         if found.files().next().is_none() {
             return Err(Error::Import("there is nothing to import: no .sql, .csv or .parquet files".into()));
         }
@@ -56,19 +56,19 @@ impl Sources {
 
     /// All files.
     pub fn files(&self) -> impl Iterator<Item = &PathBuf> {
-        let apart = self.first.iter().chain(&self.last).map(|(_, path)| path);
-        apart
+        let definitions = self.schemas.iter().chain(&self.post_data).map(|(_, path)| path);
+        definitions
             .chain(&self.dumps)
-            .chain(self.rows.values().flatten())
-            .chain(self.fields.values().flatten())
-            .chain(self.columns.values().flatten())
+            .chain(self.inserts.values().flatten())
+            .chain(self.csv.values().flatten())
+            .chain(self.parquet.values().flatten())
     }
 
-    fn add(&mut self, path: &Path, args: &ImportArgs, in_folder: bool) -> Result<()> {
+    fn add(&mut self, path: &Path, args: &ImportArgs, in_dir: bool) -> Result<()> {
         let name = path.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
-        let name = unpacked_name(&name);
-        let (stem, ending) = name.rsplit_once('.').unwrap_or((name, ""));
-        match ending {
+        let name = strip_compression_suffix(&name);
+        let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));
+        match extension {
             "csv" | "tsv" | "txt" | "parquet" => {
                 let table = args.table.as_deref().unwrap_or(stem);
                 let (database, table) = match (table.split_once('.'), &args.database) {
@@ -81,7 +81,7 @@ impl Sources {
                         )));
                     }
                 };
-                let found = if ending == "parquet" { &mut self.columns } else { &mut self.fields };
+                let found = if extension == "parquet" { &mut self.parquet } else { &mut self.csv };
                 found.entry(TableName { database, table }).or_default().push(path.to_owned());
             }
             "lz4" | "bz2" | "xz" | "zip" => {
@@ -91,10 +91,10 @@ impl Sources {
                 );
                 return Err(Error::Import(message));
             }
-            "sql" if !in_folder => self.dumps.push(path.to_owned()),
-            "sql" => self.add_of_folder(stem, path),
+            "sql" if !in_dir => self.dumps.push(path.to_owned()),
+            "sql" => self.add_mydumper_file(stem, path),
             // Ignore mydumper's metadata files.
-            _ if in_folder => {}
+            _ if in_dir => {}
             _ => {
                 let message =
                     format!("{}: neither a dump (.sql) nor a table (.csv, .parquet)", path.display());
@@ -106,20 +106,20 @@ impl Sources {
 
     /// Classifies a mydumper file such as `db.table.00000.sql`, `db.table-schema.sql` or
     /// `db-schema-create.sql`.
-    fn add_of_folder(&mut self, stem: &str, path: &Path) {
+    fn add_mydumper_file(&mut self, stem: &str, path: &Path) {
         let path = path.to_owned();
         let (what, kind) = stem.split_once("-schema").unwrap_or((stem, "rows"));
         let mut parts = what.split('.').map(str::to_owned);
         let (database, table) = (parts.next().unwrap_or_default(), parts.next());
         match (kind, table) {
             ("rows", Some(table)) => {
-                self.rows.entry(TableName { database, table }).or_default().push(path);
+                self.inserts.entry(TableName { database, table }).or_default().push(path);
             }
             ("rows", None) => self.dumps.push(path),
             // The database does not exist yet.
-            ("-create", _) => self.first.push((String::new(), path)),
-            ("", _) => self.first.push((database, path)),
-            _ => self.last.push((database, path)),
+            ("-create", _) => self.schemas.push((String::new(), path)),
+            ("", _) => self.schemas.push((database, path)),
+            _ => self.post_data.push((database, path)),
         }
     }
 }

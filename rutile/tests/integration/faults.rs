@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Direction {
     Requests,
-    Answers,
+    Responses,
 }
 
 /// A pending, one-time connection cut.
@@ -27,7 +27,7 @@ struct Cut {
 }
 
 #[derive(Default)]
-struct State {
+struct ProxyState {
     cut: Option<Cut>,
     cuts: usize,
 }
@@ -41,10 +41,10 @@ struct Proxy {
 
 /// State shared by the proxy's tasks and the test.
 #[derive(Clone, Default)]
-struct Shared(Arc<Mutex<State>>);
+struct Shared(Arc<Mutex<ProxyState>>);
 
 impl Shared {
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, ProxyState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -56,7 +56,7 @@ impl Proxy {
         let state = proxy.state.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(pass(client, store, state.clone()));
+                tokio::spawn(forward(client, store, state.clone()));
             }
         });
         proxy
@@ -76,9 +76,9 @@ impl Proxy {
     }
 }
 
-impl State {
+impl ProxyState {
     /// Returns whether to cut the connection instead of forwarding a chunk.
-    fn strikes(&mut self, direction: Direction) -> bool {
+    fn should_cut(&mut self, direction: Direction) -> bool {
         let Some(cut) = self.cut.as_mut().filter(|cut| cut.direction == direction) else { return false };
         if cut.chunks_left > 0 {
             cut.chunks_left -= 1;
@@ -90,21 +90,21 @@ impl State {
     }
 }
 
-async fn pass(mut client: TcpStream, store: SocketAddr, state: Shared) -> std::io::Result<()> {
+async fn forward(mut client: TcpStream, store: SocketAddr, state: Shared) -> std::io::Result<()> {
     let mut store = TcpStream::connect(store).await?;
     client.set_nodelay(true)?;
     store.set_nodelay(true)?;
-    let (mut requests, mut answers) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+    let (mut requests, mut responses) = (vec![0; 1 << 16], vec![0; 1 << 16]);
     loop {
         tokio::select! {
             read = client.read(&mut requests) => match read? {
                 0 => return Ok(()),
-                n if !state.lock().strikes(Direction::Requests) => store.write_all(&requests[..n]).await?,
+                n if !state.lock().should_cut(Direction::Requests) => store.write_all(&requests[..n]).await?,
                 _ => return Ok(()),
             },
-            read = store.read(&mut answers) => match read? {
+            read = store.read(&mut responses) => match read? {
                 0 => return Ok(()),
-                n if !state.lock().strikes(Direction::Answers) => client.write_all(&answers[..n]).await?,
+                n if !state.lock().should_cut(Direction::Responses) => client.write_all(&responses[..n]).await?,
                 _ => return Ok(()),
             },
         }
@@ -122,9 +122,9 @@ async fn behind_proxy(playground: &rutile::playground::Playground) -> Proxy {
     });
     let mut store = playground.client().pd().all_stores().await.unwrap().remove(0);
     store.address = proxy.addr.to_string();
-    let answer =
+    let response =
         pd.put_store(pdpb::PutStoreRequest { header, store: Some(store) }).await.unwrap().into_inner();
-    assert!(answer.header.is_none_or(|h| h.error.is_none()));
+    assert!(response.header.is_none_or(|h| h.error.is_none()));
     proxy
 }
 
@@ -181,14 +181,14 @@ async fn number(client: &Client, keys: &[Bytes], case: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commits_whose_answer_is_lost_tell_the_truth() {
+async fn commit_with_lost_response_reports_true_or_undetermined_result() {
     let playground = playground(|_| ()).await;
     let direct = playground.client();
     let proxy = behind_proxy(&playground).await;
     let client = grpc_client(&playground).await;
     let mut unknown = 0;
     for Scenario { name, options, keys } in scenarios(&direct).await {
-        for direction in [Direction::Requests, Direction::Answers] {
+        for direction in [Direction::Requests, Direction::Responses] {
             let before = proxy.cuts();
             for chunks in 0..10 {
                 let case = format!("{name}, {direction:?} cut after {chunks} chunks");
@@ -214,7 +214,7 @@ async fn commits_whose_answer_is_lost_tell_the_truth() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_are_repeated() {
+async fn reads_are_retried() {
     let playground = playground(|_| ()).await;
     let direct = playground.client();
     let keys: Vec<Bytes> = (0..3000).map(|i| key("read", i)).collect();
@@ -222,7 +222,7 @@ async fn reads_are_repeated() {
     direct.split_region(&keys[1500]).await.unwrap();
     let proxy = behind_proxy(&playground).await;
     let client = grpc_client(&playground).await;
-    for direction in [Direction::Requests, Direction::Answers] {
+    for direction in [Direction::Requests, Direction::Responses] {
         for chunks in 0..6 {
             proxy.arm(direction, chunks);
             let view = client.snapshot(client.timestamp().await.unwrap());
@@ -239,13 +239,13 @@ async fn reads_are_repeated() {
 
 /// Many requests share the stream that breaks. Each one completes with a correct result.
 #[tokio::test(flavor = "multi_thread")]
-async fn everybody_on_a_broken_stream_goes_on() {
+async fn all_requests_on_a_broken_stream_complete() {
     let playground = playground(|_| ()).await;
     let proxy = behind_proxy(&playground).await;
     let client = grpc_client(&playground).await;
     for chunks in 0..2 {
         let name = format!("many{chunks}");
-        proxy.arm(Direction::Answers, chunks);
+        proxy.arm(Direction::Responses, chunks);
         let writers = (0..200).map(|i| {
             let (client, k) = (client.clone(), key(&name, i));
             async move {

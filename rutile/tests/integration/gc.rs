@@ -11,7 +11,7 @@ use rutile_proto::kvrpcpb::{CommandPri, Mutation, MvccGetByKeyRequest, MvccInfo,
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 
 /// Starts a playground with a GC life time of one second.
-async fn forgetful() -> Playground {
+async fn short_gc_playground() -> Playground {
     playground(|config| {
         config.sql.gc_life_time_seconds = 1;
         config.kv.gc.poll_interval = "50ms".parse().unwrap();
@@ -24,9 +24,9 @@ async fn versions(playground: &Playground, key: &Bytes) -> MvccInfo {
     let (region, _) = playground.client().regions(&KeyRange::point(key)).await.unwrap().swap_remove(0);
     let mut store = TikvClient::connect(format!("http://{}", playground.addresses().kv[0])).await.unwrap();
     let request = MvccGetByKeyRequest { context: Some(region.context()), key: key.clone() };
-    let answer = store.mvcc_get_by_key(request).await.unwrap().into_inner();
-    assert!(answer.error.is_empty() && answer.region_error.is_none(), "{answer:?}");
-    answer.info.unwrap_or_default()
+    let response = store.mvcc_get_by_key(request).await.unwrap().into_inner();
+    assert!(response.error.is_empty() && response.region_error.is_none(), "{response:?}");
+    response.info.unwrap_or_default()
 }
 
 async fn safe_point(client: &Client) -> Timestamp {
@@ -34,8 +34,8 @@ async fn safe_point(client: &Client) -> Timestamp {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_versions_go_away_and_reads_of_them_are_refused() {
-    let playground = forgetful().await;
+async fn old_versions_are_removed_and_reads_below_safe_point_fail() {
+    let playground = short_gc_playground().await;
     let client = playground.client();
     let (kept, removed) = (key("kept", 0), key("removed", 0));
     let old = grpc_client(&playground).await;
@@ -62,12 +62,12 @@ async fn old_versions_go_away_and_reads_of_them_are_refused() {
     assert_eq!(read(&client, &removed).await, None);
     // Ingesting an SST file below the safe point would resurrect deleted data.
     let late = vec![KvPair { key: removed.clone(), value: "first".into() }];
-    let refused = old.ingest(early, late, CommandPri::Normal).await.unwrap_err();
+    let error = old.ingest(early, late, CommandPri::Normal).await.unwrap_err();
     assert!(refused.to_string().contains("safe point"), "{refused}");
 
     // A client in another process, whose snapshot does not hold back the safe point.
     let view = old.snapshot(early);
-    let refused = view.get(&kept).await;
+    let result = view.get(&kept).await;
     assert!(
         matches!(&refused, Err(Error::Aborted { message, .. }) if message.contains("safe point")),
         "{refused:?}"
@@ -79,7 +79,7 @@ async fn old_versions_go_away_and_reads_of_them_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn open_transactions_and_snapshots_hold_the_safe_point_back() {
-    let playground = forgetful().await;
+    let playground = short_gc_playground().await;
     let client = playground.client();
     let k = key("held", 0);
     write(&client, optimistic(), std::slice::from_ref(&k), "old").await.unwrap();
@@ -108,14 +108,14 @@ async fn open_transactions_and_snapshots_hold_the_safe_point_back() {
 /// GC knows another process's transaction only by its locks, and leaves it alone as long as it keeps them
 /// alive.
 #[tokio::test(flavor = "multi_thread")]
-async fn living_locks_hold_the_safe_point_back_and_dead_ones_are_finished() {
-    let playground = forgetful().await;
+async fn live_locks_hold_back_safe_point_and_expired_ones_are_resolved() {
+    let playground = short_gc_playground().await;
     let (client, other) = (playground.client(), grpc_client(&playground).await);
     let (alive, dead) = (key("alive", 0), key("dead", 0));
     let txn = other.begin(pessimistic()).await.unwrap();
     txn.lock_keys(vec![alive.clone()], LockOptions::default()).await.unwrap();
     let start_ts = txn.start_ts().await.unwrap();
-    prewrite_and_vanish(&playground, &other, &dead).await;
+    prewrite_and_abandon(&playground, &other, &dead).await;
     assert!(versions(&playground, &dead).await.lock.is_some());
     until("GC resolves the lock of a dead transaction", || async {
         versions(&playground, &dead).await.lock.is_none()
@@ -135,7 +135,7 @@ async fn living_locks_hold_the_safe_point_back_and_dead_ones_are_finished() {
     playground.shutdown().await;
 }
 
-async fn prewrite_and_vanish(playground: &Playground, client: &Client, key: &Bytes) {
+async fn prewrite_and_abandon(playground: &Playground, client: &Client, key: &Bytes) {
     let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
     let (region, _) = client.regions(&KeyRange::point(key)).await.unwrap().swap_remove(0);
     let request = PrewriteRequest {
@@ -151,19 +151,19 @@ async fn prewrite_and_vanish(playground: &Playground, client: &Client, key: &Byt
         lock_ttl: 10,
         ..Default::default()
     };
-    let answer =
+    let response =
         transport.store(region.leader_store().unwrap(), StoreRequest::Prewrite(request)).await.unwrap();
-    assert!(matches!(answer, StoreResponse::Prewrite(answer) if answer.errors.is_empty()));
+    assert!(matches!(response, StoreResponse::Prewrite(answer) if answer.errors.is_empty()));
 }
 
 /// Runs writers, snapshot readers and splits while GC continuously removes versions.
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_never_miss_a_version() {
-    let playground = forgetful().await;
+    let playground = short_gc_playground().await;
     let client = playground.client();
     let keys: Vec<Bytes> = (0..50).map(|i| key("busy", i)).collect();
     write(&client, optimistic(), &keys, "0").await.unwrap();
-    let begun = client.timestamp().await.unwrap().physical_ms();
+    let start = client.timestamp().await.unwrap().physical_ms();
     let mut round = 0;
     while client.timestamp().await.unwrap().physical_ms() < begun + 6000 {
         round += 1;

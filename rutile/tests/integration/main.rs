@@ -2,8 +2,8 @@
 
 mod faults;
 mod gc;
+mod orphan_locks;
 mod reads;
 mod support;
 mod timestamps;
 mod transactions;
-mod vanished;

@@ -6,16 +6,16 @@ use crate::support::*;
 use bytes::Bytes;
 use rutile::playground::Playground;
 use rutile_client::{Client, Error, KeyRange, LockOptions, ReadFrom, ScanOptions, Timestamp, TxnOptions};
-use rutile_kv::config::Span;
+use rutile_kv::config::ReadableDuration;
 use rutile_proto::metapb::PeerRole;
 
 /// Starts a playground with three stores and waits until every region has three replicas.
 async fn three_stores() -> Playground {
     let playground = playground(|config| {
         config.stores = 3;
-        config.kv.resolved_ts.advance_interval = Span::ms(50);
-        config.kv.raft.region_heartbeat_interval = Span::ms(500);
-        config.kv.raft.store_heartbeat_interval = Span::ms(500);
+        config.kv.resolved_ts.advance_interval = ReadableDuration::ms(50);
+        config.kv.raft.region_heartbeat_interval = ReadableDuration::ms(500);
+        config.kv.raft.store_heartbeat_interval = ReadableDuration::ms(500);
     })
     .await;
     until("all regions have three replicas", || async {
@@ -31,9 +31,9 @@ async fn three_stores() -> Playground {
 }
 
 /// Makes sure that a key's region is led by a store other than `not`, and returns that store.
-async fn led_elsewhere(playground: &Playground, key: &Bytes, not: Option<u64>) -> u64 {
+async fn move_leader_off(playground: &Playground, key: &Bytes, not: Option<u64>) -> u64 {
     let operators = format!("http://{}/pd/api/v1/operators", playground.addresses().pd);
-    let begun = std::time::Instant::now();
+    let start = std::time::Instant::now();
     loop {
         let client = grpc_client(playground).await;
         let (region, _) = client.regions(&KeyRange::point(key)).await.unwrap().swap_remove(0);
@@ -41,7 +41,7 @@ async fn led_elsewhere(playground: &Playground, key: &Bytes, not: Option<u64>) -
         if Some(leader) != not {
             return leader;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "the region of {key:?} did not change its leader");
+        assert!(start.elapsed() < Duration::from_secs(60), "the region of {key:?} did not change its leader");
         let to = region.peers().iter().find(|peer| peer.store_id != leader).unwrap().store_id;
         let body =
             format!(r#"{{"name": "transfer-leader", "region_id": {}, "to_store_id": {to}}}"#, region.id());
@@ -57,7 +57,7 @@ async fn leader_of(playground: &Playground, key: &Bytes) -> u64 {
 }
 
 /// Runs two transactions that each lock one key and then the other's. Returns both results.
-async fn cross(
+async fn lock_crosswise(
     client: &Client,
     a: &Bytes,
     b: &Bytes,
@@ -67,13 +67,13 @@ async fn cross(
     let lock = LockOptions::default();
     first.lock_keys(vec![a.clone()], lock).await.unwrap();
     second.lock_keys(vec![b.clone()], lock).await.unwrap();
-    let wants = |txn: rutile_client::Transaction, key: Bytes| async move {
+    let lock_and_roll_back = |txn: rutile_client::Transaction, key: Bytes| async move {
         let result = txn.lock_keys(vec![key], lock).await.map(drop);
         // Roll back, so that the other transaction can proceed.
         txn.rollback().await.unwrap();
         result
     };
-    tokio::join!(wants(first, b.clone()), wants(second, a.clone()))
+    tokio::join!(lock_and_roll_back(first, b.clone()), lock_and_roll_back(second, a.clone()))
 }
 
 async fn post(url: &str, body: &str) {
@@ -137,7 +137,7 @@ async fn expect(client: &Client, ts: Timestamp, from: ReadFrom, keys: &[Bytes], 
 
 /// Uses values so large that only a few fit into one response.
 #[tokio::test(flavor = "multi_thread")]
-async fn large_values_come_in_several_answers() {
+async fn large_values_span_several_responses() {
     let playground = three_stores().await;
     for (transport, client) in clients(&playground).await {
         let keys: Vec<Bytes> = (0..30).map(|i| key(transport, i)).collect();
@@ -160,7 +160,7 @@ async fn large_values_come_in_several_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deadlock_over_two_stores_is_told_to_one() {
+async fn cross_store_deadlock_aborts_one_transaction() {
     let playground = three_stores().await;
     for (transport, client) in clients(&playground).await {
         let (a, b) = (key(transport, 1), key(transport, 2));
@@ -169,12 +169,12 @@ async fn a_deadlock_over_two_stores_is_told_to_one() {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let first_store = led_elsewhere(&playground, &a, None).await;
-            let second_store = led_elsewhere(&playground, &b, Some(first_store)).await;
-            let begun = std::time::Instant::now();
-            let results = cross(&client, &a, &b).await;
-            let told = [&results.0, &results.1].into_iter();
-            let told = told.filter(|r| matches!(r, Err(Error::Deadlock { .. }))).count();
+            let first_store = move_leader_off(&playground, &a, None).await;
+            let second_store = move_leader_off(&playground, &b, Some(first_store)).await;
+            let start = std::time::Instant::now();
+            let results = lock_crosswise(&client, &a, &b).await;
+            let victims = [&results.0, &results.1].into_iter();
+            let victims = told.filter(|r| matches!(r, Err(Error::Deadlock { .. }))).count();
             assert!(results.0.is_ok() || results.1.is_ok(), "{transport}: {results:?}");
             if told == 1 {
                 println!("{transport}: detected after {:?}", begun.elapsed());

@@ -8,7 +8,7 @@ use rutile::playground::Playground;
 use rutile_client::{Client, KeyRange, Transaction, TxnMode, TxnOptions};
 
 /// Time allowed for a condition to become true.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Starts a playground on free ports with a temporary data directory.
 pub async fn playground(adjust: impl FnOnce(&mut PlaygroundConfig)) -> Playground {
@@ -64,9 +64,9 @@ pub async fn read(client: &Client, key: &Bytes) -> Option<String> {
 
 /// Waits until a condition is true.
 pub async fn until<F: Future<Output = bool>>(what: &str, mut condition: impl FnMut() -> F) {
-    let begun = Instant::now();
+    let start = Instant::now();
     while !condition().await {
-        assert!(begun.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{what}: not within {WAIT_TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -8,7 +8,7 @@ use rutile_proto::pdpb::pd_client::PdClient;
 use rutile_proto::pdpb::{RequestHeader, TsoRequest};
 use tokio_stream::wrappers::ReceiverStream;
 
-const SPAN: Duration = Duration::from_secs(3);
+const DURATION: Duration = Duration::from_secs(3);
 const CALLERS: [usize; 3] = [1, 16, 256];
 
 /// Runs `callers` tasks in a closed loop and prints their combined rate.
@@ -17,13 +17,13 @@ async fn measure<F: Future<Output = u64> + Send + 'static>(
     callers: usize,
     caller: impl Fn(Instant) -> F,
 ) {
-    let begun = Instant::now();
-    let tasks: Vec<_> = (0..callers).map(|_| tokio::spawn(caller(begun + SPAN))).collect();
+    let start = Instant::now();
+    let tasks: Vec<_> = (0..callers).map(|_| tokio::spawn(caller(start + DURATION))).collect();
     let mut count = 0;
     for task in tasks {
         count += task.await.unwrap();
     }
-    println!("{what}, {callers} callers: {:.0}/s", count as f64 / begun.elapsed().as_secs_f64());
+    println!("{what}, {callers} callers: {:.0}/s", count as f64 / start.elapsed().as_secs_f64());
 }
 
 #[ignore = "benchmark that takes several seconds"]
@@ -56,12 +56,12 @@ async fn timestamps_per_second() {
                 async move {
                     let mut pd = PdClient::connect(address).await.unwrap();
                     let (tx, rx) = tokio::sync::mpsc::channel(1);
-                    let mut answers = pd.tso(ReceiverStream::new(rx)).await.unwrap().into_inner();
+                    let mut responses = pd.tso(ReceiverStream::new(rx)).await.unwrap().into_inner();
                     let (mut count, mut last) = (0, Timestamp::ZERO);
                     while Instant::now() < until {
                         let header = Some(RequestHeader { cluster_id, ..Default::default() });
                         tx.send(TsoRequest { header, count: size, ..Default::default() }).await.unwrap();
-                        let answer = answers.message().await.unwrap().unwrap();
+                        let response = answers.message().await.unwrap().unwrap();
                         let next = Timestamp::from(&answer.timestamp.unwrap());
                         assert!(next.0 >= last.0 + u64::from(size) && answer.count == size);
                         (count, last) = (count + 1, next);

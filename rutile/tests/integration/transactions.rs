@@ -8,20 +8,20 @@ use crate::support::*;
 use bytes::Bytes;
 use rutile_client::{Client, Error, KeyRange, LockOptions, LockWait, ScanOptions, TxnOptions};
 
-fn kinds() -> [(&'static str, TxnOptions); 3] {
+fn txn_modes() -> [(&'static str, TxnOptions); 3] {
     let autocommit = TxnOptions { autocommit: true, ..optimistic() };
     [("optimistic", optimistic()), ("pessimistic", pessimistic()), ("autocommit", autocommit)]
 }
 
 /// Covers 1PC (one key, one region), async commit (several regions) and 2PC (too many keys for async commit).
 #[tokio::test(flavor = "multi_thread")]
-async fn commits_of_every_size_are_read_by_everybody() {
+async fn commits_of_every_size_are_visible_to_all_clients() {
     let playground = playground(|_| ()).await;
     let clients = clients(&playground).await;
     for (n, (transport, client)) in clients.iter().enumerate() {
-        for (kind, options) in kinds() {
+        for (kind, options) in txn_modes() {
             let name = format!("{kind}{n}");
-            for cut in [10, 20, 250] {
+            for split_at in [10, 20, 250] {
                 client.split_region(&key(&name, cut)).await.unwrap();
             }
             for (step, count) in [1, 30, 300].into_iter().enumerate() {
@@ -43,11 +43,11 @@ async fn commits_of_every_size_are_read_by_everybody() {
 
 /// Each commit may prewrite some of the keys first; none may block until its lock wait times out.
 #[tokio::test(flavor = "multi_thread")]
-async fn commits_over_several_regions_do_not_wait_for_each_other() {
+async fn multi_region_commits_do_not_deadlock() {
     let playground = playground(|_| ()).await;
     let [(_, one), (_, other)] = clients(&playground).await;
     let keys: Vec<Bytes> = (0..8).map(|i| key("both", i)).collect();
-    for cut in &keys {
+    for split_key in &keys {
         one.split_region(cut).await.unwrap();
     }
     let writers = [&one, &other, &one, &other].map(|client| {
@@ -64,7 +64,7 @@ async fn commits_over_several_regions_do_not_wait_for_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn conflicts_are_found() {
+async fn conflicts_are_detected() {
     let playground = playground(|_| ()).await;
     for (transport, client) in clients(&playground).await {
         let k = key(transport, 0);
@@ -90,7 +90,7 @@ async fn conflicts_are_found() {
         let txn = client.begin(pessimistic()).await.unwrap();
         write(&client, optimistic(), std::slice::from_ref(&k), "fourth").await.unwrap();
         let strict = LockOptions { refresh_on_conflict: false, ..LockOptions::default() };
-        let refused = txn.lock_keys(vec![k.clone()], strict).await;
+        let result = txn.lock_keys(vec![k.clone()], strict).await;
         assert!(matches!(refused, Err(Error::WriteConflict { .. })), "{transport}: {refused:?}");
         let current = LockOptions { return_values: true, ..LockOptions::default() };
         let locked = txn.lock_keys(vec![k.clone()], current).await.unwrap();
@@ -115,7 +115,7 @@ async fn conflicts_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_for_locks_ends() {
+async fn lock_wait_ends_on_timeout_or_release() {
     let playground = playground(|_| ()).await;
     for (transport, client) in clients(&playground).await {
         let k = key(transport, 0);
@@ -123,11 +123,11 @@ async fn waiting_for_locks_ends() {
         holder.lock_keys(vec![k.clone()], LockOptions::default()).await.unwrap();
         let other = client.begin(pessimistic()).await.unwrap();
         let wait = |wait| LockOptions { wait, ..LockOptions::default() };
-        let refused = other.lock_keys(vec![k.clone()], wait(LockWait::NoWait)).await;
+        let result = other.lock_keys(vec![k.clone()], wait(LockWait::NoWait)).await;
         assert!(matches!(refused, Err(Error::LockNoWait { .. })), "{transport}: {refused:?}");
         // The timeout is longer than a single wait in the store.
-        let begun = std::time::Instant::now();
-        let refused = other.lock_keys(vec![k.clone()], wait(LockWait::TimeoutMs(1300))).await;
+        let start = std::time::Instant::now();
+        let result = other.lock_keys(vec![k.clone()], wait(LockWait::TimeoutMs(1300))).await;
         assert!(matches!(refused, Err(Error::LockWaitTimeout { .. })), "{transport}: {refused:?}");
         assert!((1300..5000).contains(&begun.elapsed().as_millis()), "{transport}: {:?}", begun.elapsed());
         // The waiter wakes when the holder finishes. Readers never wait for a pessimistic lock.
@@ -147,7 +147,7 @@ async fn waiting_for_locks_ends() {
 /// Child rows of one parent can be inserted concurrently; a transaction that updates the parent waits for all
 /// of them.
 #[tokio::test(flavor = "multi_thread")]
-async fn shared_locks_keep_a_key_as_it_is() {
+async fn shared_locks_block_writers() {
     let playground = playground(|_| ()).await;
     let shared = LockOptions { shared: true, return_values: true, ..LockOptions::default() };
     for (transport, client) in clients(&playground).await {
@@ -164,7 +164,7 @@ async fn shared_locks_keep_a_key_as_it_is() {
         }
         let no_wait = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
         let change = client.begin(pessimistic()).await.unwrap();
-        let refused = change.lock_keys(vec![parent.clone()], no_wait).await;
+        let result = change.lock_keys(vec![parent.clone()], no_wait).await;
         assert!(matches!(refused, Err(Error::LockNoWait { .. })), "{transport}: {refused:?}");
         let waiting = tokio::spawn({
             let (change, parent) = (change.clone(), parent.clone());
@@ -186,7 +186,7 @@ async fn shared_locks_keep_a_key_as_it_is() {
         let holder = client.begin(pessimistic()).await.unwrap();
         holder.lock_keys(vec![parent.clone()], shared).await.unwrap();
         holder.lock_keys(vec![parent.clone()], LockOptions::default()).await.unwrap();
-        let refused =
+        let result =
             client.begin(pessimistic()).await.unwrap().lock_keys(vec![parent.clone()], no_wait).await;
         assert!(matches!(refused, Err(Error::LockNoWait { .. })), "{transport}: {refused:?}");
         holder.put(parent.clone(), "again").unwrap();
@@ -207,7 +207,7 @@ async fn locked_keys_are_skipped() {
         client.split_region(&keys[2]).await.unwrap();
         let first = client.begin(pessimistic()).await.unwrap();
         first.lock_keys(vec![keys[0].clone(), keys[1].clone(), keys[3].clone()], skip).await.unwrap();
-        let begun = std::time::Instant::now();
+        let start = std::time::Instant::now();
         let second = client.begin(pessimistic()).await.unwrap();
         let found = second.lock_keys(keys.clone(), skip).await.unwrap();
         let skipped: Vec<bool> = found.iter().map(|value| value.skipped).collect();
@@ -241,7 +241,7 @@ async fn a_long_commit_is_not_rolled_back() {
         async move { write(&client, optimistic(), &keys, "late").await }
     });
     // These transactions hit the prewritten lock and would roll it back if it expired.
-    let impatient = tokio::spawn({
+    let contender = tokio::spawn({
         let (client, a) = (client.clone(), a.clone());
         async move {
             for _ in 0..50 {
@@ -261,7 +261,7 @@ async fn a_long_commit_is_not_rolled_back() {
 
 /// Runs with both keys in one region, then in two regions.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_a_deadlock_gives_way() {
+async fn deadlock_aborts_exactly_one_transaction() {
     let playground = playground(|_| ()).await;
     for (transport, client) in clients(&playground).await {
         for split in [false, true] {
@@ -274,7 +274,7 @@ async fn one_of_a_deadlock_gives_way() {
                 (client.begin(pessimistic()).await.unwrap(), client.begin(pessimistic()).await.unwrap());
             first.lock_keys(vec![a.clone()], LockOptions::default()).await.unwrap();
             second.lock_keys(vec![b.clone()], LockOptions::default()).await.unwrap();
-            let cross = |txn: rutile_client::Transaction, wanted: Bytes| async move {
+            let cross = |txn: rutile_client::Transaction, target: Bytes| async move {
                 match txn.lock_keys(vec![wanted.clone()], LockOptions::default()).await {
                     Ok(_) => {
                         txn.put(wanted, "mine").unwrap();
@@ -298,9 +298,9 @@ async fn one_of_a_deadlock_gives_way() {
 /// Splits at the keys of `name`, in random order, until `stop` is set or no keys remain.
 async fn split_all(client: Client, name: String, count: usize, stop: Arc<AtomicBool>) {
     let mut random = Random(7);
-    let mut cuts: Vec<usize> = (1..count).collect();
-    while !cuts.is_empty() && !stop.load(Ordering::Relaxed) {
-        let at = cuts.swap_remove(random.below(cuts.len()));
+    let mut split_points: Vec<usize> = (1..count).collect();
+    while !split_points.is_empty() && !stop.load(Ordering::Relaxed) {
+        let at = split_points.swap_remove(random.below(split_points.len()));
         client.split_region(&key(&name, at)).await.unwrap();
         tokio::task::yield_now().await;
     }
@@ -308,7 +308,7 @@ async fn split_all(client: Client, name: String, count: usize, stop: Arc<AtomicB
 
 /// A scan during splits returns every key exactly once, merged with the transaction's own writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn scans_go_on_while_regions_split() {
+async fn scans_are_complete_during_splits() {
     let playground = playground(|_| ()).await;
     for (transport, client) in clients(&playground).await {
         let keys: Vec<Bytes> = (0..600).map(|i| key(transport, i)).collect();
@@ -329,7 +329,7 @@ async fn scans_go_on_while_regions_split() {
                 if reverse {
                     found.reverse();
                 }
-                let wanted: Vec<Bytes> =
+                let expected: Vec<Bytes> =
                     (0..600).filter(|i| *i != 17).chain([700]).map(|i| key(transport, i)).collect();
                 assert!(found == wanted, "{transport}, reverse {reverse}: {} pairs", found.len());
             }
@@ -346,7 +346,7 @@ async fn scans_go_on_while_regions_split() {
 async fn transactions_survive_splits() {
     let playground = playground(|_| ()).await;
     for (transport, client) in clients(&playground).await {
-        for (kind, options) in kinds() {
+        for (kind, options) in txn_modes() {
             let name = format!("{transport} {kind}");
             let keys: Vec<Bytes> = (0..60).map(|i| key(&name, i)).collect();
             let txn = client.begin(options.clone()).await.unwrap();
@@ -388,7 +388,7 @@ async fn transactions_survive_splits() {
 /// Each transaction holds a key that the other needs, but the deadlock detector sees only one of the two
 /// waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_commit_gives_way_to_an_older_transaction_that_waits_for_it() {
+async fn commit_yields_to_older_waiting_transaction() {
     let playground = playground(|_| ()).await;
     let client = clients(&playground).await[0].1.clone();
     let keys = vec![key("circle", 1), key("circle", 2)];
@@ -401,7 +401,7 @@ async fn a_commit_gives_way_to_an_older_transaction_that_waits_for_it() {
     });
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     older.lock_keys(vec![keys[0].clone()], LockOptions::default()).await.unwrap();
-    let refused = younger.await.unwrap();
+    let result = younger.await.unwrap();
     assert!(matches!(refused, Err(Error::WriteConflict { .. })), "{refused:?}");
     older.commit().await.unwrap();
     playground.shutdown().await;
@@ -447,7 +447,7 @@ async fn transfer(
 
 /// The total balance is constant in every snapshot, and each successful transfer is applied exactly once.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bank_keeps_its_money() {
+async fn bank_transfers_preserve_total_balance() {
     let playground = playground(|_| ()).await;
     let both = clients(&playground).await;
     let accounts: Arc<Vec<Bytes>> = Arc::new((0..ACCOUNTS).map(|i| key("account", i)).collect());

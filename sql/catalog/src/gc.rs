@@ -4,7 +4,7 @@
 use rutile_client::{KeyRange, Timestamp, TxnOptions};
 
 use super::meta::{self, DroppedTable, Meta};
-use super::model::Change;
+use super::model::CatalogChange;
 use crate::service::Catalog;
 use rutile_error::{Error, Result};
 
@@ -22,7 +22,7 @@ const ATTEMPTS_MAX: usize = 10;
 /// schema change.
 pub async fn change<T>(
     catalog: &Catalog,
-    decide: impl Fn(Vec<DroppedTable>) -> Result<(T, Vec<Change>)>,
+    decide: impl Fn(Vec<DroppedTable>) -> Result<(T, Vec<CatalogChange>)>,
 ) -> Result<T> {
     for _ in 0..ATTEMPTS_MAX {
         let client = catalog.client();
@@ -58,16 +58,16 @@ pub async fn remove(catalog: &Catalog, safe_point: Timestamp) -> Result<()> {
     if meta::dropped_tables(&client.snapshot(client.timestamp().await?)).await?.is_empty() {
         return Ok(());
     }
-    let then = meta::dropped_tables(&client.snapshot(safe_point)).await?;
+    let at_safe_point = meta::dropped_tables(&client.snapshot(safe_point)).await?;
     let dropped = change(catalog, |mut dropped| {
-        dropped.retain(|dropped| then.contains(dropped));
+        dropped.retain(|dropped| at_safe_point.contains(dropped));
         // Remove the definitions first, so that these tables can no longer be recovered.
-        let last = dropped.iter().filter(|dropped| dropped.definition.is_some());
-        let last = last.map(|dropped| Change::DropData(dropped.table)).collect();
-        Ok((dropped, last))
+        let recoverable = dropped.iter().filter(|dropped| dropped.definition.is_some());
+        let changes = recoverable.map(|dropped| CatalogChange::DropData(dropped.table)).collect();
+        Ok((dropped, changes))
     })
     .await?;
-    for ranges in neighbours(dropped).chunks(RANGES_MAX) {
+    for ranges in coalesce_ranges(dropped).chunks(RANGES_MAX) {
         let removed = ranges.iter().map(|(range, _)| client.unsafe_destroy_range(range));
         futures::future::try_join_all(removed).await?;
         let txn = client.begin(TxnOptions::default()).await?;
@@ -82,15 +82,15 @@ pub async fn remove(catalog: &Catalog, safe_point: Timestamp) -> Result<()> {
 }
 
 /// Merges the key ranges of adjacent dropped objects. Returns each range with the objects that it covers.
-fn neighbours(mut dropped: Vec<DroppedTable>) -> Vec<(KeyRange, Vec<DroppedTable>)> {
+fn coalesce_ranges(mut dropped: Vec<DroppedTable>) -> Vec<(KeyRange, Vec<DroppedTable>)> {
     dropped.sort_by_cached_key(DroppedTable::key_prefix);
     let mut ranges: Vec<(KeyRange, Vec<DroppedTable>)> = Vec::new();
     for dropped in dropped {
         let keys = KeyRange::prefix(&dropped.key_prefix());
         match ranges.last_mut() {
-            Some((range, together)) if keys.start <= range.end => {
+            Some((range, members)) if keys.start <= range.end => {
                 range.end = keys.end.max(range.end.clone());
-                together.push(dropped);
+                members.push(dropped);
             }
             _ => ranges.push((keys, vec![dropped])),
         }
@@ -104,11 +104,11 @@ mod tests {
     use crate::model::TableId;
 
     #[test]
-    fn neighbours_go_together() {
+    fn adjacent_ranges_are_coalesced() {
         let table = |id| DroppedTable::garbage(TableId(id), None);
         let index = |id, index| DroppedTable::garbage(TableId(id), Some(index));
         let dropped = vec![table(9), index(12, 2), table(4), index(3, 1), table(3), index(12, 1), table(5)];
-        let ranges = neighbours(dropped);
+        let ranges = coalesce_ranges(dropped);
         let together: Vec<_> = ranges.iter().map(|(_, dropped)| dropped.clone()).collect();
         assert_eq!(
             together,

@@ -15,4 +15,4 @@ pub mod temporary;
 pub mod types;
 
 pub use self::service::Catalog;
-pub use self::service::job_counters::Ended;
+pub use self::service::job_counters::JobTotals;

@@ -13,7 +13,9 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::model::{Change, IndexId, IndexInfo, InfoSchema, SchemaState, TableId, TableInfo, TableKind};
+use super::model::{
+    CatalogChange, IndexId, IndexInfo, InfoSchema, SchemaState, TableId, TableInfo, TableKind,
+};
 
 /// Version counter for private snapshots. Versions are negative, so plans built on them are never reused
 /// elsewhere.
@@ -28,92 +30,93 @@ pub fn private_version() -> i64 {
 #[derive(Clone)]
 pub struct SchemaPin {
     pub schema: Arc<InfoSchema>,
-    held: Arc<()>,
+    token: Arc<()>,
 }
 
 impl SchemaPin {
     /// Creates the first pin of a snapshot.
     pub fn new(schema: Arc<InfoSchema>) -> SchemaPin {
-        SchemaPin { schema, held: Arc::new(()) }
+        SchemaPin { schema, token: Arc::new(()) }
     }
 }
 
 /// The oldest definitions in use on a server, as published to the other servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct InUse {
+pub struct VersionsInUse {
     /// No statement uses a schema from before this version.
     pub schema: i64,
     /// Tables that have changed since a transaction accessed them, without duplicates.
-    pub outdated: Vec<Outdated>,
+    pub outdated: Vec<OutdatedTable>,
 }
 
 /// The oldest definition of a table that is held by a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outdated {
+pub struct OutdatedTable {
     pub table: TableId,
     pub version: i64,
     /// The connection of one such transaction, for diagnostics.
     pub connection: u64,
 }
 
-impl InUse {
+impl VersionsInUse {
     /// Returns the oldest schema or table version in use.
     pub fn oldest(&self) -> i64 {
         self.outdated.iter().map(|outdated| outdated.version).fold(self.schema, i64::min)
     }
 
     /// Returns whether both block the same schema changes.
-    pub fn is_as_old_as(&self, other: &InUse) -> bool {
-        let definition = |outdated: &Outdated| (outdated.table, outdated.version);
+    pub fn has_same_versions(&self, other: &VersionsInUse) -> bool {
+        let definition = |outdated: &OutdatedTable| (outdated.table, outdated.version);
         self.schema == other.schema
             && self.outdated.iter().map(definition).eq(other.outdated.iter().map(definition))
     }
 
     /// Returns a connection whose transaction uses a definition of `tables` older than `version`.
     pub fn user_of_older(&self, tables: &[TableId], version: i64) -> Option<u64> {
-        let is_older = |outdated: &&Outdated| outdated.version < version && tables.contains(&outdated.table);
+        let is_older =
+            |outdated: &&OutdatedTable| outdated.version < version && tables.contains(&outdated.table);
         self.outdated.iter().find(is_older).map(|outdated| outdated.connection)
     }
 }
 
 /// The metadata locks of all statements and transactions on one server.
 #[derive(Default)]
-pub struct Usage {
+pub struct MetadataLocks {
     /// Superseded schema versions, each with a weak reference to its pins.
     old: Mutex<Vec<(i64, Weak<()>)>>,
-    transactions: DashMap<u64, Arc<Touched>>,
+    transactions: DashMap<u64, Arc<HeldTables>>,
     next_id: AtomicU64,
 }
 
 /// The tables that a transaction has accessed, with their definitions at first access.
 #[derive(Default)]
-struct Touched {
+struct HeldTables {
     connection: u64,
     tables: Mutex<Vec<Arc<TableInfo>>>,
 }
 
-impl Touched {
+impl HeldTables {
     fn uses_older(&self, tables: &[TableId], version: i64) -> bool {
         self.tables.lock().iter().any(|used| used.version < version && tables.contains(&used.id))
     }
 }
 
-impl Usage {
+impl MetadataLocks {
     /// Records that a snapshot has been superseded.
     pub fn retire(&self, pin: &SchemaPin) {
         let mut old = self.old.lock();
-        old.retain(|(_, held)| held.strong_count() > 0);
-        old.push((pin.schema.version(), Arc::downgrade(&pin.held)));
+        old.retain(|(_, token)| token.strong_count() > 0);
+        old.push((pin.schema.version(), Arc::downgrade(&pin.token)));
     }
 
     /// Returns the oldest superseded version that is still pinned.
     fn oldest_pinned(&self) -> Option<i64> {
         let old = self.old.lock();
-        old.iter().filter(|(_, held)| held.strong_count() > 0).map(|(version, _)| *version).min()
+        old.iter().filter(|(_, token)| token.strong_count() > 0).map(|(version, _)| *version).min()
     }
 
     /// Returns the versions in use, given the latest schema `current`.
-    pub fn in_use(&self, current: &InfoSchema) -> InUse {
+    pub fn in_use(&self, current: &InfoSchema) -> VersionsInUse {
         // Check pins first, because a statement locks its tables before it unpins the schema.
         let schema = self.oldest_pinned().unwrap_or(i64::MAX).min(current.version());
         let mut outdated = BTreeMap::new();
@@ -121,7 +124,7 @@ impl Usage {
             for table in transaction.tables.lock().iter() {
                 if current.table_by_id(table.id).is_some_and(|(_, now)| now.version > table.version) {
                     // Report the oldest version, because a schema change may be waiting on any version since.
-                    let used = Outdated {
+                    let used = OutdatedTable {
                         table: table.id,
                         version: table.version,
                         connection: transaction.connection,
@@ -133,7 +136,7 @@ impl Usage {
                 }
             }
         }
-        InUse { schema, outdated: outdated.into_values().collect() }
+        VersionsInUse { schema, outdated: outdated.into_values().collect() }
     }
 
     /// Returns whether a snapshot older than `version` is pinned, or an older definition of `tables` is in
@@ -153,17 +156,17 @@ impl Usage {
     }
 
     /// Starts tracking a transaction or autocommit statement.
-    pub fn begin(self: &Arc<Self>, began: Arc<InfoSchema>, connection: u64) -> TransactionSchema {
+    pub fn begin(self: &Arc<Self>, start_schema: Arc<InfoSchema>, connection: u64) -> TransactionSchema {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let touched = Arc::new(Touched { connection, ..Touched::default() });
+        let touched = Arc::new(HeldTables { connection, ..HeldTables::default() });
         self.transactions.insert(id, Arc::clone(&touched));
-        TransactionSchema { usage: Arc::clone(self), id, touched, began, view: Mutex::new(None) }
+        TransactionSchema { usage: Arc::clone(self), id, touched, start_schema, view: Mutex::new(None) }
     }
 }
 
 /// A shared handle to the tables that a transaction has accessed.
 #[derive(Clone)]
-pub struct TouchedTables(Arc<Touched>);
+pub struct TouchedTables(Arc<HeldTables>);
 
 impl TouchedTables {
     /// Returns whether all of the tables are unchanged in `schema`.
@@ -178,11 +181,11 @@ impl TouchedTables {
 /// The schema view and metadata locks of a transaction or autocommit statement. Dropping it releases the
 /// locks.
 pub struct TransactionSchema {
-    usage: Arc<Usage>,
+    usage: Arc<MetadataLocks>,
     id: u64,
-    touched: Arc<Touched>,
+    touched: Arc<HeldTables>,
     /// The schema at the start of the transaction, whose reads may be that old.
-    began: Arc<InfoSchema>,
+    start_schema: Arc<InfoSchema>,
     /// The cached view and the schema version that it was built from.
     view: Mutex<Option<(i64, Arc<InfoSchema>)>>,
 }
@@ -196,7 +199,7 @@ impl TransactionSchema {
             if is_shared && !touched.iter().any(|other| other.id == table.id) {
                 touched.push(Arc::clone(table));
                 // The cached view follows the latest definition of this table, so invalidate it.
-                if touched.len() > 1 || table.version > self.began.version() {
+                if touched.len() > 1 || table.version > self.start_schema.version() {
                     *self.view.lock() = None;
                 }
             }
@@ -204,13 +207,13 @@ impl TransactionSchema {
     }
 
     /// Releases the metadata lock on a table.
-    pub fn leave(&self, table: TableId) {
+    pub fn release(&self, table: TableId) {
         self.touched.tables.lock().retain(|used| used.id != table);
     }
 
     /// Returns the schema at the start of the transaction.
-    pub fn began(&self) -> &Arc<InfoSchema> {
-        &self.began
+    pub fn start_schema(&self) -> &Arc<InfoSchema> {
+        &self.start_schema
     }
 
     /// Returns whether the transaction has accessed any table.
@@ -219,7 +222,7 @@ impl TransactionSchema {
     }
 
     /// Returns whether a schema change is waiting for this transaction to end.
-    pub fn is_waited_for(&self, current: &InfoSchema) -> bool {
+    pub fn blocks_ddl(&self, current: &InfoSchema) -> bool {
         self.touched.tables.lock().iter().any(|used| match current.table_by_id(used.id) {
             Some((_, now)) => now.version != used.version && now.change.is_some(),
             // The table was rebuilt under a new ID.
@@ -236,7 +239,7 @@ impl TransactionSchema {
     /// definitions. For other tables, only indexes that were public at the start of the transaction are
     /// readable, because entries backfilled since then are newer than its snapshot.
     pub fn view(&self, current: &Arc<InfoSchema>) -> Arc<InfoSchema> {
-        if current.version() == self.began.version() {
+        if current.version() == self.start_schema.version() {
             return Arc::clone(current);
         }
         let mut view = self.view.lock();
@@ -256,11 +259,11 @@ impl TransactionSchema {
         for (database, table) in current.all_tables() {
             if let Some(used) = touched.iter().find(|used| used.id == table.id) {
                 if used.version != table.version {
-                    changes.push(Change::PutTable(database.id, Arc::clone(used)));
+                    changes.push(CatalogChange::PutTable(database.id, Arc::clone(used)));
                 }
-            } else if table.version > self.began.version() {
-                let before = self.began.table_by_id(table.id).map(|(_, before)| &**before);
-                changes.push(Change::PutTable(database.id, Arc::new(without_new_reads(table, before))));
+            } else if table.version > self.start_schema.version() {
+                let before = self.start_schema.table_by_id(table.id).map(|(_, before)| &**before);
+                changes.push(CatalogChange::PutTable(database.id, Arc::new(hide_new_indexes(table, before))));
             }
         }
         // Even an unchanged view gets a private version, so that this transaction's plans are not reused by
@@ -277,15 +280,15 @@ impl Drop for TransactionSchema {
 }
 
 /// Returns the table with every secondary index that was not public in `before` made write-only.
-fn without_new_reads(table: &TableInfo, before: Option<&TableInfo>) -> TableInfo {
-    let was_read = |id: IndexId| {
+fn hide_new_indexes(table: &TableInfo, before: Option<&TableInfo>) -> TableInfo {
+    let was_public = |id: IndexId| {
         let before = before.and_then(|before| before.indexes.iter().find(|index| index.id == id));
         before.is_some_and(|index| index.state.is_public())
     };
     let mut table = table.clone();
     for position in 0..table.indexes.len() {
         let index = &table.indexes[position];
-        if index.state.is_public() && !table.is_clustered(index) && !was_read(index.id) {
+        if index.state.is_public() && !table.is_clustered(index) && !was_public(index.id) {
             let state = SchemaState::WriteReorganization;
             table.indexes[position] = Arc::new(IndexInfo { state, ..IndexInfo::clone(index) });
         }

@@ -95,7 +95,7 @@ fn view(query: &str) -> ViewInfo {
     ViewInfo {
         query: query.to_owned(),
         tables: Vec::new(),
-        names_columns: false,
+        has_column_list: false,
         algorithm: ViewAlgorithm::Undefined,
         definer: ("mysql.sys".to_owned(), "localhost".to_owned()),
         by_invoker: true,

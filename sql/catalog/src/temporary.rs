@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_client::{Client, KeyRange, PrivateKeys};
-use rutile_expr::{Budget, Memory, Reservation};
+use rutile_expr::{MemoryBudget, MemoryTracker, Reservation};
 use rutile_proto::ids::ClusterId;
 
 use super::meta::DroppedTable;
@@ -33,28 +33,28 @@ fn key_prefix(table: TableId) -> Bytes {
 }
 
 /// A temporary table and its database, which may have been dropped since.
-pub type Owned = (Arc<DatabaseInfo>, Arc<TableInfo>);
+pub type TemporaryTable = (Arc<DatabaseInfo>, Arc<TableInfo>);
 
 /// The temporary tables of one session.
 pub struct TemporaryTables {
     cluster: ClusterId,
     keys: Arc<PrivateKeys>,
-    state: Mutex<State>,
-    budget: Arc<Budget>,
+    state: Mutex<TemporaryState>,
+    budget: Arc<MemoryBudget>,
 }
 
 #[derive(Default)]
-struct State {
-    tables: Arc<Vec<Owned>>,
+struct TemporaryState {
+    tables: Arc<Vec<TemporaryTable>>,
     /// The last base snapshot and its cached overlay.
     view: Option<(Arc<InfoSchema>, Arc<InfoSchema>)>,
     /// Memory reserved for the tables' rows.
-    held: Option<Reservation>,
+    reservation: Option<Reservation>,
 }
 
 impl TemporaryTables {
     /// Creates an empty set of temporary tables, and the client that the session must use from now on.
-    pub fn new(client: &Client, budget: Arc<Budget>) -> (Client, Arc<TemporaryTables>) {
+    pub fn new(client: &Client, budget: Arc<MemoryBudget>) -> (Client, Arc<TemporaryTables>) {
         let (client, keys) = client.with_private_range(KEYS.clone());
         let cluster = client.cluster_id();
         (client, Arc::new(TemporaryTables { cluster, keys, state: Mutex::default(), budget }))
@@ -66,13 +66,13 @@ impl TemporaryTables {
     }
 
     /// Returns `schema` overlaid with the session's temporary tables.
-    pub fn over(&self, schema: Arc<InfoSchema>) -> Arc<InfoSchema> {
+    pub fn overlay(&self, schema: Arc<InfoSchema>) -> Arc<InfoSchema> {
         let mut state = self.state.lock();
         if state.tables.is_empty() {
             return schema;
         }
-        if let Some((below, view)) = &state.view
-            && Arc::ptr_eq(below, &schema)
+        if let Some((base, view)) = &state.view
+            && Arc::ptr_eq(base, &schema)
         {
             return Arc::clone(view);
         }
@@ -97,7 +97,7 @@ impl TemporaryTables {
             tables.push((database, table));
         });
         if let Some(old) = old.filter(|old| *old != id) {
-            self.forget_rows(old);
+            self.delete_rows(old);
         }
     }
 
@@ -114,17 +114,17 @@ impl TemporaryTables {
     /// Removes a table with its rows.
     pub fn remove(&self, table: TableId) {
         self.hide(table);
-        self.forget_rows(table);
+        self.delete_rows(table);
     }
 
     /// Deletes a table's rows and its auto ID state.
-    pub fn forget_rows(&self, table: TableId) {
+    pub fn delete_rows(&self, table: TableId) {
         self.keys.close(&key_prefix(table));
-        auto_id::forget(self.cluster, table);
+        auto_id::remove_table(self.cluster, table);
         let mut state = self.state.lock();
-        if let Some(held) = &mut state.held {
+        if let Some(reservation) = &mut state.reservation {
             // Shrinking a reservation cannot fail.
-            let _ = held.resize(self.keys.memory_bytes());
+            let _ = reservation.resize(self.keys.memory_bytes());
         }
     }
 
@@ -144,11 +144,11 @@ impl TemporaryTables {
         if state.tables.is_empty() {
             return Ok(());
         }
-        let all = || Arc::new(Memory::within(&self.budget, usize::MAX)).reserve();
-        state.held.get_or_insert_with(all).resize(self.keys.memory_bytes() + more_bytes)
+        let all = || Arc::new(MemoryTracker::with_budget(&self.budget, usize::MAX)).reserve();
+        state.reservation.get_or_insert_with(all).resize(self.keys.memory_bytes() + more_bytes)
     }
 
-    fn change(&self, change: impl FnOnce(&mut Vec<Owned>)) {
+    fn change(&self, change: impl FnOnce(&mut Vec<TemporaryTable>)) {
         let mut state = self.state.lock();
         change(Arc::make_mut(&mut state.tables));
         state.view = None;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use rutile_expr::types::field_type::{
-    DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, LENGTH_UNSPECIFIED, VECTOR_NUMBERS_DEFAULT, VECTOR_NUMBERS_MAX,
+    DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, LENGTH_UNSPECIFIED, VECTOR_DIMENSIONS_DEFAULT,
+    VECTOR_DIMENSIONS_MAX,
 };
 use rutile_expr::types::{Charset, Collation, FieldType, MysqlType};
 
@@ -101,16 +102,16 @@ pub fn field_type(column: &str, ty: &DataType, collate: Option<&str>, table: Col
 }
 
 fn vector(column: &str, numbers: Option<u64>) -> Result<FieldType> {
-    let numbers = numbers.unwrap_or(VECTOR_NUMBERS_DEFAULT.into());
+    let numbers = numbers.unwrap_or(VECTOR_DIMENSIONS_DEFAULT.into());
     match u32::try_from(numbers) {
-        Ok(numbers) if numbers <= VECTOR_NUMBERS_MAX => {
+        Ok(numbers) if numbers <= VECTOR_DIMENSIONS_MAX => {
             Ok(FieldType::new(MysqlType::Vector).with_flen(numbers * 4))
         }
         _ => Err(Error::ExceedsVectorMaxDimensions {
             bytes: numbers.saturating_mul(4),
             dimensions: numbers,
-            max_bytes: VECTOR_NUMBERS_MAX * 4,
-            max_dimensions: VECTOR_NUMBERS_MAX,
+            max_bytes: VECTOR_DIMENSIONS_MAX * 4,
+            max_dimensions: VECTOR_DIMENSIONS_MAX,
             column: column.to_owned(),
         }),
     }
@@ -243,7 +244,7 @@ fn string(column: &str, ty: &DataType, collate: Option<&str>, table: Collation) 
 }
 
 /// Changes the collation of a type. A TEXT type is widened if the same number of characters needs more bytes.
-pub fn with_room_for(ty: &FieldType, collation: Collation) -> FieldType {
+pub fn widen_for_collation(ty: &FieldType, collation: Collation) -> FieldType {
     let chars_bytes = |collation: Collation| u64::from(collation.charset().char_bytes_max());
     let (from, to) = (chars_bytes(ty.collation), chars_bytes(collation));
     let grown = blob_for(u64::from(ty.flen) / from * to).filter(|_| ty.is_blob() && to > from);

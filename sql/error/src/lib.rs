@@ -122,8 +122,8 @@ errors! {
 
     // Files: LOAD DATA, SELECT INTO OUTFILE and the slow-query log.
     CantCreateWriteFile { path: String, reason: String } => 1u16, "HY000", "Can't create/write to file '{path}' ({reason})";
-    CantReopenSlowLog { reason: String } => 1004u16, "HY000", "Can't reopen the slow-query log ({reason}); statements go on without it. See SHOW VARIABLES LIKE 'slow_query_log_file'";
-    CantWriteSlowLog { path: String, reason: String } => 1004u16, "HY000", "Can't write to the slow-query log '{path}' ({reason}). Name a file that this server may write: SET GLOBAL slow_query_log_file = '...'";
+    CantReopenSlowLog { reason: String } => 1004u16, "HY000", "Can't reopen the slow-query log ({reason}); statements are not being logged. See SHOW VARIABLES LIKE 'slow_query_log_file'";
+    CantWriteSlowLog { path: String, reason: String } => 1004u16, "HY000", "Can't write to the slow-query log '{path}' ({reason}). Choose a file that this server can write: SET GLOBAL slow_query_log_file = '...'";
     WrongFieldTerminators => 1083u16, "42000", "Field separator argument is not what is expected; check the manual";
     TextfileNotReadable { path: String } => 1085u16, "HY000", "The file '{path}' must be in the database directory or be readable by all";
     FileExists { path: String } => 1086u16, "HY000", "File '{path}' already exists";
@@ -509,26 +509,26 @@ errors! {
     RestoredTableExists { db: String, table: String } => 1050u16, "42S01", "Table '{db}.{table}' already exists: drop it, or restore AS another name";
     BindingStatementsDiffer => 1105u16, "HY000", "A binding's two statements must be the same but for their hints";
     DroppedTableNotFound { table: String } => 1105u16, "HY000", "Can't find dropped/truncated table '{table}' in GC safe point";
-    InvalidBindingDigest { digest: String } => 1105u16, "HY000", "'{digest}' is no digest: see SHOW BINDINGS";
+    InvalidBindingDigest { digest: String } => 1105u16, "HY000", "'{digest}' is not a valid digest: see SHOW BINDINGS";
     BackupFailed { reason: String } => 8124u16, "HY000", "Backup: {reason}";
     CancelledDdlJob => 8214u16, "HY000", "Cancelled DDL job";
     DataInconsistent { table: String, index: String, fault: String } => 8223u16, "HY000", "data inconsistency in table: {table}, index: {index}: {fault}";
     DdlJobNotFound { id: i64 } => 8224u16, "HY000", "DDL Job:{id} not found";
     CancelFinishedDdlJob { id: i64 } => 8225u16, "HY000", "This job:{id} is finished, so can't be cancelled";
     CannotCancelDdlJob { id: i64 } => 8226u16, "HY000", "This job:{id} is almost finished, can't be cancelled now";
-    CannotPauseBlockingDdlJob { id: i64 } => 8260u16, "HY000", "Job [{id}] can't be paused: nobody writes to its table meanwhile";
+    CannotPauseBlockingDdlJob { id: i64 } => 8260u16, "HY000", "Job [{id}] can't be paused: it is blocking writes to its table";
     CannotPauseDdlJob { id: i64, state: &'static str } => 8260u16, "HY000", "Job [{id}] can't be paused: it is {state}";
     DdlJobFinished { id: i64, done: &'static str } => 8260u16, "HY000", "Job [{id}] can't be {done}: it is finished";
     CannotResumeDdlJob { id: i64 } => 8261u16, "HY000", "Job [{id}] can't be resumed: it is not paused";
 
     // Conditions reported only as warnings or notes.
     OptimizerHintSyntax { near: String, line: usize } => 1064u16, "42000", "Optimizer hint syntax error near '{near}' at line {line}";
-    AccountLeftOut { account: String, reason: String } => 1105u16, "HY000", "The account {account} was left out: {reason}";
-    EarlierBackupRestored { time: String } => 1105u16, "HY000", "No log covers that moment: the backup of {time} is restored";
-    ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored, as its parent is not";
-    ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' are not brought back";
-    FullBackupTaken { time: String } => 1105u16, "HY000", "This is a full backup: the versions of {time} are gone (KEEP_VERSIONS)";
-    InterruptedBackupFinished { time: String } => 1105u16, "HY000", "This has finished the interrupted backup of {time}";
+    AccountLeftOut { account: String, reason: String } => 1105u16, "HY000", "Account {account} was skipped: {reason}";
+    EarlierBackupRestored { time: String } => 1105u16, "HY000", "No log backup covers the requested time; restoring the backup taken at {time}";
+    ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";
+    ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' were not restored";
+    FullBackupTaken { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS)";
+    InterruptedBackupFinished { time: String } => 1105u16, "HY000", "Resumed the interrupted backup of {time}";
     AutoConvert { column: String, from: String, to: String } => 1246u16, "HY000", "Converting column '{column}' from {from} to {to}";
     UsingOtherHandler { engine: String, table: String } => 1266u16, "HY000", "Using storage engine {engine} for table '{table}'";
     DeprecatedMaxLengthForSortData => 1287u16, "HY000", "'@@max_length_for_sort_data' is deprecated and will be removed in a future release.";
@@ -608,7 +608,7 @@ impl From<rutile_client::Error> for Error {
             E::Deadlock { .. } | E::ReadsChanged { .. } => Error::Deadlock,
             E::AlreadyExists { key } => Error::DupEntry { entry: hex::encode(&key), key: "?".to_owned() },
             E::ResultUndetermined(_) => Error::ResultUndetermined,
-            E::CommitRefused => Error::SchemaChanged,
+            E::CommitTsRejected => Error::SchemaChanged,
             E::TransactionEnded | E::Raw(_) | E::Coprocessor(_) | E::Protocol(_) => {
                 Error::internal(error.to_string())
             }
@@ -627,14 +627,14 @@ impl From<DataFusionError> for Error {
     fn from(error: DataFusionError) -> Self {
         let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(&error);
         while let Some(inner) = cause {
-            if let Some(ours) = inner.downcast_ref::<Error>() {
-                return ours.clone();
+            if let Some(sql_error) = inner.downcast_ref::<Error>() {
+                return sql_error.clone();
             }
-            if let Some(below) = inner.downcast_ref::<rutile_expr::Error>() {
-                return below.clone().into();
+            if let Some(expr_error) = inner.downcast_ref::<rutile_expr::Error>() {
+                return expr_error.clone().into();
             }
-            if let Some(below) = inner.downcast_ref::<rutile_client::Error>() {
-                return below.clone().into();
+            if let Some(client_error) = inner.downcast_ref::<rutile_client::Error>() {
+                return client_error.clone().into();
             }
             cause = inner.source();
         }
@@ -656,20 +656,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_knows_its_number_state_and_wording() {
+    fn error_has_code_sqlstate_and_message() {
         let error = Error::DupEntry { entry: "1".into(), key: "t.PRIMARY".into() };
         assert_eq!(error.code(), 1062);
         assert_eq!(error.sql_state(), "23000");
         assert_eq!(error.to_string(), "Duplicate entry '1' for key 't.PRIMARY'");
-        let below = Error::Mysql { code: 1690, state: "22003", message: "100% {odd}".into() };
+        let explicit = Error::Mysql { code: 1690, state: "22003", message: "100% {odd}".into() };
         assert_eq!(
-            (below.code(), below.sql_state(), below.to_string().as_str()),
+            (explicit.code(), explicit.sql_state(), explicit.to_string().as_str()),
             (1690, "22003", "100% {odd}")
         );
     }
 
     #[test]
-    fn an_error_survives_the_way_through_the_operators() {
+    fn error_round_trips_through_datafusion() {
         let inner = DataFusionError::from(Error::SubqueryNotOneRow).context("while joining");
         assert_eq!(Error::from(inner), Error::SubqueryNotOneRow);
     }

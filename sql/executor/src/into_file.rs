@@ -12,7 +12,7 @@ use tokio::io::{AsyncWriteExt, BufWriter};
 
 use rutile_error::{Error, Result};
 use rutile_parser::ast::LoadFormat;
-use rutile_planner::context::{Rows, StatementContext};
+use rutile_planner::context::{ResultRows, StatementContext};
 use rutile_planner::plan::SchemaRef;
 
 /// Characters that have a special meaning after the escape character.
@@ -25,16 +25,16 @@ const NUMBERS: &[u8] = b".0123456789e+-";
 /// # Errors
 ///
 /// Fails with `OptionPreventsStatement` if `secure_file_priv` forbids the path.
-pub fn allowed(path: &str, ctx: &StatementContext) -> Result<PathBuf> {
-    let refused = || Error::OptionPreventsStatement { option: "--secure-file-priv".to_owned() };
-    within(path, ctx.settings.secure_file_priv.as_deref()).ok_or_else(refused)
+pub fn check_secure_path(path: &str, ctx: &StatementContext) -> Result<PathBuf> {
+    let denied = || Error::OptionPreventsStatement { option: "--secure-file-priv".to_owned() };
+    secure_path(path, ctx.settings.secure_file_priv.as_deref()).ok_or_else(denied)
 }
 
 /// Returns `path` if the `secure_file_priv` value `directory` allows access to it.
-pub fn within(path: &str, directory: Option<&str>) -> Option<PathBuf> {
+pub fn secure_path(path: &str, directory: Option<&str>) -> Option<PathBuf> {
     let (path, directory) = (Path::new(path), directory?);
-    let climbs = path.components().any(|component| component == Component::ParentDir);
-    (directory.is_empty() || (!climbs && path.starts_with(directory))).then(|| path.to_owned())
+    let has_parent_dir = path.components().any(|component| component == Component::ParentDir);
+    (directory.is_empty() || (!has_parent_dir && path.starts_with(directory))).then(|| path.to_owned())
 }
 
 /// Writes rows to a new file and returns their count. A `format` of `None` means DUMPFILE: one row without
@@ -48,30 +48,30 @@ pub async fn write(
     path: &str,
     format: Option<&LoadFormat>,
     schema: &SchemaRef,
-    rows: Rows,
+    rows: ResultRows,
     ctx: &StatementContext,
 ) -> Result<u64> {
     let types: Vec<&FieldType> = schema.columns.iter().map(|column| &column.ty).collect();
-    let format = format.map(|format| Format::new(format, &types, ctx)).transpose()?;
-    let place = allowed(path, ctx)?;
-    let file = OpenOptions::new().write(true).create_new(true).open(&place).await;
+    let format = format.map(|format| OutfileFormat::new(format, &types, ctx)).transpose()?;
+    let file_path = check_secure_path(path, ctx)?;
+    let file = OpenOptions::new().write(true).create_new(true).open(&file_path).await;
     let file = file.map_err(|error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => Error::FileExists { path: path.to_owned() },
         _ => cannot_write(path, &error),
     })?;
     let written = write_rows(BufWriter::new(file), path, format.as_ref(), &types, rows, ctx).await;
     if written.is_err() {
-        let _ = tokio::fs::remove_file(&place).await;
+        let _ = tokio::fs::remove_file(&file_path).await;
     }
     written
 }
 
 fn cannot_write(path: &str, error: &std::io::Error) -> Error {
-    Error::CantCreateWriteFile { path: path.to_owned(), reason: reason(error) }
+    Error::CantCreateWriteFile { path: path.to_owned(), reason: os_error_text(error) }
 }
 
 /// Formats an I/O error as MySQL does.
-pub fn reason(error: &std::io::Error) -> String {
+pub fn os_error_text(error: &std::io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
     format!("OS errno {} - {text}", error.raw_os_error().unwrap_or_default())
@@ -80,14 +80,14 @@ pub fn reason(error: &std::io::Error) -> String {
 async fn write_rows(
     mut file: BufWriter<File>,
     path: &str,
-    format: Option<&Format<'_>>,
+    format: Option<&OutfileFormat<'_>>,
     types: &[&FieldType],
-    rows: Rows,
+    rows: ResultRows,
     ctx: &StatementContext,
 ) -> Result<u64> {
     let mut stream = match rows {
-        Rows::Batches(batches) => futures::stream::iter(batches.into_iter().map(Ok)).boxed(),
-        Rows::Stream(stream) => stream,
+        ResultRows::Batches(batches) => futures::stream::iter(batches.into_iter().map(Ok)).boxed(),
+        ResultRows::Stream(stream) => stream,
     };
     let (mut count, mut out) = (0, Vec::new());
     while let Some(batch) = stream.next().await {
@@ -119,7 +119,7 @@ async fn write_rows(
 }
 
 /// The field and line delimiters and escaping rules of an output file.
-struct Format<'a> {
+struct OutfileFormat<'a> {
     format: &'a LoadFormat,
     charset: Option<Charset>,
     escape: Option<u8>,
@@ -137,8 +137,12 @@ struct Format<'a> {
     is_fixed: bool,
 }
 
-impl<'a> Format<'a> {
-    fn new(format: &'a LoadFormat, types: &[&FieldType], ctx: &StatementContext) -> Result<Format<'a>> {
+impl<'a> OutfileFormat<'a> {
+    fn new(
+        format: &'a LoadFormat,
+        types: &[&FieldType],
+        ctx: &StatementContext,
+    ) -> Result<OutfileFormat<'a>> {
         let charset = format.charset.as_deref().filter(|name| !name.eq_ignore_ascii_case("binary"));
         let field_end = format.fields_terminated.first().copied();
         let separator = format.enclosed.first().copied().or(field_end);
@@ -152,10 +156,14 @@ impl<'a> Format<'a> {
         let leaves_field_end = reads_as_escape || bare_numbers && among(field_end, NUMBERS);
         if leaves_field_end {
             let warning = Error::AmbiguousFieldTerm;
-            ctx.eval.warnings.push(rutile_expr::context::Level::Warning, warning.code(), warning.to_string());
+            ctx.eval.warnings.push(
+                rutile_expr::context::WarningLevel::Warning,
+                warning.code(),
+                warning.to_string(),
+            );
         }
         let escape = format.escaped.first().copied();
-        Ok(Format {
+        Ok(OutfileFormat {
             format,
             charset: charset.map(Charset::from_name).transpose()?,
             escape,
@@ -206,14 +214,14 @@ impl<'a> Format<'a> {
             true => Charset::Binary,
             false => self.charset.unwrap_or_else(|| ty.collation.charset()),
         };
-        let mut at = 0;
-        while at < cell.len() {
-            let length = charset.bound_bytes(&cell[at..]);
+        let mut offset = 0;
+        while offset < cell.len() {
+            let length = charset.scan_unit_len(&cell[offset..]);
             match length {
-                1 => self.put_byte(cell[at], escape, quoted, out),
-                _ => out.extend(&cell[at..at + length]),
+                1 => self.put_byte(cell[offset], escape, quoted, out),
+                _ => out.extend(&cell[offset..offset + length]),
             }
-            at += length;
+            offset += length;
         }
     }
 

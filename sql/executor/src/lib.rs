@@ -26,7 +26,7 @@ use self::operator::limit;
 use self::operator::prepare;
 use self::operator::scan::point_get;
 use rutile_error::Result;
-use rutile_planner::context::{Output, Rows, StatementContext};
+use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::physical::PhysicalNode;
 use rutile_planner::plan::{Plan, PlanBody};
 
@@ -41,23 +41,23 @@ pub async fn execute(plan: &Plan, statement: &Arc<StatementContext>) -> Result<O
     match &plan.body {
         PlanBody::Query(query) => {
             let schema = Arc::clone(&query.schema);
-            if let Some(clause) = &plan.counted_limit {
+            if let Some(clause) = &plan.found_rows_limit {
                 let bounds = limit::bounds(clause, &ctx.eval)?;
                 let rows = limit::counted(operator::open(query, &ctx)?, bounds, Arc::clone(statement));
-                return Ok(Output::Rows { schema, rows: Rows::Stream(rows) });
+                return Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) });
             }
             if let PhysicalNode::PointGet(get) = &query.node {
                 let rows = point_get::run(get, &query.schema, &ctx, true).await?;
-                return Ok(Output::Rows { schema, rows: Rows::Batches(rows.into_iter().collect()) });
+                return Ok(Output::Rows { schema, rows: ResultRows::Batches(rows.into_iter().collect()) });
             }
             let rows = operator::open(query, &ctx)?;
             if plan.locks {
                 // Buffer the result, because the statement may have to be retried until the last row is
                 // locked.
-                let rows = Rows::Batches(rows.try_collect().await?);
+                let rows = ResultRows::Batches(rows.try_collect().await?);
                 return Ok(Output::Rows { schema, rows });
             }
-            Ok(Output::Rows { schema, rows: Rows::Stream(rows) })
+            Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) })
         }
         PlanBody::Explain(plan) => Box::pin(explain::run(plan, ctx)).await,
         PlanBody::Insert(plan) => Box::pin(insert::execute(plan, &ctx)).await.map(|()| Output::Done),

@@ -31,7 +31,7 @@ pub fn from_arrow_i256(value: i256) -> I256 {
 }
 
 /// Reads datums from an array, downcasting it only once.
-pub enum Reader<'a> {
+pub enum DatumReader<'a> {
     Null,
     Int(&'a Int64Array),
     Duration(&'a Int64Array),
@@ -49,21 +49,25 @@ fn cast<'a, T: 'static>(array: &'a dyn Array, field_type: &FieldType) -> &'a T {
     found.unwrap_or_else(|| panic!("array type {:?} does not match {field_type:?}", array.data_type()))
 }
 
-impl<'a> Reader<'a> {
+impl<'a> DatumReader<'a> {
     /// Creates a reader for an array that holds values of `field_type`.
     #[must_use]
-    pub fn new(array: &'a dyn Array, field_type: &FieldType) -> Reader<'a> {
+    pub fn new(array: &'a dyn Array, field_type: &FieldType) -> DatumReader<'a> {
         match (array.data_type(), field_type.family()) {
-            (DataType::Null, _) => Reader::Null,
-            (DataType::Int64, Family::Duration) => Reader::Duration(cast(array, field_type)),
-            (DataType::Int64, _) => Reader::Int(cast(array, field_type)),
-            (DataType::UInt64, Family::Time) => Reader::Time(cast(array, field_type)),
-            (DataType::UInt64, _) => Reader::UInt(cast(array, field_type)),
-            (DataType::Float64, _) => Reader::Double(cast(array, field_type)),
-            (DataType::Decimal128(_, scale), _) => Reader::Decimal128(cast(array, field_type), *scale as u8),
-            (DataType::Decimal256(_, scale), _) => Reader::Decimal256(cast(array, field_type), *scale as u8),
-            (DataType::Utf8, _) => Reader::String(cast(array, field_type)),
-            _ => Reader::Bytes(cast(array, field_type)),
+            (DataType::Null, _) => DatumReader::Null,
+            (DataType::Int64, Family::Duration) => DatumReader::Duration(cast(array, field_type)),
+            (DataType::Int64, _) => DatumReader::Int(cast(array, field_type)),
+            (DataType::UInt64, Family::Time) => DatumReader::Time(cast(array, field_type)),
+            (DataType::UInt64, _) => DatumReader::UInt(cast(array, field_type)),
+            (DataType::Float64, _) => DatumReader::Double(cast(array, field_type)),
+            (DataType::Decimal128(_, scale), _) => {
+                DatumReader::Decimal128(cast(array, field_type), *scale as u8)
+            }
+            (DataType::Decimal256(_, scale), _) => {
+                DatumReader::Decimal256(cast(array, field_type), *scale as u8)
+            }
+            (DataType::Utf8, _) => DatumReader::String(cast(array, field_type)),
+            _ => DatumReader::Bytes(cast(array, field_type)),
         }
     }
 
@@ -79,20 +83,20 @@ impl<'a> Reader<'a> {
             if array.is_null(row) { Datum::Null } else { make(get(array)) }
         }
         match self {
-            Reader::Null => Datum::Null,
-            Reader::Int(a) => at(*a, row, |a| a.value(row), Datum::Int),
-            Reader::Duration(a) => at(*a, row, |a| a.value(row), |v| Datum::Duration(Duration(v))),
-            Reader::UInt(a) => at(*a, row, |a| a.value(row), Datum::UInt),
-            Reader::Time(a) => at(*a, row, |a| a.value(row), |v| Datum::Time(Time(v))),
-            Reader::Double(a) => at(*a, row, |a| a.value(row), Datum::Double),
-            Reader::Decimal128(a, scale) => {
+            DatumReader::Null => Datum::Null,
+            DatumReader::Int(a) => at(*a, row, |a| a.value(row), Datum::Int),
+            DatumReader::Duration(a) => at(*a, row, |a| a.value(row), |v| Datum::Duration(Duration(v))),
+            DatumReader::UInt(a) => at(*a, row, |a| a.value(row), Datum::UInt),
+            DatumReader::Time(a) => at(*a, row, |a| a.value(row), |v| Datum::Time(Time(v))),
+            DatumReader::Double(a) => at(*a, row, |a| a.value(row), Datum::Double),
+            DatumReader::Decimal128(a, scale) => {
                 at(*a, row, |a| a.value(row), |v| Datum::Decimal(Decimal::from_i128(v, *scale)))
             }
-            Reader::Decimal256(a, scale) => {
+            DatumReader::Decimal256(a, scale) => {
                 at(*a, row, |a| a.value(row), |v| Datum::Decimal(Decimal::new(from_arrow_i256(v), *scale)))
             }
-            Reader::String(a) => at(*a, row, |a| a.value(row).to_string(), Datum::String),
-            Reader::Bytes(a) => at(*a, row, |a| a.value(row).to_vec(), Datum::Bytes),
+            DatumReader::String(a) => at(*a, row, |a| a.value(row).to_string(), Datum::String),
+            DatumReader::Bytes(a) => at(*a, row, |a| a.value(row).to_vec(), Datum::Bytes),
         }
     }
 }
@@ -100,7 +104,7 @@ impl<'a> Reader<'a> {
 /// Returns the value of `array` at `row`.
 #[must_use]
 pub fn datum_at(array: &dyn Array, field_type: &FieldType, row: usize) -> Datum {
-    Reader::new(array, field_type).get(row)
+    DatumReader::new(array, field_type).get(row)
 }
 
 /// Builds an Arrow array from datums of one field type.
@@ -250,8 +254,8 @@ impl ColumnBuilder {
 }
 
 /// Checks that the string data of one column stays within Arrow's 2 GiB offset limit.
-fn check_length(column: &[u8], more: usize) -> Result<()> {
-    if column.len() + more > i32::MAX as usize { Err(Error::MemoryQuotaExceeded) } else { Ok(()) }
+fn check_length(column: &[u8], additional: usize) -> Result<()> {
+    if column.len() + additional > i32::MAX as usize { Err(Error::MemoryQuotaExceeded) } else { Ok(()) }
 }
 
 fn fit_decimal(value: &Datum, precision: u32, scale: u8) -> Result<Decimal> {
@@ -307,7 +311,7 @@ pub fn repeat(field_type: &FieldType, value: &Datum, rows: usize) -> Result<Arra
 /// # Errors
 ///
 /// Returns `Internal` if the arrays do not match the schema or the row count.
-pub fn of_arrays(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+pub fn from_arrays(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     Ok(RecordBatch::try_new_with_options(SchemaRef::clone(schema), arrays, &options)?)
 }

@@ -5,7 +5,7 @@ use arrow::compute::filter_record_batch;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 
-use crate::array::of_arrays;
+use crate::array::from_arrays;
 use crate::context::EvalContext;
 use crate::error::Result;
 use crate::expr::Expr;
@@ -41,13 +41,13 @@ pub fn project(
     ctx: &EvalContext,
 ) -> Result<RecordBatch> {
     let mut arrays = Vec::with_capacity(exprs.len());
-    let mut held = ctx.memory.reserve();
+    let mut reservation = ctx.memory.reserve();
     for expr in exprs {
         let array = expr.eval(ctx, input)?;
         if !matches!(expr, Expr::Column { .. }) {
-            held.grow(array.get_array_memory_size())?;
+            reservation.grow(array.get_array_memory_size())?;
         }
         arrays.push(array);
     }
-    of_arrays(schema, arrays, input.num_rows())
+    from_arrays(schema, arrays, input.num_rows())
 }

@@ -7,15 +7,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::error::{Error, Result};
-use crate::memory::Memory;
+use crate::memory::MemoryTracker;
 use crate::sql_mode::SqlMode;
-use crate::stage::Stage;
+use crate::stage::ExecutionStage;
 use crate::types::cipher::CipherMode;
 use crate::types::{Charset, Collation, Datum, FieldType, Locale, TimeZone};
 
 /// Severity of a condition, as shown by SHOW WARNINGS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Level {
+pub enum WarningLevel {
     Note,
     Warning,
     Error,
@@ -24,7 +24,7 @@ pub enum Level {
 /// One row of SHOW WARNINGS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Warning {
-    pub level: Level,
+    pub level: WarningLevel,
     pub code: u16,
     pub message: String,
 }
@@ -33,9 +33,9 @@ pub struct Warning {
 #[derive(Debug)]
 pub struct Warnings {
     count: AtomicU64,
-    kept_max: usize,
-    keeps_notes: bool,
-    kept: Mutex<Vec<Warning>>,
+    stored_max: usize,
+    records_notes: bool,
+    stored: Mutex<Vec<Warning>>,
 }
 
 impl Default for Warnings {
@@ -48,24 +48,24 @@ impl Warnings {
     /// Creates a list that stores up to `stored_max` warnings (`max_error_count`) and records notes if
     /// `records_notes` is set (`sql_notes`).
     #[must_use]
-    pub fn new(kept_max: usize, keeps_notes: bool) -> Warnings {
-        Warnings { count: AtomicU64::new(0), kept_max, keeps_notes, kept: Mutex::new(Vec::new()) }
+    pub fn new(stored_max: usize, records_notes: bool) -> Warnings {
+        Warnings { count: AtomicU64::new(0), stored_max, records_notes, stored: Mutex::new(Vec::new()) }
     }
 
     /// Adds a warning.
-    pub fn push(&self, level: Level, code: u16, message: String) {
-        if level == Level::Note && !self.keeps_notes {
+    pub fn push(&self, level: WarningLevel, code: u16, message: String) {
+        if level == WarningLevel::Note && !self.records_notes {
             return;
         }
         self.count.fetch_add(1, Ordering::Relaxed);
-        let mut kept = self.kept.lock().unwrap_or_else(|e| e.into_inner());
-        if kept.len() < self.kept_max {
-            kept.push(Warning { level, code, message });
+        let mut stored = self.stored.lock().unwrap_or_else(|e| e.into_inner());
+        if stored.len() < self.stored_max {
+            stored.push(Warning { level, code, message });
         }
     }
 
     /// Adds to the warning count without storing any messages.
-    pub fn add_unkept(&self, count: u64) {
+    pub fn add_count(&self, count: u64) {
         self.count.fetch_add(count, Ordering::Relaxed);
     }
 
@@ -78,13 +78,13 @@ impl Warnings {
     /// Returns a copy of the stored warnings.
     #[must_use]
     pub fn list(&self) -> Vec<Warning> {
-        self.kept.lock().unwrap_or_else(|e| e.into_inner()).clone()
+        self.stored.lock().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
     /// Removes all warnings and resets the count.
     pub fn clear(&self) {
         self.count.store(0, Ordering::Relaxed);
-        self.kept.lock().unwrap_or_else(|e| e.into_inner()).clear();
+        self.stored.lock().unwrap_or_else(|e| e.into_inner()).clear();
     }
 }
 
@@ -158,10 +158,10 @@ pub trait NamedLocks: Send + Sync + std::fmt::Debug {
 }
 
 /// Server facilities needed by some built-in functions.
-pub trait Server: Send + Sync + std::fmt::Debug {
+pub trait ServerContext: Send + Sync + std::fmt::Debug {
     /// Returns the contents of a file on the server, if the session may read it and it does not exceed
     /// `max_bytes`.
-    fn file(&self, path: &str, max_bytes: u64) -> Option<Vec<u8>>;
+    fn read_file(&self, path: &str, max_bytes: u64) -> Option<Vec<u8>>;
     /// Returns true if a connection with this id exists.
     fn is_connected(&self, connection: u64) -> bool;
     /// Returns the digest and the normalized text of a statement.
@@ -215,9 +215,9 @@ pub struct EvalContext {
     /// `block_encryption_mode`
     pub cipher_mode: CipherMode,
     pub killed: Arc<AtomicBool>,
-    pub stage: Arc<Stage>,
+    pub stage: Arc<ExecutionStage>,
     /// Memory tracker that results are charged to.
-    pub memory: Arc<Memory>,
+    pub memory: Arc<MemoryTracker>,
     /// Per-statement counter used by seeded RAND() and by UUID_SHORT().
     pub sequence: AtomicU64,
     /// Set when a parameter value has been embedded in an expression, which is then valid for this execution
@@ -226,7 +226,7 @@ pub struct EvalContext {
     /// For GET_LOCK().
     pub named_locks: Option<Arc<dyn NamedLocks>>,
     /// `None` in a store, where there is no session.
-    pub server: Option<Arc<dyn Server>>,
+    pub server: Option<Arc<dyn ServerContext>>,
     /// Query attributes sent by the client with the statement, by name.
     pub query_attributes: Arc<[(String, Datum)]>,
 }
@@ -268,12 +268,12 @@ impl Default for EvalContext {
 impl EvalContext {
     /// Raises `error` as a warning.
     pub fn warn(&self, error: &Error) {
-        self.warnings.push(Level::Warning, error.code(), error.to_string());
+        self.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
     }
 
     /// Raises `error` as a note.
     pub fn note(&self, error: &Error) {
-        self.warnings.push(Level::Note, error.code(), error.to_string());
+        self.warnings.push(WarningLevel::Note, error.code(), error.to_string());
     }
 
     /// Reports a lossy conversion as an error in strict DML and as a warning otherwise.

@@ -160,7 +160,7 @@ pub enum Error {
     Json { code: u16, message: String },
     /// A function-specific error, with its MySQL error number.
     #[error("{message}")]
-    Refused { code: u16, message: String },
+    Function { code: u16, message: String },
     /// A MySQL feature that Rutile does not implement.
     #[error("This version of Rutile doesn't yet support '{what}'")]
     NotSupported { what: String },
@@ -174,7 +174,7 @@ pub enum Error {
     Interrupted,
     /// An evaluation error returned by a store's coprocessor.
     #[error("{message}")]
-    InStore { code: u16, sqlstate: String, message: String },
+    Coprocessor { code: u16, sqlstate: String, message: String },
     /// Stored data cannot be decoded.
     #[error("Corrupt encoded value: {what}")]
     Corrupt { what: String },
@@ -186,23 +186,23 @@ pub enum Error {
 impl Error {
     /// Creates an [`Error::Function`].
     #[must_use]
-    pub fn refused(code: u16, message: impl Into<String>) -> Error {
-        Error::Refused { code, message: message.into() }
+    pub fn function(code: u16, message: impl Into<String>) -> Error {
+        Error::Function { code, message: message.into() }
     }
 
     /// Returns the MySQL error number.
     #[must_use]
     pub fn code(&self) -> u16 {
-        self.numbers().0
+        self.code_and_sqlstate().0
     }
 
     /// Returns the SQLSTATE that corresponds to [`Error::code`].
     #[must_use]
     pub fn sqlstate(&self) -> &'static str {
-        self.numbers().1
+        self.code_and_sqlstate().1
     }
 
-    fn numbers(&self) -> (u16, &'static str) {
+    fn code_and_sqlstate(&self) -> (u16, &'static str) {
         use Error as E;
         match self {
             E::OutOfRangeColumn { .. } => (1264, "22003"),
@@ -255,9 +255,9 @@ impl Error {
             E::OutOfRangeOfTable { .. } => (3669, "22003"),
             E::Json { code: code @ (3140 | 3144 | 3146 | 3157 | 3158 | 3853), .. } => (*code, "22032"),
             E::Json { code, .. } => (*code, "42000"),
-            E::Refused { code, .. } => (*code, "HY000"),
+            E::Function { code, .. } => (*code, "HY000"),
             E::NotSupported { .. } => (1235, "42000"),
-            E::InStore { code, sqlstate, .. } => (*code, known_state(sqlstate)),
+            E::Coprocessor { code, sqlstate, .. } => (*code, intern_sqlstate(sqlstate)),
             E::Interrupted => (1317, "70100"),
             E::MemoryQuotaExceeded => (8175, "HY000"),
             E::Corrupt { .. } | E::Internal(_) => (1105, "HY000"),
@@ -266,7 +266,7 @@ impl Error {
 }
 
 /// Maps a SQLSTATE that evaluation can produce to a static string, or to `HY000` if it is unknown.
-fn known_state(text: &str) -> &'static str {
+fn intern_sqlstate(text: &str) -> &'static str {
     const STATES: [&str; 13] = [
         "01000", "21000", "22001", "22003", "22007", "22008", "22012", "22018", "22032", "22035", "2203F",
         "2201E", "23000",

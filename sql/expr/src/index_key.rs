@@ -108,34 +108,34 @@ fn encode_decimal(value: &Decimal, field_type: &FieldType, out: &mut Vec<u8>) {
 /// Returns `Corrupt` if the key is truncated or malformed.
 pub fn decode(input: &mut &[u8], part: &KeyPart<'_>) -> Result<Option<Datum>> {
     let corrupt = || Error::Corrupt { what: "index key".to_string() };
-    let turned: Vec<u8>;
+    let inverted: Vec<u8>;
     let len = encoded_len(input, part)?;
-    let (own, rest) = input.split_at_checked(len).ok_or_else(corrupt)?;
+    let (encoded, rest) = input.split_at_checked(len).ok_or_else(corrupt)?;
     *input = rest;
     let bytes = if part.descending {
-        turned = own.iter().map(|b| !b).collect();
-        &turned[..]
+        inverted = encoded.iter().map(|b| !b).collect();
+        &inverted[..]
     } else {
-        own
+        encoded
     };
     let (flag, mut body) = bytes.split_first().ok_or_else(corrupt)?;
     if *flag == FLAG_NULL {
         return Ok(Some(Datum::Null));
     }
     let body = &mut body;
-    let wrong = |_| corrupt();
+    let to_corrupt = |_| corrupt();
     Ok(Some(match part.field_type.family() {
-        Family::Int if !part.field_type.unsigned => Datum::Int(codec::decode_i64(body).map_err(wrong)?),
-        Family::Int | Family::Enum => Datum::UInt(codec::decode_u64(body).map_err(wrong)?),
-        Family::Double => Datum::Double(codec::decode_f64(body).map_err(wrong)?),
+        Family::Int if !part.field_type.unsigned => Datum::Int(codec::decode_i64(body).map_err(to_corrupt)?),
+        Family::Int | Family::Enum => Datum::UInt(codec::decode_u64(body).map_err(to_corrupt)?),
+        Family::Double => Datum::Double(codec::decode_f64(body).map_err(to_corrupt)?),
         Family::Decimal => Datum::Decimal(decode_decimal(body, part.field_type)),
-        Family::Time => Datum::Time(Time(codec::decode_u64(body).map_err(wrong)?)),
-        Family::Duration => Datum::Duration(Duration(codec::decode_i64(body).map_err(wrong)?)),
+        Family::Time => Datum::Time(Time(codec::decode_u64(body).map_err(to_corrupt)?)),
+        Family::Duration => Datum::Duration(Duration(codec::decode_i64(body).map_err(to_corrupt)?)),
         Family::String | Family::Json => {
             if !is_restorable(part) {
                 return Ok(None);
             }
-            let bytes = codec::decode_bytes(body).map_err(wrong)?;
+            let bytes = codec::decode_bytes(body).map_err(to_corrupt)?;
             if part.field_type.is_binary_string() || part.field_type.family() == Family::Json {
                 Datum::Bytes(bytes)
             } else {
@@ -153,11 +153,11 @@ pub fn is_restorable(part: &KeyPart<'_>) -> bool {
 }
 
 fn decode_decimal(body: &[u8], field_type: &FieldType) -> Decimal {
-    let mut whole = [if body[0] & 0x80 == 0 { 0xFF } else { 0 }; 32];
+    let mut extended = [if body[0] & 0x80 == 0 { 0xFF } else { 0 }; 32];
     let start = 32 - body.len();
-    whole[start..].copy_from_slice(body);
-    whole[start] ^= 0x80;
-    Decimal::new(I256::from_be_bytes(whole), field_type.decimals)
+    extended[start..].copy_from_slice(body);
+    extended[start] ^= 0x80;
+    Decimal::new(I256::from_be_bytes(extended), field_type.decimals)
 }
 
 /// Returns the length of the encoded value at the start of `input`.
@@ -167,8 +167,8 @@ fn decode_decimal(body: &[u8], field_type: &FieldType) -> Decimal {
 /// Returns `Corrupt` if the flag byte is missing or invalid, or a string is unterminated.
 pub fn encoded_len(input: &[u8], part: &KeyPart<'_>) -> Result<usize> {
     let corrupt = || Error::Corrupt { what: "index key".to_string() };
-    let turn = |b: u8| if part.descending { !b } else { b };
-    let flag = turn(*input.first().ok_or_else(corrupt)?);
+    let restore_byte = |b: u8| if part.descending { !b } else { b };
+    let flag = restore_byte(*input.first().ok_or_else(corrupt)?);
     if flag == FLAG_NULL {
         return Ok(1);
     }
@@ -178,7 +178,8 @@ pub fn encoded_len(input: &[u8], part: &KeyPart<'_>) -> Result<usize> {
     Ok(1 + match part.field_type.family() {
         Family::Decimal => decimal_size_bytes(part.field_type.decimal_precision()),
         Family::String | Family::Json => {
-            let groups = input[1..].chunks(9).position(|group| group.len() < 9 || turn(group[8]) != 0xFF);
+            let groups =
+                input[1..].chunks(9).position(|group| group.len() < 9 || restore_byte(group[8]) != 0xFF);
             (groups.ok_or_else(corrupt)? + 1) * 9
         }
         Family::Null => 0,

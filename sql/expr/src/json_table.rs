@@ -5,54 +5,54 @@
 //! NULL.
 
 use crate::context::EvalContext;
-use crate::convert::assignment::{Target, assign};
+use crate::convert::assignment::{AssignTarget, assign};
 use crate::error::{Error, Result};
 use crate::types::field_type::Family;
-use crate::types::json::{Json, Path, View, scalar};
+use crate::types::json::{Json, JsonPath, JsonView, scalar};
 use crate::types::{Collation, Datum, FieldType, MysqlType};
 
 /// `path COLUMNS (…)`.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Table {
-    pub path: Path,
-    pub columns: Vec<Column>,
+pub struct JsonTableSpec {
+    pub path: JsonPath,
+    pub columns: Vec<JsonTableColumnSpec>,
 }
 
 /// One entry of a COLUMNS clause.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Column {
+pub enum JsonTableColumnSpec {
     /// FOR ORDINALITY: the row number within the enclosing path.
     Ordinality,
     /// EXISTS PATH: whether the path matches anything.
     Exists {
-        path: Path,
+        path: JsonPath,
         name: String,
         ty: FieldType,
     },
     Value {
-        path: Path,
+        path: JsonPath,
         name: String,
         ty: FieldType,
-        on_empty: Otherwise,
-        on_error: Otherwise,
+        on_empty: JsonTableFallback,
+        on_error: JsonTableFallback,
     },
-    Nested(Table),
+    Nested(JsonTableSpec),
 }
 
 /// The action of an ON EMPTY or ON ERROR clause.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Otherwise {
+pub enum JsonTableFallback {
     Null,
     Error,
     Default(Json),
 }
 
-impl Table {
+impl JsonTableSpec {
     /// Returns the number of columns, including nested ones.
     #[must_use]
     pub fn width(&self) -> usize {
-        let width = |column: &Column| match column {
-            Column::Nested(table) => table.width(),
+        let width = |column: &JsonTableColumnSpec| match column {
+            JsonTableColumnSpec::Nested(table) => table.width(),
             _ => 1,
         };
         self.columns.iter().map(width).sum()
@@ -66,65 +66,65 @@ impl Table {
     pub fn rows(
         &self,
         ctx: &EvalContext,
-        document: View<'_>,
-        each: &mut dyn FnMut(&[Datum]) -> Result<()>,
+        document: JsonView<'_>,
+        emit: &mut dyn FnMut(&[Datum]) -> Result<()>,
     ) -> Result<()> {
         let mut row = vec![Datum::Null; self.width()];
-        self.fill(ctx, document, &mut row, 0, each).map(|_| ())
+        self.fill(ctx, document, &mut row, 0, emit).map(|_| ())
     }
 
     /// Fills the columns starting at `first` and emits the rows. Returns true if the path matched anything.
     fn fill(
         &self,
         ctx: &EvalContext,
-        value: View<'_>,
+        value: JsonView<'_>,
         row: &mut [Datum],
         first: usize,
-        each: &mut dyn FnMut(&[Datum]) -> Result<()>,
+        emit: &mut dyn FnMut(&[Datum]) -> Result<()>,
     ) -> Result<bool> {
         let found = self.path.find(value);
-        for (place, value) in found.iter().enumerate() {
+        for (ordinal, value) in found.iter().enumerate() {
             let mut at = first;
             for column in &self.columns {
-                if let Column::Nested(table) = column {
+                if let JsonTableColumnSpec::Nested(table) = column {
                     at += table.width();
                     continue;
                 }
-                row[at] = column.value(ctx, *value, place)?;
+                row[at] = column.value(ctx, *value, ordinal)?;
                 at += 1;
             }
             let (mut at, mut nested) = (first, false);
             for column in &self.columns {
-                let Column::Nested(table) = column else {
+                let JsonTableColumnSpec::Nested(table) = column else {
                     at += 1;
                     continue;
                 };
                 let end = at + table.width();
-                nested |= table.fill(ctx, *value, row, at, each)?;
+                nested |= table.fill(ctx, *value, row, at, emit)?;
                 row[at..end].fill(Datum::Null);
                 at = end;
             }
             if !nested {
-                each(row)?;
+                emit(row)?;
             }
         }
         Ok(!found.is_empty())
     }
 }
 
-impl Column {
-    fn value(&self, ctx: &EvalContext, row: View<'_>, place: usize) -> Result<Datum> {
+impl JsonTableColumnSpec {
+    fn value(&self, ctx: &EvalContext, row: JsonView<'_>, ordinal: usize) -> Result<Datum> {
         match self {
-            Column::Ordinality => Ok(Datum::UInt(place as u64 + 1)),
-            Column::Exists { path, name, ty } => {
+            JsonTableColumnSpec::Ordinality => Ok(Datum::UInt(ordinal as u64 + 1)),
+            JsonTableColumnSpec::Exists { path, name, ty } => {
                 let found = !path.find(row).is_empty();
                 assigned(ctx, Datum::Int(i64::from(found)), &FieldType::bigint(), name, ty)
             }
-            Column::Value { path, name, ty, on_empty, on_error } => {
+            JsonTableColumnSpec::Value { path, name, ty, on_empty, on_error } => {
                 let found = path.find(row);
                 let value = match found.as_slice() {
                     [] => {
-                        return otherwise(
+                        return apply_fallback(
                             ctx,
                             on_empty,
                             name,
@@ -135,18 +135,24 @@ impl Column {
                     [one] => one.to_tree(),
                     many => Json::Array(many.iter().map(|value| value.to_tree()).collect()),
                 };
-                convert(ctx, &value, name, ty).or_else(|error| otherwise(ctx, on_error, name, ty, error))
+                convert(ctx, &value, name, ty).or_else(|error| apply_fallback(ctx, on_error, name, ty, error))
             }
-            Column::Nested(_) => Ok(Datum::Null),
+            JsonTableColumnSpec::Nested(_) => Ok(Datum::Null),
         }
     }
 }
 
-fn otherwise(ctx: &EvalContext, what: &Otherwise, name: &str, ty: &FieldType, error: Error) -> Result<Datum> {
-    match what {
-        Otherwise::Null => Ok(Datum::Null),
-        Otherwise::Error => Err(error),
-        Otherwise::Default(value) => convert(ctx, value, name, ty),
+fn apply_fallback(
+    ctx: &EvalContext,
+    fallback: &JsonTableFallback,
+    name: &str,
+    ty: &FieldType,
+    error: Error,
+) -> Result<Datum> {
+    match fallback {
+        JsonTableFallback::Null => Ok(Datum::Null),
+        JsonTableFallback::Error => Err(error),
+        JsonTableFallback::Default(value) => convert(ctx, value, name, ty),
     }
 }
 
@@ -187,6 +193,6 @@ pub fn convert(ctx: &EvalContext, value: &Json, name: &str, ty: &FieldType) -> R
 }
 
 fn assigned(ctx: &EvalContext, value: Datum, from: &FieldType, name: &str, ty: &FieldType) -> Result<Datum> {
-    let target = Target { column: name, row: 1, field_type: ty };
+    let target = AssignTarget { column: name, row: 1, field_type: ty };
     assign(ctx, value, from, &target).map_err(|_| Error::OutOfRangeOfTable { column: name.to_owned() })
 }

@@ -16,16 +16,16 @@ use crate::error::{Error, Result};
 
 /// Server-wide memory limit shared by all statements.
 #[derive(Debug)]
-pub struct Budget {
+pub struct MemoryBudget {
     limit_bytes: usize,
     used_bytes: AtomicUsize,
 }
 
-impl Budget {
+impl MemoryBudget {
     /// Creates a budget of `limit_bytes`.
     #[must_use]
-    pub fn new(limit_bytes: usize) -> Arc<Budget> {
-        Arc::new(Budget { limit_bytes, used_bytes: AtomicUsize::new(0) })
+    pub fn new(limit_bytes: usize) -> Arc<MemoryBudget> {
+        Arc::new(MemoryBudget { limit_bytes, used_bytes: AtomicUsize::new(0) })
     }
 
     /// Returns the limit.
@@ -43,41 +43,41 @@ impl Budget {
 
 /// Tracks the memory used by one statement. Dropping it returns all charges to the budget.
 #[derive(Debug)]
-pub struct Memory {
-    budget: Option<Arc<Budget>>,
+pub struct MemoryTracker {
+    budget: Option<Arc<MemoryBudget>>,
     quota_bytes: usize,
     used_bytes: AtomicUsize,
 }
 
-impl Default for Memory {
-    fn default() -> Memory {
-        Memory::with_quota(usize::MAX)
+impl Default for MemoryTracker {
+    fn default() -> MemoryTracker {
+        MemoryTracker::with_quota(usize::MAX)
     }
 }
 
 /// Adds `bytes` to a counter unless the sum would exceed the limit. Returns true on success.
-fn add(counter: &AtomicUsize, bytes: usize, limit_bytes: usize) -> bool {
+fn try_add(counter: &AtomicUsize, bytes: usize, limit_bytes: usize) -> bool {
     let sum = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= limit_bytes);
     counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).is_ok()
 }
 
-impl Memory {
+impl MemoryTracker {
     /// Creates a standalone tracker that is not part of a budget.
     #[must_use]
-    pub fn with_quota(quota_bytes: usize) -> Memory {
-        Memory { budget: None, quota_bytes, used_bytes: AtomicUsize::new(0) }
+    pub fn with_quota(quota_bytes: usize) -> MemoryTracker {
+        MemoryTracker { budget: None, quota_bytes, used_bytes: AtomicUsize::new(0) }
     }
 
     /// Creates a tracker that also charges the server-wide budget.
     #[must_use]
-    pub fn within(budget: &Arc<Budget>, quota_bytes: usize) -> Memory {
-        Memory { budget: Some(Arc::clone(budget)), quota_bytes, used_bytes: AtomicUsize::new(0) }
+    pub fn with_budget(budget: &Arc<MemoryBudget>, quota_bytes: usize) -> MemoryTracker {
+        MemoryTracker { budget: Some(Arc::clone(budget)), quota_bytes, used_bytes: AtomicUsize::new(0) }
     }
 
     /// Creates a tracker for another statement that shares this tracker's budget.
     #[must_use]
-    pub fn beside(&self, quota_bytes: usize) -> Memory {
-        Memory { budget: self.budget.clone(), quota_bytes, used_bytes: AtomicUsize::new(0) }
+    pub fn sibling(&self, quota_bytes: usize) -> MemoryTracker {
+        MemoryTracker { budget: self.budget.clone(), quota_bytes, used_bytes: AtomicUsize::new(0) }
     }
 
     /// Charges memory that is about to be allocated.
@@ -86,11 +86,11 @@ impl Memory {
     ///
     /// Returns `MemoryQuotaExceeded` if the statement quota or the server budget would be exceeded.
     pub fn grow(&self, bytes: usize) -> Result<()> {
-        if !add(&self.used_bytes, bytes, self.quota_bytes) {
+        if !try_add(&self.used_bytes, bytes, self.quota_bytes) {
             return Err(Error::MemoryQuotaExceeded);
         }
         if let Some(budget) = &self.budget
-            && !add(&budget.used_bytes, bytes, budget.limit_bytes)
+            && !try_add(&budget.used_bytes, bytes, budget.limit_bytes)
         {
             self.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(Error::MemoryQuotaExceeded);
@@ -99,7 +99,7 @@ impl Memory {
     }
 
     /// Charges memory that is already allocated, ignoring the limits.
-    fn take(&self, bytes: usize) {
+    fn force_grow(&self, bytes: usize) {
         self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
         if let Some(budget) = &self.budget {
             budget.used_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -119,7 +119,7 @@ impl Memory {
     /// # Errors
     ///
     /// Returns `MemoryQuotaExceeded` if it does not fit.
-    pub fn has_room(&self, bytes: usize) -> Result<()> {
+    pub fn check_available(&self, bytes: usize) -> Result<()> {
         self.grow(bytes)?;
         self.shrink(bytes);
         Ok(())
@@ -144,7 +144,7 @@ impl Memory {
     }
 }
 
-impl Drop for Memory {
+impl Drop for MemoryTracker {
     fn drop(&mut self) {
         if let Some(budget) = &self.budget {
             budget.used_bytes.fetch_sub(self.used_bytes(), Ordering::Relaxed);
@@ -155,7 +155,7 @@ impl Drop for Memory {
 /// A share of a statement's memory that is released on drop.
 #[derive(Debug)]
 pub struct Reservation {
-    memory: Arc<Memory>,
+    memory: Arc<MemoryTracker>,
     bytes: usize,
 }
 
@@ -178,7 +178,7 @@ impl Reservation {
     /// Returns `MemoryQuotaExceeded` if growing would exceed a limit.
     pub fn resize(&mut self, bytes: usize) -> Result<()> {
         match bytes.checked_sub(self.bytes) {
-            Some(more) => self.grow(more),
+            Some(additional) => self.grow(additional),
             None => {
                 self.memory.shrink(self.bytes - bytes);
                 self.bytes = bytes;
@@ -188,8 +188,8 @@ impl Reservation {
     }
 
     /// Like [`Reservation::resize`], but ignores the limits. For memory that is already allocated.
-    pub fn set(&mut self, bytes: usize) {
-        self.memory.take(bytes);
+    pub fn force_resize(&mut self, bytes: usize) {
+        self.memory.force_grow(bytes);
         self.memory.shrink(self.bytes);
         self.bytes = bytes;
     }
@@ -207,23 +207,23 @@ impl Drop for Reservation {
     }
 }
 
-impl fmt::Display for Memory {
+impl fmt::Display for MemoryTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} bytes", self.used_bytes(), self.quota_bytes)
     }
 }
 
-impl MemoryPool for Memory {
+impl MemoryPool for MemoryTracker {
     fn name(&self) -> &str {
         "statement"
     }
 
     fn grow(&self, _: &MemoryReservation, additional: usize) {
-        self.take(additional);
+        self.force_grow(additional);
     }
 
     fn shrink(&self, _: &MemoryReservation, shrink: usize) {
-        Memory::shrink(self, shrink);
+        MemoryTracker::shrink(self, shrink);
     }
 
     fn try_grow(&self, _: &MemoryReservation, additional: usize) -> DfResult<()> {
@@ -234,7 +234,8 @@ impl MemoryPool for Memory {
             return Err(DataFusionError::ResourcesExhausted(self.to_string()));
         }
         // Operators that can spill match on this error variant.
-        Memory::grow(self, additional).map_err(|error| DataFusionError::ResourcesExhausted(error.to_string()))
+        MemoryTracker::grow(self, additional)
+            .map_err(|error| DataFusionError::ResourcesExhausted(error.to_string()))
     }
 
     fn reserved(&self) -> usize {
@@ -250,12 +251,12 @@ impl MemoryPool for Memory {
 /// needs their sorted copies and sort keys, which can be larger than the rows, and at that point it is too
 /// late to spill.
 #[derive(Debug)]
-pub struct SortMemory(Arc<Memory>);
+pub struct SortMemory(Arc<MemoryTracker>);
 
 impl SortMemory {
     /// Creates a pool on top of a statement's tracker.
     #[must_use]
-    pub fn new(memory: &Arc<Memory>) -> SortMemory {
+    pub fn new(memory: &Arc<MemoryTracker>) -> SortMemory {
         SortMemory(Arc::clone(memory))
     }
 }
@@ -280,8 +281,8 @@ impl MemoryPool for SortMemory {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> DfResult<()> {
-        let gathers = reservation.consumer().can_spill();
-        if gathers && reservation.size().saturating_add(additional) > self.0.quota_bytes() / 3 {
+        let is_buffering = reservation.consumer().can_spill();
+        if is_buffering && reservation.size().saturating_add(additional) > self.0.quota_bytes() / 3 {
             return Err(DataFusionError::ResourcesExhausted(self.0.to_string()));
         }
         self.0.try_grow(reservation, additional)
@@ -301,9 +302,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_statement_has_its_quota_and_all_have_the_budget() {
-        let budget = Budget::new(100);
-        let (a, b) = (Arc::new(Memory::within(&budget, 80)), Arc::new(Memory::within(&budget, 80)));
+    fn enforces_statement_quota_and_server_budget() {
+        let budget = MemoryBudget::new(100);
+        let (a, b) = (
+            Arc::new(MemoryTracker::with_budget(&budget, 80)),
+            Arc::new(MemoryTracker::with_budget(&budget, 80)),
+        );
         assert_eq!(a.grow(81), Err(Error::MemoryQuotaExceeded));
         a.grow(60).unwrap();
         let mut rows = b.reserve();
@@ -317,7 +321,7 @@ mod tests {
         // A reservation that outlives its statement stays charged.
         drop(b);
         assert_eq!(budget.used_bytes(), 10);
-        rows.set(200);
+        rows.force_resize(200);
         assert_eq!(budget.used_bytes(), 200);
         drop(rows);
         assert_eq!(budget.used_bytes(), 0);

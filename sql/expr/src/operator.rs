@@ -27,30 +27,30 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 
 use crate::error::Result;
-use crate::memory::{Memory, SortMemory};
+use crate::memory::{MemoryTracker, SortMemory};
 
 /// Maximum number of rows per batch.
 pub const BATCH_ROWS_MAX: usize = 8192;
 
 /// Creates a task context whose operators charge the statement's memory tracker.
-pub fn task_context(memory: &Arc<Memory>) -> Arc<TaskContext> {
-    context_over(memory, Arc::clone(memory) as _)
+pub fn task_context(memory: &Arc<MemoryTracker>) -> Arc<TaskContext> {
+    context_with_pool(memory, Arc::clone(memory) as _)
 }
 
 /// Creates a task context for a sort, using the `SortMemory` pool.
 #[must_use]
-pub fn sort_context(memory: &Arc<Memory>) -> Arc<TaskContext> {
-    context_over(memory, Arc::new(SortMemory::new(memory)))
+pub fn sort_context(memory: &Arc<MemoryTracker>) -> Arc<TaskContext> {
+    context_with_pool(memory, Arc::new(SortMemory::new(memory)))
 }
 
-fn context_over(memory: &Memory, pool: Arc<dyn MemoryPool>) -> Arc<TaskContext> {
+fn context_with_pool(memory: &MemoryTracker, pool: Arc<dyn MemoryPool>) -> Arc<TaskContext> {
     static CONFIG: LazyLock<SessionConfig> =
         LazyLock::new(|| SessionConfig::new().with_batch_size(BATCH_ROWS_MAX).with_target_partitions(1));
     static RUNTIME: LazyLock<RuntimeEnv> = LazyLock::new(RuntimeEnv::default);
     // Memory that a sort reserves for merging its spill files.
-    let merging_bytes = memory.quota_bytes() / 8;
-    let config = match merging_bytes < CONFIG.options().execution.sort_spill_reservation_bytes {
-        true => CONFIG.clone().with_sort_spill_reservation_bytes(merging_bytes),
+    let merge_reservation_bytes = memory.quota_bytes() / 8;
+    let config = match merge_reservation_bytes < CONFIG.options().execution.sort_spill_reservation_bytes {
+        true => CONFIG.clone().with_sort_spill_reservation_bytes(merge_reservation_bytes),
         false => CONFIG.clone(),
     };
     let runtime = RuntimeEnv { memory_pool: pool, ..RUNTIME.clone() };
@@ -81,14 +81,14 @@ pub fn execute(operator: Arc<dyn ExecutionPlan>, task: &Arc<TaskContext>) -> Res
 /// # Errors
 ///
 /// Fails if DataFusion cannot start the sort.
-pub fn first_rows(
+pub fn stable_top_n(
     rows: Batches,
     schema: &SchemaRef,
     mut ordering: Vec<PhysicalSortExpr>,
     fetch: Option<usize>,
     task: &Arc<TaskContext>,
 ) -> Result<Batches> {
-    let place = schema.fields().len();
+    let row_number_index = schema.fields().len();
     let mut fields = schema.fields().to_vec();
     fields.push(Arc::new(Field::new("", DataType::UInt64, false)));
     let numbered = Arc::new(Schema::new(fields));
@@ -102,13 +102,17 @@ pub fn first_rows(
         Ok(RecordBatch::try_new(Arc::clone(&output), columns)?)
     });
     let options = SortOptions::default();
-    ordering.push(PhysicalSortExpr { expr: Arc::new(Column::new("", place)), options });
+    ordering.push(PhysicalSortExpr { expr: Arc::new(Column::new("", row_number_index)), options });
     let Some(ordering) = LexOrdering::new(ordering) else { return Ok(rows.boxed()) };
     let sort = SortExec::new(ordering, input(rows.boxed(), numbered)).with_fetch(fetch);
     let schema = Arc::clone(schema);
     let sorted = execute(Arc::new(sort), task)?.map(move |batch| {
         let batch = batch?;
-        Ok(crate::array::of_arrays(&schema, batch.columns()[..place].to_vec(), batch.num_rows())?)
+        Ok(crate::array::from_arrays(
+            &schema,
+            batch.columns()[..row_number_index].to_vec(),
+            batch.num_rows(),
+        )?)
     });
     Ok(sorted.boxed())
 }
@@ -122,28 +126,28 @@ pub fn input(stream: Batches, schema: SchemaRef) -> Arc<dyn ExecutionPlan> {
         EmissionType::Incremental,
         Boundedness::Bounded,
     );
-    Arc::new(Input { stream: Mutex::new(Some(stream)), schema, properties: Arc::new(properties) })
+    Arc::new(StreamExec { stream: Mutex::new(Some(stream)), schema, properties: Arc::new(properties) })
 }
 
-struct Input {
+struct StreamExec {
     stream: Mutex<Option<Batches>>,
     schema: SchemaRef,
     properties: Arc<PlanProperties>,
 }
 
-impl fmt::Debug for Input {
+impl fmt::Debug for StreamExec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Input")
     }
 }
 
-impl DisplayAs for Input {
+impl DisplayAs for StreamExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter) -> fmt::Result {
         f.write_str("Input")
     }
 }
 
-impl ExecutionPlan for Input {
+impl ExecutionPlan for StreamExec {
     fn name(&self) -> &str {
         "Input"
     }
@@ -180,7 +184,8 @@ impl ExecutionPlan for Input {
 
     fn execute(&self, _: usize, _: Arc<TaskContext>) -> DfResult<SendableRecordBatchStream> {
         let stream = self.stream.lock().take();
-        let stream = stream.ok_or_else(|| DataFusionError::Internal("operator input was executed twice".to_owned()))?;
+        let stream = stream
+            .ok_or_else(|| DataFusionError::Internal("operator input was executed twice".to_owned()))?;
         Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), stream)))
     }
 }

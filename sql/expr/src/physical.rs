@@ -37,7 +37,7 @@ impl PhysicalExpression {
 
     /// Wraps a value expression, taking the name of a plain column from the `input` schema.
     #[must_use]
-    pub fn over(expr: Expr, input: &Schema, ctx: &Arc<EvalContext>) -> Arc<dyn PhysicalExpr> {
+    pub fn with_schema(expr: Expr, input: &Schema, ctx: &Arc<EvalContext>) -> Arc<dyn PhysicalExpr> {
         match &expr {
             Expr::Column { index, .. } if *index < input.fields().len() => {
                 let name = input.field(*index).name();

@@ -15,7 +15,7 @@ const LONG_TEXT_CHARS: u32 = 16_777_216;
 /// Returns the expression's type with MySQL's length and nullability; the value representation is unchanged.
 /// In `strict` mode most string functions are nullable.
 #[must_use]
-pub fn shown_type(expr: &Expr, strict: bool) -> FieldType {
+pub fn result_metadata_type(expr: &Expr, strict: bool) -> FieldType {
     match expr {
         Expr::Literal { value, field_type }
             if field_type.tp == MysqlType::LongLong && !field_type.boolean =>
@@ -27,50 +27,54 @@ pub fn shown_type(expr: &Expr, strict: bool) -> FieldType {
             };
             field_type.clone().with_flen(digits)
         }
-        Expr::Call(call) => of_call(call, strict),
+        Expr::Call(call) => call_metadata_type(call, strict),
         other => other.field_type().clone(),
     }
 }
 
-fn of_call(call: &Call, strict: bool) -> FieldType {
-    let args: Vec<FieldType> = call.args.iter().map(|arg| shown_type(arg, strict)).collect();
+fn call_metadata_type(call: &Call, strict: bool) -> FieldType {
+    let args: Vec<FieldType> = call.args.iter().map(|arg| result_metadata_type(arg, strict)).collect();
     let never_null = args.iter().all(|arg| arg.not_null);
-    let own = call.field_type.clone();
-    match own.family() {
+    let declared = call.field_type.clone();
+    match declared.family() {
         Family::String => {
-            let is_total =
-                never_null && (has_text(call.func.name) || (!strict && is_total_text(call.func.name)));
+            let not_null = never_null
+                && (string_preserves_not_null(call.func.name)
+                    || (!strict && string_preserves_not_null_unless_strict(call.func.name)));
             match text_chars(call, &args) {
-                Some(chars) => own.with_flen(chars).with_not_null(is_total),
-                None if is_total => own.with_not_null(true),
-                None => own,
+                Some(chars) => declared.with_flen(chars).with_not_null(not_null),
+                None if not_null => declared.with_not_null(true),
+                None => declared,
             }
         }
-        Family::Int if own.tp == MysqlType::LongLong => {
-            let chars =
-                int_chars(call, &args).unwrap_or(if own.flen == 20 { BIGINT_CHARS } else { own.flen });
-            let not_null = own.not_null || (is_total(call.func.name) && never_null);
-            own.with_flen(chars).with_not_null(not_null)
+        Family::Int if declared.tp == MysqlType::LongLong => {
+            let chars = int_chars(call, &args).unwrap_or(if declared.flen == 20 {
+                BIGINT_CHARS
+            } else {
+                declared.flen
+            });
+            let not_null = declared.not_null || (preserves_not_null(call.func.name) && never_null);
+            declared.with_flen(chars).with_not_null(not_null)
         }
         Family::Double | Family::Decimal => {
-            let not_null = own.not_null || (is_total(call.func.name) && never_null);
-            let chars = if own.tp == MysqlType::Double { DOUBLE_CHARS } else { own.flen };
-            own.with_flen(chars).with_not_null(not_null)
+            let not_null = declared.not_null || (preserves_not_null(call.func.name) && never_null);
+            let chars = if declared.tp == MysqlType::Double { DOUBLE_CHARS } else { declared.flen };
+            declared.with_flen(chars).with_not_null(not_null)
         }
         Family::Time | Family::Duration => {
             let is_now = matches!(
                 call.func.name,
                 "now" | "curdate" | "curtime" | "sysdate" | "utc_date" | "utc_time" | "utc_timestamp"
             );
-            let not_null = own.not_null || is_now;
-            own.with_not_null(not_null)
+            let not_null = declared.not_null || is_now;
+            declared.with_not_null(not_null)
         }
-        _ => own,
+        _ => declared,
     }
 }
 
 /// Returns true if the function returns NULL only for a NULL argument.
-fn is_total(name: &str) -> bool {
+fn preserves_not_null(name: &str) -> bool {
     const OPERATORS: &[&str] = &[
         "+",
         "-",
@@ -141,12 +145,12 @@ fn is_total(name: &str) -> bool {
 }
 
 /// Returns true if the string function returns NULL only for a NULL argument, in any SQL mode.
-fn has_text(name: &str) -> bool {
+fn string_preserves_not_null(name: &str) -> bool {
     matches!(name, "make_set" | "setvar" | "greatest" | "least" | "version")
 }
 
 /// Returns true if the string function returns NULL only for a NULL argument, except in strict mode.
-fn is_total_text(name: &str) -> bool {
+fn string_preserves_not_null_unless_strict(name: &str) -> bool {
     const FUNCTIONS: &[&str] = &[
         "bin",
         "cast",
@@ -175,21 +179,21 @@ fn is_total_text(name: &str) -> bool {
 }
 
 /// Returns the number of digits of an arithmetic operand.
-fn digits(expr: &Expr, shown: &FieldType) -> u32 {
+fn digits(expr: &Expr, metadata: &FieldType) -> u32 {
     match expr {
         // A temporal value cast to a number.
         Expr::Call(call) if call.func.name == "cast" && call.args[0].field_type().is_temporal() => {
             call.args[0].field_type().decimal_precision()
         }
-        _ => shown.flen.saturating_sub(u32::from(!shown.unsigned)),
+        _ => metadata.flen.saturating_sub(u32::from(!metadata.unsigned)),
     }
 }
 
 /// Returns the display width of an integer result, or `None` to use that of the type.
 fn int_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
-    let digits = |place: usize| digits(&call.args[place], &args[place]);
+    let digits = |index: usize| digits(&call.args[index], &args[index]);
     let sign = u32::from(!call.field_type.unsigned);
-    let widest = |of: &[FieldType]| of.iter().map(|arg| arg.flen).max();
+    let widest = |types: &[FieldType]| types.iter().map(|arg| arg.flen).max();
     Some(match call.func.name {
         "+" | "-" => digits(0).max(digits(1)) + 1 + sign,
         "*" => digits(0) + digits(1) + sign,
@@ -204,7 +208,7 @@ fn int_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         "if" => widest(&args[1..])?,
         "case" => {
             let last = args.len() - 1;
-            let values = args.iter().enumerate().filter(|(place, _)| place % 2 == 1 || *place == last);
+            let values = args.iter().enumerate().filter(|(index, _)| index % 2 == 1 || *index == last);
             values.map(|(_, value)| value.flen).max()?
         }
         "length"
@@ -224,7 +228,7 @@ fn int_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         "month" | "dayofmonth" | "minute" | "second" | "week" | "weekofyear" => 3,
         "quarter" | "weekday" | "dayofweek" | "interval" | "strcmp" => 2,
         "benchmark" | "get_lock" | "release_lock" | "is_free_lock" => 1,
-        "extract" => match text_of(&call.args[0])? {
+        "extract" => match literal_str(&call.args[0])? {
             "QUARTER" => 2,
             "MONTH" | "WEEK" | "DAY" | "MINUTE" | "SECOND" => 3,
             "HOUR" => 4,
@@ -242,7 +246,7 @@ fn int_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
     })
 }
 
-fn text_of(expr: &Expr) -> Option<&str> {
+fn literal_str(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Literal { value, .. } => value.as_str(),
         _ => None,
@@ -250,34 +254,34 @@ fn text_of(expr: &Expr) -> Option<&str> {
 }
 
 /// Returns the value of an integer constant.
-fn number_of(expr: &Expr) -> Option<i64> {
+fn literal_int(expr: &Expr) -> Option<i64> {
     match expr {
         Expr::Literal { value: Datum::Int(number), .. } => Some(*number),
         Expr::Literal { value: Datum::UInt(number), .. } => i64::try_from(*number).ok(),
-        Expr::Call(call) if call.func.name == "neg" => number_of(&call.args[0]).map(|number| -number),
+        Expr::Call(call) if call.func.name == "neg" => literal_int(&call.args[0]).map(|number| -number),
         _ => None,
     }
 }
 
 /// Returns the value of a constant length argument. Negative lengths count as zero.
-fn length_of(expr: &Expr) -> Option<u32> {
-    number_of(expr).map(|number| u32::try_from(number.max(0)).unwrap_or(LENGTH_UNSPECIFIED))
+fn literal_length(expr: &Expr) -> Option<u32> {
+    literal_int(expr).map(|number| u32::try_from(number.max(0)).unwrap_or(LENGTH_UNSPECIFIED))
 }
 
 /// Returns the maximum length of a string result in characters, or `None` to use that of the type.
 fn text_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
-    let chars = |place: usize| args.get(place).map_or(0, FieldType::display_length);
+    let chars = |index: usize| args.get(index).map_or(0, FieldType::display_length);
     // A value implicitly converted to a string has one byte per character.
-    let was_text = |place: usize| match call.args.get(place) {
+    let was_text = |index: usize| match call.args.get(index) {
         Some(Expr::Call(inner)) if inner.func.name == "cast" => inner.args[0].field_type().is_string(),
-        _ => args[place].is_string(),
+        _ => args[index].is_string(),
     };
-    let bytes = |place: usize| {
-        let of_char = if was_text(place) { args[place].collation.charset().char_bytes_max() } else { 1 };
-        chars(place).saturating_mul(of_char)
+    let bytes = |index: usize| {
+        let char_bytes = if was_text(index) { args[index].collation.charset().char_bytes_max() } else { 1 };
+        chars(index).saturating_mul(char_bytes)
     };
-    let sum = |from: usize| (from..args.len()).fold(0u32, |sum, place| sum.saturating_add(chars(place)));
-    let constant = |place: usize| call.args.get(place).and_then(length_of);
+    let sum = |from: usize| (from..args.len()).fold(0u32, |sum, index| sum.saturating_add(chars(index)));
+    let constant = |index: usize| call.args.get(index).and_then(literal_length);
     Some(match call.func.name {
         // An implicit conversion, or an explicit one without a length.
         "cast" => chars(0),
@@ -292,7 +296,7 @@ fn text_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         "export_set" => chars(1).max(chars(2)).saturating_mul(64) + 63,
         "left" | "right" => constant(1).map_or(chars(0), |length| length.min(chars(0))),
         "substring" => {
-            let from = match call.args.get(1).and_then(number_of) {
+            let from = match call.args.get(1).and_then(literal_int) {
                 Some(from) if from < 0 => chars(0).min(u32::try_from(-from).unwrap_or(LENGTH_UNSPECIFIED)),
                 Some(from) => {
                     chars(0).saturating_sub(u32::try_from(from.max(1) - 1).unwrap_or(LENGTH_UNSPECIFIED))
@@ -316,7 +320,7 @@ fn text_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         "char" => (args.len() as u32).saturating_mul(4),
         "md5" => 32,
         "sha1" => 40,
-        "sha2" => match number_of(&call.args[1]) {
+        "sha2" => match literal_int(&call.args[1]) {
             Some(bits @ (224 | 256 | 384)) => bits as u32 / 4,
             Some(0) => 64,
             _ => 128,
@@ -324,13 +328,13 @@ fn text_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         "quote" => chars(0).saturating_mul(2).saturating_add(2),
         "json_quote" => chars(0).saturating_mul(6).saturating_add(2),
         "format" => {
-            let written = match &call.args[0] {
+            let number_chars = match &call.args[0] {
                 Expr::Call(inner) if inner.func.name == "cast" => {
-                    shown_type(&inner.args[0], true).display_length()
+                    result_metadata_type(&inner.args[0], true).display_length()
                 }
                 _ => chars(0),
             };
-            written.saturating_add(written / 3).saturating_add(32)
+            number_chars.saturating_add(number_chars / 3).saturating_add(32)
         }
         "soundex" => chars(0).max(4),
         "to_base64" => {
@@ -351,7 +355,7 @@ fn text_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         "database" | "charset" | "collation" | "statement_digest" => 64,
         "json_type" | "get_format" => 17,
         "dayname" | "monthname" => 9,
-        "date_format" | "time_format" | "from_unixtime" => match text_of(call.args.get(1)?) {
+        "date_format" | "time_format" | "from_unixtime" => match literal_str(call.args.get(1)?) {
             Some(format) => format_chars(format),
             None => chars(1).saturating_mul(10),
         },

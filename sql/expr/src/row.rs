@@ -27,7 +27,7 @@ use crate::types::field_type::Family;
 use crate::types::{Datum, Decimal, Duration, FieldType, Time};
 
 const VERSION: u8 = 1;
-const LARGE: u8 = 1;
+const FLAG_LARGE: u8 = 1;
 const HEADER_SIZE_BYTES: usize = 6;
 
 /// Encodes a row from column ids and values, given in any order. Only the id is stored for a NULL.
@@ -48,7 +48,7 @@ pub fn encode(columns: &[(i64, &Datum)], out: &mut Vec<u8>) {
     }
     let max_id = present.iter().map(|(id, _)| *id).chain(nulls.iter().copied()).max().unwrap_or(0);
     let large = max_id > 0xFF || values.len() > 0xFFFF;
-    out.extend_from_slice(&[VERSION, if large { LARGE } else { 0 }]);
+    out.extend_from_slice(&[VERSION, if large { FLAG_LARGE } else { 0 }]);
     out.extend_from_slice(&(present.len() as u16).to_le_bytes());
     out.extend_from_slice(&(nulls.len() as u16).to_le_bytes());
     for id in present.iter().map(|(id, _)| *id).chain(nulls) {
@@ -107,7 +107,7 @@ fn corrupt(what: &str) -> Error {
 /// # Errors
 ///
 /// Returns `Corrupt` if the length is not 1, 2, 4 or 8 bytes.
-pub fn int_of(bytes: &[u8]) -> Result<i64> {
+pub fn decode_int(bytes: &[u8]) -> Result<i64> {
     Ok(match bytes {
         [a] => i64::from(*a as i8),
         [a, b] => i64::from(i16::from_le_bytes([*a, *b])),
@@ -121,7 +121,7 @@ pub fn int_of(bytes: &[u8]) -> Result<i64> {
 /// # Errors
 ///
 /// Returns `Corrupt` if the length is not 1, 2, 4 or 8 bytes.
-pub fn uint_of(bytes: &[u8]) -> Result<u64> {
+pub fn decode_uint(bytes: &[u8]) -> Result<u64> {
     Ok(match bytes {
         [a] => u64::from(*a),
         [a, b] => u64::from(u16::from_le_bytes([*a, *b])),
@@ -130,29 +130,29 @@ pub fn uint_of(bytes: &[u8]) -> Result<u64> {
     })
 }
 
-fn decimal_of(bytes: &[u8]) -> Result<Decimal> {
+fn decode_decimal(bytes: &[u8]) -> Result<Decimal> {
     let (scale, digits) = bytes.split_first().ok_or_else(|| corrupt("empty decimal"))?;
     let last = digits.last().ok_or_else(|| corrupt("empty decimal"))?;
     if digits.len() > 32 {
         return Err(corrupt("decimal length"));
     }
-    let mut whole = [if last & 0x80 != 0 { 0xFF } else { 0 }; 32];
-    whole[..digits.len()].copy_from_slice(digits);
-    Ok(Decimal::new(I256::from_le_bytes(whole), *scale))
+    let mut extended = [if last & 0x80 != 0 { 0xFF } else { 0 }; 32];
+    extended[..digits.len()].copy_from_slice(digits);
+    Ok(Decimal::new(I256::from_le_bytes(extended), *scale))
 }
 
 /// Decodes one stored value.
 fn decode_value(bytes: &[u8], field_type: &FieldType) -> Result<Datum> {
     Ok(match field_type.family() {
         Family::Null => Datum::Null,
-        Family::Int if !field_type.unsigned => Datum::Int(int_of(bytes)?),
-        Family::Int | Family::Enum => Datum::UInt(uint_of(bytes)?),
+        Family::Int if !field_type.unsigned => Datum::Int(decode_int(bytes)?),
+        Family::Int | Family::Enum => Datum::UInt(decode_uint(bytes)?),
         Family::Double => {
             Datum::Double(f64::from_le_bytes(bytes.try_into().map_err(|_| corrupt("double length"))?))
         }
-        Family::Decimal => Datum::Decimal(decimal_of(bytes)?),
-        Family::Time => Datum::Time(Time(uint_of(bytes)?)),
-        Family::Duration => Datum::Duration(Duration(int_of(bytes)?)),
+        Family::Decimal => Datum::Decimal(decode_decimal(bytes)?),
+        Family::Time => Datum::Time(Time(decode_uint(bytes)?)),
+        Family::Duration => Datum::Duration(Duration(decode_int(bytes)?)),
         Family::String if !field_type.is_binary_string() => {
             Datum::String(std::str::from_utf8(bytes).map_err(|_| corrupt("text is not UTF-8"))?.to_string())
         }
@@ -189,7 +189,7 @@ impl<'a> RowView<'a> {
         if row.len() < HEADER_SIZE_BYTES || row[0] != VERSION {
             return Err(corrupt("header"));
         }
-        let large = row[1] & LARGE != 0;
+        let large = row[1] & FLAG_LARGE != 0;
         let present = usize::from(u16::from_le_bytes([row[2], row[3]]));
         let nulls = usize::from(u16::from_le_bytes([row[4], row[5]]));
         let (id_size, end_size) = if large { (4, 4) } else { (1, 2) };
@@ -249,7 +249,7 @@ impl<'a> RowView<'a> {
     /// # Errors
     ///
     /// Returns `Corrupt` if the column id or the value offsets are invalid.
-    pub fn cell_near(&self, column_id: i64, hint: &mut usize) -> Result<Cell<'a>> {
+    pub fn cell_with_hint(&self, column_id: i64, hint: &mut usize) -> Result<Cell<'a>> {
         if !self.large && self.present.get(*hint).is_some_and(|id| i64::from(*id) == column_id) {
             let start = if *hint == 0 { 0 } else { self.end(*hint - 1) };
             let bytes = self.values.get(start..self.end(*hint)).ok_or_else(|| corrupt("offsets"))?;
@@ -292,18 +292,18 @@ pub fn decode(row: &[u8], columns: &[(i64, FieldType)], missing: &HashMap<i64, D
 }
 
 /// Decodes up to 16 bytes of little-endian two's complement.
-fn i128_of(digits: &[u8]) -> Result<i128> {
+fn decode_i128(digits: &[u8]) -> Result<i128> {
     let last = digits.last().ok_or_else(|| corrupt("empty decimal"))?;
-    let mut whole = [if last & 0x80 != 0 { 0xFF } else { 0 }; 16];
-    whole[..digits.len()].copy_from_slice(digits);
-    Ok(i128::from_le_bytes(whole))
+    let mut extended = [if last & 0x80 != 0 { 0xFF } else { 0 }; 16];
+    extended[..digits.len()].copy_from_slice(digits);
+    Ok(i128::from_le_bytes(extended))
 }
 
 /// Appends an encoded value to a builder, bypassing `Datum` where that saves an allocation.
 pub(crate) fn push_bytes(builder: &mut ColumnBuilder, bytes: &[u8], field_type: &FieldType) -> Result<()> {
     match builder {
-        ColumnBuilder::Int(b) => b.append_value(int_of(bytes)?),
-        ColumnBuilder::UInt(b) => b.append_value(uint_of(bytes)?),
+        ColumnBuilder::Int(b) => b.append_value(decode_int(bytes)?),
+        ColumnBuilder::UInt(b) => b.append_value(decode_uint(bytes)?),
         ColumnBuilder::Double(b) => {
             b.append_value(f64::from_le_bytes(bytes.try_into().map_err(|_| corrupt("double length"))?));
         }
@@ -313,7 +313,7 @@ pub(crate) fn push_bytes(builder: &mut ColumnBuilder, bytes: &[u8], field_type: 
         ColumnBuilder::Bytes(b) => b.append_value(bytes),
         ColumnBuilder::Null(_) => builder.push_null(),
         ColumnBuilder::Decimal128(b, _, scale) if bytes.first() == Some(scale) && bytes.len() <= 17 => {
-            b.append_value(i128_of(&bytes[1..])?);
+            b.append_value(decode_i128(&bytes[1..])?);
         }
         ColumnBuilder::Decimal128(..) | ColumnBuilder::Decimal256(..) => {
             builder.push(&decode_value(bytes, field_type)?)?;

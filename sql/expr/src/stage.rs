@@ -8,21 +8,21 @@ use parking_lot::Mutex;
 /// The current activity of a connection's statement, as shown in the State column of SHOW PROCESSLIST (empty
 /// by default), and its count of examined rows.
 #[derive(Debug, Default)]
-pub struct Stage {
+pub struct ExecutionStage {
     text: Mutex<Cow<'static, str>>,
     examined: AtomicU64,
 }
 
-impl Stage {
+impl ExecutionStage {
     /// Sets the stage to `text` until the returned guard is dropped.
     #[must_use]
     pub fn enter(&self, text: impl Into<Cow<'static, str>>) -> StageGuard<'_> {
-        let before = std::mem::replace(&mut *self.text.lock(), text.into());
-        StageGuard { stage: self, before }
+        let previous = std::mem::replace(&mut *self.text.lock(), text.into());
+        StageGuard { stage: self, previous }
     }
 
     /// Adds to the number of examined rows and index entries.
-    pub fn examine(&self, rows: u64) {
+    pub fn add_examined(&self, rows: u64) {
         self.examined.fetch_add(rows, Ordering::Relaxed);
     }
 
@@ -40,12 +40,12 @@ impl Stage {
 /// Restores the previous text of an [`ExecutionStage`] when dropped.
 #[derive(Debug)]
 pub struct StageGuard<'a> {
-    stage: &'a Stage,
-    before: Cow<'static, str>,
+    stage: &'a ExecutionStage,
+    previous: Cow<'static, str>,
 }
 
 impl Drop for StageGuard<'_> {
     fn drop(&mut self) {
-        *self.stage.text.lock() = std::mem::take(&mut self.before);
+        *self.stage.text.lock() = std::mem::take(&mut self.previous);
     }
 }

@@ -39,7 +39,9 @@ impl AuditLog {
         line["time"] = chrono::Utc::now().to_rfc3339().into();
         match self.0.as_ref().map(|file| append(&file.lock(), &format!("{line}\n"))) {
             Some(Ok(())) => {}
-            Some(Err(error)) => tracing::error!(target: "audit", %error, "failed to write to audit_log_file: {line}"),
+            Some(Err(error)) => {
+                tracing::error!(target: "audit", %error, "failed to write to audit_log_file: {line}")
+            }
             None => tracing::info!(target: "audit", "{line}"),
         }
     }

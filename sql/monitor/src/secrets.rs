@@ -16,16 +16,16 @@ fn mentions(text: &[u8], word: &[u8]) -> bool {
 /// Replaces passwords with `'<secret>'`: strings after IDENTIFIED, and after PASSWORD in statements on
 /// accounts or servers. The text need not parse. A string literal that itself contains such a statement is
 /// redacted entirely.
-pub fn masked(text: &[u8]) -> Cow<'_, [u8]> {
+pub fn redact(text: &[u8]) -> Cow<'_, [u8]> {
     if !mentions(text, b"identified") && !mentions(text, b"password") && !mentions(text, b"://") {
         return Cow::Borrowed(text);
     }
     let mut lexer = Lexer::new(text, false, true);
     let (mut out, mut copied) = (Vec::with_capacity(text.len()), 0);
     // Whether the statement is DML or a query, in which `password` may be a column name.
-    let mut about_rows = None;
+    let mut is_dml = None;
     let mut identified = false;
-    let mut announced = false;
+    let mut expects_secret = false;
     // `SET PASSWORD FOR user = …`
     let mut names_user = false;
     loop {
@@ -37,30 +37,30 @@ pub fn masked(text: &[u8]) -> Cow<'_, [u8]> {
             Tok::Word => {
                 let rows =
                     ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "TABLE", "VALUES", "CALL"];
-                let about_rows = *about_rows.get_or_insert_with(|| is(&rows));
+                let is_row_statement = *is_dml.get_or_insert_with(|| is(&rows));
                 identified |= is(&["IDENTIFIED"]);
-                names_user |= announced && is(&["FOR"]);
-                announced = !about_rows && mentions(word, b"password")
+                names_user |= expects_secret && is(&["FOR"]);
+                expects_secret = !is_row_statement && mentions(word, b"password")
                     || identified && is(&["BY", "AS", "REPLACE"])
-                    || (announced || names_user) && is(&["TO", "REPLACE"]);
+                    || (expects_secret || names_user) && is(&["TO", "REPLACE"]);
             }
             // `Tok::Error` is the remainder of a text that ends inside a string.
-            Tok::Str | Tok::Error if announced || mentions(word, b"identified") => {
+            Tok::Str | Tok::Error if expects_secret || mentions(word, b"identified") => {
                 out.extend_from_slice(&text[copied..token.start]);
                 out.extend_from_slice(SECRET);
                 copied = token.end;
             }
             // Credentials in the query string of a storage URL.
-            Tok::Str | Tok::Error if about_rows == Some(false) && mentions(word, b"://") => {
+            Tok::Str | Tok::Error if is_dml == Some(false) && mentions(word, b"://") => {
                 if let Some(at) = memchr::memchr(b'?', word) {
                     out.extend_from_slice(&text[copied..=token.start + at]);
                     out.extend_from_slice(&SECRET[1..]);
                     copied = token.end;
                 }
             }
-            Tok::Eq => announced |= names_user,
-            Tok::Comma => announced = false,
-            Tok::Semicolon => (about_rows, identified, announced, names_user) = (None, false, false, false),
+            Tok::Eq => expects_secret |= names_user,
+            Tok::Comma => expects_secret = false,
+            Tok::Semicolon => (is_dml, identified, expects_secret, names_user) = (None, false, false, false),
             _ => {}
         }
         if token.kind == Tok::Error {
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_replaced_and_nothing_else() {
+    fn only_passwords_are_redacted() {
         let cases = [
             ("CREATE USER a@'h' IDENTIFIED BY 'pw'", "CREATE USER a@'h' IDENTIFIED BY '<secret>'"),
             (
@@ -103,7 +103,7 @@ mod tests {
             ),
         ];
         for (text, expected) in cases {
-            assert_eq!(String::from_utf8_lossy(&masked(text.as_bytes())), expected);
+            assert_eq!(String::from_utf8_lossy(&redact(text.as_bytes())), expected);
         }
     }
 }

@@ -18,17 +18,17 @@ use tokio::sync::{mpsc, oneshot};
 use super::Execution;
 
 /// Maximum number of entries queued for writing.
-const WAITING_MAX: usize = 1024;
+const QUEUE_SIZE_MAX: usize = 1024;
 /// Limits of the in-memory table.
 const TABLE_ROWS_MAX: usize = 1000;
 const TABLE_BYTES_MAX: usize = 4 << 20;
 /// Backoff after a write error, which also limits how often the error is logged.
-const PAUSE: Duration = Duration::from_secs(10);
+const RETRY_BACKOFF: Duration = Duration::from_secs(10);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The slow log settings, from global system variables.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Settings {
+pub struct SlowLogSettings {
     /// `slow_query_log`
     pub on: bool,
     /// `slow_query_log_file`
@@ -53,9 +53,9 @@ pub struct Settings {
 
 /// A slow log entry.
 #[derive(Debug, Clone, Default)]
-pub struct Entry {
+pub struct SlowLogEntry {
     /// Start time in microseconds since the Unix epoch. `ended` uses the same unit.
-    pub began: i64,
+    pub started: i64,
     pub ended: i64,
     /// `root[root] @ localhost [127.0.0.1]`
     pub user_host: String,
@@ -68,8 +68,8 @@ pub struct Entry {
     pub text: String,
 }
 
-enum Job {
-    Write(Box<Entry>),
+enum WriterCommand {
+    Write(Box<SlowLogEntry>),
     /// A summary of the entries suppressed by throttling.
     Suppressed {
         scans: u64,
@@ -81,21 +81,21 @@ enum Job {
 
 /// The slow query log of one server.
 pub struct SlowLog {
-    settings: Mutex<std::sync::Arc<Settings>>,
+    settings: Mutex<std::sync::Arc<SlowLogSettings>>,
     /// Whether the log is enabled. `scans` says whether full scans are logged.
     on: AtomicBool,
     scans: AtomicBool,
     /// `Slow_queries`
     pub queries: AtomicU64,
-    table: Mutex<VecDeque<Entry>>,
+    table: Mutex<VecDeque<SlowLogEntry>>,
     throttle: Mutex<Throttle>,
-    writer: Mutex<Option<mpsc::Sender<Job>>>,
+    writer: Mutex<Option<mpsc::Sender<WriterCommand>>>,
 }
 
 struct Throttle {
     since: Instant,
     logged: u64,
-    left_out: u64,
+    suppressed: u64,
 }
 
 impl Default for SlowLog {
@@ -106,7 +106,7 @@ impl Default for SlowLog {
             scans: AtomicBool::new(false),
             queries: AtomicU64::new(0),
             table: Mutex::default(),
-            throttle: Mutex::new(Throttle { since: Instant::now(), logged: 0, left_out: 0 }),
+            throttle: Mutex::new(Throttle { since: Instant::now(), logged: 0, suppressed: 0 }),
             writer: Mutex::default(),
         }
     }
@@ -118,13 +118,13 @@ impl SlowLog {
     /// # Errors
     ///
     /// Fails if the log file cannot be written. The settings are applied nevertheless.
-    pub fn configure(self: &std::sync::Arc<Self>, settings: Settings) -> io::Result<()> {
+    pub fn configure(self: &std::sync::Arc<Self>, settings: SlowLogSettings) -> io::Result<()> {
         let before = std::mem::replace(&mut *self.settings.lock(), std::sync::Arc::new(settings.clone()));
         self.on.store(settings.on && (settings.to_file || settings.to_table), Ordering::Relaxed);
         self.scans.store(settings.scans, Ordering::Relaxed);
         match settings.on && settings.to_file {
             true if *before != settings => open(&settings.path).map(drop),
-            false if before.path != settings.path => find_place(&settings.path),
+            false if before.path != settings.path => check_path(&settings.path),
             _ => Ok(()),
         }
     }
@@ -135,20 +135,20 @@ impl SlowLog {
     }
 
     /// Returns whether statements with full table scans are logged.
-    pub fn wants_scans(&self) -> bool {
+    pub fn logs_scans(&self) -> bool {
         self.scans.load(Ordering::Relaxed)
     }
 
     /// `log_slow_admin_statements`
-    pub fn wants_admin_statements(&self) -> bool {
+    pub fn logs_admin_statements(&self) -> bool {
         self.settings.lock().admin_statements
     }
 
     /// Logs a statement. `slow` means that it exceeded the threshold, rather than being logged only for a
     /// full scan.
-    pub fn add(self: &std::sync::Arc<Self>, entry: Entry, slow: bool) {
+    pub fn add(self: &std::sync::Arc<Self>, entry: SlowLogEntry, slow: bool) {
         let settings = std::sync::Arc::clone(&self.settings.lock());
-        if !slow && !self.is_let_through(&settings, &entry) {
+        if !slow && !self.passes_throttle(&settings, &entry) {
             return;
         }
         if settings.to_table {
@@ -160,33 +160,41 @@ impl SlowLog {
             }
         }
         if settings.to_file {
-            self.send(Job::Write(Box::new(entry)));
+            self.send(WriterCommand::Write(Box::new(entry)));
         }
     }
 
     /// Applies `log_throttle_queries_not_using_indexes`.
-    fn is_let_through(self: &std::sync::Arc<Self>, settings: &Settings, entry: &Entry) -> bool {
+    fn passes_throttle(
+        self: &std::sync::Arc<Self>,
+        settings: &SlowLogSettings,
+        entry: &SlowLogEntry,
+    ) -> bool {
         if settings.scans_per_minute == 0 {
             return true;
         }
         let mut throttle = self.throttle.lock();
         if throttle.since.elapsed() >= MINUTE {
-            let scans = throttle.left_out;
-            *throttle = Throttle { since: Instant::now(), logged: 0, left_out: 0 };
+            let scans = throttle.suppressed;
+            *throttle = Throttle { since: Instant::now(), logged: 0, suppressed: 0 };
             if scans > 0 && settings.to_file {
-                self.send(Job::Suppressed { scans, user_host: entry.user_host.clone(), ended: entry.ended });
+                self.send(WriterCommand::Suppressed {
+                    scans,
+                    user_host: entry.user_host.clone(),
+                    ended: entry.ended,
+                });
             }
         }
         let passes = throttle.logged < settings.scans_per_minute;
         match passes {
             true => throttle.logged += 1,
-            false => throttle.left_out += 1,
+            false => throttle.suppressed += 1,
         }
         passes
     }
 
     /// The rows of `mysql.slow_log`.
-    pub fn table(&self) -> Vec<Entry> {
+    pub fn table(&self) -> Vec<SlowLogEntry> {
         self.table.lock().iter().cloned().collect()
     }
 
@@ -205,22 +213,23 @@ impl SlowLog {
         if !settings.on || !settings.to_file {
             return Ok(());
         }
-        let (reply, answer) = oneshot::channel();
-        self.send(Job::Reopen(reply));
+        let (reply, response) = oneshot::channel();
+        self.send(WriterCommand::Reopen(reply));
         // Do not block indefinitely on an unresponsive disk.
-        match tokio::time::timeout(PAUSE, answer).await {
+        match tokio::time::timeout(RETRY_BACKOFF, response).await {
             Ok(Ok(opened)) => opened,
             _ => Err(io::ErrorKind::TimedOut.into()),
         }
     }
 
-    fn send(self: &std::sync::Arc<Self>, job: Job) {
+    fn send(self: &std::sync::Arc<Self>, command: WriterCommand) {
         let mut writer = self.writer.lock();
         let sender = writer.get_or_insert_with(|| {
-            let (sender, jobs) = mpsc::channel(WAITING_MAX);
+            let (sender, commands) = mpsc::channel(QUEUE_SIZE_MAX);
             let log = std::sync::Arc::downgrade(self);
             let run = move || {
-                Writer { file: None, path: String::new(), database: None, paused: None }.run(jobs, &log)
+                SlowLogWriter { file: None, path: String::new(), database: None, failed_at: None }
+                    .run(commands, &log)
             };
             if let Err(error) = std::thread::Builder::new().name("slow-log".to_owned()).spawn(run) {
                 tracing::error!(%error, "failed to start the slow query log thread");
@@ -228,7 +237,7 @@ impl SlowLog {
             sender
         });
         // Drop the entry rather than block the statement.
-        let _ = sender.try_send(job);
+        let _ = sender.try_send(command);
     }
 }
 
@@ -237,39 +246,41 @@ fn open(path: &str) -> io::Result<File> {
 }
 
 /// Checks that the path is usable, without creating the file.
-fn find_place(path: &str) -> io::Result<()> {
+fn check_path(path: &str) -> io::Result<()> {
     match OpenOptions::new().append(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let folder = Path::new(path).parent().filter(|folder| !folder.as_os_str().is_empty());
-            folder.map_or(Ok(()), |folder| std::fs::metadata(folder).map(drop))
+            let directory = Path::new(path).parent().filter(|folder| !folder.as_os_str().is_empty());
+            directory.map_or(Ok(()), |folder| std::fs::metadata(folder).map(drop))
         }
         opened => opened.map(drop),
     }
 }
 
 /// The state of the writer thread.
-struct Writer {
+struct SlowLogWriter {
     file: Option<File>,
     path: String,
     /// The database of the last entry written.
     database: Option<String>,
     /// The time of the last write error.
-    paused: Option<Instant>,
+    failed_at: Option<Instant>,
 }
 
-impl Writer {
-    fn run(mut self, mut jobs: mpsc::Receiver<Job>, log: &std::sync::Weak<SlowLog>) {
-        while let Some(job) = jobs.blocking_recv() {
+impl SlowLogWriter {
+    fn run(mut self, mut commands: mpsc::Receiver<WriterCommand>, log: &std::sync::Weak<SlowLog>) {
+        while let Some(command) = commands.blocking_recv() {
             let Some(settings) = log.upgrade().map(|log| std::sync::Arc::clone(&log.settings.lock())) else {
                 return;
             };
-            match job {
-                Job::Reopen(reply) => {
-                    (self.file, self.paused) = (None, None);
+            match command {
+                WriterCommand::Reopen(reply) => {
+                    (self.file, self.failed_at) = (None, None);
                     let _ = reply.send(self.file(&settings).map(drop));
                 }
-                Job::Write(entry) => self.write(&settings, |writer| writer.text_of(&entry, &settings)),
-                Job::Suppressed { scans, user_host, ended } => {
+                WriterCommand::Write(entry) => {
+                    self.write(&settings, |writer| writer.text_of(&entry, &settings))
+                }
+                WriterCommand::Suppressed { scans, user_host, ended } => {
                     let text = format!(
                         "# Time: {}\n# User@Host: {user_host}  Id:     0\n# Query_time: 0.000000  Lock_time: 0.000000 Rows_sent: 0  Rows_examined: 0\n\
                          SET timestamp={};\nthrottle: {scans:>10} 'index not used' warning(s) suppressed.;\n",
@@ -282,9 +293,9 @@ impl Writer {
         }
     }
 
-    fn file(&mut self, settings: &Settings) -> io::Result<&mut File> {
+    fn file(&mut self, settings: &SlowLogSettings) -> io::Result<&mut File> {
         if self.path != settings.path {
-            (self.file, self.paused) = (None, None);
+            (self.file, self.failed_at) = (None, None);
             self.path.clone_from(&settings.path);
         }
         match &mut self.file {
@@ -299,8 +310,8 @@ impl Writer {
     }
 
     /// Writes the text built by `text`. Writes nothing during the backoff after an error.
-    fn write(&mut self, settings: &Settings, text: impl FnOnce(&mut Self) -> String) {
-        if self.path == settings.path && self.paused.is_some_and(|since| since.elapsed() < PAUSE) {
+    fn write(&mut self, settings: &SlowLogSettings, text: impl FnOnce(&mut Self) -> String) {
+        if self.path == settings.path && self.failed_at.is_some_and(|since| since.elapsed() < RETRY_BACKOFF) {
             return;
         }
         let opened = self.file(settings).map(drop);
@@ -308,7 +319,7 @@ impl Writer {
             let text = text(self);
             self.file(settings)?.write_all(text.as_bytes())
         });
-        self.paused = written.is_err().then(Instant::now);
+        self.failed_at = written.is_err().then(Instant::now);
         if let Err(error) = written {
             self.file = None;
             tracing::error!(
@@ -320,7 +331,7 @@ impl Writer {
         }
     }
 
-    fn text_of(&mut self, entry: &Entry, settings: &Settings) -> String {
+    fn text_of(&mut self, entry: &SlowLogEntry, settings: &SlowLogSettings) -> String {
         let mut text = String::with_capacity(256 + entry.text.len());
         let Execution { rows_sent, rows_examined, error, .. } = entry.execution;
         let seconds = entry.execution.elapsed.as_secs_f64();
@@ -337,7 +348,7 @@ impl Writer {
                 " Thread_id: {} Errno: {error} Killed: {} Start: {} End: {}",
                 entry.connection,
                 if matches!(error, 1317 | 3024) { error } else { 0 },
-                time(entry.began, settings),
+                time(entry.started, settings),
                 time(entry.ended, settings),
             );
         }
@@ -350,13 +361,13 @@ impl Writer {
         if entry.last_insert_id != 0 {
             let _ = write!(text, "last_insert_id={},", entry.last_insert_id);
         }
-        let _ = write!(text, "timestamp={};\n{};\n", entry.began / 1_000_000, entry.text);
+        let _ = write!(text, "timestamp={};\n{};\n", entry.started / 1_000_000, entry.text);
         text
     }
 }
 
 /// Formats a timestamp such as `2026-12-23T08:28:40.606946Z`.
-fn time(micros: i64, settings: &Settings) -> String {
+fn time(micros: i64, settings: &SlowLogSettings) -> String {
     let zone = if settings.local_time { TimeZone::system() } else { TimeZone::utc() };
     let offset_minutes = zone.offset_at(micros.div_euclid(1_000_000)) / 60;
     let local = chrono::DateTime::from_timestamp_micros(micros + i64::from(offset_minutes) * 60_000_000);

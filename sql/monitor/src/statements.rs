@@ -22,9 +22,9 @@ const SAMPLE_BYTES_MAX: usize = 1024;
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(60);
 const PLANS_MAX: usize = 3;
 /// Number of initial executions whose plans are always sampled.
-const PLANNED_FIRST: u64 = 16;
+const PLAN_SAMPLE_FIRST: u64 = 16;
 /// Execution time between later plan samples, which limits the overhead to about 0.1 %.
-const PLANNED_EVERY: Duration = Duration::from_millis(20);
+const PLAN_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of latency buckets. As in MySQL, they start at 10 µs, with 50 per power of ten.
 pub const BUCKETS: usize = 450;
 const BUCKETS_PER_DECADE: f64 = 50.0;
@@ -43,9 +43,9 @@ type Key = (Option<Box<str>>, [u8; 32]);
 
 /// The statement summaries of one server.
 #[derive(Default)]
-pub struct Statements {
+pub struct StatementSummaries {
     by_digest: DashMap<Key, Arc<Summary>, ahash::RandomState>,
-    others: Arc<Summary>,
+    overflow: Arc<Summary>,
 }
 
 /// The summary of one digest in one database.
@@ -73,11 +73,11 @@ pub struct Totals {
     pub scans: u64,
     pub first_seen: Instant,
     pub last_seen: Instant,
-    pub sample: Option<Sample>,
+    pub sample: Option<QuerySample>,
     /// The most recent distinct plans among the sampled executions.
     pub plans: Vec<PlanSample>,
     /// Execution time since the last plan sample.
-    unplanned: Duration,
+    time_since_plan_sample: Duration,
     buckets: Box<[u32]>,
 }
 
@@ -92,7 +92,7 @@ pub struct PlanSample {
 
 /// A sample execution.
 #[derive(Clone)]
-pub struct Sample {
+pub struct QuerySample {
     pub text: Box<[u8]>,
     pub seen: Instant,
     pub time: u64,
@@ -116,7 +116,7 @@ impl Default for Totals {
             last_seen: now,
             sample: None,
             plans: Vec::new(),
-            unplanned: Duration::ZERO,
+            time_since_plan_sample: Duration::ZERO,
             buckets: Box::default(),
         }
     }
@@ -124,12 +124,12 @@ impl Default for Totals {
 
 impl Totals {
     /// Returns the latency at quantile `fraction`, rounded up to a bucket bound.
-    pub fn quantile(&self, part: f64) -> u64 {
-        let wanted = (self.count as f64 * part).ceil() as u64;
-        let mut seen = 0;
+    pub fn quantile(&self, fraction: f64) -> u64 {
+        let rank = (self.count as f64 * fraction).ceil() as u64;
+        let mut cumulative = 0;
         let reached = self.buckets.iter().position(|count| {
-            seen += u64::from(*count);
-            seen >= wanted
+            cumulative += u64::from(*count);
+            cumulative >= rank
         });
         reached.map_or(0, |bucket| BUCKET_ENDS[bucket])
     }
@@ -162,29 +162,30 @@ impl Summary {
         totals.scans += u64::from(execution.scans);
         totals.last_seen = now;
         totals.buckets[bucket] = totals.buckets[bucket].saturating_add(1);
-        let outdated = |sample: &Sample| {
+        let outdated = |sample: &QuerySample| {
             time > sample.time || now.saturating_duration_since(sample.seen) > SAMPLE_AGE_MAX
         };
         totals.time_max = totals.time_max.max(time);
         if totals.sample.as_ref().is_none_or(outdated) {
-            let text = secrets::masked(text);
+            let text = secrets::redact(text);
             let text = text[..text.len().min(SAMPLE_BYTES_MAX)].into();
-            totals.sample = Some(Sample { text, seen: now, time });
+            totals.sample = Some(QuerySample { text, seen: now, time });
         }
         // Ignore this execution's own time unless it is long. Otherwise slow executions would dominate the
         // samples.
-        let is_wanted =
-            totals.count <= PLANNED_FIRST || totals.unplanned.max(execution.elapsed) >= PLANNED_EVERY;
-        totals.unplanned = if is_wanted { Duration::ZERO } else { totals.unplanned + execution.elapsed };
-        is_wanted
+        let should_sample = totals.count <= PLAN_SAMPLE_FIRST
+            || totals.time_since_plan_sample.max(execution.elapsed) >= PLAN_SAMPLE_INTERVAL;
+        totals.time_since_plan_sample =
+            if should_sample { Duration::ZERO } else { totals.time_since_plan_sample + execution.elapsed };
+        should_sample
     }
 
     /// Records the plan of a sampled execution.
     pub fn add_plan(&self, outline: String, time: Duration) {
         let outline = &outline[..outline.floor_char_boundary(2 * SAMPLE_BYTES_MAX)];
         let plans = &mut self.totals.lock().plans;
-        let known = plans.extract_if(.., |plan| *plan.outline == *outline).next();
-        let (count, time) = known.map_or((1, time), |known| (known.count + 1, known.time + time));
+        let existing = plans.extract_if(.., |plan| *plan.outline == *outline).next();
+        let (count, time) = existing.map_or((1, time), |known| (known.count + 1, known.time + time));
         plans.truncate(PLANS_MAX - 1);
         plans.insert(0, PlanSample { outline: outline.into(), count, time, seen_ms: rutile_net::now_ms() });
     }
@@ -196,16 +197,16 @@ impl Summary {
     }
 }
 
-impl Statements {
+impl StatementSummaries {
     /// Returns the summary for this statement, creating it if necessary.
     pub fn summary(&self, sql: &[u8], options: ParseOptions, database: Option<&str>) -> Arc<Summary> {
         let digest = Digest::of(sql, options);
         let key = (database.map(Box::from), digest.hash());
-        if let Some(known) = self.by_digest.get(&key) {
-            return Arc::clone(&known);
+        if let Some(existing) = self.by_digest.get(&key) {
+            return Arc::clone(&existing);
         }
         if self.by_digest.len() >= SUMMARIES_MAX {
-            return Arc::clone(&self.others);
+            return Arc::clone(&self.overflow);
         }
         let new = || {
             let digest = Some((key.1, digest.text()));
@@ -216,14 +217,14 @@ impl Statements {
 
     /// Returns all summaries that have at least one execution.
     pub fn list(&self) -> Vec<(Arc<Summary>, Totals)> {
-        let known = self.by_digest.iter().map(|entry| Arc::clone(&entry));
-        let known: Vec<_> = known.chain([Arc::clone(&self.others)]).collect();
-        known.into_iter().filter_map(|summary| summary.totals().map(|totals| (summary, totals))).collect()
+        let summaries = self.by_digest.iter().map(|entry| Arc::clone(&entry));
+        let summaries: Vec<_> = summaries.chain([Arc::clone(&self.overflow)]).collect();
+        summaries.into_iter().filter_map(|summary| summary.totals().map(|totals| (summary, totals))).collect()
     }
 
     /// Resets all summaries.
     pub fn clear(&self) {
-        *self.others.totals.lock() = Totals::default();
+        *self.overflow.totals.lock() = Totals::default();
         self.by_digest.retain(|_, summary| {
             *summary.totals.lock() = Totals::default();
             // Retain summaries that callers have cached, because they will not look them up again.
@@ -233,9 +234,9 @@ impl Statements {
 }
 
 /// Converts an instant to microseconds since the Unix epoch.
-pub fn unix_micros(moment: Instant) -> i64 {
+pub fn unix_micros(instant: Instant) -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    now.saturating_sub(moment.elapsed()).as_micros() as i64
+    now.saturating_sub(instant.elapsed()).as_micros() as i64
 }
 
 #[cfg(test)]
@@ -243,8 +244,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn executions_are_added_up_by_digest_and_database() {
-        let statements = Statements::default();
+    fn executions_are_aggregated_by_digest_and_database() {
+        let statements = StatementSummaries::default();
         let options = ParseOptions::default();
         let now = Instant::now();
         for micros in 1..=100 {

@@ -27,7 +27,7 @@ UNSIGNED UPDATE USAGE USE USING UTC_DATE UTC_TIME UTC_TIMESTAMP VALUES VARBINARY
 VIRTUAL WHEN WHERE WHILE WINDOW WITH WRITE XOR YEAR_MONTH ZEROFILL
 ";
 
-const OTHERS: &str = "
+const NONRESERVED: &str = "
 ABSENT ACCOUNT ACTION ACTIVE ADMIN AFTER AGAINST AGGREGATE ALGORITHM ALLOW_MISSING_FILES ALWAYS ANY ARRAY
 ASCII ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS AT ATTRIBUTE AUTHENTICATION AUTO AUTO_INCREMENT AUTO_REFRESH
 AUTO_REFRESH_SOURCE AUTOEXTEND_SIZE AVG AVG_ROW_LENGTH BACKUP BEGIN BERNOULLI BINLOG BIT BLOCK BOOL BOOLEAN
@@ -81,7 +81,7 @@ WITHOUT WORK WRAPPER X509 XA XID XML YEAR ZONE
 /// Maximum length of a reserved word.
 const LENGTH_MAX: usize = 24;
 
-static SET: LazyLock<AHashSet<&'static [u8]>> =
+static RESERVED_SET: LazyLock<AHashSet<&'static [u8]>> =
     LazyLock::new(|| RESERVED.split_ascii_whitespace().map(str::as_bytes).collect());
 
 /// Returns true if `word` is reserved. The check is case-insensitive.
@@ -98,7 +98,7 @@ pub fn is_reserved(word: &[u8]) -> bool {
             return false;
         }
     }
-    SET.contains(&*upper)
+    RESERVED_SET.contains(&*upper)
 }
 
 /// Returns all keywords in upper case and alphabetical order, each with a reserved flag.
@@ -106,7 +106,7 @@ pub fn all() -> &'static [(&'static str, bool)] {
     static ALL: LazyLock<Vec<(&str, bool)>> = LazyLock::new(|| {
         let words =
             |text: &'static str, reserved| text.split_ascii_whitespace().map(move |word| (word, reserved));
-        let mut all: Vec<_> = words(RESERVED, true).chain(words(OTHERS, false)).collect();
+        let mut all: Vec<_> = words(RESERVED, true).chain(words(NONRESERVED, false)).collect();
         all.sort_unstable();
         all
     });
@@ -116,6 +116,6 @@ pub fn all() -> &'static [(&'static str, bool)] {
 /// Returns the upper-case keyword that matches `word`, if any.
 pub fn keyword(word: &str) -> Option<&'static str> {
     let upper = word.to_ascii_uppercase();
-    let place = all().binary_search_by(|(known, _)| (*known).cmp(&upper)).ok()?;
-    Some(all()[place].0)
+    let index = all().binary_search_by(|(candidate, _)| (*candidate).cmp(&upper)).ok()?;
+    Some(all()[index].0)
 }

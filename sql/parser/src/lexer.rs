@@ -116,7 +116,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Skips whitespace and comments. Returns false for an unterminated comment.
-    fn skip_blanks(&mut self) -> bool {
+    fn skip_trivia(&mut self) -> bool {
         loop {
             match self.at(0) {
                 b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c => self.pos += 1,
@@ -172,7 +172,7 @@ impl<'a> Lexer<'a> {
 
     /// Returns the next token.
     pub fn next_token(&mut self) -> Token {
-        if !self.skip_blanks() {
+        if !self.skip_trivia() {
             let start = self.pos;
             return Token { kind: Tok::Error, start, end: self.src.len() };
         }
@@ -275,8 +275,8 @@ impl<'a> Lexer<'a> {
         Tok::Word
     }
 
-    fn skip_while(&mut self, wanted: impl Fn(u8) -> bool) {
-        while self.pos < self.src.len() && wanted(self.src[self.pos]) {
+    fn skip_while(&mut self, predicate: impl Fn(u8) -> bool) {
+        while self.pos < self.src.len() && predicate(self.src[self.pos]) {
             self.pos += 1;
         }
     }

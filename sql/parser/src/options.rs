@@ -19,7 +19,7 @@ pub struct ParseOptions {
 
 impl ParseOptions {
     /// Returns the options for a session with this `sql_mode`.
-    pub fn of(mode: SqlMode) -> ParseOptions {
+    pub fn from_sql_mode(mode: SqlMode) -> ParseOptions {
         ParseOptions {
             ansi_quotes: mode.contains(SqlMode::ANSI_QUOTES),
             pipes_as_concat: mode.contains(SqlMode::PIPES_AS_CONCAT),

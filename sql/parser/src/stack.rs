@@ -14,41 +14,41 @@ pub const DEEP: usize = 100;
 /// Size of a newly allocated stack. Only the pages that are used consume memory.
 const STACK_BYTES: usize = 256 << 20;
 /// Red zone: a new stack is allocated when less than this remains.
-const RESERVE_BYTES: usize = 512 << 10;
+const RED_ZONE_BYTES: usize = 512 << 10;
 
 /// Runs one step of a recursion, switching to a new stack if the current one is nearly exhausted.
-pub fn with_room<T>(step: impl FnOnce() -> T) -> T {
-    stacker::maybe_grow(RESERVE_BYTES, STACK_BYTES, step)
+pub fn maybe_grow<T>(step: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(RED_ZONE_BYTES, STACK_BYTES, step)
 }
 
 /// Runs `work` on a new stack.
-pub fn apart<T>(work: impl FnOnce() -> T) -> T {
+pub fn on_new_stack<T>(work: impl FnOnce() -> T) -> T {
     stacker::grow(STACK_BYTES, work)
 }
 
 /// A future or stream that is polled on a new stack.
-pub struct Apart<T>(Pin<Box<T>>);
+pub struct OnNewStack<T>(Pin<Box<T>>);
 
-impl<T> Apart<T> {
+impl<T> OnNewStack<T> {
     /// Wraps a future or stream.
-    pub fn new(inner: T) -> Apart<T> {
-        Apart(Box::pin(inner))
+    pub fn new(inner: T) -> OnNewStack<T> {
+        OnNewStack(Box::pin(inner))
     }
 }
 
-impl<F: Future> Future for Apart<F> {
+impl<F: Future> Future for OnNewStack<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        apart(|| self.0.as_mut().poll(cx))
+        on_new_stack(|| self.0.as_mut().poll(cx))
     }
 }
 
-impl<S: Stream> Stream for Apart<S> {
+impl<S: Stream> Stream for OnNewStack<S> {
     type Item = S::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
-        apart(|| self.0.as_mut().poll_next(cx))
+        on_new_stack(|| self.0.as_mut().poll_next(cx))
     }
 }
 
@@ -58,12 +58,12 @@ mod tests {
 
     fn depth(left: usize) -> usize {
         let frame = std::hint::black_box([left; 100]);
-        if left == 0 { 0 } else { 1 + with_room(|| depth(frame[50] - 1)) }
+        if left == 0 { 0 } else { 1 + maybe_grow(|| depth(frame[50] - 1)) }
     }
 
     #[tokio::test]
-    async fn recursion_goes_on_where_a_thread_would_end() {
+    async fn deep_recursion_does_not_overflow() {
         assert_eq!(depth(50_000), 50_000);
-        assert_eq!(Apart::new(async { depth(10_000) }).await, 10_000);
+        assert_eq!(OnNewStack::new(async { depth(10_000) }).await, 10_000);
     }
 }

@@ -23,7 +23,7 @@ fn accepts_statements() {
 
 /// Cross-check: statements that the `sqlparser` crate parses and reprints must also parse here.
 #[test]
-fn accepts_what_sqlparser_prints() {
+fn accepts_statements_reprinted_by_sqlparser() {
     use sqlparser::parser::{Parser, ParserOptions};
     let printed = |sql| {
         let parser = Parser::new(&sqlparser::dialect::MySqlDialect {})
@@ -36,8 +36,8 @@ fn accepts_what_sqlparser_prints() {
     let printed: Vec<String> =
         include_str!("testdata/accepted.sql").lines().filter_map(printed).filter(is_mysql).collect();
     assert!(printed.len() > 100, "sqlparser parsed only {} statements", printed.len());
-    let refused: Vec<&String> = printed.iter().filter(|sql| parse(sql).is_err()).collect();
-    assert!(refused.is_empty(), "{refused:#?}");
+    let rejected: Vec<&String> = printed.iter().filter(|sql| parse(sql).is_err()).collect();
+    assert!(rejected.is_empty(), "{rejected:#?}");
 }
 
 /// `errors.txt` holds pairs of lines: a statement and the `near` text of MySQL's error.
@@ -144,7 +144,7 @@ fn titles(sql: &str) -> Vec<String> {
 }
 
 #[test]
-fn titles_are_the_source_text() {
+fn column_titles_come_from_source_text() {
     assert_eq!(
         titles(
             "SELECT 'a' 'b', _utf8mb4'abc', TRUE, (1), -1, x'41', t.c, @@version, 1 +  2 /* c */ , count( * ), (  1 + 1 ), +1, Null"
@@ -185,7 +185,7 @@ fn statements_are_split_at_semicolons() {
     assert_eq!(first.end + second.end, sql.len());
     assert_eq!(parse_first(b" ;", ParseOptions::default()), Err(Error::EmptyQuery));
     let comment = parse_first(b" -- nothing", ParseOptions::default()).unwrap();
-    assert_eq!((comment.statement, comment.end), (Statement::Nothing, 11));
+    assert_eq!((comment.statement, comment.end), (Statement::Empty, 11));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn parameters_are_numbered() {
 }
 
 #[test]
-fn what_is_known_but_not_supported_is_named() {
+fn unsupported_statement_error_names_the_feature() {
     for (sql, feature) in [
         ("CREATE TRIGGER t BEFORE INSERT ON u FOR EACH ROW SET @a = 1", "CREATE TRIGGER"),
         ("CALL p()", "CALL"),
@@ -240,16 +240,16 @@ fn what_is_known_but_not_supported_is_named() {
 /// `canonical.txt` pairs each expression with the text that a real MySQL server prints for it.
 #[test]
 fn prints_expressions_as_mysql_does() {
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for line in include_str!("testdata/canonical.txt").lines() {
         let (source, expected) = line.split_once('\t').expect("two columns");
         for text in [source, expected] {
             let expr = parse_expr(text).unwrap_or_else(|error| panic!("{text}: {error}"));
             let printed = expr.canonical("utf8mb4").unwrap_or_default();
             if printed != expected {
-                wrong.push(format!("{text}\n  ours  {printed}\n  MySQL {expected}"));
+                mismatches.push(format!("{text}\n  ours  {printed}\n  MySQL {expected}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }

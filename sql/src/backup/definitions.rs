@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rutile_client::{KeyRange, Snapshot};
-use rutile_proto::export::{self, Version, Writer};
+use rutile_proto::export::{self, ExportedVersion, Writer};
 use rutile_proto::kvrpcpb::ExportRequest;
 use rutile_proto::kvrpcpb::export_request::Content;
 use serde::{Deserialize, Serialize};
 
-use super::failed;
-use super::segment::{Manifest, Segment, Span, SpanId};
+use super::backup_error;
+use super::segment::{Manifest, Segment, SpanBackup, SpanId};
 use rutile_catalog::meta;
-use rutile_catalog::model::{Change, InfoSchema, TableInfo, TableKind};
+use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo, TableKind};
 use rutile_catalog::table::{auto_id, index, row};
 use rutile_error::Result;
-use rutile_parser::ast::BackupOf;
+use rutile_parser::ast::BackupObjects;
 use rutile_planner::context::StatementContext;
 
 /// The span ID of the catalog.
@@ -24,29 +24,29 @@ pub const CATALOG: &str = "6d";
 /// The databases or tables of a backup, in lowercase. An empty scope means everything, including accounts and
 /// plan bindings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scope(BTreeSet<(String, Option<String>)>);
+pub struct BackupScope(BTreeSet<(String, Option<String>)>);
 
-impl Scope {
+impl BackupScope {
     /// Builds the scope named by a statement.
     ///
     /// # Errors
     ///
     /// Returns `NoDatabase` if a table name is unqualified and no database is selected.
-    pub fn of(named: &BackupOf, ctx: &StatementContext) -> Result<Scope> {
+    pub fn of(named: &BackupObjects, ctx: &StatementContext) -> Result<BackupScope> {
         let mut names = BTreeSet::new();
         match named {
-            BackupOf::Everything => {}
-            BackupOf::Databases(databases) => {
+            BackupObjects::AllDatabases => {}
+            BackupObjects::Databases(databases) => {
                 names.extend(databases.iter().map(|name| (name.to_lowercase(), None)))
             }
-            BackupOf::Tables(tables) => {
+            BackupObjects::Tables(tables) => {
                 for table in tables {
                     let database = table.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
                     names.insert((database.to_lowercase(), Some(table.name.to_lowercase())));
                 }
             }
         }
-        Ok(Scope(names))
+        Ok(BackupScope(names))
     }
 
     pub fn is_everything(&self) -> bool {
@@ -60,8 +60,8 @@ impl Scope {
 
     pub fn has_table(&self, database: &str, table: &TableInfo) -> bool {
         let is_named = |table| self.0.contains(&(database.to_lowercase(), table));
-        let is_there = table.kind != TableKind::System && !table.change.is_some_and(|change| change.creates);
-        is_there && (self.is_everything() || is_named(None) || is_named(Some(table.name.to_lowercase())))
+        let exists = table.kind != TableKind::System && !table.change.is_some_and(|change| change.creates);
+        exists && (self.is_everything() || is_named(None) || is_named(Some(table.name.to_lowercase())))
     }
 
     /// Checks that everything in the scope exists.
@@ -80,7 +80,7 @@ impl Scope {
     }
 }
 
-impl std::fmt::Display for Scope {
+impl std::fmt::Display for BackupScope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let names: Vec<_> = self
             .0
@@ -115,25 +115,29 @@ pub fn range_of(span: &SpanId) -> KeyRange {
 /// Fails if the catalog cannot be exported or decoded.
 pub async fn plan(
     snapshot: &Snapshot,
-    scope: &Scope,
+    scope: &BackupScope,
     segment: Segment,
     before: &Manifest,
 ) -> Result<(Manifest, Bytes)> {
     let is_full = segment.from == 0;
-    let mut manifest = Manifest::from([(CATALOG.to_owned(), Span { is_whole: is_full, ..Span::default() })]);
+    let mut manifest =
+        Manifest::from([(CATALOG.to_owned(), SpanBackup { is_whole: is_full, ..SpanBackup::default() })]);
     let (mut file, mut databases, mut last_key) = (Writer::default(), BTreeMap::new(), Bytes::new());
-    for Version { key, commit_ts, value } in versions(snapshot, segment).await? {
+    for ExportedVersion { key, commit_ts, value } in versions(snapshot, segment).await? {
         let is_newest = std::mem::replace(&mut last_key, key.clone()) != key;
         let belongs = match value.as_ref().map(|value| meta::change_of(&key, value)).transpose()?.flatten() {
-            Some(Change::PutDatabase(info)) => {
+            Some(CatalogChange::PutDatabase(info)) => {
                 scope.has_database(databases.entry(info.id).or_insert(info.name))
             }
-            Some(Change::PutTable(database, table)) => {
+            Some(CatalogChange::PutTable(database, table)) => {
                 let belongs =
                     databases.get(&database).is_some_and(|database| scope.has_table(database, &table));
                 for id in spans_of(&table).into_iter().filter(|_| belongs) {
                     let is_whole = !before.get(&id).is_some_and(|span| span.is_in_use);
-                    manifest.entry(id).or_insert(Span { is_whole, ..Span::default() }).is_in_use |= is_newest;
+                    manifest
+                        .entry(id)
+                        .or_insert(SpanBackup { is_whole, ..SpanBackup::default() })
+                        .is_in_use |= is_newest;
                 }
                 belongs
             }
@@ -142,8 +146,8 @@ pub async fn plan(
         };
         // An account's key contains its name, so omit it from partial backups. A table renamed out of the
         // scope is recorded as dropped.
-        let is_told = scope.is_everything() || !key.starts_with(meta::ACCOUNT_PREFIX);
-        if is_told && commit_ts.0 > segment.from {
+        let is_included = scope.is_everything() || !key.starts_with(meta::ACCOUNT_PREFIX);
+        if is_included && commit_ts.0 > segment.from {
             file.add(&key, commit_ts, value.as_deref().filter(|_| belongs));
         }
     }
@@ -151,14 +155,14 @@ pub async fn plan(
 }
 
 /// Exports the catalog records as of the start of the segment, and their later versions.
-async fn versions(snapshot: &Snapshot, segment: Segment) -> Result<Vec<Version>> {
+async fn versions(snapshot: &Snapshot, segment: Segment) -> Result<Vec<ExportedVersion>> {
     let mut versions = Vec::new();
-    for prefix in meta::BACKED_UP.into_iter().chain([auto_id::KEY_PREFIX]) {
+    for prefix in meta::BACKUP_PREFIXES.into_iter().chain([auto_id::KEY_PREFIX]) {
         let mut rest = KeyRange::prefix(prefix);
         while !rest.is_empty() {
-            let answer = snapshot.export(ExportRequest { whole: true, ..request(segment, &rest) }).await?;
-            versions.extend(export::read(&answer.file).map_err(failed)?);
-            rest.start = answer.end_key;
+            let response = snapshot.export(ExportRequest { whole: true, ..request(segment, &rest) }).await?;
+            versions.extend(export::read(&response.file).map_err(backup_error)?);
+            rest.start = response.end_key;
         }
     }
     Ok(versions)

@@ -13,14 +13,14 @@ use std::time::Duration;
 use rutile_client::{Client, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::definitions::Scope;
+use super::definitions::BackupScope;
 use super::segment::Segment;
-use super::storage::Storage;
-use super::work::Work;
-use super::{Hold, take};
+use super::storage::BackupStorage;
+use super::work::BackupProgress;
+use super::{ServiceSafePoint, export};
 use rutile_catalog::{Catalog, meta};
 use rutile_error::Result;
-use rutile_error::panic::contained;
+use rutile_error::panic::catch_panic;
 
 const PREFIX: &[u8] = b"mbackup";
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -28,29 +28,30 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// A continuous backup task. Its credentials and encryption key are stored with the same protection as the
 /// rows that they guard.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Log {
-    pub place: String,
+pub struct LogBackup {
+    #[serde(rename = "place")]
+    pub location: String,
     /// The error from the last attempt to write a segment, if it failed.
     pub error: Option<String>,
     url: String,
     key: Option<[u8; 32]>,
-    scope: Scope,
+    scope: BackupScope,
     last: Segment,
     /// How long versions are retained while the backup storage is unavailable, in seconds.
     keep_s: u64,
 }
 
-fn key(place: &str) -> Vec<u8> {
-    [PREFIX, place.as_bytes()].concat()
+fn key(location: &str) -> Vec<u8> {
+    [PREFIX, location.as_bytes()].concat()
 }
 
-impl Log {
+impl LogBackup {
     /// Lists all continuous backup tasks.
     ///
     /// # Errors
     ///
     /// Fails if the scan fails or a record is corrupt.
-    pub async fn list(client: &Client) -> Result<Vec<Log>> {
+    pub async fn list(client: &Client) -> Result<Vec<LogBackup>> {
         meta::all(client, PREFIX).await
     }
 
@@ -60,18 +61,18 @@ impl Log {
     }
 
     pub fn subject(&self) -> String {
-        format!("{} to {}", self.scope, self.place)
+        format!("{} to {}", self.scope, self.location)
     }
 
-    async fn go_on(&self, client: &Client, storage: &Storage) -> Result<()> {
+    async fn write_next_segment(&self, client: &Client, storage: &BackupStorage) -> Result<()> {
         let segment = Segment { to: client.timestamp().await?.0, from: self.last.to, is_log: true };
-        let written = take::write(
+        let written = export::write(
             client,
             storage,
             &self.scope,
             segment,
             Some(self.last),
-            &Work::new(&Default::default()),
+            &BackupProgress::new(&Default::default()),
         )
         .await;
         let (last, error) =
@@ -79,17 +80,21 @@ impl Log {
         if let Some(error) = error.as_ref().filter(|_| self.error.is_none()) {
             tracing::warn!(error, "continuous backup is falling behind");
         }
-        let mut goes_on = false;
-        meta::update(client, &key(&self.place), |known: Option<Log>| {
-            goes_on = known.as_ref().is_some_and(|known| known.last == self.last);
-            known.map(|known| if goes_on { Log { last, error: error.clone(), ..known } } else { known })
+        let mut is_current = false;
+        meta::update(client, &key(&self.location), |stored: Option<LogBackup>| {
+            is_current = stored.as_ref().is_some_and(|known| known.last == self.last);
+            stored.map(
+                |known| if is_current { LogBackup { last, error: error.clone(), ..known } } else { known },
+            )
         })
         .await?;
-        if goes_on && error.is_none() {
-            Hold::new(client, "log", &self.place).keep(Timestamp(last.to), self.keep_s).await?;
+        if is_current && error.is_none() {
+            ServiceSafePoint::new(client, "log", &self.location)
+                .hold(Timestamp(last.to), self.keep_s)
+                .await?;
             // Release the safe point of the last snapshot backup: an incremental backup would now start from
             // this segment.
-            Hold::new(client, "backup", &self.place).release().await?;
+            ServiceSafePoint::new(client, "backup", &self.location).release().await?;
         }
         Ok(())
     }
@@ -100,21 +105,30 @@ impl Log {
 pub(super) async fn begin(
     client: &Client,
     url: &str,
-    storage: &Storage,
-    scope: &Scope,
+    storage: &BackupStorage,
+    scope: &BackupScope,
     last: Segment,
     keep_s: u64,
 ) -> Result<()> {
-    let (place, hold) = (storage.place.clone(), Hold::new(client, "log", &storage.place));
-    let known = Log::list(client).await?.into_iter().find(|log| log.place == place && last.from != 0);
-    let last = match known {
-        Some(known) if hold.keep(known.until(), keep_s).await? => known.last,
+    let (location, safe_point) =
+        (storage.location.clone(), ServiceSafePoint::new(client, "log", &storage.location));
+    let existing =
+        LogBackup::list(client).await?.into_iter().find(|log| log.location == location && last.from != 0);
+    let last = match existing {
+        Some(existing) if safe_point.hold(existing.until(), keep_s).await? => existing.last,
         _ => last,
     };
-    hold.keep(Timestamp(last.to), keep_s).await?;
-    let log =
-        Log { place, error: None, url: url.to_owned(), key: storage.key, scope: scope.clone(), last, keep_s };
-    meta::update(client, &key(&log.place), |_| Some(log.clone())).await
+    safe_point.hold(Timestamp(last.to), keep_s).await?;
+    let log = LogBackup {
+        location,
+        error: None,
+        url: url.to_owned(),
+        key: storage.key,
+        scope: scope.clone(),
+        last,
+        keep_s,
+    };
+    meta::update(client, &key(&log.location), |_| Some(log.clone())).await
 }
 
 /// Executes BACKUP STOP: deletes the location's task and releases its safe points. Returns whether it had a
@@ -124,42 +138,43 @@ pub(super) async fn begin(
 ///
 /// Fails if the URL is invalid, or on a storage or PD error.
 pub async fn stop(client: &Client, url: &str) -> Result<bool> {
-    let (place, mut was_there) = (Storage::place_of(url)?.1, false);
-    meta::update(client, &key(&place), |known: Option<Log>| {
-        was_there = known.is_some();
+    let (location, mut existed) = (BackupStorage::parse_location(url)?.1, false);
+    meta::update(client, &key(&location), |stored: Option<LogBackup>| {
+        existed = stored.is_some();
         None
     })
     .await?;
     for purpose in ["log", "backup", "pending"] {
-        Hold::new(client, purpose, &place).release().await?;
+        ServiceSafePoint::new(client, purpose, &location).release().await?;
     }
-    Ok(was_there)
+    Ok(existed)
 }
 
 /// Runs the continuous backup loop until the future is dropped.
-pub async fn keep(catalog: Arc<Catalog>) {
+pub async fn run(catalog: Arc<Catalog>) {
     let mut open = HashMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if let Err(error) = contained("continuous backups", turn(&catalog, &mut open)).await {
+        if let Err(error) = catch_panic("continuous backups", tick(&catalog, &mut open)).await {
             tracing::debug!(%error, "continuous backup iteration failed; will retry");
         }
     }
 }
 
-async fn turn(catalog: &Catalog, open: &mut HashMap<String, Storage>) -> Result<()> {
-    let logs = Log::list(catalog.client()).await?;
+async fn tick(catalog: &Catalog, open: &mut HashMap<String, BackupStorage>) -> Result<()> {
+    let logs = LogBackup::list(catalog.client()).await?;
     open.retain(|url, _| logs.iter().any(|log| log.url == *url));
-    if logs.is_empty() || !catalog.leads().await? {
+    if logs.is_empty() || !catalog.is_leader().await? {
         return Ok(());
     }
     for log in &logs {
         let storage = match open.entry(log.url.clone()) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(Storage::open(&log.url)?),
+            Entry::Occupied(existing) => existing.into_mut(),
+            Entry::Vacant(new) => new.insert(BackupStorage::open(&log.url)?),
         };
         storage.key = log.key;
     }
-    let each: Vec<_> = logs.iter().map(|log| log.go_on(catalog.client(), &open[&log.url])).collect();
+    let each: Vec<_> =
+        logs.iter().map(|log| log.write_next_segment(catalog.client(), &open[&log.url])).collect();
     futures::future::join_all(each).await.into_iter().collect()
 }

@@ -10,27 +10,27 @@
 //! ranges are destroyed only in spans that are no longer in use.
 
 mod definitions;
+mod export;
 pub mod log;
 mod restore;
 mod segment;
 mod storage;
-mod take;
 mod target;
 mod work;
 
 use rutile_client::{Client, Feature, Timestamp};
 
+pub use self::export::back_up;
 pub use self::restore::restore;
-pub use self::take::back_up;
 use rutile_error::{Error, Result};
 
 /// How long MVCC versions are retained so that an interrupted backup or restore can resume.
 const RESUMABLE_S: u64 = 3600;
 
 /// The result of a backup or restore.
-pub struct Done {
+pub struct BackupSummary {
     /// The backup location, without credentials.
-    pub place: String,
+    pub location: String,
     pub at: Timestamp,
     pub tables: usize,
     /// Size in the backup storage.
@@ -40,8 +40,8 @@ pub struct Done {
 }
 
 /// Returns a backup error with TiDB's error number, 8124.
-fn failed(why: impl std::fmt::Display) -> Error {
-    Error::BackupFailed { reason: why.to_string() }
+fn backup_error(reason: impl std::fmt::Display) -> Error {
+    Error::BackupFailed { reason: reason.to_string() }
 }
 
 /// Formats a timestamp as UTC time for messages.
@@ -50,27 +50,27 @@ pub fn utc(ts: Timestamp) -> String {
 }
 
 async fn check_stores(client: &Client) -> Result<()> {
-    match client.learn_release().await?.has(Feature::Export) {
+    match client.refresh_release().await?.supports(Feature::Export) {
         true => Ok(()),
-        false => Err(failed(
-            "all stores and PD nodes must run Rutile 0.2 or newer; use mysqldump instead",
-        )),
+        false => {
+            Err(backup_error("all stores and PD nodes must run Rutile 0.2 or newer; use mysqldump instead"))
+        }
     }
 }
 
 /// A service safe point that keeps GC from passing a timestamp.
-struct Hold<'a> {
+struct ServiceSafePoint<'a> {
     client: &'a Client,
     name: String,
 }
 
-impl<'a> Hold<'a> {
-    fn new(client: &'a Client, purpose: &str, place: &str) -> Hold<'a> {
-        Hold { client, name: format!("rutile-{purpose}-{place}") }
+impl<'a> ServiceSafePoint<'a> {
+    fn new(client: &'a Client, purpose: &str, location: &str) -> ServiceSafePoint<'a> {
+        ServiceSafePoint { client, name: format!("rutile-{purpose}-{location}") }
     }
 
     /// Sets the safe point to `ts` with a TTL of `seconds`. Returns `false` if GC has already passed `ts`.
-    async fn keep(&self, ts: Timestamp, seconds: u64) -> Result<bool> {
+    async fn hold(&self, ts: Timestamp, seconds: u64) -> Result<bool> {
         let pd = self.client.pd();
         let oldest =
             pd.update_service_safe_point(&self.name, seconds.min(u32::MAX.into()) as i64, ts).await?;
@@ -78,19 +78,19 @@ impl<'a> Hold<'a> {
     }
 
     async fn release(&self) -> Result<()> {
-        self.keep(Timestamp::ZERO, 0).await.map(drop)
+        self.hold(Timestamp::ZERO, 0).await.map(drop)
     }
 
     /// Runs `work` while periodically renewing the safe point.
     async fn during<T>(&self, ts: Timestamp, work: impl Future<Output = Result<T>>) -> Result<T> {
         let renewing = async {
-            while self.keep(ts, RESUMABLE_S).await.unwrap_or(true) {
+            while self.hold(ts, RESUMABLE_S).await.unwrap_or(true) {
                 tokio::time::sleep(std::time::Duration::from_secs(60)).await;
             }
         };
         tokio::select! {
             done = work => done,
-            () = renewing => Err(failed(format!("the versions at {} have been garbage collected", utc(ts)))),
+            () = renewing => Err(backup_error(format!("the versions at {} have been garbage collected", utc(ts)))),
         }
     }
 }

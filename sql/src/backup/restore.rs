@@ -10,26 +10,26 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use rutile_client::{Client, KvPair, Timestamp, TxnOptions};
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::kvrpcpb::{CommandPri, ExportRequest};
 use serde::{Deserialize, Serialize};
 
-use super::definitions::{self, CATALOG, Scope, range_of, spans_of};
-use super::segment::{Block, Segment, Sum, layers};
-use super::storage::Storage;
-use super::target::{Renaming, Target};
-use super::work::Work;
-use super::{Done, Hold, RESUMABLE_S, check_stores, failed, utc};
+use super::definitions::{self, BackupScope, CATALOG, range_of, spans_of};
+use super::segment::{BackupBlock, Segment, Sum, layers};
+use super::storage::BackupStorage;
+use super::target::{Renaming, RestoreTarget};
+use super::work::BackupProgress;
+use super::{BackupSummary, RESUMABLE_S, ServiceSafePoint, backup_error, check_stores, utc};
 use crate::ddl::definition::create_table::check_table_name;
-use rutile_catalog::model::{Change, TableId};
+use rutile_catalog::model::{CatalogChange, TableId};
 use rutile_catalog::statistics;
 use rutile_catalog::table::auto_id;
 use rutile_catalog::table::auto_id::Sequence;
 use rutile_catalog::table::row;
 use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{Backup, BackupOf, ObjectName};
+use rutile_parser::ast::{Backup, BackupObjects, ObjectName};
 use rutile_planner::context::StatementContext;
 
 /// Smaller blocks are written by transactions instead of being ingested.
@@ -41,7 +41,7 @@ const CHECKPOINT_BYTES: u64 = 4 << 20;
 type Writes = BTreeMap<Bytes, Option<Bytes>>;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Checkpoint {
+struct RestoreCheckpoint {
     /// Random ID of the attempt that owns the restore.
     owner: u64,
     /// The timestamp being restored and its number of blocks.
@@ -52,9 +52,9 @@ struct Checkpoint {
     blocks_done: usize,
 }
 
-struct Restoring<'a> {
-    storage: Storage,
-    work: &'a Work,
+struct Restorer<'a> {
+    storage: BackupStorage,
+    work: &'a BackupProgress,
     at: Timestamp,
     client: &'a Client,
     key: Vec<u8>,
@@ -72,100 +72,111 @@ pub async fn restore(
     as_of: Option<Timestamp>,
     ctx: &StatementContext,
     catalog: &Catalog,
-) -> Result<Done> {
-    let (client, scope) = (&ctx.client, Scope::of(&backup.of, ctx)?);
-    let renaming = renamed.map(|name| renaming(&backup.of, name, ctx)).transpose()?;
+) -> Result<BackupSummary> {
+    let (client, scope) = (&ctx.client, BackupScope::of(&backup.objects, ctx)?);
+    let renaming = renamed.map(|name| renaming(&backup.objects, name, ctx)).transpose()?;
     check_stores(client).await?;
-    let mut storage = Storage::open(&backup.url)?;
+    let mut storage = BackupStorage::open(&backup.url)?;
     storage
         .unlock(backup.options.password.as_deref())
         .await?
-        .ok_or_else(|| storage.failed("has no backup"))?;
+        .ok_or_else(|| storage.error("has no backup"))?;
     let mut segments = Segment::list(&storage).await?;
-    let last_summed = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
-    segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_summed);
-    let at = moment(&storage, &segments, as_of, ctx)?;
+    let last_snapshot = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
+    segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_snapshot);
+    let at = resolve_timestamp(&storage, &segments, as_of, ctx)?;
     let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
-    let (subject, work) = (format!("{scope}{to} from {}", storage.place), Work::new(&backup.options));
-    let restoring =
-        Restoring { storage, work: &work, at, client, key: [b"mrestore", subject.as_bytes()].concat() };
-    let hold = Hold::new(client, "restore", &subject);
+    let (subject, work) =
+        (format!("{scope}{to} from {}", storage.location), BackupProgress::new(&backup.options));
+    let restorer =
+        Restorer { storage, work: &work, at, client, key: [b"mrestore", subject.as_bytes()].concat() };
+    let safe_point = ServiceSafePoint::new(client, "restore", &subject);
     let all = async {
-        let records = restoring.catalog(&segments).await?;
+        let records = restorer.catalog(&segments).await?;
         let changes =
             records.iter().filter_map(|(key, value)| meta::change_of(key, value.as_ref()?).transpose());
-        let mut target = Target::of(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
+        let mut target = RestoreTarget::of(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
         target.check_free(&catalog.snapshot())?;
-        let blocks = restoring.blocks(&segments, &target).await?;
+        let blocks = restorer.blocks(&segments, &target).await?;
         let bytes = blocks.iter().map(|(block, _)| block.len).sum();
-        let checkpoint = restoring.claim(&mut target, blocks.len(), &hold, catalog).await?;
-        let summed = segments.iter().copied().find(|segment| !segment.is_log && segment.to == at.0);
-        let (checksum, rows) = hold
+        let checkpoint = restorer.claim(&mut target, blocks.len(), &safe_point, catalog).await?;
+        let checksum_segment = segments.iter().copied().find(|segment| !segment.is_log && segment.to == at.0);
+        let (checksum, rows) = safe_point
             .during(Timestamp(checkpoint.commit_ts), async {
-                restoring.fill(&target, blocks, sequences(&target, &records), checkpoint).await?;
-                restoring.compare(&target, summed).await
+                restorer.fill(&target, blocks, sequences(&target, &records), checkpoint).await?;
+                restorer.verify_checksums(&target, checksum_segment).await
             })
             .await?;
         catalog.change(|schema, ids| target.changes(schema, ids)).await?;
-        ctx.statistics.note(&rows);
-        for key in &target.lost_keys {
+        ctx.statistics.record_changes(&rows);
+        for key in &target.dropped_foreign_keys {
             let warning = Error::ForeignKeyNotRestored { key: key.to_string() };
-            ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
+            ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         }
-        hold.release().await?;
-        Ok(Done {
-            place: restoring.storage.place.clone(),
+        safe_point.release().await?;
+        Ok(BackupSummary {
+            location: restorer.storage.location.clone(),
             at,
             tables: target.tables.len(),
             bytes,
-            checksum: summed.map(|_| checksum),
+            checksum: checksum_segment.map(|_| checksum),
         })
     };
-    work.shown("restore", subject, ctx, Box::pin(all)).await
+    work.run_with_progress("restore", subject, ctx, Box::pin(all)).await
 }
 
-fn renaming(of: &BackupOf, name: &ObjectName, ctx: &StatementContext) -> Result<Renaming> {
+fn renaming(of: &BackupObjects, name: &ObjectName, ctx: &StatementContext) -> Result<Renaming> {
     let (database, table) = match of {
-        BackupOf::Databases(one) if one.len() == 1 && name.schema.is_none() => (name.name.as_str(), None),
-        BackupOf::Tables(one) if one.len() == 1 => {
+        BackupObjects::Databases(one) if one.len() == 1 && name.schema.is_none() => {
+            (name.name.as_str(), None)
+        }
+        BackupObjects::Tables(one) if one.len() == 1 => {
             let database = name.schema.as_deref().or(one[0].schema.as_deref());
             (database.map_or_else(|| ctx.current_database(), Ok)?, Some(name.name.clone()))
         }
-        _ => return Err(failed("AS renames one database or one table")),
+        _ => return Err(backup_error("AS renames one database or one table")),
     };
     if ctx.schema.database(database).is_some_and(|entry| entry.info.id.0 < 0) {
-        return Err(failed(format!("{database} is a system database")));
+        return Err(backup_error(format!("{database} is a system database")));
     }
     check_table_name(database).and(check_table_name(&name.name))?;
     Ok(Renaming { database: database.to_owned(), table })
 }
 
-fn moment(
-    storage: &Storage,
+fn resolve_timestamp(
+    storage: &BackupStorage,
     segments: &[Segment],
     as_of: Option<Timestamp>,
     ctx: &StatementContext,
 ) -> Result<Timestamp> {
     let (Some(last), Some(first)) = (segments.first(), segments.last()) else {
-        return Err(storage.failed("has no finished backup"));
+        return Err(storage.error("has no finished backup"));
     };
     let (first, last) = (Timestamp(first.to), Timestamp(last.to));
     let Some(as_of) = as_of else { return Ok(last) };
     let end_of_ms = Timestamp(Timestamp::compose(as_of.physical_ms() + 1, 0).0 - 1);
-    let found =
-        segments.iter().filter_map(|segment| segment.moment(end_of_ms)).max().filter(|_| as_of <= last);
+    let found = segments
+        .iter()
+        .filter_map(|segment| segment.restorable_ts(end_of_ms))
+        .max()
+        .filter(|_| as_of <= last);
     let found = found.ok_or_else(|| {
-        storage.failed(format!("covers {} to {}, which does not include {}", utc(first), utc(last), utc(as_of)))
+        storage.error(format!(
+            "covers {} to {}, which does not include {}",
+            utc(first),
+            utc(last),
+            utc(as_of)
+        ))
     })?;
     if found < as_of {
         let warning = Error::EarlierBackupRestored { time: utc(found) };
-        ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
     }
     Ok(found)
 }
 
 /// Maps the backed-up table IDs to the new ones.
-fn new_ids(target: &Target) -> HashMap<TableId, TableId> {
+fn new_ids(target: &RestoreTarget) -> HashMap<TableId, TableId> {
     let pairs = target.tables.iter().flat_map(|table| {
         table
             .old
@@ -178,17 +189,17 @@ fn new_ids(target: &Target) -> HashMap<TableId, TableId> {
 }
 
 /// Returns the writes that restore the AUTO_INCREMENT and row ID counters, so that values are not reused.
-fn sequences(target: &Target, records: &Writes) -> Writes {
+fn sequences(target: &RestoreTarget, records: &Writes) -> Writes {
     let keys = new_ids(target).into_iter().flat_map(|(old, new)| {
         [Sequence::Increment, Sequence::RowId].map(|of| (auto_id::key(old, of), auto_id::key(new, of)))
     });
     keys.filter_map(|(old, new)| Some((new.into(), records.get(&old[..])?.clone()))).collect()
 }
 
-impl Restoring<'_> {
+impl Restorer<'_> {
     async fn catalog(&self, segments: &[Segment]) -> Result<Writes> {
         let layers = layers(&self.storage, segments, self.at, vec![CATALOG.to_owned()]).await?;
-        let blocks: Vec<Block> = layers.into_values().flatten().flat_map(|span| span.blocks).collect();
+        let blocks: Vec<BackupBlock> = layers.into_values().flatten().flat_map(|span| span.blocks).collect();
         let mut files = stream::iter(blocks)
             .map(|block| async move { block.read(&self.storage, self.at).await })
             .buffered(self.work.concurrency);
@@ -200,7 +211,7 @@ impl Restoring<'_> {
     }
 
     /// Returns the blocks in the order to apply them, each with whether it is ingested as an SST file.
-    async fn blocks(&self, segments: &[Segment], target: &Target) -> Result<Vec<(Block, bool)>> {
+    async fn blocks(&self, segments: &[Segment], target: &RestoreTarget) -> Result<Vec<(BackupBlock, bool)>> {
         let spans = target.tables.iter().flat_map(|table| spans_of(&table.old)).collect();
         let layers = layers(&self.storage, segments, self.at, spans).await?.into_values().flatten();
         Ok(layers
@@ -216,49 +227,49 @@ impl Restoring<'_> {
     /// Takes over an interrupted attempt, or allocates new table IDs.
     async fn claim(
         &self,
-        target: &mut Target,
+        target: &mut RestoreTarget,
         blocks: usize,
-        hold: &Hold<'_>,
+        safe_point: &ServiceSafePoint<'_>,
         catalog: &Catalog,
-    ) -> Result<Checkpoint> {
+    ) -> Result<RestoreCheckpoint> {
         let (owner, of, mut earlier) = (rand::random(), (self.at.0, blocks), None);
-        meta::update(self.client, &self.key, |known: Option<Checkpoint>| {
-            earlier = known.filter(|known| known.of == of).map(|known| Checkpoint { owner, ..known });
+        meta::update(self.client, &self.key, |stored: Option<RestoreCheckpoint>| {
+            earlier = stored.filter(|known| known.of == of).map(|known| RestoreCheckpoint { owner, ..known });
             earlier.clone()
         })
         .await?;
         if let Some(earlier) = earlier
-            && hold.keep(Timestamp(earlier.commit_ts), RESUMABLE_S).await?
+            && safe_point.hold(Timestamp(earlier.commit_ts), RESUMABLE_S).await?
         {
             target.renumber(earlier.first_id);
             return Ok(earlier);
         }
         let (commit_ts, mut first_id) = (self.client.ingest_timestamp().await?, 0);
-        hold.keep(commit_ts, RESUMABLE_S).await?;
+        safe_point.hold(commit_ts, RESUMABLE_S).await?;
         catalog
             .change(|_, ids| {
                 first_id = ids.next_id();
                 ids.skip_to(target.renumber(first_id));
-                Ok(target.physical_ids().map(Change::DropData).collect())
+                Ok(target.physical_ids().map(CatalogChange::DropData).collect())
             })
             .await?;
-        let checkpoint = Checkpoint { owner, of, commit_ts: commit_ts.0, first_id, blocks_done: 0 };
+        let checkpoint = RestoreCheckpoint { owner, of, commit_ts: commit_ts.0, first_id, blocks_done: 0 };
         meta::update(self.client, &self.key, |_| Some(checkpoint.clone())).await?;
         Ok(checkpoint)
     }
 
     async fn fill(
         &self,
-        target: &Target,
-        mut blocks: Vec<(Block, bool)>,
+        target: &RestoreTarget,
+        mut blocks: Vec<(BackupBlock, bool)>,
         mut writes: Writes,
-        mut checkpoint: Checkpoint,
+        mut checkpoint: RestoreCheckpoint,
     ) -> Result<()> {
         let (ids, commit_ts) = (&new_ids(target), Timestamp(checkpoint.commit_ts));
-        self.work.expect(blocks.iter().map(|(block, _)| block.len).sum());
+        self.work.add_total(blocks.iter().map(|(block, _)| block.len).sum());
         let done = blocks.drain(..checkpoint.blocks_done).map(|(block, _)| block.len).sum();
         self.work.advance(done, 0).await;
-        let each = |(block, is_file): (Block, bool)| async move {
+        let each = |(block, is_file): (BackupBlock, bool)| async move {
             let (mut versions, mut bytes) = (block.read(&self.storage, self.at).await?, 0);
             let id = versions
                 .first()
@@ -266,7 +277,7 @@ impl Restoring<'_> {
                 .copied()
                 .unwrap_or_default();
             for version in &mut versions {
-                version.key = row::key_in(id, &version.key);
+                version.key = row::with_table_id(id, &version.key);
                 bytes += (version.key.len() + version.value.as_ref().map_or(0, Bytes::len)) as u64;
             }
             if is_file {
@@ -279,26 +290,27 @@ impl Restoring<'_> {
             self.work.advance(block.len, bytes).await;
             Ok::<_, rutile_error::Error>((versions, bytes))
         };
-        let (mut read, mut unnoted) = (stream::iter(blocks).map(each).buffered(self.work.concurrency), 0);
+        let (mut read, mut bytes_since_checkpoint) =
+            (stream::iter(blocks).map(each).buffered(self.work.concurrency), 0);
         while let Some((versions, bytes)) = read.try_next().await? {
             writes.extend(versions.into_iter().map(|version| (version.key, version.value)));
             checkpoint.blocks_done += 1;
-            unnoted += bytes;
-            if unnoted >= CHECKPOINT_BYTES {
+            bytes_since_checkpoint += bytes;
+            if bytes_since_checkpoint >= CHECKPOINT_BYTES {
                 self.commit(std::mem::take(&mut writes), checkpoint.owner, Some(&checkpoint)).await?;
-                unnoted = 0;
+                bytes_since_checkpoint = 0;
             }
         }
         // Delete the checkpoint, so that no other session can take over data that is about to be published.
         self.commit(writes, checkpoint.owner, None).await
     }
 
-    async fn commit(&self, mut writes: Writes, owner: u64, next: Option<&Checkpoint>) -> Result<()> {
+    async fn commit(&self, mut writes: Writes, owner: u64, next: Option<&RestoreCheckpoint>) -> Result<()> {
         let txn = self.client.begin(TxnOptions::default()).await?;
-        let known: Option<Checkpoint> =
+        let stored: Option<RestoreCheckpoint> =
             txn.get(&self.key).await?.map(|value| meta::decode(&self.key, &value)).transpose()?;
-        if known.is_none_or(|known| known.owner != owner) {
-            return Err(failed("another session has taken over this restore"));
+        if stored.is_none_or(|known| known.owner != owner) {
+            return Err(backup_error("another session has taken over this restore"));
         }
         writes.insert(self.key.clone().into(), next.map(meta::encode).transpose()?.map(Bytes::from));
         for (key, value) in writes {
@@ -312,12 +324,12 @@ impl Restoring<'_> {
 
     /// Verifies the checksums of the restored data against `checksum_segment`. Returns the total checksum and
     /// the row count of each table.
-    async fn compare(
+    async fn verify_checksums(
         &self,
-        target: &Target,
-        summed: Option<Segment>,
-    ) -> Result<(u64, Vec<statistics::Change>)> {
-        let wanted = match summed {
+        target: &RestoreTarget,
+        checksum_segment: Option<Segment>,
+    ) -> Result<(u64, Vec<statistics::TableDelta>)> {
+        let expected = match checksum_segment {
             Some(segment) => segment.manifest(&self.storage).await?,
             None => BTreeMap::new(),
         };
@@ -326,15 +338,15 @@ impl Restoring<'_> {
             for (old, new) in spans_of(&table.old).into_iter().zip(spans_of(&table.new)) {
                 let range = range_of(&new);
                 let sum = self.sum(&range).await?;
-                if let Some(span) = wanted.get(&old).filter(|span| span.sum != sum) {
+                if let Some(span) = expected.get(&old).filter(|span| span.sum != sum) {
                     let (name, had) = (&table.old.name, span.sum);
-                    return Err(self.storage.failed(format!(
+                    return Err(self.storage.error(format!(
                         "is corrupt: checksum mismatch for table {name}: expected {had:?}, got {sum:?}"
                     )));
                 }
                 all += sum;
                 if range == row::row_range(row::table_of_key(&range.start)) {
-                    counts.push(statistics::Change {
+                    counts.push(statistics::TableDelta {
                         table: table.new.id,
                         rows: sum.pairs as i64,
                         modified: sum.pairs,
@@ -352,14 +364,14 @@ impl Restoring<'_> {
         let sums = stream::iter(parts).map(|mut rest| async move {
             let mut sum = Sum::default();
             while !rest.is_empty() {
-                let answer = snapshot
+                let response = snapshot
                     .export(ExportRequest {
                         content: Content::Checksum.into(),
                         ..definitions::request(now, &rest)
                     })
                     .await?;
-                sum += Sum { pairs: answer.pairs, checksum: answer.checksum };
-                rest.start = answer.end_key;
+                sum += Sum { pairs: response.pairs, checksum: response.checksum };
+                rest.start = response.end_key;
             }
             Ok(sum)
         });

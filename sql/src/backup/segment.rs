@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
 use rutile_client::Timestamp;
-use rutile_proto::export::{self, Version};
+use rutile_proto::export::{self, ExportedVersion};
 use serde::{Deserialize, Serialize};
 
-use super::storage::Storage;
-use super::{failed, utc};
+use super::storage::BackupStorage;
+use super::{backup_error, utc};
 use rutile_error::Result;
-use rutile_executor::bulk::Pace;
+use rutile_executor::bulk::Priority;
 
 /// Number of manifests read concurrently.
 const READ_AHEAD: usize = 16;
@@ -35,11 +35,11 @@ pub struct Segment {
 }
 
 /// The contents of a segment, by span.
-pub type Manifest = BTreeMap<SpanId, Span>;
+pub type Manifest = BTreeMap<SpanId, SpanBackup>;
 
 /// The data of one span in a segment.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Span {
+pub struct SpanBackup {
     /// Whether the span is complete without earlier segments.
     pub is_whole: bool,
     /// Whether the span is in use at the end of the segment.
@@ -47,7 +47,7 @@ pub struct Span {
     /// Checksum of all of the span's pairs at the end of the segment, changed or not. Not set in log
     /// segments.
     pub sum: Sum,
-    pub blocks: Vec<Block>,
+    pub blocks: Vec<BackupBlock>,
 }
 
 /// The count and checksum of key-value pairs, independent of their table ID.
@@ -65,13 +65,13 @@ impl std::ops::AddAssign for Sum {
 
 /// The location of one exported sorted file within a data file.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Block {
+pub struct BackupBlock {
     pub file: String,
     pub offset: u64,
     pub len: u64,
 }
 
-impl Block {
+impl BackupBlock {
     /// Returns the name that the block is sealed with.
     pub fn name(&self) -> String {
         format!("{} at {}", self.file, self.offset)
@@ -82,14 +82,14 @@ impl Block {
     /// # Errors
     ///
     /// Fails if the block cannot be read or is corrupt.
-    pub async fn read(&self, storage: &Storage, at: Timestamp) -> Result<Vec<Version>> {
+    pub async fn read(&self, storage: &BackupStorage, at: Timestamp) -> Result<Vec<ExportedVersion>> {
         let file = storage.unseal(
             &self.name(),
             &storage.get_range(&self.file, self.offset..self.offset + self.len).await?,
         )?;
-        Pace::Straight
+        Priority::Foreground
             .run(move || {
-                let mut versions = export::read(&file).map_err(failed)?;
+                let mut versions = export::read(&file).map_err(backup_error)?;
                 versions.retain(|version| version.commit_ts <= at);
                 versions.dedup_by(|older, newer| older.key == newer.key);
                 Ok(versions)
@@ -121,8 +121,11 @@ impl Segment {
     /// # Errors
     ///
     /// Fails if the manifest is missing, unreadable or corrupt.
-    pub async fn manifest(self, storage: &Storage) -> Result<Manifest> {
-        storage.record(&self.name()).await?.ok_or_else(|| storage.failed(format!("is missing {}", self.name())))
+    pub async fn manifest(self, storage: &BackupStorage) -> Result<Manifest> {
+        storage
+            .record(&self.name())
+            .await?
+            .ok_or_else(|| storage.error(format!("is missing {}", self.name())))
     }
 
     /// Lists the segments of a location, newest first.
@@ -130,7 +133,7 @@ impl Segment {
     /// # Errors
     ///
     /// Fails if the storage cannot be listed.
-    pub async fn list(storage: &Storage) -> Result<Vec<Segment>> {
+    pub async fn list(storage: &BackupStorage) -> Result<Vec<Segment>> {
         let parse = |name: &String| {
             let mut parts = name.split('-');
             Some(Segment {
@@ -144,7 +147,7 @@ impl Segment {
     }
 
     /// Returns the latest timestamp at or before `at` that this segment can restore.
-    pub fn moment(self, at: Timestamp) -> Option<Timestamp> {
+    pub fn restorable_ts(self, at: Timestamp) -> Option<Timestamp> {
         (self.to <= at.0 || self.is_log && self.from < at.0).then_some(Timestamp(self.to.min(at.0)))
     }
 }
@@ -156,16 +159,16 @@ impl Segment {
 ///
 /// Fails if a required segment is missing or its manifest cannot be read.
 pub async fn layers(
-    storage: &Storage,
+    storage: &BackupStorage,
     segments: &[Segment],
     at: Timestamp,
     spans: Vec<SpanId>,
-) -> Result<BTreeMap<SpanId, Vec<Span>>> {
+) -> Result<BTreeMap<SpanId, Vec<SpanBackup>>> {
     // For each span, the timestamp up to which data is still missing.
     let mut missing: BTreeMap<SpanId, u64> = spans.into_iter().map(|span| (span, at.0)).collect();
-    let mut found: BTreeMap<SpanId, Vec<Span>> = BTreeMap::new();
+    let mut found: BTreeMap<SpanId, Vec<SpanBackup>> = BTreeMap::new();
     let usable: Vec<Segment> =
-        segments.iter().copied().filter(|segment| segment.moment(at).is_some()).collect();
+        segments.iter().copied().filter(|segment| segment.restorable_ts(at).is_some()).collect();
     let mut manifests = stream::iter(usable)
         .map(|segment| async move { (segment, segment.manifest(storage).await) })
         .buffered(READ_AHEAD);
@@ -173,7 +176,7 @@ pub async fn layers(
         let Some((segment, manifest)) = manifests.next().await.filter(|(segment, _)| segment.to >= until)
         else {
             return Err(
-                storage.failed(format!("is missing the segment that ends at {}", utc(Timestamp(until))))
+                storage.error(format!("is missing the segment that ends at {}", utc(Timestamp(until))))
             );
         };
         for (id, span) in manifest? {

@@ -20,27 +20,27 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
-use super::definitions::Scope;
-use super::failed;
+use super::backup_error;
+use super::definitions::BackupScope;
 use rutile_error::Result;
-use rutile_executor::bulk::Pace;
+use rutile_executor::bulk::Priority;
 
-const LABEL: &str = "rutile-backup.json";
-const NO_PLACE: &str =
+const METADATA_FILE: &str = "rutile-backup.json";
+const INVALID_LOCATION: &str =
     "the location must be file:///directory, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
 const FORMAT: u32 = 1;
 const PASSWORD_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("nonzero");
 /// How long requests are retried once the storage has responded successfully.
-const PATIENCE: Duration = Duration::from_secs(300);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of failures of one request while the bucket serves other requests.
-const REFUSALS_MAX: u32 = 15;
+const FAILURES_MAX: u32 = 15;
 
 /// The metadata of a backup location.
 #[derive(Serialize, Deserialize)]
-pub struct Label {
+pub struct BackupMetadata {
     format: u32,
     pub cluster_id: u64,
-    pub scope: Scope,
+    pub scope: BackupScope,
     /// The key derivation salt, if the backup is encrypted.
     salt: Option<[u8; 16]>,
     /// A sealed empty message, which distinguishes a wrong password from corruption.
@@ -48,23 +48,23 @@ pub struct Label {
 }
 
 /// An open backup location.
-pub struct Storage {
+pub struct BackupStorage {
     store: Arc<dyn ObjectStore>,
     root: Path,
     /// The URL without credentials.
-    pub place: String,
+    pub location: String,
     pub key: Option<[u8; 32]>,
-    patience: Duration,
+    retry_timeout: Duration,
 }
 
 macro_rules! bucket {
-    ($builder:ty, $place:expr, $options:expr) => {{
+    ($builder:ty, $location:expr, $options:expr) => {{
         let retry = RetryConfig { max_retries: 2, ..RetryConfig::default() };
-        let mut builder = <$builder>::from_env().with_url($place).with_retry(retry);
+        let mut builder = <$builder>::from_env().with_url($location).with_retry(retry);
         for (name, value) in $options {
-            builder = builder.with_config(name.parse().map_err(failed)?, value);
+            builder = builder.with_config(name.parse().map_err(backup_error)?, value);
         }
-        Arc::new(builder.build().map_err(failed)?)
+        Arc::new(builder.build().map_err(backup_error)?)
     }};
 }
 
@@ -82,21 +82,21 @@ fn options(url: &Url) -> Vec<(String, String)> {
         .collect()
 }
 
-impl Storage {
+impl BackupStorage {
     /// Parses a URL. Also returns the location: the URL without credentials and options.
     ///
     /// # Errors
     ///
     /// Fails if the URL is invalid.
-    pub fn place_of(url: &str) -> Result<(Url, String)> {
-        let url = Url::parse(url).map_err(|_| failed(NO_PLACE))?;
-        let place = format!(
+    pub fn parse_location(url: &str) -> Result<(Url, String)> {
+        let url = Url::parse(url).map_err(|_| backup_error(INVALID_LOCATION))?;
+        let location = format!(
             "{}://{}{}",
             url.scheme(),
             url.host_str().unwrap_or_default(),
             url.path().trim_end_matches('/')
         );
-        Ok((url, place))
+        Ok((url, location))
     }
 
     /// Opens a location without any I/O.
@@ -104,21 +104,21 @@ impl Storage {
     /// # Errors
     ///
     /// Fails if the URL, its scheme or its options are invalid.
-    pub fn open(url: &str) -> Result<Storage> {
-        let (url, place) = Storage::place_of(url)?;
+    pub fn open(url: &str) -> Result<BackupStorage> {
+        let (url, location) = BackupStorage::parse_location(url)?;
         let store: Arc<dyn ObjectStore> = match url.scheme() {
             "file" if !url.has_host() => Arc::new(LocalFileSystem::new()),
-            "s3" => bucket!(AmazonS3Builder, &place, options(&url)),
-            "gs" => bucket!(GoogleCloudStorageBuilder, &place, options(&url)),
-            "az" | "azure" => bucket!(MicrosoftAzureBuilder, &place, options(&url)),
-            _ => return Err(failed(NO_PLACE)),
+            "s3" => bucket!(AmazonS3Builder, &location, options(&url)),
+            "gs" => bucket!(GoogleCloudStorageBuilder, &location, options(&url)),
+            "az" | "azure" => bucket!(MicrosoftAzureBuilder, &location, options(&url)),
+            _ => return Err(backup_error(INVALID_LOCATION)),
         };
-        Ok(Storage {
+        Ok(BackupStorage {
             store,
-            root: Path::from_url_path(url.path()).map_err(failed)?,
-            place,
+            root: Path::from_url_path(url.path()).map_err(backup_error)?,
+            location,
             key: None,
-            patience: Duration::ZERO,
+            retry_timeout: Duration::ZERO,
         })
     }
 
@@ -128,21 +128,23 @@ impl Storage {
     ///
     /// Fails if the metadata is unreadable, corrupt or from a newer release, or the password is wrong,
     /// missing or unexpected.
-    pub async fn unlock(&mut self, password: Option<&str>) -> Result<Option<Label>> {
-        let Some(text) = self.get(LABEL).await? else { return Ok(None) };
-        let label: Label = serde_json::from_slice(&text).map_err(|_| self.damaged(LABEL))?;
-        self.key = match (label.salt, password) {
-            _ if label.format > FORMAT => return Err(self.failed("was written by a newer release")),
+    pub async fn unlock(&mut self, password: Option<&str>) -> Result<Option<BackupMetadata>> {
+        let Some(text) = self.get(METADATA_FILE).await? else { return Ok(None) };
+        let metadata: BackupMetadata =
+            serde_json::from_slice(&text).map_err(|_| self.corrupt(METADATA_FILE))?;
+        self.key = match (metadata.salt, password) {
+            _ if metadata.format > FORMAT => return Err(self.error("was written by a newer release")),
             (Some(salt), Some(password)) => Some(derive(password, salt).await?),
-            (Some(_), None) => return Err(self.failed("is encrypted: specify its ENCRYPTION_PASSWORD")),
+            (Some(_), None) => return Err(self.error("is encrypted: specify its ENCRYPTION_PASSWORD")),
             (None, Some(_)) => {
-                return Err(self.failed("is not encrypted: omit the password or use another location"));
+                return Err(self.error("is not encrypted: omit the password or use another location"));
             }
             (None, None) => None,
         };
-        self.unseal(LABEL, &label.proof).map_err(|_| self.failed("was encrypted with a different password"))?;
-        self.patience = PATIENCE;
-        Ok(Some(label))
+        self.unseal(METADATA_FILE, &metadata.proof)
+            .map_err(|_| self.error("was encrypted with a different password"))?;
+        self.retry_timeout = RETRY_TIMEOUT;
+        Ok(Some(metadata))
     }
 
     /// Initializes an unused location by writing its metadata.
@@ -150,30 +152,35 @@ impl Storage {
     /// # Errors
     ///
     /// Fails if the metadata cannot be written.
-    pub async fn create(&mut self, cluster_id: u64, scope: Scope, password: Option<&str>) -> Result<Label> {
+    pub async fn create(
+        &mut self,
+        cluster_id: u64,
+        scope: BackupScope,
+        password: Option<&str>,
+    ) -> Result<BackupMetadata> {
         let salt = rand::random();
         if let Some(password) = password {
             self.key = Some(derive(password, salt).await?);
         }
-        let label = Label {
+        let metadata = BackupMetadata {
             format: FORMAT,
             cluster_id,
             scope,
             salt: password.map(|_| salt),
-            proof: self.seal(LABEL, &[]),
+            proof: self.seal(METADATA_FILE, &[]),
         };
-        self.put(LABEL, serde_json::to_vec(&label).map_err(failed)?.into()).await?;
-        self.patience = PATIENCE;
-        Ok(label)
+        self.put(METADATA_FILE, serde_json::to_vec(&metadata).map_err(backup_error)?.into()).await?;
+        self.retry_timeout = RETRY_TIMEOUT;
+        Ok(metadata)
     }
 
     /// Returns an error about this location.
-    pub fn failed(&self, what: impl std::fmt::Display) -> rutile_error::Error {
-        failed(format!("{} {what}", self.place))
+    pub fn error(&self, what: impl std::fmt::Display) -> rutile_error::Error {
+        backup_error(format!("{} {what}", self.location))
     }
 
-    fn damaged(&self, name: &str) -> rutile_error::Error {
-        self.failed(format!("is corrupt: {name} failed its integrity check"))
+    fn corrupt(&self, name: &str) -> rutile_error::Error {
+        self.error(format!("is corrupt: {name} failed its integrity check"))
     }
 
     fn cipher(&self) -> Option<LessSafeKey> {
@@ -212,32 +219,37 @@ impl Storage {
                 Some(data)
             }),
         };
-        opened.ok_or_else(|| self.damaged(name))
+        opened.ok_or_else(|| self.corrupt(name))
     }
 
     fn path(&self, name: &str) -> Path {
         self.root.parts().chain(Path::from(name).parts()).collect()
     }
 
-    fn is_folder(&self) -> bool {
-        self.place.starts_with("file:")
+    fn is_local(&self) -> bool {
+        self.location.starts_with("file:")
     }
 
-    async fn patiently<T, F: Future<Output = object_store::Result<T>>>(
+    async fn with_retries<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         call: impl Fn() -> F,
     ) -> Result<T> {
-        let (begun, mut refusals) = (Instant::now(), 0);
+        let (started_at, mut failures) = (Instant::now(), 0);
         loop {
             match call().await {
                 Err(object_store::Error::Generic { .. })
-                    if !self.is_folder() && begun.elapsed() < self.patience && refusals < REFUSALS_MAX => {
-refusals += u32::from(self.store.head(&self.path(LABEL)).await.is_ok());
+                    if !self.is_local()
+                        && started_at.elapsed() < self.retry_timeout
+                        && failures < FAILURES_MAX =>
+                {
+                    failures += u32::from(self.store.head(&self.path(METADATA_FILE)).await.is_ok());
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
                 // The instance metadata service is the last place where `object_store` looks for credentials.
-Err(error) if error.to_string().contains("//169.254.169.254/") => return Err(self.failed("cannot be used: there are no credentials in the URL or in the SQL server's environment")),
-done => return done.map_err(|error| self.failed(format!("cannot be used: {error}"))),
+                Err(error) if error.to_string().contains("//169.254.169.254/") => return Err(self.error(
+                    "cannot be used: there are no credentials in the URL or in the SQL server's environment",
+                )),
+                done => return done.map_err(|error| self.error(format!("cannot be used: {error}"))),
             }
         }
     }
@@ -249,20 +261,21 @@ done => return done.map_err(|error| self.failed(format!("cannot be used: {error}
     /// Fails if the storage cannot be written.
     pub async fn put(&self, name: &str, data: Bytes) -> Result<()> {
         let path = self.path(name);
-        if !self.is_folder() {
-            return self.patiently(|| self.store.put(&path, data.clone().into())).await.map(drop);
+        if !self.is_local() {
+            return self.with_retries(|| self.store.put(&path, data.clone().into())).await.map(drop);
         }
-        let file = LocalFileSystem::new().path_to_filesystem(&path).map_err(failed)?;
-        Pace::Straight
+        let file = LocalFileSystem::new().path_to_filesystem(&path).map_err(backup_error)?;
+        Priority::Foreground
             .run(move || {
-                write_synced(&file, &data).map_err(|error| failed(format!("{}: {error}", file.display())))
+                write_synced(&file, &data)
+                    .map_err(|error| backup_error(format!("{}: {error}", file.display())))
             })
             .await
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>> {
         let path = &self.path(name);
-        self.patiently(|| async move {
+        self.with_retries(|| async move {
             match self.store.get(path).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(None),
                 found => found?.bytes().await.map(Some),
@@ -276,7 +289,7 @@ done => return done.map_err(|error| self.failed(format!("cannot be used: {error}
     /// Fails if the range cannot be read.
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
         let path = self.path(name);
-        self.patiently(|| self.store.get_range(&path, range.clone())).await
+        self.with_retries(|| self.store.get_range(&path, range.clone())).await
     }
 
     /// Lists the file names in a directory.
@@ -284,9 +297,9 @@ done => return done.map_err(|error| self.failed(format!("cannot be used: {error}
     /// # Errors
     ///
     /// Fails if the storage cannot be listed.
-    pub async fn list(&self, folder: &str) -> Result<Vec<String>> {
-        let path = self.path(folder);
-        let found: Vec<_> = self.patiently(|| self.store.list(Some(&path)).try_collect()).await?;
+    pub async fn list(&self, directory: &str) -> Result<Vec<String>> {
+        let path = self.path(directory);
+        let found: Vec<_> = self.with_retries(|| self.store.list(Some(&path)).try_collect()).await?;
         Ok(found.iter().filter_map(|found| found.location.filename()).map(str::to_owned).collect())
     }
 
@@ -301,7 +314,8 @@ done => return done.map_err(|error| self.failed(format!("cannot be used: {error}
     ///
     /// Fails if the record cannot be serialized or written.
     pub async fn put_record(&self, name: &str, record: &impl Serialize) -> Result<()> {
-        let packed = zstd::bulk::compress(&serde_json::to_vec(record).map_err(failed)?, 0).map_err(failed)?;
+        let packed = zstd::bulk::compress(&serde_json::to_vec(record).map_err(backup_error)?, 0)
+            .map_err(backup_error)?;
         self.put(name, self.seal(name, &packed).into()).await
     }
 
@@ -312,8 +326,8 @@ done => return done.map_err(|error| self.failed(format!("cannot be used: {error}
     /// Fails if the record cannot be read or is corrupt.
     pub async fn record<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let Some(sealed) = self.get(name).await? else { return Ok(None) };
-        let text = zstd::decode_all(&self.unseal(name, &sealed)?[..]).map_err(|_| self.damaged(name))?;
-        serde_json::from_slice(&text).map_err(|_| self.damaged(name))
+        let text = zstd::decode_all(&self.unseal(name, &sealed)?[..]).map_err(|_| self.corrupt(name))?;
+        serde_json::from_slice(&text).map_err(|_| self.corrupt(name))
     }
 }
 
@@ -323,7 +337,7 @@ fn crc(name: &str, data: &[u8]) -> [u8; 4] {
 
 async fn derive(password: &str, salt: [u8; 16]) -> Result<[u8; 32]> {
     let (password, mut key) = (password.to_owned(), [0; 32]);
-    Pace::Straight
+    Priority::Foreground
         .run(move || {
             pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, PASSWORD_ROUNDS, &salt, password.as_bytes(), &mut key);
             Ok(key)
@@ -333,13 +347,13 @@ async fn derive(password: &str, salt: [u8; 16]) -> Result<[u8; 32]> {
 
 /// Writes a local file atomically and durably. `object_store` does not fsync.
 fn write_synced(file: &std::path::Path, data: &[u8]) -> std::io::Result<()> {
-    let folder = file.parent().unwrap_or(file);
-    let made = folder.ancestors().take_while(|folder| !folder.exists()).count();
-    std::fs::create_dir_all(folder)?;
+    let directory = file.parent().unwrap_or(file);
+    let created = directory.ancestors().take_while(|folder| !folder.exists()).count();
+    std::fs::create_dir_all(directory)?;
     // `object_store` does not list names of this form.
-    let unfinished = folder.join(format!("unfinished#{}", rand::random::<u32>()));
+    let unfinished = directory.join(format!("unfinished#{}", rand::random::<u32>()));
     std::fs::write(&unfinished, data)?;
     std::fs::File::open(&unfinished)?.sync_all()?;
     std::fs::rename(unfinished, file)?;
-    folder.ancestors().take(made + 1).try_for_each(|folder| std::fs::File::open(folder)?.sync_all())
+    directory.ancestors().take(created + 1).try_for_each(|folder| std::fs::File::open(folder)?.sync_all())
 }

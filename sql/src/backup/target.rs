@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::definitions::Scope;
+use super::definitions::BackupScope;
 use crate::ddl::public_part;
-use rutile_catalog::model::{Change, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
+use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::privilege::AccountSet;
-use rutile_catalog::service::Ids;
+use rutile_catalog::service::IdAllocator;
 use rutile_error::{Error, Result};
 
 /// The new name of the single restored database and, optionally, of its single table.
@@ -16,7 +16,7 @@ pub struct Renaming {
 }
 
 /// A table's definition in the backup and after the restore.
-pub struct Table {
+pub struct RestoredTable {
     pub database: String,
     pub old: Arc<TableInfo>,
     pub new: TableInfo,
@@ -24,48 +24,58 @@ pub struct Table {
 
 /// All objects to restore.
 #[derive(Default)]
-pub struct Target {
+pub struct RestoreTarget {
     databases: Vec<DatabaseInfo>,
-    pub tables: Vec<Table>,
+    pub tables: Vec<RestoredTable>,
     /// Accounts and plan bindings.
-    others: Vec<Change>,
+    others: Vec<CatalogChange>,
     /// Foreign keys that are dropped because their parents are not restored and may have lost rows since.
-    pub lost_keys: Vec<String>,
+    pub dropped_foreign_keys: Vec<String>,
 }
 
-impl Target {
+impl RestoreTarget {
     /// Selects and renames the objects in `scope`. `records` is the catalog of the backup.
     ///
     /// # Errors
     ///
     /// Fails if the backup does not contain everything in the scope.
-    pub fn of(records: Vec<Change>, scope: &Scope, renaming: Option<&Renaming>) -> Result<Target> {
-        let then = InfoSchema::default().with_changes(0, &records);
-        scope.check(&then).map_err(|error| {
-            super::failed(format!("the backup does not contain the requested objects at that time ({error})"))
+    pub fn of(
+        records: Vec<CatalogChange>,
+        scope: &BackupScope,
+        renaming: Option<&Renaming>,
+    ) -> Result<RestoreTarget> {
+        let backup_schema = InfoSchema::default().with_changes(0, &records);
+        scope.check(&backup_schema).map_err(|error| {
+            super::backup_error(format!(
+                "the backup does not contain the requested objects at that time ({error})"
+            ))
         })?;
-        let comes_along = |database: &str, table: &str| {
-            then.permanent(database, table).is_some_and(|table| scope.has_table(database, table))
+        let is_restored = |database: &str, table: &str| {
+            backup_schema.permanent(database, table).is_some_and(|table| scope.has_table(database, table))
         };
-        let renamed = |database: &str, table: &str| match renaming.filter(|_| comes_along(database, table)) {
+        let renamed = |database: &str, table: &str| match renaming.filter(|_| is_restored(database, table)) {
             Some(to) => (to.database.clone(), to.table.clone().unwrap_or_else(|| table.to_owned())),
             None => (database.to_owned(), table.to_owned()),
         };
-        let mut target = Target::default();
-        for entry in then.databases().filter(|entry| scope.has_database(&entry.info.name)) {
+        let mut target = RestoreTarget::default();
+        for entry in backup_schema.databases().filter(|entry| scope.has_database(&entry.info.name)) {
             let name = renaming.map_or(&entry.info.name, |to| &to.database).clone();
             target.databases.push(DatabaseInfo { name, ..DatabaseInfo::clone(&entry.info) });
             for old in entry.tables.values().filter(|table| scope.has_table(&entry.info.name, table)) {
                 let (database, name) = renamed(&entry.info.name, &old.name);
                 let mut new = TableInfo { name, locks: Vec::new(), ..public_part(old) };
                 let lost =
-                    new.foreign_keys.extract_if(.., |key| !comes_along(&key.parent_database, &key.parent));
-                target.lost_keys.extend(lost.map(|key| format!("'{}' of table '{}'", key.name, old.name)));
-                follow_names(&mut new, renamed);
-                target.tables.push(Table { database, old: Arc::clone(old), new });
+                    new.foreign_keys.extract_if(.., |key| !is_restored(&key.parent_database, &key.parent));
+                target
+                    .dropped_foreign_keys
+                    .extend(lost.map(|key| format!("'{}' of table '{}'", key.name, old.name)));
+                apply_renaming(&mut new, renamed);
+                target.tables.push(RestoredTable { database, old: Arc::clone(old), new });
             }
         }
-        let is_other = |record: &Change| matches!(record, Change::PutAccount(_) | Change::PutBindings(_));
+        let is_other = |record: &CatalogChange| {
+            matches!(record, CatalogChange::PutAccount(_) | CatalogChange::PutBindings(_))
+        };
         target.others.extend(records.into_iter().filter(|record| scope.is_everything() && is_other(record)));
         Ok(target)
     }
@@ -74,7 +84,7 @@ impl Target {
     pub fn renumber(&mut self, first: i64) -> i64 {
         self.tables.iter_mut().fold(first, |next, table| {
             table.new.renumber(TableId(next));
-            next + table.new.ids_taken()
+            next + table.new.id_count()
         })
     }
 
@@ -105,36 +115,39 @@ impl Target {
     /// # Errors
     ///
     /// Returns error 1050 if a table exists.
-    pub fn changes(&self, schema: &InfoSchema, ids: &mut Ids) -> Result<Vec<Change>> {
+    pub fn changes(&self, schema: &InfoSchema, ids: &mut IdAllocator) -> Result<Vec<CatalogChange>> {
         self.check_free(schema)?;
-        let mut changes: Vec<Change> = self.physical_ids().map(Change::KeepData).collect();
+        let mut changes: Vec<CatalogChange> = self.physical_ids().map(CatalogChange::KeepData).collect();
         for info in &self.databases {
             let stored = schema.database(&info.name).map(|entry| entry.info.id).filter(|id| id.0 > 0);
             let id = stored.unwrap_or_else(|| DatabaseId(ids.next_id()));
-            changes
-                .extend(stored.is_none().then(|| Change::PutDatabase(DatabaseInfo { id, ..info.clone() })));
+            changes.extend(
+                stored.is_none().then(|| CatalogChange::PutDatabase(DatabaseInfo { id, ..info.clone() })),
+            );
             let tables = self.tables.iter().filter(|table| table.database == info.name);
-            changes.extend(tables.map(|table| Change::PutTable(id, Arc::new(table.new.clone()))));
+            changes.extend(tables.map(|table| CatalogChange::PutTable(id, Arc::new(table.new.clone()))));
         }
         let mut accounts = AccountSet::clone(schema.accounts());
         for other in &self.others {
             match other {
-                Change::PutAccount(account) if accounts.get(&account.name).is_none() => {
+                CatalogChange::PutAccount(account) if accounts.get(&account.name).is_none() => {
                     accounts.put((**account).clone())
                 }
-                Change::PutBindings(_) if *schema.bindings() == Arc::default() => changes.push(other.clone()),
+                CatalogChange::PutBindings(_) if *schema.bindings() == Arc::default() => {
+                    changes.push(other.clone())
+                }
                 _ => {}
             }
         }
         if accounts.iter().count() > schema.accounts().iter().count() {
-            changes.extend(schema.accounts().changes(&accounts).0.into_iter().map(Change::PutAccount));
+            changes.extend(schema.accounts().changes(&accounts).0.into_iter().map(CatalogChange::PutAccount));
         }
         Ok(changes)
     }
 }
 
 /// Updates foreign keys and views to the new names of the restored tables.
-fn follow_names(table: &mut TableInfo, renamed: impl Fn(&str, &str) -> (String, String)) {
+fn apply_renaming(table: &mut TableInfo, renamed: impl Fn(&str, &str) -> (String, String)) {
     for key in &mut table.foreign_keys {
         (key.parent_database, key.parent) = renamed(&key.parent_database, &key.parent);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use rutile_catalog::meta::task::Task;
+use rutile_catalog::meta::task::BackgroundTask;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::BackupOptions;
 use rutile_planner::context::StatementContext;
@@ -13,7 +13,7 @@ use rutile_planner::context::StatementContext;
 const TICK: Duration = Duration::from_millis(500);
 
 /// The limits and progress of one backup or restore.
-pub struct Work {
+pub struct BackupProgress {
     pub concurrency: usize,
     pub bytes_per_s_max: u64,
     /// The time at which the data transferred so far is within the rate limit.
@@ -22,9 +22,9 @@ pub struct Work {
     total: AtomicU64,
 }
 
-impl Work {
-    pub fn new(options: &BackupOptions) -> Work {
-        Work {
+impl BackupProgress {
+    pub fn new(options: &BackupOptions) -> BackupProgress {
+        BackupProgress {
             concurrency: options.concurrency.unwrap_or(4).clamp(1, 64) as usize,
             bytes_per_s_max: options
                 .mb_per_s
@@ -37,7 +37,7 @@ impl Work {
     }
 
     /// Adds `amount` to the expected total.
-    pub fn expect(&self, amount: u64) {
+    pub fn add_total(&self, amount: u64) {
         self.total.fetch_add(amount, Relaxed);
     }
 
@@ -62,21 +62,28 @@ impl Work {
     /// # Errors
     ///
     /// Returns the error of `work`, or `QueryInterrupted` if the statement is killed.
-    pub async fn shown<T>(
+    pub async fn run_with_progress<T>(
         &self,
         kind: &str,
         subject: String,
         ctx: &StatementContext,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let mut task = Task { id: rand::random(), kind: kind.to_owned(), subject, ..Task::default() };
+        let mut task = BackgroundTask {
+            id: rand::random(),
+            kind: kind.to_owned(),
+            subject,
+            ..BackgroundTask::default()
+        };
         let (end, ended) = tokio::sync::watch::channel(None);
         let working = async {
             let done = ctx.cancel.run_until_cancelled(work).await.unwrap_or(Err(Error::QueryInterrupted));
-            end.send_replace(Some(done.as_ref().map_or_else(Error::to_string, |_| Task::DONE.to_owned())));
+            end.send_replace(Some(
+                done.as_ref().map_or_else(Error::to_string, |_| BackgroundTask::DONE.to_owned()),
+            ));
             done
         };
-        let telling = async {
+        let reporting = async {
             let mut ended = ended;
             loop {
                 (task.done, task.total, task.end) =
@@ -84,7 +91,7 @@ impl Work {
                 let left =
                     task.seconds_left().map(|seconds| format!(", {seconds} s left")).unwrap_or_default();
                 let _stage = ctx.eval.stage.enter(format!("{kind}: {}%{left}", task.percent()));
-                if let Err(error) = task.note(&ctx.client).await {
+                if let Err(error) = task.save(&ctx.client).await {
                     tracing::debug!(%error, "failed to save {kind} progress");
                 }
                 if task.end.is_some() {
@@ -96,6 +103,6 @@ impl Work {
                 }
             }
         };
-        tokio::join!(working, telling).0
+        tokio::join!(working, reporting).0
     }
 }

@@ -9,10 +9,11 @@ use rutile_expr::SqlMode;
 use rutile_expr::types::{Collation, FieldType, MysqlType, field_type::Family};
 
 use rutile_catalog::model::{
-    Access, Change, ColumnDefault, ColumnId, ColumnInfo, SchemaState, TableChange, TableId, TableInfo,
+    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, SchemaState, TableAccess, TableChange, TableId,
+    TableInfo,
 };
 use rutile_catalog::service::Catalog;
-use rutile_catalog::service::active_changes::OwnChange;
+use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ColumnDef, ColumnOption, CreateTable, TableConstraint};
 use rutile_planner::context::StatementContext;
@@ -29,10 +30,10 @@ const TEXT_BYTES_MAX: u32 = 65_535;
 const INT_CHARS: u32 = 11;
 
 /// A table that is being filled.
-pub struct Filling {
+pub struct PendingTable {
     pub table: Arc<TableInfo>,
     /// The change that reserves the table's name; `None` for a temporary table.
-    change: Option<OwnChange>,
+    change: Option<ChangeGuard>,
 }
 
 /// Returns whether the table already exists, in which case IF NOT EXISTS adds a note.
@@ -69,16 +70,16 @@ pub async fn begin(
     query: &[OutputColumn],
     ctx: &StatementContext,
     catalog: &Catalog,
-) -> Result<Filling> {
+) -> Result<PendingTable> {
     check_foreign_keys(create)?;
     let selected: Vec<ColumnInfo> = query.iter().map(|column| column_of(column, ctx)).collect();
     if create.temporary {
         let table = temporary::create(create, &selected, ctx)?;
         let table = table.ok_or_else(|| Error::TableExists { table: create.name.name.clone() })?;
-        return Ok(Filling { table, change: None });
+        return Ok(PendingTable { table, change: None });
     }
     let database = database_name(&create.name, ctx)?;
-    let own = catalog.new_change(Access::None);
+    let guard = catalog.new_change(TableAccess::None);
     let mut id = TableId(0);
     let schema = catalog
         .change(|schema, ids| {
@@ -88,18 +89,18 @@ pub async fn begin(
             }
             let mut table = create_table::build_with(create, &selected, entry.info.collation, ctx)?;
             partition::check(&table, ctx)?;
-            id = ids.take(&table);
+            id = ids.allocate_for(&table);
             table.renumber(id);
-            table.change = Some(TableChange { creates: true, ..*own });
-            let changes = vec![Change::PutTable(entry.info.id, Arc::new(table))];
+            table.change = Some(TableChange { creates: true, ..*guard });
+            let changes = vec![CatalogChange::PutTable(entry.info.id, Arc::new(table))];
             let name = (database.as_str(), create.name.name.as_str());
-            Ok(job::noted(changes, "create table", name, schema, ctx, catalog))
+            Ok(job::with_history(changes, "create table", name, schema, ctx, catalog))
         })
         .await?;
     let (database, table) = schema.table_by_id(id).ok_or(Error::SchemaChanged)?;
     let table = Arc::new(TableInfo { change: None, ..TableInfo::clone(table) });
     ctx.temporary.show(Arc::clone(database), Arc::clone(&table));
-    Ok(Filling { table, change: Some(own) })
+    Ok(PendingTable { table, change: Some(guard) })
 }
 
 fn check_foreign_keys(create: &CreateTable) -> Result<()> {
@@ -116,9 +117,14 @@ fn check_foreign_keys(create: &CreateTable) -> Result<()> {
 /// # Errors
 ///
 /// Fails if the catalog change cannot be committed.
-pub async fn end(filling: Filling, filled: bool, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    let id = filling.table.id;
-    let Some(own) = filling.change else {
+pub async fn end(
+    pending: PendingTable,
+    filled: bool,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<()> {
+    let id = pending.table.id;
+    let Some(guard) = pending.change else {
         if !filled {
             ctx.temporary.remove(id);
         }
@@ -126,9 +132,9 @@ pub async fn end(filling: Filling, filled: bool, ctx: &StatementContext, catalog
     };
     ctx.temporary.hide(id);
     if filled {
-        return catalog.reopen(*own).await;
+        return catalog.reopen(*guard).await;
     }
-    let drop = |database| Change::DropTable(database, id);
+    let drop = |database| CatalogChange::DropTable(database, id);
     catalog
         .change(|schema, _| {
             Ok(schema.table_by_id(id).map(|(database, _)| drop(database.id)).into_iter().collect())

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{Access, Change, DatabaseId, DatabaseInfo, InfoSchema, TableId};
+use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableAccess, TableId};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_expr::types::Collation;
@@ -13,7 +13,7 @@ use super::definition::foreign_key;
 use super::exclusive::exclusively;
 use super::{job, note, types, writable_database};
 
-fn refuse_unsupported(options: &DatabaseOptions) -> Result<()> {
+fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
     if options.encryption.as_deref().is_some_and(|value| !value.eq_ignore_ascii_case("n")) {
         return Err(Error::not_supported("ENCRYPTION"));
     }
@@ -31,7 +31,7 @@ pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &C
     if name.is_empty() || name.ends_with(' ') {
         return Err(Error::WrongDbName { db: name.clone() });
     }
-    refuse_unsupported(&create.options)?;
+    reject_unsupported(&create.options)?;
     let options = &create.options;
     let (server, _) = ctx.environment.variable(None, "collation_server")?;
     let server = Collation::from_name(server.as_str().unwrap_or_default())?;
@@ -46,8 +46,8 @@ pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &C
                 false => {
                     let id = DatabaseId(ids.next_id());
                     let changes =
-                        vec![Change::PutDatabase(DatabaseInfo { id, name: name.clone(), collation })];
-                    Ok(job::noted(changes, "create schema", (name, ""), schema, ctx, catalog))
+                        vec![CatalogChange::PutDatabase(DatabaseInfo { id, name: name.clone(), collation })];
+                    Ok(job::with_history(changes, "create schema", (name, ""), schema, ctx, catalog))
                 }
             }
         })
@@ -67,7 +67,7 @@ pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Cata
         Some(name) => name.clone(),
         None => ctx.current_database()?.to_string(),
     };
-    refuse_unsupported(&alter.options)?;
+    reject_unsupported(&alter.options)?;
     catalog
         .change(|schema, _| {
             let entry = writable_database(schema, &name)?;
@@ -75,8 +75,15 @@ pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Cata
             let options = &alter.options;
             info.collation =
                 types::collation_of(options.charset.as_deref(), options.collate.as_deref(), info.collation)?;
-            let changes = vec![Change::PutDatabase(info)];
-            Ok(job::noted(changes, "modify schema charset and collate", (&name, ""), schema, ctx, catalog))
+            let changes = vec![CatalogChange::PutDatabase(info)];
+            Ok(job::with_history(
+                changes,
+                "modify schema charset and collate",
+                (&name, ""),
+                schema,
+                ctx,
+                catalog,
+            ))
         })
         .await?;
     ctx.effects.add_affected(1);
@@ -111,14 +118,17 @@ pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog
                 false => Err(Error::DbDropExists { db: drop.name.clone() }),
             };
         };
-        if entry.tables.values().any(|table| table.change.is_none_or(|change| change.access != Access::None))
+        if entry
+            .tables
+            .values()
+            .any(|table| table.change.is_none_or(|change| change.access != TableAccess::None))
         {
             // A table was created while waiting for the metadata locks of the others.
             return Err(Error::SchemaChanged);
         }
         tables = Some(entry.tables.len() as u64);
-        let changes = vec![Change::DropDatabase(entry.info.id)];
-        Ok(job::noted(changes, "drop schema", (&drop.name, ""), schema, ctx, catalog))
+        let changes = vec![CatalogChange::DropDatabase(entry.info.id)];
+        Ok(job::with_history(changes, "drop schema", (&drop.name, ""), schema, ctx, catalog))
     })
     .await?;
     match tables {

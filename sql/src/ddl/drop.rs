@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{Change, InfoSchema, TableId, TableInfo, TableKind};
+use rutile_catalog::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables;
@@ -10,8 +10,8 @@ use rutile_parser::ast::{DropTable, ObjectName};
 use rutile_planner::context::StatementContext;
 
 use super::definition::foreign_key;
-use super::exclusive::{Found, exclusively};
-use super::{access_denied, database_name, find_table, job, note, own_tables, temporary};
+use super::exclusive::{ResolvedTable, exclusively};
+use super::{access_denied, database_name, find_table, job, mysql_tables, note, temporary};
 
 /// Executes DROP TABLE atomically: if any table is missing, none is dropped.
 ///
@@ -31,20 +31,20 @@ pub async fn drop_tables(drop: &DropTable, ctx: &StatementContext, catalog: &Cat
         }
         names.push((database, name.name.clone()));
     }
-    let mut own = Vec::new();
+    let mut temporary_ids = Vec::new();
     names.retain(|(database, table)| match ctx.schema.temporary(database, table) {
         Some((_, table)) => {
-            own.push(table.id);
+            temporary_ids.push(table.id);
             false
         }
         None => true,
     });
     if drop.temporary {
-        missing(drop, names.iter().map(|(db, table)| format!("{db}.{table}")).collect(), ctx)?;
-    } else if !names.is_empty() || own.is_empty() {
+        report_missing(drop, names.iter().map(|(db, table)| format!("{db}.{table}")).collect(), ctx)?;
+    } else if !names.is_empty() || temporary_ids.is_empty() {
         drop_permanent(drop, &names, ctx, catalog).await?;
     }
-    own.into_iter().for_each(|table| ctx.temporary.remove(table));
+    temporary_ids.into_iter().for_each(|table| ctx.temporary.remove(table));
     Ok(())
 }
 
@@ -54,8 +54,8 @@ async fn drop_permanent(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<()> {
-    let found = |schema: &InfoSchema| present(schema, names, drop.if_exists);
-    let check = |tables: &[Found], schema: &InfoSchema| {
+    let resolve = |schema: &InfoSchema| resolve_tables(schema, names, drop.if_exists);
+    let check = |tables: &[ResolvedTable], schema: &InfoSchema| {
         let ids: Vec<TableId> = tables.iter().map(|(_, table)| table.id).collect();
         if ctx.settings.foreign_key_checks { foreign_key::check_unreferenced(&ids, schema) } else { Ok(()) }
     };
@@ -64,33 +64,35 @@ async fn drop_permanent(
         ctx,
         catalog,
         |schema| {
-            let (tables, _) = found(schema)?;
+            let (tables, _) = resolve(schema)?;
             check(&tables, schema)?;
             Ok(tables)
         },
         |schema, _| {
-            let (tables, missing) = found(schema)?;
+            let (tables, missing) = resolve(schema)?;
             absent = missing;
             check(&tables, schema)?;
             let dropped: Vec<&str> = tables.iter().map(|(_, table)| table.name.as_str()).collect();
             let (database, dropped) =
                 (names.first().map_or("", |(database, _)| database), dropped.join(", "));
-            let changes =
-                tables.iter().map(|(database, table)| Change::DropTable(*database, table.id)).collect();
-            Ok(job::noted(changes, "drop table", (database, &dropped), schema, ctx, catalog))
+            let changes = tables
+                .iter()
+                .map(|(database, table)| CatalogChange::DropTable(*database, table.id))
+                .collect();
+            Ok(job::with_history(changes, "drop table", (database, &dropped), schema, ctx, catalog))
         },
     )
     .await?;
-    missing(drop, absent, ctx)
+    report_missing(drop, absent, ctx)
 }
 
 /// Resolves names to tables and also returns the names that do not exist. Missing tables are an error without
 /// IF EXISTS.
-fn present(
+fn resolve_tables(
     schema: &InfoSchema,
     names: &[(String, String)],
     if_exists: bool,
-) -> Result<(Vec<Found>, Vec<String>)> {
+) -> Result<(Vec<ResolvedTable>, Vec<String>)> {
     let (mut tables, mut absent) = (Vec::new(), Vec::new());
     for (database, table) in names {
         let entry = schema.database(database);
@@ -101,7 +103,7 @@ fn present(
             // Dumps contain DROP TABLE IF EXISTS for the `mysql` tables, so that form is allowed.
             (Some(_), Some(info))
                 if info.kind == TableKind::System
-                    && !(if_exists && database.eq_ignore_ascii_case(own_tables::DATABASE)) =>
+                    && !(if_exists && database.eq_ignore_ascii_case(mysql_tables::DATABASE)) =>
             {
                 return Err(access_denied(database));
             }
@@ -123,7 +125,7 @@ fn present(
 /// # Errors
 ///
 /// Returns `BadTable` (1051) if a table is missing without IF EXISTS.
-pub fn missing(drop: &DropTable, absent: Vec<String>, ctx: &StatementContext) -> Result<()> {
+pub fn report_missing(drop: &DropTable, absent: Vec<String>, ctx: &StatementContext) -> Result<()> {
     if !drop.if_exists && !absent.is_empty() {
         return Err(Error::BadTable { table: absent.join(",") });
     }
@@ -140,8 +142,8 @@ pub fn missing(drop: &DropTable, absent: Vec<String>, ctx: &StatementContext) ->
 /// Fails if the table is missing, is a view or system table, is referenced by a foreign key, or its metadata
 /// lock times out.
 pub async fn truncate(name: &ObjectName, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    if let Some(own) = temporary::find(name, ctx)? {
-        temporary::truncate(own, ctx);
+    if let Some(temporary_table) = temporary::find(name, ctx)? {
+        temporary::truncate(temporary_table, ctx);
         return Ok(());
     }
     let database = database_name(name, ctx)?;
@@ -166,13 +168,13 @@ pub async fn truncate(name: &ObjectName, ctx: &StatementContext, catalog: &Catal
         let mut changes = Vec::new();
         for (database, table) in find(schema)? {
             let mut fresh = TableInfo::clone(&table);
-            fresh.renumber(ids.take(&fresh));
+            fresh.renumber(ids.allocate_for(&fresh));
             fresh.auto_increment = 0;
             fresh.change = None;
-            changes.push(Change::DropTable(database, table.id));
-            changes.push(Change::PutTable(database, Arc::new(fresh)));
+            changes.push(CatalogChange::DropTable(database, table.id));
+            changes.push(CatalogChange::PutTable(database, Arc::new(fresh)));
         }
-        Ok(job::noted(changes, "truncate table", (&database, &name.name), schema, ctx, catalog))
+        Ok(job::with_history(changes, "truncate table", (&database, &name.name), schema, ctx, catalog))
     })
     .await
 }

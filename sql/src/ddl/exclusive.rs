@@ -8,16 +8,18 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use rutile_catalog::model::{Access, Change, DatabaseId, InfoSchema, TableChange, TableId, TableInfo};
-use rutile_catalog::service::{Catalog, Ids};
+use rutile_catalog::model::{
+    CatalogChange, DatabaseId, InfoSchema, TableAccess, TableChange, TableId, TableInfo,
+};
+use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
 /// Polling interval while waiting for another change to the table.
-const BUSY_PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A table and its database.
-pub type Found = (DatabaseId, Arc<TableInfo>);
+pub type ResolvedTable = (DatabaseId, Arc<TableInfo>);
 
 /// Commits a schema change once no session uses the tables returned by `find`.
 ///
@@ -27,11 +29,11 @@ pub type Found = (DatabaseId, Arc<TableInfo>);
 pub async fn exclusively(
     ctx: &StatementContext,
     catalog: &Catalog,
-    find: impl Fn(&InfoSchema) -> Result<Vec<Found>>,
-    decide: impl FnMut(&InfoSchema, &mut Ids) -> Result<Vec<Change>>,
+    find: impl Fn(&InfoSchema) -> Result<Vec<ResolvedTable>>,
+    decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<Vec<CatalogChange>>,
 ) -> Result<()> {
-    let own = catalog.new_change(Access::None);
-    exclusively_after(*own, ctx, catalog, find, async { Ok(()) }, decide).await
+    let guard = catalog.new_change(TableAccess::None);
+    exclusively_after(*guard, ctx, catalog, find, async { Ok(()) }, decide).await
 }
 
 /// Like [`exclusively`], but first runs `prepare` while the tables are locked.
@@ -40,29 +42,29 @@ pub async fn exclusively(
 ///
 /// Returns the error of `find`, `prepare` or `decide`, or fails on a metadata lock timeout or cancellation.
 pub async fn exclusively_after(
-    own: TableChange,
+    table_change: TableChange,
     ctx: &StatementContext,
     catalog: &Catalog,
-    find: impl Fn(&InfoSchema) -> Result<Vec<Found>>,
-    first: impl Future<Output = Result<()>>,
-    decide: impl FnMut(&InfoSchema, &mut Ids) -> Result<Vec<Change>>,
+    find: impl Fn(&InfoSchema) -> Result<Vec<ResolvedTable>>,
+    prepare: impl Future<Output = Result<()>>,
+    decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<Vec<CatalogChange>>,
 ) -> Result<()> {
     let timeout = Duration::from_millis(ctx.settings.table_wait_timeout_ms);
-    let closed = close(own, ctx, catalog, find).await?;
+    let blocked = block_access(table_change, ctx, catalog, find).await?;
     let changed = async {
-        if !closed.is_empty() {
+        if !blocked.is_empty() {
             tokio::select! {
-                waited = catalog.wait_for_users(&closed, timeout, &ctx.eval.stage) => waited?,
+                waited = catalog.wait_for_users(&blocked, timeout, &ctx.eval.stage) => waited?,
                 () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
             }
         }
-        first.await?;
+        prepare.await?;
         catalog.change(decide).await
     };
     match changed.await {
         Ok(_) => Ok(()),
         Err(error) => {
-            catalog.reopen(own).await?;
+            catalog.reopen(table_change).await?;
             Err(error)
         }
     }
@@ -73,12 +75,12 @@ pub async fn exclusively_after(
 /// # Errors
 ///
 /// Returns the error of `change`, `TableChanging` after `lock_wait_timeout`, or `QueryInterrupted`.
-pub async fn when_free<T, F: Future<Output = Result<T>>>(
+pub async fn retry_while_busy<T, F: Future<Output = Result<T>>>(
     ctx: &StatementContext,
     catalog: &Catalog,
     change: impl FnMut() -> F,
 ) -> Result<T> {
-    when_free_unless(|| false, ctx, catalog, change).await
+    retry_while_busy_unless(|| false, ctx, catalog, change).await
 }
 
 /// Like [`retry_while_busy`], but retries immediately once `is_cancelled` returns true. `change` must then
@@ -87,13 +89,13 @@ pub async fn when_free<T, F: Future<Output = Result<T>>>(
 /// # Errors
 ///
 /// Returns the error of `change`, `TableChanging` after `lock_wait_timeout`, or `QueryInterrupted`.
-pub async fn when_free_unless<T, F: Future<Output = Result<T>>>(
-    is_unwanted: impl Fn() -> bool,
+pub async fn retry_while_busy_unless<T, F: Future<Output = Result<T>>>(
+    is_cancelled: impl Fn() -> bool,
     ctx: &StatementContext,
     catalog: &Catalog,
     mut change: impl FnMut() -> F,
 ) -> Result<T> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let timeout = Duration::from_millis(ctx.settings.table_wait_timeout_ms);
     let mut stage = None;
     loop {
@@ -103,12 +105,12 @@ pub async fn when_free_unless<T, F: Future<Output = Result<T>>>(
             result => return result,
         }
         stage.get_or_insert_with(|| ctx.eval.stage.enter("Waiting for table metadata lock"));
-        while catalog.snapshot().version() == version && !is_unwanted() {
+        while catalog.snapshot().version() == version && !is_cancelled() {
             ctx.check_cancelled()?;
-            if begun.elapsed() > timeout {
+            if started_at.elapsed() > timeout {
                 return Err(Error::TableChanging);
             }
-            tokio::time::sleep(BUSY_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -119,14 +121,14 @@ pub async fn when_free_unless<T, F: Future<Output = Result<T>>>(
 /// # Errors
 ///
 /// Returns the error of `find`, `TableChanging` after `lock_wait_timeout`, or `QueryInterrupted`.
-pub async fn close(
-    own: TableChange,
+pub async fn block_access(
+    table_change: TableChange,
     ctx: &StatementContext,
     catalog: &Catalog,
-    find: impl Fn(&InfoSchema) -> Result<Vec<Found>>,
+    find: impl Fn(&InfoSchema) -> Result<Vec<ResolvedTable>>,
 ) -> Result<Vec<TableId>> {
-    let closed = Mutex::new(Vec::new());
-    when_free(ctx, catalog, || {
+    let blocked = Mutex::new(Vec::new());
+    retry_while_busy(ctx, catalog, || {
         catalog.change(|schema, _| {
             let mut ids = Vec::new();
             let mut changes = Vec::new();
@@ -135,13 +137,13 @@ pub async fn close(
                     return Err(Error::TableChanging);
                 }
                 ids.push(table.id);
-                let table = TableInfo { change: Some(own), ..TableInfo::clone(&table) };
-                changes.push(Change::PutTable(database, Arc::new(table)));
+                let table = TableInfo { change: Some(table_change), ..TableInfo::clone(&table) };
+                changes.push(CatalogChange::PutTable(database, Arc::new(table)));
             }
-            *closed.lock() = ids;
+            *blocked.lock() = ids;
             Ok(changes)
         })
     })
     .await?;
-    Ok(closed.into_inner())
+    Ok(blocked.into_inner())
 }

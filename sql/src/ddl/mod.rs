@@ -12,7 +12,7 @@ pub mod definition;
 mod drop;
 mod exclusive;
 pub mod job;
-pub mod own_tables;
+pub mod mysql_tables;
 mod rebuild;
 mod recover;
 mod rename;
@@ -28,17 +28,17 @@ pub use view::refresh as refresh_views;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 
 use self::alter::columns;
 use self::definition::check;
 use self::definition::create_table;
 use self::definition::foreign_key;
-use self::definition::foreign_key::Place;
+use self::definition::foreign_key::ForeignKeyContext;
 use self::definition::partition;
 use self::definition::table_options;
 use rutile_catalog::model::{
-    Access, Change, DatabaseEntry, InfoSchema, TableChange, TableId, TableInfo, TableKind,
+    CatalogChange, DatabaseEntry, InfoSchema, TableAccess, TableChange, TableId, TableInfo, TableKind,
 };
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
@@ -70,17 +70,17 @@ pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Ar
 }
 
 async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    if own_tables::is_named(&create.name, ctx) {
-        return temporary::create(&own_tables::plain(create), &[], ctx).map(drop);
+    if mysql_tables::is_mysql_table(&create.name, ctx) {
+        return temporary::create(&mysql_tables::without_tablespace(create), &[], ctx).map(drop);
     }
     if create.temporary {
         return temporary::create(create, &[], ctx).map(drop);
     }
     let database = database_name(&create.name, ctx)?;
     table_options::check_engines(&create.options, Some(create), ctx)?;
-    let own = catalog.new_change(Access::None);
+    let guard = catalog.new_change(TableAccess::None);
     let mut existed = false;
-    let mut made = TableId(0);
+    let mut table_id = TableId(0);
     let mut parents = Vec::new();
     catalog
         .change(|schema, ids| {
@@ -94,27 +94,27 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
                 }
                 return Err(Error::TableExists { table: create.name.name.clone() });
             }
-            let place = Place::of(schema, &database, ctx);
+            let fk_context = ForeignKeyContext::new(schema, &database, ctx);
             let mut table = match &create.like {
                 Some(like) => table_like(like, create, schema, ctx)?,
                 None => {
                     let mut table = create_table::build(create, entry.info.collation, ctx)?;
-                    create_table::add_foreign_keys(&mut table, create, place)?;
+                    create_table::add_foreign_keys(&mut table, create, fk_context)?;
                     partition::check(&table, ctx)?;
                     table
                 }
             };
-            table.renumber(ids.take(&table));
-            made = table.id;
-            let mut changes = foreign_key::follow(None, &mut table, &database, place)?;
-            parents = foreign_key::parents(&table.foreign_keys, made, schema);
+            table.renumber(ids.allocate_for(&table));
+            table_id = table.id;
+            let mut changes = foreign_key::propagate(None, &mut table, &database, fk_context)?;
+            parents = foreign_key::parents(&table.foreign_keys, table_id, schema);
             if !parents.is_empty() {
-                table.change = Some(*own);
+                table.change = Some(*guard);
             }
-            changes.extend(foreign_key::anew(&parents, schema));
-            changes.push(Change::PutTable(entry.info.id, Arc::new(table)));
+            changes.extend(foreign_key::bump_versions(&parents, schema));
+            changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));
             let name = (database.as_str(), create.name.name.as_str());
-            Ok(job::noted(changes, "create table", name, schema, ctx, catalog))
+            Ok(job::with_history(changes, "create table", name, schema, ctx, catalog))
         })
         .await?;
     if existed {
@@ -122,13 +122,13 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
     }
     match parents.is_empty() {
         true => Ok(()),
-        false => open_child(*own, made, &parents, ctx, catalog).await,
+        false => open_child(*guard, table_id, &parents, ctx, catalog).await,
     }
 }
 
 /// Makes a new child table accessible once all writers of its parent tables know about its foreign keys.
 async fn open_child(
-    own: TableChange,
+    table_change: TableChange,
     table: TableId,
     parents: &[TableId],
     ctx: &StatementContext,
@@ -136,12 +136,16 @@ async fn open_child(
 ) -> Result<()> {
     let timeout = Duration::from_millis(ctx.settings.table_wait_timeout_ms);
     match catalog.wait_for_users(parents, timeout, &ctx.eval.stage).await {
-        Ok(()) => catalog.reopen(own).await,
+        Ok(()) => catalog.reopen(table_change).await,
         Err(error) => {
-            let gone = |schema: &InfoSchema| schema.table_by_id(table).map(|(database, _)| database.id);
+            let database_of =
+                |schema: &InfoSchema| schema.table_by_id(table).map(|(database, _)| database.id);
             catalog
                 .change(|schema, _| {
-                    Ok(gone(schema).map(|id| Change::DropTable(id, table)).into_iter().collect())
+                    Ok(database_of(schema)
+                        .map(|id| CatalogChange::DropTable(id, table))
+                        .into_iter()
+                        .collect())
                 })
                 .await?;
             Err(error)
@@ -158,8 +162,9 @@ fn table_like(
 ) -> Result<TableInfo> {
     create_table::check_table_name(&create.name.name)?;
     let database = database_name(like, ctx)?;
-    let own = ctx.schema.temporary(&database, &like.name);
-    let source = own.map_or_else(|| find_table(schema, &database, &like.name), |(_, table)| Ok(table))?;
+    let temporary_table = ctx.schema.temporary(&database, &like.name);
+    let source =
+        temporary_table.map_or_else(|| find_table(schema, &database, &like.name), |(_, table)| Ok(table))?;
     if source.kind != TableKind::Base {
         return Err(Error::WrongObject { name: format!("{database}.{}", like.name), expected: "BASE TABLE" });
     }
@@ -167,7 +172,7 @@ fn table_like(
     table.foreign_keys.clear();
     table.locks.clear();
     table.name = create.name.name.clone();
-    check::name_anew(&mut table)?;
+    check::regenerate_names(&mut table)?;
     table.auto_increment = 0;
     table.create_time_ms = rutile_catalog::service::now_ms();
     Ok(table)
@@ -207,5 +212,5 @@ fn find_table<'a>(schema: &'a InfoSchema, database: &str, table: &str) -> Result
 
 /// Adds a note-level warning for SHOW WARNINGS.
 fn note(ctx: &StatementContext, error: &Error) {
-    ctx.eval.warnings.push(Level::Note, error.code(), error.to_string());
+    ctx.eval.warnings.push(WarningLevel::Note, error.code(), error.to_string());
 }

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 
 use rutile_catalog::Catalog;
 use rutile_catalog::gc;
-use rutile_catalog::meta::Definition;
-use rutile_catalog::model::{Change, TableInfo};
+use rutile_catalog::meta::DroppedDefinition;
+use rutile_catalog::model::{CatalogChange, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::RecoverTable;
 use rutile_planner::context::StatementContext;
@@ -25,9 +25,9 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
     let database = database_name(&recover.table, ctx)?;
     let name = recover.to.as_ref().unwrap_or(&recover.table.name);
     create_table::check_table_name(name)?;
-    let is_meant = |known: &Definition| {
-        known.database.eq_ignore_ascii_case(&database)
-            && known.table.name.eq_ignore_ascii_case(&recover.table.name)
+    let is_match = |definition: &DroppedDefinition| {
+        definition.database.eq_ignore_ascii_case(&database)
+            && definition.table.name.eq_ignore_ascii_case(&recover.table.name)
     };
     let keys = gc::change(catalog, |dropped| {
         let schema = catalog.snapshot();
@@ -35,23 +35,23 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
         if schema.table(&database, name).is_some() {
             return Err(Error::TableExists { table: name.clone() });
         }
-        let known = dropped.into_iter().filter_map(|dropped| dropped.definition).filter(is_meant);
-        let last = known
+        let candidates = dropped.into_iter().filter_map(|dropped| dropped.definition).filter(is_match);
+        let last = candidates
             .max_by_key(|known| known.version)
             .ok_or_else(|| Error::DroppedTableNotFound { table: recover.table.name.clone() })?;
         let mut table = TableInfo { name: name.clone(), ..TableInfo::clone(&last.table) };
         // Foreign keys are not restored, because parent rows may have been deleted since.
         let keys = std::mem::take(&mut table.foreign_keys).len();
         let ids = std::iter::once(table.id).chain(table.physical_ids());
-        let mut changes: Vec<Change> = ids.map(Change::KeepData).collect();
-        changes.push(Change::PutTable(entry.info.id, Arc::new(table)));
-        let changes = job::noted(changes, "recover table", (&database, name), &schema, ctx, catalog);
+        let mut changes: Vec<CatalogChange> = ids.map(CatalogChange::KeepData).collect();
+        changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));
+        let changes = job::with_history(changes, "recover table", (&database, name), &schema, ctx, catalog);
         Ok((keys, changes))
     })
     .await?;
     if keys > 0 {
         let warning = Error::ForeignKeysNotRecovered { count: keys.to_string(), table: name.clone() };
-        ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
     }
     Ok(())
 }

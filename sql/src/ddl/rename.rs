@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{Change, InfoSchema, TableId, TableInfo, TableKind};
+use rutile_catalog::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::ObjectName;
@@ -10,7 +10,7 @@ use rutile_planner::context::StatementContext;
 
 use super::definition::create_table;
 use super::definition::foreign_key;
-use super::definition::foreign_key::Place;
+use super::definition::foreign_key::ForeignKeyContext;
 use super::{access_denied, database_name, exclusive, find_table, job, writable_database};
 
 /// Executes RENAME TABLE atomically. Renames apply in order, so two tables can be swapped through a third
@@ -28,17 +28,17 @@ pub async fn rename_tables(
     for (from, to) in pairs {
         names.push((database_name(from, ctx)?, from.name.clone(), database_name(to, ctx)?, to.name.clone()));
     }
-    exclusive::when_free(ctx, catalog, || {
+    exclusive::retry_while_busy(ctx, catalog, || {
         catalog.change(|schema, _| {
-            let mut seen = schema.clone();
+            let mut current = schema.clone();
             let mut all = Vec::new();
             for (from_db, from, to_db, to) in &names {
-                let changes = rename(&seen, (from_db, from), (to_db, to), ctx)?;
-                seen = seen.with_changes(seen.version(), &changes);
+                let changes = rename(&current, (from_db, from), (to_db, to), ctx)?;
+                current = current.with_changes(current.version(), &changes);
                 all.extend(changes);
             }
             let Some((database, table, ..)) = names.first() else { return Ok(all) };
-            Ok(job::noted(all, "rename table", (database, table), schema, ctx, catalog))
+            Ok(job::with_history(all, "rename table", (database, table), schema, ctx, catalog))
         })
     })
     .await
@@ -56,7 +56,7 @@ pub fn rename(
     from: (&str, &str),
     to: (&str, &str),
     ctx: &StatementContext,
-) -> Result<Vec<Change>> {
+) -> Result<Vec<CatalogChange>> {
     let table = find_table(schema, from.0, from.1)?;
     if table.id.0 < 0 {
         return Err(access_denied(from.0));
@@ -72,15 +72,15 @@ pub fn rename(
     }
     let mut renamed = TableInfo::clone(table);
     renamed.name = to.1.into();
-    let place = Place::of(schema, from.0, ctx);
-    let mut changes = foreign_key::follow(Some(table), &mut renamed, to.0, place)?;
+    let fk_context = ForeignKeyContext::new(schema, from.0, ctx);
+    let mut changes = foreign_key::propagate(Some(table), &mut renamed, to.0, fk_context)?;
     if source.info.id != target.info.id {
         if table.kind == TableKind::View {
             return Err(Error::ForbidSchemaChange { from: from.0.to_owned(), to: to.0.to_owned() });
         }
-        changes.push(Change::ForgetTable(source.info.id, table.id));
+        changes.push(CatalogChange::DetachTable(source.info.id, table.id));
     }
-    changes.push(Change::PutTable(target.info.id, Arc::new(renamed)));
+    changes.push(CatalogChange::PutTable(target.info.id, Arc::new(renamed)));
     Ok(changes)
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rutile_catalog::model::{
-    Access, Change, DatabaseId, InfoSchema, LockHolder, TableId, TableInfo, TableLock,
+    CatalogChange, DatabaseId, InfoSchema, LockHolder, TableAccess, TableId, TableInfo, TableLockInfo,
 };
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
@@ -17,7 +17,7 @@ use rutile_planner::context::StatementContext;
 use super::exclusive;
 
 /// A table to lock and the access that remains for other sessions.
-pub type Wanted = (DatabaseId, Arc<TableInfo>, Access);
+pub type LockRequest = (DatabaseId, Arc<TableInfo>, TableAccess);
 
 /// Atomically locks all tables returned by `find`.
 ///
@@ -28,22 +28,22 @@ pub async fn lock(
     holder: LockHolder,
     ctx: &StatementContext,
     catalog: &Catalog,
-    find: impl Fn(&InfoSchema) -> Result<Vec<Wanted>>,
+    find: impl Fn(&InfoSchema) -> Result<Vec<LockRequest>>,
 ) -> Result<()> {
-    let schema = exclusive::when_free(ctx, catalog, || {
+    let schema = exclusive::retry_while_busy(ctx, catalog, || {
         catalog.change(|schema, _| {
             let mut changes = Vec::new();
-            for (database, table, leaves) in find(schema)? {
+            for (database, table, allowed_access) in find(schema)? {
                 let others = table.access(None);
                 if table.change.is_some()
-                    || others == Access::None
-                    || leaves == Access::None && others != Access::All
+                    || others == TableAccess::None
+                    || allowed_access == TableAccess::None && others != TableAccess::All
                 {
                     return Err(Error::TableChanging);
                 }
                 let mut table = TableInfo::clone(&table);
-                table.locks.push(TableLock { holder, leaves });
-                changes.push(Change::PutTable(database, Arc::new(table)));
+                table.locks.push(TableLockInfo { holder, allowed_access });
+                changes.push(CatalogChange::PutTable(database, Arc::new(table)));
             }
             Ok(changes)
         })
@@ -80,7 +80,7 @@ pub async fn unlock(holder: LockHolder, catalog: &Catalog) -> Result<()> {
             let held = schema.all_tables().filter(|(_, table)| is_held(table, holder));
             let free = held.map(|(database, table)| {
                 let table = table.without_locks(|lock| lock.holder == holder);
-                Change::PutTable(database.id, Arc::new(table))
+                CatalogChange::PutTable(database.id, Arc::new(table))
             });
             Ok(free.collect())
         })

@@ -5,26 +5,26 @@ use std::sync::Arc;
 
 use rutile_catalog::model::{ColumnInfo, TableId, TableInfo};
 use rutile_catalog::service::now_ms;
-use rutile_catalog::temporary::Owned;
+use rutile_catalog::temporary::TemporaryTable;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AlterAction, CreateTable, ObjectName, TableConstraint};
 use rutile_planner::context::StatementContext;
 
 use super::alter::algorithm;
-use super::alter::algorithm::Way;
-use super::definition::foreign_key::Place;
+use super::alter::algorithm::DdlAlgorithm;
+use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{create_table, partition};
-use super::job::progress::Progress;
+use super::job::progress::ProgressTracker;
 use super::rebuild;
 use super::rebuild::Copier;
-use super::{alter, database_name, note, own_tables, table_like, writable_database};
+use super::{alter, database_name, mysql_tables, note, table_like, writable_database};
 
 /// Returns the session's temporary table with this name.
 ///
 /// # Errors
 ///
 /// Returns `NoDatabase` if the name is unqualified and no database is selected.
-pub fn find<'a>(name: &ObjectName, ctx: &'a StatementContext) -> Result<Option<&'a Owned>> {
+pub fn find<'a>(name: &ObjectName, ctx: &'a StatementContext) -> Result<Option<&'a TemporaryTable>> {
     Ok(ctx.schema.temporary(&database_name(name, ctx)?, &name.name))
 }
 
@@ -42,7 +42,7 @@ pub fn create(
 ) -> Result<Option<Arc<TableInfo>>> {
     let database = database_name(&create.name, ctx)?;
     let entry = match ctx.schema.database(&database) {
-        Some(entry) if own_tables::is_named(&create.name, ctx) => entry,
+        Some(entry) if mysql_tables::is_mysql_table(&create.name, ctx) => entry,
         _ => writable_database(&ctx.schema, &database)?,
     };
     if ctx.schema.temporary(&database, &create.name.name).is_some() {
@@ -56,7 +56,7 @@ pub fn create(
     let is_reference =
         |constraint: &TableConstraint| matches!(constraint, TableConstraint::ForeignKey { .. });
     if create.constraints.iter().any(is_reference) {
-        return Err(cannot_refer());
+        return Err(foreign_key_not_allowed());
     }
     let mut table = match &create.like {
         Some(like) => table_like(like, create, &ctx.schema, ctx)?,
@@ -71,7 +71,7 @@ pub fn create(
     Ok(Some(table))
 }
 
-fn cannot_refer() -> Error {
+fn foreign_key_not_allowed() -> Error {
     Error::CannotAddForeignKey
 }
 
@@ -80,13 +80,17 @@ fn cannot_refer() -> Error {
 /// # Errors
 ///
 /// Fails if an action is invalid, adds a foreign key, or existing rows violate the new definition.
-pub async fn alter(owned: &Owned, actions: &[AlterAction], ctx: &StatementContext) -> Result<()> {
-    let (database, old) = owned;
-    let place = Place::of(&ctx.schema, &database.name, ctx);
-    let altered = alter::alter_table(old, actions, place, ctx)?;
+pub async fn alter(
+    temporary_table: &TemporaryTable,
+    actions: &[AlterAction],
+    ctx: &StatementContext,
+) -> Result<()> {
+    let (database, old) = temporary_table;
+    let fk_context = ForeignKeyContext::new(&ctx.schema, &database.name, ctx);
+    let altered = alter::alter_table(old, actions, fk_context, ctx)?;
     algorithm::check(actions, &altered)?;
     if !altered.table.foreign_keys.is_empty() {
-        return Err(cannot_refer());
+        return Err(foreign_key_not_allowed());
     }
     let mut database = Arc::clone(database);
     let mut table = altered.table;
@@ -101,8 +105,8 @@ pub async fn alter(owned: &Owned, actions: &[AlterAction], ctx: &StatementContex
     table.id = ctx.temporary.new_id();
     let mut table = Arc::new(table);
     let copied = async {
-        let copy = Copier::new(old, &table, Way::Copy, ctx)?;
-        rebuild::rows(copy, ctx, &Progress::default()).await
+        let copy = Copier::new(old, &table, DdlAlgorithm::Copy, ctx)?;
+        rebuild::rows(copy, ctx, &ProgressTracker::default()).await
     };
     match copied.await {
         Ok(copied) => {
@@ -111,7 +115,7 @@ pub async fn alter(owned: &Owned, actions: &[AlterAction], ctx: &StatementContex
             table.auto_increment = table.auto_increment.max(copied.next_auto_id);
         }
         Err(error) => {
-            ctx.temporary.forget_rows(table.id);
+            ctx.temporary.delete_rows(table.id);
             return Err(error);
         }
     }
@@ -122,8 +126,8 @@ pub async fn alter(owned: &Owned, actions: &[AlterAction], ctx: &StatementContex
 }
 
 /// Executes TRUNCATE by replacing the table with an empty one under a new ID.
-pub fn truncate(owned: &Owned, ctx: &StatementContext) {
-    let (database, old) = owned;
+pub fn truncate(temporary_table: &TemporaryTable, ctx: &StatementContext) {
+    let (database, old) = temporary_table;
     let (id, create_time_ms): (TableId, i64) = (ctx.temporary.new_id(), now_ms());
     let table = TableInfo { id, auto_increment: 0, create_time_ms, ..TableInfo::clone(old) };
     ctx.temporary.put(Arc::clone(database), Arc::new(table), Some(old.id));

@@ -23,7 +23,7 @@ fn build(sql: &str) -> Result<TableInfo> {
 
 /// The test data has blocks of a statement and its SHOW CREATE TABLE output, separated by empty lines.
 #[test]
-fn shows_tables_as_mysql_does() {
+fn show_create_table_matches_mysql() {
     for block in include_str!("testdata/create_table.txt").split("\n\n") {
         let (sql, expected) = block.trim_end().split_once('\n').expect("a statement and its expected output");
         let table = build(sql).unwrap_or_else(|error| panic!("{sql}\n{error}"));
@@ -33,23 +33,23 @@ fn shows_tables_as_mysql_does() {
 
 /// The test data has pairs of lines: a statement, and its error number and message.
 #[test]
-fn refuses_tables_as_mysql_does() {
+fn create_table_errors_match_mysql() {
     let mut lines = include_str!("testdata/refused.txt").lines();
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     while let (Some(sql), Some(expected)) = (lines.next(), lines.next()) {
-        let answer = match build(sql) {
+        let actual = match build(sql) {
             Ok(_) => "accepted".to_string(),
             Err(error) => format!("{} {error}", error.code()),
         };
-        if answer != expected {
-            wrong.push(format!("{sql}\n  ours  {answer}\n  MySQL {expected}"));
+        if actual != expected {
+            mismatches.push(format!("{sql}\n  ours  {actual}\n  MySQL {expected}"));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 #[test]
-fn stored_form_gives_the_table_back() {
+fn table_info_round_trips_through_json() {
     for block in include_str!("testdata/create_table.txt").split("\n\n") {
         let sql = block.lines().next().expect("a statement");
         let table = build(sql).unwrap_or_else(|error| panic!("{sql}\n{error}"));
@@ -59,19 +59,19 @@ fn stored_form_gives_the_table_back() {
 }
 
 #[test]
-fn long_comments_are_cut_off_or_refused() {
+fn long_comments_are_truncated_or_rejected() {
     let long = "é".repeat(2050);
     let mut table = build("CREATE TABLE t (a INT, KEY k (a))").expect("a table");
     table.comment.clone_from(&long);
     table.columns[0].comment.clone_from(&long);
     let eval = |sql_mode| EvalContext { sql_mode, ..EvalContext::default() };
-    let strict = comment::fit(&mut table.clone(), &eval(SqlMode::STRICT_TRANS_TABLES));
+    let strict = comment::enforce_limits(&mut table.clone(), &eval(SqlMode::STRICT_TRANS_TABLES));
     assert_eq!(strict.map_err(|error| error.code()), Err(1628));
     let lenient = eval(SqlMode::default());
     // Some statements build their definition twice.
     for _ in 0..2 {
         let mut table = table.clone();
-        comment::fit(&mut table, &lenient).expect("comment is truncated");
+        comment::enforce_limits(&mut table, &lenient).expect("comment is truncated");
         let lengths = [&table.comment, &table.columns[0].comment].map(|comment| comment.chars().count());
         assert_eq!(lengths, [2048, 1024]);
     }

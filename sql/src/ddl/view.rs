@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 use rutile_expr::types::Collation;
 
 use rutile_catalog::model::{
-    Change, ColumnDefault, ColumnId, ColumnInfo, DatabaseId, HandleKind, IndexId, InfoSchema, SchemaState,
-    TableId, TableInfo, TableKind, ViewAlgorithm, ViewInfo,
+    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseId, HandleKind, IndexId, InfoSchema,
+    SchemaState, TableId, TableInfo, TableKind, ViewAlgorithm, ViewInfo,
 };
 use rutile_catalog::privilege::AccountName;
 use rutile_catalog::service::{Catalog, now_ms};
@@ -22,7 +22,7 @@ use rutile_planner::context::StatementContext;
 use rutile_planner::plan::schema::OutputColumn;
 
 use super::definition::create_table;
-use super::drop::missing;
+use super::drop::report_missing;
 use super::{access_denied, database_name, job, note, writable_database};
 
 /// Returns whether this is a built-in view, which cannot be changed.
@@ -54,7 +54,7 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
         note(ctx, &existing);
         return Ok(());
     }
-    let made = build(create, old.map(|old| old.id), ctx)?;
+    let definition = build(create, old.map(|old| old.id), ctx)?;
     let mut existed = None;
     catalog
         .change(|schema, ids| {
@@ -64,11 +64,11 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
             if existed.is_some() {
                 return Ok(Vec::new());
             }
-            let mut view = made.clone();
+            let mut view = definition.clone();
             view.id = old.map_or_else(|| TableId(ids.next_id()), |old| old.id);
             view.collation = entry.info.collation;
-            let changes = vec![Change::PutTable(entry.info.id, Arc::new(view))];
-            Ok(job::noted(changes, "create view", (&database, name), schema, ctx, catalog))
+            let changes = vec![CatalogChange::PutTable(entry.info.id, Arc::new(view))];
+            Ok(job::with_history(changes, "create view", (&database, name), schema, ctx, catalog))
         })
         .await?;
     if let Some(existed) = existed {
@@ -96,9 +96,9 @@ fn existing(old: Option<&Arc<TableInfo>>, create: &CreateView, database: &str) -
 }
 
 /// Builds the view's catalog definition, without an ID.
-fn build(create: &CreateView, own: Option<TableId>, ctx: &StatementContext) -> Result<TableInfo> {
+fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementContext) -> Result<TableInfo> {
     let mut query = create.query.clone();
-    write_out_tables(&mut query);
+    expand_table_statements(&mut query);
     query.locking.clear();
     let is_variable = |expr: &Expr| {
         matches!(expr, Expr::UserVar(_) | Expr::SystemVar { .. } | Expr::Assign { .. } | Expr::Param(_))
@@ -107,42 +107,43 @@ fn build(create: &CreateView, own: Option<TableId>, ctx: &StatementContext) -> R
         return Err(Error::ViewSelectVariable);
     }
     let collation = ctx.eval.connection_collation;
-    let found = binder::resolve_view(&query, own, BindContext { statement: ctx, param_types: &[] })?;
-    let tables = found.meanings.all_tables();
+    let resolved =
+        binder::resolve_view(&query, replaced_id, BindContext { statement: ctx, param_types: &[] })?;
+    let tables = resolved.resolved_names.all_tables();
     if let Some((_, table)) = tables.iter().find(|(db, table)| ctx.schema.temporary(db, table).is_some()) {
         return Err(Error::ViewSelectTmptable { table: table.to_string() });
     }
-    let titles = titles(&query, &found, create.columns.is_empty())?;
+    let titles = titles(&query, &resolved, create.columns.is_empty())?;
     let names = if create.columns.is_empty() { &titles } else { &create.columns };
-    if names.len() != found.columns.len() {
+    if names.len() != resolved.columns.len() {
         return Err(Error::DifferentColumnCounts);
     }
-    for (place, name) in names.iter().enumerate() {
-        if names[..place].iter().any(|other| other.to_lowercase() == name.to_lowercase()) {
+    for (position, name) in names.iter().enumerate() {
+        if names[..position].iter().any(|other| other.to_lowercase() == name.to_lowercase()) {
             return Err(Error::DupFieldName { column: name.clone() });
         }
     }
     let text = query
-        .resolved_text(&found.meanings, &titles, collation.charset().name())
+        .resolved_text(&resolved.resolved_names, &titles, collation.charset().name())
         .ok_or_else(|| Error::not_supported("such an expression in a view"))?;
     let definer = match create.options.definer.as_ref().filter(|definer| !definer.current) {
         Some(definer) => (definer.user.clone(), definer.host.clone()),
         None => {
-            let own = ctx.environment.access().account.clone();
-            (own.user, own.host)
+            let account = ctx.environment.access().account.clone();
+            (account.user, account.host)
         }
     };
-    let speaker = AccountName::new(&definer.0, &definer.1);
-    if ctx.schema.accounts().speaker(&speaker).is_none() {
+    let definer_name = AccountName::new(&definer.0, &definer.1);
+    if ctx.schema.accounts().resolve_definer(&definer_name).is_none() {
         note(ctx, &Error::NoSuchDefiner { user: definer.0.clone(), host: definer.1.clone() });
     }
     let mut algorithm = create.options.algorithm.unwrap_or(ViewAlgorithm::Undefined);
     if algorithm == ViewAlgorithm::Merge && !binder::is_mergeable(&query) {
         algorithm = ViewAlgorithm::Undefined;
         let warning = Error::ViewMerge;
-        ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
     }
-    let updatable = is_updatable(&query, &found, &ctx.schema, algorithm);
+    let updatable = is_updatable(&query, &resolved, &ctx.schema, algorithm);
     if create.check.is_some() && !updatable {
         let view = format!("{}.{}", database_name(&create.name, ctx)?, create.name.name);
         return Err(Error::CheckOptionOnReadOnlyView { view });
@@ -150,7 +151,7 @@ fn build(create: &CreateView, own: Option<TableId>, ctx: &StatementContext) -> R
     let view = ViewInfo {
         query: text,
         tables,
-        names_columns: !create.columns.is_empty(),
+        has_column_list: !create.columns.is_empty(),
         algorithm,
         definer,
         by_invoker: create.options.by_invoker.unwrap_or(false),
@@ -159,8 +160,8 @@ fn build(create: &CreateView, own: Option<TableId>, ctx: &StatementContext) -> R
         client_charset: client_charset(ctx)?,
         collation,
     };
-    let columns = names.iter().zip(&found.columns).enumerate();
-    let columns = columns.map(|(place, (name, column))| column_info(place, name, column, &ctx.schema));
+    let columns = names.iter().zip(&resolved.columns).enumerate();
+    let columns = columns.map(|(position, (name, column))| column_info(position, name, column, &ctx.schema));
     Ok(TableInfo {
         id: TableId(0),
         name: create.name.name.clone(),
@@ -187,7 +188,7 @@ fn build(create: &CreateView, own: Option<TableId>, ctx: &StatementContext) -> R
 
 /// Returns whether `information_schema` reports the view as updatable: its rows map to table rows, and at
 /// least one column is a table column.
-fn is_updatable(query: &Query, found: &ViewQuery, schema: &InfoSchema, algorithm: ViewAlgorithm) -> bool {
+fn is_updatable(query: &Query, resolved: &ViewQuery, schema: &InfoSchema, algorithm: ViewAlgorithm) -> bool {
     let of_table = |column: &OutputColumn| {
         let table = schema.table(&column.db, &column.org_table);
         table.is_some_and(|table| match &table.view {
@@ -195,7 +196,9 @@ fn is_updatable(query: &Query, found: &ViewQuery, schema: &InfoSchema, algorithm
             None => table.kind == TableKind::Base,
         })
     };
-    algorithm != ViewAlgorithm::TempTable && binder::shows_rows(query) && found.columns.iter().any(of_table)
+    algorithm != ViewAlgorithm::TempTable
+        && binder::preserves_base_rows(query)
+        && resolved.columns.iter().any(of_table)
 }
 
 fn client_charset(ctx: &StatementContext) -> Result<String> {
@@ -204,7 +207,7 @@ fn client_charset(ctx: &StatementContext) -> Result<String> {
 }
 
 /// Builds a view column, inheriting the default and comment of the underlying table column.
-fn column_info(place: usize, name: &str, column: &OutputColumn, schema: &InfoSchema) -> ColumnInfo {
+fn column_info(position: usize, name: &str, column: &OutputColumn, schema: &InfoSchema) -> ColumnInfo {
     let source = schema.table(&column.db, &column.org_table);
     let source = source.and_then(|table| Some(table.column(&column.org_name)?.1));
     let default = match source {
@@ -213,7 +216,7 @@ fn column_info(place: usize, name: &str, column: &OutputColumn, schema: &InfoSch
         _ => ColumnDefault::Null,
     };
     ColumnInfo {
-        id: ColumnId(place as i64 + 1),
+        id: ColumnId(position as i64 + 1),
         name: name.to_owned(),
         ty: match source {
             Some(_) => column.ty.clone(),
@@ -234,7 +237,7 @@ fn column_info(place: usize, name: &str, column: &OutputColumn, schema: &InfoSch
 }
 
 /// Rewrites `TABLE t` as `SELECT * FROM t`.
-fn write_out_tables(query: &mut Query) {
+fn expand_table_statements(query: &mut Query) {
     fn in_body(body: &mut SetExpr) {
         match body {
             SetExpr::Table(name) => {
@@ -250,7 +253,7 @@ fn write_out_tables(query: &mut Query) {
                     ..Select::default()
                 }));
             }
-            SetExpr::Query(query) => write_out_tables(query),
+            SetExpr::Query(query) => expand_table_statements(query),
             SetExpr::SetOp { left, right, .. } => {
                 in_body(left);
                 in_body(right);
@@ -262,39 +265,39 @@ fn write_out_tables(query: &mut Query) {
 }
 
 /// Returns the names of the query's columns. With `unique`, duplicate generated names are renamed.
-fn titles(query: &Query, found: &ViewQuery, unique: bool) -> Result<Vec<Ident>> {
-    let written = written(&query.body, found);
-    let derived = |place: usize| written.get(place).is_some_and(|(_, derived)| *derived);
-    let title = |(place, column): (usize, &OutputColumn)| match written.get(place) {
+fn titles(query: &Query, resolved: &ViewQuery, unique: bool) -> Result<Vec<Ident>> {
+    let declared = select_list_names(&query.body, resolved);
+    let derived = |position: usize| declared.get(position).is_some_and(|(_, derived)| *derived);
+    let title = |(position, column): (usize, &OutputColumn)| match declared.get(position) {
         Some((title, _)) => title.clone(),
         None => column.name.clone(),
     };
-    let mut titles: Vec<Ident> = found.columns.iter().enumerate().map(title).collect();
-    for (place, title) in titles.iter_mut().enumerate() {
+    let mut titles: Vec<Ident> = resolved.columns.iter().enumerate().map(title).collect();
+    for (position, title) in titles.iter_mut().enumerate() {
         let is_name = !title.is_empty() && !title.ends_with(' ') && title.chars().count() <= NAME_LENGTH_MAX;
-        match (is_name, derived(place)) {
+        match (is_name, derived(position)) {
             (true, _) => {}
-            (false, true) => *title = format!("Name_exp_{}", place + 1),
+            (false, true) => *title = format!("Name_exp_{}", position + 1),
             (false, false) => return Err(Error::WrongColumnName { column: title.clone() }),
         }
     }
     let same = |a: &str, b: &str| a.to_lowercase() == b.to_lowercase();
-    for place in 0..titles.len() {
-        for other in 0..place {
-            if !unique || !same(&titles[place], &titles[other]) {
+    for position in 0..titles.len() {
+        for other in 0..position {
+            if !unique || !same(&titles[position], &titles[other]) {
                 continue;
             }
-            let changed = match (derived(place), derived(other)) {
-                (true, _) => place,
+            let changed = match (derived(position), derived(other)) {
+                (true, _) => position,
                 (false, true) => other,
-                (false, false) => return Err(Error::DupFieldName { column: titles[place].clone() }),
+                (false, false) => return Err(Error::DupFieldName { column: titles[position].clone() }),
             };
             let old = titles[changed].clone();
             let mut names = (0..).map(|attempt| match attempt {
                 0 => format!("Name_exp_{old}"),
                 attempt => format!("Name_exp_{attempt}_{old}"),
             });
-            let is_free = |name: &String| !titles[..=place].iter().any(|title| same(title, name));
+            let is_free = |name: &String| !titles[..=position].iter().any(|title| same(title, name));
             titles[changed] = names.find(is_free).unwrap_or_default();
         }
     }
@@ -302,25 +305,25 @@ fn titles(query: &Query, found: &ViewQuery, unique: bool) -> Result<Vec<Ident>> 
 }
 
 /// Returns the column names of a select list, and whether each was generated from an expression's text.
-fn written(body: &SetExpr, found: &ViewQuery) -> Vec<(Ident, bool)> {
+fn select_list_names(body: &SetExpr, resolved: &ViewQuery) -> Vec<(Ident, bool)> {
     match body {
         SetExpr::Select(select) => {
-            let mut written = Vec::with_capacity(select.items.len());
+            let mut names = Vec::with_capacity(select.items.len());
             for item in &select.items {
                 match item {
                     SelectItem::Expr { expr, alias, title } => {
-                        written.push((title.clone(), alias.is_none() && !matches!(expr, Expr::Column(_))));
+                        names.push((title.clone(), alias.is_none() && !matches!(expr, Expr::Column(_))));
                     }
                     list => {
-                        let columns = found.meanings.list(list).iter();
-                        written.extend(columns.map(|column| (column.name.clone(), false)));
+                        let columns = resolved.resolved_names.wildcard(list).iter();
+                        names.extend(columns.map(|column| (column.name.clone(), false)));
                     }
                 }
             }
-            written
+            names
         }
-        SetExpr::SetOp { left, .. } => self::written(left, found),
-        SetExpr::Query(query) => self::written(&query.body, found),
+        SetExpr::SetOp { left, .. } => self::select_list_names(left, resolved),
+        SetExpr::Query(query) => self::select_list_names(&query.body, resolved),
         SetExpr::Values(_) | SetExpr::Table(_) => Vec::new(),
     }
 }
@@ -344,7 +347,8 @@ pub async fn refresh(ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
         let names = BindContext { statement: ctx, param_types: &[] };
         let Ok(columns) = binder::view_columns(&database.name, table, names) else { continue };
         let columns = table.columns.iter().zip(&columns).enumerate();
-        let columns = columns.map(|(place, (old, now))| column_info(place, &old.name, now, &ctx.schema));
+        let columns =
+            columns.map(|(position, (old, current))| column_info(position, &old.name, current, &ctx.schema));
         let columns: Vec<ColumnInfo> = columns.collect();
         if columns != table.columns {
             changed.push((database.id, Arc::new(TableInfo { columns, ..TableInfo::clone(table) })));
@@ -358,7 +362,7 @@ pub async fn refresh(ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
             // If the schema has changed since, that change refreshes the views itself.
             let is_current = schema.version() == ctx.schema.version();
             let changes =
-                changed.iter().map(|(database, view)| Change::PutTable(*database, Arc::clone(view)));
+                changed.iter().map(|(database, view)| CatalogChange::PutTable(*database, Arc::clone(view)));
             Ok(if is_current { changes.collect() } else { Vec::new() })
         })
         .await?;
@@ -390,7 +394,7 @@ pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -
                     }
                     (Some(_), Some(view)) if view.id.0 < 0 => return Err(access_denied(database)),
                     (Some(entry), Some(view)) if view.kind == TableKind::View => {
-                        changes.push(Change::ForgetTable(entry.info.id, view.id));
+                        changes.push(CatalogChange::DetachTable(entry.info.id, view.id));
                     }
                     (Some(_), Some(_)) => {
                         let name = format!("{database}.{name}");
@@ -405,12 +409,12 @@ pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -
             }
             let Some((database, name)) = names.first() else { return Ok(changes) };
             match absent.is_empty() || drop.if_exists {
-                true => Ok(job::noted(changes, "drop view", (database, name), schema, ctx, catalog)),
+                true => Ok(job::with_history(changes, "drop view", (database, name), schema, ctx, catalog)),
                 false => Err(Error::BadTable { table: absent.join(",") }),
             }
         })
         .await?;
-    missing(drop, absent, ctx)?;
+    report_missing(drop, absent, ctx)?;
     others.iter().for_each(|error| note(ctx, error));
     Ok(())
 }

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use rutile_catalog::{Catalog, gc};
 use rutile_error::Result;
-use rutile_error::panic::contained;
+use rutile_error::panic::catch_panic;
 
 /// Service id under which the leader registers its target, so that no service can register a safe point below
 /// it.
@@ -31,26 +31,26 @@ const TICK_MAX: Duration = Duration::from_secs(60);
 /// Number of ticks per GC life time. The tick is clamped to `TICK_MIN..=TICK_MAX`.
 const TICKS_PER_LIFE_TIME: u32 = 10;
 /// TTL of a service safe point, in ticks.
-const TICKS_OF_GRACE: u32 = 4;
+const SERVICE_TTL_TICKS: u32 = 4;
 /// Timeout for removing the service safe point when the server stops.
-const FAREWELL: Duration = Duration::from_secs(1);
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The garbage collection worker of one server.
-pub(crate) struct Collector {
+pub(crate) struct GcWorker {
     client: Client,
     catalog: Arc<Catalog>,
     life_time: Duration,
     tick: Duration,
     id: u64,
     /// Physical time of the last GC round that this server led, in milliseconds.
-    collected_ms: u64,
+    last_run_ms: u64,
 }
 
-impl Collector {
+impl GcWorker {
     pub fn new(catalog: Arc<Catalog>, life_time: Duration) -> Self {
         let tick = (life_time / TICKS_PER_LIFE_TIME).clamp(TICK_MIN, TICK_MAX);
         let client = catalog.client().clone();
-        Collector { client, catalog, life_time, tick, id: rand::rng().random(), collected_ms: 0 }
+        GcWorker { client, catalog, life_time, tick, id: rand::rng().random(), last_run_ms: 0 }
     }
 
     /// Runs until the server stops.
@@ -62,27 +62,27 @@ impl Collector {
             }
             tokio::select! {
                 () = stop.cancelled() => break,
-                done = contained("garbage collection", self.turn()) => {
+                done = catch_panic("garbage collection", self.run_once()) => {
                     if let Err(error) = done {
                         tracing::info!(%error, "garbage collection failed; retrying at the next tick");
                     }
                 }
             }
         }
-        let name = self.service();
-        let farewell = self.client.pd().update_service_safe_point(&name, 0, Timestamp::ZERO);
-        let _ = tokio::time::timeout(FAREWELL, farewell).await;
+        let name = self.service_id();
+        let unregister = self.client.pd().update_service_safe_point(&name, 0, Timestamp::ZERO);
+        let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, unregister).await;
     }
 
-    async fn turn(&mut self) -> Result<()> {
+    async fn run_once(&mut self) -> Result<()> {
         let now = self.client.timestamp().await?;
         let life_ms = self.life_time.as_millis() as u64;
         let target = Timestamp::compose(now.physical_ms().saturating_sub(life_ms), 0);
-        self.hold(target).await?;
-        let due = now.physical_ms() >= self.collected_ms + life_ms;
-        if due && self.catalog.leads().await? {
-            self.collect(target).await?;
-            self.collected_ms = now.physical_ms();
+        self.renew_service_safe_point(target).await?;
+        let due = now.physical_ms() >= self.last_run_ms + life_ms;
+        if due && self.catalog.is_leader().await? {
+            self.advance_safe_point(target).await?;
+            self.last_run_ms = now.physical_ms();
             let safe_point = self.client.pd().gc_safe_point().await?;
             if let Err(error) = gc::remove(&self.catalog, safe_point).await {
                 tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
@@ -91,31 +91,31 @@ impl Collector {
         Ok(())
     }
 
-    fn service(&self) -> String {
+    fn service_id(&self) -> String {
         format!("rutile-sql-{:016x}", self.id)
     }
 
-    fn grace_ms(&self) -> u64 {
-        (self.tick * TICKS_OF_GRACE).as_millis() as u64
+    fn service_ttl_ms(&self) -> u64 {
+        (self.tick * SERVICE_TTL_TICKS).as_millis() as u64
     }
 
     /// Sets this server's service safe point to its oldest open timestamp. It is capped at `target`, since
     /// the GC safe point never advances beyond that.
-    async fn hold(&self, target: Timestamp) -> Result<()> {
+    async fn renew_service_safe_point(&self, target: Timestamp) -> Result<()> {
         let safe_point = self.client.oldest_open_ts().map_or(target, |oldest| oldest.min(target));
-        let ttl_s = self.grace_ms().div_ceil(1000).max(2) as i64;
-        self.client.pd().update_service_safe_point(&self.service(), ttl_s, safe_point).await?;
+        let ttl_s = self.service_ttl_ms().div_ceil(1000).max(2) as i64;
+        self.client.pd().update_service_safe_point(&self.service_id(), ttl_s, safe_point).await?;
         Ok(())
     }
 
     /// Advances the GC safe point towards `target` as far as open transactions allow.
-    async fn collect(&self, target: Timestamp) -> Result<()> {
+    async fn advance_safe_point(&self, target: Timestamp) -> Result<()> {
         let pd = self.client.pd();
         let allowed = pd.update_service_safe_point(LEADER_SERVICE, i64::MAX, target).await?.min(target);
         if allowed <= pd.gc_safe_point().await? {
             return Ok(());
         }
-        let safe_point = self.client.finish_transactions(allowed).await?;
+        let safe_point = self.client.resolve_locks_for_gc(allowed).await?;
         if safe_point > pd.gc_safe_point().await? {
             pd.update_gc_safe_point(safe_point).await?;
             tracing::debug!(%safe_point, "advanced the GC safe point");

@@ -13,18 +13,18 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use dashmap::DashMap;
 use parking_lot::{Mutex, RwLock};
 use rutile_client::Client;
-use rutile_expr::Budget;
+use rutile_expr::MemoryBudget;
 use tokio_util::sync::CancellationToken;
 
-use self::account_usage::AccountUse;
-use self::connection::Connection;
-use self::connection::Now;
+use self::account_usage::AccountLimiter;
+use self::connection::ConnectionActivity;
+use self::connection::ConnectionHandle;
 use super::variables::lookup;
 use super::variables::value_in;
-use super::variables::{Value, Values};
+use super::variables::{VariableValue, VariableValues};
 use crate::config::Config;
-use crate::plan_cache::TextPlans;
-use crate::plan_cache::baseline::Proofs;
+use crate::plan_cache::NonPreparedPlanCache;
+use crate::plan_cache::baseline::PlanBaselines;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::job::JobState;
 use rutile_catalog::statistics::Statistics;
@@ -33,8 +33,8 @@ use rutile_error::{Error, Result};
 use rutile_monitor::audit::AuditLog;
 use rutile_monitor::slow_log;
 use rutile_monitor::slow_log::SlowLog;
-use rutile_monitor::statements::Statements;
-use rutile_planner::context::Process;
+use rutile_monitor::statements::StatementSummaries;
+use rutile_planner::context::ProcessInfo;
 
 /// Server version string: the compatible MySQL version followed by the Rutile version.
 pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));
@@ -50,25 +50,25 @@ pub struct Instance {
     /// Table statistics for the optimizer.
     pub statistics: Arc<Statistics>,
     /// Non-prepared plan cache.
-    pub texts: Arc<TextPlans>,
+    pub plan_cache: Arc<NonPreparedPlanCache>,
     /// Startup configuration.
     pub config: Config,
     /// Resource usage of accounts that have limits.
-    pub account_use: Arc<AccountUse>,
+    pub account_limiter: Arc<AccountLimiter>,
     /// Counters for SHOW STATUS.
     pub counters: Counters,
     /// Statement summaries by digest.
-    pub statements: Arc<Statements>,
+    pub statements: Arc<StatementSummaries>,
     /// Plan baselines by digest.
-    pub proofs: Proofs,
+    pub baselines: PlanBaselines,
     /// The slow-query log.
     pub slow_log: Arc<SlowLog>,
     /// Audit log of logins and privilege changes.
     pub audit: AuditLog,
     /// Memory quota shared by all statements.
-    pub memory: Arc<Budget>,
-    globals: RwLock<Arc<Values>>,
-    connections: DashMap<u64, Arc<Connection>>,
+    pub memory: Arc<MemoryBudget>,
+    globals: RwLock<Arc<VariableValues>>,
+    connections: DashMap<u64, Arc<ConnectionHandle>>,
     next_connection_id: AtomicU64,
     started: Instant,
     /// Cancelled when the server stops. No new statements are accepted afterwards.
@@ -108,7 +108,7 @@ pub struct Counters {
 
 impl Counters {
     /// Increments a counter.
-    pub fn count(counter: &AtomicU64) {
+    pub fn increment(counter: &AtomicU64) {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -116,18 +116,18 @@ impl Counters {
 impl Instance {
     /// Creates the shared state of a server that is connected to a cluster.
     pub fn new(config: Config, client: Client, catalog: Arc<Catalog>) -> Arc<Instance> {
-        let globals = start_values(&config);
+        let globals = initial_globals(&config);
         let instance = Arc::new(Instance {
             client,
             catalog,
             statistics: Arc::default(),
-            texts: Arc::default(),
+            plan_cache: Arc::default(),
             audit: AuditLog::new(config.audit_log_file.clone()),
-            memory: Budget::new(config.memory_limit_bytes()),
+            memory: MemoryBudget::new(config.memory_limit_bytes()),
             config,
-            account_use: Arc::default(),
+            account_limiter: Arc::default(),
             statements: Arc::default(),
-            proofs: Proofs::default(),
+            baselines: PlanBaselines::default(),
             slow_log: Arc::default(),
             counters: Counters::default(),
             globals: RwLock::new(Arc::new(globals)),
@@ -143,7 +143,7 @@ impl Instance {
     }
 
     /// The global variables that differ from their defaults.
-    pub fn globals(&self) -> Arc<Values> {
+    pub fn globals(&self) -> Arc<VariableValues> {
         self.globals.read().clone()
     }
 
@@ -154,7 +154,7 @@ impl Instance {
             super::variables::lookup(name).ok().map(|known| super::variables::value_in(&globals, known))
         };
         let ratio = match value("rutile_auto_analyze_ratio") {
-            Some(Value::Double(ratio)) => ratio,
+            Some(VariableValue::Double(ratio)) => ratio,
             _ => 0.5,
         };
         AutoAnalyze {
@@ -165,7 +165,7 @@ impl Instance {
     }
 
     /// Sets a global variable.
-    pub fn set_global(&self, name: &'static str, value: Value) {
+    pub fn set_global(&self, name: &'static str, value: VariableValue) {
         let mut globals = self.globals.write();
         Arc::make_mut(&mut globals).insert(name, value);
     }
@@ -175,19 +175,19 @@ impl Instance {
     /// # Errors
     ///
     /// Fails with `TooManyConnections` (1040) if `max_connections` is exceeded.
-    pub fn connect(&self, host: String) -> Result<Arc<Connection>> {
+    pub fn connect(&self, host: String) -> Result<Arc<ConnectionHandle>> {
         let max = match self.globals.read().get("max_connections") {
             Some(value) => value.as_u64(),
             None => u64::from(self.config.max_connections),
         };
-        Counters::count(&self.counters.connections);
+        Counters::increment(&self.counters.connections);
         // One extra connection is reserved for an administrator.
         if self.connections.len() as u64 > max {
             return Err(Error::TooManyConnections);
         }
         let ended = CancellationToken::new();
         let id = self.next_connection_id.fetch_add(1, Ordering::Relaxed);
-        let now = Now {
+        let activity = ConnectionActivity {
             user: "unauthenticated user".to_owned(),
             database: None,
             command: "Connect",
@@ -197,14 +197,14 @@ impl Instance {
             plan: None,
             cancel: ended.child_token(),
         };
-        let connection = Arc::new(Connection {
+        let connection = Arc::new(ConnectionHandle {
             id,
             host,
             ended,
             killed: Arc::new(AtomicBool::new(false)),
             stage: Arc::default(),
-            lost: AtomicBool::new(false),
-            now: Mutex::new(now),
+            disconnected: AtomicBool::new(false),
+            activity: Mutex::new(activity),
         });
         self.connections.insert(id, Arc::clone(&connection));
         Ok(connection)
@@ -216,7 +216,7 @@ impl Instance {
     }
 
     /// The connection with this id.
-    pub fn connection(&self, id: u64) -> Option<Arc<Connection>> {
+    pub fn connection(&self, id: u64) -> Option<Arc<ConnectionHandle>> {
         self.connections.get(&id).map(|entry| Arc::clone(&entry))
     }
 
@@ -233,13 +233,13 @@ impl Instance {
     /// Kills every connection at shutdown.
     pub fn kill_all(&self) {
         for entry in &self.connections {
-            entry.lost.store(true, Ordering::Relaxed);
+            entry.disconnected.store(true, Ordering::Relaxed);
             entry.kill();
         }
     }
 
     /// Returns the rows of SHOW PROCESSLIST, ordered by id.
-    pub fn processes(&self) -> Vec<Process> {
+    pub fn processes(&self) -> Vec<ProcessInfo> {
         let mut processes: Vec<_> = self.connections.iter().map(|entry| entry.process()).collect();
         processes.sort_by_key(|process| process.id);
         processes
@@ -254,7 +254,7 @@ impl Instance {
     pub fn status(&self) -> Vec<(String, String)> {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counters = &self.counters;
-        let ended = self.catalog.tally.all();
+        let ended = self.catalog.job_counters.all();
         let done = |(_, end, _): &&(_, &str, _)| *end == JobState::Done.name();
         let jobs_done = ended.iter().filter(done).map(|(_, _, ended)| ended.jobs).sum();
         let numbers = [
@@ -279,8 +279,8 @@ impl Instance {
             ("Questions", get(&counters.questions)),
             ("Rutile_memory_limit_bytes", self.memory.limit_bytes() as u64),
             ("Rutile_memory_used_bytes", self.memory.used_bytes() as u64),
-            ("Rutile_plans_kept", get(&self.proofs.kept)),
-            ("Rutile_plans_replaced", get(&self.proofs.replaced)),
+            ("Rutile_plans_kept", get(&self.baselines.rejected)),
+            ("Rutile_plans_replaced", get(&self.baselines.replaced)),
             ("Rutile_statement_retries", get(&counters.retries)),
             ("Slow_queries", get(&self.slow_log.queries)),
             ("Threads_connected", self.connections.len() as u64),
@@ -291,24 +291,24 @@ impl Instance {
     }
 }
 
-fn start_values(config: &Config) -> Values {
-    let mut values = Values::default();
-    values.insert("version", Value::text(VERSION));
-    values.insert("version_comment", Value::text(VERSION_COMMENT));
-    values.insert("port", Value::UInt(u64::from(config.addr.port())));
-    values.insert("bind_address", Value::text(config.addr.ip().to_string()));
-    values.insert("max_connections", Value::UInt(u64::from(config.max_connections)));
-    values.insert("require_secure_transport", Value::Bool(config.tls.require));
-    values.insert("rutile_mem_quota_query", Value::UInt(config.query_quota_bytes() as u64));
+fn initial_globals(config: &Config) -> VariableValues {
+    let mut values = VariableValues::default();
+    values.insert("version", VariableValue::text(VERSION));
+    values.insert("version_comment", VariableValue::text(VERSION_COMMENT));
+    values.insert("port", VariableValue::UInt(u64::from(config.addr.port())));
+    values.insert("bind_address", VariableValue::text(config.addr.ip().to_string()));
+    values.insert("max_connections", VariableValue::UInt(u64::from(config.max_connections)));
+    values.insert("require_secure_transport", VariableValue::Bool(config.tls.require));
+    values.insert("rutile_mem_quota_query", VariableValue::UInt(config.query_quota_bytes() as u64));
     let slow_log = config.slow_query_log_file.as_deref().unwrap_or(Path::new("slow.log"));
-    values.insert("slow_query_log", Value::Bool(config.slow_query_log));
-    values.insert("slow_query_log_file", Value::text(slow_log.display().to_string()));
-    values.insert("long_query_time", Value::Double(config.long_query_time_seconds));
+    values.insert("slow_query_log", VariableValue::Bool(config.slow_query_log));
+    values.insert("slow_query_log_file", VariableValue::text(slow_log.display().to_string()));
+    values.insert("long_query_time", VariableValue::Double(config.long_query_time_seconds));
     if let Some(directory) = &config.secure_file_priv {
-        values.insert("secure_file_priv", Value::text(directory.as_str()));
+        values.insert("secure_file_priv", VariableValue::text(directory.as_str()));
     }
     if let Ok(hostname) = std::fs::read_to_string("/etc/hostname") {
-        values.insert("hostname", Value::text(hostname.trim()));
+        values.insert("hostname", VariableValue::text(hostname.trim()));
     }
     values
 }
@@ -327,11 +327,12 @@ impl Instance {
     /// Fails if the log file cannot be opened.
     pub fn configure_slow_log(&self) -> std::io::Result<()> {
         let globals = self.globals();
-        let value = |name| value_in(&globals, lookup(name).expect("variable is defined in the variable table"));
+        let value =
+            |name| value_in(&globals, lookup(name).expect("variable is defined in the variable table"));
         let output = value("log_output");
-        let logs_to = |place| output.as_str().split(',').any(|word| word == place);
+        let logs_to = |destination| output.as_str().split(',').any(|word| word == destination);
         let none = logs_to("NONE");
-        self.slow_log.configure(slow_log::Settings {
+        self.slow_log.configure(slow_log::SlowLogSettings {
             on: value("slow_query_log").is_on(),
             path: value("slow_query_log_file").as_str().to_owned(),
             to_file: logs_to("FILE") && !none,
@@ -348,8 +349,9 @@ impl Instance {
 
 /// Returns the header of MySQL's slow-query log. Tools skip it only if it starts with the program's path and
 /// names a socket.
-fn header(globals: &Values) -> String {
-    let value = |name| value_in(globals, lookup(name).expect("variable is defined in the variable table")).show();
+fn header(globals: &VariableValues) -> String {
+    let value =
+        |name| value_in(globals, lookup(name).expect("variable is defined in the variable table")).show();
     let program = std::env::current_exe().unwrap_or_else(|_| "/rutile".into());
     format!(
         "{}, Version: {} ({}). started with:\nTcp port: {}  Unix socket: none\nTime                 Id Command    Argument\n",

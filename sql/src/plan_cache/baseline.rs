@@ -6,65 +6,69 @@ use std::sync::atomic::AtomicU64;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 
-use rutile_catalog::statistics::Basis;
+use rutile_catalog::statistics::StatsSnapshot;
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::Plan;
 
 /// Maximum number of digests that have a baseline.
-const PROOFS_MAX: usize = 2000;
+const BASELINES_MAX: usize = 2000;
 
 /// The plan baselines of one server, by database and digest.
-pub struct Proofs {
-    pub(crate) by_digest: Cache<(Option<String>, [u8; 32]), Watched>,
+pub struct PlanBaselines {
+    pub(crate) by_digest: Cache<(Option<String>, [u8; 32]), SharedBaseline>,
     /// Number of new plans that were rejected as slower.
-    pub kept: AtomicU64,
+    pub rejected: AtomicU64,
     /// Number of new plans that replaced the accepted plan.
     pub replaced: AtomicU64,
 }
 
-impl Default for Proofs {
-    fn default() -> Proofs {
-        Proofs { by_digest: Cache::new(PROOFS_MAX), kept: AtomicU64::new(0), replaced: AtomicU64::new(0) }
+impl Default for PlanBaselines {
+    fn default() -> PlanBaselines {
+        PlanBaselines {
+            by_digest: Cache::new(BASELINES_MAX),
+            rejected: AtomicU64::new(0),
+            replaced: AtomicU64::new(0),
+        }
     }
 }
 
-pub(crate) type Watched = Arc<Mutex<Proof>>;
+pub(crate) type SharedBaseline = Arc<Mutex<Baseline>>;
 
 /// The statistics that produce the accepted plans of one digest.
-pub(crate) struct Proof {
-    pub(crate) basis: Basis,
+pub(crate) struct Baseline {
+    pub(crate) basis: StatsSnapshot,
     /// Generation of the latest statistics that were evaluated.
     pub(crate) generation: u64,
-    pub(crate) verdict: Verdict,
+    pub(crate) status: BaselineStatus,
 }
 
 /// The result of evaluating the latest statistics.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum BaselineStatus {
     /// The latest statistics are accepted.
-    Newest,
+    Accepted,
     /// The latest statistics produced a plan that was not faster.
-    Kept,
+    Rejected,
     /// Undecided. Holds the number of statements for which the old and new statistics produced the same plan.
-    Open(u32),
+    Pending(u32),
     /// A new plan is being verified.
-    Trying,
+    Verifying,
 }
 
-impl Proof {
+impl Baseline {
     /// Returns the baseline statistics if those of this generation have been rejected.
-    pub(crate) fn kept(&self, generation: u64) -> Option<Basis> {
-        (self.verdict == Verdict::Kept && self.generation == generation).then(|| self.basis.clone())
+    pub(crate) fn pinned_basis(&self, generation: u64) -> Option<StatsSnapshot> {
+        (self.status == BaselineStatus::Rejected && self.generation == generation).then(|| self.basis.clone())
     }
 
     /// Returns the statistics to plan the statement with, or `None` to use the latest.
-    pub(crate) fn judge(&mut self, plan: &Plan, ctx: &StatementContext) -> Option<Basis> {
+    pub(crate) fn evaluate(&mut self, plan: &Plan, ctx: &StatementContext) -> Option<StatsSnapshot> {
         let generation = ctx.statistics.generation();
         if self.generation != generation {
             self.generation = generation;
-            let same = self.basis == ctx.statistics.basis(plan.tables());
-            self.verdict = if same { Verdict::Newest } else { Verdict::Open(0) };
+            let same = self.basis == ctx.statistics.snapshot(plan.tables());
+            self.status = if same { BaselineStatus::Accepted } else { BaselineStatus::Pending(0) };
         }
-        (self.verdict != Verdict::Newest).then(|| self.basis.clone())
+        (self.status != BaselineStatus::Accepted).then(|| self.basis.clone())
     }
 }

@@ -41,14 +41,14 @@ impl PlanKey {
     }
 
     /// Returns whether a plan built under this key is valid for this execution.
-    pub fn holds(&self, ctx: &StatementContext, in_transaction: bool) -> bool {
+    pub fn matches(&self, ctx: &StatementContext, in_transaction: bool) -> bool {
         let versions = (ctx.schema.version(), ctx.statistics.generation());
-        self.holds_under(versions, ctx.database.as_deref(), &ctx.settings.plan, in_transaction)
+        self.matches_parts(versions, ctx.database.as_deref(), &ctx.settings.plan, in_transaction)
     }
 
     /// Like `matches`, for an execution that has no context. Takes the schema version and statistics
     /// generation directly.
-    pub fn holds_under(
+    pub fn matches_parts(
         &self,
         (schema_version, statistics): (i64, u64),
         database: Option<&str>,
@@ -82,34 +82,34 @@ impl CachedPlan {
 }
 
 /// Maximum number of cache entries.
-const TEXTS_MAX: usize = 2000;
+const ENTRIES_MAX: usize = 2000;
 
 /// The non-prepared plan cache of one server.
-pub struct TextPlans {
-    pub(crate) cache: Cache<Vec<u8>, Arc<TextPlan>>,
+pub struct NonPreparedPlanCache {
+    pub(crate) cache: Cache<Vec<u8>, Arc<PlanCacheEntry>>,
 }
 
-impl Default for TextPlans {
-    fn default() -> TextPlans {
-        TextPlans { cache: Cache::new(TEXTS_MAX) }
+impl Default for NonPreparedPlanCache {
+    fn default() -> NonPreparedPlanCache {
+        NonPreparedPlanCache { cache: Cache::new(ENTRIES_MAX) }
     }
 }
 
 /// The cache entry for one normalized SQL text.
-pub enum TextPlan {
+pub enum PlanCacheEntry {
     /// The text has been seen once.
     Seen,
     /// The plan depends on the literals, or the statement has no plan. It is not tried again until the schema
     /// or statistics change.
-    Refused {
+    Uncacheable {
         schema_version: i64,
         statistics: u64,
     },
-    Ready(ReadyPlan),
+    Ready(ParameterizedPlan),
 }
 
 /// A parameterized statement and its cached plan.
-pub struct ReadyPlan {
+pub struct ParameterizedPlan {
     pub statement: Arc<Statement>,
     pub cached: CachedPlan,
     /// Statement summary that accumulates the executions.

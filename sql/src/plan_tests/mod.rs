@@ -25,15 +25,15 @@ pub(crate) fn parse(sql: &str) -> Result<(ast::Statement, usize)> {
 }
 
 /// Returns the EXPLAIN output or error of one statement. CREATE TABLE adds to `tables` instead.
-pub(crate) fn answer(sql: &str, tables: &mut Vec<Arc<TableInfo>>) -> String {
+pub(crate) fn explain(sql: &str, tables: &mut Vec<Arc<TableInfo>>) -> String {
     let (statement, params) = match parse(sql) {
         Ok(parsed) => parsed,
         Err(error) => return format!("ERROR {}: {error}\n", error.code()),
     };
     let ctx = context(tables);
     if let ast::Statement::CreateTable(create) = &statement {
-        let mut table =
-            crate::ddl::definition::create_table::build(create, Collation::DEFAULT, &ctx).expect("valid table definition");
+        let mut table = crate::ddl::definition::create_table::build(create, Collation::DEFAULT, &ctx)
+            .expect("valid table definition");
         table.id = TableId(100 + tables.len() as i64);
         tables.push(Arc::new(table));
         return String::new();
@@ -62,18 +62,21 @@ fn run(name: &str) {
         let sql: Vec<&str> = block.lines().take_while(|line| *line != "----").collect();
         let sql = sql.join("\n");
         let statement: Vec<&str> = sql.lines().filter(|line| !line.starts_with('#')).collect();
-        let answer =
-            if statement.is_empty() { String::new() } else { answer(&statement.join("\n"), &mut tables) };
-        let _ = match answer.is_empty() {
+        let output =
+            if statement.is_empty() { String::new() } else { explain(&statement.join("\n"), &mut tables) };
+        let _ = match output.is_empty() {
             true => write!(out, "{sql}\n\n"),
-            false => write!(out, "{sql}\n----\n{answer}\n"),
+            false => write!(out, "{sql}\n----\n{output}\n"),
         };
     }
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(&path, out).expect("the script is writable");
         return;
     }
-    assert!(script == out, "output differs from {name}; rerun with UPDATE_GOLDENFILES=1 to update it:\n{out}");
+    assert!(
+        script == out,
+        "output differs from {name}; rerun with UPDATE_GOLDENFILES=1 to update it:\n{out}"
+    );
 }
 
 #[test]
@@ -92,7 +95,7 @@ fn names() {
 }
 
 #[test]
-fn changes() {
+fn dml() {
     run("changes.txt");
 }
 

@@ -5,23 +5,23 @@ use std::fmt::Write as _;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use super::{answer, parse};
+use super::{explain, parse};
 use crate::test_context::context;
 use rutile_error::Error;
 use rutile_planner::binder::{BindContext, plan};
 
-const LIMIT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Plans the statements within the timeout and returns the EXPLAIN output of the last one.
 #[track_caller]
-fn planned(statements: Vec<String>) -> String {
+fn plan_within_timeout(statements: Vec<String>) -> String {
     let (done, plan) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
         let mut tables = Vec::new();
-        let answers = statements.iter().map(|sql| answer(sql, &mut tables));
-        done.send(answers.last().expect("a statement"))
+        let outputs = statements.iter().map(|sql| explain(sql, &mut tables));
+        done.send(outputs.last().expect("a statement"))
     });
-    let plan = plan.recv_timeout(LIMIT).expect("planning finishes before the timeout");
+    let plan = plan.recv_timeout(TIMEOUT).expect("planning finishes before the timeout");
     assert!(!plan.starts_with("ERROR"), "{plan}");
     plan
 }
@@ -40,36 +40,36 @@ fn nested_exists() {
     let inner = nested("SELECT 1 FROM t t0 WHERE t0.a = t1.b", 29, |level, inner| {
         format!("SELECT 1 FROM t t{level} WHERE t{level}.a = t{}.b AND EXISTS ({inner})", level + 1)
     });
-    let plan = planned(vec![table("t"), format!("SELECT 1 FROM t t30 WHERE EXISTS ({inner})")]);
+    let plan = plan_within_timeout(vec![table("t"), format!("SELECT 1 FROM t t30 WHERE EXISTS ({inner})")]);
     assert_eq!(plan.matches("semi join").count(), 30, "{plan}");
 }
 
 #[test]
 fn nested_in_as_a_value() {
     let sql = nested("SELECT a FROM t", 40, |_, inner| format!("SELECT a IN ({inner}) FROM t"));
-    planned(vec![table("t"), sql]);
+    plan_within_timeout(vec![table("t"), sql]);
     let correlated = nested("SELECT 1", 40, |level, inner| {
         format!("SELECT (t{level}.a NOT IN ({inner})) + t{}.a FROM t t{level}", level + 1)
     });
-    planned(vec![table("t"), format!("SELECT ({correlated} LIMIT 1) FROM t t41")]);
+    plan_within_timeout(vec![table("t"), format!("SELECT ({correlated} LIMIT 1) FROM t t41")]);
 }
 
 #[test]
-fn common_table_expressions_that_double() {
+fn chained_ctes_do_not_expand_exponentially() {
     let mut sql = "WITH c0 AS (SELECT id, a FROM t)".to_owned();
     for level in 1..=25 {
         let last = level - 1;
         let _ = write!(sql, ", c{level} AS (SELECT x.id, y.a FROM c{last} x JOIN c{last} y ON x.a = y.id)");
     }
-    let plan = planned(vec![table("t"), format!("{sql} SELECT COUNT(*) FROM c25")]);
+    let plan = plan_within_timeout(vec![table("t"), format!("{sql} SELECT COUNT(*) FROM c25")]);
     assert!(plan.lines().count() < 300, "{plan}");
 }
 
 #[test]
-fn unions_of_many_parts_joined() {
+fn join_of_large_unions() {
     let union = ["SELECT id, a, b, a + b, a - b, b - a FROM t"; 12].join(" UNION ");
     let columns = "(c1, c2, c3, c4, c5, c6)";
-    planned(vec![
+    plan_within_timeout(vec![
         table("t"),
         format!(
             "SELECT * FROM ({union}) x {columns} JOIN ({union}) y {columns} ON x.c1 = y.c2 AND x.c3 = y.c4"
@@ -79,8 +79,8 @@ fn unions_of_many_parts_joined() {
 
 fn joined(tables: usize, kind: &str, on: impl Fn(usize) -> String) -> String {
     let mut sql = "SELECT COUNT(*) FROM t t0".to_owned();
-    for place in 1..tables {
-        let _ = write!(sql, " {kind} t t{place} ON {}", on(place));
+    for i in 1..tables {
+        let _ = write!(sql, " {kind} t t{i} ON {}", on(i));
     }
     sql
 }
@@ -89,15 +89,15 @@ fn joined(tables: usize, kind: &str, on: impl Fn(usize) -> String) -> String {
 fn many_joins() {
     for tables in [11, 20, 61] {
         for kind in ["JOIN", "LEFT JOIN"] {
-            planned(vec![
+            plan_within_timeout(vec![
                 table("t"),
-                joined(tables, kind, |place| format!("t{place}.id = t{}.a", place - 1)),
+                joined(tables, kind, |i| format!("t{i}.id = t{}.a", i - 1)),
             ]);
-            planned(vec![table("t"), joined(tables, kind, |place| format!("t{place}.a = t0.b"))]);
-            planned(vec![table("t"), joined(tables, kind, |place| format!("t{place}.id = t0.id"))]);
+            plan_within_timeout(vec![table("t"), joined(tables, kind, |i| format!("t{i}.a = t0.b"))]);
+            plan_within_timeout(vec![table("t"), joined(tables, kind, |i| format!("t{i}.id = t0.id"))]);
         }
         let last = tables - 1;
-        planned(vec![
+        plan_within_timeout(vec![
             table("t"),
             joined(tables, "JOIN", |_| "TRUE".to_owned()) + &format!(" WHERE t{last}.a = 1"),
         ]);
@@ -105,31 +105,33 @@ fn many_joins() {
 }
 
 #[test]
-fn more_tables_than_a_join_has() {
+fn join_table_limit() {
     let sql = joined(62, "JOIN", |_| "TRUE".to_owned());
     let mut tables = Vec::new();
-    answer(&table("t"), &mut tables);
-    assert!(answer(&sql, &mut tables).starts_with("ERROR 1116"));
+    explain(&table("t"), &mut tables);
+    assert!(explain(&sql, &mut tables).starts_with("ERROR 1116"));
     // The limit can be exceeded through derived tables, whose joins are merged into the outer query.
     let half = |from: usize| {
-        let tables: Vec<String> = (from..from + 40).map(|place| format!("t t{place}")).collect();
+        let tables: Vec<String> = (from..from + 40).map(|i| format!("t t{i}")).collect();
         format!("SELECT t{from}.id FROM {}", tables.join(", "))
     };
-    planned(vec![table("t"), format!("SELECT * FROM ({}) x JOIN ({}) y ON x.id = y.id", half(0), half(40))]);
+    plan_within_timeout(vec![
+        table("t"),
+        format!("SELECT * FROM ({}) x JOIN ({}) y ON x.id = y.id", half(0), half(40)),
+    ]);
 }
 
 #[test]
 fn many_conditions() {
     let equal: Vec<String> = (0..5000).map(|value| format!("a = {value} AND a = b")).collect();
-    planned(vec![table("t"), format!("SELECT * FROM t WHERE {}", equal.join(" AND "))]);
+    plan_within_timeout(vec![table("t"), format!("SELECT * FROM t WHERE {}", equal.join(" AND "))]);
 }
 
 #[test]
-fn planning_stops_for_who_kills_it() {
+fn kill_interrupts_planning() {
     let mut tables = Vec::new();
-    answer(&table("t"), &mut tables);
-    let (statement, params) =
-        parse(&joined(20, "JOIN", |place| format!("t{place}.a = t0.b"))).expect("a query");
+    explain(&table("t"), &mut tables);
+    let (statement, params) = parse(&joined(20, "JOIN", |i| format!("t{i}.a = t0.b"))).expect("a query");
     let ctx = context(&tables);
     let planned = || plan(&statement, params, BindContext { statement: &ctx, param_types: &[] }).err();
     assert_eq!(planned(), None);

@@ -9,7 +9,7 @@ use rsa::{Oaep, RsaPrivateKey};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
 
-use rutile_catalog::privilege::password::{same, verify};
+use rutile_catalog::privilege::password::{constant_time_eq, verify};
 use rutile_error::{Error, Result};
 
 /// Bytes of the random challenge.
@@ -45,7 +45,7 @@ pub fn native_verify(stored: &str, nonce: &[u8], token: &[u8]) -> bool {
     }
     let mask = sha1(&[nonce, &stored]);
     let stage1: Vec<u8> = token.iter().zip(mask).map(|(a, b)| a ^ b).collect();
-    same(&sha1(&[&stage1]), &stored)
+    constant_time_eq(&sha1(&[&stage1]), &stored)
 }
 
 /// Whether `token` proves knowledge of the password whose SHA256(SHA256(password)) is `digest`.
@@ -55,7 +55,7 @@ pub fn caching_sha2_verify_fast(digest: &[u8; 32], nonce: &[u8], token: &[u8]) -
     }
     let mask = sha256(&[digest, nonce]);
     let stage1: Vec<u8> = token.iter().zip(mask).map(|(a, b)| a ^ b).collect();
-    same(&sha256(&[&stage1]), digest)
+    constant_time_eq(&sha256(&[&stage1]), digest)
 }
 
 /// Authentication state shared by all connections.
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn native_password_is_stored_as_mysql_stores_it() {
+    fn native_password_matches_mysql() {
         assert_eq!(native_hash(b"password"), "*2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19");
         let stored = native_hash(b"secret");
         assert!(native_verify(&stored, NONCE, &native_token(b"secret")));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn caching_sha2_proves_in_full_first_and_fast_afterwards() {
+    fn caching_sha2_uses_fast_auth_after_full_auth() {
         let state = AuthState::default();
         let stored = hash_password(AuthPlugin::CachingSha2Password, b"secret");
         assert_eq!(stored.len(), 70);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_travels_encrypted_without_tls() {
+    fn rsa_encrypted_password_is_decrypted() {
         let state = Arc::new(AuthState::default());
         let pem = state.public_key_pem().unwrap();
         assert!(pem.starts_with("-----BEGIN PUBLIC KEY-----"));

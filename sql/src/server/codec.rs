@@ -28,14 +28,14 @@ pub fn put_lenenc_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// A sequential payload reader. Reading past the end returns `Error::MalformedPacket`.
-pub struct Reader<'a> {
+pub struct PayloadReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> PayloadReader<'a> {
     /// Reads `payload` from its start.
-    pub fn new(payload: &'a [u8]) -> Reader<'a> {
-        Reader { rest: payload }
+    pub fn new(payload: &'a [u8]) -> PayloadReader<'a> {
+        PayloadReader { rest: payload }
     }
 
     /// Returns the unread bytes.
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn length_encoded_integers_round_trip_at_every_edge() {
+    fn length_encoded_integers_round_trip_at_boundaries() {
         let cases = [
             (0, 1),
             (250, 1),
@@ -172,21 +172,21 @@ mod tests {
             let mut out = Vec::new();
             put_lenenc_int(&mut out, value);
             assert_eq!(out.len(), length, "{value}");
-            let mut reader = Reader::new(&out);
+            let mut reader = PayloadReader::new(&out);
             assert_eq!(reader.lenenc_int().unwrap(), value);
             assert!(reader.is_empty());
         }
     }
 
     #[test]
-    fn short_payloads_are_malformed_and_not_a_panic() {
-        assert_eq!(Reader::new(b"").u8(), Err(Error::MalformedPacket));
-        assert_eq!(Reader::new(b"\xfb").lenenc_int(), Err(Error::MalformedPacket));
+    fn short_payloads_are_malformed() {
+        assert_eq!(PayloadReader::new(b"").u8(), Err(Error::MalformedPacket));
+        assert_eq!(PayloadReader::new(b"\xfb").lenenc_int(), Err(Error::MalformedPacket));
         assert_eq!(
-            Reader::new(b"\xfe\xff\xff\xff\xff\xff\xff\xff\xff").lenenc_bytes(),
+            PayloadReader::new(b"\xfe\xff\xff\xff\xff\xff\xff\xff\xff").lenenc_bytes(),
             Err(Error::MalformedPacket)
         );
-        assert_eq!(Reader::new(b"abc").nul_bytes(), Err(Error::MalformedPacket));
-        assert_eq!(Reader::new(b"abc").nul_or_rest(), b"abc");
+        assert_eq!(PayloadReader::new(b"abc").nul_bytes(), Err(Error::MalformedPacket));
+        assert_eq!(PayloadReader::new(b"abc").nul_or_rest(), b"abc");
     }
 }

@@ -7,15 +7,15 @@ use bytes::Bytes;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
 use rutile_expr::types::{Collation, Datum, FieldType};
 
-use super::codec::Reader;
-use super::connection::{ClientStatement, Conn, ConnectionError, Next};
+use super::codec::PayloadReader;
+use super::connection::{AfterCommand, ClientStatement, Conn, ConnectionError};
 use super::handshake::ChangeUser;
 use super::login::{LoginError, change_user};
 use super::params::{decode_attributes, decode_execute, decode_long_data};
 use super::response::{write_column, write_end, write_eof, write_error, write_field_list_column, write_ok};
 use super::resultset::RowFormat;
-use crate::session::planning::non_prepared::TextHit;
-use crate::session::{OkInfo, Request};
+use crate::session::planning::non_prepared::PlanCacheHit;
+use crate::session::{OkInfo, StatementRequest};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_first;
@@ -40,32 +40,32 @@ const COM_SET_OPTION: u8 = 27;
 const COM_STMT_FETCH: u8 = 28;
 const COM_RESET_CONNECTION: u8 = 31;
 
-type Outcome<T = Next> = std::result::Result<T, ConnectionError>;
+type CommandResult<T = AfterCommand> = std::result::Result<T, ConnectionError>;
 
 impl Conn {
     /// Handles one command. Client errors are sent as ERR packets; an error returned from here closes the
     /// connection.
-    pub(super) async fn command(&mut self, payload: Bytes) -> Outcome {
+    pub(super) async fn command(&mut self, payload: Bytes) -> CommandResult {
         let Some(&command) = payload.first() else {
             self.error(&Error::MalformedPacket);
             self.io.flush().await?;
-            return Ok(Next::Go);
+            return Ok(AfterCommand::Continue);
         };
         let body = payload.slice(1..);
         match command {
-            COM_QUIT => return Ok(Next::Stop),
+            COM_QUIT => return Ok(AfterCommand::Close),
             COM_QUERY => self.query(body).await?,
             COM_STMT_EXECUTE => self.execute(body).await?,
             COM_STMT_SEND_LONG_DATA => {
                 self.long_data(&body);
-                return Ok(Next::Go);
+                return Ok(AfterCommand::Continue);
             }
             COM_STMT_CLOSE => {
-                if let Ok(id) = Reader::new(&body).u32() {
+                if let Ok(id) = PayloadReader::new(&body).u32() {
                     self.statements.remove(&id);
                     self.session.close_prepared(id);
                 }
-                return Ok(Next::Go);
+                return Ok(AfterCommand::Continue);
             }
             COM_STMT_PREPARE => Box::pin(self.prepare(body)).await,
             COM_STMT_FETCH => Box::pin(self.fetch(&body)).await?,
@@ -75,12 +75,12 @@ impl Conn {
             }
             COM_STATISTICS => self.statistics(),
             _ => {
-                let answer = Box::pin(self.simple(command, &body)).await;
-                self.answer_simple(command, answer);
+                let result = Box::pin(self.simple(command, &body)).await;
+                self.respond_simple(command, result);
             }
         }
         self.io.flush().await?;
-        Ok(Next::Go)
+        Ok(AfterCommand::Continue)
     }
 
     /// Handles the commands whose response is just OK, EOF or an error.
@@ -94,7 +94,7 @@ impl Conn {
             }
             COM_STMT_RESET => self.reset_statement(body),
             COM_SET_OPTION => {
-                let on = match Reader::new(body).u16()? {
+                let on = match PayloadReader::new(body).u16()? {
                     0 => true,
                     1 => false,
                     _ => return Err(Error::UnknownCommand),
@@ -103,7 +103,7 @@ impl Conn {
                 Ok(())
             }
             COM_PROCESS_KILL => {
-                let id = u64::from(Reader::new(body).u32()?);
+                let id = u64::from(PayloadReader::new(body).u32()?);
                 self.session.kill_connection(id, false)
             }
             COM_FIELD_LIST => self.field_list(body),
@@ -112,8 +112,8 @@ impl Conn {
         }
     }
 
-    fn answer_simple(&mut self, command: u8, answer: Result<()>) {
-        match answer {
+    fn respond_simple(&mut self, command: u8, result: Result<()>) {
+        match result {
             Err(error) => self.error(&error),
             Ok(()) if matches!(command, COM_SET_OPTION | COM_DEBUG | COM_FIELD_LIST) => {
                 let ok = self.session.command_ok();
@@ -148,7 +148,7 @@ impl Conn {
     }
 
     /// Handles COM_QUERY: one statement, or several with `CLIENT_MULTI_STATEMENTS`.
-    async fn query(&mut self, mut text: Bytes) -> Outcome<()> {
+    async fn query(&mut self, mut text: Bytes) -> CommandResult<()> {
         let mut attributes = Arc::default();
         if self.capabilities.contains(CapabilityFlags::CLIENT_QUERY_ATTRIBUTES) {
             match decode_attributes(&mut text, self.session.settings().client_charset) {
@@ -162,19 +162,19 @@ impl Conn {
         self.run_text(text, attributes).await
     }
 
-    async fn run_text(&mut self, text: Bytes, attributes: Arc<[(String, Datum)]>) -> Outcome<()> {
+    async fn run_text(&mut self, text: Bytes, attributes: Arc<[(String, Datum)]>) -> CommandResult<()> {
         let mut rest = self.client_text(text);
-        if let Some(hit) = self.session.text_plan(&rest) {
+        if let Some(hit) = self.session.lookup_plan_cache(&rest) {
             return self.planned_query(hit, rest, attributes).await;
         }
         loop {
             let options = self.session.settings().parse;
             let parsed = parse_first(&rest, options).and_then(|parsed| {
                 let more = parsed.end < rest.len();
-                let several = self.capabilities.contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
+                let allows_multi = self.capabilities.contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
                 let stray =
                     if parsed.params > 0 { memchr::memchr(b'?', &rest).unwrap_or(0) } else { parsed.end };
-                match parsed.params > 0 || more && !several {
+                match parsed.params > 0 || more && !allows_multi {
                     true => Err(syntax_error(&rest, stray)),
                     false => Ok(parsed),
                 }
@@ -182,7 +182,7 @@ impl Conn {
             let parsed = match parsed {
                 Ok(parsed) => parsed,
                 Err(error) => {
-                    self.session.refuse(&error);
+                    self.session.record_parse_error(&error);
                     self.error(&error);
                     return Ok(());
                 }
@@ -191,11 +191,18 @@ impl Conn {
             let (text, depth) = (rest.slice(..parsed.end), parsed.depth);
             let (set_vars, warnings) = (parsed.set_vars, parsed.warnings);
             let attributes = Arc::clone(&attributes);
-            let request = Request { text, depth, set_vars, warnings, attributes, ..Request::default() };
+            let request = StatementRequest {
+                text,
+                depth,
+                set_vars,
+                warnings,
+                attributes,
+                ..StatementRequest::default()
+            };
             rest = rest.slice(parsed.end..);
-            let went_well =
+            let succeeded =
                 self.run_statement(Arc::new(parsed.statement), request, RowFormat::Text, more).await?;
-            if !more || !went_well {
+            if !more || !succeeded {
                 return Ok(());
             }
         }
@@ -204,15 +211,15 @@ impl Conn {
     /// Executes a hit in the non-prepared plan cache, without parsing the text.
     async fn planned_query(
         &mut self,
-        hit: TextHit,
+        hit: PlanCacheHit,
         text: Bytes,
         attributes: Arc<[(String, Datum)]>,
-    ) -> Outcome<()> {
+    ) -> CommandResult<()> {
         if self.try_text_point_read(&hit, &text) {
             return Ok(());
         }
         let Some(statement) = hit.statement() else { return Ok(()) };
-        let request = Request { attributes, ..hit.into_request(text) };
+        let request = StatementRequest { attributes, ..hit.into_request(text) };
         self.run_statement(statement, request, RowFormat::Text, false).await.map(|_| ())
     }
 
@@ -250,22 +257,22 @@ impl Conn {
         }
     }
 
-    async fn execute(&mut self, body: Bytes) -> Outcome<()> {
+    async fn execute(&mut self, body: Bytes) -> CommandResult<()> {
         match self.decode_execution(&body) {
             Ok((statement, request, cursor)) => match cursor {
                 true => Box::pin(self.open_cursor(statement, request)).await,
                 false => self.run_statement(statement, request, RowFormat::Binary, false).await.map(|_| ()),
             },
             Err(error) => {
-                self.session.refuse(&error);
+                self.session.record_parse_error(&error);
                 self.error(&error);
                 Ok(())
             }
         }
     }
 
-    fn decode_execution(&mut self, body: &Bytes) -> Result<(Arc<Statement>, Request, bool)> {
-        let id = Reader::new(body).u32()?;
+    fn decode_execution(&mut self, body: &Bytes) -> Result<(Arc<Statement>, StatementRequest, bool)> {
+        let id = PayloadReader::new(body).u32()?;
         let charset = self.session.settings().client_charset;
         let prepared = self.session.prepared.get(id, "mysqld_stmt_execute")?;
         let state = self.statements.entry(id).or_default();
@@ -278,14 +285,14 @@ impl Conn {
         let (types, long_data) = (&mut state.types, &mut state.long_data);
         let execute =
             decode_execute(&body[4..], prepared.params, types, long_data, charset, with_attributes)?;
-        let request = Request {
+        let request = StatementRequest {
             text: prepared.text.clone(),
             params: execute.params,
             depth: prepared.depth,
             set_vars: Arc::clone(&prepared.set_vars),
             prepared: Some(id),
             attributes: execute.attributes.into(),
-            ..Request::default()
+            ..StatementRequest::default()
         };
         let statement = Arc::clone(&prepared.statement);
         let cursor = execute.cursor && matches!(&*statement, Statement::Query(_));
@@ -294,7 +301,7 @@ impl Conn {
 
     /// Handles COM_STMT_SEND_LONG_DATA. It has no response, so errors are reported by the next execution.
     fn long_data(&mut self, body: &Bytes) {
-        let Ok((id, parameter, piece)) = decode_long_data(body) else { return };
+        let Ok((id, parameter, chunk)) = decode_long_data(body) else { return };
         let limit = self.session.settings().max_allowed_packet as usize;
         let Some(state) = self.statements.get_mut(&id) else { return };
         match state.long_data.get_mut(parameter) {
@@ -304,18 +311,18 @@ impl Conn {
             }
             Some(value) => {
                 let value = value.get_or_insert_default();
-                if value.len() + piece.len() > limit {
+                if value.len() + chunk.len() > limit {
                     value.clear();
                     state.long_data_error = Some(Error::LongDataTooLarge);
                     return;
                 }
-                value.extend_from_slice(piece);
+                value.extend_from_slice(chunk);
             }
         }
     }
 
     fn reset_statement(&mut self, body: &Bytes) -> Result<()> {
-        let id = Reader::new(body).u32()?;
+        let id = PayloadReader::new(body).u32()?;
         self.session.prepared.get(id, "mysqld_stmt_reset")?;
         if let Some(state) = self.statements.get_mut(&id) {
             state.long_data.iter_mut().for_each(|value| *value = None);
@@ -326,7 +333,7 @@ impl Conn {
     }
 
     /// Handles COM_CHANGE_USER. The old session ends whether or not the new login succeeds.
-    async fn change_user(&mut self, body: &Bytes) -> Outcome {
+    async fn change_user(&mut self, body: &Bytes) -> CommandResult {
         let changed = match ChangeUser::decode(body, self.capabilities) {
             Ok(change) => change_user(&self.shared, &mut self.io, change.response, &self.host).await,
             Err(error) => Err(error.into()),
@@ -335,22 +342,22 @@ impl Conn {
             Ok(logged_in) => {
                 self.statements.clear();
                 match self.session.change_user(logged_in.login).await {
-                    Ok(()) => self.session.enter(logged_in.database).await,
-                    refused => refused,
+                    Ok(()) => self.session.use_initial_database(logged_in.database).await,
+                    failure => failure,
                 }
             }
-            Err(LoginError::Refused(error)) => Err(error),
-            Err(LoginError::Gone) => return Ok(Next::Stop),
+            Err(LoginError::Rejected(error)) => Err(error),
+            Err(LoginError::Disconnected) => return Ok(AfterCommand::Close),
         };
         let next = match &result {
             Ok(()) => {
                 let ok = self.session.command_ok();
                 write_ok(&mut self.io, self.capabilities, 0, &ok);
-                Next::Go
+                AfterCommand::Continue
             }
             Err(error) => {
                 self.error(error);
-                Next::Stop
+                AfterCommand::Close
             }
         };
         self.io.flush().await?;
@@ -371,7 +378,7 @@ impl Conn {
 
     /// Handles COM_FIELD_LIST, which clients use for name completion.
     fn field_list(&mut self, body: &Bytes) -> Result<()> {
-        let name = String::from_utf8_lossy(Reader::new(body).nul_or_rest()).into_owned();
+        let name = String::from_utf8_lossy(PayloadReader::new(body).nul_or_rest()).into_owned();
         let database = self.session.database().ok_or(Error::NoDatabase)?.to_owned();
         let schema = self.session.instance().catalog.snapshot();
         let table = schema.table(&database, &name).cloned();

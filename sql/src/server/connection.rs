@@ -14,21 +14,21 @@ use rutile_expr::Reservation;
 use tokio::net::TcpStream;
 
 use super::Shared;
-use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, log_in, refuse};
+use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, log_in, reject};
 use super::packet::{PacketError, PacketIo};
-use super::params::Bound;
+use super::params::BoundTypes;
 use super::response::{write_error, write_ok};
 use crate::instance::Counters;
 use crate::session::Session;
 use rutile_error::Error;
-use rutile_error::panic::raised;
+use rutile_error::panic::panic_error;
 use rutile_planner::plan::SchemaRef;
 
 /// The protocol state of a prepared statement between commands.
 #[derive(Default)]
 pub(super) struct ClientStatement {
     /// The most recently bound parameter types.
-    pub types: Bound,
+    pub types: BoundTypes,
     /// Values sent with COM_STMT_SEND_LONG_DATA, by parameter.
     pub long_data: Vec<Option<Vec<u8>>>,
     /// An error from COM_STMT_SEND_LONG_DATA, reported by the next execution.
@@ -44,7 +44,7 @@ pub(super) struct Cursor {
     /// The batch being sent and its next row.
     pub position: (usize, usize),
     /// Memory reserved for the rows.
-    pub _held: Reservation,
+    pub _reservation: Reservation,
 }
 
 /// An authenticated connection.
@@ -60,9 +60,9 @@ pub(super) struct Conn {
 
 /// Whether a connection continues after a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
-    Go,
-    Stop,
+pub(super) enum AfterCommand {
+    Continue,
+    Close,
 }
 
 /// The reason that the server closes a connection.
@@ -89,17 +89,17 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
     let connection = match shared.instance.connect(format!("{host}:{}", peer.port())) {
         Ok(connection) => connection,
         Err(error) => {
-            Counters::count(&counters.aborted_connects);
-            return refuse(&mut io, &error).await;
+            Counters::increment(&counters.aborted_connects);
+            return reject(&mut io, &error).await;
         }
     };
     let logged_in = match log_in(&shared, &mut io, connection.id, &host).await {
         Ok(logged_in) => logged_in,
         Err(reason) => {
-            Counters::count(&counters.aborted_connects);
+            Counters::increment(&counters.aborted_connects);
             shared.instance.disconnect(connection.id);
-            if let LoginError::Refused(error) = reason {
-                refuse(&mut io, &error).await;
+            if let LoginError::Rejected(error) = reason {
+                reject(&mut io, &error).await;
             }
             return;
         }
@@ -107,7 +107,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
     let session = Session::new(Arc::clone(&shared.instance), connection, logged_in.login);
     let capabilities = logged_in.capabilities;
     let mut conn = Conn { shared, io, session, capabilities, host, statements: AHashMap::new() };
-    match conn.session.enter(logged_in.database).await {
+    match conn.session.use_initial_database(logged_in.database).await {
         Ok(()) => {
             let ok = conn.session.command_ok();
             write_ok(&mut conn.io, capabilities, 0, &ok);
@@ -115,7 +115,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
                 conn.run().await;
             }
         }
-        Err(error) => refuse(&mut conn.io, &error).await,
+        Err(error) => reject(&mut conn.io, &error).await,
     }
     conn.io.shutdown().await;
     conn.session.close().await;
@@ -134,52 +134,57 @@ impl Conn {
                 biased;
                 payload = self.io.read_within(idle_max) => payload,
                 () = ended.cancelled() => return,
-                () = shutdown.cancelled() => return self.farewell(&Error::ServerShutdown).await,
+                () = shutdown.cancelled() => return self.send_final_error(&Error::ServerShutdown).await,
             };
             let outcome = match payload {
                 Ok(payload) => {
-                    let answered = AssertUnwindSafe(self.answer(payload)).catch_unwind().await;
-                    answered
-                        .unwrap_or_else(|panic| Err(ConnectionError::Panicked(raised("command", &*panic))))
+                    let result = AssertUnwindSafe(self.dispatch(payload)).catch_unwind().await;
+                    result.unwrap_or_else(|panic| {
+                        Err(ConnectionError::Panicked(panic_error("command", &*panic)))
+                    })
                 }
                 Err(error) => Err(error.into()),
             };
             match outcome {
-                Ok(Next::Go) if !self.session.released && !ended.is_cancelled() => {}
+                Ok(AfterCommand::Continue) if !self.session.released && !ended.is_cancelled() => {}
                 Ok(_) => return,
-                Err(error) => return self.broken(error).await,
+                Err(error) => return self.close_with(error).await,
             }
         }
     }
 
-    async fn answer(&mut self, payload: Bytes) -> Result<Next, ConnectionError> {
+    async fn dispatch(&mut self, payload: Bytes) -> Result<AfterCommand, ConnectionError> {
         if self.try_point_read(&payload) {
             self.io.flush().await?;
-            return Ok(Next::Go);
+            return Ok(AfterCommand::Continue);
         }
         // Box the future, so that idle connections do not hold the memory that a command needs.
         Box::pin(self.command(payload)).await
     }
 
     /// Reports the error that closes the connection to the client, if that is still possible.
-    async fn broken(&mut self, error: ConnectionError) {
+    async fn close_with(&mut self, error: ConnectionError) {
         match error {
             ConnectionError::Packet(PacketError::TooLarge { .. }) => {
-                self.farewell(&Error::PacketTooLarge).await;
+                self.send_final_error(&Error::PacketTooLarge).await;
                 self.io.drain().await;
             }
             ConnectionError::Packet(PacketError::OutOfOrder { .. }) => {
-                self.farewell(&Error::PacketsOutOfOrder).await
+                self.send_final_error(&Error::PacketsOutOfOrder).await
             }
-            ConnectionError::Packet(PacketError::TimedOut) => self.farewell(&Error::IdleTimeout).await,
-            ConnectionError::Panicked(error) if self.io.take_back_answer() => self.farewell(&error).await,
+            ConnectionError::Packet(PacketError::TimedOut) => {
+                self.send_final_error(&Error::IdleTimeout).await
+            }
+            ConnectionError::Panicked(error) if self.io.discard_response() => {
+                self.send_final_error(&error).await
+            }
             ConnectionError::Packet(PacketError::Io(_))
             | ConnectionError::Io(_)
             | ConnectionError::Panicked(_) => {}
         }
     }
 
-    async fn farewell(&mut self, error: &Error) {
+    async fn send_final_error(&mut self, error: &Error) {
         write_error(&mut self.io, self.capabilities, error);
         let _ = self.io.flush().await;
     }

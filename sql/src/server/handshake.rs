@@ -3,7 +3,7 @@
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
 
 use super::auth::NONCE_BYTES;
-use super::codec::Reader;
+use super::codec::PayloadReader;
 use rutile_error::{Error, Result};
 
 /// The server's capabilities, apart from TLS.
@@ -97,7 +97,7 @@ impl HandshakeResponse {
     ///
     /// Returns `BadHandshake` for a client without protocol 4.1, or `MalformedPacket`.
     pub fn decode(payload: &[u8]) -> Result<HandshakeResponse> {
-        let mut reader = Reader::new(payload);
+        let mut reader = PayloadReader::new(payload);
         let capabilities = CapabilityFlags::from_bits_truncate(reader.u32()?);
         if !capabilities.contains(CapabilityFlags::CLIENT_PROTOCOL_41) {
             return Err(Error::BadHandshake);
@@ -130,7 +130,7 @@ impl HandshakeResponse {
     }
 }
 
-fn read_auth<'a>(reader: &mut Reader<'a>, capabilities: CapabilityFlags) -> Result<&'a [u8]> {
+fn read_auth<'a>(reader: &mut PayloadReader<'a>, capabilities: CapabilityFlags) -> Result<&'a [u8]> {
     if capabilities.contains(CapabilityFlags::CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA) {
         reader.lenenc_bytes()
     } else if capabilities.contains(CapabilityFlags::CLIENT_SECURE_CONNECTION) {
@@ -141,8 +141,8 @@ fn read_auth<'a>(reader: &mut Reader<'a>, capabilities: CapabilityFlags) -> Resu
     }
 }
 
-fn read_attributes(reader: &mut Reader<'_>) -> Result<Vec<(String, String)>> {
-    let mut list = Reader::new(reader.lenenc_bytes()?);
+fn read_attributes(reader: &mut PayloadReader<'_>) -> Result<Vec<(String, String)>> {
+    let mut list = PayloadReader::new(reader.lenenc_bytes()?);
     let mut attributes = Vec::new();
     while !list.is_empty() {
         attributes.push((text(list.lenenc_bytes()?), text(list.lenenc_bytes()?)));
@@ -164,7 +164,7 @@ impl ChangeUser {
     ///
     /// Returns `MalformedPacket` if the payload is truncated.
     pub fn decode(payload: &[u8], capabilities: CapabilityFlags) -> Result<ChangeUser> {
-        let mut reader = Reader::new(payload);
+        let mut reader = PayloadReader::new(payload);
         let mut response = HandshakeResponse { capabilities, ..HandshakeResponse::default() };
         response.user = text(reader.nul_bytes()?);
         let length = usize::from(reader.u8()?);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clients_answer_is_decoded() {
+    fn handshake_response_is_decoded() {
         let response = HandshakeResponse::decode(&sample()).unwrap();
         assert_eq!(response.user, "root");
         assert_eq!(response.auth, b"");
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_for_tls_is_the_answers_beginning() {
+    fn ssl_request_is_a_response_prefix() {
         let mut payload = sample();
         payload[1] |= 0x08;
         payload.truncate(32);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_is_an_error_or_a_shorter_answer_and_never_a_panic() {
+    fn truncated_response_never_panics() {
         let payload = sample();
         for length in 0..payload.len() {
             let _ = HandshakeResponse::decode(&payload[..length]);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn the_greeting_has_the_documented_layout() {
+    fn initial_handshake_has_the_documented_layout() {
         let nonce = *b"abcdefghij0123456789";
         let payload = greeting("8.4.6", 7, &nonce, "caching_sha2_password", SERVER_CAPABILITIES);
         assert_eq!(&payload[..7], b"\x0a8.4.6\0");

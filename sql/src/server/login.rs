@@ -11,7 +11,7 @@ use super::auth::{NONCE_BYTES, native_verify, random_nonce};
 use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
 use super::packet::{PacketError, PacketIo};
 use super::response::write_error;
-use crate::instance::account_usage::CountedConnection;
+use crate::instance::account_usage::ConnectionGuard;
 use crate::instance::{VERSION, now_micros};
 use crate::session::Login;
 use rutile_catalog::privilege::password::verify;
@@ -32,30 +32,30 @@ const REQUEST_PUBLIC_KEY_SHA256: u8 = 1;
 /// The reason that a login failed.
 pub enum LoginError {
     /// The login was rejected with this error, which is sent to the client.
-    Refused(Error),
+    Rejected(Error),
     /// The client disconnected or timed out.
-    Gone,
+    Disconnected,
 }
 
 impl From<Error> for LoginError {
     fn from(error: Error) -> Self {
-        LoginError::Refused(error)
+        LoginError::Rejected(error)
     }
 }
 
 impl From<PacketError> for LoginError {
     fn from(error: PacketError) -> Self {
         match error {
-            PacketError::TooLarge { .. } => LoginError::Refused(Error::PacketTooLarge),
-            PacketError::OutOfOrder { .. } => LoginError::Refused(Error::PacketsOutOfOrder),
-            PacketError::Io(_) | PacketError::TimedOut => LoginError::Gone,
+            PacketError::TooLarge { .. } => LoginError::Rejected(Error::PacketTooLarge),
+            PacketError::OutOfOrder { .. } => LoginError::Rejected(Error::PacketsOutOfOrder),
+            PacketError::Io(_) | PacketError::TimedOut => LoginError::Disconnected,
         }
     }
 }
 
 impl From<std::io::Error> for LoginError {
     fn from(_: std::io::Error) -> Self {
-        LoginError::Gone
+        LoginError::Disconnected
     }
 }
 
@@ -77,7 +77,7 @@ pub struct LoggedIn {
 pub async fn log_in(shared: &Shared, io: &mut PacketIo, id: u64, host: &str) -> Result<LoggedIn, LoginError> {
     let seconds = shared.instance.globals().get("connect_timeout").map_or(10, |value| value.as_u64());
     let login = log_in_untimed(shared, io, id, host);
-    tokio::time::timeout(Duration::from_secs(seconds), login).await.unwrap_or(Err(LoginError::Gone))
+    tokio::time::timeout(Duration::from_secs(seconds), login).await.unwrap_or(Err(LoginError::Disconnected))
 }
 
 async fn log_in_untimed(
@@ -106,26 +106,26 @@ async fn log_in_untimed(
         return Err(Error::SecureTransportRequired.into());
     }
     let capabilities = response.capabilities & offered;
-    let admitted = authenticate(shared, io, &response, host, Some(nonce)).await?;
-    Ok(logged_in(io, response, admitted, capabilities, host))
+    let authenticated = authenticate(shared, io, &response, host, Some(nonce)).await?;
+    Ok(logged_in(io, response, authenticated, capabilities, host))
 }
 
 fn logged_in(
     io: &PacketIo,
     response: HandshakeResponse,
-    admitted: Admitted,
+    authenticated: Authenticated,
     capabilities: CapabilityFlags,
     host: &str,
 ) -> LoggedIn {
     let login = Login {
         user: response.user,
-        account: admitted.account,
-        must_change: admitted.must_change,
-        counted: admitted.counted,
+        account: authenticated.account,
+        password_expired: authenticated.must_change,
+        connection_guard: authenticated.counted,
         host: host.to_owned(),
         collation_id: response.collation_id,
-        count_found: capabilities.contains(CapabilityFlags::CLIENT_FOUND_ROWS),
-        tracks_behind_rows: capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF),
+        client_found_rows: capabilities.contains(CapabilityFlags::CLIENT_FOUND_ROWS),
+        deprecate_eof: capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF),
         interactive: capabilities.contains(CapabilityFlags::CLIENT_INTERACTIVE),
         tls: io.tls_details(),
     };
@@ -145,8 +145,8 @@ pub async fn change_user(
     host: &str,
 ) -> Result<LoggedIn, LoginError> {
     let capabilities = response.capabilities;
-    let admitted = authenticate(shared, io, &response, host, None).await?;
-    Ok(logged_in(io, response, admitted, capabilities, host))
+    let authenticated = authenticate(shared, io, &response, host, None).await?;
+    Ok(logged_in(io, response, authenticated, capabilities, host))
 }
 
 /// Runs `challenge` and records the result in the audit log.
@@ -156,15 +156,15 @@ async fn authenticate(
     response: &HandshakeResponse,
     host: &str,
     nonce: Option<[u8; NONCE_BYTES]>,
-) -> Result<Admitted, LoginError> {
-    let admitted = challenge(shared, io, response, host, nonce).await;
-    let error = match &admitted {
+) -> Result<Authenticated, LoginError> {
+    let result = challenge(shared, io, response, host, nonce).await;
+    let error = match &result {
         Ok(_) => 0,
-        Err(LoginError::Refused(error)) => error.code(),
-        Err(LoginError::Gone) => Error::BadHandshake.code(),
+        Err(LoginError::Rejected(error)) => error.code(),
+        Err(LoginError::Disconnected) => Error::BadHandshake.code(),
     };
     shared.instance.audit.add(Event { event: "login", user: &response.user, host, error, statement: None });
-    admitted
+    result
 }
 
 /// Finds the account and verifies the client's password. `nonce` is the challenge that `response.auth`
@@ -175,25 +175,25 @@ async fn challenge(
     response: &HandshakeResponse,
     host: &str,
     nonce: Option<[u8; NONCE_BYTES]>,
-) -> Result<Admitted, LoginError> {
+) -> Result<Authenticated, LoginError> {
     if shared.instance.config.skip_grant_tables {
-        return Ok(Admitted { account: Account::root().name, must_change: false, counted: None });
+        return Ok(Authenticated { account: Account::root().name, must_change: false, counted: None });
     }
     let schema = shared.instance.catalog.snapshot();
     let accounts = schema.accounts();
     let found = accounts.find(&response.user, host);
-    if found.is_some_and(|account| !accounts.admits(account, host)) {
+    if found.is_some_and(|account| !accounts.allows_login_from(account, host)) {
         tracing::warn!(
             user = response.user,
             host,
             "login rejected: an administrative account without a password may connect only from localhost"
         );
     }
-    let found = found.filter(|account| accounts.admits(account, host));
-    let refused = |proof: &[u8]| Error::AccessDenied {
+    let found = found.filter(|account| accounts.allows_login_from(account, host));
+    let access_denied = |auth_data: &[u8]| Error::AccessDenied {
         user: response.user.clone(),
         host: host.to_owned(),
-        using_password: if proof.is_empty() || proof == [0] { "NO" } else { "YES" },
+        using_password: if auth_data.is_empty() || auth_data == [0] { "NO" } else { "YES" },
     };
     // An unknown user goes through the same exchange as one with a password and fails only at the end.
     let unknown = || {
@@ -202,39 +202,41 @@ async fn challenge(
         unknown
     };
     let account = found.cloned().unwrap_or_else(|| Arc::new(unknown()));
-    let asked = response.plugin.as_deref().unwrap_or("mysql_native_password");
-    let knows_asked = AuthPlugin::from_name(asked).is_ok();
+    let client_plugin = response.plugin.as_deref().unwrap_or("mysql_native_password");
+    let is_known_plugin = AuthPlugin::from_name(client_plugin).is_ok();
     let empty = response.auth.is_empty() || response.auth == [0];
-    if account.auth.is_empty() && knows_asked && nonce.is_some() {
+    if account.auth.is_empty() && is_known_plugin && nonce.is_some() {
         return match empty {
             true => admit(shared, &account, response, host, io.is_tls()),
-            false => Err(refused(&response.auth).into()),
+            false => Err(access_denied(&response.auth).into()),
         };
     }
-    let (nonce, proof) = match nonce {
-        Some(nonce) if asked == account.plugin.name() => (nonce, Bytes::copy_from_slice(&response.auth)),
+    let (nonce, auth_data) = match nonce {
+        Some(nonce) if client_plugin == account.plugin.name() => {
+            (nonce, Bytes::copy_from_slice(&response.auth))
+        }
         _ => switch(io, account.plugin).await?,
     };
-    let proven = prove(shared, io, &account, &nonce, &proof).await?;
-    let Some(account) = found else { return Err(refused(&proof).into()) };
-    let (account_use, now) = (&shared.instance.account_use, Instant::now());
-    if !proven && account_use.check_blocked(account, host, now).is_ok() {
-        account_use.tried(account, false, now);
+    let verified = verify_password(shared, io, &account, &nonce, &auth_data).await?;
+    let Some(account) = found else { return Err(access_denied(&auth_data).into()) };
+    let (account_use, now) = (&shared.instance.account_limiter, Instant::now());
+    if !verified && account_use.check_blocked(account, host, now).is_ok() {
+        account_use.record_login_attempt(account, false, now);
     }
     account_use.check_blocked(account, host, now)?;
-    if !proven {
-        return Err(refused(&proof).into());
+    if !verified {
+        return Err(access_denied(&auth_data).into());
     }
-    account_use.tried(account, true, now);
+    account_use.record_login_attempt(account, true, now);
     admit(shared, account, response, host, io.is_tls())
 }
 
 /// An authenticated account.
-struct Admitted {
+struct Authenticated {
     account: AccountName,
     /// Whether the password has expired, so the session may only change it.
     must_change: bool,
-    counted: Option<CountedConnection>,
+    counted: Option<ConnectionGuard>,
 }
 
 /// Applies the checks that follow password verification: account lock, TLS, password expiration and
@@ -245,24 +247,24 @@ fn admit(
     response: &HandshakeResponse,
     host: &str,
     is_tls: bool,
-) -> Result<Admitted, LoginError> {
+) -> Result<Authenticated, LoginError> {
     if account.locked {
         let user = &response.user;
         return Err(Error::AccountHasBeenLocked { user: user.clone(), host: host.to_owned() }.into());
     }
-    if account.terms.tls == Tls::Ssl && !is_tls {
+    if account.options.tls == Tls::Ssl && !is_tls {
         let using_password = if account.auth.is_empty() { "NO" } else { "YES" };
         let (user, host) = (response.user.clone(), host.to_owned());
         return Err(Error::AccessDenied { user, host, using_password }.into());
     }
     let globals = shared.instance.globals();
     let lifetime_days = globals.get("default_password_lifetime").map_or(0, |days| days.as_u64());
-    let must_change = account.terms.is_expired(lifetime_days, now_micros() / 1000);
+    let must_change = account.options.is_expired(lifetime_days, now_micros() / 1000);
     if must_change && !response.capabilities.contains(CapabilityFlags::CLIENT_CAN_HANDLE_EXPIRED_PASSWORDS) {
         return Err(Error::MustChangePasswordLogin.into());
     }
-    let counted = shared.instance.account_use.connect(account, Instant::now())?;
-    Ok(Admitted { account: account.name.clone(), must_change, counted })
+    let counted = shared.instance.account_limiter.connect(account, Instant::now())?;
+    Ok(Authenticated { account: account.name.clone(), must_change, counted })
 }
 
 /// Sends an AuthSwitchRequest with a new challenge and reads the response.
@@ -279,52 +281,55 @@ async fn switch(io: &mut PacketIo, plugin: AuthPlugin) -> Result<([u8; NONCE_BYT
     Ok((nonce, io.read().await?))
 }
 
-async fn prove(
+async fn verify_password(
     shared: &Shared,
     io: &mut PacketIo,
     account: &Account,
     nonce: &[u8; NONCE_BYTES],
-    proof: &Bytes,
+    auth_data: &Bytes,
 ) -> Result<bool, LoginError> {
     if account.auth.is_empty() {
-        return Ok(proof.is_empty() || proof[..] == [0]);
+        return Ok(auth_data.is_empty() || auth_data[..] == [0]);
     }
     match account.plugin {
         AuthPlugin::NativePassword => {
             let verify = |stored: &Vec<u8>| {
-                std::str::from_utf8(stored).is_ok_and(|stored| native_verify(stored, nonce, proof))
+                std::str::from_utf8(stored).is_ok_and(|stored| native_verify(stored, nonce, auth_data))
             };
-            Ok(account.proofs().any(verify))
+            Ok(account.password_hashes().any(verify))
         }
-        AuthPlugin::CachingSha2Password => prove_sha2(shared, io, account, nonce, proof).await,
+        AuthPlugin::CachingSha2Password => verify_caching_sha2(shared, io, account, nonce, auth_data).await,
         AuthPlugin::Sha256Password => {
-            let password = clear_password(shared, io, nonce, proof.to_vec()).await?;
+            let password = clear_password(shared, io, nonce, auth_data.to_vec()).await?;
             let account = Account::clone(account);
-            off_thread(move || account.proofs().any(|stored| verify(stored, &password))).await
+            off_thread(move || account.password_hashes().any(|stored| verify(stored, &password))).await
         }
     }
 }
 
-async fn prove_sha2(
+async fn verify_caching_sha2(
     shared: &Shared,
     io: &mut PacketIo,
     account: &Account,
     nonce: &[u8; NONCE_BYTES],
-    proof: &Bytes,
+    auth_data: &Bytes,
 ) -> Result<bool, LoginError> {
-    if proof.is_empty() || proof[..] == [0] {
+    if auth_data.is_empty() || auth_data[..] == [0] {
         return Ok(false);
     }
-    if account.proofs().any(|stored| shared.auth.verify_cached(stored, nonce, proof) == Some(true)) {
+    if account
+        .password_hashes()
+        .any(|stored| shared.auth.verify_cached(stored, nonce, auth_data) == Some(true))
+    {
         io.write(&FAST_OK);
         return Ok(true);
     }
     io.write(&FULL_NEEDED);
     io.flush().await?;
-    let answer = io.read().await?.to_vec();
-    let answer = clear_password(shared, io, nonce, answer).await?;
+    let packet = io.read().await?.to_vec();
+    let password = clear_password(shared, io, nonce, packet).await?;
     let (auth, account) = (Arc::clone(&shared.auth), Account::clone(account));
-    off_thread(move || account.proofs().any(|stored| auth.verify_full(stored, &answer))).await
+    off_thread(move || account.password_hashes().any(|stored| auth.verify_full(stored, &password))).await
 }
 
 /// Returns the client's password, which is sent in cleartext over TLS and RSA-encrypted otherwise.
@@ -332,10 +337,10 @@ async fn clear_password(
     shared: &Shared,
     io: &mut PacketIo,
     nonce: &[u8; NONCE_BYTES],
-    mut answer: Vec<u8>,
+    mut data: Vec<u8>,
 ) -> Result<Vec<u8>, LoginError> {
     if !io.is_tls() {
-        if answer == [REQUEST_PUBLIC_KEY] || answer == [REQUEST_PUBLIC_KEY_SHA256] {
+        if data == [REQUEST_PUBLIC_KEY] || data == [REQUEST_PUBLIC_KEY_SHA256] {
             let auth = Arc::clone(&shared.auth);
             let pem = off_thread(move || auth.public_key_pem()).await??;
             let out = io.begin_packet();
@@ -343,15 +348,15 @@ async fn clear_password(
             out.extend_from_slice(pem.as_bytes());
             io.end_packet();
             io.flush().await?;
-            answer = io.read().await?.to_vec();
+            data = io.read().await?.to_vec();
         }
         let (auth, nonce) = (Arc::clone(&shared.auth), *nonce);
-        answer = off_thread(move || auth.decrypt_password(&nonce, &answer)).await??;
+        data = off_thread(move || auth.decrypt_password(&nonce, &data)).await??;
     }
-    if answer.last() == Some(&0) {
-        answer.pop();
+    if data.last() == Some(&0) {
+        data.pop();
     }
-    Ok(answer)
+    Ok(data)
 }
 
 /// Runs hashing or RSA on a blocking thread, because it takes milliseconds.
@@ -360,7 +365,7 @@ async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
 }
 
 /// Sends a login error and closes the connection.
-pub async fn refuse(io: &mut PacketIo, error: &Error) {
+pub async fn reject(io: &mut PacketIo, error: &Error) {
     write_error(io, CapabilityFlags::CLIENT_PROTOCOL_41, error);
     let _ = io.flush().await;
     io.shutdown().await;

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rutile_client::Client;
-use rutile_expr::Memory;
+use rutile_expr::MemoryTracker;
 use rutile_proto::release::Release;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -34,13 +34,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
-use crate::ddl::job::context::Host;
-use crate::ddl::job::keeper;
+use crate::ddl::job::context::JobHost;
+use crate::ddl::job::failover;
 use crate::instance::Instance;
-use crate::instance::gc::Collector;
+use crate::instance::gc::GcWorker;
 use auth::AuthState;
 use rutile_catalog::Catalog;
-use rutile_catalog::statistics::worker::Worker;
+use rutile_catalog::statistics::worker::StatsWorker;
 
 /// A startup error, as a one-line message for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +88,7 @@ impl Server {
         let tls = tls::acceptor(&config.tls).map_err(StartError)?;
         let given_password = config.root_password().map_err(StartError)?;
         let release = client
-            .learn_release()
+            .refresh_release()
             .await
             .map_err(|e| StartError(format!("cannot query the stores: {e}")))?;
         if release == Release::FOREIGN {
@@ -101,8 +101,8 @@ impl Server {
         let instance = Instance::new(config, client, catalog);
         let statistics = instance.statistics.load(&instance.client).await;
         statistics.map_err(|e| StartError(format!("cannot read the statistics: {e}")))?;
-        let beyond = !local_addr.ip().to_canonical().is_loopback() && !instance.config.skip_grant_tables;
-        let root_password = instance.secure_root(given_password, beyond).await;
+        let is_exposed = !local_addr.ip().to_canonical().is_loopback() && !instance.config.skip_grant_tables;
+        let root_password = instance.secure_root(given_password, is_exposed).await;
         let root_password =
             root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
         let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
@@ -110,26 +110,26 @@ impl Server {
         let tasks = vec![
             tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone())),
             tokio::spawn(follow_release(shared.instance.client.clone())),
-            tokio::spawn(crate::backup::log::keep(Arc::clone(&shared.instance.catalog))),
+            tokio::spawn(crate::backup::log::run(Arc::clone(&shared.instance.catalog))),
         ];
         let instance = &shared.instance;
         let life_time = Duration::from_secs(instance.config.gc_life_time_seconds);
-        let collector = Collector::new(Arc::clone(&instance.catalog), life_time);
+        let collector = GcWorker::new(Arc::clone(&instance.catalog), life_time);
         let collector = tokio::spawn(collector.run(instance.shutdown.clone()));
         let ended = CancellationToken::new();
-        let worker = Worker {
+        let worker = StatsWorker {
             client: instance.client.clone(),
             catalog: Arc::clone(&instance.catalog),
             statistics: Arc::clone(&instance.statistics),
             memory: Arc::clone(&instance.memory),
             analyzed: HashMap::new(),
         };
-        let jobs = Host {
+        let jobs = JobHost {
             catalog: Arc::clone(&instance.catalog),
             statistics: Arc::clone(&instance.statistics),
-            memory: Arc::new(Memory::within(&instance.memory, 0)),
+            memory: Arc::new(MemoryTracker::with_budget(&instance.memory, 0)),
         };
-        tokio::spawn(keeper::keep(jobs, ended.clone()));
+        tokio::spawn(failover::run(jobs, ended.clone()));
         let settings = Arc::clone(instance);
         let statistics = tokio::spawn(worker.run(move || settings.auto_analyze(), ended.clone()));
         Ok(Server { shared, local_addr, tasks, connections, collector, statistics, ended, root_password })
@@ -157,8 +157,8 @@ impl Server {
         instance.shutdown.cancel();
         self.tasks.iter().for_each(JoinHandle::abort);
         self.connections.close();
-        let patience = Duration::from_secs(instance.config.graceful_shutdown_seconds);
-        if tokio::time::timeout(patience, self.connections.wait()).await.is_err() {
+        let timeout = Duration::from_secs(instance.config.graceful_shutdown_seconds);
+        if tokio::time::timeout(timeout, self.connections.wait()).await.is_err() {
             tracing::info!(
                 connections = instance.connection_count(),
                 "killing connections that are still busy"
@@ -177,7 +177,7 @@ impl Server {
 async fn follow_release(client: Client) {
     loop {
         tokio::time::sleep(Duration::from_secs(10)).await;
-        if let Err(error) = client.learn_release().await {
+        if let Err(error) = client.refresh_release().await {
             tracing::debug!(%error, "failed to refresh the cluster version");
         }
     }

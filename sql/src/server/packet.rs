@@ -53,7 +53,7 @@ enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
     /// A placeholder during the TLS upgrade.
-    Moving,
+    Upgrading,
 }
 
 /// A connection's stream with its input and output buffers.
@@ -66,7 +66,7 @@ pub struct PacketIo {
     /// Where the packet being written starts in `out`.
     packet_start: usize,
     /// The sequence number of the response's first packet, until part of the response has been sent.
-    answer: Option<u8>,
+    response_sequence: Option<u8>,
 }
 
 impl PacketIo {
@@ -79,7 +79,7 @@ impl PacketIo {
             sequence: 0,
             payload_bytes_max,
             packet_start: 0,
-            answer: None,
+            response_sequence: None,
         }
     }
 
@@ -104,8 +104,8 @@ impl PacketIo {
     /// # Errors
     ///
     /// Returns `TimedOut` after the timeout, or any error of [`Self::read`].
-    pub async fn read_within(&mut self, limit: Duration) -> Result<Bytes, PacketError> {
-        match tokio::time::timeout(limit, self.read()).await {
+    pub async fn read_within(&mut self, timeout: Duration) -> Result<Bytes, PacketError> {
+        match tokio::time::timeout(timeout, self.read()).await {
             Ok(result) => result,
             Err(_) => Err(PacketError::TimedOut),
         }
@@ -121,14 +121,14 @@ impl PacketIo {
         if !more {
             return Ok(first);
         }
-        let mut whole = BytesMut::from(&first[..]);
+        let mut payload = BytesMut::from(&first[..]);
         drop(first);
         while more {
-            let (part, goes_on) = self.read_one(whole.len()).await?;
-            whole.extend_from_slice(&part);
-            more = goes_on;
+            let (part, continues) = self.read_one(payload.len()).await?;
+            payload.extend_from_slice(&part);
+            more = continues;
         }
-        Ok(whole.freeze())
+        Ok(payload.freeze())
     }
 
     async fn read_one(&mut self, already_bytes: usize) -> Result<(Bytes, bool), PacketError> {
@@ -145,7 +145,7 @@ impl PacketIo {
         }
         self.input.advance(4);
         self.fill(length).await?;
-        self.answer = Some(self.sequence);
+        self.response_sequence = Some(self.sequence);
         Ok((self.input.split_to(length).freeze(), length == PACKET_PAYLOAD_BYTES_MAX))
     }
 
@@ -158,7 +158,7 @@ impl PacketIo {
             let read = match &mut self.stream {
                 Stream::Plain(stream) => stream.read_buf(&mut self.input).await?,
                 Stream::Tls(stream) => stream.read_buf(&mut self.input).await?,
-                Stream::Moving => 0,
+                Stream::Upgrading => 0,
             };
             if read == 0 {
                 return Err(PacketError::Io(io::ErrorKind::UnexpectedEof.into()));
@@ -223,9 +223,9 @@ impl PacketIo {
 
     /// Discards the buffered response to the last packet. Returns `false` if part of it has already been
     /// sent.
-    pub fn take_back_answer(&mut self) -> bool {
+    pub fn discard_response(&mut self) -> bool {
         self.out.clear();
-        let Some(sequence) = self.answer else { return false };
+        let Some(sequence) = self.response_sequence else { return false };
         self.sequence = sequence;
         true
     }
@@ -237,7 +237,7 @@ impl PacketIo {
     /// Fails if writing to the socket fails.
     pub async fn flush(&mut self) -> io::Result<()> {
         if !self.out.is_empty() {
-            self.answer = None;
+            self.response_sequence = None;
         }
         match &mut self.stream {
             Stream::Plain(stream) => stream.write_all(&self.out).await?,
@@ -245,7 +245,7 @@ impl PacketIo {
                 stream.write_all(&self.out).await?;
                 stream.flush().await?;
             }
-            Stream::Moving => return Err(io::ErrorKind::NotConnected.into()),
+            Stream::Upgrading => return Err(io::ErrorKind::NotConnected.into()),
         }
         self.out.clear();
         Ok(())
@@ -261,7 +261,7 @@ impl PacketIo {
         if !self.input.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "data before the TLS handshake"));
         }
-        let Stream::Plain(plain) = std::mem::replace(&mut self.stream, Stream::Moving) else {
+        let Stream::Plain(plain) = std::mem::replace(&mut self.stream, Stream::Upgrading) else {
             return Err(io::ErrorKind::AlreadyExists.into());
         };
         self.stream = Stream::Tls(Box::new(acceptor.accept(plain).await?));
@@ -292,7 +292,7 @@ impl PacketIo {
         let socket = match &self.stream {
             Stream::Plain(stream) => stream,
             Stream::Tls(stream) => stream.get_ref().0,
-            Stream::Moving => return,
+            Stream::Upgrading => return,
         };
         let mut byte = [0u8; 1];
         match socket.peek(&mut byte).await {
@@ -306,17 +306,17 @@ impl PacketIo {
     /// packet instead of a TCP reset.
     pub async fn drain(&mut self) {
         let drain = async {
-            let mut left = DRAINED_BYTES_MAX;
-            while left > 0 {
+            let mut remaining = DRAINED_BYTES_MAX;
+            while remaining > 0 {
                 self.input.clear();
                 self.input.reserve(READ_BYTES);
                 let read = match &mut self.stream {
                     Stream::Plain(stream) => stream.read_buf(&mut self.input).await,
                     Stream::Tls(stream) => stream.read_buf(&mut self.input).await,
-                    Stream::Moving => return,
+                    Stream::Upgrading => return,
                 };
                 match read {
-                    Ok(read) if read > 0 => left = left.saturating_sub(read),
+                    Ok(read) if read > 0 => remaining = remaining.saturating_sub(read),
                     _ => return,
                 }
             }
@@ -329,7 +329,7 @@ impl PacketIo {
         let _ = match &mut self.stream {
             Stream::Plain(stream) => stream.shutdown().await,
             Stream::Tls(stream) => stream.shutdown().await,
-            Stream::Moving => Ok(()),
+            Stream::Upgrading => Ok(()),
         };
     }
 }

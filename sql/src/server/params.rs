@@ -5,7 +5,7 @@ use bytes::Bytes;
 use mysql_common::constants::ColumnType;
 use rutile_expr::types::{Charset, Datum, Duration, Time};
 
-use super::codec::Reader;
+use super::codec::PayloadReader;
 use rutile_error::{Error, Result};
 
 /// A parameter's type as the client bound it.
@@ -17,7 +17,7 @@ pub struct ParamType {
 
 /// The most recently bound parameter types.
 #[derive(Debug, Default)]
-pub struct Bound {
+pub struct BoundTypes {
     types: Vec<ParamType>,
     /// Attribute names. Parameters have empty names.
     names: Vec<String>,
@@ -51,12 +51,12 @@ pub struct Execute {
 pub fn decode_execute(
     payload: &[u8],
     count: usize,
-    bound: &mut Bound,
+    bound: &mut BoundTypes,
     long_data: &mut [Option<Vec<u8>>],
     charset: Charset,
     with_attributes: bool,
 ) -> Result<Execute> {
-    let mut reader = Reader::new(payload);
+    let mut reader = PayloadReader::new(payload);
     let flags = reader.u8()?;
     let _iterations = reader.u32()?;
     let cursor = flags & 1 != 0;
@@ -78,10 +78,10 @@ pub fn decode_execute(
 ///
 /// Returns `MalformedPacket` or `WrongArguments` for invalid attributes.
 pub fn decode_attributes(payload: &mut Bytes, charset: Charset) -> Result<Attributes> {
-    let mut reader = Reader::new(payload);
+    let mut reader = PayloadReader::new(payload);
     let count = usize::try_from(reader.lenenc_int()?).map_err(|_| Error::MalformedPacket)?;
     let _sets = reader.lenenc_int()?;
-    let mut bound = Bound::default();
+    let mut bound = BoundTypes::default();
     let values = read_values(&mut reader, count, &mut bound, &mut [], charset, true)?;
     let text = payload.len() - reader.rest().len();
     *payload = payload.slice(text..);
@@ -89,9 +89,9 @@ pub fn decode_attributes(payload: &mut Bytes, charset: Charset) -> Result<Attrib
 }
 
 fn read_values(
-    reader: &mut Reader<'_>,
+    reader: &mut PayloadReader<'_>,
     count: usize,
-    bound: &mut Bound,
+    bound: &mut BoundTypes,
     long_data: &mut [Option<Vec<u8>>],
     charset: Charset,
     named: bool,
@@ -101,7 +101,7 @@ fn read_values(
     }
     let nulls = reader.bytes(count.div_ceil(8))?;
     if reader.u8()? == 1 {
-        *bound = Bound::default();
+        *bound = BoundTypes::default();
         for _ in 0..count {
             let [tp, flag] = reader.array()?;
             let tp = ColumnType::try_from(tp).map_err(|_| Error::MalformedPacket)?;
@@ -136,7 +136,7 @@ fn text_or_bytes(param_type: ParamType, bytes: &[u8], charset: Charset) -> Datum
     }
 }
 
-fn read_value(reader: &mut Reader<'_>, param_type: ParamType, charset: Charset) -> Result<Datum> {
+fn read_value(reader: &mut PayloadReader<'_>, param_type: ParamType, charset: Charset) -> Result<Datum> {
     use ColumnType as C;
     let unsigned = param_type.unsigned;
     let int = |signed: i64, bits: u64| if unsigned { Datum::UInt(bits) } else { Datum::Int(signed) };
@@ -187,7 +187,7 @@ fn read_value(reader: &mut Reader<'_>, param_type: ParamType, charset: Charset) 
     })
 }
 
-fn read_datetime(reader: &mut Reader<'_>) -> Result<Time> {
+fn read_datetime(reader: &mut PayloadReader<'_>) -> Result<Time> {
     let length = reader.u8()?;
     if !matches!(length, 0 | 4 | 7 | 11) {
         return Err(Error::MalformedPacket);
@@ -218,7 +218,7 @@ fn read_datetime(reader: &mut Reader<'_>) -> Result<Time> {
     ))
 }
 
-fn read_time(reader: &mut Reader<'_>) -> Result<Duration> {
+fn read_time(reader: &mut PayloadReader<'_>) -> Result<Duration> {
     let length = reader.u8()?;
     if !matches!(length, 0 | 8 | 12) {
         return Err(Error::MalformedPacket);
@@ -241,7 +241,7 @@ fn read_time(reader: &mut Reader<'_>) -> Result<Duration> {
 ///
 /// Returns `MalformedPacket` if the payload is truncated.
 pub fn decode_long_data(payload: &Bytes) -> Result<(u32, usize, &[u8])> {
-    let mut reader = Reader::new(payload);
+    let mut reader = PayloadReader::new(payload);
     let statement = reader.u32()?;
     let parameter = usize::from(reader.u16()?);
     Ok((statement, parameter, reader.rest()))
@@ -262,8 +262,8 @@ mod tests {
     }
 
     #[test]
-    fn types_are_remembered_when_the_client_does_not_repeat_them() {
-        let mut types = Bound::default();
+    fn omitted_types_are_reused() {
+        let mut types = BoundTypes::default();
         let unbound = decode_execute(&payload(false), 3, &mut types, &mut [], Charset::Utf8mb4, false);
         assert_eq!(unbound, Err(Error::WrongArguments { to: "mysqld_stmt_execute".to_owned() }));
         let expected = vec![Datum::Int(7), Datum::Null, Datum::String("ab".to_owned())];
@@ -275,28 +275,29 @@ mod tests {
     }
 
     #[test]
-    fn long_data_stands_for_a_value() {
+    fn long_data_replaces_parameter_value() {
         let mut payload = vec![1, 1, 0, 0, 0, 0, 1, 252, 0, 1, 0x80];
         payload.push(200);
         let mut long = [Some(vec![1, 0xff]), None];
         let execute =
-            decode_execute(&payload, 2, &mut Bound::default(), &mut long, Charset::Utf8mb4, false).unwrap();
+            decode_execute(&payload, 2, &mut BoundTypes::default(), &mut long, Charset::Utf8mb4, false)
+                .unwrap();
         assert_eq!(execute.params, [Datum::Bytes(vec![1, 0xff]), Datum::UInt(200)]);
         assert!(execute.cursor);
     }
 
     #[test]
-    fn every_truncation_is_refused() {
+    fn truncated_payload_is_rejected() {
         let payload = payload(true);
         for length in 0..payload.len() {
-            let mut bound = Bound::default();
+            let mut bound = BoundTypes::default();
             let execute = decode_execute(&payload[..length], 3, &mut bound, &mut [], Charset::Utf8mb4, false);
             assert!(execute.is_err(), "{length}");
         }
     }
 
     #[test]
-    fn attributes_come_before_a_text_and_behind_parameters() {
+    fn attributes_precede_query_text_and_follow_parameters() {
         let text = b"\x02\x01\x02\x01\xfd\x00\x02n1\x08\x00\x02n2\x02v1SELECT 1";
         let mut payload = Bytes::from_static(text);
         let attributes = decode_attributes(&mut payload, Charset::Utf8mb4).unwrap();
@@ -307,7 +308,7 @@ mod tests {
             assert!(decode_attributes(&mut Bytes::from_static(&text[..length]), Charset::Utf8mb4).is_err());
         }
         let payload = b"\x08\x01\0\0\0\x02\0\x01\x01\x00\0\x01\x00\x01a\x05\x06";
-        let execute = decode_execute(payload, 1, &mut Bound::default(), &mut [], Charset::Utf8mb4, true);
+        let execute = decode_execute(payload, 1, &mut BoundTypes::default(), &mut [], Charset::Utf8mb4, true);
         let execute = execute.unwrap();
         assert_eq!(execute.params, [Datum::Int(5)]);
         assert_eq!(execute.attributes, [("a".to_owned(), Datum::Int(6))]);
@@ -315,13 +316,13 @@ mod tests {
 
     #[test]
     fn dates_and_times_are_checked() {
-        let mut reader = Reader::new(&[4, 0xea, 7, 11, 23]);
+        let mut reader = PayloadReader::new(&[4, 0xea, 7, 11, 23]);
         assert_eq!(read_datetime(&mut reader).unwrap(), Time::datetime(2026, 11, 23, 0, 0, 0, 0));
-        assert!(read_datetime(&mut Reader::new(&[4, 0xea, 7, 13, 23])).is_err());
+        assert!(read_datetime(&mut PayloadReader::new(&[4, 0xea, 7, 13, 23])).is_err());
         assert_eq!(
-            read_time(&mut Reader::new(&[8, 1, 1, 0, 0, 0, 1, 1, 1])).unwrap().0,
+            read_time(&mut PayloadReader::new(&[8, 1, 1, 0, 0, 0, 1, 1, 1])).unwrap().0,
             -(25 * 3600 + 61) * 1_000_000
         );
-        assert!(read_time(&mut Reader::new(&[8, 0, 255, 255, 0, 0, 1, 1, 1])).is_err());
+        assert!(read_time(&mut PayloadReader::new(&[8, 0, 255, 255, 0, 0, 1, 1, 1])).is_err());
     }
 }

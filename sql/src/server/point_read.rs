@@ -4,13 +4,13 @@
 use mysql_common::constants::CapabilityFlags;
 use rutile_expr::types::{Charset, FieldType};
 
-use super::codec::{Reader, put_lenenc_bytes, put_lenenc_int};
+use super::codec::{PayloadReader, put_lenenc_bytes, put_lenenc_int};
 use super::connection::Conn;
 use super::params::decode_execute;
 use super::response::{write_column, write_end, write_eof};
 use super::resultset::{NULL_CELL, RowFormat, put_binary_int, put_text};
-use crate::session::planning::non_prepared::TextHit;
-use crate::session::point_read::PointAnswer;
+use crate::session::planning::non_prepared::PlanCacheHit;
+use crate::session::point_read::PointReadResult;
 use rutile_executor::operator::scan::point_read::{PointCell, PointRow};
 
 const COM_STMT_EXECUTE: u8 = 23;
@@ -20,7 +20,7 @@ impl Conn {
     /// side effects, for any other command.
     pub(super) fn try_point_read(&mut self, payload: &[u8]) -> bool {
         let Some((&COM_STMT_EXECUTE, body)) = payload.split_first() else { return false };
-        let Ok(id) = Reader::new(body).u32() else { return false };
+        let Ok(id) = PayloadReader::new(body).u32() else { return false };
         if self.session.point_read(id).is_none() {
             return false;
         }
@@ -30,8 +30,8 @@ impl Conn {
         else {
             return false;
         };
-        let sent_ahead = state.long_data_error.is_some() || state.long_data.iter().any(Option::is_some);
-        if sent_ahead || state.cursor.is_some() {
+        let has_long_data = state.long_data_error.is_some() || state.long_data.iter().any(Option::is_some);
+        if has_long_data || state.cursor.is_some() {
             return false;
         }
         let with_attributes = self.capabilities.contains(CapabilityFlags::CLIENT_QUERY_ATTRIBUTES);
@@ -42,41 +42,41 @@ impl Conn {
             return false;
         }
         match self.session.try_point_read(id, &execute.params) {
-            Some(answer) => self.write_point_answer(&answer, RowFormat::Binary),
+            Some(result) => self.write_point_result(&result, RowFormat::Binary),
             None => false,
         }
     }
 
     /// Executes a point get from the non-prepared plan cache. Returns `false`, without side effects, for any
     /// other statement.
-    pub(super) fn try_text_point_read(&mut self, hit: &TextHit, text: &[u8]) -> bool {
-        match self.session.try_text_point_read(hit, text) {
-            Some(answer) => self.write_point_answer(&answer, RowFormat::Text),
+    pub(super) fn try_text_point_read(&mut self, hit: &PlanCacheHit, text: &[u8]) -> bool {
+        match self.session.try_non_prepared_point_read(hit, text) {
+            Some(result) => self.write_point_result(&result, RowFormat::Text),
             None => false,
         }
     }
 
-    fn write_point_answer(&mut self, answer: &PointAnswer, format: RowFormat) -> bool {
+    fn write_point_result(&mut self, result: &PointReadResult, format: RowFormat) -> bool {
         let charset = self.session.settings().results;
-        let columns = &answer.read.schema.columns;
+        let columns = &result.read.schema.columns;
         put_lenenc_int(self.io.begin_packet(), columns.len() as u64);
         self.io.end_packet();
         columns.iter().for_each(|column| write_column(&mut self.io, column, charset));
         if !self.capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF) {
-            write_eof(&mut self.io, answer.ok.status, 0);
+            write_eof(&mut self.io, result.ok.status, 0);
         }
-        if let Some(row) = &answer.row {
+        if let Some(row) = &result.row {
             let charset = charset.map(|(charset, _)| charset);
             match format {
-                RowFormat::Binary => self.write_point_row(answer, row, charset),
-                RowFormat::Text => self.write_point_text(answer, row, charset),
+                RowFormat::Binary => self.write_point_row(result, row, charset),
+                RowFormat::Text => self.write_point_text(result, row, charset),
             }
         }
-        write_end(&mut self.io, self.capabilities, &answer.ok);
+        write_end(&mut self.io, self.capabilities, &result.ok);
         true
     }
 
-    fn write_point_text(&mut self, answer: &PointAnswer, row: &PointRow, charset: Option<Charset>) {
+    fn write_point_text(&mut self, result: &PointReadResult, row: &PointRow, charset: Option<Charset>) {
         let out = self.io.begin_packet();
         let mut digits = itoa::Buffer::new();
         let put = |cell: PointCell<'_>, ty: &FieldType| match cell {
@@ -86,30 +86,30 @@ impl Conn {
             PointCell::Bytes(bytes) => put_bytes(out, bytes, ty, charset),
         };
         // The row has already been validated, so decoding cannot fail.
-        let opened = answer.read.cells(row, put);
-        debug_assert!(opened.is_ok());
+        let decoded = result.read.cells(row, put);
+        debug_assert!(decoded.is_ok());
         self.io.end_packet();
     }
 
-    fn write_point_row(&mut self, answer: &PointAnswer, row: &PointRow, charset: Option<Charset>) {
-        let columns = answer.read.schema.len();
+    fn write_point_row(&mut self, result: &PointReadResult, row: &PointRow, charset: Option<Charset>) {
+        let columns = result.read.schema.len();
         let out = self.io.begin_packet();
         out.push(0);
         let bitmap = out.len();
         out.resize(bitmap + (columns + 9) / 8, 0);
-        let mut place = 2;
+        let mut bit = 2;
         let put = |cell: PointCell<'_>, ty: &FieldType| {
             match cell {
-                PointCell::Null => out[bitmap + place / 8] |= 1 << (place % 8),
+                PointCell::Null => out[bitmap + bit / 8] |= 1 << (bit % 8),
                 PointCell::Int(value) => put_binary_int(out, value as u64, ty.tp),
                 PointCell::UInt(value) => put_binary_int(out, value, ty.tp),
                 PointCell::Bytes(bytes) => put_bytes(out, bytes, ty, charset),
             }
-            place += 1;
+            bit += 1;
         };
         // The row has already been validated, so decoding cannot fail.
-        let opened = answer.read.cells(row, put);
-        debug_assert!(opened.is_ok());
+        let decoded = result.read.cells(row, put);
+        debug_assert!(decoded.is_ok());
         self.io.end_packet();
     }
 }

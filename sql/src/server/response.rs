@@ -134,7 +134,7 @@ fn put_column(out: &mut Vec<u8>, column: &OutputColumn, charset: Option<(Charset
     let (collation_id, length) = collation_and_length(column, charset);
     out.extend_from_slice(&collation_id.to_le_bytes());
     out.extend_from_slice(&length.to_le_bytes());
-    out.push(shown_code(column) as u8);
+    out.push(reported_type(column) as u8);
     out.extend_from_slice(&column_flags(column).bits().to_le_bytes());
     out.push(column_decimals(column));
     out.extend_from_slice(&[0, 0]);
@@ -198,7 +198,7 @@ fn column_flags(column: &OutputColumn) -> ColumnFlags {
 
 /// Returns a column's protocol type. Long computed strings are reported as BLOB types, although they are
 /// encoded the same way.
-fn shown_code(column: &OutputColumn) -> ColumnType {
+fn reported_type(column: &OutputColumn) -> ColumnType {
     match computed_text_bytes(column) {
         Some(0..=VARCHAR_BYTES_MAX) | None => protocol_type(column.ty.tp),
         Some(..=MEDIUM_BYTES_MAX) => ColumnType::MYSQL_TYPE_MEDIUM_BLOB,

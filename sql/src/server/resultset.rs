@@ -82,14 +82,14 @@ pub struct BatchWriter<'a> {
 ///
 /// Fails if a cast fails.
 pub fn normalize(batch: &RecordBatch, columns: &[OutputColumn]) -> Result<Option<Vec<ArrayRef>>> {
-    let wanted = |column: &OutputColumn| column.ty.arrow();
-    let fits = |array: &ArrayRef, column: &OutputColumn| same_form(array.data_type(), &wanted(column));
+    let expected = |column: &OutputColumn| column.ty.arrow();
+    let fits = |array: &ArrayRef, column: &OutputColumn| same_form(array.data_type(), &expected(column));
     if batch.columns().iter().zip(columns).all(|(array, column)| fits(array, column)) {
         return Ok(None);
     }
     let convert = |(array, column): (&ArrayRef, &OutputColumn)| match fits(array, column) {
         true => Ok(array.clone()),
-        false => Ok(arrow::compute::cast(array, &wanted(column))?),
+        false => Ok(arrow::compute::cast(array, &expected(column))?),
     };
     batch.columns().iter().zip(columns).map(convert).collect::<Result<Vec<_>>>().map(Some)
 }
@@ -177,7 +177,7 @@ fn cells<'a>(array: &'a ArrayRef, ty: &'a FieldType, charset: Option<Charset>) -
     let elems = ty.elems.as_deref().unwrap_or(NO_ELEMS);
     let digits = ty.decimals;
     let width = int_width(ty.tp);
-    let filled = if ty.zerofill { ty.flen.min(255) as usize } else { 0 };
+    let zerofill_width = if ty.zerofill { ty.flen.min(255) as usize } else { 0 };
     Ok(match (array.data_type(), ty.tp) {
         (DataType::Null, _) => Cells::Null,
         (DataType::UInt64, T::Bit) => {
@@ -199,10 +199,10 @@ fn cells<'a>(array: &'a ArrayRef, ty: &'a FieldType, charset: Option<Charset>) -
         (DataType::Float64, T::Float) => Cells::Float(array.as_primitive::<Float64Type>(), digits),
         (DataType::Float64, _) => Cells::Double(array.as_primitive::<Float64Type>(), digits),
         (DataType::Decimal128(_, scale), _) => {
-            Cells::Decimal128(array.as_primitive::<Decimal128Type>(), (*scale).max(0) as u32, filled)
+            Cells::Decimal128(array.as_primitive::<Decimal128Type>(), (*scale).max(0) as u32, zerofill_width)
         }
         (DataType::Decimal256(_, scale), _) => {
-            Cells::Decimal256(array.as_primitive::<Decimal256Type>(), (*scale).max(0) as u32, filled)
+            Cells::Decimal256(array.as_primitive::<Decimal256Type>(), (*scale).max(0) as u32, zerofill_width)
         }
         (DataType::Utf8, _) => Cells::Text(array.as_string::<i32>(), target),
         (DataType::Binary, T::Json) => {
@@ -423,8 +423,8 @@ fn put_decimal(out: &mut Vec<u8>, negative: bool, digits: &[u8], scale: usize) {
     if scale == 0 {
         out.extend_from_slice(digits);
     } else if digits.len() > scale {
-        let (whole, fraction) = digits.split_at(digits.len() - scale);
-        out.extend_from_slice(whole);
+        let (integer, fraction) = digits.split_at(digits.len() - scale);
+        out.extend_from_slice(integer);
         out.push(b'.');
         out.extend_from_slice(fraction);
     } else {
@@ -496,8 +496,8 @@ mod tests {
 
     #[test]
     fn temporal_values_are_written_in_both_formats() {
-        let moment = Time::datetime(2026, 11, 23, 4, 5, 6, 70_000);
-        let array: ArrayRef = Arc::new(UInt64Array::from(vec![moment.0, 0]));
+        let datetime = Time::datetime(2026, 11, 23, 4, 5, 6, 70_000);
+        let array: ArrayRef = Arc::new(UInt64Array::from(vec![datetime.0, 0]));
         let ty = FieldType::datetime(3);
         assert_eq!(text(ty.clone(), array.clone()), ["2026-11-23 04:05:06.070", "0000-00-00 00:00:00.000"]);
         let binary = rows(vec![(ty, array)], RowFormat::Binary);

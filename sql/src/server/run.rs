@@ -10,21 +10,21 @@ use futures::stream::BoxStream;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
 use tokio::sync::mpsc;
 
-use super::codec::{Reader, put_lenenc_int};
+use super::codec::{PayloadReader, put_lenenc_int};
 use super::connection::{Conn, ConnectionError, Cursor};
 use super::packet::PacketIo;
 use super::response::{write_column, write_end, write_eof, write_error, write_ok};
 use super::resultset::{BatchWriter, RowFormat, normalize};
-use crate::session::{QueryResult, Request, ResultSet};
+use crate::session::{QueryResult, ResultSet, StatementRequest};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Statement;
-use rutile_planner::context::{LocalFileRequest, LocalFiles, Rows, StatementContext};
+use rutile_planner::context::{LocalFileRequest, LocalFiles, ResultRows, StatementContext};
 use rutile_planner::plan::{Schema, SchemaRef};
 
-type Outcome<T> = std::result::Result<T, ConnectionError>;
+type ConnResult<T> = std::result::Result<T, ConnectionError>;
 
 /// Maximum number of LOAD DATA LOCAL file chunks buffered for the statement.
-const FILE_PIECES_MAX: usize = 8;
+const FILE_CHUNKS_MAX: usize = 8;
 
 impl Conn {
     /// Runs one statement and appends its response. `more` signals to the client that another result follows.
@@ -32,10 +32,10 @@ impl Conn {
     pub(super) async fn run_statement(
         &mut self,
         statement: Arc<Statement>,
-        request: Request,
+        request: StatementRequest,
         format: RowFormat,
         more: bool,
-    ) -> Outcome<bool> {
+    ) -> ConnResult<bool> {
         match self.start_statement(statement, request).await? {
             Ok(QueryResult::Ok(ok)) => {
                 write_ok(&mut self.io, self.capabilities, 0, &Conn::with_more(ok, more));
@@ -53,8 +53,8 @@ impl Conn {
     async fn start_statement(
         &mut self,
         statement: Arc<Statement>,
-        mut request: Request,
-    ) -> Outcome<Result<QueryResult>> {
+        mut request: StatementRequest,
+    ) -> ConnResult<Result<QueryResult>> {
         if matches!(&*statement, Statement::LoadData(load) if load.local) {
             return Box::pin(self.load_local(statement, request)).await;
         }
@@ -65,18 +65,18 @@ impl Conn {
         tokio::select! {
             biased;
             result = &mut execution => return Ok(result),
-            () = self.io.closed() => connection.lose_client(),
+            () = self.io.closed() => connection.mark_disconnected(),
         }
         // The client disconnected. Let the statement clean up and discard its result.
         let _ = execution.await;
-        Err(gone())
+        Err(client_disconnected())
     }
 
     async fn load_local(
         &mut self,
         statement: Arc<Statement>,
-        mut request: Request,
-    ) -> Outcome<Result<QueryResult>> {
+        mut request: StatementRequest,
+    ) -> ConnResult<Result<QueryResult>> {
         if !self.capabilities.contains(CapabilityFlags::CLIENT_LOCAL_FILES) {
             return Ok(Err(Error::LocalInfileDisabled));
         }
@@ -85,14 +85,14 @@ impl Conn {
         let connection = Arc::clone(self.session.connection());
         let execution = self.session.execute(statement, request);
         tokio::pin!(execution);
-        let asked = tokio::select! {
+        let file_request = tokio::select! {
             biased;
             result = &mut execution => return Ok(result),
-            asked = requests.recv() => asked,
+            pending_request = requests.recv() => pending_request,
         };
-        let Some(asked) = asked else { return Ok(execution.await) };
+        let Some(file_request) = file_request else { return Ok(execution.await) };
         let (result, sent) = {
-            let receive = receive_file(&mut self.io, asked);
+            let receive = receive_file(&mut self.io, file_request);
             tokio::pin!(receive);
             tokio::select! {
                 biased;
@@ -112,7 +112,7 @@ impl Conn {
     }
 
     /// Sends a result set.
-    async fn send_rows(&mut self, result: ResultSet, format: RowFormat, more: bool) -> Outcome<bool> {
+    async fn send_rows(&mut self, result: ResultSet, format: RowFormat, more: bool) -> ConnResult<bool> {
         let ResultSet { schema, rows, context } = result;
         let connection = Arc::clone(self.session.connection());
         let charset = self.session.settings().results;
@@ -151,7 +151,11 @@ impl Conn {
     }
 
     /// Executes a SELECT and buffers its rows for COM_STMT_FETCH.
-    pub(super) async fn open_cursor(&mut self, statement: Arc<Statement>, request: Request) -> Outcome<()> {
+    pub(super) async fn open_cursor(
+        &mut self,
+        statement: Arc<Statement>,
+        request: StatementRequest,
+    ) -> ConnResult<()> {
         let id = request.prepared.unwrap_or_default();
         let ResultSet { schema, rows, context } = match self.start_statement(statement, request).await? {
             Ok(QueryResult::Rows(result)) => result,
@@ -170,8 +174,8 @@ impl Conn {
             () = context.cancel.cancelled() => Err(Error::QueryInterrupted),
             () = self.io.closed() => Err(Error::QueryInterrupted),
         };
-        let (batches, held, outcome) = match collected {
-            Ok((batches, held)) => (batches, held, Ok(())),
+        let (batches, reservation, outcome) = match collected {
+            Ok((batches, charge)) => (batches, charge, Ok(())),
             Err(error) => (Vec::new(), context.memory.reserve(), Err(error)),
         };
         let count = batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
@@ -183,19 +187,19 @@ impl Conn {
             }
         };
         let charset = self.session.settings().results;
-        write_count(&mut self.io, schema.len());
+        write_column_count(&mut self.io, schema.len());
         schema.columns.iter().for_each(|column| write_column(&mut self.io, column, charset));
         ok.status.insert(StatusFlags::SERVER_STATUS_CURSOR_EXISTS);
         write_end(&mut self.io, self.capabilities, &ok);
         if let Some(state) = self.statements.get_mut(&id) {
-            state.cursor = Some(Cursor { schema, batches, position: (0, 0), _held: held });
+            state.cursor = Some(Cursor { schema, batches, position: (0, 0), _reservation: reservation });
         }
         Ok(())
     }
 
     /// Handles COM_STMT_FETCH: sends the next rows of a cursor.
-    pub(super) async fn fetch(&mut self, body: &Bytes) -> Outcome<()> {
-        let mut reader = Reader::new(body);
+    pub(super) async fn fetch(&mut self, body: &Bytes) -> ConnResult<()> {
+        let mut reader = PayloadReader::new(body);
         let (Ok(id), Ok(count)) = (reader.u32(), reader.u32()) else {
             self.error(&Error::MalformedPacket);
             return Ok(());
@@ -213,16 +217,16 @@ impl Conn {
         };
         let schema = Arc::clone(&cursor.schema);
         let mut sender = RowSender { schema, format: RowFormat::Binary, charset, sent: 0, capabilities };
-        let mut left = count as usize;
-        while left > 0 && cursor.position.0 < cursor.batches.len() {
+        let mut remaining = count as usize;
+        while remaining > 0 && cursor.position.0 < cursor.batches.len() {
             let (batch, row) = cursor.position;
             let batch = &cursor.batches[batch];
-            let end = batch.num_rows().min(row + left);
+            let end = batch.num_rows().min(row + remaining);
             if let Err(error) = sender.send(&mut self.io, batch, row..end).await? {
                 self.error(&error);
                 return Ok(());
             }
-            left -= end - row;
+            remaining -= end - row;
             cursor.position.1 = end;
             if end == batch.num_rows() {
                 cursor.position = (cursor.position.0 + 1, 0);
@@ -230,7 +234,7 @@ impl Conn {
         }
         let mut ok = self.session.command_ok();
         // SERVER_STATUS_LAST_ROW_SENT is set only when a fetch runs past the last row.
-        let exhausted = left > 0 && cursor.position.0 >= cursor.batches.len();
+        let exhausted = remaining > 0 && cursor.position.0 >= cursor.batches.len();
         ok.status.insert(match exhausted {
             true => StatusFlags::SERVER_STATUS_LAST_ROW_SENT,
             false => StatusFlags::SERVER_STATUS_CURSOR_EXISTS,
@@ -243,11 +247,11 @@ impl Conn {
     }
 }
 
-fn gone() -> ConnectionError {
+fn client_disconnected() -> ConnectionError {
     ConnectionError::Io(std::io::ErrorKind::ConnectionAborted.into())
 }
 
-fn write_count(io: &mut PacketIo, columns: usize) {
+fn write_column_count(io: &mut PacketIo, columns: usize) {
     put_lenenc_int(io.begin_packet(), columns as u64);
     io.end_packet();
 }
@@ -279,15 +283,15 @@ impl RowSender {
     async fn stream(
         &mut self,
         io: &mut PacketIo,
-        rows: Rows,
+        rows: ResultRows,
         status: StatusFlags,
         context: &StatementContext,
     ) -> std::io::Result<Result<()>> {
         // Accounts for the memory of batches waiting on a slow client.
-        let mut held = context.memory.reserve();
+        let mut reservation = context.memory.reserve();
         match rows {
-            Rows::Batches(batches) => {
-                held.set(batches.iter().map(RecordBatch::get_array_memory_size).sum());
+            ResultRows::Batches(batches) => {
+                reservation.force_resize(batches.iter().map(RecordBatch::get_array_memory_size).sum());
                 self.begin(io, status);
                 for batch in &batches {
                     if let Err(error) = self.send(io, batch, 0..batch.num_rows()).await? {
@@ -295,7 +299,7 @@ impl RowSender {
                     }
                 }
             }
-            Rows::Stream(mut stream) => {
+            ResultRows::Stream(mut stream) => {
                 let mut next = next_batch(io, &mut stream).await?;
                 if let Err(error) = next {
                     return Ok(Err(error));
@@ -307,7 +311,7 @@ impl RowSender {
                         Ok(None) => break,
                         Err(error) => return Ok(Err(error)),
                     };
-                    held.set(batch.get_array_memory_size());
+                    reservation.force_resize(batch.get_array_memory_size());
                     if let Err(error) = self.send(io, &batch, 0..batch.num_rows()).await? {
                         return Ok(Err(error));
                     }
@@ -319,7 +323,7 @@ impl RowSender {
     }
 
     fn begin(&self, io: &mut PacketIo, status: StatusFlags) {
-        write_count(io, self.schema.len());
+        write_column_count(io, self.schema.len());
         self.schema.columns.iter().for_each(|column| write_column(io, column, self.charset));
         if !self.capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF) {
             write_eof(io, status, 0);
@@ -354,22 +358,22 @@ impl RowSender {
 }
 
 /// Requests a file from the client and forwards its chunks until the terminating empty packet.
-async fn receive_file(io: &mut PacketIo, request: LocalFileRequest) -> Outcome<()> {
+async fn receive_file(io: &mut PacketIo, request: LocalFileRequest) -> ConnResult<()> {
     let out = io.begin_packet();
     out.push(0xfb);
     out.extend_from_slice(request.path.as_bytes());
     io.end_packet();
     io.flush().await?;
-    let (pieces, receiver) = mpsc::channel(FILE_PIECES_MAX);
-    let mut wanted = request.reply.send(receiver).is_ok();
+    let (chunks, receiver) = mpsc::channel(FILE_CHUNKS_MAX);
+    let mut is_receiving = request.reply.send(receiver).is_ok();
     loop {
-        let piece = io.read().await?;
-        if piece.is_empty() {
+        let chunk = io.read().await?;
+        if chunk.is_empty() {
             return Ok(());
         }
         // A failed statement stops receiving, but the rest of the file must still be drained.
-        if wanted && pieces.send(piece).await.is_err() {
-            wanted = false;
+        if is_receiving && chunks.send(chunk).await.is_err() {
+            is_receiving = false;
         }
     }
 }

@@ -11,23 +11,23 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
 
-use crate::backup::log::Log;
+use crate::backup::log::LogBackup;
 use crate::instance::{Instance, VERSION};
-use rutile_catalog::Ended;
+use rutile_catalog::JobTotals;
 use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
 
 /// Number of statement latency buckets merged into one `/metrics` bucket.
-const BUCKETS_JOINED: usize = 10;
+const BUCKETS_MERGED: usize = 10;
 /// Number of latency buckets that are exported. They cover up to 100 s.
-const BUCKETS_SHOWN: usize = 351;
-const PICOS: f64 = 1e12;
+const BUCKETS_EXPORTED: usize = 351;
+const PICOS_PER_SECOND: f64 = 1e12;
 
 /// Returns the router for `/status` and `/metrics`. `extra_metrics` supplies the metrics of other components
 /// in the process.
-pub fn router(instance: Arc<Instance>, beside: fn() -> String) -> Router {
+pub fn router(instance: Arc<Instance>, extra_metrics: fn() -> String) -> Router {
     Router::new()
         .route("/status", get(status))
-        .route("/metrics", get(move |state| metrics(state, beside)))
+        .route("/metrics", get(move |state| metrics(state, extra_metrics)))
         .with_state(instance)
 }
 
@@ -35,14 +35,18 @@ fn statement_metrics(instance: &Instance, text: &mut String) {
     let (mut buckets, mut seconds) = ([0; BUCKETS], 0.0);
     for (_, totals) in instance.statements.list() {
         buckets.iter_mut().zip(totals.buckets()).for_each(|(all, count)| *all += count);
-        seconds += totals.time as f64 / PICOS;
+        seconds += totals.time as f64 / PICOS_PER_SECOND;
     }
     let (name, mut count) = ("rutile_sql_statement_duration_seconds", 0);
     let _ = writeln!(text, "# TYPE {name} histogram");
-    for (at, more) in buckets.iter().enumerate() {
-        count += more;
-        if at < BUCKETS_SHOWN && at % BUCKETS_JOINED == 0 {
-            let _ = writeln!(text, "{name}_bucket{{le=\"{:.6}\"}} {count}", BUCKET_ENDS[at] as f64 / PICOS);
+    for (index, bucket_count) in buckets.iter().enumerate() {
+        count += bucket_count;
+        if index < BUCKETS_EXPORTED && index % BUCKETS_MERGED == 0 {
+            let _ = writeln!(
+                text,
+                "{name}_bucket{{le=\"{:.6}\"}} {count}",
+                BUCKET_ENDS[index] as f64 / PICOS_PER_SECOND
+            );
         }
     }
     let _ =
@@ -54,7 +58,8 @@ fn statement_metrics(instance: &Instance, text: &mut String) {
 /// Appends the backup lag metric. It is omitted if the cluster does not respond in time, so that the other
 /// metrics remain available during an outage.
 async fn backup_metrics(instance: &Instance, text: &mut String) {
-    let Ok(Ok(logs)) = tokio::time::timeout(Duration::from_secs(1), Log::list(&instance.client)).await else {
+    let Ok(Ok(logs)) = tokio::time::timeout(Duration::from_secs(1), LogBackup::list(&instance.client)).await
+    else {
         return;
     };
     let lag_ms = logs.iter().map(|log| rutile_net::now_ms().saturating_sub(log.until().physical_ms())).max();
@@ -72,21 +77,21 @@ async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
     }))
 }
 
-async fn metrics(State(instance): State<Arc<Instance>>, beside: fn() -> String) -> impl IntoResponse {
-    let mut text = rutile_net::Vitals::metrics() + &beside();
+async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: fn() -> String) -> impl IntoResponse {
+    let mut text = rutile_net::Vitals::metrics() + &extra_metrics();
     statement_metrics(&instance, &mut text);
     backup_metrics(&instance, &mut text).await;
     for (name, value) in instance.status() {
         let name = format!("rutile_sql_{}", name.to_lowercase());
         let _ = writeln!(text, "# TYPE {name} gauge\n{name} {value}");
     }
-    let ended = instance.catalog.tally.all();
-    let of_jobs: [(&str, fn(&Ended) -> f64); 3] = [
+    let ended = instance.catalog.job_counters.all();
+    let job_metrics: [(&str, fn(&JobTotals) -> f64); 3] = [
         ("jobs", |ended| ended.jobs as f64),
         ("job_seconds", |ended| ended.milliseconds as f64 / 1e3),
         ("job_rows", |ended| ended.rows as f64),
     ];
-    for (name, value) in of_jobs {
+    for (name, value) in job_metrics {
         let _ = writeln!(text, "# TYPE rutile_sql_ddl_{name}_total counter");
         for (kind, end, ended) in &ended {
             let labels = format!("kind=\"{kind}\",outcome=\"{end}\"");

@@ -36,10 +36,10 @@ pub fn acceptor(config: &TlsConfig) -> Result<Option<TlsAcceptor>, String> {
 
 /// Returns the acceptor for a new connection. It uses the node's current certificate unless the MySQL port is
 /// configured with its own.
-pub fn current(at_start: &TlsAcceptor, config: &TlsConfig) -> TlsAcceptor {
+pub fn current(initial: &TlsAcceptor, config: &TlsConfig) -> TlsAcceptor {
     rutile_net::tls::identity()
         .filter(|_| config.cert.is_none())
-        .map_or_else(|| at_start.clone(), |node| node.server.clone().into())
+        .map_or_else(|| initial.clone(), |node| node.server.clone().into())
 }
 
 fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use super::Session;
 use rutile_catalog::model::InfoSchema;
-use rutile_catalog::privilege::{Access, Privileges};
+use rutile_catalog::privilege::{Privileges, SecurityContext};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::BackupVerb;
+use rutile_parser::ast::BackupAction;
 use rutile_parser::ast::{
-    Admin, AlterAction, AlterTable, CreateTable, FlushWhat, LoadConflict, LoadData, LoadTarget,
-    MaintenanceVerb, ObjectName, PartitionAction, ShowWhat, Statement, TableConstraint, ViewAction,
+    Admin, AlterAction, AlterTable, CreateTable, FlushTarget, LoadConflict, LoadData, LoadTarget,
+    MaintenanceOp, ObjectName, PartitionAction, ShowTarget, Statement, TableConstraint, ViewAction,
 };
 use rutile_planner::plan::{Plan, TableAction, TableUse};
 
 /// Privileges that allow any plan to run when they are granted globally.
-const OF_PLANS: Privileges =
+const DML_PRIVILEGES: Privileges =
     Privileges::SELECT.or(Privileges::INSERT).or(Privileges::UPDATE).or(Privileges::DELETE);
 
 /// Variables whose session value can only be set by a privileged account.
@@ -42,32 +42,32 @@ impl Session {
     /// Checks that the account has the privileges for every table that the plan uses.
     pub(super) fn check_plan(&self, plan: &Plan) -> Result<()> {
         let access = self.state.access();
-        if access.has_everywhere(OF_PLANS) {
+        if access.has_global(DML_PRIVILEGES) {
             return Ok(());
         }
         // The binder has checked the tables behind a view against the view's definer. Temporary tables need
         // no privileges.
-        let is_own = |used: &&TableUse| used.definer.is_none() && !used.table.id.is_temporary();
-        let mut own = plan.uses.iter().filter(is_own);
-        own.try_for_each(|used| check_use(&access, used, &plan.uses))
+        let needs_check = |used: &&TableUse| used.definer.is_none() && !used.table.id.is_temporary();
+        let mut to_check = plan.uses.iter().filter(needs_check);
+        to_check.try_for_each(|used| check_use(&access, used, &plan.uses))
     }
 
     /// Checks the privileges for a statement that has no plan.
     pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
         let access = self.state.access();
         let schema = self.instance.catalog.snapshot();
-        let asked = Asked { access: &access, database: self.database(), schema: &schema };
+        let checker = PrivilegeChecker { access: &access, database: self.database(), schema: &schema };
         if let Statement::LoadData(load) = statement
             && !load.local
-            && !access.has_everywhere(Privileges::FILE)
+            && !access.has_global(Privileges::FILE)
         {
-            return Err(self.denied_login());
+            return Err(self.access_denied_error());
         }
-        asked.statement(statement)
+        checker.statement(statement)
     }
 
     /// Returns error 1045 (access denied) for the current, already authenticated account.
-    pub(super) fn denied_login(&self) -> Error {
+    pub(super) fn access_denied_error(&self) -> Error {
         let account = self.state.account.read();
         let schema = self.instance.catalog.snapshot();
         let has_password = schema.accounts().get(&account).is_some_and(|own| !own.auth.is_empty());
@@ -79,42 +79,42 @@ impl Session {
     }
 }
 
-fn check_use(access: &Access, used: &TableUse, all: &[TableUse]) -> Result<()> {
-    let (wanted, table) = (used.action.privilege(), &used.table);
-    if access.on_table(&used.db, &table.name).has(wanted) {
+fn check_use(access: &SecurityContext, used: &TableUse, all: &[TableUse]) -> Result<()> {
+    let (required, table) = (used.action.privilege(), &used.table);
+    if access.on_table(&used.db, &table.name).has(required) {
         return Ok(());
     }
     // Finding the rows to modify requires SELECT only on the columns that are read.
     let changes = |other: &TableUse| other.action != TableAction::Select && Arc::ptr_eq(&other.table, table);
     if used.action != TableAction::Select || !all.iter().any(changes) {
-        access.check_table(wanted, &used.db, &table.name)?;
+        access.check_table(required, &used.db, &table.name)?;
     }
     let columns = used.columns.iter().map(|offset| table.columns[*offset].name.as_str());
-    access.check_columns(wanted, &used.db, &table.name, columns)
+    access.check_columns(required, &used.db, &table.name, columns)
 }
 
 /// Checks the privileges of a statement that has no plan.
-struct Asked<'a> {
-    access: &'a Access,
+struct PrivilegeChecker<'a> {
+    access: &'a SecurityContext,
     database: Option<&'a str>,
     schema: &'a InfoSchema,
 }
 
-impl Asked<'_> {
+impl PrivilegeChecker<'_> {
     fn database_of<'n>(&'n self, name: &'n ObjectName) -> Result<&'n str> {
         name.schema.as_deref().or(self.database).ok_or(Error::NoDatabase)
     }
 
-    fn table(&self, wanted: Privileges, name: &ObjectName) -> Result<()> {
-        self.access.check_table(wanted, self.database_of(name)?, &name.name)
+    fn table(&self, required: Privileges, name: &ObjectName) -> Result<()> {
+        self.access.check_table(required, self.database_of(name)?, &name.name)
     }
 
-    fn tables(&self, wanted: Privileges, names: &[ObjectName]) -> Result<()> {
-        names.iter().try_for_each(|name| self.table(wanted, name))
+    fn tables(&self, required: Privileges, names: &[ObjectName]) -> Result<()> {
+        names.iter().try_for_each(|name| self.table(required, name))
     }
 
-    fn database(&self, wanted: Privileges, name: Option<&str>) -> Result<()> {
-        self.access.check_database(wanted, name.or(self.database).ok_or(Error::NoDatabase)?)
+    fn database(&self, required: Privileges, name: Option<&str>) -> Result<()> {
+        self.access.check_database(required, name.or(self.database).ok_or(Error::NoDatabase)?)
     }
 
     /// A rename is checked as a drop of the old name and a create of the new one.
@@ -125,7 +125,7 @@ impl Asked<'_> {
 
     fn alter_partitions(&self, alter: &AlterTable) -> Result<()> {
         use Privileges as P;
-        let wanted = match alter.partition_action() {
+        let required = match alter.partition_action() {
             Some(PartitionAction::Exchange { table, .. }) => {
                 let both = P::ALTER.or(P::DROP).or(P::INSERT).or(P::CREATE);
                 self.table(both, table)?;
@@ -133,11 +133,11 @@ impl Asked<'_> {
             }
             Some(PartitionAction::Drop(_)) => P::ALTER.or(P::DROP),
             Some(PartitionAction::Truncate(_)) => P::DROP,
-            Some(PartitionAction::Maintain(MaintenanceVerb::Check, _)) => P::SELECT,
+            Some(PartitionAction::Maintain(MaintenanceOp::Check, _)) => P::SELECT,
             Some(PartitionAction::Maintain(..) | PartitionAction::Analyze(_)) => P::SELECT.or(P::INSERT),
             _ => P::ALTER,
         };
-        self.table(wanted, &alter.table)
+        self.table(required, &alter.table)
     }
 
     fn statement(&self, statement: &Statement) -> Result<()> {
@@ -179,38 +179,40 @@ impl Asked<'_> {
             Statement::LoadData(load) => self.load(load),
             Statement::Analyze(analyze) => self.tables(P::SELECT.or(P::INSERT), &analyze.tables),
             Statement::TableMaintenance { verb, tables } => match verb {
-                MaintenanceVerb::Check | MaintenanceVerb::Checksum => self.tables(P::SELECT, tables),
+                MaintenanceOp::Check | MaintenanceOp::Checksum => self.tables(P::SELECT, tables),
                 _ => self.tables(P::SELECT.or(P::INSERT), tables),
             },
             Statement::LockTables(tables) => {
-                let wanted = P::LOCK_TABLES.or(P::SELECT);
-                tables.iter().try_for_each(|(name, ..)| self.database(wanted, Some(self.database_of(name)?)))
+                let required = P::LOCK_TABLES.or(P::SELECT);
+                tables
+                    .iter()
+                    .try_for_each(|(name, ..)| self.database(required, Some(self.database_of(name)?)))
             }
-            Statement::Flush { what, .. } => what.iter().try_for_each(|what| {
+            Statement::Flush { targets: what, .. } => what.iter().try_for_each(|what| {
                 self.access.check_server(match what {
-                    FlushWhat::Privileges => "RELOAD or FLUSH_PRIVILEGES",
-                    FlushWhat::Status => "RELOAD or FLUSH_STATUS",
-                    FlushWhat::Tables { .. } => "RELOAD or FLUSH_TABLES",
-                    FlushWhat::Other(_) => "RELOAD",
+                    FlushTarget::Privileges => "RELOAD or FLUSH_PRIVILEGES",
+                    FlushTarget::Status => "RELOAD or FLUSH_STATUS",
+                    FlushTarget::Tables { .. } => "RELOAD or FLUSH_TABLES",
+                    FlushTarget::Other(_) => "RELOAD",
                 })
             }),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
             Statement::Admin(Admin::Import { .. }) => self.access.check_server("PROCESS"),
             // BACKUP and RESTORE read or create any table they name, and access the server's files and
             // buckets.
-            Statement::Backup(backup) => match backup.verb {
-                BackupVerb::Restore { .. } => ["SUPER", "CREATE", "FILE"],
+            Statement::Backup(backup) => match backup.action {
+                BackupAction::Restore { .. } => ["SUPER", "CREATE", "FILE"],
                 _ => ["SUPER or BACKUP_ADMIN", "SELECT", "FILE"],
             }
             .into_iter()
             .try_for_each(|needed| self.access.check_server(needed)),
             Statement::Admin(Admin::Jobs { .. }) => self.access.check_server("SUPER"),
             Statement::Shutdown => self.access.check_server("SHUTDOWN"),
-            Statement::Describe { table, .. } => self.shown_table(table),
+            Statement::Describe { table, .. } => self.check_show_table(table),
             Statement::Bind(bind) if bind.global => {
                 self.access.check_server("SUPER or SYSTEM_VARIABLES_ADMIN")
             }
-            Statement::Show(show) => self.show(&show.what),
+            Statement::Show(show) => self.show(&show.target),
             _ => Ok(()),
         }
     }
@@ -242,11 +244,11 @@ impl Asked<'_> {
     }
 
     fn load(&self, load: &LoadData) -> Result<()> {
-        let wanted = match load.on_conflict {
+        let required = match load.on_conflict {
             LoadConflict::Replace => Privileges::INSERT.or(Privileges::DELETE),
             _ => Privileges::INSERT,
         };
-        self.table(wanted, &load.table)?;
+        self.table(required, &load.table)?;
         let database = self.database_of(&load.table)?;
         let columns: Vec<&str> = match load.columns.is_empty() {
             true => {
@@ -267,7 +269,7 @@ impl Asked<'_> {
     }
 
     /// Any privilege on a table allows its definition to be shown.
-    fn shown_table(&self, name: &ObjectName) -> Result<()> {
+    fn check_show_table(&self, name: &ObjectName) -> Result<()> {
         let database = self.database_of(name)?;
         match self.schema.database(database).is_none() || self.access.sees_structure(database, &name.name) {
             true => Ok(()),
@@ -275,7 +277,7 @@ impl Asked<'_> {
         }
     }
 
-    fn shown_database(&self, name: Option<&String>) -> Result<()> {
+    fn check_show_database(&self, name: Option<&String>) -> Result<()> {
         let name = name.map(String::as_str).or(self.database).ok_or(Error::NoDatabase)?;
         match self.schema.database(name).is_none() || self.access.sees_database(name) {
             true => Ok(()),
@@ -283,12 +285,14 @@ impl Asked<'_> {
         }
     }
 
-    fn show(&self, what: &ShowWhat) -> Result<()> {
+    fn show(&self, what: &ShowTarget) -> Result<()> {
         match what {
-            ShowWhat::Tasks { .. } => self.access.check_server("PROCESS or BACKUP_ADMIN"),
-            ShowWhat::DdlJobs { .. } => self.access.check_server("SUPER"),
-            ShowWhat::Columns { table, .. } | ShowWhat::Index { table, .. } => self.shown_table(table),
-            ShowWhat::CreateTable(table) | ShowWhat::CreateView(table) => {
+            ShowTarget::Tasks { .. } => self.access.check_server("PROCESS or BACKUP_ADMIN"),
+            ShowTarget::DdlJobs { .. } => self.access.check_server("SUPER"),
+            ShowTarget::Columns { table, .. } | ShowTarget::Index { table, .. } => {
+                self.check_show_table(table)
+            }
+            ShowTarget::CreateTable(table) | ShowTarget::CreateView(table) => {
                 let database = self.database_of(table)?;
                 if self.schema.table(database, &table.name).is_some_and(|table| table.view.is_some()) {
                     self.table(Privileges::SELECT, table)?;
@@ -300,11 +304,11 @@ impl Asked<'_> {
                     false => Err(self.access.denied_command("SHOW", &table.name)),
                 }
             }
-            ShowWhat::Tables { schema, .. }
-            | ShowWhat::TableStatus { schema }
-            | ShowWhat::Triggers { schema } => self.shown_database(schema.as_ref()),
-            ShowWhat::Events { schema } => self.database(Privileges::EVENT, schema.as_deref()),
-            ShowWhat::CreateDatabase { name, .. } => match self.access.sees_database(name) {
+            ShowTarget::Tables { schema, .. }
+            | ShowTarget::TableStatus { schema }
+            | ShowTarget::Triggers { schema } => self.check_show_database(schema.as_ref()),
+            ShowTarget::Events { schema } => self.database(Privileges::EVENT, schema.as_deref()),
+            ShowTarget::CreateDatabase { name, .. } => match self.access.sees_database(name) {
                 true => Ok(()),
                 false => Err(Error::DbAccessDenied {
                     user: self.access.account.user.clone(),
@@ -312,11 +316,11 @@ impl Asked<'_> {
                     db: name.clone(),
                 }),
             },
-            ShowWhat::Engine { .. } => self.access.check_server("PROCESS"),
-            ShowWhat::BinaryLogs | ShowWhat::BinaryLogStatus | ShowWhat::ReplicaStatus => {
+            ShowTarget::Engine { .. } => self.access.check_server("PROCESS"),
+            ShowTarget::BinaryLogs | ShowTarget::BinaryLogStatus | ShowTarget::ReplicaStatus => {
                 self.access.check_server("SUPER, REPLICATION CLIENT")
             }
-            ShowWhat::Replicas | ShowWhat::BinlogEvents => self.access.check_server("REPLICATION SLAVE"),
+            ShowTarget::Replicas | ShowTarget::BinlogEvents => self.access.check_server("REPLICATION SLAVE"),
             _ => Ok(()),
         }
     }

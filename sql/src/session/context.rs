@@ -4,27 +4,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use rutile_expr::{EvalContext, Memory, OnBadValue};
+use rutile_expr::{EvalContext, MemoryTracker, OnBadValue};
 use tokio_util::sync::CancellationToken;
 
-use super::{Request, Session};
+use super::{Session, StatementRequest};
 use crate::instance::now_micros;
-use crate::variables::Derived;
+use crate::variables::SessionSettings;
 use rutile_catalog::model::InfoSchema;
-use rutile_planner::context::{Effects, Settings, StatementContext, StatementTxn};
+use rutile_planner::context::{Effects, ExecutionSettings, StatementContext, StatementTxn};
 
 impl Session {
     /// Creates the context for one execution of a statement.
     pub(super) fn context(
         &self,
         txn: StatementTxn,
-        request: &Request,
+        request: &StatementRequest,
         strict: bool,
         cancel: CancellationToken,
     ) -> StatementContext {
         let settings = self.settings();
         let strict = strict && settings.sql_mode.is_strict();
-        let memory = Arc::new(Memory::within(&self.instance.memory, settings.memory_quota_bytes));
+        let memory = Arc::new(MemoryTracker::with_budget(&self.instance.memory, settings.memory_quota_bytes));
         let eval = EvalContext {
             sql_mode: settings.sql_mode,
             time_zone: settings.time_zone.clone(),
@@ -60,7 +60,7 @@ impl Session {
             catalog: Some(Arc::clone(&self.instance.catalog)),
             temporary: Arc::clone(&self.temporary),
             locks: self.lock_holder(),
-            lapses: self.instance.catalog.lease().lapses,
+            lease_lapses: self.instance.catalog.lease().lapses,
             schema: self.schema(),
             database: self.database.clone(),
             text: request.text.clone(),
@@ -73,9 +73,9 @@ impl Session {
             cancel,
             local_files: request.local_files.clone(),
             statistics: Arc::clone(&self.instance.statistics),
-            earlier_statistics: Mutex::default(),
-            written: Mutex::default(),
-            used: OnceLock::new(),
+            statistics_override: Mutex::default(),
+            write_reservation: Mutex::default(),
+            metadata_locks: OnceLock::new(),
             rules: OnceLock::new(),
         }
     }
@@ -83,14 +83,14 @@ impl Session {
     /// Returns the schema that the next statement uses, including temporary tables.
     pub(super) fn schema(&self) -> Arc<InfoSchema> {
         let current = self.instance.catalog.snapshot();
-        self.temporary.over(match &self.open {
+        self.temporary.overlay(match &self.open_txn {
             Some(open) => open.schema(current),
             None => current,
         })
     }
 
-    fn executor_settings(&self, settings: &Derived) -> Settings {
-        Settings {
+    fn executor_settings(&self, settings: &SessionSettings) -> ExecutionSettings {
+        ExecutionSettings {
             lock_wait_timeout_ms: settings.lock_wait_timeout_ms,
             table_wait_timeout_ms: settings.table_wait_timeout_ms,
             plan: Arc::clone(&settings.plan),
@@ -102,7 +102,7 @@ impl Session {
             scan_concurrency: settings.scan_concurrency,
             memory_quota_bytes: settings.memory_quota_bytes,
             recursion_depth_max: settings.recursion_depth_max,
-            found_rows: self.count_found,
+            found_rows: self.client_found_rows,
             secure_file_priv: self.instance.config.secure_file_priv.clone(),
             local_infile: true,
         }

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use rutile_client::{Error as ClientError, TxnMode};
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 use tokio_util::sync::CancellationToken;
 
 use super::transaction::OpenTransaction;
 use super::transaction::tracking;
-use super::{OkInfo, QueryResult, Request, Session, StateChange};
-use crate::ddl::own_tables;
+use super::{OkInfo, QueryResult, Session, StateChange, StatementRequest};
+use crate::ddl::mysql_tables;
 use crate::instance::Counters;
 use crate::variables::TrackTransaction;
 use rutile_catalog::privilege::{AccountName, Privileges};
@@ -25,23 +25,26 @@ impl Session {
     pub(super) async fn dispatch(
         &mut self,
         statement: Arc<Statement>,
-        request: Request,
+        request: StatementRequest,
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
-        if self.must_change && !matches!(&*statement, Statement::SetPassword(_) | Statement::AlterUser(_)) {
+        if self.password_expired
+            && !matches!(&*statement, Statement::SetPassword(_) | Statement::AlterUser(_))
+        {
             return Err(Error::MustChangePassword);
         }
         if !request.set_vars.is_empty() {
-            self.take_hinted(&request.set_vars);
+            self.apply_set_var_hints(&request.set_vars);
         }
         // Dump tools start their transaction under FLUSH TABLES WITH READ LOCK, or without locks, and
         // continue it after UNLOCK TABLES.
-        let goes_on = matches!(*statement, Statement::UnlockTables) && !self.has_named_tables_locked();
-        if statement.commits_implicitly() && !goes_on {
+        let keeps_transaction =
+            matches!(*statement, Statement::UnlockTables) && !self.has_named_tables_locked();
+        if statement.commits_implicitly() && !keeps_transaction {
             Box::pin(self.commit_open()).await?;
         }
-        if own_tables::concern(&statement, self.database.as_deref()) {
-            own_tables::provide(&statement, &self.statement_context(&request, false, cancel.clone()));
+        if mysql_tables::is_written_by(&statement, self.database.as_deref()) {
+            mysql_tables::shadow(&statement, &self.statement_context(&request, false, cancel.clone()));
         }
         match &*statement {
             Statement::Query(_)
@@ -62,7 +65,7 @@ impl Session {
                 let inner = Arc::clone(&prepared.statement);
                 let set_vars = Arc::clone(&prepared.set_vars);
                 let text = prepared.text.clone();
-                let request = Request { text, params, prepared: Some(id), set_vars, ..request };
+                let request = StatementRequest { text, params, prepared: Some(id), set_vars, ..request };
                 Box::pin(self.dispatch(inner, request, cancel)).await
             }
             Statement::Show(_) | Statement::Describe { .. } => {
@@ -70,12 +73,12 @@ impl Session {
                 let ctx = self.statement_context(&request, false, cancel);
                 let mut output = Box::pin(crate::show::execute(&statement, &ctx)).await;
                 if let Err(error) = &output
-                    && self.may_be_known_elsewhere(error).await
+                    && self.reload_schema_if_missing(error).await
                 {
                     let ctx = self.statement_context(&request, false, ctx.cancel.clone());
                     output = Box::pin(crate::show::execute(&statement, &ctx)).await;
                 }
-                Ok(self.answer(output?, ctx))
+                Ok(self.output_to_result(output?, ctx))
             }
             Statement::CreateTable(create) if create.select.is_some() => {
                 Box::pin(self.create_table_select(create, request, cancel)).await
@@ -84,7 +87,7 @@ impl Session {
                 let ctx = self.statement_context(&request, false, cancel);
                 let done = Box::pin(self.control(&statement, &ctx)).await;
                 match &done {
-                    Err(error) if self.may_be_known_elsewhere(error).await => {
+                    Err(error) if self.reload_schema_if_missing(error).await => {
                         let ctx = self.statement_context(&request, false, ctx.cancel.clone());
                         Box::pin(self.control(&statement, &ctx)).await
                     }
@@ -106,15 +109,15 @@ impl Session {
             Statement::Savepoint(name) => {
                 self.open_implicitly();
                 let client = self.client.clone();
-                if let Some(open) = &mut self.open {
+                if let Some(open) = &mut self.open_txn {
                     open.add_savepoint(&client, name).await?;
                 }
             }
-            Statement::RollbackTo(name) => match &mut self.open {
+            Statement::RollbackTo(name) => match &mut self.open_txn {
                 Some(open) => open.rollback_to(name)?,
                 None => return Err(super::transaction::no_savepoint(name)),
             },
-            Statement::ReleaseSavepoint(name) => match &mut self.open {
+            Statement::ReleaseSavepoint(name) => match &mut self.open_txn {
                 Some(open) => open.release_savepoint(name)?,
                 None => return Err(super::transaction::no_savepoint(name)),
             },
@@ -127,7 +130,7 @@ impl Session {
                 self.instance.counters.prepared.fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
             }
             Statement::Kill(kill) => self.kill(kill, ctx)?,
-            Statement::Nothing => {}
+            Statement::Empty => {}
             Statement::UnlockTables => self.unlock_tables().await?,
             Statement::Flush { .. } => self.flush(statement, ctx).await?,
             Statement::LockTables(tables) => self.lock_tables(tables, ctx).await?,
@@ -147,11 +150,11 @@ impl Session {
             Statement::Analyze(analyze) => return self.analyze(analyze, ctx).await,
             Statement::Bind(bind) => self.bind(bind).await?,
             Statement::Backup(backup) => return Box::pin(self.backup(backup, ctx)).await,
-            Statement::Admin(admin) => return self.administer(admin, ctx).await,
+            Statement::Admin(admin) => return self.execute_admin(admin, ctx).await,
             Statement::TableMaintenance { verb, tables } => {
                 return self.maintain(*verb, tables, ctx).await;
             }
-            Statement::AlterTable(alter) if alter.maintains_partitions().is_some() => {
+            Statement::AlterTable(alter) if alter.partition_maintenance().is_some() => {
                 return self.maintain_partitions(alter, ctx).await;
             }
             Statement::CreateDatabase(_)
@@ -174,7 +177,7 @@ impl Session {
 
     /// Fails if the session is read-only and therefore cannot run DDL.
     pub(super) fn check_schema_change(&self) -> Result<()> {
-        let open = self.open.as_ref().map(OpenTransaction::is_read_only);
+        let open = self.open_txn.as_ref().map(OpenTransaction::is_read_only);
         match open.unwrap_or(self.settings().read_only) {
             true => Err(Error::ReadOnlyTransaction),
             false => Ok(()),
@@ -186,7 +189,7 @@ impl Session {
         let created = matches!(statement, Statement::CreateTable(create) if create.temporary);
         let dropped = matches!(statement, Statement::DropTable(drop) if drop.temporary);
         self.tracker.changed |= created || dropped;
-        if let Some(open) = &mut self.open {
+        if let Some(open) = &mut self.open_txn {
             open.changed_temporary.0 |= created;
             open.changed_temporary.1 |= dropped;
         }
@@ -198,7 +201,7 @@ impl Session {
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
         self.check_schema_change()?;
-        self.check_locks_for_change(statement, ctx)?;
+        self.check_locks_for_ddl(statement, ctx)?;
         if let Statement::CreateView(create) = statement {
             self.check_view(create, ctx)?;
         }
@@ -206,7 +209,7 @@ impl Session {
         self.note_temporary_change(statement);
         self.rename_locked_tables(statement);
         if let Statement::DropTable(drop) = statement {
-            self.forget_locked_tables(&drop.names).await?;
+            self.unlock_dropped_tables(&drop.names).await?;
         }
         self.refresh_views(statement, ctx).await?;
         if let Statement::DropDatabase(drop) = statement
@@ -214,7 +217,7 @@ impl Session {
         {
             self.database = None;
             self.connection.set_database(None);
-            self.describe_connection();
+            self.refresh_connection_info();
             self.state_changes.push(StateChange::Schema(String::new()));
         }
         let affected_rows = ctx.effects.affected_rows();
@@ -224,13 +227,13 @@ impl Session {
     /// Checks that the creator of a view may run its query and may specify its definer.
     fn check_view(&self, create: &ast::CreateView, ctx: &StatementContext) -> Result<()> {
         let access = self.state.access();
-        let own = |definer: &ast::Account| {
+        let is_current_user = |definer: &ast::AccountRef| {
             definer.current || AccountName::new(&definer.user, &definer.host) == access.account
         };
-        if !create.options.definer.as_ref().is_none_or(own) {
+        if !create.options.definer.as_ref().is_none_or(is_current_user) {
             access.check_server("SUPER or SET_ANY_DEFINER")?;
         }
-        if access.has_everywhere(Privileges::SELECT) {
+        if access.has_global(Privileges::SELECT) {
             return Ok(());
         }
         let query = Statement::Query(Box::new(create.query.clone()));
@@ -240,14 +243,14 @@ impl Session {
     /// Refreshes the columns of views after a change to their underlying tables. Repeats until views on views
     /// are refreshed too.
     async fn refresh_views(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
-        let concerned = matches!(
+        let affects_views = matches!(
             statement,
             Statement::AlterTable(_)
                 | Statement::CreateTable(_)
                 | Statement::CreateView(_)
                 | Statement::RenameTable(_)
         );
-        if !concerned {
+        if !affects_views {
             return Ok(());
         }
         let catalog = &self.instance.catalog;
@@ -256,9 +259,9 @@ impl Session {
             if !catalog.snapshot().all_tables().any(|(_, table)| table.view.is_some() && table.id.0 > 0) {
                 return Ok(());
             }
-            let request = Request::default();
-            let now = self.context(self.lone_txn(), &request, false, ctx.cancel.clone());
-            crate::ddl::refresh_views(&now, catalog).await?;
+            let request = StatementRequest::default();
+            let current_ctx = self.context(self.single_attempt_txn(), &request, false, ctx.cancel.clone());
+            crate::ddl::refresh_views(&current_ctx, catalog).await?;
             if catalog.snapshot().version() == version {
                 return Ok(());
             }
@@ -271,14 +274,14 @@ impl Session {
         self.unlock_named_tables().await?;
         if let Some(expr) = &begin.as_of {
             self.next_transaction = (None, None);
-            let ts = self.past_timestamp(expr, ctx).await?;
-            let schema = self.instance.catalog.past(ts).await?;
-            self.open = Some(OpenTransaction::as_of(ts, schema));
+            let ts = self.stale_read_timestamp(expr, ctx).await?;
+            let schema = self.instance.catalog.snapshot_at(ts).await?;
+            self.open_txn = Some(OpenTransaction::as_of(ts, schema));
             return Ok(());
         }
         let settings = self.settings();
         let (isolation, read_only) = std::mem::take(&mut self.next_transaction);
-        let asked = isolation;
+        let requested_isolation = isolation;
         let isolation = isolation.unwrap_or(settings.isolation);
         let read_only = begin.read_only.or(read_only).unwrap_or(settings.read_only);
         let open = OpenTransaction::new(settings.optimistic, isolation, read_only, true);
@@ -286,33 +289,33 @@ impl Session {
         if begin.consistent_snapshot {
             open.pin(&self.instance.catalog, self.connection.id);
             open.take_snapshot(&self.client).await?;
-            open.doings.read = true;
+            open.activity.read = true;
         }
         if settings.track_transaction == TrackTransaction::Characteristics {
-            let text = tracking::characteristics(begin, asked, &open);
-            open.describe(text);
+            let text = tracking::characteristics(begin, requested_isolation, &open);
+            open.set_characteristics(text);
         }
-        self.open = Some(open);
+        self.open_txn = Some(open);
         Ok(())
     }
 
     /// With autocommit off, the first statement opens a transaction.
     pub(super) fn open_implicitly(&mut self) {
         let settings = self.settings();
-        if self.open.is_none() && !settings.autocommit {
+        if self.open_txn.is_none() && !settings.autocommit {
             let (isolation, read_only) = std::mem::take(&mut self.next_transaction);
             let isolation = isolation.unwrap_or(settings.isolation);
             let read_only = read_only.unwrap_or(settings.read_only);
             let open = OpenTransaction::new(settings.optimistic, isolation, read_only, false);
-            self.open = Some(open.read_from(settings.read_from));
+            self.open_txn = Some(open.read_from(settings.read_from));
         }
     }
 
     async fn end_transaction(&mut self, end: EndTransaction, commit: bool) -> Result<()> {
         let (chain_default, release_default) = self.settings().completion;
-        let next = self.open.as_ref().map(OpenTransaction::chained);
+        let next = self.open_txn.as_ref().map(OpenTransaction::chained);
         let counters = &self.instance.counters;
-        Counters::count(if commit { &counters.com_commit } else { &counters.com_rollback });
+        Counters::increment(if commit { &counters.com_commit } else { &counters.com_rollback });
         match commit {
             true => self.commit_open().await?,
             false => {
@@ -321,7 +324,7 @@ impl Session {
             }
         }
         if end.chain.unwrap_or(chain_default) {
-            self.open = next;
+            self.open_txn = next;
         }
         if end.release.unwrap_or(release_default) {
             self.released = true;
@@ -331,24 +334,24 @@ impl Session {
 
     /// Warns that ROLLBACK restores the rows of temporary tables but does not undo their creation or removal.
     fn warn_of_temporary_tables(&self) {
-        let Some(open) = &self.open else { return };
+        let Some(open) = &self.open_txn else { return };
         let (created, dropped) = open.changed_temporary;
         for (changed, warning) in [
             (created, Error::NotCompleteRollbackWithCreatedTempTable),
             (dropped, Error::NotCompleteRollbackWithDroppedTempTable),
         ] {
             if changed {
-                self.warnings.push(Level::Warning, warning.code(), warning.to_string());
+                self.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
             }
         }
     }
 
     /// Commits the open transaction, if any.
     pub(super) async fn commit_open(&mut self) -> Result<()> {
-        match self.open.take() {
+        match self.open_txn.take() {
             Some(open) => match self.commit(&open).await {
                 Ok(()) => {
-                    self.instance.statistics.note(open.changes());
+                    self.instance.statistics.record_changes(open.changes());
                     Ok(())
                 }
                 Err(error) => {
@@ -365,10 +368,10 @@ impl Session {
         if let Some(gate) = &gate
             && let Err(error) = gate.wait().await
         {
-            open.undo().await?;
+            open.abort().await?;
             return Err(error);
         }
-        let error = match open.commit_all(gate).await {
+        let error = match open.commit(gate).await {
             Ok(()) => return Ok(()),
             // The transaction stalled until its locks expired and others rolled them back. The client handles
             // this like a deadlock.
@@ -379,22 +382,22 @@ impl Session {
         };
         let (schema, client) = (self.instance.catalog.snapshot(), &self.client);
         let eval = rutile_expr::EvalContext::default();
-        Err(super::transaction::commit_error(error, &schema, client, &eval, open.begun_transaction()).await)
+        Err(super::transaction::commit_error(error, &schema, client, &eval, open.started_transaction()).await)
     }
 
     /// Creates the context for a statement that is not retried.
     pub(super) fn statement_context(
         &self,
-        request: &Request,
+        request: &StatementRequest,
         strict: bool,
         cancel: CancellationToken,
     ) -> Arc<StatementContext> {
-        Arc::new(self.context(self.lone_txn(), request, strict, cancel))
+        Arc::new(self.context(self.single_attempt_txn(), request, strict, cancel))
     }
 
     /// Returns the transaction for a statement that is not retried.
-    fn lone_txn(&self) -> StatementTxn {
-        match &self.open {
+    fn single_attempt_txn(&self) -> StatementTxn {
+        match &self.open_txn {
             Some(open) => open.statement(&self.client, false),
             None => StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, false),
         }

@@ -13,11 +13,11 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::transaction::OpenTransaction;
-use super::{OkInfo, QueryResult, Request, ResultSet, Session};
+use super::{OkInfo, QueryResult, ResultSet, Session, StatementRequest};
 use crate::instance::Counters;
 use crate::plan_cache::CachedPlan;
 use rutile_catalog::metadata_lock::SchemaPin;
-use rutile_catalog::model::{Access, TableId, TableInfo};
+use rutile_catalog::model::{TableAccess, TableId, TableInfo};
 use rutile_catalog::privilege::Privileges;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
@@ -25,24 +25,24 @@ use rutile_executor::dml::load_data;
 use rutile_executor::into_file;
 use rutile_parser::ast::{IntoClause, LoadConflict, Query, SetExpr, Statement};
 use rutile_planner::binder::BindContext;
-use rutile_planner::context::{Isolation, Output, Rows, StatementContext, StatementTxn};
+use rutile_planner::context::{IsolationLevel, Output, ResultRows, StatementContext, StatementTxn};
 use rutile_planner::plan::{Plan, SchemaRef};
 
 /// Maximum number of attempts for a statement that conflicts with other transactions.
-const TRIES_MAX: u32 = 30;
+const ATTEMPTS_MAX: u32 = 30;
 /// A transaction that waits this long for a schema change, while a schema change waits for it, is treated as
 /// deadlocked.
-const DEADLOCK_WAIT: Duration = Duration::from_secs(3);
+const DDL_DEADLOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of optimistic attempts of an autocommit statement. Later attempts are pessimistic, so they cannot
 /// hit write conflicts.
-const TRIES_OPTIMISTIC: u32 = 3;
+const OPTIMISTIC_ATTEMPTS_MAX: u32 = 3;
 
 impl Session {
     /// Plans and runs a statement up to the point where its result is available.
     pub(super) async fn run(
         &mut self,
         statement: Arc<Statement>,
-        request: Request,
+        request: StatementRequest,
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
         self.count_statement(&statement);
@@ -50,30 +50,30 @@ impl Session {
             self.instance.catalog.catch_up().await;
             self.open_implicitly();
         }
-        if let Some(open) = &mut self.open {
+        if let Some(open) = &mut self.open_txn {
             open.pin(&self.instance.catalog, self.connection.id);
         }
-        self.limit = self.time_limit(&statement, &cancel);
-        let locks_reads = self.open.as_ref().is_some_and(OpenTransaction::locks_reads);
+        self.time_limit = self.time_limit(&statement, &cancel);
+        let locks_reads = self.open_txn.as_ref().is_some_and(OpenTransaction::locks_reads);
         let writes = writes(&statement) || locks_reads;
-        let strict = is_strict_when_asked(&statement);
-        let lone_read_only = uses_tables(&statement) && self.lone_read_only();
-        let begun = Instant::now();
-        let mut tries = 0;
-        let mut learned = false;
-        let mut locked = None;
+        let strict = strict_mode_applies(&statement);
+        let autocommit_read_only = uses_tables(&statement) && self.take_autocommit_read_only();
+        let start = Instant::now();
+        let mut attempts = 0;
+        let mut schema_reloaded = false;
+        let mut retry_txn = None;
         loop {
-            tries += 1;
+            attempts += 1;
             // Pin the schema so that DDL can see that this statement may be using it.
             let pin = self.instance.catalog.pin();
             let version = pin.schema.version();
-            let savepoint = match &self.open {
+            let savepoint = match &self.open_txn {
                 Some(open) if writes => Some(open.begin_statement(&self.client).await?),
                 _ => None,
             };
-            let txn = match locked.take() {
+            let txn = match retry_txn.take() {
                 Some(txn) => txn,
-                None => self.statement_txn(&statement, writes, tries, lone_read_only),
+                None => self.statement_txn(&statement, writes, attempts, autocommit_read_only),
             };
             let ctx = Arc::new(self.context(txn, &request, strict, cancel.clone()));
             let error = match self.plan_and_run(&statement, &request, &ctx, pin).await {
@@ -82,53 +82,53 @@ impl Session {
             };
             if error == Error::RowsChanged && !cancel.is_cancelled() {
                 // The statement keeps its locks, so the rows cannot change again before the retry.
-                match (&self.open, savepoint) {
-                    (Some(open), Some(savepoint)) => open.try_again(savepoint),
-                    _ => locked = Some(ctx.txn.again()),
+                match (&self.open_txn, savepoint) {
+                    (Some(open), Some(savepoint)) => open.prepare_retry(savepoint),
+                    _ => retry_txn = Some(ctx.txn.for_retry()),
                 }
-                Counters::count(&self.instance.counters.retries);
+                Counters::increment(&self.instance.counters.retries);
                 self.warnings.clear();
-                tries -= 1;
+                attempts -= 1;
                 continue;
             }
             Box::pin(self.undo(&ctx, savepoint, &error)).await;
             if error == Error::TableChanging && !cancel.is_cancelled() {
                 drop(ctx);
-                match self.await_schema(version, begun, &cancel).await {
-                    Err(Error::Deadlock) => return Err(Box::pin(self.fall_victim()).await),
+                match self.await_schema(version, start, &cancel).await {
+                    Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),
                     waited => waited?,
                 }
-                tries -= 1;
+                attempts -= 1;
                 continue;
             }
-            if !learned && self.may_be_known_elsewhere(&error).await {
-                learned = true;
+            if !schema_reloaded && self.reload_schema_if_missing(&error).await {
+                schema_reloaded = true;
                 self.warnings.clear();
                 continue;
             }
-            if !self.may_retry(&error, !ctx.txn.is_explicit(), tries) || cancel.is_cancelled() {
+            if !self.may_retry(&error, !ctx.txn.is_explicit(), attempts) || cancel.is_cancelled() {
                 return Err(error);
             }
-            Counters::count(&self.instance.counters.retries);
+            Counters::increment(&self.instance.counters.retries);
             self.warnings.clear();
-            tokio::time::sleep(pause(tries)).await;
+            tokio::time::sleep(retry_backoff(attempts)).await;
         }
     }
 
     /// Waits for the next schema version. A transaction that holds metadata locks waits no longer than the
     /// row lock timeout, because others may be waiting for it.
-    async fn await_schema(&self, version: i64, begun: Instant, cancel: &CancellationToken) -> Result<()> {
+    async fn await_schema(&self, version: i64, start: Instant, cancel: &CancellationToken) -> Result<()> {
         let settings = self.settings();
-        let limit = Duration::from_millis(match &self.open {
-            Some(open) if open.has_tables() => settings.lock_wait_timeout_ms,
+        let limit = Duration::from_millis(match &self.open_txn {
+            Some(open) if open.holds_metadata_locks() => settings.lock_wait_timeout_ms,
             _ => settings.table_wait_timeout_ms,
         });
         let _stage = self.connection.stage.enter("Waiting for table metadata lock");
         while self.instance.catalog.snapshot().version() == version {
-            if begun.elapsed() > limit {
+            if start.elapsed() > limit {
                 return Err(Error::TableChanging);
             }
-            if begun.elapsed() > DEADLOCK_WAIT && self.is_waited_for() {
+            if start.elapsed() > DDL_DEADLOCK_TIMEOUT && self.blocks_ddl() {
                 return Err(Error::Deadlock);
             }
             if cancel.is_cancelled() {
@@ -140,25 +140,25 @@ impl Session {
     }
 
     /// Returns whether a schema change is waiting for the open transaction.
-    fn is_waited_for(&self) -> bool {
-        self.open.as_ref().is_some_and(|open| open.is_waited_for(&self.instance.catalog.snapshot()))
+    fn blocks_ddl(&self) -> bool {
+        self.open_txn.as_ref().is_some_and(|open| open.blocks_ddl(&self.instance.catalog.snapshot()))
     }
 
     fn count_statement(&self, statement: &Statement) {
         let counters = &self.instance.counters;
         match statement {
-            Statement::Query(_) => Counters::count(&counters.com_select),
-            Statement::Insert(_) | Statement::LoadData(_) => Counters::count(&counters.com_insert),
-            Statement::Update(_) => Counters::count(&counters.com_update),
-            Statement::Delete(_) => Counters::count(&counters.com_delete),
+            Statement::Query(_) => Counters::increment(&counters.com_select),
+            Statement::Insert(_) | Statement::LoadData(_) => Counters::increment(&counters.com_insert),
+            Statement::Update(_) => Counters::increment(&counters.com_update),
+            Statement::Delete(_) => Counters::increment(&counters.com_delete),
             _ => {}
         }
     }
 
     /// Returns whether an autocommit statement runs as a READ ONLY transaction. Consumes the settings that
     /// SET TRANSACTION made for the next transaction.
-    fn lone_read_only(&mut self) -> bool {
-        if self.open.is_some() {
+    fn take_autocommit_read_only(&mut self) -> bool {
+        if self.open_txn.is_some() {
             return false;
         }
         let (_, read_only) = std::mem::take(&mut self.next_transaction);
@@ -169,25 +169,28 @@ impl Session {
         &self,
         statement: &Statement,
         writes: bool,
-        tries: u32,
-        lone_read_only: bool,
+        attempts: u32,
+        autocommit_read_only: bool,
     ) -> StatementTxn {
         let client = &self.client;
-        match &self.open {
+        match &self.open_txn {
             Some(open) => open.statement(client, writes),
             None => {
-                let locks = tries > TRIES_OPTIMISTIC || locks_rows(statement);
+                let locks = attempts > OPTIMISTIC_ATTEMPTS_MAX || locks_rows(statement);
                 let mode = if locks { TxnMode::Pessimistic } else { TxnMode::Optimistic };
                 let settings = self.settings();
-                let serializable = writes && settings.isolation == Isolation::Serializable;
-                let txn = StatementTxn::autocommit(client.clone(), mode, lone_read_only);
-                let txn = txn.waiting(settings.lock_wait_timeout_ms);
+                let serializable = writes && settings.isolation == IsolationLevel::Serializable;
+                let txn = StatementTxn::autocommit(client.clone(), mode, autocommit_read_only);
+                let txn = txn.with_lock_wait(settings.lock_wait_timeout_ms);
                 let txn = if serializable { txn.serializable() } else { txn };
                 // A stale read must not go back before the last schema change, because older data may not
                 // match the schema.
-                let known_s = self.instance.catalog.unchanged_for().as_secs();
-                let fits = known_s > settings.read_staleness_s;
-                txn.read_from(settings.read_from, if fits { settings.read_staleness_s } else { 0 })
+                let schema_age_s = self.instance.catalog.unchanged_for().as_secs();
+                let allows_stale_read = schema_age_s > settings.read_staleness_s;
+                txn.read_from(
+                    settings.read_from,
+                    if allows_stale_read { settings.read_staleness_s } else { 0 },
+                )
             }
         }
     }
@@ -195,7 +198,7 @@ impl Session {
     async fn plan_and_run(
         &mut self,
         statement: &Arc<Statement>,
-        request: &Request,
+        request: &StatementRequest,
         ctx: &Arc<StatementContext>,
         pin: SchemaPin,
     ) -> Result<QueryResult> {
@@ -206,7 +209,7 @@ impl Session {
             let table = Arc::clone(&target.table);
             self.check_lock(&target.db, &table)?;
             let related = ctx.schema.related(&table);
-            self.use_tables(std::iter::once(&table).chain(&related), ctx, pin)?;
+            self.acquire_metadata_locks(std::iter::once(&table).chain(&related), ctx, pin)?;
             bind_rules(std::iter::once(&table).chain(&related), ctx)?;
             let defaults = rutile_planner::binder::bind_defaults("", &table, names)?;
             let text = load_data::text_type(load)?;
@@ -218,20 +221,20 @@ impl Session {
         }
         let plan = self.plan(statement, request, ctx)?;
         let related: Vec<_> = plan.changed_tables().flat_map(|table| ctx.schema.related(table)).collect();
-        if let (Statement::Query(_), Some(open)) = (&**statement, &self.open) {
+        if let (Statement::Query(_), Some(open)) = (&**statement, &self.open_txn) {
             open.check_readable(plan.tables(), &pin.schema)?;
         }
-        self.use_tables(plan.tables().chain(&related), ctx, pin)?;
+        self.acquire_metadata_locks(plan.tables().chain(&related), ctx, pin)?;
         bind_rules(plan.changed_tables().chain(&related), ctx)?;
         self.check_plan(&plan)?;
         self.check_locks(&plan)?;
-        if let Some(open) = &mut self.open {
-            open.doings.add(&plan);
+        if let Some(open) = &mut self.open_txn {
+            open.activity.add(&plan);
         }
         if self.settings().traces_plans {
             self.trace_plan(request, &plan);
         }
-        self.state.plan_from_binding.store(plan.bound, Ordering::Relaxed);
+        self.state.plan_from_binding.store(plan.from_binding, Ordering::Relaxed);
         self.connection.set_plan(Arc::clone(&plan), &ctx.txn);
         let output = match may_block(statement, &request.text) {
             true => run_blocking(Arc::clone(&plan), Arc::clone(ctx)).await?,
@@ -264,21 +267,21 @@ impl Session {
     }
 
     /// Takes metadata locks on the statement's tables and releases the pin on the whole schema.
-    fn use_tables<'t>(
+    fn acquire_metadata_locks<'t>(
         &self,
         tables: impl Iterator<Item = &'t Arc<TableInfo>> + Clone,
         ctx: &StatementContext,
         pin: SchemaPin,
     ) -> Result<()> {
-        if tables.clone().any(|table| table.access(ctx.locks) == Access::None) {
+        if tables.clone().any(|table| table.access(ctx.locks) == TableAccess::None) {
             return Err(Error::TableChanging);
         }
-        match &self.open {
+        match &self.open_txn {
             Some(open) => open.touch(tables),
             None => {
                 let used = self.instance.catalog.begin_transaction(self.connection.id);
                 used.touch(tables);
-                ctx.uses(used);
+                ctx.hold_metadata_locks(used);
             }
         }
         drop(pin);
@@ -286,7 +289,7 @@ impl Session {
     }
 
     /// Converts an already materialized output into a query result.
-    pub(super) fn answer(&mut self, output: Output, ctx: Arc<StatementContext>) -> QueryResult {
+    pub(super) fn output_to_result(&mut self, output: Output, ctx: Arc<StatementContext>) -> QueryResult {
         match output {
             Output::Done => QueryResult::Ok(self.effects_ok(&ctx)),
             Output::Rows { schema, rows } => QueryResult::Rows(ResultSet { schema, rows, context: ctx }),
@@ -297,33 +300,38 @@ impl Session {
     fn plan(
         &mut self,
         statement: &Statement,
-        request: &Request,
+        request: &StatementRequest,
         ctx: &StatementContext,
     ) -> Result<Arc<Plan>> {
         if ctx.txn.locks_reads() {
             // Plans of other transactions lock nothing.
-            return Ok(Arc::new(plan_apart(statement, &request.text, request.params.len(), ctx)?));
+            return Ok(Arc::new(plan_without_stalling(statement, &request.text, request.params.len(), ctx)?));
         }
-        if let Some(plan) = self.planned(request, ctx) {
-            self.note_cached_plan();
+        if let Some(plan) = self.cached_non_prepared_plan(request, ctx) {
+            self.record_plan_cache_hit();
             return Ok(plan);
         }
         let Some(id) = request.prepared else {
             let text = request.text.clone();
-            return Ok(Arc::new(self.proven_plan(statement, (request, &text), request.params.len(), ctx)?));
+            return Ok(Arc::new(self.plan_with_baseline(
+                statement,
+                (request, &text),
+                request.params.len(),
+                ctx,
+            )?));
         };
-        let in_transaction = self.open.is_some();
+        let in_transaction = self.open_txn.is_some();
         let prepared = self.prepared.get(id, "mysqld_stmt_execute")?;
         if let Some(cached) = &prepared.plan
-            && cached.key.holds(ctx, in_transaction)
+            && cached.key.matches(ctx, in_transaction)
             && cached.plan.accepts(&ctx.eval.params)
         {
             let plan = Arc::clone(&cached.plan);
-            self.note_cached_plan();
+            self.record_plan_cache_hit();
             return Ok(plan);
         }
         let (text, params) = (prepared.text.clone(), prepared.params);
-        let plan = Arc::new(self.proven_plan(statement, (request, &text), params, ctx)?);
+        let plan = Arc::new(self.plan_with_baseline(statement, (request, &text), params, ctx)?);
         let prepared = self.prepared.get(id, "mysqld_stmt_execute")?;
         prepared.plan = plan.cacheable.then(|| CachedPlan::new(&plan, ctx, in_transaction));
         Ok(plan)
@@ -338,11 +346,12 @@ impl Session {
         if !ctx.txn.is_explicit()
             && let Some(txn) = ctx.txn.begun_transaction()
         {
-            let gate = txn.is_dirty().then(|| SchemaGate::new(&self.instance.catalog, ctx.lapses, None));
+            let gate =
+                txn.is_dirty().then(|| SchemaGate::new(&self.instance.catalog, ctx.lease_lapses, None));
             if let Some(gate) = &gate {
                 gate.wait().await?;
             }
-            let committed = Box::pin(txn.commit_through(gate.map(|gate| gate as _))).await;
+            let committed = Box::pin(txn.commit_with_gate(gate.map(|gate| gate as _))).await;
             if let Err(error) = committed {
                 self.released |= matches!(error, rutile_client::Error::ResultUndetermined(_));
                 let client = &self.client;
@@ -357,23 +366,23 @@ impl Session {
             }
         }
         if ctx.txn.is_explicit()
-            && let Some(open) = &mut self.open
+            && let Some(open) = &mut self.open_txn
         {
-            if open.isolation() == Isolation::ReadCommitted
-                && let Some(txn) = open.begun_transaction()
+            if open.isolation() == IsolationLevel::ReadCommitted
+                && let Some(txn) = open.started_transaction()
             {
                 // Release the locks on rows that matched in an earlier attempt but no longer do. On failure
                 // they are released when the transaction ends.
-                if let Err(error) = txn.release_unwanted().await {
+                if let Err(error) = txn.release_unused_locks().await {
                     tracing::debug!(%error, "failed to release locks of an earlier attempt");
                 }
             }
             open.charge(&self.instance.memory)?;
         }
         let changes = ctx.effects.take_changes();
-        match &mut self.open {
-            Some(open) if ctx.txn.is_explicit() => open.note(changes),
-            _ => self.instance.statistics.note(&changes),
+        match &mut self.open_txn {
+            Some(open) if ctx.txn.is_explicit() => open.add_changes(changes),
+            _ => self.instance.statistics.record_changes(&changes),
         }
         if ctx.effects.generated_id() != 0 {
             let id = ctx.effects.generated_id();
@@ -390,8 +399,8 @@ impl Session {
     /// Rolls back the changes of a failed statement.
     async fn undo(&mut self, ctx: &StatementContext, savepoint: Option<Savepoint>, error: &Error) {
         if ctx.txn.is_explicit() {
-            match (&self.open, savepoint) {
-                (Some(_), _) if *error == Error::Deadlock => drop(self.fall_victim().await),
+            match (&self.open_txn, savepoint) {
+                (Some(_), _) if *error == Error::Deadlock => drop(self.abort_on_deadlock().await),
                 (Some(open), Some(savepoint)) => open.undo_statement(savepoint),
                 _ => {}
             }
@@ -406,7 +415,7 @@ impl Session {
     }
 
     /// Rolls back the whole transaction of a deadlock victim and returns the deadlock error.
-    async fn fall_victim(&mut self) -> Error {
+    async fn abort_on_deadlock(&mut self) -> Error {
         if let Err(error) = self.rollback_open().await {
             tracing::debug!(%error, "failed to roll back after a deadlock");
         }
@@ -417,11 +426,11 @@ impl Session {
     /// change, and the client has seen nothing that depends on it. `autocommit` is true if the statement was
     /// not part of a transaction. A deadlock victim inside a transaction is not retried, because its
     /// transaction was rolled back.
-    fn may_retry(&self, error: &Error, lone: bool, tries: u32) -> bool {
-        let lost = matches!(error, Error::WriteConflict { .. } | Error::SchemaChanged)
-            || *error == Error::Deadlock && lone;
-        let alone = self.open.as_ref().is_none_or(OpenTransaction::is_pessimistic);
-        lost && alone && tries < TRIES_MAX
+    fn may_retry(&self, error: &Error, autocommit: bool, attempts: u32) -> bool {
+        let conflicted = matches!(error, Error::WriteConflict { .. } | Error::SchemaChanged)
+            || *error == Error::Deadlock && autocommit;
+        let is_retryable = self.open_txn.as_ref().is_none_or(OpenTransaction::is_pessimistic);
+        conflicted && is_retryable && attempts < ATTEMPTS_MAX
     }
 
     /// Builds the OK response for a statement that changed rows.
@@ -461,12 +470,12 @@ impl Session {
         &mut self,
         query: &Query,
         schema: &SchemaRef,
-        rows: Rows,
+        rows: ResultRows,
         ctx: &StatementContext,
     ) -> Result<()> {
         let to_file = matches!(query.into, Some(IntoClause::Outfile { .. } | IntoClause::Dumpfile(_)));
-        if to_file && !self.state.access().has_everywhere(Privileges::FILE) {
-            return Err(self.denied_login());
+        if to_file && !self.state.access().has_global(Privileges::FILE) {
+            return Err(self.access_denied_error());
         }
         let names = match &query.into {
             Some(IntoClause::Vars(names)) => names,
@@ -485,11 +494,15 @@ impl Session {
         if names.len() != schema.len() {
             return Err(Error::WrongNumberOfColumns);
         }
-        let (batches, _held) = rows.collect(&ctx.memory).await?;
+        let (batches, _reservation) = rows.collect(&ctx.memory).await?;
         let count: usize = batches.iter().map(RecordBatch::num_rows).sum();
         let Some(first) = batches.iter().find(|batch| batch.num_rows() > 0) else {
             let warning = Error::SpFetchNoData;
-            ctx.eval.warnings.push(rutile_expr::context::Level::Warning, warning.code(), warning.to_string());
+            ctx.eval.warnings.push(
+                rutile_expr::context::WarningLevel::Warning,
+                warning.code(),
+                warning.to_string(),
+            );
             return Ok(());
         };
         for ((name, column), array) in names.iter().zip(&schema.columns).zip(first.columns()) {
@@ -525,27 +538,31 @@ impl Drop for TimeLimit {
 
 /// Longest SQL text that is planned inline. A longer statement may join enough tables for planning to stall
 /// other sessions.
-const QUICKLY_PLANNED_BYTES_MAX: usize = 500;
+const INLINE_PLANNING_BYTES_MAX: usize = 500;
 
 /// Plans a statement. A long one is planned in `block_in_place`, so that other workers take over this
 /// thread's tasks.
-pub(super) fn plan_apart(
+pub(super) fn plan_without_stalling(
     statement: &Statement,
     text: &[u8],
     params: usize,
     ctx: &StatementContext,
 ) -> Result<Plan> {
     let plan = || super::planning::plan(statement, params, ctx);
-    let alone = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
-    if alone || text.len() <= QUICKLY_PLANNED_BYTES_MAX { plan() } else { tokio::task::block_in_place(plan) }
+    let single_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
+    if single_threaded || text.len() <= INLINE_PLANNING_BYTES_MAX {
+        plan()
+    } else {
+        tokio::task::block_in_place(plan)
+    }
 }
 
 /// Returns whether the statement may block its thread while evaluating a row, as SLEEP, BENCHMARK and the
 /// locking functions do.
 fn may_block(statement: &Statement, text: &[u8]) -> bool {
-    const LONG: [&[u8]; 3] = [b"sleep", b"benchmark", b"_lock"];
+    const BLOCKING_FUNCTIONS: [&[u8]; 3] = [b"sleep", b"benchmark", b"_lock"];
     let calls = |name: &&[u8]| text.windows(name.len()).any(|word| word.eq_ignore_ascii_case(name));
-    matches!(statement, Statement::Query(_) | Statement::Do(_)) && LONG.iter().any(calls)
+    matches!(statement, Statement::Query(_) | Statement::Do(_)) && BLOCKING_FUNCTIONS.iter().any(calls)
 }
 
 /// Runs a plan to completion on a blocking thread, so that this task can keep watching the client.
@@ -555,7 +572,7 @@ async fn run_blocking(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Result<Out
         match rutile_executor::execute(&plan, &ctx).await? {
             Output::Done => Ok(Output::Done),
             Output::Rows { schema, rows } => {
-                Ok(Output::Rows { schema, rows: Rows::Batches(rows.collect(&ctx.memory).await?.0) })
+                Ok(Output::Rows { schema, rows: ResultRows::Batches(rows.collect(&ctx.memory).await?.0) })
             }
         }
     };
@@ -583,8 +600,8 @@ fn table_full(table: TableId, ctx: &StatementContext) -> Error {
 }
 
 /// Returns the delay before the next attempt.
-fn pause(tries: u32) -> Duration {
-    Duration::from_micros(200 << tries.min(8))
+fn retry_backoff(attempts: u32) -> Duration {
+    Duration::from_micros(200 << attempts.min(8))
 }
 
 /// Returns whether the statement may change or lock rows.
@@ -617,7 +634,7 @@ fn uses_tables(statement: &Statement) -> bool {
 
 /// Returns whether strict `sql_mode` turns invalid values into errors for this statement. It does for
 /// data-changing statements without IGNORE.
-fn is_strict_when_asked(statement: &Statement) -> bool {
+fn strict_mode_applies(statement: &Statement) -> bool {
     match statement {
         Statement::Insert(insert) => !insert.ignore,
         Statement::Update(update) => !update.ignore,

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use mysql_common::constants::StatusFlags;
 use parking_lot::{Mutex, RwLock};
 use rutile_expr::SqlMode;
-use rutile_expr::context::{ConnectionInfo, Level, UserVars, Warning, Warnings};
+use rutile_expr::context::{ConnectionInfo, UserVars, Warning, WarningLevel, Warnings};
 use rutile_expr::types::{Collation, Datum};
 
 use named_locks::SessionLocks;
@@ -37,25 +37,25 @@ use self::planning::baseline;
 use self::statement::set;
 use self::statement::table_locks;
 use self::transaction::tracking;
-use crate::instance::account_usage::CountedConnection;
-use crate::instance::connection::Connection;
+use crate::instance::account_usage::ConnectionGuard;
+use crate::instance::connection::ConnectionHandle;
 use crate::instance::{Counters, Instance, VERSION};
-use crate::plan_cache::TextPlan;
-use crate::variables::{Derived, SessionVariables, Value};
+use crate::plan_cache::PlanCacheEntry;
+use crate::variables::{SessionSettings, SessionVariables, VariableValue};
 use prepared::PreparedStatements;
-use rutile_catalog::privilege::{Access, AccountName};
+use rutile_catalog::privilege::{AccountName, SecurityContext};
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_monitor::Execution;
 use rutile_parser::ast::{SetVar, Statement};
-use rutile_parser::stack::{Apart, DEEP};
+use rutile_parser::stack::{DEEP, OnNewStack};
 use rutile_planner::context::{LocalFiles, StatementContext};
 use state::SessionState;
 use transaction::OpenTransaction;
 
 /// The text, parameters and other inputs that accompany a parsed statement.
 #[derive(Default)]
-pub struct Request {
+pub struct StatementRequest {
     /// SQL text of the statement.
     pub text: Bytes,
     /// Values of the `?` placeholders.
@@ -65,7 +65,7 @@ pub struct Request {
     /// Id of the prepared statement being executed, if any.
     pub prepared: Option<u32>,
     /// Entry of the non-prepared plan cache that matched the text, in which case parsing was skipped.
-    pub planned: Option<Arc<TextPlan>>,
+    pub cache_entry: Option<Arc<PlanCacheEntry>>,
     /// Channel through which LOAD DATA LOCAL requests a file from the client.
     pub local_files: Option<LocalFiles>,
     /// Variables set by `SET_VAR` hints.
@@ -84,37 +84,37 @@ pub struct Session {
     /// KV client, overlaid with this session's private keys for temporary tables.
     client: Client,
     temporary: Arc<TemporaryTables>,
-    connection: Arc<Connection>,
+    connection: Arc<ConnectionHandle>,
     database: Option<String>,
     info: Arc<ConnectionInfo>,
     user_vars: Arc<UserVars>,
     named_locks: Arc<SessionLocks>,
-    locked: Option<table_locks::LockedTables>,
+    locked_tables: Option<table_locks::LockedTables>,
     warnings: Arc<Warnings>,
-    open: Option<OpenTransaction>,
+    open_txn: Option<OpenTransaction>,
     /// Isolation level and READ ONLY mode for the next transaction only, from SET TRANSACTION without a
     /// scope.
-    next_transaction: (Option<rutile_planner::context::Isolation>, Option<bool>),
+    next_transaction: (Option<rutile_planner::context::IsolationLevel>, Option<bool>),
     /// Prepared statements of this session.
     pub prepared: PreparedStatements,
     found_rows: u64,
     row_count: i64,
     /// Reports matched rows instead of changed rows (CLIENT_FOUND_ROWS).
-    count_found: bool,
+    client_found_rows: bool,
     user: String,
     /// The password has expired and must be changed before any other statement runs.
-    must_change: bool,
-    counted: Option<CountedConnection>,
+    password_expired: bool,
+    connection_guard: Option<ConnectionGuard>,
     state_changes: Vec<StateChange>,
-    tracker: tracking::Tracker,
+    tracker: tracking::SessionTracker,
     /// The packet that ends a result set can carry session state changes (CLIENT_DEPRECATE_EOF).
-    tracks_behind_rows: bool,
-    limit: Option<execution::TimeLimit>,
-    running: Option<monitoring::Running>,
+    deprecate_eof: bool,
+    time_limit: Option<execution::TimeLimit>,
+    running: Option<monitoring::RunningStatement>,
     /// Plan verification to start in the background when the current statement ends.
-    trial: Option<baseline::Trial>,
+    pending_verification: Option<baseline::PlanVerification>,
     /// Session variables saved before the current statement's `SET_VAR` hints were applied.
-    before_hints: Option<Box<SessionVariables>>,
+    saved_variables: Option<Box<SessionVariables>>,
     /// The client asked to close the connection, with COMMIT RELEASE or by killing itself.
     pub released: bool,
 }
@@ -128,15 +128,15 @@ pub struct Login {
     /// Client host, in the form used to match accounts.
     pub host: String,
     /// The password has expired and must be changed before any other statement runs.
-    pub must_change: bool,
+    pub password_expired: bool,
     /// Guard that counts the connection, if the account has resource limits.
-    pub counted: Option<CountedConnection>,
+    pub connection_guard: Option<ConnectionGuard>,
     /// Id of the client's collation.
     pub collation_id: u16,
     /// The client set CLIENT_FOUND_ROWS.
-    pub count_found: bool,
+    pub client_found_rows: bool,
     /// The client set CLIENT_DEPRECATE_EOF.
-    pub tracks_behind_rows: bool,
+    pub deprecate_eof: bool,
     /// The client set CLIENT_INTERACTIVE.
     pub interactive: bool,
     /// TLS version and cipher.
@@ -145,7 +145,7 @@ pub struct Login {
 
 impl Session {
     /// Creates a session for an authenticated user.
-    pub fn new(instance: Arc<Instance>, connection: Arc<Connection>, login: Login) -> Session {
+    pub fn new(instance: Arc<Instance>, connection: Arc<ConnectionHandle>, login: Login) -> Session {
         let mut variables = SessionVariables::new(instance.globals());
         let collation = Collation::from_id(login.collation_id).unwrap_or(Collation::DEFAULT);
         set::set_names(&mut variables, collation);
@@ -162,7 +162,7 @@ impl Session {
             account: RwLock::new(login.account.clone()),
             host: login.host,
             roles: RwLock::default(),
-            granted: RwLock::new(Arc::new(Access::everything())),
+            granted: RwLock::new(Arc::new(SecurityContext::unrestricted())),
             tls: login.tls,
             plan_from_cache: AtomicBool::new(false),
             last_plan_from_cache: AtomicBool::new(false),
@@ -170,10 +170,10 @@ impl Session {
             bindings: RwLock::default(),
             plan_from_binding: AtomicBool::new(false),
             last_plan_from_binding: AtomicBool::new(false),
-            previous_remarks: Mutex::new(Vec::new()),
-            unkept_remarks: AtomicU64::new(0),
+            previous_warnings: Mutex::new(Vec::new()),
+            dropped_warnings: AtomicU64::new(0),
         });
-        state.take_account(login.account);
+        state.set_account(login.account);
         let named_locks = Arc::new(SessionLocks::new(instance.client.clone(), connection.id));
         let (client, temporary) = TemporaryTables::new(&instance.client, Arc::clone(&instance.memory));
         let mut session = Session {
@@ -186,32 +186,32 @@ impl Session {
             info: Arc::default(),
             user_vars: Arc::default(),
             named_locks,
-            locked: None,
+            locked_tables: None,
             warnings: Arc::default(),
-            open: None,
+            open_txn: None,
             next_transaction: (None, None),
             prepared: PreparedStatements::default(),
             found_rows: 0,
             row_count: -1,
-            count_found: login.count_found,
+            client_found_rows: login.client_found_rows,
             user: login.user,
-            must_change: login.must_change,
-            counted: login.counted,
+            password_expired: login.password_expired,
+            connection_guard: login.connection_guard,
             state_changes: Vec::new(),
-            tracker: tracking::Tracker::default(),
-            tracks_behind_rows: login.tracks_behind_rows,
-            limit: None,
+            tracker: tracking::SessionTracker::default(),
+            deprecate_eof: login.deprecate_eof,
+            time_limit: None,
             running: None,
-            trial: None,
-            before_hints: None,
+            pending_verification: None,
+            saved_variables: None,
             released: false,
         };
-        session.describe_connection();
+        session.refresh_connection_info();
         session
     }
 
     /// Returns the settings derived from the session variables.
-    pub fn settings(&self) -> Arc<Derived> {
+    pub fn settings(&self) -> Arc<SessionSettings> {
         Arc::clone(&self.state.variables.read().derived)
     }
 
@@ -221,7 +221,7 @@ impl Session {
     }
 
     /// Returns the session's entry in the connection registry.
-    pub fn connection(&self) -> &Arc<Connection> {
+    pub fn connection(&self) -> &Arc<ConnectionHandle> {
         &self.connection
     }
 
@@ -230,7 +230,7 @@ impl Session {
         self.database.as_deref()
     }
 
-    fn describe_connection(&mut self) {
+    fn refresh_connection_info(&mut self) {
         let account = self.state.account.read();
         let host =
             self.connection.host.rsplit_once(':').map_or(self.connection.host.as_str(), |(host, _)| host);
@@ -249,7 +249,7 @@ impl Session {
         let settings = self.settings();
         let mut status = StatusFlags::empty();
         status.set(StatusFlags::SERVER_STATUS_AUTOCOMMIT, settings.autocommit);
-        let open = self.open.as_ref().filter(|open| open.is_visible());
+        let open = self.open_txn.as_ref().filter(|open| open.is_visible());
         status.set(StatusFlags::SERVER_STATUS_IN_TRANS, open.is_some());
         status.set(
             StatusFlags::SERVER_STATUS_IN_TRANS_READONLY,
@@ -285,35 +285,41 @@ impl Session {
     /// # Errors
     ///
     /// Returns the statement's error, which is also recorded for SHOW WARNINGS.
-    pub async fn execute(&mut self, statement: Arc<Statement>, request: Request) -> Result<QueryResult> {
+    pub async fn execute(
+        &mut self,
+        statement: Arc<Statement>,
+        request: StatementRequest,
+    ) -> Result<QueryResult> {
         let command = if request.prepared.is_some() { "Execute" } else { "Query" };
         let cancel = self.connection.begin(command, Some(request.text.clone()));
-        self.running = Some(self.running(&statement, &request));
-        Counters::count(&self.instance.counters.questions);
+        self.running = Some(self.begin_record(&statement, &request));
+        Counters::increment(&self.instance.counters.questions);
         self.state.begin_statement();
         let diagnostic = is_diagnostic(&statement);
         if diagnostic {
             // A diagnostic statement reads the previous statement's warnings and does not clear them.
-            *self.state.previous_remarks.lock() = self.warnings.list();
+            *self.state.previous_warnings.lock() = self.warnings.list();
         } else {
             self.clear_warnings();
         }
         for Warning { level, code, message } in &request.warnings {
             self.warnings.push(*level, *code, message.clone());
         }
-        if self.counted.is_some()
-            && let Err(error) = self.count_use(&statement)
+        if self.connection_guard.is_some()
+            && let Err(error) = self.check_resource_limits(&statement)
         {
             self.fail(&error);
             return Err(error);
         }
-        let deep = request.depth.max(self.depth_of_execution(&statement)) > DEEP;
+        let deep = request.depth.max(self.prepared_depth(&statement)) > DEEP;
         let dispatched = match deep {
             false => self.dispatch(statement, request, cancel).await,
-            true => Apart::new(self.dispatch(statement, request, cancel)).await.map(QueryResult::apart),
+            true => OnNewStack::new(self.dispatch(statement, request, cancel))
+                .await
+                .map(QueryResult::on_large_stack),
         };
-        if let (true, Ok(QueryResult::Rows(answer))) = (diagnostic, &dispatched) {
-            answer.context.effects.set_found_rows(self.found_rows);
+        if let (true, Ok(QueryResult::Rows(result_set))) = (diagnostic, &dispatched) {
+            result_set.context.effects.set_found_rows(self.found_rows);
         }
         match dispatched {
             Ok(QueryResult::Ok(ok)) => {
@@ -324,7 +330,7 @@ impl Session {
             Ok(rows) => Ok(rows),
             Err(error) => {
                 self.row_count = -1;
-                let error = self.timed(error);
+                let error = self.map_timeout_error(error);
                 self.fail(&error);
                 Err(error)
             }
@@ -332,7 +338,7 @@ impl Session {
     }
 
     /// Counts the statement against the account's resource limits.
-    fn count_use(&self, statement: &Statement) -> Result<()> {
+    fn check_resource_limits(&self, statement: &Statement) -> Result<()> {
         let access = self.state.access();
         let schema = self.instance.catalog.snapshot();
         let Some(account) = schema.accounts().get(&access.account) else { return Ok(()) };
@@ -341,12 +347,17 @@ impl Session {
             Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) | Statement::LoadData(_)
         );
         let changes = changes || statement.commits_implicitly();
-        self.instance.account_use.ask(&access.account, &account.terms, changes, Instant::now())
+        self.instance.account_limiter.count_statement(
+            &access.account,
+            &account.options,
+            changes,
+            Instant::now(),
+        )
     }
 
     /// Returns the syntax tree depth of the prepared statement that an EXECUTE runs, or 0 for other
     /// statements.
-    fn depth_of_execution(&self, statement: &Statement) -> usize {
+    fn prepared_depth(&self, statement: &Statement) -> usize {
         let Statement::Execute { name, .. } = statement else { return 0 };
         let id = self.prepared.id_of(name, "EXECUTE").ok();
         id.and_then(|id| self.prepared.peek(id)).map_or(0, |prepared| prepared.depth)
@@ -354,7 +365,7 @@ impl Session {
 
     /// Reloads the schema if `error` reports a missing database, table or column, and returns whether a newer
     /// schema was found. This makes a table created through one server usable through any other immediately.
-    pub(super) async fn may_be_known_elsewhere(&self, error: &Error) -> bool {
+    pub(super) async fn reload_schema_if_missing(&self, error: &Error) -> bool {
         let missing = matches!(
             error,
             Error::BadDb { .. }
@@ -362,37 +373,37 @@ impl Session {
                 | Error::BadField { .. }
                 | Error::UnknownTable { .. }
         );
-        missing && self.instance.catalog.learn().await.unwrap_or(false)
+        missing && self.instance.catalog.refresh_if_stale().await.unwrap_or(false)
     }
 
     /// Converts an interruption caused by `max_execution_time` into `QueryTimeout`.
-    fn timed(&self, error: Error) -> Error {
-        let exceeded = self.limit.as_ref().is_some_and(execution::TimeLimit::is_exceeded);
+    fn map_timeout_error(&self, error: Error) -> Error {
+        let exceeded = self.time_limit.as_ref().is_some_and(execution::TimeLimit::is_exceeded);
         if exceeded && error.code() == Error::QueryInterrupted.code() { Error::QueryTimeout } else { error }
     }
 
     /// Records the failure of a statement that could not be parsed.
-    pub fn refuse(&mut self, error: &Error) {
-        Counters::count(&self.instance.counters.questions);
+    pub fn record_parse_error(&mut self, error: &Error) {
+        Counters::increment(&self.instance.counters.questions);
         self.clear_warnings();
         self.row_count = -1;
         self.fail(error);
     }
 
     fn fail(&mut self, error: &Error) {
-        Counters::count(&self.instance.counters.errors);
-        self.warnings.push(Level::Error, error.code(), error.to_string());
+        Counters::increment(&self.instance.counters.errors);
+        self.warnings.push(WarningLevel::Error, error.code(), error.to_string());
         self.state_changes.clear();
         self.end_statement(Execution { error: error.code(), ..Execution::default() });
     }
 
     fn clear_warnings(&mut self) {
-        let mut previous = self.state.previous_remarks.lock();
+        let mut previous = self.state.previous_warnings.lock();
         if !previous.is_empty() || self.warnings.count() > 0 {
             *previous = self.warnings.list();
         }
-        let unkept = self.warnings.count() - previous.len() as u64;
-        self.state.unkept_remarks.store(unkept, Ordering::Relaxed);
+        let dropped = self.warnings.count() - previous.len() as u64;
+        self.state.dropped_warnings.store(dropped, Ordering::Relaxed);
         drop(previous);
         let settings = self.settings();
         let warnings = Warnings::new(settings.max_error_count, settings.notes);
@@ -426,10 +437,10 @@ impl Session {
         self.row_count = -1;
         match result {
             Ok(()) => {
-                if let Some(open) = &mut self.open {
-                    open.doings.answered = true;
+                if let Some(open) = &mut self.open_txn {
+                    open.activity.sent_result_set = true;
                 }
-                let ok = match self.tracks_behind_rows {
+                let ok = match self.deprecate_eof {
                     true => self.ok(),
                     // State changes are reported with the next response.
                     false => {
@@ -440,7 +451,7 @@ impl Session {
                 Ok(ok)
             }
             Err(error) => {
-                let error = self.timed(error);
+                let error = self.map_timeout_error(error);
                 self.fail(&error);
                 Err(error)
             }
@@ -452,7 +463,7 @@ impl Session {
     /// # Errors
     ///
     /// Fails if the database does not exist or the account has no access to it.
-    pub async fn enter(&mut self, database: Option<String>) -> Result<()> {
+    pub async fn use_initial_database(&mut self, database: Option<String>) -> Result<()> {
         match database {
             Some(name) => self.use_database(&name).await,
             None => Ok(()),
@@ -467,12 +478,12 @@ impl Session {
     /// not exist.
     pub async fn use_database(&mut self, name: &str) -> Result<()> {
         let access = self.state.access();
-        if !access.enters_database(name) {
+        if !access.can_use_database(name) {
             return Err(access.denied_database(name));
         }
         let mut schema = self.instance.catalog.snapshot();
         let missing = Error::BadDb { db: name.to_owned() };
-        if schema.database(name).is_none() && self.may_be_known_elsewhere(&missing).await {
+        if schema.database(name).is_none() && self.reload_schema_if_missing(&missing).await {
             schema = self.instance.catalog.snapshot();
         }
         let Some(entry) = schema.database(name) else {
@@ -482,10 +493,10 @@ impl Session {
         self.database = Some(entry.info.name.clone());
         self.connection.set_database(Some(&entry.info.name));
         self.state.variables.write().set([
-            ("character_set_database", Value::text(collation.charset().name())),
-            ("collation_database", Value::text(collation.name())),
+            ("character_set_database", VariableValue::text(collation.charset().name())),
+            ("collation_database", VariableValue::text(collation.name())),
         ]);
-        self.describe_connection();
+        self.refresh_connection_info();
         self.tracker.changed = true;
         if self.settings().track_schema {
             self.state_changes.push(StateChange::Schema(name.to_owned()));
@@ -503,7 +514,7 @@ impl Session {
         self.rollback_open().await?;
         self.unlock_tables().await?;
         self.temporary.clear();
-        self.named_locks.give_up().await;
+        self.named_locks.reset().await;
         let closed = self.prepared.clear() as u64;
         self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
         *self.state.variables.write() = SessionVariables::new(self.instance.globals());
@@ -523,15 +534,15 @@ impl Session {
     pub async fn change_user(&mut self, login: Login) -> Result<()> {
         self.reset().await?;
         self.user = login.user;
-        self.must_change = login.must_change;
-        self.counted = login.counted;
+        self.password_expired = login.password_expired;
+        self.connection_guard = login.connection_guard;
         self.connection.set_user(&login.account.user);
-        self.state.take_account(login.account);
+        self.state.set_account(login.account);
         let collation = Collation::from_id(login.collation_id).unwrap_or(Collation::DEFAULT);
         set::set_names(&mut self.state.variables.write(), collation);
         self.database = None;
         self.connection.set_database(None);
-        self.describe_connection();
+        self.refresh_connection_info();
         Ok(())
     }
 
@@ -544,14 +555,14 @@ impl Session {
             tracing::warn!(connection = self.connection.id, %error, "failed to release table locks; they are held until this server stops");
         }
         self.temporary.clear();
-        self.named_locks.give_up().await;
+        self.named_locks.reset().await;
         let closed = self.prepared.clear() as u64;
         self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
         self.instance.disconnect(self.connection.id);
     }
 
     async fn rollback_open(&mut self) -> Result<()> {
-        match self.open.take() {
+        match self.open_txn.take() {
             Some(open) => open.rollback().await,
             None => Ok(()),
         }
@@ -560,9 +571,11 @@ impl Session {
 
 /// Returns whether the statement reads the previous statement's warnings and must therefore preserve them.
 fn is_diagnostic(statement: &Statement) -> bool {
-    use rutile_parser::ast::ShowWhat;
+    use rutile_parser::ast::ShowTarget;
     match statement {
-        Statement::Show(show) => matches!(show.what, ShowWhat::Warnings { .. } | ShowWhat::Errors { .. }),
+        Statement::Show(show) => {
+            matches!(show.target, ShowTarget::Warnings { .. } | ShowTarget::Errors { .. })
+        }
         _ => false,
     }
 }

@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 use serde_json::json;
 
-use super::{Request, Session};
+use super::{Session, StatementRequest};
 use crate::instance::now_micros;
-use crate::plan_cache::TextPlan;
-use crate::variables::{Value, lookup, value_in};
+use crate::plan_cache::PlanCacheEntry;
+use crate::variables::{VariableValue, lookup, value_in};
 use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
 use rutile_monitor::{Execution, audit, secrets, slow_log};
@@ -21,37 +21,37 @@ use rutile_parser::Digest;
 use rutile_parser::ast::Statement;
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::explain::describe;
-use rutile_planner::plan::explain_format::nodes;
+use rutile_planner::plan::explain_format::tidb_json;
 
 /// Information about the running statement that is needed to record it when it ends.
-pub(super) struct Running {
+pub(super) struct RunningStatement {
     text: Bytes,
     /// The statement's summary, if it is known without computing the digest.
     summary: Option<Arc<Summary>>,
     /// True for the administrative statements that `log_slow_admin_statements` covers.
-    administers: bool,
+    is_admin: bool,
     /// Text to write to the audit log, if the statement is audited.
-    audited: Option<Bytes>,
+    audit_text: Option<Bytes>,
     /// The plan is shallow enough to be described on the current stack.
     is_shallow: bool,
 }
 
 /// Information needed to record a fast-path point get.
-pub(super) struct Recorded<'a> {
+pub(super) struct PointReadRecord<'a> {
     pub summary: &'a Summary,
-    pub begun: Instant,
+    pub start: Instant,
     pub text: &'a [u8],
 }
 
 impl Session {
     /// Captures the information needed to record a statement that is starting.
-    pub(super) fn running(&self, statement: &Statement, request: &Request) -> Running {
-        let summary = match (request.planned.as_deref(), request.prepared) {
-            (Some(TextPlan::Ready(ready)), _) => Some(Arc::clone(&ready.summary)),
+    pub(super) fn begin_record(&self, statement: &Statement, request: &StatementRequest) -> RunningStatement {
+        let summary = match (request.cache_entry.as_deref(), request.prepared) {
+            (Some(PlanCacheEntry::Ready(ready)), _) => Some(Arc::clone(&ready.summary)),
             (_, Some(id)) => self.prepared.peek(id).map(|prepared| Arc::clone(&prepared.summary)),
             _ => None,
         };
-        let administers = matches!(
+        let is_admin = matches!(
             statement,
             Statement::AlterTable(_)
                 | Statement::Analyze(_)
@@ -59,16 +59,16 @@ impl Session {
                 | Statement::CreateIndex(_)
                 | Statement::DropIndex(_)
         );
-        Running {
+        RunningStatement {
             text: request.text.clone(),
             summary,
-            administers,
-            audited: self.audited(statement, &request.text),
-            is_shallow: request.depth.max(self.depth_of_execution(statement)) <= rutile_parser::stack::DEEP,
+            is_admin,
+            audit_text: self.audit_text(statement, &request.text),
+            is_shallow: request.depth.max(self.prepared_depth(statement)) <= rutile_parser::stack::DEEP,
         }
     }
 
-    fn audited(&self, statement: &Statement, text: &Bytes) -> Option<Bytes> {
+    fn audit_text(&self, statement: &Statement, text: &Bytes) -> Option<Bytes> {
         use Statement as S;
         match statement {
             S::CreateUser(_)
@@ -87,7 +87,7 @@ impl Session {
             | S::Backup(_) => Some(text.clone()),
             S::Execute { name, .. } => {
                 let prepared = self.prepared.peek(self.prepared.id_of(name, "EXECUTE").ok()?)?;
-                self.audited(&prepared.statement, &prepared.text)
+                self.audit_text(&prepared.statement, &prepared.text)
             }
             _ => None,
         }
@@ -110,7 +110,7 @@ impl Session {
 
     /// Ends the statement and records it. `execution` holds the values known only from its result.
     pub(super) fn end_statement(&mut self, execution: Execution) {
-        self.limit = None;
+        self.time_limit = None;
         let now = Instant::now();
         let (elapsed, plan) = self.connection.end(now);
         if let Some(running) = self.running.take() {
@@ -118,19 +118,19 @@ impl Session {
                 elapsed,
                 rows_examined: self.connection.stage.take_examined(),
                 warnings: self.warnings.count(),
-                scans: plan.as_ref().is_some_and(|plan| plan.reads_whole_table()),
+                scans: plan.as_ref().is_some_and(|plan| plan.has_full_scan()),
                 ..execution
             };
             self.record(running, plan.as_deref(), &execution, now);
-            if let Some(trial) = self.trial.take() {
-                self.try_beside(trial, &execution);
+            if let Some(verification) = self.pending_verification.take() {
+                self.spawn_plan_verification(verification, &execution);
             }
         }
-        self.forget_hinted();
+        self.restore_hinted_variables();
     }
 
     /// Adds the statement to its summary, and writes it to the audit log and slow-query log where applicable.
-    fn record(&self, running: Running, plan: Option<&Plan>, execution: &Execution, now: Instant) {
+    fn record(&self, running: RunningStatement, plan: Option<&Plan>, execution: &Execution, now: Instant) {
         let summary = running.summary.unwrap_or_else(|| {
             self.instance.statements.summary(&running.text, self.settings().parse, self.database.as_deref())
         });
@@ -140,8 +140,8 @@ impl Session {
         {
             summary.add_plan(outline(plan), execution.elapsed);
         }
-        if let Some(text) = &running.audited {
-            let text = secrets::masked(text);
+        if let Some(text) = &running.audit_text {
+            let text = secrets::redact(text);
             self.instance.audit.add(audit::Event {
                 event: "statement",
                 user: &self.user,
@@ -150,23 +150,23 @@ impl Session {
                 statement: Some(&String::from_utf8_lossy(&text)),
             });
         }
-        self.log_if_slow(execution, &running.text, running.administers);
+        self.log_if_slow(execution, &running.text, running.is_admin);
     }
 
     /// Records execution statistics for a fast-path point get.
-    pub(super) fn record_point_read(&self, read: &Recorded<'_>, now: Instant, rows: u64) {
-        let Recorded { summary, begun, text } = *read;
+    pub(super) fn record_point_read(&self, read: &PointReadRecord<'_>, now: Instant, rows: u64) {
+        let PointReadRecord { summary, start: begun, text } = *read;
         let elapsed = now.saturating_duration_since(begun);
         let execution = Execution { elapsed, rows_sent: rows, rows_examined: rows, ..Execution::default() };
         summary.add(&execution, now, text);
         self.log_if_slow(&execution, text, false);
     }
 
-    fn log_if_slow(&self, execution: &Execution, text: &[u8], administers: bool) {
+    fn log_if_slow(&self, execution: &Execution, text: &[u8], is_admin: bool) {
         let (log, settings) = (&self.instance.slow_log, self.settings());
         let slow = execution.elapsed.as_micros() as u64 > settings.long_query_micros;
-        let scans = execution.scans && log.wants_scans();
-        if !(slow || scans) || administers && !log.wants_admin_statements() {
+        let scans = execution.scans && log.logs_scans();
+        if !(slow || scans) || is_admin && !log.logs_admin_statements() {
             return;
         }
         if slow {
@@ -176,14 +176,14 @@ impl Session {
             return;
         }
         let ended = now_micros();
-        let text = secrets::masked(text);
+        let text = secrets::redact(text);
         let text = text.trim_ascii_end().strip_suffix(b";").unwrap_or(&text).trim_ascii();
         let account = &self.state.account.read().user;
         let host = &self.connection.host;
         let host = host.rsplit_once(':').map_or(host.as_str(), |(host, _)| host);
         let (host, address) = if host.parse::<IpAddr>().is_ok() { ("", host) } else { (host, "") };
-        let entry = slow_log::Entry {
-            began: ended - execution.elapsed.as_micros() as i64,
+        let entry = slow_log::SlowLogEntry {
+            started: ended - execution.elapsed.as_micros() as i64,
             ended,
             user_host: format!("{account}[{}] @ {host} [{address}]", self.user),
             connection: self.connection.id,
@@ -202,8 +202,8 @@ fn outline(plan: &Plan) -> String {
     let mut lines: Vec<_> =
         describe(plan, &|_| None, &|_| None).into_iter().rev().map(|line| (0, line)).collect();
     while let Some((depth, line)) = lines.pop() {
-        let place = if line.task == "root" { "" } else { " (in the stores)" };
-        text.extend([&"  ".repeat(depth), format!("{} {}", line.name, line.object).trim_end(), place, "\n"]);
+        let suffix = if line.task == "root" { "" } else { " (in the stores)" };
+        text.extend([&"  ".repeat(depth), format!("{} {}", line.name, line.object).trim_end(), suffix, "\n"]);
         lines.extend(line.inputs.into_iter().rev().map(|input| (depth + 1, input)));
     }
     text
@@ -223,7 +223,7 @@ const LOG_VARIABLES: &[&str] = &[
 
 impl Session {
     /// Sets a global variable. If the new value cannot be applied, fails and restores the old one.
-    pub(super) fn set_global(&self, name: &'static str, value: Value) -> Result<()> {
+    pub(super) fn set_global(&self, name: &'static str, value: VariableValue) -> Result<()> {
         if !LOG_VARIABLES.contains(&name) {
             self.instance.set_global(name, value);
             return Ok(());
@@ -242,7 +242,7 @@ impl Session {
         if name != "slow_query_log_file" {
             return Err(refusal);
         }
-        self.warnings.push(Level::Warning, refusal.code(), refusal.to_string());
+        self.warnings.push(WarningLevel::Warning, refusal.code(), refusal.to_string());
         Err(Error::WrongValueForVariable { name: name.to_owned(), value: path })
     }
 
@@ -257,14 +257,15 @@ impl Session {
 const TABLE: &str = "OPTIMIZER_TRACE";
 
 impl Session {
-    pub(super) fn trace_plan(&self, request: &Request, plan: &Plan) {
+    pub(super) fn trace_plan(&self, request: &StatementRequest, plan: &Plan) {
         if plan.tables().any(|table| table.name == TABLE) {
             return;
         }
         let prepared = request.prepared.and_then(|id| self.prepared.peek(id));
         let text = prepared.map_or(&request.text, |prepared| &prepared.text);
         let nodes: serde_json::Value =
-            serde_json::from_str(&nodes(&describe(plan, &|_| None, &|_| None), false)).unwrap_or_default();
+            serde_json::from_str(&tidb_json(&describe(plan, &|_| None, &|_| None), false))
+                .unwrap_or_default();
         let steps = json!([{ "join_optimization": { "plan": nodes } }]);
         let trace = match self.settings().traces_in_one_line {
             true => json!({ "steps": steps }).to_string(),

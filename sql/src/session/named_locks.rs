@@ -23,27 +23,27 @@ use tokio::sync::Mutex;
 /// - `s` and the start timestamp: the primary key of a session's transaction.
 const PREFIX: &[u8] = b"mlock";
 /// Lock wait timeout of one request to the stores. The kill flag is checked between requests.
-const STEP: Duration = Duration::from_millis(500);
+const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The named locks of one session.
 pub struct SessionLocks {
     client: Client,
     connection: u64,
-    held: Mutex<Held>,
+    held: Mutex<HeldLocks>,
 }
 
 #[derive(Default)]
-struct Held {
+struct HeldLocks {
     txn: Option<Transaction>,
     /// Number of times that each lock was acquired.
-    times: HashMap<String, u64>,
+    counts: HashMap<String, u64>,
 }
 
 fn key(kind: u8, name: &[u8]) -> Bytes {
     [PREFIX, &[kind], name].concat().into()
 }
 
-fn failed(error: &ClientError) -> Error {
+fn to_eval_error(error: &ClientError) -> Error {
     match error {
         ClientError::Deadlock { .. } => Error::LockDeadlock,
         other => Error::Unreachable { message: other.to_string() },
@@ -66,7 +66,7 @@ impl SessionLocks {
     }
 
     /// Releases all locks when the session is closed or reset.
-    pub async fn give_up(&self) {
+    pub async fn reset(&self) {
         if let Err(error) = self.held.lock().await.end().await {
             tracing::debug!(connection = self.connection, %error, "failed to release named locks; they are held until they expire");
         }
@@ -76,30 +76,35 @@ impl SessionLocks {
         self.client.begin(TxnOptions { mode: TxnMode::Pessimistic, ..TxnOptions::default() }).await
     }
 
-    async fn take(
+    async fn acquire_lock(
         &self,
         name: &str,
         wait: Option<Duration>,
         killed: &AtomicBool,
     ) -> Result<Option<bool>, ClientError> {
         let mut held = self.held.lock().await;
-        if let Some(times) = held.times.get_mut(name) {
-            *times += 1;
+        if let Some(count) = held.counts.get_mut(name) {
+            *count += 1;
             return Ok(Some(true));
         }
         if held.txn.is_none() {
             let txn = self.begin().await?;
             // Lock a dedicated primary key first, so that each named lock can be released on its own.
-            let own = key(b's', &txn.start_ts().await?.0.to_be_bytes());
-            txn.lock_keys(vec![own], options(LockWait::NoWait)).await?;
+            let primary = key(b's', &txn.start_ts().await?.0.to_be_bytes());
+            txn.lock_keys(vec![primary], options(LockWait::NoWait)).await?;
             held.txn = Some(txn);
         }
-        let Held { txn: Some(txn), times } = &mut *held else { return Ok(None) };
+        let HeldLocks { txn: Some(txn), counts: times } = &mut *held else { return Ok(None) };
         let deadline = wait.map(|wait| Instant::now() + wait);
         loop {
-            let left = deadline.map_or(STEP, |at| at.saturating_duration_since(Instant::now()).min(STEP));
-            let wait =
-                if left.is_zero() { LockWait::NoWait } else { LockWait::TimeoutMs(left.as_millis() as u64) };
+            let timeout = deadline.map_or(KILL_CHECK_INTERVAL, |at| {
+                at.saturating_duration_since(Instant::now()).min(KILL_CHECK_INTERVAL)
+            });
+            let wait = if timeout.is_zero() {
+                LockWait::NoWait
+            } else {
+                LockWait::TimeoutMs(timeout.as_millis() as u64)
+            };
             match txn.lock_keys(vec![key(b'n', name.as_bytes())], options(wait)).await {
                 Ok(_) => break,
                 Err(ClientError::LockWaitTimeout { .. } | ClientError::LockNoWait { .. }) => {}
@@ -113,30 +118,30 @@ impl SessionLocks {
             }
         }
         times.insert(name.to_owned(), 1);
-        let note = self.client.begin(TxnOptions { autocommit: true, ..TxnOptions::default() }).await?;
+        let holder_txn = self.client.begin(TxnOptions { autocommit: true, ..TxnOptions::default() }).await?;
         let mut connection = Vec::new();
         codec::encode_u64(&mut connection, self.connection);
-        note.put(key(b'c', name.as_bytes()), connection)?;
-        note.commit().await?;
+        holder_txn.put(key(b'c', name.as_bytes()), connection)?;
+        holder_txn.commit().await?;
         Ok(Some(true))
     }
 
-    async fn give(&self, name: &str) -> Result<Option<bool>, ClientError> {
+    async fn release_lock(&self, name: &str) -> Result<Option<bool>, ClientError> {
         let mut held = self.held.lock().await;
-        let last = held.times.len() == 1;
-        let Some(times) = held.times.get_mut(name) else {
+        let last = held.counts.len() == 1;
+        let Some(count) = held.counts.get_mut(name) else {
             drop(held);
             return Ok(self.find_holder(name).await?.map(|_| false));
         };
-        *times -= 1;
-        if *times > 0 {
+        *count -= 1;
+        if *count > 0 {
             return Ok(Some(true));
         }
         if last {
             held.end().await?;
             return Ok(Some(true));
         }
-        held.times.remove(name);
+        held.counts.remove(name);
         if let Some(txn) = &held.txn {
             txn.unlock_keys(vec![key(b'n', name.as_bytes())]).await?;
         }
@@ -144,12 +149,12 @@ impl SessionLocks {
     }
 
     async fn find_holder(&self, name: &str) -> Result<Option<u64>, ClientError> {
-        if self.held.lock().await.times.contains_key(name) {
+        if self.held.lock().await.counts.contains_key(name) {
             return Ok(Some(self.connection));
         }
-        let asking = self.begin().await?;
-        let locked = asking.lock_keys(vec![key(b'n', name.as_bytes())], options(LockWait::NoWait)).await;
-        asking.rollback().await?;
+        let probe = self.begin().await?;
+        let locked = probe.lock_keys(vec![key(b'n', name.as_bytes())], options(LockWait::NoWait)).await;
+        probe.rollback().await?;
         match locked {
             Ok(_) => return Ok(None),
             Err(ClientError::LockNoWait { .. }) => {}
@@ -161,9 +166,9 @@ impl SessionLocks {
     }
 }
 
-impl Held {
+impl HeldLocks {
     async fn end(&mut self) -> Result<(), ClientError> {
-        self.times.clear();
+        self.counts.clear();
         match self.txn.take() {
             Some(txn) => txn.rollback().await,
             None => Ok(()),
@@ -173,23 +178,23 @@ impl Held {
 
 impl NamedLocks for SessionLocks {
     fn acquire(&self, name: &str, wait: Option<Duration>, killed: &AtomicBool) -> Result<Option<bool>> {
-        block_on(self.take(name, wait, killed)).map_err(|error| failed(&error))
+        block_on(self.acquire_lock(name, wait, killed)).map_err(|error| to_eval_error(&error))
     }
 
     fn release(&self, name: &str) -> Result<Option<bool>> {
-        block_on(self.give(name)).map_err(|error| failed(&error))
+        block_on(self.release_lock(name)).map_err(|error| to_eval_error(&error))
     }
 
     fn release_all(&self) -> Result<u64> {
         let all = async {
             let mut held = self.held.lock().await;
-            let times = held.times.values().sum();
-            held.end().await.map(|()| times)
+            let count = held.counts.values().sum();
+            held.end().await.map(|()| count)
         };
-        block_on(all).map_err(|error| failed(&error))
+        block_on(all).map_err(|error| to_eval_error(&error))
     }
 
     fn holder(&self, name: &str) -> Result<Option<u64>> {
-        block_on(self.find_holder(name)).map_err(|error| failed(&error))
+        block_on(self.find_holder(name)).map_err(|error| to_eval_error(&error))
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures::StreamExt;
 use mysql_common::constants::StatusFlags;
 
-use rutile_parser::stack::Apart;
-use rutile_planner::context::{Rows, StatementContext};
+use rutile_parser::stack::OnNewStack;
+use rutile_planner::context::{ResultRows, StatementContext};
 use rutile_planner::plan::SchemaRef;
 
 /// A session state change that is reported to the client (`CLIENT_SESSION_TRACK`).
@@ -56,10 +56,10 @@ pub enum QueryResult {
 
 impl QueryResult {
     /// Wraps the row stream so that it is polled on a separate, larger stack.
-    pub(super) fn apart(self) -> QueryResult {
+    pub(super) fn on_large_stack(self) -> QueryResult {
         match self {
-            QueryResult::Rows(ResultSet { schema, rows: Rows::Stream(rows), context }) => {
-                let rows = Rows::Stream(Apart::new(rows).boxed());
+            QueryResult::Rows(ResultSet { schema, rows: ResultRows::Stream(rows), context }) => {
+                let rows = ResultRows::Stream(OnNewStack::new(rows).boxed());
                 QueryResult::Rows(ResultSet { schema, rows, context })
             }
             other => other,
@@ -72,7 +72,7 @@ pub struct ResultSet {
     /// Column definitions.
     pub schema: SchemaRef,
     /// Rows, either materialized or streamed.
-    pub rows: Rows,
+    pub rows: ResultRows,
     /// Context of the execution that produces the rows.
     pub context: Arc<StatementContext>,
 }

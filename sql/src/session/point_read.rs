@@ -8,16 +8,16 @@ use std::time::Instant;
 use rutile_client::{ReadFrom, ReadView, Timestamp};
 use rutile_expr::types::Datum;
 
-use super::monitoring::Recorded;
-use super::planning::non_prepared::TextHit;
+use super::monitoring::PointReadRecord;
+use super::planning::non_prepared::PlanCacheHit;
 use super::{OkInfo, Session};
 use crate::instance::Counters;
 use crate::plan_cache::CachedPlan;
 use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
-use rutile_planner::context::Isolation;
+use rutile_planner::context::IsolationLevel;
 
 /// The result of a fast-path point get.
-pub struct PointAnswer {
+pub struct PointReadResult {
     /// Describes how to decode the row's columns.
     pub read: Arc<PointRead>,
     /// The row, if there is one.
@@ -34,25 +34,29 @@ impl Session {
 
     /// Runs a prepared point get synchronously. Returns `None`, without side effects, if the statement must
     /// take the normal path.
-    pub fn try_point_read(&mut self, id: u32, params: &[Datum]) -> Option<PointAnswer> {
-        let begun = Instant::now();
+    pub fn try_point_read(&mut self, id: u32, params: &[Datum]) -> Option<PointReadResult> {
+        let start = Instant::now();
         let prepared = self.prepared.peek(id)?;
         let (read, row) = self.read_point(prepared.plan.as_ref()?, params)?;
-        let recorded = Recorded { summary: &prepared.summary, begun, text: &prepared.text };
+        let recorded = PointReadRecord { summary: &prepared.summary, start, text: &prepared.text };
         let now = Instant::now();
         self.record_point_read(&recorded, now, u64::from(row.is_some()));
-        Some(self.point_answer(read, row, now))
+        Some(self.finish_point_read(read, row, now))
     }
 
     /// Runs a point get from the non-prepared plan cache synchronously. Returns `None` if the statement must
     /// take the normal path.
-    pub fn try_text_point_read(&mut self, hit: &TextHit, text: &[u8]) -> Option<PointAnswer> {
-        let begun = Instant::now();
+    pub fn try_non_prepared_point_read(
+        &mut self,
+        hit: &PlanCacheHit,
+        text: &[u8],
+    ) -> Option<PointReadResult> {
+        let start = Instant::now();
         let (read, row) = self.read_point(hit.cached()?, &hit.params)?;
         let now = Instant::now();
-        let recorded = Recorded { summary: hit.summary()?, begun, text };
+        let recorded = PointReadRecord { summary: hit.summary()?, start, text };
         self.record_point_read(&recorded, now, u64::from(row.is_some()));
-        Some(self.point_answer(read, row, now))
+        Some(self.finish_point_read(read, row, now))
     }
 
     fn read_point(
@@ -67,18 +71,18 @@ impl Session {
             || settings.max_execution_ms != 0
             || settings.traces_plans
             || self.next_transaction != (None, None)
-            || self.limit.is_some()
-            || self.must_change
-            || self.counted.is_some()
+            || self.time_limit.is_some()
+            || self.password_expired
+            || self.connection_guard.is_some()
         {
             return None;
         }
-        let view = match &self.open {
+        let view = match &self.open_txn {
             None if settings.autocommit => ReadView::from(self.client.snapshot(Timestamp::MAX)),
             None => return None,
-            Some(open) if open.isolation() == Isolation::RepeatableRead => {
-                let txn = open.begun_transaction()?;
-                txn.view(txn.start_ts_now()?)
+            Some(open) if open.isolation() == IsolationLevel::RepeatableRead => {
+                let txn = open.started_transaction()?;
+                txn.view(txn.try_start_ts()?)
             }
             Some(_) => return None,
         };
@@ -90,13 +94,13 @@ impl Session {
         }
         let database = self.database.as_deref();
         let versions = (schema.version(), self.instance.statistics.generation());
-        if !cached.key.holds_under(versions, database, &settings.plan, self.open.is_some())
+        if !cached.key.matches_parts(versions, database, &settings.plan, self.open_txn.is_some())
             || !cached.plan.accepts(params)
             || self.check_plan(&cached.plan).is_err()
         {
             return None;
         }
-        if let Some(open) = &self.open {
+        if let Some(open) = &self.open_txn {
             open.touch(cached.plan.tables());
         }
         let row = read.read(params, &view)?;
@@ -104,18 +108,23 @@ impl Session {
     }
 
     /// Updates the session state and counters as the end of a statement does, and builds the result.
-    fn point_answer(&mut self, read: Arc<PointRead>, row: Option<PointRow>, now: Instant) -> PointAnswer {
+    fn finish_point_read(
+        &mut self,
+        read: Arc<PointRead>,
+        row: Option<PointRow>,
+        now: Instant,
+    ) -> PointReadResult {
         self.clear_warnings();
         self.state.begin_statement();
-        self.note_cached_plan();
+        self.record_plan_cache_hit();
         let rows = u64::from(row.is_some());
         let counters = &self.instance.counters;
-        Counters::count(&counters.questions);
-        Counters::count(&counters.com_select);
+        Counters::increment(&counters.questions);
+        Counters::increment(&counters.com_select);
         counters.rows_sent.fetch_add(rows, Ordering::Relaxed);
         self.found_rows = rows;
         self.row_count = -1;
         self.connection.end(now);
-        PointAnswer { read, row, ok: self.ok() }
+        PointReadResult { read, row, ok: self.ok() }
     }
 }

@@ -10,8 +10,8 @@ use rutile_client::TxnMode;
 use rutile_expr::context::Warning;
 use tokio_util::sync::CancellationToken;
 
-use super::Request;
 use super::Session;
+use super::StatementRequest;
 use crate::plan_cache::CachedPlan;
 use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
@@ -20,7 +20,7 @@ use rutile_parser::ast::PrepareSource;
 use rutile_parser::ast::{SetVar, Statement};
 use rutile_parser::parse_first;
 use rutile_parser::stack::DEEP;
-use rutile_parser::stack::apart;
+use rutile_parser::stack::on_new_stack;
 use rutile_planner::context::StatementTxn;
 use rutile_planner::plan::Schema;
 use rutile_planner::plan::SchemaRef;
@@ -112,7 +112,7 @@ impl PreparedStatements {
     }
 
     /// Invalidates all cached plans.
-    pub fn forget_plans(&mut self) {
+    pub fn invalidate_plans(&mut self) {
         self.by_id.values_mut().for_each(|prepared| prepared.plan = None);
     }
 
@@ -147,7 +147,7 @@ pub fn is_preparable(statement: &Statement) -> bool {
             | Statement::Execute { .. }
             | Statement::Deallocate { .. }
             | Statement::LoadData(_)
-            | Statement::Nothing
+            | Statement::Empty
     )
 }
 
@@ -180,7 +180,7 @@ impl Session {
         self.clear_warnings();
         let mut prepared = self.make_prepared(text.clone());
         if let Err(error) = &prepared
-            && self.may_be_known_elsewhere(error).await
+            && self.reload_schema_if_missing(error).await
         {
             prepared = self.make_prepared(text);
         }
@@ -218,7 +218,7 @@ impl Session {
         }
         let columns = match parsed.depth > DEEP {
             false => self.columns_of(&parsed.statement, parsed.params)?,
-            true => apart(|| self.columns_of(&parsed.statement, parsed.params))?,
+            true => on_new_stack(|| self.columns_of(&parsed.statement, parsed.params))?,
         };
         for Warning { level, code, message } in parsed.warnings {
             self.warnings.push(level, code, message);
@@ -241,7 +241,7 @@ impl Session {
             return Ok(Schema::empty());
         }
         let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
-        let ctx = self.context(txn, &Request::default(), false, CancellationToken::new());
+        let ctx = self.context(txn, &StatementRequest::default(), false, CancellationToken::new());
         let into = matches!(statement, Statement::Query(query) if query.into.is_some());
         match super::planning::plan(statement, params, &ctx) {
             Ok(_) if into => Ok(Schema::empty()),

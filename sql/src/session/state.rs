@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use rutile_expr::context::Server;
-use rutile_expr::context::{Level, Warning};
+use rutile_expr::context::ServerContext;
+use rutile_expr::context::{Warning, WarningLevel};
 use rutile_expr::types::{Datum, FieldType};
 
-use crate::instance::connection::Connection;
+use crate::instance::connection::ConnectionHandle;
 use crate::instance::{Instance, now_micros};
 use crate::variables;
 use crate::variables::definitions::{Scopes, Variable};
-use crate::variables::{SessionVariables, Value, lookup, value_in};
+use crate::variables::{SessionVariables, VariableValue, lookup, value_in};
 use rutile_catalog::model::binding::Bindings;
-use rutile_catalog::privilege::{Access, AccountName, Privileges};
+use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_executor::into_file;
 use rutile_monitor::slow_log::SlowLog;
-use rutile_monitor::statements::Statements;
-use rutile_planner::context::{Environment, Process, VariableScope};
+use rutile_monitor::statements::StatementSummaries;
+use rutile_planner::context::{Environment, ProcessInfo, VariableScope};
 use rutile_planner::plan::Plan;
 
 /// State that a session shares with its running statement.
@@ -30,7 +30,7 @@ pub struct SessionState {
     /// The server instance that owns the session.
     pub instance: Arc<Instance>,
     /// The session's entry in the connection registry.
-    pub connection: Arc<Connection>,
+    pub connection: Arc<ConnectionHandle>,
     /// Session values of the system variables.
     pub variables: RwLock<SessionVariables>,
     /// Value of `LAST_INSERT_ID()`.
@@ -42,7 +42,7 @@ pub struct SessionState {
     /// Active roles.
     pub roles: RwLock<BTreeSet<AccountName>>,
     /// Cached privileges of the account and its active roles, as of one accounts version.
-    pub granted: RwLock<Arc<Access>>,
+    pub granted: RwLock<Arc<SecurityContext>>,
     /// TLS version and cipher.
     pub tls: Option<(String, String)>,
     /// The running statement's plan came from a plan cache.
@@ -58,26 +58,28 @@ pub struct SessionState {
     /// Text and plan of the last statement under `optimizer_trace`.
     pub optimizer_trace: Mutex<Option<(String, String)>>,
     /// Warnings of the previous statement.
-    pub previous_remarks: Mutex<Vec<Warning>>,
+    pub previous_warnings: Mutex<Vec<Warning>>,
     /// Number of the previous statement's warnings that were dropped because of `max_error_count`.
-    pub unkept_remarks: AtomicU64,
+    pub dropped_warnings: AtomicU64,
 }
 
 impl SessionState {
     /// Returns the session's current privileges.
-    pub fn access(&self) -> Arc<Access> {
-        let known = Arc::clone(&self.granted.read());
-        if known.version == self.instance.catalog.accounts_version() || self.instance.config.skip_grant_tables
+    pub fn access(&self) -> Arc<SecurityContext> {
+        let cached = Arc::clone(&self.granted.read());
+        if cached.version == self.instance.catalog.accounts_version()
+            || self.instance.config.skip_grant_tables
         {
-            return known;
+            return cached;
         }
-        self.renew_access()
+        self.reload_access()
     }
 
     /// Reloads the privileges of the account and its roles.
-    fn renew_access(&self) -> Arc<Access> {
+    fn reload_access(&self) -> Arc<SecurityContext> {
         let schema = self.instance.catalog.snapshot();
-        let access = Access::new(schema.accounts(), &self.account.read(), &self.roles.read(), &self.host);
+        let access =
+            SecurityContext::new(schema.accounts(), &self.account.read(), &self.roles.read(), &self.host);
         let access = Arc::new(access);
         *self.granted.write() = Arc::clone(&access);
         access
@@ -93,27 +95,27 @@ impl SessionState {
     }
 
     /// Replaces the active roles, for SET ROLE.
-    pub fn take_roles(&self, roles: BTreeSet<AccountName>) {
+    pub fn set_roles(&self, roles: BTreeSet<AccountName>) {
         *self.roles.write() = roles;
         if !self.instance.config.skip_grant_tables {
-            self.renew_access();
+            self.reload_access();
         }
     }
 
     /// Sets the account at login and activates its initial roles.
-    pub fn take_account(&self, account: AccountName) {
+    pub fn set_account(&self, account: AccountName) {
         let schema = self.instance.catalog.snapshot();
-        let known = schema.accounts().get(&account);
+        let stored = schema.accounts().get(&account);
         let is_on = |name: &str| self.value(None, name).is_ok_and(|value| value.is_on());
         let mut roles: BTreeSet<AccountName> = self.mandatory_roles().into_iter().collect();
-        if let Some(known) = known {
+        if let Some(current) = stored {
             match is_on("activate_all_roles_on_login") {
-                true => roles.extend(known.roles.keys().cloned()),
-                false => roles.extend(known.default_roles.iter().cloned()),
+                true => roles.extend(current.roles.keys().cloned()),
+                false => roles.extend(current.default_roles.iter().cloned()),
             }
         }
         *self.account.write() = account;
-        self.take_roles(roles);
+        self.set_roles(roles);
     }
 
     /// Moves the per-statement plan flags to their `last_` counterparts at the start of a statement.
@@ -125,27 +127,31 @@ impl SessionState {
     }
 
     /// Returns the value of a variable that is computed on read.
-    fn computed(&self, name: &str) -> Option<Value> {
+    fn computed(&self, name: &str) -> Option<VariableValue> {
         let count = |errors: bool| {
-            let remarks = self.previous_remarks.lock();
-            remarks.iter().filter(|r| !errors || r.level == Level::Error).count() as u64
+            let warnings = self.previous_warnings.lock();
+            warnings.iter().filter(|r| !errors || r.level == WarningLevel::Error).count() as u64
         };
         Some(match name {
-            "last_insert_id" | "identity" => Value::UInt(self.last_insert_id.load(Ordering::Relaxed)),
-            "pseudo_thread_id" => Value::UInt(self.connection.id),
-            "last_plan_from_cache" => Value::Bool(self.last_plan_from_cache.load(Ordering::Relaxed)),
-            "last_plan_from_binding" => Value::Bool(self.last_plan_from_binding.load(Ordering::Relaxed)),
-            "warning_count" => Value::UInt(count(false) + self.unkept_remarks.load(Ordering::Relaxed)),
-            "error_count" => Value::UInt(count(true)),
+            "last_insert_id" | "identity" => VariableValue::UInt(self.last_insert_id.load(Ordering::Relaxed)),
+            "pseudo_thread_id" => VariableValue::UInt(self.connection.id),
+            "last_plan_from_cache" => VariableValue::Bool(self.last_plan_from_cache.load(Ordering::Relaxed)),
+            "last_plan_from_binding" => {
+                VariableValue::Bool(self.last_plan_from_binding.load(Ordering::Relaxed))
+            }
+            "warning_count" => {
+                VariableValue::UInt(count(false) + self.dropped_warnings.load(Ordering::Relaxed))
+            }
+            "error_count" => VariableValue::UInt(count(true)),
             "timestamp" => match self.variables.read().derived.timestamp_micros {
-                Some(micros) => Value::Double(micros as f64 / 1e6),
-                None => Value::Double(now_micros() as f64 / 1e6),
+                Some(micros) => VariableValue::Double(micros as f64 / 1e6),
+                None => VariableValue::Double(now_micros() as f64 / 1e6),
             },
             _ => return None,
         })
     }
 
-    fn session_value(&self, variable: &'static Variable) -> Value {
+    fn session_value(&self, variable: &'static Variable) -> VariableValue {
         match variable.scopes {
             Scopes::Global => value_in(&self.instance.globals(), variable),
             Scopes::Session => {
@@ -160,7 +166,7 @@ impl SessionState {
     /// # Errors
     ///
     /// Fails if the variable is unknown, or with `IncorrectVariableScope` if it does not exist in that scope.
-    pub fn value(&self, scope: Option<VariableScope>, name: &str) -> Result<Value> {
+    pub fn value(&self, scope: Option<VariableScope>, name: &str) -> Result<VariableValue> {
         let variable = lookup(name)?;
         let wrong_scope = |scope| Error::IncorrectVariableScope { name: variable.name.to_owned(), scope };
         match (scope, variable.scopes) {
@@ -196,10 +202,10 @@ impl Environment for SessionState {
         status
     }
 
-    fn processes(&self) -> Vec<Process> {
+    fn processes(&self) -> Vec<ProcessInfo> {
         let mut processes = self.instance.processes();
         let access = SessionState::access(self);
-        if !access.has_everywhere(Privileges::PROCESS) {
+        if !access.has_global(Privileges::PROCESS) {
             processes.retain(|process| process.user == access.account.user);
         }
         processes
@@ -209,30 +215,30 @@ impl Environment for SessionState {
         self.optimizer_trace.lock().clone()
     }
 
-    fn remarks(&self) -> Vec<Warning> {
-        self.previous_remarks.lock().clone()
+    fn previous_warnings(&self) -> Vec<Warning> {
+        self.previous_warnings.lock().clone()
     }
 
-    fn access(&self) -> Arc<Access> {
+    fn access(&self) -> Arc<SecurityContext> {
         SessionState::access(self)
     }
 
     fn plan_of(&self, connection: u64) -> Result<(String, Arc<Plan>)> {
-        let known = self.instance.connection(connection).ok_or(Error::NoSuchThread { id: connection })?;
+        let target = self.instance.connection(connection).ok_or(Error::NoSuchThread { id: connection })?;
         let access = SessionState::access(self);
-        if known.user() != access.account.user {
+        if target.user() != access.account.user {
             access.check_server("PROCESS")?;
         }
-        let plan = known.plan().filter(|_| connection != self.connection.id);
+        let plan = target.plan().filter(|_| connection != self.connection.id);
         let plan = plan.ok_or(Error::ExplainNotSupported)?;
-        Ok((known.statement().unwrap_or_default(), plan))
+        Ok((target.statement().unwrap_or_default(), plan))
     }
 
     fn bindings(&self) -> Arc<Bindings> {
         Arc::clone(&self.bindings.read())
     }
 
-    fn statements(&self) -> Arc<Statements> {
+    fn statements(&self) -> Arc<StatementSummaries> {
         Arc::clone(&self.instance.statements)
     }
 
@@ -240,8 +246,8 @@ impl Environment for SessionState {
         Arc::clone(&self.instance.slow_log)
     }
 
-    fn client_is_gone(&self) -> bool {
-        self.connection.is_lost()
+    fn is_client_disconnected(&self) -> bool {
+        self.connection.is_disconnected()
     }
 
     fn mandatory_roles(&self) -> Vec<AccountName> {
@@ -261,22 +267,22 @@ impl std::fmt::Debug for SessionState {
     }
 }
 
-const GRAPH_HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
+const GRAPHML_HEADER: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 <graphml xmlns="http://graphml.graphdrawing.org/xmlns" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:schemaLocation="http://graphml.graphdrawing.org/xmlns http://graphml.graphdrawing.org/xmlns/1.0/graphml.xsd">
   <key id="key0" for="edge" attr.name="color" attr.type="int" />
   <key id="key1" for="node" attr.name="name" attr.type="string" />
   <graph id="G" edgedefault="directed" parse.nodeids="canonical" parse.edgeids="canonical" parse.order="nodesfirst">
 "#;
 
-impl Server for SessionState {
-    fn file(&self, path: &str, max_bytes: u64) -> Option<Vec<u8>> {
-        let path = into_file::within(path, self.instance.config.secure_file_priv.as_deref())?;
-        if !self.access().has_everywhere(Privileges::FILE) {
+impl ServerContext for SessionState {
+    fn read_file(&self, path: &str, max_bytes: u64) -> Option<Vec<u8>> {
+        let path = into_file::secure_path(path, self.instance.config.secure_file_priv.as_deref())?;
+        if !self.access().has_global(Privileges::FILE) {
             return None;
         }
         let file = std::fs::File::open(path).ok()?;
-        let known = file.metadata().ok().filter(|known| known.is_file() && known.len() <= max_bytes)?;
-        let mut content = Vec::with_capacity(known.len() as usize);
+        let metadata = file.metadata().ok().filter(|known| known.is_file() && known.len() <= max_bytes)?;
+        let mut content = Vec::with_capacity(metadata.len() as usize);
         file.take(max_bytes).read_to_end(&mut content).ok()?;
         Some(content)
     }
@@ -288,7 +294,7 @@ impl Server for SessionState {
     fn digest(&self, statement: &str) -> rutile_expr::Result<([u8; 32], String)> {
         let options = self.variables.read().derived.parse;
         rutile_parser::digest(statement.as_bytes(), options)
-            .map_err(|error| rutile_expr::Error::refused(error.code(), error.to_string()))
+            .map_err(|error| rutile_expr::Error::function(error.code(), error.to_string()))
     }
 
     fn roles_graph(&self) -> String {
@@ -297,26 +303,26 @@ impl Server for SessionState {
         }
         let snapshot = self.instance.catalog.snapshot();
         let names: Vec<&AccountName> = snapshot.accounts().iter().map(|account| &account.name).collect();
-        let mut graph = GRAPH_HEAD.to_owned();
-        for (place, name) in names.iter().enumerate() {
-            let shown = name.quoted().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+        let mut graph = GRAPHML_HEADER.to_owned();
+        for (index, name) in names.iter().enumerate() {
+            let escaped = name.quoted().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
             // Writing to a String cannot fail.
             let _ = writeln!(
                 graph,
-                "    <node id=\"n{place}\">\n      <data key=\"key1\">{shown}</data>\n    </node>"
+                "    <node id=\"n{index}\">\n      <data key=\"key1\">{escaped}</data>\n    </node>"
             );
         }
-        let place_of = |name: &AccountName| names.iter().position(|known| *known == name);
+        let index_of = |name: &AccountName| names.iter().position(|known| *known == name);
         let granted = snapshot.accounts().iter().flat_map(|account| {
             account.roles.iter().map(move |(role, with_admin)| (&account.name, role, *with_admin))
         });
         let edges =
-            granted.filter_map(|(to, role, with_admin)| Some((place_of(role)?, place_of(to)?, with_admin)));
-        for (place, (from, to, with_admin)) in edges.enumerate() {
+            granted.filter_map(|(to, role, with_admin)| Some((index_of(role)?, index_of(to)?, with_admin)));
+        for (index, (from, to, with_admin)) in edges.enumerate() {
             let color = u8::from(with_admin);
             let _ = writeln!(
                 graph,
-                "    <edge id=\"e{place}\" source=\"n{from}\" target=\"n{to}\">\n      <data key=\"key0\">{color}</data>\n    </edge>"
+                "    <edge id=\"e{index}\" source=\"n{from}\" target=\"n{to}\">\n      <data key=\"key0\">{color}</data>\n    </edge>"
             );
         }
         graph + "  </graph>\n</graphml>\n"

@@ -2,7 +2,7 @@
 
 use rutile_expr::types::Collation;
 
-use super::result::ResultSet;
+use super::result::ShowResult;
 use rutile_catalog::model::binding::Binding;
 use rutile_executor::system_tables::{s, time_of};
 use rutile_planner::context::StatementContext;
@@ -11,9 +11,9 @@ const TITLES: &str = "Original_sql:text Bind_sql:text Default_db:64 Status:16 Cr
                       Sql_digest:64";
 
 /// Lists the global or session bindings.
-pub fn bindings(global: bool, ctx: &StatementContext) -> ResultSet {
-    let own = ctx.environment.bindings();
-    let bindings = if global { ctx.schema.bindings() } else { &own };
+pub fn bindings(global: bool, ctx: &StatementContext) -> ShowResult {
+    let session_bindings = ctx.environment.bindings();
+    let bindings = if global { ctx.schema.bindings() } else { &session_bindings };
     let row = |binding: &Binding| {
         vec![
             s(&binding.original),
@@ -28,7 +28,7 @@ pub fn bindings(global: bool, ctx: &StatementContext) -> ResultSet {
             s(hex::encode(binding.digest)),
         ]
     };
-    let mut result = ResultSet::empty(TITLES).with_rows(bindings.all.iter().map(row).collect());
+    let mut result = ShowResult::empty(TITLES).with_rows(bindings.all.iter().map(row).collect());
     for (_, ty) in &mut result.columns[4..6] {
         *ty = rutile_expr::types::FieldType::datetime(0);
     }

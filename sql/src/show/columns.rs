@@ -2,7 +2,7 @@
 
 use rutile_expr::types::Datum;
 
-use super::result::ResultSet;
+use super::result::ShowResult;
 use super::table_of;
 use rutile_catalog::display::describe;
 use rutile_error::Result;
@@ -17,7 +17,7 @@ use rutile_planner::context::StatementContext;
 /// # Errors
 ///
 /// Fails if the table does not exist or is an invalid view.
-pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<ResultSet> {
+pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<ShowResult> {
     let (database, table) = table_of(name, ctx)?;
     let names = BindContext { statement: ctx, param_types: &[] };
     binder::view_columns(&database.info.name, table, names)?;
@@ -36,7 +36,7 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
         row.extend([
             s(if ty.not_null { "NO" } else { "YES" }),
             s(describe::key(table, offset)),
-            os(describe::shown_default(column)),
+            os(describe::display_default(column)),
             s(describe::extra(column)),
         ]);
         if full {
@@ -51,7 +51,7 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
         }
         false => "Field:64 Type:text Null:3 Key:3 Default:text Extra:256",
     };
-    Ok(ResultSet::empty(titles).with_rows(rows))
+    Ok(ShowResult::empty(titles).with_rows(rows))
 }
 
 /// Lists the indexes of a table, with one row per index column.
@@ -59,7 +59,7 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
 /// # Errors
 ///
 /// Fails if the database or table does not exist.
-pub fn indexes(name: &ObjectName, ctx: &StatementContext) -> Result<ResultSet> {
+pub fn indexes(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResult> {
     let (_, table) = table_of(name, ctx)?;
     let mut rows = Vec::new();
     for index in table.indexes.iter().filter(|index| index.state.is_public()) {
@@ -87,5 +87,5 @@ pub fn indexes(name: &ObjectName, ctx: &StatementContext) -> Result<ResultSet> {
     }
     let titles = "Table:64 Non_unique:int Key_name:64 Seq_in_index:int Column_name:64 Collation:1 Cardinality:n Sub_part:n Packed:1 \
                   Null:3 Index_type:11 Comment:8 Index_comment:2048 Visible:3 Expression:text";
-    Ok(ResultSet::empty(titles).with_rows(rows))
+    Ok(ShowResult::empty(titles).with_rows(rows))
 }

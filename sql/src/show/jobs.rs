@@ -4,16 +4,16 @@
 use rutile_client::Timestamp;
 use rutile_expr::types::{Datum, FieldType};
 
-use super::result::ResultSet;
+use super::result::ShowResult;
 use rutile_catalog::meta;
 use rutile_catalog::model::SchemaState;
-use rutile_catalog::model::job::{Advance, Job, JobProgress};
+use rutile_catalog::model::job::{DdlJob, JobProgress, ProgressReport};
 use rutile_error::Result;
 use rutile_executor::system_tables::{os, s, time_of, u};
 use rutile_planner::context::StatementContext;
 
 /// Default number of finished jobs to show.
-const OVER_SHOWN: u64 = 10;
+const FINISHED_JOBS_DEFAULT: u64 = 10;
 const TITLES: &str = "JOB_ID:n DB_NAME:64 TABLE_NAME:64 JOB_TYPE:64 SCHEMA_STATE:64 SCHEMA_ID:n TABLE_ID:n ROW_COUNT:n \
                       CREATE_TIME START_TIME END_TIME STATE:64 PERCENT:n ROWS_PER_SECOND:n SECONDS_LEFT:n ERROR:text \
                       QUERY:text";
@@ -23,26 +23,26 @@ const TITLES: &str = "JOB_ID:n DB_NAME:64 TABLE_NAME:64 JOB_TYPE:64 SCHEMA_STATE
 /// # Errors
 ///
 /// Fails if the jobs cannot be read from the cluster.
-pub async fn jobs(over: Option<u64>, ctx: &StatementContext) -> Result<ResultSet> {
+pub async fn jobs(finished_limit: Option<u64>, ctx: &StatementContext) -> Result<ShowResult> {
     let snapshot = ctx.client.snapshot(Timestamp::MAX);
-    let (done, running): (Vec<Job>, Vec<Job>) =
-        meta::jobs(&snapshot).await?.into_iter().partition(|job| job.state.is_over());
+    let (done, running): (Vec<DdlJob>, Vec<DdlJob>) =
+        meta::jobs(&snapshot).await?.into_iter().partition(|job| job.state.is_finished());
     let mut rows = Vec::new();
     for job in &running {
         let progress = meta::progress(&snapshot, job.id).await?;
         rows.push(row(job, progress.as_ref(), ctx));
     }
-    let over = usize::try_from(over.unwrap_or(OVER_SHOWN)).unwrap_or(usize::MAX);
-    rows.extend(done.iter().take(over).map(|job| row(job, None, ctx)));
-    let mut result = ResultSet::empty(TITLES).with_rows(rows);
+    let limit = usize::try_from(finished_limit.unwrap_or(FINISHED_JOBS_DEFAULT)).unwrap_or(usize::MAX);
+    rows.extend(done.iter().take(limit).map(|job| row(job, None, ctx)));
+    let mut result = ShowResult::empty(TITLES).with_rows(rows);
     for (_, ty) in &mut result.columns[8..11] {
         *ty = FieldType { not_null: ty.not_null, ..FieldType::datetime(0) };
     }
     Ok(result)
 }
 
-fn row(job: &Job, progress: Option<&JobProgress>, ctx: &StatementContext) -> Vec<Datum> {
-    let Advance { done, percent, rate, left } = job.advance(progress);
+fn row(job: &DdlJob, progress: Option<&JobProgress>, ctx: &StatementContext) -> Vec<Datum> {
+    let ProgressReport { done, percent, rate, remaining_s: left } = job.progress_report(progress);
     let number = |number: Option<u64>| number.map_or(Datum::Null, u);
     vec![
         u(job.id.0 as u64),

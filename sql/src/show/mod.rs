@@ -10,10 +10,10 @@ mod tables;
 pub mod tasks;
 
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{ObjectName, ShowFilter, ShowWhat, Statement, VarScope};
+use rutile_parser::ast::{ObjectName, ShowFilter, ShowTarget, Statement, VarScope};
 use rutile_planner::context::{Output, StatementContext, VariableScope};
 
-use result::ResultSet;
+use result::ShowResult;
 
 /// Runs SHOW or DESCRIBE.
 ///
@@ -24,7 +24,7 @@ use result::ResultSet;
 pub async fn execute(statement: &Statement, ctx: &StatementContext) -> Result<Output> {
     match statement {
         Statement::Show(show) => {
-            let result = rows(&show.what, pattern(&show.filter), ctx).await?;
+            let result = rows(&show.target, pattern(&show.filter), ctx).await?;
             result.filtered(show.filter.as_ref(), ctx)?.output()
         }
         Statement::Describe { table, column } => {
@@ -49,8 +49,8 @@ fn pattern(filter: &Option<ShowFilter>) -> Option<String> {
     }
 }
 
-async fn rows(what: &ShowWhat, pattern: Option<String>, ctx: &StatementContext) -> Result<ResultSet> {
-    use ShowWhat as W;
+async fn rows(what: &ShowTarget, pattern: Option<String>, ctx: &StatementContext) -> Result<ShowResult> {
+    use ShowTarget as W;
     match what {
         W::Bindings { global } => Ok(bindings::bindings(*global, ctx)),
         W::Databases => Ok(tables::databases(pattern, ctx)),
@@ -58,7 +58,7 @@ async fn rows(what: &ShowWhat, pattern: Option<String>, ctx: &StatementContext) 
             tables::tables(*full, &database_of(schema.as_ref(), ctx)?, pattern, ctx)
         }
         W::TableStatus { schema } => tables::table_status(&database_of(schema.as_ref(), ctx)?, ctx).await,
-        W::OpenTables { .. } => Ok(ResultSet::empty("Database:64 Table:64 In_use:n Name_locked:n")),
+        W::OpenTables { .. } => Ok(ShowResult::empty("Database:64 Table:64 In_use:n Name_locked:n")),
         W::Columns { full, table, .. } => columns::columns(table, *full, ctx),
         W::Index { table, .. } => columns::indexes(table, ctx),
         W::CreateTable(name) => tables::create_table(name, ctx).await,
@@ -72,7 +72,7 @@ async fn rows(what: &ShowWhat, pattern: Option<String>, ctx: &StatementContext) 
         W::Errors { count, limit } => Ok(server::warnings(*count, *limit, true, ctx)),
         W::ProcessList { full } => Ok(server::process_list(*full, ctx)),
         W::Grants { user, using } => server::grants(user.as_ref(), using, ctx),
-        W::Engine { name, what } => server::engine(name, what),
+        W::Engine { name, option: what } => server::engine(name, what),
         W::CharacterSet | W::Collation | W::Engines | W::Plugins | W::Privileges => Ok(server::list(what)),
         W::Tasks { kind } => tasks::tasks(kind, ctx).await,
         W::DdlJobs { limit } => jobs::jobs(*limit, ctx).await,
@@ -89,14 +89,14 @@ async fn rows(what: &ShowWhat, pattern: Option<String>, ctx: &StatementContext) 
         | W::Replicas
         | W::ReplicaStatus
         | W::Profiles
-        | W::Profile => Ok(nothing(what)),
+        | W::Profile => Ok(empty_result(what)),
     }
 }
 
 /// Returns the empty result set for a kind of object that Rutile does not have.
-fn nothing(what: &ShowWhat) -> ResultSet {
-    use ShowWhat as W;
-    ResultSet::empty(match what {
+fn empty_result(what: &ShowTarget) -> ShowResult {
+    use ShowTarget as W;
+    ShowResult::empty(match what {
         W::Triggers { .. } => {
             "Trigger:64 Event:6 Table:64 Statement:text Timing:6 Created:22 sql_mode:546 Definer:288 character_set_client:64 \
              collation_connection:64 Database~Collation:64"

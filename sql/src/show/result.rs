@@ -14,23 +14,23 @@ use rutile_executor::system_tables::batch;
 use rutile_parser::ast::{ColumnName, Expr, Literal, ShowFilter};
 use rutile_planner::binder;
 use rutile_planner::binder::BindContext;
-use rutile_planner::context::{Output, Rows, StatementContext};
+use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 /// Default length of a text column, in characters.
 const TEXT_LENGTH: u32 = 1024;
 
 /// The columns and unfiltered rows of a SHOW statement.
-pub struct ResultSet {
+pub struct ShowResult {
     pub columns: Vec<(String, FieldType)>,
     pub rows: Vec<Vec<Datum>>,
 }
 
-impl ResultSet {
+impl ShowResult {
     /// Creates an empty result from space-separated column specifications of the form `title[:type]`. The
     /// type is a length in characters, `text` for a long text, or `int` or `n` for an integer. A `~` in a
     /// title stands for a space.
-    pub fn empty(titles: &str) -> ResultSet {
+    pub fn empty(titles: &str) -> ShowResult {
         let column = |word: &str| {
             let (title, kind) = word.split_once(':').unwrap_or((word, ""));
             let ty = match kind {
@@ -41,11 +41,11 @@ impl ResultSet {
             };
             (title.replace('~', " "), ty)
         };
-        ResultSet { columns: titles.split_ascii_whitespace().map(column).collect(), rows: Vec::new() }
+        ShowResult { columns: titles.split_ascii_whitespace().map(column).collect(), rows: Vec::new() }
     }
 
     /// Sets the rows. A column that contains no NULL is marked NOT NULL, except for `Default`.
-    pub fn with_rows(mut self, rows: Vec<Vec<Datum>>) -> ResultSet {
+    pub fn with_rows(mut self, rows: Vec<Vec<Datum>>) -> ShowResult {
         for (i, (title, ty)) in self.columns.iter_mut().enumerate() {
             ty.not_null = title != "Default" && rows.iter().all(|row| !row[i].is_null());
         }
@@ -58,11 +58,11 @@ impl ResultSet {
     /// # Errors
     ///
     /// Fails if the condition cannot be bound or evaluated.
-    pub fn filtered(self, filter: Option<&ShowFilter>, ctx: &StatementContext) -> Result<Filtered> {
+    pub fn filtered(self, filter: Option<&ShowFilter>, ctx: &StatementContext) -> Result<FilteredResult> {
         let types: Vec<(&str, &FieldType)> =
             self.columns.iter().map(|(title, ty)| (title.as_str(), ty)).collect();
         let mut rows = batch(&types, &self.rows)?;
-        let Some(filter) = filter else { return Ok(Filtered { columns: self.columns, rows }) };
+        let Some(filter) = filter else { return Ok(FilteredResult { columns: self.columns, rows }) };
         let condition = match filter {
             ShowFilter::Where(condition) => condition.clone(),
             ShowFilter::Like(pattern) => Expr::Like {
@@ -77,7 +77,7 @@ impl ResultSet {
         let condition = binder::bind_over_table(&condition, "", &table, context)?;
         let keep = condition.eval_predicate(&ctx.eval, &rows)?;
         rows = filter_record_batch(&rows, &keep).map_err(|error| Error::internal(error.to_string()))?;
-        Ok(Filtered { columns: self.columns, rows })
+        Ok(FilteredResult { columns: self.columns, rows })
     }
 
     /// Returns all rows as statement output.
@@ -89,7 +89,7 @@ impl ResultSet {
         let types: Vec<(&str, &FieldType)> =
             self.columns.iter().map(|(title, ty)| (title.as_str(), ty)).collect();
         let rows = batch(&types, &self.rows)?;
-        Filtered { columns: self.columns, rows }.output()
+        FilteredResult { columns: self.columns, rows }.output()
     }
 
     /// Describes the columns as a table, so that a condition can be bound against them.
@@ -136,12 +136,12 @@ impl ResultSet {
 }
 
 /// Rows ready to be sent.
-pub struct Filtered {
+pub struct FilteredResult {
     columns: Vec<(String, FieldType)>,
     rows: arrow::record_batch::RecordBatch,
 }
 
-impl Filtered {
+impl FilteredResult {
     /// Returns the rows as statement output.
     ///
     /// # Errors
@@ -150,6 +150,6 @@ impl Filtered {
     pub fn output(self) -> Result<Output> {
         let column = |(id, (title, ty)): (usize, (String, FieldType))| OutputColumn::computed(id, title, ty);
         let schema = Schema::new(self.columns.into_iter().enumerate().map(column).collect());
-        Ok(Output::Rows { schema, rows: Rows::Batches(vec![self.rows]) })
+        Ok(Output::Rows { schema, rows: ResultRows::Batches(vec![self.rows]) })
     }
 }

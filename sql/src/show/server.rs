@@ -1,23 +1,23 @@
 //! SHOW statements for server state: variables, status, warnings, processes, grants and capabilities.
 
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Datum, FieldType};
 
-use super::result::ResultSet;
-use rutile_catalog::privilege::{Access, AccountName, Privileges};
+use super::result::ShowResult;
+use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables::{os, s, server, u};
-use rutile_parser::ast::{Account, ShowWhat};
+use rutile_parser::ast::{AccountRef, ShowTarget};
 use rutile_planner::context::StatementContext;
 
 /// Maximum statement length in SHOW PROCESSLIST without FULL, in characters.
 const INFO_LENGTH_MAX: usize = 100;
 
 /// Builds the name-value result of SHOW VARIABLES and SHOW STATUS.
-pub fn pairs(pairs: Vec<(String, String)>) -> ResultSet {
+pub fn pairs(pairs: Vec<(String, String)>) -> ShowResult {
     let rows = pairs.into_iter().map(|(name, value)| vec![s(name), s(value)]).collect();
-    ResultSet::empty("Variable_name:64 Value:1024").with_rows(rows)
+    ShowResult::empty("Variable_name:64 Value:1024").with_rows(rows)
 }
 
 /// Lists or counts the previous statement's warnings, or only its errors.
@@ -26,29 +26,30 @@ pub fn warnings(
     limit: Option<(u64, u64)>,
     errors_only: bool,
     ctx: &StatementContext,
-) -> ResultSet {
-    let remarks = ctx.environment.remarks();
-    let remarks = remarks.into_iter().filter(|remark| !errors_only || remark.level == Level::Error);
+) -> ShowResult {
+    let warnings = ctx.environment.previous_warnings();
+    let warnings =
+        warnings.into_iter().filter(|warning| !errors_only || warning.level == WarningLevel::Error);
     if count {
         let title = if errors_only { "@@session.error_count" } else { "@@session.warning_count" };
         let columns = vec![(title.to_string(), FieldType::bigint_unsigned())];
-        return ResultSet { columns, rows: vec![vec![u(remarks.count() as u64)]] };
+        return ShowResult { columns, rows: vec![vec![u(warnings.count() as u64)]] };
     }
     let (offset, limit) = limit.unwrap_or((0, u64::MAX));
     let level = |level| match level {
-        Level::Note => "Note",
-        Level::Warning => "Warning",
-        Level::Error => "Error",
+        WarningLevel::Note => "Note",
+        WarningLevel::Warning => "Warning",
+        WarningLevel::Error => "Error",
     };
-    let rows = remarks
+    let rows = warnings
         .skip(usize::try_from(offset).unwrap_or(usize::MAX))
         .take(usize::try_from(limit).unwrap_or(usize::MAX))
-        .map(|remark| vec![s(level(remark.level)), u(u64::from(remark.code)), s(remark.message)])
+        .map(|warning| vec![s(level(warning.level)), u(u64::from(warning.code)), s(warning.message)])
         .collect();
-    ResultSet::empty("Level:7 Code:int Message:512").with_rows(rows)
+    ShowResult::empty("Level:7 Code:int Message:512").with_rows(rows)
 }
 
-pub fn process_list(full: bool, ctx: &StatementContext) -> ResultSet {
+pub fn process_list(full: bool, ctx: &StatementContext) -> ShowResult {
     let rows = ctx.environment.processes().into_iter().map(|process| {
         let info = process.info.map(|info| match full {
             true => info,
@@ -65,7 +66,7 @@ pub fn process_list(full: bool, ctx: &StatementContext) -> ResultSet {
             os(info),
         ]
     });
-    ResultSet::empty("Id:n User:32 Host:255 db:64 Command:16 Time:int State:30 Info")
+    ShowResult::empty("Id:n User:32 Host:255 db:64 Command:16 Time:int State:30 Info")
         .with_rows(rows.collect())
 }
 
@@ -74,9 +75,9 @@ pub fn process_list(full: bool, ctx: &StatementContext) -> ResultSet {
 /// # Errors
 ///
 /// Fails if access is denied, the account does not exist (1141) or a USING role is not granted to it (3530).
-pub fn grants(user: Option<&Account>, using: &[Account], ctx: &StatementContext) -> Result<ResultSet> {
+pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementContext) -> Result<ShowResult> {
     let access = ctx.environment.access();
-    let name = named(user, &access);
+    let name = resolve_account(user, &access);
     let is_own = name == access.account;
     if !is_own && !access.on_table("mysql", "user").has(Privileges::SELECT) {
         return Err(access.denied(Privileges::SELECT, "user"));
@@ -96,7 +97,7 @@ pub fn grants(user: Option<&Account>, using: &[Account], ctx: &StatementContext)
     }
     let columns = vec![(format!("Grants for {}@{}", name.user, name.host), text(1024))];
     let lines = account.grant_lines(accounts, &using, if is_own { &mandatory } else { &[] });
-    Ok(ResultSet { columns, rows: lines.into_iter().map(|line| vec![s(line)]).collect() })
+    Ok(ShowResult { columns, rows: lines.into_iter().map(|line| vec![s(line)]).collect() })
 }
 
 /// `SHOW CREATE USER`
@@ -104,9 +105,9 @@ pub fn grants(user: Option<&Account>, using: &[Account], ctx: &StatementContext)
 /// # Errors
 ///
 /// Fails if access is denied or the account does not exist.
-pub fn create_user(user: Option<&Account>, ctx: &StatementContext) -> Result<ResultSet> {
+pub fn create_user(user: Option<&AccountRef>, ctx: &StatementContext) -> Result<ShowResult> {
     let access = ctx.environment.access();
-    let name = named(user, &access);
+    let name = resolve_account(user, &access);
     if name != access.account && !access.on_table("mysql", "user").has(Privileges::SELECT) {
         return Err(access.denied_database("mysql"));
     }
@@ -116,10 +117,10 @@ pub fn create_user(user: Option<&Account>, ctx: &StatementContext) -> Result<Res
     })?;
     let as_hex = ctx.environment.variable(None, "print_identified_with_as_hex")?.0.as_i64() == Some(1);
     let columns = vec![(format!("CREATE USER for {}@{}", name.user, name.host), text(1024))];
-    Ok(ResultSet { columns, rows: vec![vec![s(account.create_statement(as_hex))]] })
+    Ok(ShowResult { columns, rows: vec![vec![s(account.create_statement(as_hex))]] })
 }
 
-fn named(user: Option<&Account>, access: &Access) -> AccountName {
+fn resolve_account(user: Option<&AccountRef>, access: &SecurityContext) -> AccountName {
     match user.filter(|user| !user.current) {
         Some(user) => AccountName::new(&user.user, &user.host),
         None => access.account.clone(),
@@ -131,7 +132,7 @@ fn named(user: Option<&Account>, access: &Access) -> AccountName {
 /// # Errors
 ///
 /// Fails with `UnknownStorageEngine` for any engine other than InnoDB.
-pub fn engine(name: &str, what: &str) -> Result<ResultSet> {
+pub fn engine(name: &str, what: &str) -> Result<ShowResult> {
     if !name.eq_ignore_ascii_case("innodb") {
         return Err(Error::UnknownStorageEngine { engine: name.into() });
     }
@@ -143,29 +144,29 @@ pub fn engine(name: &str, what: &str) -> Result<ResultSet> {
         ]],
         _ => Vec::new(),
     };
-    Ok(ResultSet::empty("Type:10 Name:512 Status").with_rows(rows))
+    Ok(ShowResult::empty("Type:10 Name:512 Status").with_rows(rows))
 }
 
 /// Lists the supported character sets, collations, engines, plugins or privileges. Some reuse the
 /// `information_schema` rows with the columns reordered.
-pub fn list(what: &ShowWhat) -> ResultSet {
+pub fn list(what: &ShowTarget) -> ShowResult {
     match what {
-        ShowWhat::CharacterSet => {
+        ShowTarget::CharacterSet => {
             let rows = by_name(server::character_sets());
             let rows = rows.into_iter().map(|row| pick(&row, &[0, 2, 1, 3])).collect();
-            ResultSet::empty("Charset:64 Description:2048 Default~collation:64 Maxlen:int").with_rows(rows)
+            ShowResult::empty("Charset:64 Description:2048 Default~collation:64 Maxlen:int").with_rows(rows)
         }
-        ShowWhat::Collation => {
-            ResultSet::empty("Collation:64 Charset:64 Id:n Default:3 Compiled:3 Sortlen:int Pad_attribute:9")
+        ShowTarget::Collation => {
+            ShowResult::empty("Collation:64 Charset:64 Id:n Default:3 Compiled:3 Sortlen:int Pad_attribute:9")
                 .with_rows(by_name(server::collations()))
         }
-        ShowWhat::Engines => {
-            ResultSet::empty("Engine:64 Support:8 Comment:80 Transactions:3 XA:3 Savepoints:3")
+        ShowTarget::Engines => {
+            ShowResult::empty("Engine:64 Support:8 Comment:80 Transactions:3 XA:3 Savepoints:3")
                 .with_rows(server::engines())
         }
-        ShowWhat::Plugins => {
+        ShowTarget::Plugins => {
             let rows = server::plugins().into_iter().map(|row| pick(&row, &[0, 2, 3, 5, 9])).collect();
-            ResultSet::empty("Name:64 Status:10 Type:80 Library:64 License:80").with_rows(rows)
+            ShowResult::empty("Name:64 Status:10 Type:80 Library:64 License:80").with_rows(rows)
         }
         _ => privileges(),
     }
@@ -181,7 +182,7 @@ fn pick(row: &[Datum], positions: &[usize]) -> Vec<Datum> {
     positions.iter().map(|position| row[*position].clone()).collect()
 }
 
-fn privileges() -> ResultSet {
+fn privileges() -> ShowResult {
     const LIST: &[(&str, &str, &str)] = &[
         ("Alter", "Tables", "To alter the table"),
         ("Create", "Databases,Tables,Indexes", "To create new databases and tables"),
@@ -203,5 +204,5 @@ fn privileges() -> ResultSet {
         ("Usage", "Server Admin", "No privileges - allow connect only"),
     ];
     let rows = LIST.iter().map(|(name, context, comment)| vec![s(*name), s(*context), s(*comment)]).collect();
-    ResultSet::empty("Privilege:10 Context:15 Comment:64").with_rows(rows)
+    ShowResult::empty("Privilege:10 Context:15 Comment:64").with_rows(rows)
 }

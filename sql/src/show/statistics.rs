@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rutile_expr::types::{Datum, FieldType};
 
-use super::result::ResultSet;
+use super::result::ShowResult;
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::statistics::TableStats;
 use rutile_executor::system_tables::{s, time_of, u};
@@ -17,25 +17,25 @@ fn tables(ctx: &StatementContext) -> Vec<(String, Arc<TableInfo>, Arc<TableStats
     for entry in ctx.schema.databases() {
         let stored = entry.tables.values().filter(|table| table.kind == TableKind::Base);
         for table in stored.filter(|table| access.sees_table(&entry.info.name, &table.name)) {
-            found.push((entry.info.name.clone(), Arc::clone(table), ctx.statistics.of(table)));
+            found.push((entry.info.name.clone(), Arc::clone(table), ctx.statistics.table_stats(table)));
         }
     }
     found
 }
 
 /// Returns the time of the table's last ANALYZE, or NULL.
-fn analyzed(stats: &TableStats, ctx: &StatementContext) -> Datum {
-    match stats.is_guess() {
+fn analyze_time(stats: &TableStats, ctx: &StatementContext) -> Datum {
+    match stats.is_pseudo() {
         true => Datum::Null,
         false => time_of(rutile_client::Timestamp(stats.version).physical_ms() as i64, ctx),
     }
 }
 
-pub fn meta(ctx: &StatementContext) -> ResultSet {
+pub fn meta(ctx: &StatementContext) -> ShowResult {
     let mut rows = Vec::new();
     for (db, table, stats) in tables(ctx) {
         let Some(counts) = ctx.statistics.counts(table.id) else { continue };
-        let time = analyzed(&stats, ctx);
+        let time = analyze_time(&stats, ctx);
         let counted = [u(counts.modified), u(counts.rows.max(0) as u64)];
         let mut row = vec![s(db), s(&table.name), s(""), time.clone()];
         row.extend(counted);
@@ -43,26 +43,26 @@ pub fn meta(ctx: &StatementContext) -> ResultSet {
         rows.push(row);
     }
     let titles = "Db_name Table_name Partition_name Update_time Modify_count:n Row_count:n Last_analyze_time";
-    let mut result = ResultSet::empty(titles).with_rows(rows);
+    let mut result = ShowResult::empty(titles).with_rows(rows);
     result.columns[3].1 = FieldType::datetime(0);
     result.columns[6].1 = FieldType::datetime(0);
     result
 }
 
-pub fn histograms(ctx: &StatementContext) -> ResultSet {
+pub fn histograms(ctx: &StatementContext) -> ShowResult {
     let mut rows = Vec::new();
-    for (db, table, stats) in tables(ctx).into_iter().filter(|(_, _, stats)| !stats.is_guess()) {
+    for (db, table, stats) in tables(ctx).into_iter().filter(|(_, _, stats)| !stats.is_pseudo()) {
         let start = |name: &str, is_index: bool| {
-            let time = analyzed(&stats, ctx);
+            let time = analyze_time(&stats, ctx);
             vec![s(&db), s(&table.name), s(""), s(name), u(u64::from(is_index)), time]
         };
         for (_, column) in table.public_columns() {
-            let Some(known) = stats.columns.get(&column.id) else { continue };
+            let Some(column_stats) = stats.columns.get(&column.id) else { continue };
             let mut row = start(&column.name, false);
-            row.push(u(known.ndv.round() as u64));
-            row.push(u((known.null_fraction * stats.analyzed_rows).round() as u64));
-            row.extend([Datum::Double(known.average_bytes), Datum::Double(known.correlation)]);
-            row.extend([u(known.histogram.buckets.len() as u64), u(known.top_n.len() as u64)]);
+            row.push(u(column_stats.ndv.round() as u64));
+            row.push(u((column_stats.null_fraction * stats.analyzed_rows).round() as u64));
+            row.extend([Datum::Double(column_stats.average_bytes), Datum::Double(column_stats.correlation)]);
+            row.extend([u(column_stats.histogram.buckets.len() as u64), u(column_stats.top_n.len() as u64)]);
             rows.push(row);
         }
         for index in table.indexes.iter().filter(|index| index.state.is_public()) {
@@ -74,17 +74,17 @@ pub fn histograms(ctx: &StatementContext) -> ResultSet {
     }
     let titles = "Db_name Table_name Partition_name Column_name Is_index:n Update_time Distinct_count:n Null_count:n \
                   Avg_col_size Correlation Buckets:n Top_values:n";
-    let mut result = ResultSet::empty(titles).with_rows(rows);
+    let mut result = ShowResult::empty(titles).with_rows(rows);
     result.columns[5].1 = FieldType::datetime(0);
     result.columns[8].1 = FieldType::double();
     result.columns[9].1 = FieldType::double();
     result
 }
 
-pub fn healthy(ctx: &StatementContext) -> ResultSet {
-    let known = tables(ctx).into_iter().filter(|(_, _, stats)| !stats.is_guess());
-    let rows = known
+pub fn healthy(ctx: &StatementContext) -> ShowResult {
+    let analyzed = tables(ctx).into_iter().filter(|(_, _, stats)| !stats.is_pseudo());
+    let rows = analyzed
         .map(|(db, table, stats)| vec![s(db), s(&table.name), s(""), u(stats.healthy_percent() as u64)])
         .collect();
-    ResultSet::empty("Db_name Table_name Partition_name Healthy:n").with_rows(rows)
+    ShowResult::empty("Db_name Table_name Partition_name Healthy:n").with_rows(rows)
 }

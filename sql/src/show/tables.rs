@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Datum, FieldType};
 
-use super::result::ResultSet;
+use super::result::ShowResult;
 use super::table_of;
 use rutile_catalog::display::{describe, show_create};
 use rutile_catalog::model::{TableInfo, TableKind};
@@ -26,11 +26,11 @@ fn title(base: String, pattern: Option<String>) -> String {
     }
 }
 
-pub fn databases(pattern: Option<String>, ctx: &StatementContext) -> ResultSet {
+pub fn databases(pattern: Option<String>, ctx: &StatementContext) -> ShowResult {
     let columns = vec![(title("Database".into(), pattern), text(64))];
     let access = ctx.environment.access();
-    let seen = ctx.schema.databases().filter(|entry| access.sees_database(&entry.info.name));
-    ResultSet { columns, rows: seen.map(|entry| vec![s(&entry.info.name)]).collect() }
+    let visible = ctx.schema.databases().filter(|entry| access.sees_database(&entry.info.name));
+    ShowResult { columns, rows: visible.map(|entry| vec![s(&entry.info.name)]).collect() }
 }
 
 /// # Errors
@@ -41,28 +41,28 @@ pub fn tables(
     database: &str,
     pattern: Option<String>,
     ctx: &StatementContext,
-) -> Result<ResultSet> {
+) -> Result<ShowResult> {
     let entry = ctx.schema.database(database).ok_or_else(|| Error::BadDb { db: database.into() })?;
     let mut columns = vec![(title(format!("Tables_in_{database}"), pattern), text(64))];
     if full {
         columns.push(("Table_type".into(), text(11)));
     }
     let access = ctx.environment.access();
-    let seen = entry.tables.values().filter(|table| access.sees_table(database, &table.name));
-    let rows = seen.map(|table| {
+    let visible = entry.tables.values().filter(|table| access.sees_table(database, &table.name));
+    let rows = visible.map(|table| {
         let mut row = vec![s(&table.name)];
         if full {
             row.push(s(table.kind.name()));
         }
         row
     });
-    Ok(ResultSet { columns, rows: rows.collect() })
+    Ok(ShowResult { columns, rows: rows.collect() })
 }
 
 /// # Errors
 ///
 /// Fails if the database does not exist, or if row counts or auto-increment values cannot be read.
-pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<ResultSet> {
+pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<ShowResult> {
     let entry = ctx.schema.database(database).ok_or_else(|| Error::BadDb { db: database.into() })?;
     let mut rows = Vec::new();
     let access = ctx.environment.access();
@@ -76,12 +76,12 @@ pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<Resu
             Some(_) => u(system_tables::next_auto_id(table, ctx).await?.max(1)),
             None => Datum::Null,
         };
-        let known = |value: Datum| if system { Datum::Null } else { value };
+        let null_if_system = |value: Datum| if system { Datum::Null } else { value };
         rows.push(vec![
             s(&table.name),
-            known(s(table.engine())),
+            null_if_system(s(table.engine())),
             u(10),
-            known(s(describe::row_format(table))),
+            null_if_system(s(describe::row_format(table))),
             u(if system { 0 } else { system_tables::row_count(table, ctx).await? }),
             u(0),
             u(if system { 0 } else { 16_384 }),
@@ -89,10 +89,10 @@ pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<Resu
             u(0),
             u(0),
             next_auto_id,
-            known(time_of(table.create_time_ms, ctx)),
+            null_if_system(time_of(table.create_time_ms, ctx)),
             Datum::Null,
             Datum::Null,
-            known(s(table.collation.name())),
+            null_if_system(s(table.collation.name())),
             Datum::Null,
             s(describe::create_options(table)),
             s(&table.comment),
@@ -100,7 +100,7 @@ pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<Resu
     }
     let titles = "Name:64 Engine:64 Version:int Row_format:10 Rows:n Avg_row_length:n Data_length:n Max_data_length:n Index_length:n Data_free:n \
                   Auto_increment:n Create_time Update_time Check_time Collation:64 Checksum:n Create_options:256 Comment:text";
-    let mut result = ResultSet::empty(titles).with_rows(rows);
+    let mut result = ShowResult::empty(titles).with_rows(rows);
     for (_, ty) in &mut result.columns[11..14] {
         *ty = FieldType::datetime(0);
     }
@@ -116,7 +116,7 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
     row[17] = match binder::view_columns(database, table, names) {
         Ok(_) => s("VIEW"),
         Err(error) => {
-            ctx.eval.warnings.push(Level::Warning, error.code(), error.to_string());
+            ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
             s(error.to_string())
         }
     };
@@ -126,7 +126,7 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
 /// # Errors
 ///
 /// Fails if the table does not exist or its auto-increment value cannot be read.
-pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<ResultSet> {
+pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResult> {
     let (database, table) = table_of(name, ctx)?;
     if table.kind == TableKind::View {
         return create_view(name, ctx);
@@ -136,13 +136,13 @@ pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<R
         None => 0,
     };
     let row = vec![s(&table.name), s(show_create::table(&database.info.name, table, next_auto_id))];
-    Ok(ResultSet::empty("Table:64 Create~Table").with_rows(vec![row]))
+    Ok(ShowResult::empty("Table:64 Create~Table").with_rows(vec![row]))
 }
 
 /// # Errors
 ///
 /// Fails if the view does not exist, or with `WrongObject` if it is a table.
-pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ResultSet> {
+pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResult> {
     let (entry, table) = table_of(name, ctx)?;
     let database = &entry.info.name;
     let Some(view) = &table.view else {
@@ -150,19 +150,19 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ResultSe
     };
     let names = BindContext { statement: ctx, param_types: &[] };
     if let Err(error) = binder::view_columns(database, table, names) {
-        ctx.eval.warnings.push(Level::Warning, error.code(), error.to_string());
+        ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
     }
     let text = show_create::view(database, table, view, ctx.database.as_deref())?;
     let row = vec![s(&table.name), s(text), s(&view.client_charset), s(view.collation.name())];
-    Ok(ResultSet::empty("View:64 Create~View character_set_client:32 collation_connection:32")
+    Ok(ShowResult::empty("View:64 Create~View character_set_client:32 collation_connection:32")
         .with_rows(vec![row]))
 }
 
 /// # Errors
 ///
 /// Fails with `BadDb` if the database does not exist.
-pub fn create_database(name: &str, if_not_exists: bool, ctx: &StatementContext) -> Result<ResultSet> {
+pub fn create_database(name: &str, if_not_exists: bool, ctx: &StatementContext) -> Result<ShowResult> {
     let entry = ctx.schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() })?;
     let row = vec![s(&entry.info.name), s(show_create::database(&entry.info, if_not_exists))];
-    Ok(ResultSet::empty("Database:64 Create~Database").with_rows(vec![row]))
+    Ok(ShowResult::empty("Database:64 Create~Database").with_rows(vec![row]))
 }

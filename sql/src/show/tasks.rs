@@ -5,22 +5,24 @@ use std::time::Duration;
 use rutile_client::Timestamp;
 use rutile_expr::types::Datum;
 
-use super::result::ResultSet;
-use crate::backup::log::Log;
-use crate::backup::{Done, utc};
-use rutile_catalog::meta::task::Task;
+use super::result::ShowResult;
+use crate::backup::log::LogBackup;
+use crate::backup::{BackupSummary, utc};
+use rutile_catalog::meta::task::BackgroundTask;
 use rutile_error::Result;
 use rutile_executor::system_tables::{os, s, u};
 use rutile_planner::context::{Output, StatementContext};
 
 /// Lists continuous backups, followed by the running and most recent tasks of this kind.
-pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ResultSet> {
+pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResult> {
     let mut rows = Vec::new();
-    for log in Log::list(&ctx.client).await?.iter().filter(|_| kind == "BACKUP") {
+    for log in LogBackup::list(&ctx.client).await?.iter().filter(|_| kind == "BACKUP") {
         let state = log.error.as_deref().unwrap_or("continuous");
         rows.push(vec![s(log.subject()), s(state), Datum::Null, Datum::Null, Datum::Null, time(log.until())]);
     }
-    for task in Task::list(&ctx.client).await?.iter().filter(|task| task.kind.eq_ignore_ascii_case(kind)) {
+    for task in
+        BackgroundTask::list(&ctx.client).await?.iter().filter(|task| task.kind.eq_ignore_ascii_case(kind))
+    {
         let [begun, until] = [task.begun_ms, task.noted_ms].map(|ms| time(Timestamp::compose(ms, 0)));
         rows.push(vec![
             s(&task.subject),
@@ -31,7 +33,7 @@ pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ResultSe
             until,
         ]);
     }
-    Ok(ResultSet::empty("Subject:text State:text Percent:n Seconds_left:n Begun_UTC:32 Until_UTC:32")
+    Ok(ShowResult::empty("Subject:text State:text Percent:n Seconds_left:n Begun_UTC:32 Until_UTC:32")
         .with_rows(rows))
 }
 
@@ -40,17 +42,17 @@ pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ResultSe
 /// # Errors
 ///
 /// Fails if the row cannot be converted to the column types.
-pub fn done(done: &Done, took: Duration) -> Result<Output> {
+pub fn done(done: &BackupSummary, elapsed: Duration) -> Result<Output> {
     let checksum = os(done.checksum.map(|checksum| format!("{checksum:016x}")));
     let row = vec![
-        s(&done.place),
+        s(&done.location),
         time(done.at),
         u(done.tables as u64),
         u(done.bytes),
         checksum,
-        s(format!("{:.2}", took.as_secs_f64())),
+        s(format!("{:.2}", elapsed.as_secs_f64())),
     ];
-    ResultSet::empty("Place:text As_of_UTC:32 Tables:n Bytes:n Checksum:16 Seconds:16")
+    ShowResult::empty("Place:text As_of_UTC:32 Tables:n Bytes:n Checksum:16 Seconds:16")
         .with_rows(vec![row])
         .output()
 }

@@ -14,7 +14,7 @@ pub enum Scopes {
 
 /// The type of a variable.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Kind {
+pub enum VariableKind {
     /// ON or OFF.
     Bool,
     /// An integer within bounds. Values outside them are clamped, with a warning.
@@ -91,36 +91,36 @@ pub struct Variable {
     /// Scopes in which the variable exists.
     pub scopes: Scopes,
     /// Type of the variable.
-    pub kind: Kind,
+    pub kind: VariableKind,
     /// Default value, formatted as in SHOW VARIABLES.
     pub default: &'static str,
     /// The variable cannot be changed with SET.
     pub read_only: bool,
 }
 
-const fn both(name: &'static str, kind: Kind, default: &'static str) -> Variable {
+const fn both(name: &'static str, kind: VariableKind, default: &'static str) -> Variable {
     Variable { name, scopes: Scopes::Both, kind, default, read_only: false }
 }
 
-const fn global(name: &'static str, kind: Kind, default: &'static str) -> Variable {
+const fn global(name: &'static str, kind: VariableKind, default: &'static str) -> Variable {
     Variable { name, scopes: Scopes::Global, kind, default, read_only: false }
 }
 
-const fn session(name: &'static str, kind: Kind, default: &'static str) -> Variable {
+const fn session(name: &'static str, kind: VariableKind, default: &'static str) -> Variable {
     Variable { name, scopes: Scopes::Session, kind, default, read_only: false }
 }
 
 /// Defines a read-only global variable.
-const fn fixed(name: &'static str, kind: Kind, default: &'static str) -> Variable {
+const fn fixed(name: &'static str, kind: VariableKind, default: &'static str) -> Variable {
     Variable { name, scopes: Scopes::Global, kind, default, read_only: true }
 }
 
-use Kind::{
+use VariableKind::{
     Bool, Charset, CharsetOrNull, Collation, Double, Engine, Enum, FixedBool, FixedText, Flags, Isolation,
     Locale, Set, SqlMode, Text, TimeZone, UInt,
 };
 
-const ANY: Kind = UInt(0, u64::MAX);
+const ANY: VariableKind = UInt(0, u64::MAX);
 const YEAR_SECONDS: u64 = 31_536_000;
 
 /// All system variables, in alphabetical order.

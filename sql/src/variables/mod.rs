@@ -10,15 +10,15 @@ use rutile_expr::SqlMode;
 use rutile_expr::types::cipher::CipherMode;
 use rutile_expr::types::{Charset, Collation, Datum, FieldType, Locale, TimeZone};
 
-use self::definitions::{Kind, Scopes, VARIABLES, Variable, find};
+use self::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
 use rutile_catalog::model::engine;
 use rutile_error::{Error, Result};
 use rutile_parser::ParseOptions;
-use rutile_planner::context::{Isolation, PlanSettings, VariableScope};
+use rutile_planner::context::{IsolationLevel, PlanSettings, VariableScope};
 
 /// A variable's value.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Value {
+pub enum VariableValue {
     /// Used only by `CharsetOrNull` variables.
     Null,
     /// ON or OFF.
@@ -31,20 +31,20 @@ pub enum Value {
     Text(Arc<str>),
 }
 
-impl Value {
+impl VariableValue {
     /// Creates a text value.
-    pub fn text(text: impl Into<Arc<str>>) -> Value {
-        Value::Text(text.into())
+    pub fn text(text: impl Into<Arc<str>>) -> VariableValue {
+        VariableValue::Text(text.into())
     }
 
     /// Formats the value as in SHOW VARIABLES.
     pub fn show(&self) -> String {
         match self {
-            Value::Null => String::new(),
-            Value::Bool(on) => if *on { "ON" } else { "OFF" }.to_owned(),
-            Value::UInt(number) => number.to_string(),
-            Value::Double(number) => format!("{number:.6}"),
-            Value::Text(text) => text.to_string(),
+            VariableValue::Null => String::new(),
+            VariableValue::Bool(on) => if *on { "ON" } else { "OFF" }.to_owned(),
+            VariableValue::UInt(number) => number.to_string(),
+            VariableValue::Double(number) => format!("{number:.6}"),
+            VariableValue::Text(text) => text.to_string(),
         }
     }
 
@@ -52,36 +52,36 @@ impl Value {
     pub fn datum(&self) -> (Datum, FieldType) {
         let text = |text: &str| FieldType::varchar(text.chars().count() as u32, Collation::Utf8mb3GeneralCi);
         match self {
-            Value::Null => (Datum::Null, text("")),
-            Value::Bool(on) => (Datum::Int(i64::from(*on)), FieldType::bigint().with_flen(1)),
-            Value::UInt(number) => (Datum::UInt(*number), FieldType::bigint_unsigned()),
-            Value::Double(number) => (Datum::Double(*number), FieldType::double().with_decimals(6)),
-            Value::Text(value) => (Datum::String(value.to_string()), text(value)),
+            VariableValue::Null => (Datum::Null, text("")),
+            VariableValue::Bool(on) => (Datum::Int(i64::from(*on)), FieldType::bigint().with_flen(1)),
+            VariableValue::UInt(number) => (Datum::UInt(*number), FieldType::bigint_unsigned()),
+            VariableValue::Double(number) => (Datum::Double(*number), FieldType::double().with_decimals(6)),
+            VariableValue::Text(value) => (Datum::String(value.to_string()), text(value)),
         }
     }
 
     /// Returns the value as an integer: the number of a `UInt`, 0 or 1 for a `Bool`, and 0 otherwise.
     pub fn as_u64(&self) -> u64 {
         match self {
-            Value::UInt(number) => *number,
-            Value::Bool(on) => u64::from(*on),
-            Value::Null | Value::Double(_) | Value::Text(_) => 0,
+            VariableValue::UInt(number) => *number,
+            VariableValue::Bool(on) => u64::from(*on),
+            VariableValue::Null | VariableValue::Double(_) | VariableValue::Text(_) => 0,
         }
     }
 
     /// Returns whether the value is ON.
     pub fn is_on(&self) -> bool {
-        matches!(self, Value::Bool(true))
+        matches!(self, VariableValue::Bool(true))
     }
 
     /// Returns the text, or an empty string for other types.
     pub fn as_str(&self) -> &str {
-        if let Value::Text(text) = self { text } else { "" }
+        if let VariableValue::Text(text) = self { text } else { "" }
     }
 }
 
 /// Variable values that override the compiled-in defaults.
-pub type Values = AHashMap<&'static str, Value>;
+pub type VariableValues = AHashMap<&'static str, VariableValue>;
 
 /// Looks up a variable by name.
 ///
@@ -92,19 +92,23 @@ pub fn lookup(name: &str) -> Result<&'static Variable> {
     find(name).ok_or_else(|| Error::UnknownVariable { name: name.to_owned() })
 }
 
-fn default_of(variable: &Variable) -> Value {
+fn default_of(variable: &Variable) -> VariableValue {
     let text = variable.default;
     match variable.kind {
-        Kind::Bool | Kind::FixedBool => Value::Bool(matches!(text, "ON" | "YES")),
-        Kind::UInt(..) => Value::UInt(text.parse().expect("default of a numeric variable is a number")),
-        Kind::Double(..) => Value::Double(text.parse().expect("default of a numeric variable is a number")),
-        Kind::CharsetOrNull if text == "NULL" => Value::Null,
-        _ => Value::text(text),
+        VariableKind::Bool | VariableKind::FixedBool => VariableValue::Bool(matches!(text, "ON" | "YES")),
+        VariableKind::UInt(..) => {
+            VariableValue::UInt(text.parse().expect("default of a numeric variable is a number"))
+        }
+        VariableKind::Double(..) => {
+            VariableValue::Double(text.parse().expect("default of a numeric variable is a number"))
+        }
+        VariableKind::CharsetOrNull if text == "NULL" => VariableValue::Null,
+        _ => VariableValue::text(text),
     }
 }
 
 /// Returns the variable's value in `values`, or its default.
-pub fn value_in(values: &Values, variable: &'static Variable) -> Value {
+pub fn value_in(values: &VariableValues, variable: &'static Variable) -> VariableValue {
     values.get(variable.name).cloned().unwrap_or_else(|| default_of(variable))
 }
 
@@ -129,30 +133,35 @@ fn show_datum(datum: &Datum) -> String {
 ///
 /// Fails if the value has the wrong type (1232), is invalid (1231) or unsupported (1235), or names an unknown
 /// character set, collation, engine, locale or time zone.
-pub fn coerce(variable: &'static Variable, current: &Value, datum: &Datum, cut: &mut bool) -> Result<Value> {
+pub fn coerce(
+    variable: &'static Variable,
+    current: &VariableValue,
+    datum: &Datum,
+    truncated: &mut bool,
+) -> Result<VariableValue> {
     let wrong_value =
         || Error::WrongValueForVariable { name: variable.name.to_owned(), value: show_datum(datum) };
     let wrong_type = || Error::WrongTypeForVariable { name: variable.name.to_owned() };
     match variable.kind {
-        Kind::Bool => as_bool(datum).map(Value::Bool).ok_or_else(wrong_value),
-        Kind::FixedBool => {
+        VariableKind::Bool => as_bool(datum).map(VariableValue::Bool).ok_or_else(wrong_value),
+        VariableKind::FixedBool => {
             let on = as_bool(datum).ok_or_else(wrong_value)?;
-            refuse_change(variable, Value::Bool(on))
+            require_default(variable, VariableValue::Bool(on))
         }
-        Kind::FixedText => refuse_change(variable, Value::text(show_datum(datum))),
-        Kind::UInt(low, high) => {
+        VariableKind::FixedText => require_default(variable, VariableValue::text(show_datum(datum))),
+        VariableKind::UInt(low, high) => {
             let number = match datum {
                 Datum::UInt(number) => *number,
                 Datum::Int(number) => u64::try_from(*number).unwrap_or_else(|_| {
-                    *cut = true;
+                    *truncated = true;
                     low
                 }),
                 _ => return Err(wrong_type()),
             };
-            *cut |= number < low || number > high;
-            Ok(Value::UInt(number.clamp(low, high)))
+            *truncated |= number < low || number > high;
+            Ok(VariableValue::UInt(number.clamp(low, high)))
         }
-        Kind::Double(low, high) => {
+        VariableKind::Double(low, high) => {
             let number = match datum {
                 Datum::UInt(number) => *number as f64,
                 Datum::Int(number) => *number as f64,
@@ -160,64 +169,66 @@ pub fn coerce(variable: &'static Variable, current: &Value, datum: &Datum, cut: 
                 Datum::Decimal(number) => number.to_f64(),
                 _ => return Err(wrong_type()),
             };
-            *cut |= number < low || number > high;
-            Ok(Value::Double(number.clamp(low, high)))
+            *truncated |= number < low || number > high;
+            Ok(VariableValue::Double(number.clamp(low, high)))
         }
-        Kind::Enum(words) => as_word(datum, words).map(Value::text).ok_or_else(wrong_value),
-        Kind::Set(words) => words_of(datum, words).map(Value::text).ok_or_else(wrong_value),
-        Kind::Text => match datum {
+        VariableKind::Enum(words) => as_word(datum, words).map(VariableValue::text).ok_or_else(wrong_value),
+        VariableKind::Set(words) => words_of(datum, words).map(VariableValue::text).ok_or_else(wrong_value),
+        VariableKind::Text => match datum {
             Datum::Null => Err(wrong_value()),
-            _ => Ok(Value::text(show_datum(datum))),
+            _ => Ok(VariableValue::text(show_datum(datum))),
         },
-        Kind::Flags => {
-            with_flags(current.as_str(), variable.default, datum).map(Value::text).ok_or_else(wrong_value)
-        }
-        Kind::Charset | Kind::CharsetOrNull => match datum {
-            Datum::Null if variable.kind == Kind::CharsetOrNull => Ok(Value::Null),
+        VariableKind::Flags => with_flags(current.as_str(), variable.default, datum)
+            .map(VariableValue::text)
+            .ok_or_else(wrong_value),
+        VariableKind::Charset | VariableKind::CharsetOrNull => match datum {
+            Datum::Null if variable.kind == VariableKind::CharsetOrNull => Ok(VariableValue::Null),
             Datum::Null => Err(wrong_value()),
             _ => {
                 let charset = as_charset(datum)?;
                 if variable.name == "character_set_client" {
                     check_client_charset(charset)?;
                 }
-                Ok(Value::text(charset.name()))
+                Ok(VariableValue::text(charset.name()))
             }
         },
-        Kind::Collation => match datum {
+        VariableKind::Collation => match datum {
             Datum::Null => Err(wrong_value()),
-            _ => as_collation(datum).map(|collation| Value::text(collation.name())),
+            _ => as_collation(datum).map(|collation| VariableValue::text(collation.name())),
         },
-        Kind::Engine => match datum {
-            Datum::String(name) => match engine::named(name) {
-                Some(name) => Ok(Value::text(name)),
+        VariableKind::Engine => match datum {
+            Datum::String(name) => match engine::canonical_name(name) {
+                Some(name) => Ok(VariableValue::text(name)),
                 None => Err(Error::UnknownStorageEngine { engine: name.clone() }),
             },
             Datum::Null => Err(wrong_value()),
             _ => Err(wrong_type()),
         },
-        Kind::SqlMode => as_sql_mode(datum).map(|mode| Value::text(mode.to_string())).ok_or_else(wrong_value),
-        Kind::Locale => {
+        VariableKind::SqlMode => {
+            as_sql_mode(datum).map(|mode| VariableValue::text(mode.to_string())).ok_or_else(wrong_value)
+        }
+        VariableKind::Locale => {
             let found = match datum {
-                Datum::Int(number) => usize::try_from(*number).ok().and_then(Locale::of_number),
+                Datum::Int(number) => usize::try_from(*number).ok().and_then(Locale::from_id),
                 other => Locale::find(&show_datum(other)),
             };
             let unknown = || Error::UnknownLocale { locale: show_datum(datum) };
-            found.map(|locale| Value::text(locale.name)).ok_or_else(unknown)
+            found.map(|locale| VariableValue::text(locale.name)).ok_or_else(unknown)
         }
-        Kind::TimeZone => {
+        VariableKind::TimeZone => {
             let text = show_datum(datum);
             let zone = TimeZone::parse(&text).map_err(|_| Error::UnknownTimeZone { zone: text.clone() })?;
-            Ok(Value::text(if text.eq_ignore_ascii_case("SYSTEM") { "SYSTEM" } else { zone.name() }))
+            Ok(VariableValue::text(if text.eq_ignore_ascii_case("SYSTEM") { "SYSTEM" } else { zone.name() }))
         }
-        Kind::Isolation => {
+        VariableKind::Isolation => {
             const LEVELS: &[&str] =
                 &["READ-UNCOMMITTED", "READ-COMMITTED", "REPEATABLE-READ", "SERIALIZABLE"];
-            as_word(datum, LEVELS).map(Value::text).ok_or_else(wrong_value)
+            as_word(datum, LEVELS).map(VariableValue::text).ok_or_else(wrong_value)
         }
     }
 }
 
-fn refuse_change(variable: &'static Variable, value: Value) -> Result<Value> {
+fn require_default(variable: &'static Variable, value: VariableValue) -> Result<VariableValue> {
     let default = default_of(variable);
     let same = value.show().eq_ignore_ascii_case(&default.show());
     match same {
@@ -243,12 +254,12 @@ fn as_bool(datum: &Datum) -> Option<bool> {
 fn words_of(datum: &Datum, words: &'static [&'static str]) -> Option<String> {
     let bits = match datum {
         Datum::String(text) => text.split(',').try_fold(0, |bits, word| {
-            let place = words.iter().position(|known| known.eq_ignore_ascii_case(word.trim()))?;
-            Some(bits | 1u64 << place)
+            let index = words.iter().position(|known| known.eq_ignore_ascii_case(word.trim()))?;
+            Some(bits | 1u64 << index)
         })?,
         other => u64::try_from(other.as_i64()?).ok()?,
     };
-    let named = words.iter().enumerate().filter(|(place, _)| bits >> place & 1 == 1).map(|(_, word)| *word);
+    let named = words.iter().enumerate().filter(|(index, _)| bits >> index & 1 == 1).map(|(_, word)| *word);
     (bits != 0 && bits >> words.len() == 0).then(|| named.collect::<Vec<_>>().join(","))
 }
 
@@ -343,15 +354,15 @@ fn as_sql_mode(datum: &Datum) -> Option<SqlMode> {
 /// The variables of one session, layered over a snapshot of the globals from when it started.
 #[derive(Debug, Clone)]
 pub struct SessionVariables {
-    globals: Arc<Values>,
-    own: Values,
+    globals: Arc<VariableValues>,
+    overrides: VariableValues,
     /// Decoded settings that statements read.
-    pub derived: Arc<Derived>,
+    pub derived: Arc<SessionSettings>,
 }
 
 /// Decoded values of the session variables that statements read.
 #[derive(Debug, Clone)]
-pub struct Derived {
+pub struct SessionSettings {
     /// Settings that affect planning.
     pub plan: Arc<PlanSettings>,
     /// `sql_mode`
@@ -365,7 +376,7 @@ pub struct Derived {
     /// `autocommit`
     pub autocommit: bool,
     /// `transaction_isolation`
-    pub isolation: Isolation,
+    pub isolation: IsolationLevel,
     /// `transaction_read_only`
     pub read_only: bool,
     /// `rutile_txn_mode` is optimistic.
@@ -421,13 +432,13 @@ pub struct Derived {
     /// `completion_type`: CHAIN or RELEASE.
     pub completion: (bool, bool),
     /// `rutile_text_plan_cache`
-    pub text_plan_cache: bool,
+    pub non_prepared_plan_cache: bool,
     /// `optimizer_trace` is enabled.
     pub traces_plans: bool,
     /// The optimizer trace is written without line breaks.
     pub traces_in_one_line: bool,
     /// `rutile_keep_plans`
-    pub keeps_plans: bool,
+    pub plan_baselines: bool,
     /// `long_query_time`
     pub long_query_micros: u64,
     /// `min_examined_row_limit`
@@ -444,30 +455,31 @@ pub struct Derived {
 
 impl SessionVariables {
     /// Creates the variables of a new session.
-    pub fn new(globals: Arc<Values>) -> SessionVariables {
-        let derived =
-            Arc::new(derive(&|name| value_in(&globals, lookup(name).expect("variable is defined in the variable table"))));
-        SessionVariables { globals, own: Values::default(), derived }
+    pub fn new(globals: Arc<VariableValues>) -> SessionVariables {
+        let derived = Arc::new(derive(&|name| {
+            value_in(&globals, lookup(name).expect("variable is defined in the variable table"))
+        }));
+        SessionVariables { globals, overrides: VariableValues::default(), derived }
     }
 
     /// Returns the session value, or the global value from when the session started.
-    pub fn get(&self, variable: &'static Variable) -> Value {
-        self.own.get(variable.name).cloned().unwrap_or_else(|| value_in(&self.globals, variable))
+    pub fn get(&self, variable: &'static Variable) -> VariableValue {
+        self.overrides.get(variable.name).cloned().unwrap_or_else(|| value_in(&self.globals, variable))
     }
 
     /// Returns the value of a variable that is known to exist.
-    pub fn get_known(&self, name: &'static str) -> Value {
+    pub fn get_known(&self, name: &'static str) -> VariableValue {
         self.get(lookup(name).expect("variable is defined in the variable table"))
     }
 
     /// Sets several values, then recomputes the derived settings.
-    pub fn set(&mut self, values: impl IntoIterator<Item = (&'static str, Value)>) {
-        self.own.extend(values);
+    pub fn set(&mut self, values: impl IntoIterator<Item = (&'static str, VariableValue)>) {
+        self.overrides.extend(values);
         self.derived = Arc::new(derive(&|name| self.get_known(name)));
     }
 
     /// Returns the value for `SET x = DEFAULT`: the global value if the variable has one.
-    pub fn default_value(&self, variable: &'static Variable, globals: &Values) -> Value {
+    pub fn default_value(&self, variable: &'static Variable, globals: &VariableValues) -> VariableValue {
         match variable.scopes {
             Scopes::Both => value_in(globals, variable),
             Scopes::Global | Scopes::Session => default_of(variable),
@@ -476,19 +488,19 @@ impl SessionVariables {
 }
 
 /// Returns the compiled-in default, which `SET GLOBAL x = DEFAULT` restores.
-pub fn compiled_default(variable: &'static Variable) -> Value {
+pub fn compiled_default(variable: &'static Variable) -> VariableValue {
     default_of(variable)
 }
 
-fn derive(get: &dyn Fn(&'static str) -> Value) -> Derived {
+fn derive(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettings {
     let sql_mode = SqlMode::parse(get("sql_mode").as_str()).unwrap_or(SqlMode::DEFAULT);
     let charset = |name| Charset::from_name(get(name).as_str()).unwrap_or(Charset::Utf8mb4);
     let results = match get("character_set_results") {
-        Value::Null => None,
+        VariableValue::Null => None,
         value => Charset::from_name(value.as_str()).ok().filter(|charset| *charset != Charset::Binary),
     };
     let timestamp = match get("timestamp") {
-        Value::Double(seconds) if seconds > 0.0 => Some((seconds * 1e6).round() as i64),
+        VariableValue::Double(seconds) if seconds > 0.0 => Some((seconds * 1e6).round() as i64),
         _ => None,
     };
     let number = |name| get(name).as_u64();
@@ -506,17 +518,17 @@ fn derive(get: &dyn Fn(&'static str) -> Value) -> Derived {
         select_limit_rows: number("sql_select_limit"),
         safe_updates: get("sql_safe_updates").is_on(),
     };
-    Derived {
+    SessionSettings {
         plan: Arc::new(plan),
         sql_mode,
-        parse: ParseOptions::of(sql_mode),
+        parse: ParseOptions::from_sql_mode(sql_mode),
         time_zone,
         timestamp_micros: timestamp,
         autocommit: get("autocommit").is_on(),
         isolation: match get("transaction_isolation").as_str() {
-            "READ-COMMITTED" | "READ-UNCOMMITTED" => Isolation::ReadCommitted,
-            "SERIALIZABLE" => Isolation::Serializable,
-            _ => Isolation::RepeatableRead,
+            "READ-COMMITTED" | "READ-UNCOMMITTED" => IsolationLevel::ReadCommitted,
+            "SERIALIZABLE" => IsolationLevel::Serializable,
+            _ => IsolationLevel::RepeatableRead,
         },
         read_only: get("transaction_read_only").is_on(),
         optimistic: get("rutile_txn_mode").as_str() == "optimistic",
@@ -547,14 +559,14 @@ fn derive(get: &dyn Fn(&'static str) -> Value) -> Derived {
         foreign_key_checks: get("foreign_key_checks").is_on(),
         unique_checks: get("unique_checks").is_on(),
         cipher_mode: CipherMode::parse(get("block_encryption_mode").as_str()).unwrap_or_default(),
-        text_plan_cache: get("rutile_text_plan_cache").is_on(),
+        non_prepared_plan_cache: get("rutile_text_plan_cache").is_on(),
         wait_timeout_s: number("wait_timeout"),
         completion: (completion.as_str() == "CHAIN", completion.as_str() == "RELEASE"),
         traces_plans: get("optimizer_trace").as_str().contains("enabled=on"),
         traces_in_one_line: get("optimizer_trace").as_str().contains("one_line=on"),
-        keeps_plans: get("rutile_keep_plans").is_on(),
+        plan_baselines: get("rutile_keep_plans").is_on(),
         long_query_micros: match get("long_query_time") {
-            Value::Double(seconds) => (seconds * 1e6) as u64,
+            VariableValue::Double(seconds) => (seconds * 1e6) as u64,
             other => other.as_u64() * 1_000_000,
         },
         min_examined_rows: number("min_examined_row_limit"),
@@ -570,7 +582,7 @@ fn derive(get: &dyn Fn(&'static str) -> Value) -> Derived {
 }
 
 /// Lists all variables of a scope by name, formatted as in SHOW VARIABLES.
-pub fn list(scope: VariableScope, get: impl Fn(&'static Variable) -> Value) -> Vec<(String, String)> {
+pub fn list(scope: VariableScope, get: impl Fn(&'static Variable) -> VariableValue) -> Vec<(String, String)> {
     let in_scope =
         |variable: &&Variable| scope == VariableScope::Session || variable.scopes != Scopes::Session;
     VARIABLES
@@ -593,13 +605,13 @@ pub enum TrackTransaction {
 mod tests {
     use super::*;
 
-    fn set(name: &str, datum: Datum) -> Result<Value> {
+    fn set(name: &str, datum: Datum) -> Result<VariableValue> {
         let variable = lookup(name).unwrap();
         coerce(variable, &default_of(variable), &datum, &mut false)
     }
 
     #[test]
-    fn the_table_is_sorted_and_its_defaults_are_of_their_types() {
+    fn names_are_unique_and_defaults_match_their_types() {
         let names: Vec<_> = VARIABLES.iter().map(|variable| variable.name).collect();
         let mut sorted = names.clone();
         sorted.sort_unstable();
@@ -612,21 +624,21 @@ mod tests {
     }
 
     #[test]
-    fn values_are_converted_or_refused_as_mysql_does() {
-        assert_eq!(set("autocommit", Datum::from("off")), Ok(Value::Bool(false)));
+    fn values_are_converted_or_rejected_like_mysql() {
+        assert_eq!(set("autocommit", Datum::from("off")), Ok(VariableValue::Bool(false)));
         assert_eq!(set("autocommit", Datum::Int(2)).unwrap_err().code(), 1231);
         assert_eq!(set("max_error_count", Datum::from("x")).unwrap_err().code(), 1232);
-        let mut cut = false;
+        let mut truncated = false;
         let variable = lookup("div_precision_increment").unwrap();
-        let value = coerce(variable, &Value::Null, &Datum::Int(99), &mut cut);
-        assert_eq!((value, cut), (Ok(Value::UInt(30)), true));
+        let value = coerce(variable, &VariableValue::Null, &Datum::Int(99), &mut truncated);
+        assert_eq!((value, truncated), (Ok(VariableValue::UInt(30)), true));
         assert_eq!(set("sql_mode", Datum::from("nonsense")).unwrap_err().code(), 1231);
         assert_eq!(set("character_set_client", Datum::from("klingon")).unwrap_err().code(), 1115);
         assert_eq!(
             set("transaction_isolation", Datum::from("read-committed")),
-            Ok(Value::text("READ-COMMITTED"))
+            Ok(VariableValue::text("READ-COMMITTED"))
         );
-        assert_eq!(set("sql_auto_is_null", Datum::Int(0)), Ok(Value::Bool(false)));
+        assert_eq!(set("sql_auto_is_null", Datum::Int(0)), Ok(VariableValue::Bool(false)));
         assert_eq!(set("sql_auto_is_null", Datum::Int(1)).unwrap_err().code(), 1235);
         let trace = |value| set("optimizer_trace", value).map(|set| set.show());
         assert_eq!(trace(Datum::from("ENABLED=on")).unwrap(), "enabled=on,one_line=off");

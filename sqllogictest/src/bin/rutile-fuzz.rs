@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
-use rutile_slt::fuzz::{Server, compare, garbled, partition};
+use rutile_slt::fuzz::{FuzzTarget, compare, fuzz_mutations, partition};
 use rutile_tests::process::Playground;
 
 fn setting(name: &str, default: u64) -> Result<u64> {
@@ -22,23 +22,23 @@ fn setting(name: &str, default: u64) -> Result<u64> {
 async fn main() -> Result<()> {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let (first, seconds) = (setting("FUZZ_SEED", clock)?, setting("FUZZ_SECONDS", 60)?);
-    let folder = std::env::var_os("FUZZ_CASES").map_or_else(|| PathBuf::from("fuzz-cases"), PathBuf::from);
+    let cases_dir = std::env::var_os("FUZZ_CASES").map_or_else(|| PathBuf::from("fuzz-cases"), PathBuf::from);
     let playground = Playground::start()?;
-    let subject = Server::new("127.0.0.1", playground.ports.sql);
+    let subject = FuzzTarget::new("127.0.0.1", playground.ports.sql);
     let peer = match std::env::var("MYSQL_PEER") {
         Ok(peer) => {
             let (host, port) = peer.rsplit_once(':').context("MYSQL_PEER is not host:port")?;
-            Some(Server::new(host, port.parse().context("MYSQL_PEER's port is not a number")?))
+            Some(FuzzTarget::new(host, port.parse().context("MYSQL_PEER's port is not a number")?))
         }
         Err(_) => {
             println!("no MYSQL_PEER=host:port: the server is compared with itself only");
             None
         }
     };
-    let begun = Instant::now();
+    let start = Instant::now();
     let (mut rounds, mut found) = (0, 0);
     for seed in first.. {
-        if begun.elapsed() > Duration::from_secs(seconds) {
+        if start.elapsed() > Duration::from_secs(seconds) {
             break;
         }
         rounds += 1;
@@ -46,15 +46,15 @@ async fn main() -> Result<()> {
             found += 1;
             println!("{wrong}\n");
         }
-        for failed in garbled(&subject, seed).await? {
+        for failed in fuzz_mutations(&subject, seed).await? {
             found += 1;
             println!("seed {seed}: {failed}\n");
         }
         let Some(peer) = &peer else { continue };
         if let Some(case) = compare(&subject, peer, seed).await? {
             found += 1;
-            std::fs::create_dir_all(&folder)?;
-            let file = folder.join(format!("seed_{seed}.slt"));
+            std::fs::create_dir_all(&cases_dir)?;
+            let file = cases_dir.join(format!("seed_{seed}.slt"));
             std::fs::write(&file, &case)?;
             println!("{}:\n{case}", file.display());
         }

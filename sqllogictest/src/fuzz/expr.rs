@@ -5,18 +5,18 @@ use rand::rngs::StdRng;
 
 /// An expression: a template with a `{}` placeholder for each argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Expr {
+pub struct FuzzExpr {
     template: String,
-    args: Vec<Expr>,
+    args: Vec<FuzzExpr>,
 }
 
 /// The approximate type of an expression. Conversions between types are part of what is tested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ExprKind {
     Number,
     Text,
     Time,
-    Truth,
+    Bool,
 }
 
 /// Edge-case values for each type.
@@ -138,33 +138,38 @@ const LOGICAL: [&str; 24] = [
     "({t} LIKE {t})",
 ];
 
-impl Expr {
+impl FuzzExpr {
     /// Creates an expression without arguments.
-    pub fn leaf(text: impl Into<String>) -> Expr {
-        Expr { template: text.into(), args: Vec::new() }
+    pub fn leaf(text: impl Into<String>) -> FuzzExpr {
+        FuzzExpr { template: text.into(), args: Vec::new() }
     }
 
     /// Generates a random expression over `columns`, at most `depth` levels deep.
-    pub fn random(rng: &mut StdRng, kind: Kind, columns: &[(String, Kind)], depth: usize) -> Expr {
-        let own: Vec<&String> =
+    pub fn random(
+        rng: &mut StdRng,
+        kind: ExprKind,
+        columns: &[(String, ExprKind)],
+        depth: usize,
+    ) -> FuzzExpr {
+        let candidates: Vec<&String> =
             columns.iter().filter(|(_, other)| *other == kind).map(|(name, _)| name).collect();
         if depth == 0 || rng.random_ratio(1, 4) {
-            if kind != Kind::Truth && !own.is_empty() && rng.random_ratio(2, 3) {
-                return Expr::leaf(own[rng.random_range(0..own.len())]);
+            if kind != ExprKind::Bool && !candidates.is_empty() && rng.random_ratio(2, 3) {
+                return FuzzExpr::leaf(candidates[rng.random_range(0..candidates.len())]);
             }
             let values: &[&str] = match kind {
-                Kind::Number => &NUMBERS,
-                Kind::Text => &TEXTS,
-                Kind::Time => &TIMES,
-                Kind::Truth => &["TRUE", "FALSE", "NULL"],
+                ExprKind::Number => &NUMBERS,
+                ExprKind::Text => &TEXTS,
+                ExprKind::Time => &TIMES,
+                ExprKind::Bool => &["TRUE", "FALSE", "NULL"],
             };
-            return Expr::leaf(values[rng.random_range(0..values.len())]);
+            return FuzzExpr::leaf(values[rng.random_range(0..values.len())]);
         }
         let templates: &[&str] = match kind {
-            Kind::Number => &NUMERIC,
-            Kind::Text => &TEXTUAL,
-            Kind::Time => &TEMPORAL,
-            Kind::Truth => &LOGICAL,
+            ExprKind::Number => &NUMERIC,
+            ExprKind::Text => &TEXTUAL,
+            ExprKind::Time => &TEMPORAL,
+            ExprKind::Bool => &LOGICAL,
         };
         let mut template = String::new();
         let mut args = Vec::new();
@@ -172,23 +177,23 @@ impl Expr {
         template.push_str(parts.next().unwrap_or_default());
         for part in parts {
             let kind = match part.as_bytes().first() {
-                Some(b'n') => Kind::Number,
-                Some(b't') => Kind::Text,
-                Some(b'd') => Kind::Time,
-                _ => Kind::Truth,
+                Some(b'n') => ExprKind::Number,
+                Some(b't') => ExprKind::Text,
+                Some(b'd') => ExprKind::Time,
+                _ => ExprKind::Bool,
             };
-            args.push(Expr::random(rng, kind, columns, depth - 1));
+            args.push(FuzzExpr::random(rng, kind, columns, depth - 1));
             template.push_str("{}");
             template.push_str(&part[2..]);
         }
-        Expr { template, args }
+        FuzzExpr { template, args }
     }
 
     /// Returns smaller variants: each argument on its own, and the expression with one argument shrunk.
-    pub fn smaller(&self) -> Vec<Expr> {
+    pub fn shrink(&self) -> Vec<FuzzExpr> {
         let mut all = self.args.clone();
         for (at, arg) in self.args.iter().enumerate() {
-            for smaller in arg.smaller() {
+            for smaller in arg.shrink() {
                 let mut copy = self.clone();
                 copy.args[at] = smaller;
                 all.push(copy);
@@ -198,7 +203,7 @@ impl Expr {
     }
 }
 
-impl std::fmt::Display for Expr {
+impl std::fmt::Display for FuzzExpr {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut parts = self.template.split("{}");
         f.write_str(parts.next().unwrap_or_default())?;
@@ -216,13 +221,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn smaller_expressions_are_smaller() {
-        let columns = [("a".to_owned(), Kind::Number), ("s".to_owned(), Kind::Text)];
+    fn shrinking_never_grows_an_expression() {
+        let columns = [("a".to_owned(), ExprKind::Number), ("s".to_owned(), ExprKind::Text)];
         for seed in 0..200 {
-            let expr = Expr::random(&mut StdRng::seed_from_u64(seed), Kind::Truth, &columns, 4);
+            let expr = FuzzExpr::random(&mut StdRng::seed_from_u64(seed), ExprKind::Bool, &columns, 4);
             let text = expr.to_string();
             assert_eq!(text.matches('(').count(), text.matches(')').count(), "{text}");
-            assert!(expr.smaller().iter().all(|smaller| smaller.to_string().len() <= text.len()), "{text}");
+            assert!(expr.shrink().iter().all(|smaller| smaller.to_string().len() <= text.len()), "{text}");
         }
     }
 }

@@ -7,18 +7,18 @@
 //! - Mutation. A server must respond to any garbled statement.
 
 mod expr;
-mod garbled;
+mod mutate;
 mod script;
 
-pub use garbled::garbled;
+pub use self::mutate::fuzz_mutations;
 
 use anyhow::Result;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use sqllogictest::{AsyncDB, DBOutput};
 
-use crate::Connection;
-use script::{Schema, Statement, contents, fixed};
+use crate::SltConnection;
+use script::{FuzzSchema, FuzzStatement, contents, fixed};
 
 /// Number of DML statements and queries per round.
 const CHANGES: usize = 6;
@@ -28,34 +28,34 @@ const UNSUPPORTED: [&str; 3] = ["1235", "1305", "1115"];
 
 /// A server's response to a statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Answer {
+enum Response {
     Done,
     /// Rows, sorted as text.
     Rows(Vec<Vec<String>>),
     /// An error, identified by its number.
-    Refused(String),
+    Error(String),
 }
 
-impl Answer {
+impl Response {
     fn is_unsupported(&self) -> bool {
-        matches!(self, Answer::Refused(code) if UNSUPPORTED.contains(&code.as_str()))
+        matches!(self, Response::Error(code) if UNSUPPORTED.contains(&code.as_str()))
     }
 }
 
 /// A server under test.
-pub struct Server {
+pub struct FuzzTarget {
     host: String,
     port: u16,
 }
 
-impl Server {
-    pub fn new(host: &str, port: u16) -> Server {
-        Server { host: host.to_owned(), port }
+impl FuzzTarget {
+    pub fn new(host: &str, port: u16) -> FuzzTarget {
+        FuzzTarget { host: host.to_owned(), port }
     }
 
     /// Connects and selects a newly created, empty database.
-    async fn fresh(&self) -> Result<Connection> {
-        let mut conn = Connection::open(&self.host, self.port, None).await?;
+    async fn fresh(&self) -> Result<SltConnection> {
+        let mut conn = SltConnection::open(&self.host, self.port, None).await?;
         for statement in ["DROP DATABASE IF EXISTS fuzz", "CREATE DATABASE fuzz", "USE fuzz"] {
             conn.run(statement).await?;
         }
@@ -63,30 +63,31 @@ impl Server {
     }
 }
 
-async fn ask(conn: &mut Connection, statement: &Statement) -> Result<Answer> {
+async fn execute(conn: &mut SltConnection, statement: &FuzzStatement) -> Result<Response> {
     match conn.run(&statement.to_string()).await {
         Ok(DBOutput::Rows { mut rows, .. }) => {
             rows.sort();
-            Ok(Answer::Rows(rows))
+            Ok(Response::Rows(rows))
         }
-        Ok(_) => Ok(Answer::Done),
+        Ok(_) => Ok(Response::Done),
         Err(error) => match error.to_string() {
-            code if code.parse::<u16>().is_ok() => Ok(Answer::Refused(code)),
+            code if code.parse::<u16>().is_ok() => Ok(Response::Error(code)),
             other => anyhow::bail!("{statement}: {other}"),
         },
     }
 }
 
 /// Returns the index of the first statement on which the servers differ, if any.
-async fn first_difference(servers: [&Server; 2], script: &[Statement]) -> Result<Option<usize>> {
+async fn first_difference(servers: [&FuzzTarget; 2], script: &[FuzzStatement]) -> Result<Option<usize>> {
     let (mut subject, mut peer) = (servers[0].fresh().await?, servers[1].fresh().await?);
     let mut found = None;
     for (at, statement) in script.iter().enumerate() {
-        let (own, wanted) = (ask(&mut subject, statement).await?, ask(&mut peer, statement).await?);
-        if own.is_unsupported() {
+        let (actual, expected) =
+            (execute(&mut subject, statement).await?, execute(&mut peer, statement).await?);
+        if actual.is_unsupported() {
             break;
         }
-        if own != wanted {
+        if actual != expected {
             found = Some(at);
             break;
         }
@@ -97,7 +98,7 @@ async fn first_difference(servers: [&Server; 2], script: &[Statement]) -> Result
 }
 
 /// Shrinks the script as long as the difference remains.
-async fn minimise(servers: [&Server; 2], mut script: Vec<Statement>) -> Result<Vec<Statement>> {
+async fn minimise(servers: [&FuzzTarget; 2], mut script: Vec<FuzzStatement>) -> Result<Vec<FuzzStatement>> {
     loop {
         let last = script.len() - 1;
         let mut shorter = None;
@@ -111,7 +112,7 @@ async fn minimise(servers: [&Server; 2], mut script: Vec<Statement>) -> Result<V
         }
         if shorter.is_none() {
             'statements: for at in (0..script.len()).rev() {
-                for smaller in script[at].smaller() {
+                for smaller in script[at].shrink() {
                     let mut candidate = script.clone();
                     candidate[at] = smaller;
                     if first_difference(servers, &candidate).await? == Some(last) {
@@ -129,14 +130,14 @@ async fn minimise(servers: [&Server; 2], mut script: Vec<Statement>) -> Result<V
 }
 
 /// Formats the script as an `.slt` case with a server's results.
-async fn as_case(server: &Server, script: &[Statement], title: &str) -> Result<String> {
+async fn as_case(server: &FuzzTarget, script: &[FuzzStatement], title: &str) -> Result<String> {
     let mut conn = server.fresh().await?;
     let mut text = format!("# {title}\n");
     for statement in script {
-        match ask(&mut conn, statement).await? {
-            Answer::Done => text += &format!("statement ok\n{statement}\n\n"),
-            Answer::Refused(code) => text += &format!("statement error {code}\n{statement}\n\n"),
-            Answer::Rows(rows) => {
+        match execute(&mut conn, statement).await? {
+            Response::Done => text += &format!("statement ok\n{statement}\n\n"),
+            Response::Error(code) => text += &format!("statement error {code}\n{statement}\n\n"),
+            Response::Rows(rows) => {
                 let rows: Vec<String> = rows.iter().map(|row| row.join(" ")).collect();
                 text += &format!("query T rowsort\n{statement}\n----\n{}\n\n", rows.join("\n"));
             }
@@ -152,9 +153,9 @@ async fn as_case(server: &Server, script: &[Statement], title: &str) -> Result<S
 /// # Errors
 ///
 /// Fails if a connection to either server fails.
-pub async fn compare(subject: &Server, peer: &Server, seed: u64) -> Result<Option<String>> {
+pub async fn compare(subject: &FuzzTarget, peer: &FuzzTarget, seed: u64) -> Result<Option<String>> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let schema = Schema::random(&mut rng);
+    let schema = FuzzSchema::random(&mut rng);
     let servers = [subject, peer];
     let mut base = schema.setup.clone();
     base.extend((0..CHANGES).map(|_| schema.change(&mut rng)));
@@ -173,35 +174,35 @@ pub async fn compare(subject: &Server, peer: &Server, seed: u64) -> Result<Optio
 /// # Errors
 ///
 /// Fails if the connection to the server fails.
-pub async fn partition(server: &Server, seed: u64) -> Result<Option<String>> {
+pub async fn partition(server: &FuzzTarget, seed: u64) -> Result<Option<String>> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let schema = Schema::random(&mut rng);
+    let schema = FuzzSchema::random(&mut rng);
     let mut conn = server.fresh().await?;
     for statement in &schema.setup {
-        ask(&mut conn, statement).await?;
+        execute(&mut conn, statement).await?;
     }
-    let mut wrong = None;
+    let mut mismatch = None;
     for _ in 0..QUERIES {
         let (table, condition) = schema.condition(&mut rng);
-        let all = ask(&mut conn, &fixed(&format!("SELECT * FROM t{table}"))).await?;
+        let all = execute(&mut conn, &fixed(&format!("SELECT * FROM t{table}"))).await?;
         let mut parts = Vec::new();
-        let mut refused = false;
+        let mut failed = false;
         for part in [format!("{condition}"), format!("NOT {condition}"), format!("({condition}) IS NULL")] {
-            match ask(&mut conn, &fixed(&format!("SELECT * FROM t{table} WHERE {part}"))).await? {
-                Answer::Rows(rows) => parts.extend(rows),
-                _ => refused = true,
+            match execute(&mut conn, &fixed(&format!("SELECT * FROM t{table} WHERE {part}"))).await? {
+                Response::Rows(rows) => parts.extend(rows),
+                _ => failed = true,
             }
         }
         parts.sort();
-        if !refused && all != Answer::Rows(parts.clone()) {
+        if !failed && all != Response::Rows(parts.clone()) {
             let setup: Vec<String> = schema.setup.iter().map(|statement| format!("{statement};")).collect();
             let setup = setup.join("\n");
-            wrong = Some(format!(
+            mismatch = Some(format!(
                 "seed {seed}: {condition} splits t{table} into {parts:?}, not {all:?}\n{setup}"
             ));
             break;
         }
     }
     conn.shutdown().await;
-    Ok(wrong)
+    Ok(mismatch)
 }

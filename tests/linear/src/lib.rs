@@ -13,7 +13,7 @@ pub const NEVER: u64 = u64::MAX;
 /// The effect of an operation, or its potential effect if the outcome is unknown. The register initially
 /// holds 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum OpKind {
     /// Wrote a value.
     Write(u64),
     /// Read a value.
@@ -21,28 +21,28 @@ pub enum Kind {
     /// A successful compare-and-swap from the first value to the second.
     Swap(u64, u64),
     /// A failed compare-and-swap: the register did not hold this expected value.
-    Differs(u64),
+    SwapFailed(u64),
 }
 
 /// One operation of a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Op {
     /// Effect of the operation.
-    pub kind: Kind,
+    pub kind: OpKind,
     /// Invocation time.
     pub start: u64,
     /// Completion time, or [`NEVER`] if the outcome is unknown.
     pub end: u64,
 }
 
-impl Kind {
+impl OpKind {
     /// Returns the value after the operation, or `None` if it cannot happen while the register holds `value`.
     fn apply(self, value: u64) -> Option<u64> {
         match self {
-            Kind::Write(new) => Some(new),
-            Kind::Read(read) => (read == value).then_some(value),
-            Kind::Swap(old, new) => (old == value).then_some(new),
-            Kind::Differs(other) => (other != value).then_some(value),
+            OpKind::Write(new) => Some(new),
+            OpKind::Read(read) => (read == value).then_some(value),
+            OpKind::Swap(old, new) => (old == value).then_some(new),
+            OpKind::SwapFailed(other) => (other != value).then_some(value),
         }
     }
 }
@@ -77,15 +77,15 @@ fn search(ops: &[Op], done: u128, value: u64, seen: &mut HashSet<(u128, u64)>) -
 
 #[cfg(test)]
 mod tests {
-    use super::Kind::{Differs, Read, Swap, Write};
+    use super::OpKind::{Read, Swap, SwapFailed, Write};
     use super::*;
 
-    const fn op(kind: Kind, start: u64, end: u64) -> Op {
+    const fn op(kind: OpKind, start: u64, end: u64) -> Op {
         Op { kind, start, end }
     }
 
     #[test]
-    fn registers_are_told_from_others() {
+    fn detects_stale_reads_and_lost_writes() {
         assert!(is_linearizable(&[op(Write(1), 0, 5), op(Read(0), 1, 2), op(Read(1), 3, 4)]));
         assert!(!is_linearizable(&[op(Write(1), 0, 5), op(Read(1), 1, 2), op(Read(0), 3, 4)]));
         assert!(!is_linearizable(&[op(Write(1), 0, 1), op(Read(0), 2, 3)]), "a stale read");
@@ -105,8 +105,8 @@ mod tests {
 
     #[test]
     fn swaps_are_atomic() {
-        assert!(is_linearizable(&[op(Write(1), 0, 1), op(Swap(1, 2), 2, 5), op(Differs(1), 3, 6)]));
+        assert!(is_linearizable(&[op(Write(1), 0, 1), op(Swap(1, 2), 2, 5), op(SwapFailed(1), 3, 6)]));
         assert!(!is_linearizable(&[op(Write(1), 0, 1), op(Swap(1, 2), 2, 5), op(Swap(1, 3), 2, 5)]));
-        assert!(!is_linearizable(&[op(Write(1), 0, 1), op(Differs(1), 2, 3)]));
+        assert!(!is_linearizable(&[op(Write(1), 0, 1), op(SwapFailed(1), 2, 3)]));
     }
 }

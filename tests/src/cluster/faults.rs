@@ -15,20 +15,20 @@ use tokio::net::TcpStream;
 
 use super::{Cluster, NodeId, Role, sql};
 use crate::limiter::Weight;
-use crate::network::{CLIENTS, Network};
-use crate::process::{Process, words};
+use crate::network::{CLIENT_HOST, Network};
+use crate::process::{ServerProcess, words};
 use crate::slow_disk;
 use crate::wait::{TIMEOUT, eventually, holds_within, until_async};
 
 /// Allows only one cluster at a time, because several would compete for CPU.
-static ONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+static CLUSTER_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Store configuration: small caches and frequent heartbeats to PD.
 const KV_CONFIG: &str = "[engine]\nblock-cache-size = '32MiB'\nwrite-buffer-size = '8MiB'\n\
     [raft]\nstore-heartbeat-interval = '1s'\nregion-heartbeat-interval = '5s'\n";
 
 /// Topology and features of a test cluster.
-pub struct Plan {
+pub struct ClusterSpec {
     pub pds: usize,
     pub stores: usize,
     pub sqls: usize,
@@ -40,9 +40,9 @@ pub struct Plan {
     pub raft_config: &'static str,
 }
 
-impl Default for Plan {
+impl Default for ClusterSpec {
     fn default() -> Self {
-        Plan { pds: 3, stores: 3, sqls: 2, network: false, slow_disks: false, raft_config: "" }
+        ClusterSpec { pds: 3, stores: 3, sqls: 2, network: false, slow_disks: false, raft_config: "" }
     }
 }
 
@@ -50,15 +50,15 @@ impl Default for Plan {
 pub(super) struct FaultInjection {
     /// The preloaded library that delays fsync.
     library: Option<PathBuf>,
-    _one: tokio::sync::MutexGuard<'static, ()>,
+    _guard: tokio::sync::MutexGuard<'static, ()>,
 }
 
 impl FaultInjection {
     /// Sets up a process to run in its network namespace and on a disk that can be slowed down.
-    pub(super) fn prepare(&self, process: &mut Process, network: Option<&Network>) {
+    pub(super) fn prepare(&self, process: &mut ServerProcess, network: Option<&Network>) {
         // The process is killed when the spawning thread exits, even if the test aborts.
         process.launcher = words(&["setpriv", "--pdeathsig", "KILL", "--"]);
-        process.launcher.extend(network.map_or_else(Vec::new, |network| network.enter(process.host)));
+        process.launcher.extend(network.map_or_else(Vec::new, |network| network.exec_prefix(process.host)));
         process.args.insert(1, "--insecure".to_owned());
         process.environment = vec![
             ("RUST_BACKTRACE".into(), "1".into()),
@@ -67,72 +67,72 @@ impl FaultInjection {
         if let Some(library) = &self.library {
             process.environment.extend([
                 ("LD_PRELOAD".into(), library.display().to_string()),
-                (slow_disk::DELAY_FILE.into(), process.sync_ms.display().to_string()),
+                (slow_disk::DELAY_FILE_ENV.into(), process.sync_delay_file.display().to_string()),
             ]);
         }
     }
 }
 
-fn spawn_all(processes: &[Process]) {
-    processes.iter().try_for_each(Process::spawn).unwrap();
+fn spawn_all(processes: &[ServerProcess]) {
+    processes.iter().try_for_each(ServerProcess::spawn).unwrap();
 }
 
 /// A region as reported by PD.
 #[derive(Debug)]
-pub struct RegionInfo {
+pub struct RegionStatus {
     pub leader: Option<u64>,
     pub voters: Vec<u64>,
     /// Stores of all voting peers, including incoming and demoting voters.
     pub voting: Vec<u64>,
     /// Whether every peer is a voter that is neither down nor pending.
-    pub is_well: bool,
+    pub is_healthy: bool,
 }
 
 impl Cluster {
     /// Starts all processes and waits until SQL is served and every region is fully replicated.
-    pub async fn launch(plan: Plan) -> Self {
-        let one = ONE.lock().await;
-        let kv_settings = format!("{KV_CONFIG}{}", plan.raft_config);
+    pub async fn launch(spec: ClusterSpec) -> Self {
+        let guard = CLUSTER_LOCK.lock().await;
+        let kv_settings = format!("{KV_CONFIG}{}", spec.raft_config);
         let mut cluster = Cluster::empty(Weight::TimingSensitive, kv_settings).unwrap();
-        let library = if plan.slow_disks { slow_disk::library(cluster.dir()) } else { None };
-        cluster.faults = Some(FaultInjection { library, _one: one });
-        cluster.network = if plan.network { Network::open() } else { None };
-        cluster.define_pds(plan.pds).unwrap();
-        for _ in 0..plan.stores {
+        let library = if spec.slow_disks { slow_disk::build_library(cluster.dir()) } else { None };
+        cluster.faults = Some(FaultInjection { library, _guard: guard });
+        cluster.network = if spec.network { Network::open() } else { None };
+        cluster.define_pds(spec.pds).unwrap();
+        for _ in 0..spec.stores {
             cluster.define_store(|port| port).unwrap();
         }
-        for _ in 0..plan.sqls {
+        for _ in 0..spec.sqls {
             cluster.define_sql("").unwrap();
         }
-        cluster.starts(plan.stores).await;
+        cluster.start_processes(spec.stores).await;
         cluster
     }
 
-    /// Whether fsync can be delayed through [`Process::sync_ms`].
+    /// Whether fsync can be delayed through [`Process::sync_delay_file`].
     pub fn has_slow_disks(&self) -> bool {
         self.faults.as_ref().is_some_and(|faults| faults.library.is_some())
     }
 
-    async fn starts(&self, stores: usize) {
+    async fn start_processes(&self, stores: usize) {
         spawn_all(&self.pds);
         eventually("PD has a leader", || async { self.pd_leader().await.is_some() }).await;
         spawn_all(&self.stores);
         eventually("the stores are up", || async {
-            assert_eq!(self.ended(), None);
+            assert_eq!(self.unexpected_exit(), None);
             self.stores().await.len() == stores
         })
         .await;
         spawn_all(&self.sql);
         for address in self.sql_addresses() {
             eventually("a SQL server accepts connections", || async {
-                assert_eq!(self.ended(), None);
+                assert_eq!(self.unexpected_exit(), None);
                 sql::connect(address, "").await.is_ok()
             })
             .await;
         }
         self.query("CREATE DATABASE IF NOT EXISTS test").await;
         let replicas = stores.min(3);
-        eventually("every region has its replicas", || self.is_well(replicas)).await;
+        eventually("every region has its replicas", || self.is_healthy(replicas)).await;
     }
 
     /// Connects a key-value client.
@@ -153,26 +153,26 @@ impl Cluster {
     }
 
     /// Waits until a newly created table is visible on every SQL server.
-    pub async fn is_known(&self, table: &str) {
+    pub async fn wait_for_table(&self, table: &str) {
         for address in self.sql_addresses() {
             let mut conn = sql::connect(address, "").await.unwrap();
-            let question = format!("SELECT 1 FROM {table} LIMIT 1");
-            let is_known = async || Ok(conn.query_drop(&question).await.is_ok());
+            let probe = format!("SELECT 1 FROM {table} LIMIT 1");
+            let is_known = async || Ok(conn.query_drop(&probe).await.is_ok());
             until_async("every server knows the table", is_known).await.unwrap();
         }
     }
 
     /// The rows of a table that `rutile ctl` prints, without the header, split into fields.
-    pub fn table(&self, args: &[&str]) -> Vec<Vec<String>> {
+    pub fn ctl_table(&self, args: &[&str]) -> Vec<Vec<String>> {
         let text = String::from_utf8(self.ctl_output(args).unwrap().stdout).unwrap();
         text.lines().skip(1).map(|line| line.split('\t').map(str::to_owned).collect()).collect()
     }
 
     /// Requests a path under `/pd/api/v1` and returns the first successful response from any PD member.
-    pub async fn pd(&self, path: &str) -> Option<Value> {
-        for at in self.of(Role::Pd) {
-            let asked = http_get(self[at].address, path);
-            if let Ok(Ok(value)) = tokio::time::timeout(std::time::Duration::from_secs(2), asked).await {
+    pub async fn pd_get(&self, path: &str) -> Option<Value> {
+        for at in self.with_role(Role::Pd) {
+            let request = http_get(self[at].address, path);
+            if let Ok(Ok(value)) = tokio::time::timeout(std::time::Duration::from_secs(2), request).await {
                 return Some(value);
             }
         }
@@ -181,15 +181,15 @@ impl Cluster {
 
     /// Returns the process index of the PD leader.
     pub async fn pd_leader(&self) -> Option<NodeId> {
-        let leader = self.pd("/leader").await?;
+        let leader = self.pd_get("/leader").await?;
         let url = leader["client_urls"][0].as_str()?.to_owned();
-        self.of(Role::Pd).find(|at| url.ends_with(&format!("//{}", self[*at].address)))
+        self.with_role(Role::Pd).find(|at| url.ends_with(&format!("//{}", self[*at].address)))
     }
 
     /// Returns the leader and region counts of each store that is up.
     pub async fn stores(&self) -> BTreeMap<u64, (i64, i64)> {
-        let answer = self.pd("/stores").await.unwrap_or_default();
-        let stores = answer["stores"].as_array().cloned().unwrap_or_default();
+        let response = self.pd_get("/stores").await.unwrap_or_default();
+        let stores = response["stores"].as_array().cloned().unwrap_or_default();
         let up = stores.iter().filter(|store| store["store"]["state_name"] == "Up");
         up.filter_map(|store| {
             let status = &store["status"];
@@ -200,44 +200,44 @@ impl Cluster {
     }
 
     /// Returns the store id of a process, once it has registered with PD.
-    pub async fn store_id(&self, at: NodeId) -> Option<u64> {
-        let answer = self.pd("/stores").await?;
-        let address = self[at].address.to_string();
+    pub async fn store_id(&self, index: NodeId) -> Option<u64> {
+        let response = self.pd_get("/stores").await?;
+        let address = self[index].address.to_string();
         let store =
-            answer["stores"].as_array()?.iter().find(|s| s["store"]["address"] == address.as_str())?;
+            response["stores"].as_array()?.iter().find(|s| s["store"]["address"] == address.as_str())?;
         store["store"]["id"].as_u64()
     }
 
     /// Returns the process index of a store.
     pub async fn store_process(&self, id: u64) -> Option<NodeId> {
-        let store = self.pd(&format!("/store/{id}")).await?;
+        let store = self.pd_get(&format!("/store/{id}")).await?;
         let address = store["store"]["address"].as_str()?.to_owned();
-        self.of(Role::Kv).find(|at| self[*at].address.to_string() == address)
+        self.with_role(Role::Kv).find(|at| self[*at].address.to_string() == address)
     }
 
-    pub async fn region_infos(&self) -> Vec<RegionInfo> {
-        let answer = self.pd("/regions").await.unwrap_or_default();
-        let regions = answer["regions"].as_array().cloned().unwrap_or_default();
+    pub async fn region_infos(&self) -> Vec<RegionStatus> {
+        let response = self.pd_get("/regions").await.unwrap_or_default();
+        let regions = response["regions"].as_array().cloned().unwrap_or_default();
         regions.iter().map(region_info).collect()
     }
 
     /// Returns whether every region has a leader and exactly `replicas` healthy voters.
-    pub async fn is_well(&self, replicas: usize) -> bool {
+    pub async fn is_healthy(&self, replicas: usize) -> bool {
         let regions = self.region_infos().await;
         !regions.is_empty()
-            && regions.iter().all(|r| r.is_well && r.voters.len() == replicas && r.leader.is_some())
+            && regions.iter().all(|r| r.is_healthy && r.voters.len() == replicas && r.leader.is_some())
     }
 
     /// Returns the process index of the store that leads the first region of a table.
     pub async fn leader_of(&self, table: &str) -> Option<NodeId> {
-        let id = self.table(&["region", "table", table]).first()?.first()?.clone();
-        let region = region_info(&self.pd(&format!("/region/id/{id}")).await?);
+        let id = self.ctl_table(&["region", "table", table]).first()?.first()?.clone();
+        let region = region_info(&self.pd_get(&format!("/region/id/{id}")).await?);
         self.store_process(region.leader?).await
     }
 
     /// Describes the first process that exited unexpectedly, if any.
-    pub fn ended(&self) -> Option<String> {
-        self.processes().find_map(Process::ended)
+    pub fn unexpected_exit(&self) -> Option<String> {
+        self.processes().find_map(ServerProcess::unexpected_exit)
     }
 
     /// Clears all network and disk faults and resumes or restarts every process. PD starts first, because the
@@ -247,11 +247,11 @@ impl Cluster {
             network.heal();
         }
         for process in self.processes() {
-            drop(std::fs::remove_file(&process.sync_ms));
+            drop(std::fs::remove_file(&process.sync_delay_file));
             process.signal(Signal::SIGCONT).unwrap();
         }
         spawn_all(&self.pds);
-        if self.stores.iter().chain(&self.sql).any(|process| !process.runs()) {
+        if self.stores.iter().chain(&self.sql).any(|process| !process.is_running()) {
             eventually("PD has a leader", || async { self.pd_leader().await.is_some() }).await;
         }
         spawn_all(&self.stores);
@@ -262,33 +262,33 @@ impl Cluster {
     pub fn isolate(&self, host: u8, from_clients: bool) {
         let Some(network) = &self.network else { return };
         for other in self.processes().map(|process| process.host).filter(|other| *other != host) {
-            network.cut_both(host, other);
+            network.partition(host, other);
         }
         if from_clients {
-            network.cut_both(host, CLIENTS);
+            network.partition(host, CLIENT_HOST);
         }
     }
 
     /// Asserts that no process exited unexpectedly or panicked.
-    pub fn assert_sound(&self) {
-        assert_eq!(self.ended(), None);
-        let panics: Vec<String> = self.processes().flat_map(Process::complaints).collect();
+    pub fn assert_no_crashes(&self) {
+        assert_eq!(self.unexpected_exit(), None);
+        let panics: Vec<String> = self.processes().flat_map(ServerProcess::error_log_lines).collect();
         let panics: Vec<&String> = panics.iter().filter(|line| line.contains("panicked at")).collect();
         assert!(panics.is_empty(), "{panics:#?}");
     }
 
     /// Waits until every region is fully replicated again.
-    pub async fn recovers(&self, replicas: usize) {
-        if holds_within(TIMEOUT, || self.is_well(replicas)).await {
+    pub async fn wait_for_recovery(&self, replicas: usize) {
+        if holds_within(TIMEOUT, || self.is_healthy(replicas)).await {
             return;
         }
         let show =
             |args: &[&str]| String::from_utf8_lossy(&self.ctl_output(args).unwrap().stdout).into_owned();
-        let complaints: Vec<String> = self.processes().flat_map(Process::complaints).collect();
+        let errors: Vec<String> = self.processes().flat_map(ServerProcess::error_log_lines).collect();
         panic!(
             "regions do not recover; ended: {:?}\n{}\n{}\n{}\n{}\n{:#?}",
-            self.ended(),
-            complaints[complaints.len().saturating_sub(20)..].join("\n"),
+            self.unexpected_exit(),
+            errors[errors.len().saturating_sub(20)..].join("\n"),
             show(&["stores"]),
             show(&["regions"]),
             show(&["operators"]),
@@ -297,7 +297,7 @@ impl Cluster {
     }
 }
 
-fn region_info(region: &Value) -> RegionInfo {
+fn region_info(region: &Value) -> RegionStatus {
     let peers = region["peers"].as_array().cloned().unwrap_or_default();
     let none = |name: &str| region[name].as_array().is_none_or(Vec::is_empty);
     let stores = |is: &dyn Fn(&Value) -> bool| -> Vec<u64> {
@@ -308,9 +308,9 @@ fn region_info(region: &Value) -> RegionInfo {
             .collect()
     };
     let voters = stores(&|role| role == "Voter");
-    RegionInfo {
+    RegionStatus {
         leader: region["leader"]["store_id"].as_u64(),
-        is_well: voters.len() == peers.len() && none("down_peers") && none("pending_peers"),
+        is_healthy: voters.len() == peers.len() && none("down_peers") && none("pending_peers"),
         voting: stores(&|role| role != "Learner"),
         voters,
     }
@@ -320,11 +320,11 @@ async fn http_get(address: SocketAddr, path: &str) -> std::io::Result<Value> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET /pd/api/v1{path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = vec![];
-    stream.read_to_end(&mut answer).await?;
-    let answer = String::from_utf8_lossy(&answer);
-    let bad = || std::io::Error::other(answer.lines().next().unwrap_or("no response").to_owned());
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(bad)?;
+    let mut response = vec![];
+    stream.read_to_end(&mut response).await?;
+    let response = String::from_utf8_lossy(&response);
+    let bad = || std::io::Error::other(response.lines().next().unwrap_or("no response").to_owned());
+    let (head, body) = response.split_once("\r\n\r\n").ok_or_else(bad)?;
     if head.split_whitespace().nth(1) != Some("200") {
         return Err(bad());
     }

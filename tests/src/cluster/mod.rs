@@ -16,10 +16,10 @@ use anyhow::{Context, Result, ensure};
 use crate::limiter::{Permit, Weight};
 use crate::network::Network;
 use crate::ports;
-use crate::process::{Process, binary, localhost, words};
-use crate::wait::until;
+use crate::process::{ServerProcess, binary, localhost, words};
+use crate::wait::wait_until;
 use faults::FaultInjection;
-pub use faults::{Plan, RegionInfo};
+pub use faults::{ClusterSpec, RegionStatus};
 
 /// Short heartbeat intervals, so that tests run quickly.
 const KV_SETTINGS: &str = "[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'\n";
@@ -39,9 +39,9 @@ pub struct NodeId(Role, usize);
 /// A running cluster. Its logs and data are kept if the test panics or `FAULT_KEEP` is set.
 pub struct Cluster {
     // Fields are dropped in order: the processes before their network and directory, and the permits last.
-    pub pds: Vec<Process>,
-    pub stores: Vec<Process>,
-    pub sql: Vec<Process>,
+    pub pds: Vec<ServerProcess>,
+    pub stores: Vec<ServerProcess>,
+    pub sql: Vec<ServerProcess>,
     pub network: Option<Network>,
     dir: tempfile::TempDir,
     kv_settings: String,
@@ -50,10 +50,10 @@ pub struct Cluster {
 }
 
 impl Index<NodeId> for Cluster {
-    type Output = Process;
+    type Output = ServerProcess;
 
-    fn index(&self, NodeId(role, at): NodeId) -> &Process {
-        &self.with_role(role)[at]
+    fn index(&self, NodeId(role, index): NodeId) -> &ServerProcess {
+        &self.processes_with_role(role)[index]
     }
 }
 
@@ -64,7 +64,7 @@ impl Drop for Cluster {
         }
         for process in self.processes() {
             process.kill();
-            process.complaints().iter().rev().take(5).for_each(|line| eprintln!("{line}"));
+            process.error_log_lines().iter().rev().take(5).for_each(|line| eprintln!("{line}"));
         }
         eprintln!("logs and data are kept in {}", self.keep().display());
     }
@@ -96,8 +96,8 @@ impl Cluster {
     pub fn with_pds(count: usize) -> Result<Cluster> {
         let mut cluster = Cluster::empty(Weight::Cluster, KV_SETTINGS.to_owned())?;
         cluster.define_pds(count)?;
-        cluster.pds.iter().try_for_each(Process::spawn)?;
-        cluster.pds.iter().try_for_each(Process::wait_ready)?;
+        cluster.pds.iter().try_for_each(ServerProcess::spawn)?;
+        cluster.pds.iter().try_for_each(ServerProcess::wait_ready)?;
         Ok(cluster)
     }
 
@@ -136,7 +136,7 @@ impl Cluster {
             self.add_store(|port| port)?;
         }
         let replicas = self.stores.len().min(3);
-        until("every region has its replicas", || {
+        wait_until("every region has its replicas", || {
             let regions = self.regions()?;
             Ok(!regions.is_empty() && regions.iter().all(|region| region.stores.len() == replicas))
         })
@@ -154,11 +154,11 @@ impl Cluster {
     }
 
     /// Returns the data directory of a process.
-    pub fn data(&self, node: NodeId) -> PathBuf {
+    pub fn data_dir(&self, node: NodeId) -> PathBuf {
         self.dir().join(&self[node].name)
     }
 
-    fn with_role(&self, role: Role) -> &[Process] {
+    fn processes_with_role(&self, role: Role) -> &[ServerProcess] {
         match role {
             Role::Pd => &self.pds,
             Role::Kv => &self.stores,
@@ -167,12 +167,12 @@ impl Cluster {
     }
 
     /// The processes that have a role.
-    pub fn of(&self, role: Role) -> impl Iterator<Item = NodeId> + use<> {
-        (0..self.with_role(role).len()).map(move |at| NodeId(role, at))
+    pub fn with_role(&self, role: Role) -> impl Iterator<Item = NodeId> + use<> {
+        (0..self.processes_with_role(role).len()).map(move |at| NodeId(role, at))
     }
 
     /// All processes, in start order: PD members, stores, SQL servers.
-    pub fn processes(&self) -> impl Iterator<Item = &Process> {
+    pub fn processes(&self) -> impl Iterator<Item = &ServerProcess> {
         self.pds.iter().chain(&self.stores).chain(&self.sql)
     }
 
@@ -193,7 +193,7 @@ impl Cluster {
 
     /// Adds a process without starting it.
     fn define(&mut self, role: Role, name: &str, host: u8, address: SocketAddr, args: Vec<String>) -> NodeId {
-        let mut process = Process::new(self.dir(), name, address, args);
+        let mut process = ServerProcess::new(self.dir(), name, address, args);
         process.host = host;
         if let Some(faults) = &self.faults {
             faults.prepare(&mut process, self.network.as_ref());
@@ -316,7 +316,7 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the command cannot be spawned.
-    pub fn ctl_unread(&self, args: &[&str]) -> Result<(ExitStatus, String)> {
+    pub fn ctl_with_closed_stdout(&self, args: &[&str]) -> Result<(ExitStatus, String)> {
         let mut command = Command::new(binary()?);
         command.args(["ctl", "--pd", &self.pd_endpoints().join(",")]).args(args);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -359,8 +359,8 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the transfer times out.
-    pub fn lead(&self, region: u64, store: u64) -> Result<()> {
-        until(&format!("region {region} is led from store {store}"), || {
+    pub fn transfer_leader(&self, region: u64, store: u64) -> Result<()> {
+        wait_until(&format!("region {region} is led from store {store}"), || {
             let leader = self.region(region)?.leader;
             if leader != Some(store) {
                 // This is rejected while another operator is running, so keep retrying.

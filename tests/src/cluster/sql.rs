@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-pub use crate::session::{Failure, Session};
+pub use crate::session::{FailoverClient, StatementFailure};
 
 pub const PASSWORD: &str = "fault";
 
@@ -12,6 +12,6 @@ pub async fn connect(address: SocketAddr, database: &str) -> Result<mysql_async:
 }
 
 /// Creates a session on the database `test` that first connects to server `server_index`.
-pub fn session(servers: &[SocketAddr], at: usize) -> Session {
-    Session::new(servers, at).with_password(PASSWORD)
+pub fn session(servers: &[SocketAddr], server_index: usize) -> FailoverClient {
+    FailoverClient::new(servers, server_index).with_password(PASSWORD)
 }

@@ -25,12 +25,12 @@ use rutile_proto::kvrpcpb::{
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
-use crate::sender::Sent;
+use crate::sender::SendOutcome;
 use crate::txn::gate::CommitGate;
-use crate::txn::items::{Item, items_of};
-use crate::txn::reads::ReadCheck;
-use crate::txn::resolver::{locked, resolve_request};
-use crate::txn::transaction::State;
+use crate::txn::mutations::{TxnMutation, build_mutations};
+use crate::txn::read_set::ReadValidator;
+use crate::txn::resolver::{key_is_locked, resolve_request};
+use crate::txn::transaction::TxnState;
 use crate::txn::{Transaction, TxnCore, TxnMode, pessimistic};
 
 const ASYNC_COMMIT_KEYS_MAX: usize = 256;
@@ -46,7 +46,7 @@ const TTL_MS_MIN: u64 = 3_000;
 const TTL_MS_MAX: u64 = 20_000;
 /// Maximum time for which an optimistic commit that holds locks waits for a pessimistic transaction, which
 /// may in turn be waiting for those locks. Readers of the locked keys wait longer than this.
-const HOLDING_WAIT_MAX: std::time::Duration = std::time::Duration::from_millis(Backoff::READ_MS / 2);
+const WAIT_WHILE_LOCKED_MAX: std::time::Duration = std::time::Duration::from_millis(Backoff::READ_MS / 2);
 /// Transaction size up to which the minimum lock TTL is used.
 const SMALL_TXN_BYTES: usize = 16 << 10;
 
@@ -55,30 +55,30 @@ pub(crate) struct Committer {
     core: Arc<TxnCore>,
     start_ts: Timestamp,
     for_update_ts: Timestamp,
-    items: Vec<Item>,
+    items: Vec<TxnMutation>,
     primary: Bytes,
     /// Start time of the transaction, from which lock TTLs are measured.
-    begun: Instant,
+    started: Instant,
     /// Time for which a lock stays valid without a heartbeat.
-    patience_ms: u64,
+    base_ttl_ms: u64,
     async_commit: bool,
     autocommit: bool,
     /// Maximum time to wait for other transactions' locks.
     lock_wait_ms: u64,
-    even_on_full_disk: bool,
+    allow_on_almost_full: bool,
     /// Validation of the read set, for serializable transactions.
-    reads: Option<ReadCheck>,
+    reads: Option<ReadValidator>,
     gate: Option<Arc<dyn CommitGate>>,
     /// Whether prewrite used more than one request, so that a failed request may leave the locks of the
     /// others.
-    spread: AtomicBool,
+    multi_batch: AtomicBool,
     /// Whether prewrite alone may have committed the transaction, because 1PC or async commit was requested.
-    deciding: AtomicBool,
+    prewrite_may_commit: AtomicBool,
 }
 
 /// Result of the prewrite phase.
 #[derive(Default)]
-struct Prewritten {
+struct PrewriteResult {
     /// The commit timestamp if the transaction committed with 1PC, otherwise 0.
     one_pc_commit_ts: u64,
     min_commit_ts: u64,
@@ -86,8 +86,8 @@ struct Prewritten {
     fell_back: bool,
 }
 
-impl Prewritten {
-    fn add(&mut self, part: &Prewritten) {
+impl PrewriteResult {
+    fn merge(&mut self, part: &PrewriteResult) {
         self.one_pc_commit_ts = self.one_pc_commit_ts.max(part.one_pc_commit_ts);
         self.min_commit_ts = self.min_commit_ts.max(part.min_commit_ts);
         self.fell_back |= part.fell_back;
@@ -98,25 +98,25 @@ impl Committer {
     pub fn new(
         txn: &Transaction,
         start_ts: Timestamp,
-        state: &State,
-        reads: Option<ReadCheck>,
+        state: &TxnState,
+        reads: Option<ReadValidator>,
         gate: Option<Arc<dyn CommitGate>>,
     ) -> Self {
-        let locks_first = txn.mode() == TxnMode::Pessimistic;
-        let items = items_of(state, locks_first);
-        let holds = |i: &&Item| i.is_locked() && state.primary.as_ref() == Some(&i.key);
-        let primary = items.iter().find(holds).or_else(|| items.iter().find(|i| i.is_locked()));
+        let is_pessimistic = txn.mode() == TxnMode::Pessimistic;
+        let items = build_mutations(state, is_pessimistic);
+        let is_primary = |i: &&TxnMutation| i.is_locked() && state.primary.as_ref() == Some(&i.key);
+        let primary = items.iter().find(is_primary).or_else(|| items.iter().find(|i| i.is_locked()));
         let primary = primary.or(items.first()).map(|i| i.key.clone()).unwrap_or_default();
-        let size: usize = items.iter().map(Item::size_bytes).sum();
+        let size: usize = items.iter().map(TxnMutation::size_bytes).sum();
         let key_bytes: usize = items.iter().map(|i| i.key.len()).sum();
-        let for_update_ts = if locks_first { state.for_update_ts.max(start_ts) } else { Timestamp::ZERO };
+        let for_update_ts = if is_pessimistic { state.for_update_ts.max(start_ts) } else { Timestamp::ZERO };
         Committer {
             core: txn.core().clone(),
             start_ts,
             for_update_ts,
             primary,
-            begun: txn.begun(),
-            patience_ms: patience_ms(size),
+            started: txn.started(),
+            base_ttl_ms: base_ttl_ms(size),
             // Async commit is ruled out by shared locks, whose presence cannot be verified during recovery,
             // and by read validation, which must run after the commit timestamp is known but before the
             // outcome is decided.
@@ -126,11 +126,11 @@ impl Committer {
                 && items.iter().all(|i| i.op != Op::SharedLock),
             autocommit: txn.options().autocommit,
             lock_wait_ms: txn.options().lock_wait_ms.unwrap_or(Backoff::WRITE_MS),
-            even_on_full_disk: txn.options().even_on_full_disk,
+            allow_on_almost_full: txn.options().allow_on_almost_full,
             reads,
             gate,
-            spread: AtomicBool::new(false),
-            deciding: AtomicBool::new(false),
+            multi_batch: AtomicBool::new(false),
+            prewrite_may_commit: AtomicBool::new(false),
             items,
         }
     }
@@ -143,15 +143,15 @@ impl Committer {
     /// `Error::ResultUndetermined` if the deciding response was lost.
     pub async fn run(self) -> Result<Timestamp> {
         let (core, primary) = (self.core.clone(), self.primary.clone());
-        let alive = pessimistic::keep_alive(core, self.start_ts, self.begun, primary, self.patience_ms);
+        let heartbeat = pessimistic::keep_alive(core, self.start_ts, self.started, primary, self.base_ttl_ms);
         tokio::select! {
             biased;
-            result = self.decide() => result,
-            never = alive => match never {},
+            result = self.execute() => result,
+            never = heartbeat => match never {},
         }
     }
 
-    async fn decide(self) -> Result<Timestamp> {
+    async fn execute(self) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let all: Vec<usize> = (0..self.items.len()).collect();
         let floor = self.min_commit_ts_floor().await?;
@@ -162,7 +162,7 @@ impl Committer {
         if prewritten.one_pc_commit_ts > 0 {
             return Ok(Timestamp(prewritten.one_pc_commit_ts));
         }
-        if !self.items.iter().any(Item::is_locked) {
+        if !self.items.iter().any(TxnMutation::is_locked) {
             return Ok(self.start_ts);
         }
         if self.async_commit && !prewritten.fell_back && prewritten.min_commit_ts > 0 {
@@ -186,18 +186,18 @@ impl Committer {
     async fn prewrite(
         &self,
         items: Vec<usize>,
-        mut whole: bool,
+        mut try_one_pc: bool,
         floor: u64,
         backoff: &mut Backoff,
-    ) -> Result<Prewritten> {
-        let mut all = Prewritten::default();
+    ) -> Result<PrewriteResult> {
+        let mut all = PrewriteResult::default();
         let mut pending = items;
         loop {
             let batches = self.batches(std::mem::take(&mut pending), backoff).await?;
-            whole &= batches.len() == 1;
+            try_one_pc &= batches.len() == 1;
             if let [(region, items)] = &batches[..] {
-                match self.prewrite_batch(region, items, whole, floor, backoff).await? {
-                    Some(one) => all.add(&one),
+                match self.prewrite_batch(region, items, try_one_pc, floor, backoff).await? {
+                    Some(one) => all.merge(&one),
                     None => pending.clone_from(items),
                 }
             } else {
@@ -214,11 +214,11 @@ impl Committer {
         &self,
         batches: &[(Arc<Region>, Vec<usize>)],
         floor: u64,
-        all: &mut Prewritten,
+        all: &mut PrewriteResult,
         backoff: &mut Backoff,
     ) -> Result<Vec<usize>> {
-        self.spread.store(true, Ordering::Relaxed);
-        let mut left = Vec::new();
+        self.multi_batch.store(true, Ordering::Relaxed);
+        let mut to_retry = Vec::new();
         let mut failure: Option<Error> = None;
         let mut maybe_executed = backoff.maybe_executed();
         for batches in batches.chunks(PARALLEL_BATCHES) {
@@ -232,13 +232,13 @@ impl Committer {
             for (result, items, spent) in futures::future::join_all(calls).await {
                 maybe_executed |= spent.maybe_executed();
                 match result {
-                    Ok(Some(one)) => all.add(&one),
+                    Ok(Some(one)) => all.merge(&one),
                     Ok(None) => {
-                        left.extend_from_slice(items);
+                        to_retry.extend_from_slice(items);
                         *backoff = spent;
                     }
                     // Prefer a definite rejection over an error with an unknown outcome.
-                    Err(error) if failure.as_ref().is_none_or(|known| !is_definite(known)) => {
+                    Err(error) if failure.as_ref().is_none_or(|previous| !is_definite(previous)) => {
                         failure = Some(error);
                     }
                     Err(_) => {}
@@ -251,7 +251,7 @@ impl Committer {
         if maybe_executed {
             backoff.set_maybe_executed();
         }
-        failure.map_or(Ok(left), Err)
+        failure.map_or(Ok(to_retry), Err)
     }
 
     /// Groups mutations by region into batches of bounded size, with the primary's batch first.
@@ -262,7 +262,8 @@ impl Committer {
     ) -> Result<Vec<(Arc<Region>, Vec<usize>)>> {
         let pd_key = |i: &usize, out: &mut Vec<u8>| codec::encode_bytes(out, &self.items[*i].key);
         let groups = self.core.cluster.group_by_region(items, pd_key, backoff).await?;
-        if groups.len() == 1 && self.items.iter().map(Item::size_bytes).sum::<usize>() <= ONE_PHASE_BYTES_MAX
+        if groups.len() == 1
+            && self.items.iter().map(TxnMutation::size_bytes).sum::<usize>() <= ONE_PHASE_BYTES_MAX
         {
             return Ok(groups);
         }
@@ -297,53 +298,53 @@ impl Committer {
         one_pc: bool,
         floor: u64,
         backoff: &mut Backoff,
-    ) -> Result<Option<Prewritten>> {
+    ) -> Result<Option<PrewriteResult>> {
         let mut request = self.prewrite_request(items, one_pc, floor);
         if one_pc || request.use_async_commit {
-            self.deciding.store(true, Ordering::Relaxed);
+            self.prewrite_may_commit.store(true, Ordering::Relaxed);
         }
         let mut is_retry = false;
-        let mut waits = Backoff::new(self.lock_wait_ms);
-        let begun = Instant::now();
-        let deadline = begun + std::time::Duration::from_millis(self.lock_wait_ms);
+        let mut lock_backoff = Backoff::new(self.lock_wait_ms);
+        let start = Instant::now();
+        let deadline = start + std::time::Duration::from_millis(self.lock_wait_ms);
         loop {
             let retry = is_retry || backoff.maybe_executed();
             let adjust = |context: &mut Context| {
                 context.is_retry_request = retry;
-                if self.even_on_full_disk {
+                if self.allow_on_almost_full {
                     context.disk_full_opt = DiskFullOpt::AllowedOnAlmostFull as i32;
                 }
             };
-            let answer = match self.core.cluster.send(region, request.clone(), adjust, backoff).await? {
-                Sent::Answer(answer) => answer,
-                Sent::Relocate => return Ok(None),
+            let response = match self.core.cluster.send(region, request.clone(), adjust, backoff).await? {
+                SendOutcome::Response(reply) => reply,
+                SendOutcome::Relocate => return Ok(None),
             };
-            if answer.errors.is_empty() {
-                return Ok(Some(self.prewritten(&answer, items, one_pc)));
+            if response.errors.is_empty() {
+                return Ok(Some(self.prewritten(&response, items, one_pc)));
             }
-            waits.end_at(deadline);
-            Box::pin(self.on_prewrite_errors(answer.errors, begun, backoff, &mut waits)).await?;
+            lock_backoff.set_deadline(deadline);
+            Box::pin(self.on_prewrite_errors(response.errors, start, backoff, &mut lock_backoff)).await?;
             request.lock_ttl = self.lock_ttl_ms();
             is_retry = true;
         }
     }
 
     fn lock_ttl_ms(&self) -> u64 {
-        self.patience_ms + self.begun.elapsed().as_millis() as u64
+        self.base_ttl_ms + self.started.elapsed().as_millis() as u64
     }
 
-    fn prewritten(&self, answer: &PrewriteResponse, items: &[usize], one_pc: bool) -> Prewritten {
+    fn prewritten(&self, response: &PrewriteResponse, items: &[usize], one_pc: bool) -> PrewriteResult {
         // A batch without locks cannot force a fallback, because lock resolution would commit the other locks
         // regardless.
         let has_locks = items.iter().any(|i| self.items[*i].is_locked());
-        let fell_back = self.async_commit && has_locks && answer.min_commit_ts == 0;
-        let one_pc_commit_ts = if one_pc { answer.one_pc_commit_ts } else { 0 };
-        Prewritten { one_pc_commit_ts, min_commit_ts: answer.min_commit_ts, fell_back }
+        let fell_back = self.async_commit && has_locks && response.min_commit_ts == 0;
+        let one_pc_commit_ts = if one_pc { response.one_pc_commit_ts } else { 0 };
+        PrewriteResult { one_pc_commit_ts, min_commit_ts: response.min_commit_ts, fell_back }
     }
 
     fn prewrite_request(&self, items: &[usize], one_pc: bool, floor: u64) -> PrewriteRequest {
         let batch = || items.iter().map(|i| &self.items[*i]);
-        let mutation = |i: &Item| Mutation {
+        let mutation = |i: &TxnMutation| Mutation {
             op: i.op as i32,
             key: i.key.clone(),
             value: i.value.clone(),
@@ -373,7 +374,7 @@ impl Committer {
             // If 1PC falls back, it leaves ordinary locks that are committed with 2PC.
             use_async_commit: self.async_commit && !one_pc,
             // Above this timestamp, the stores fall back to 2PC.
-            max_commit_ts: self.gate.as_ref().map_or(0, |gate| gate.open_until().0.max(1)),
+            max_commit_ts: self.gate.as_ref().map_or(0, |gate| gate.max_commit_ts().0.max(1)),
             secondaries,
             try_one_pc: one_pc,
             ..Default::default()
@@ -384,9 +385,9 @@ impl Committer {
     async fn on_prewrite_errors(
         &self,
         errors: Vec<KeyError>,
-        begun: Instant,
+        start: Instant,
         backoff: &mut Backoff,
-        waits: &mut Backoff,
+        lock_backoff: &mut Backoff,
     ) -> Result<()> {
         let mut locks = Vec::new();
         for error in errors {
@@ -399,11 +400,12 @@ impl Committer {
         // Two commits that each hold some locks could wait for each other without the deadlock detector
         // knowing. The older one aborts, since it would conflict with the other's commit anyway. A
         // pessimistic transaction never aborts this way, so the wait for one is limited.
-        let may_hold_locks = self.for_update_ts.is_zero() && self.spread.load(Ordering::Relaxed);
-        let is_long = begun.elapsed() > HOLDING_WAIT_MAX;
-        let goes_first =
-            |lock: &&LockInfo| lock.lock_version > self.start_ts.0 || is_long && lock.lock_for_update_ts > 0;
-        let winner = locks.iter().find(goes_first).filter(|_| may_hold_locks).cloned();
+        let may_hold_locks = self.for_update_ts.is_zero() && self.multi_batch.load(Ordering::Relaxed);
+        let waited_too_long = start.elapsed() > WAIT_WHILE_LOCKED_MAX;
+        let has_priority = |lock: &&LockInfo| {
+            lock.lock_version > self.start_ts.0 || waited_too_long && lock.lock_for_update_ts > 0
+        };
+        let winner = locks.iter().find(has_priority).filter(|_| may_hold_locks).cloned();
         let resolution = Box::pin(self.core.resolver.resolve(locks, Timestamp::ZERO, backoff)).await?;
         if resolution.wait {
             if let Some(lock) = winner {
@@ -415,7 +417,7 @@ impl Committer {
                     ..WriteConflict::default()
                 }));
             }
-            waits.wait(BackoffKind::TxnLock, locked(&first)).await?;
+            lock_backoff.wait(BackoffKind::TxnLock, key_is_locked(&first)).await?;
         }
         Ok(())
     }
@@ -437,11 +439,14 @@ impl Committer {
 
     /// Cleans up after a failed prewrite, unless the transaction may have committed.
     async fn on_prewrite_failure(&self, error: Error, backoff: &Backoff) -> Error {
-        if backoff.maybe_executed() && self.deciding.load(Ordering::Relaxed) && !is_definite(&error) {
+        if backoff.maybe_executed()
+            && self.prewrite_may_commit.load(Ordering::Relaxed)
+            && !is_definite(&error)
+        {
             return Error::ResultUndetermined(error.to_string());
         }
         // A single rejected request has written nothing, so only earlier pessimistic locks remain.
-        let nothing_written = !self.spread.load(Ordering::Relaxed) && !backoff.maybe_executed();
+        let nothing_written = !self.multi_batch.load(Ordering::Relaxed) && !backoff.maybe_executed();
         let cleanup = if nothing_written { self.release_locks().await } else { self.roll_back().await };
         if let Err(failure) = cleanup {
             tracing::warn!(error = %failure, start_ts = %self.start_ts, "locks of a failed commit are left to expire");
@@ -469,9 +474,9 @@ impl Committer {
                     ..Default::default()
                 };
                 match self.core.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                    Sent::Relocate => pending.extend(items),
-                    Sent::Answer(answer) => {
-                        if let Some(error) = answer.error {
+                    SendOutcome::Relocate => pending.extend(items),
+                    SendOutcome::Response(response) => {
+                        if let Some(error) = response.error {
                             return Err(Error::Protocol(format!("rollback: {error:?}")));
                         }
                     }
@@ -488,13 +493,13 @@ impl Committer {
             if let Some(reads) = &self.reads
                 && let Err(error) = reads.run(commit_ts).await
             {
-                return Err(self.give_up(error).await);
+                return Err(self.abort(error).await);
             }
             if let Some(gate) = &self.gate
-                && commit_ts > gate.open_until()
-                && !gate.admits(commit_ts).await
+                && commit_ts > gate.max_commit_ts()
+                && !gate.allows_commit(commit_ts).await
             {
-                return Err(self.give_up(Error::CommitRefused).await);
+                return Err(self.abort(Error::CommitTsRejected).await);
             }
             match self.commit_primary(commit_ts, &mut backoff).await {
                 Ok(Some(at)) => {
@@ -505,7 +510,7 @@ impl Committer {
                 Err(error) if backoff.maybe_executed() && !is_definite(&error) => {
                     return Err(Error::ResultUndetermined(error.to_string()));
                 }
-                Err(error) => return Err(self.give_up(error).await),
+                Err(error) => return Err(self.abort(error).await),
             }
         }
         let primary = self.primary.clone();
@@ -513,7 +518,7 @@ impl Committer {
         Ok(commit_ts)
     }
 
-    async fn give_up(&self, error: Error) -> Error {
+    async fn abort(&self, error: Error) -> Error {
         if let Err(failure) = self.roll_back().await {
             tracing::warn!(error = %failure, "locks of a failed commit are left to expire");
         }
@@ -526,9 +531,9 @@ impl Committer {
     async fn commit_primary(&self, commit_ts: Timestamp, backoff: &mut Backoff) -> Result<Option<Timestamp>> {
         let request = self.commit_request(vec![self.primary.clone()], commit_ts);
         let pd_key = codec::encoded_bytes(&self.primary);
-        let answer = self.core.cluster.call(&pd_key, &request, |_| (), backoff).await?;
-        match answer.error {
-            None => Ok(Some(Timestamp(answer.commit_version))),
+        let response = self.core.cluster.call(&pd_key, &request, |_| (), backoff).await?;
+        match response.error {
+            None => Ok(Some(Timestamp(response.commit_version))),
             Some(error) if error.commit_ts_expired.is_some() => Ok(None),
             Some(error) => Err(self.key_error(error)),
         }
@@ -538,8 +543,8 @@ impl Committer {
     fn commit_in_background(mut self, commit_ts: Timestamp, done: Option<Bytes>) {
         // The stores already have the values.
         self.items.iter_mut().for_each(|item| item.value = Bytes::new());
-        let left = |i: &usize| done.as_ref() != Some(&self.items[*i].key);
-        let pending: Vec<usize> = self.locked_items().filter(left).collect();
+        let is_pending = |i: &usize| done.as_ref() != Some(&self.items[*i].key);
+        let pending: Vec<usize> = self.locked_items().filter(is_pending).collect();
         if pending.is_empty() {
             return;
         }
@@ -563,19 +568,19 @@ impl Committer {
                         .cluster
                         .send(&region, request, |_| (), &mut backoff)
                         .await?
-                        .map(|answer| answer.error)
+                        .map(|response| response.error)
                 } else {
                     let request = self.commit_request(keys, commit_ts);
                     self.core
                         .cluster
                         .send(&region, request, |_| (), &mut backoff)
                         .await?
-                        .map(|answer| answer.error)
+                        .map(|response| response.error)
                 };
                 match sent {
-                    Sent::Relocate => pending.extend(items),
-                    Sent::Answer(Some(error)) => return Err(self.key_error(error)),
-                    Sent::Answer(None) => {}
+                    SendOutcome::Relocate => pending.extend(items),
+                    SendOutcome::Response(Some(error)) => return Err(self.key_error(error)),
+                    SendOutcome::Response(None) => {}
                 }
             }
         }
@@ -604,7 +609,7 @@ impl Committer {
 
 /// Returns the lock TTL, which grows with the square root of the size because larger transactions take longer
 /// to commit.
-fn patience_ms(size_bytes: usize) -> u64 {
+fn base_ttl_ms(size_bytes: usize) -> u64 {
     if size_bytes <= SMALL_TXN_BYTES {
         return TTL_MS_MIN;
     }
@@ -620,7 +625,7 @@ fn is_definite(error: &Error) -> bool {
             | Error::AlreadyExists { .. }
             | Error::Aborted { .. }
             | Error::EntryTooLarge { .. }
-            | Error::CommitRefused
+            | Error::CommitTsRejected
     )
 }
 
@@ -648,9 +653,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_to_live_grows_with_size() {
-        assert_eq!(patience_ms(100), TTL_MS_MIN);
-        assert_eq!(patience_ms(1 << 20), 6000);
-        assert_eq!(patience_ms(1 << 30), TTL_MS_MAX);
+    fn lock_ttl_grows_with_size() {
+        assert_eq!(base_ttl_ms(100), TTL_MS_MIN);
+        assert_eq!(base_ttl_ms(1 << 20), 6000);
+        assert_eq!(base_ttl_ms(1 << 30), TTL_MS_MAX);
     }
 }

@@ -11,9 +11,9 @@ use rutile_proto::ids::Timestamp;
 #[async_trait]
 pub trait CommitGate: Send + Sync {
     /// Returns the largest commit timestamp that is allowed without further checks.
-    fn open_until(&self) -> Timestamp;
+    fn max_commit_ts(&self) -> Timestamp;
 
     /// Returns whether the transaction may commit at `ts`. The check may be slow, because the transaction's
     /// locks are kept alive meanwhile.
-    async fn admits(&self, ts: Timestamp) -> bool;
+    async fn allows_commit(&self, ts: Timestamp) -> bool;
 }

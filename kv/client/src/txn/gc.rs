@@ -7,7 +7,7 @@ use rutile_proto::kvrpcpb::ScanLockRequest;
 
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
-use crate::sender::Sent;
+use crate::sender::SendOutcome;
 use crate::txn::TxnCore;
 
 /// Maximum number of locks per `ScanLock` request.
@@ -15,8 +15,8 @@ const LOCKS_MAX: u32 = 1024;
 
 /// Resolves the locks of all abandoned transactions that started at or before `safe_point`. Returns the
 /// highest usable safe point: `safe_point`, or a timestamp just below the oldest live transaction.
-pub(crate) async fn finish_transactions(core: &TxnCore, safe_point: Timestamp) -> Result<Timestamp> {
-    let mut possible = safe_point;
+pub(crate) async fn resolve_locks_for_gc(core: &TxnCore, safe_point: Timestamp) -> Result<Timestamp> {
+    let mut usable = safe_point;
     let mut pd_key = Bytes::new();
     loop {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
@@ -29,18 +29,18 @@ pub(crate) async fn finish_transactions(core: &TxnCore, safe_point: Timestamp) -
                 limit: LOCKS_MAX,
                 ..Default::default()
             };
-            let answer = match core.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                Sent::Answer(answer) => answer,
-                Sent::Relocate => break true,
+            let response = match core.cluster.send(&region, request, |_| (), &mut backoff).await? {
+                SendOutcome::Response(reply) => reply,
+                SendOutcome::Relocate => break true,
             };
-            if let Some(error) = answer.error {
+            if let Some(error) = response.error {
                 return Err(Error::Protocol(format!("scanning for old locks: {error:?}")));
             }
-            let last = answer.locks.last().map(|lock| lock.key.clone());
-            let full = answer.locks.len() >= LOCKS_MAX as usize;
-            let resolution = core.resolver.resolve(answer.locks, Timestamp::ZERO, &mut backoff).await?;
+            let last = response.locks.last().map(|lock| lock.key.clone());
+            let full = response.locks.len() >= LOCKS_MAX as usize;
+            let resolution = core.resolver.resolve(response.locks, Timestamp::ZERO, &mut backoff).await?;
             if let Some(oldest) = resolution.oldest_alive {
-                possible = possible.min(Timestamp(oldest.0 - 1));
+                usable = usable.min(Timestamp(oldest.0 - 1));
             }
             match last.filter(|_| full) {
                 Some(last) => start = [&last[..], &[0]].concat().into(),
@@ -51,7 +51,7 @@ pub(crate) async fn finish_transactions(core: &TxnCore, safe_point: Timestamp) -
             continue;
         }
         if region.end_key().is_empty() {
-            return Ok(possible);
+            return Ok(usable);
         }
         pd_key = region.end_key().clone();
     }

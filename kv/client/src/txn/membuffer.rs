@@ -14,7 +14,7 @@ use crate::txn::KeyRange;
 
 /// A buffered write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct BufferEntry {
     /// The new value, or `None` for a delete.
     pub value: Option<Bytes>,
     /// Whether the commit must verify that the key does not exist, because it was inserted without a check.
@@ -29,20 +29,20 @@ const UNDO_OVERHEAD_BYTES: usize = 80;
 /// The uncommitted writes of a transaction.
 #[derive(Debug, Default)]
 pub(crate) struct MemBuffer {
-    entries: BTreeMap<Bytes, Entry>,
-    undo: Vec<(Bytes, Option<Entry>)>,
+    entries: BTreeMap<Bytes, BufferEntry>,
+    undo: Vec<(Bytes, Option<BufferEntry>)>,
     size_bytes: usize,
-    before: Before,
+    statement_start: StatementStart,
 }
 
 /// The entries overwritten by the current statement.
 #[derive(Debug, Default)]
-enum Before {
+enum StatementStart {
     /// The buffer was empty when the statement began.
     #[default]
-    Nothing,
+    Empty,
     /// The previous entry of each key that the statement has written. Other keys are unchanged.
-    Replaced(HashMap<Bytes, Option<Entry>>),
+    Replaced(HashMap<Bytes, Option<BufferEntry>>),
 }
 
 impl MemBuffer {
@@ -66,15 +66,15 @@ impl MemBuffer {
 
     /// Marks the start of a statement.
     pub fn begin_statement(&mut self) {
-        self.before = match self.entries.is_empty() {
-            true => Before::Nothing,
-            false => Before::Replaced(HashMap::new()),
+        self.statement_start = match self.entries.is_empty() {
+            true => StatementStart::Empty,
+            false => StatementStart::Replaced(HashMap::new()),
         };
     }
 
     /// Like [`MemBuffer::get`], but ignores the writes of the current statement.
-    pub fn get_before(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        let Before::Replaced(replaced) = &self.before else { return None };
+    pub fn get_at_statement_start(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        let StatementStart::Replaced(replaced) = &self.statement_start else { return None };
         match replaced.get(key) {
             Some(before) => before.as_ref().map(|entry| entry.value.clone()),
             None => self.get(key),
@@ -83,7 +83,7 @@ impl MemBuffer {
 
     pub fn put(&mut self, key: Bytes, value: Bytes) {
         let must_not_exist = self.entries.get(&key).is_some_and(|e| e.must_not_exist);
-        self.write(key, Entry { value: Some(value), must_not_exist });
+        self.write(key, BufferEntry { value: Some(value), must_not_exist });
     }
 
     /// Inserts a key that must not exist. A key that this transaction has deleted is known to be absent.
@@ -93,17 +93,17 @@ impl MemBuffer {
     /// Returns `Error::AlreadyExists` if the buffer already holds a value for the key.
     pub fn insert(&mut self, key: Bytes, value: Bytes, known_absent: bool) -> Result<()> {
         let must_not_exist = match self.entries.get(&key) {
-            Some(Entry { value: Some(_), .. }) => return Err(Error::AlreadyExists { key }),
+            Some(BufferEntry { value: Some(_), .. }) => return Err(Error::AlreadyExists { key }),
             Some(deleted) => deleted.must_not_exist,
             None => !known_absent,
         };
-        self.write(key, Entry { value: Some(value), must_not_exist });
+        self.write(key, BufferEntry { value: Some(value), must_not_exist });
         Ok(())
     }
 
     pub fn delete(&mut self, key: Bytes) {
         let must_not_exist = self.entries.get(&key).is_some_and(|e| e.must_not_exist);
-        self.write(key, Entry { value: None, must_not_exist });
+        self.write(key, BufferEntry { value: None, must_not_exist });
     }
 
     pub fn savepoint(&self) -> usize {
@@ -135,8 +135,8 @@ impl MemBuffer {
     }
 
     /// Like [`MemBuffer::range`], but ignores the writes of the current statement.
-    pub fn range_before(&self, range: &KeyRange) -> Vec<(Bytes, Option<Bytes>)> {
-        let Before::Replaced(replaced) = &self.before else { return Vec::new() };
+    pub fn range_at_statement_start(&self, range: &KeyRange) -> Vec<(Bytes, Option<Bytes>)> {
+        let StatementStart::Replaced(replaced) = &self.statement_start else { return Vec::new() };
         let mut pairs = self.range(range);
         if !replaced.is_empty() {
             pairs.retain_mut(|(key, value)| match replaced.get(key) {
@@ -152,7 +152,7 @@ impl MemBuffer {
     }
 
     /// Returns whether there are buffered writes in a range.
-    pub fn touches(&self, range: &KeyRange) -> bool {
+    pub fn has_writes_in(&self, range: &KeyRange) -> bool {
         if range.is_empty() || self.entries.is_empty() {
             return false;
         }
@@ -174,28 +174,28 @@ impl MemBuffer {
     }
 
     /// Frees the undo log, invalidating all savepoints.
-    pub fn forget_undo(&mut self) {
+    pub fn clear_undo(&mut self) {
         self.undo = Vec::new();
-        self.before = Before::Nothing;
+        self.statement_start = StatementStart::Empty;
     }
 
     /// Iterates over all writes in key order.
-    pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Entry)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &BufferEntry)> {
         self.entries.iter()
     }
 
-    fn write(&mut self, key: Bytes, entry: Entry) {
+    fn write(&mut self, key: Bytes, entry: BufferEntry) {
         self.size_bytes += size_of(&key, &entry);
         let before = self.entries.insert(key.clone(), entry);
         self.size_bytes -= before.as_ref().map_or(0, |e| size_of(&key, e));
-        if let Before::Replaced(replaced) = &mut self.before {
+        if let StatementStart::Replaced(replaced) = &mut self.statement_start {
             replaced.entry(key.clone()).or_insert_with(|| before.clone());
         }
         self.undo.push((key, before));
     }
 }
 
-fn size_of(key: &Bytes, entry: &Entry) -> usize {
+fn size_of(key: &Bytes, entry: &BufferEntry) -> usize {
     key.len() + entry.value.as_ref().map_or(0, Bytes::len)
 }
 
@@ -210,13 +210,13 @@ mod tests {
     }
 
     #[test]
-    fn inserting_twice_is_refused_at_once() {
+    fn duplicate_insert_fails_immediately() {
         let mut buffer = MemBuffer::default();
         buffer.insert(b("k"), b("1"), false).unwrap();
         assert!(matches!(buffer.insert(b("k"), b("2"), false), Err(Error::AlreadyExists { .. })));
         buffer.delete(b("k"));
         let entry = |buffer: &MemBuffer| buffer.iter().next().unwrap().1.clone();
-        assert_eq!(entry(&buffer), Entry { value: None, must_not_exist: true });
+        assert_eq!(entry(&buffer), BufferEntry { value: None, must_not_exist: true });
         buffer.insert(b("k"), b("3"), false).unwrap();
         assert!(entry(&buffer).must_not_exist, "still must not have existed before the transaction");
     }
@@ -230,11 +230,11 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_does_not_meet_its_own_writes() {
+    fn statement_does_not_see_its_own_writes() {
         let mut buffer = MemBuffer::default();
         buffer.begin_statement();
         buffer.put(b("a"), b("1"));
-        assert_eq!(buffer.get_before(b"a"), None);
+        assert_eq!(buffer.get_at_statement_start(b"a"), None);
         buffer.begin_statement();
         let all = KeyRange::new(Bytes::new(), Bytes::new());
         let before = buffer.range(&all);
@@ -242,16 +242,16 @@ mod tests {
         buffer.put(b("a"), b("2"));
         buffer.put(b("b"), b("2"));
         buffer.delete(b("a"));
-        assert_eq!(buffer.get_before(b"a"), Some(Some(b("1"))));
-        assert_eq!(buffer.get_before(b"b"), None);
-        assert_eq!(buffer.range_before(&all), before);
+        assert_eq!(buffer.get_at_statement_start(b"a"), Some(Some(b("1"))));
+        assert_eq!(buffer.get_at_statement_start(b"b"), None);
+        assert_eq!(buffer.range_at_statement_start(&all), before);
         buffer.rollback_to(savepoint);
-        assert_eq!(buffer.range_before(&all), before);
+        assert_eq!(buffer.range_at_statement_start(&all), before);
     }
 
     proptest! {
         #[test]
-        fn rolling_back_restores_what_was(
+        fn rollback_restores_the_savepoint_state(
             before in proptest::collection::vec((0u8..8, proptest::option::of(0u8..3)), 0..20),
             after in proptest::collection::vec((0u8..8, proptest::option::of(0u8..3)), 0..20),
         ) {

@@ -10,42 +10,42 @@ use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::release::{Feature, Release};
 
-use crate::sender::Cluster;
+use crate::sender::ClusterHandle;
 
+mod active_ts;
 mod committer;
-mod compute;
+mod copr;
+mod copr_cache;
 mod gate;
 pub(crate) mod gc;
-mod items;
 mod membuffer;
-mod open;
+mod mutations;
 mod pessimistic;
 mod private;
-mod reads;
+mod read_set;
 mod resolver;
-mod results;
 mod scanner;
 mod snapshot;
 mod transaction;
 mod view;
 
-pub use compute::{Computation, ComputeStats, Computing, Page};
+pub use self::copr::{CoprPage, CoprRequest, CoprStats, CoprStream};
 pub use gate::CommitGate;
 pub use private::PrivateKeys;
-pub use scanner::Scanner;
+pub use scanner::TxnScanner;
 pub use snapshot::Snapshot;
 pub use transaction::{LockOptions, LockWait, LockedValue, Savepoint, Transaction, TxnMode, TxnOptions};
 pub use view::ReadView;
 
 /// Size at which a store ends a multi-pair response.
-const ANSWER_BYTES_MAX: u64 = 4 << 20;
+const RESPONSE_BYTES_MAX: u64 = 4 << 20;
 
 /// State shared by all snapshots and transactions of a client.
 pub(crate) struct TxnCore {
-    pub(crate) results: Arc<results::Results>,
-    pub cluster: Arc<Cluster>,
+    pub(crate) copr_cache: Arc<copr_cache::CoprCache>,
+    pub cluster: Arc<ClusterHandle>,
     pub resolver: Arc<resolver::LockResolver>,
-    pub open: Arc<open::OpenTimestamps>,
+    pub open: Arc<active_ts::OpenTimestamps>,
     /// The oldest release in the cluster, as last fetched.
     pub release: Arc<RwLock<Release>>,
     /// Keys stored locally instead of in the cluster.
@@ -53,19 +53,26 @@ pub(crate) struct TxnCore {
 }
 
 impl TxnCore {
-    pub fn new(cluster: Arc<Cluster>) -> Self {
+    pub fn new(cluster: Arc<ClusterHandle>) -> Self {
         let resolver = Arc::new(resolver::LockResolver::new(cluster.clone()));
         let release = Arc::new(RwLock::new(Release::FIRST));
-        TxnCore { resolver, cluster, release, open: Arc::default(), results: Arc::default(), private: None }
+        TxnCore {
+            resolver,
+            cluster,
+            release,
+            open: Arc::default(),
+            copr_cache: Arc::default(),
+            private: None,
+        }
     }
 
     /// Returns whether the whole cluster supports a feature.
-    pub fn has(&self, feature: Feature) -> bool {
-        self.release.read().has(feature)
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.release.read().supports(feature)
     }
 
     /// Returns the local store that owns `key`, if the key is not stored in the cluster.
-    pub fn private_of(&self, key: &[u8]) -> Option<&Arc<PrivateKeys>> {
+    pub fn private_keys_for(&self, key: &[u8]) -> Option<&Arc<PrivateKeys>> {
         self.private.as_ref().filter(|private| private.owns(key))
     }
 }
@@ -136,5 +143,5 @@ pub struct ScanOptions {
     pub changed_since: Option<Timestamp>,
     /// Whether the caller will ask for changes again. The stores then maintain a change journal for a while,
     /// so that the cost depends on the writes rather than on the data size.
-    pub follows_changes: bool,
+    pub track_changes: bool,
 }

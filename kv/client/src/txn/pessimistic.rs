@@ -18,10 +18,10 @@ use rutile_proto::kvrpcpb::{
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
-use crate::sender::Sent;
+use crate::sender::SendOutcome;
 use crate::txn::committer::conflict;
-use crate::txn::resolver::{flat, locked, ttl_ms_left};
-use crate::txn::transaction::LockedKey;
+use crate::txn::resolver::{flatten_shared_locks, key_is_locked, ttl_ms_left};
+use crate::txn::transaction::HeldLock;
 use crate::txn::{LockOptions, LockWait, Transaction, TxnCore};
 
 /// Time for which a lock stays valid after its owner's last heartbeat.
@@ -36,26 +36,26 @@ pub(crate) async fn lock_keys(
     options: LockOptions,
 ) -> Result<HashSet<Bytes>> {
     txn.start_ts().await?;
-    let mut wanted: Vec<Bytes> = txn.with_state(|state| {
+    let mut to_lock: Vec<Bytes> = txn.with_state(|state| {
         for key in keys {
             if let Some(lock) = state.locked.get_mut(key) {
-                lock.tries.1 = state.try_number;
+                lock.attempts.1 = state.attempt;
             }
         }
-        let known = |key: &&Bytes| {
+        let already_locked = |key: &&Bytes| {
             let lock = state.locked.get(*key).filter(|l| !l.uncertain);
-            let strong = |l: &LockedKey| options.shared || !l.shared;
-            lock.is_some_and(|l| strong(l) && (l.value_known || !options.return_values))
+            let is_strong_enough = |l: &HeldLock| options.shared || !l.shared;
+            lock.is_some_and(|l| is_strong_enough(l) && (l.value_known || !options.return_values))
         };
-        keys.iter().filter(|key| !known(key)).cloned().collect()
+        keys.iter().filter(|key| !already_locked(key)).cloned().collect()
     });
-    wanted.sort_unstable();
-    wanted.dedup();
-    if wanted.is_empty() {
+    to_lock.sort_unstable();
+    to_lock.dedup();
+    if to_lock.is_empty() {
         return Ok(HashSet::new());
     }
     let locker = Locker { txn, options, deadline: deadline(options.wait), skipped: Mutex::default() };
-    let result = locker.lock(wanted).await;
+    let result = locker.lock(to_lock).await;
     txn.with_state(|state| {
         if state.locked.is_empty() {
             // No lock refers to the primary, so the next statement may choose another.
@@ -88,7 +88,7 @@ struct Locker<'a> {
 
 impl Locker<'_> {
     /// Returns whether the transaction holds no lock yet, and therefore has no primary.
-    fn holds_nothing(&self) -> bool {
+    fn holds_no_locks(&self) -> bool {
         self.txn.with_state(|state| state.locked.is_empty())
     }
 
@@ -104,20 +104,20 @@ impl Locker<'_> {
             for (region, keys) in groups {
                 batches.extend(keys.chunks(KEYS_MAX).map(|chunk| (region.clone(), chunk.to_vec())));
             }
-            let alone = batches.len() == 1 && attempt == 0 && self.holds_nothing();
+            let is_first_lock = batches.len() == 1 && attempt == 0 && self.holds_no_locks();
             let mut batches = batches.into_iter();
             // Lock the primary's batch first, because the other locks refer to it.
-            while self.holds_nothing()
+            while self.holds_no_locks()
                 && let Some((region, keys)) = batches.next()
             {
-                pending.extend(self.lock_batch(region, keys, alone, &mut backoff).await?);
+                pending.extend(self.lock_batch(region, keys, is_first_lock, &mut backoff).await?);
             }
             let others = batches.map(|(region, keys)| {
                 let mut backoff = backoff.clone();
                 async move { self.lock_batch(region, keys, false, &mut backoff).await }
             });
-            for left in futures::future::join_all(others).await {
-                pending.extend(left?);
+            for to_retry in futures::future::join_all(others).await {
+                pending.extend(to_retry?);
             }
             attempt += 1;
         }
@@ -137,21 +137,21 @@ impl Locker<'_> {
         let start_ts = self.txn.start_ts().await?;
         loop {
             let request = self.request(&keys, start_ts, is_first_lock);
-            let asked = request.for_update_ts;
+            let for_update_ts = request.for_update_ts;
             let sent = core.cluster.send(&region, request, |_| (), backoff).await;
             if backoff.maybe_executed() {
-                self.note_uncertain(&keys);
+                self.record_uncertain(&keys);
             }
-            let mut answer = match sent? {
-                Sent::Answer(answer) => answer,
-                Sent::Relocate => {
-                    self.forget_primary(&keys);
+            let mut response = match sent? {
+                SendOutcome::Response(reply) => reply,
+                SendOutcome::Relocate => {
+                    self.clear_unused_primary(&keys);
                     return Ok(keys);
                 }
             };
-            let errors = std::mem::take(&mut answer.errors);
+            let errors = std::mem::take(&mut response.errors);
             if errors.is_empty() {
-                self.note(&keys, answer, Timestamp(asked))?;
+                self.record_locks(&keys, response, Timestamp(for_update_ts))?;
                 return Ok(Vec::new());
             }
             for error in errors {
@@ -159,7 +159,7 @@ impl Locker<'_> {
                     Some(lock) if self.options.wait == LockWait::SkipLocked => {
                         Box::pin(self.skip_locked(lock, &mut keys, backoff)).await?;
                     }
-                    _ => Box::pin(self.on_error(error, start_ts, Timestamp(asked), backoff)).await?,
+                    _ => Box::pin(self.on_error(error, start_ts, Timestamp(for_update_ts), backoff)).await?,
                 }
             }
             if keys.is_empty() {
@@ -173,24 +173,24 @@ impl Locker<'_> {
         let key = lock.key.clone();
         let now = self.txn.for_update_ts();
         // A prewrite lock may be left over from a transaction that has already committed.
-        let all = flat(vec![lock]);
-        let fresh = |l: &LockInfo| {
+        let all = flatten_shared_locks(vec![lock]);
+        let is_live = |l: &LockInfo| {
             l.lock_type() == Op::PessimisticLock && ttl_ms_left(l.lock_version, l.lock_ttl, now) > 0
         };
-        if !all.iter().any(fresh) {
+        if !all.iter().any(is_live) {
             let resolution = self.txn.core().resolver.resolve(all, Timestamp::ZERO, backoff).await?;
             if !resolution.wait {
                 return Ok(());
             }
         }
-        self.forget_primary(std::slice::from_ref(&key));
+        self.clear_unused_primary(std::slice::from_ref(&key));
         keys.retain(|other| *other != key);
         self.skipped.lock().insert(key);
         Ok(())
     }
 
     /// Clears the primary if it was chosen from `keys`, which were not locked, and no lock refers to it yet.
-    fn forget_primary(&self, keys: &[Bytes]) {
+    fn clear_unused_primary(&self, keys: &[Bytes]) {
         self.txn.with_state(|state| {
             if state.locked.is_empty() && state.primary.as_ref().is_some_and(|primary| keys.contains(primary))
             {
@@ -232,31 +232,36 @@ impl Locker<'_> {
     }
 
     /// Records the locked keys and the values that the store returned.
-    fn note(&self, keys: &[Bytes], answer: PessimisticLockResponse, locked_at: Timestamp) -> Result<()> {
+    fn record_locks(
+        &self,
+        keys: &[Bytes],
+        response: PessimisticLockResponse,
+        locked_at: Timestamp,
+    ) -> Result<()> {
         let with_values = self.options.return_values;
-        if answer.not_founds.len() != keys.len() || (with_values && answer.values.len() != keys.len()) {
+        if response.not_founds.len() != keys.len() || (with_values && response.values.len() != keys.len()) {
             return Err(Error::Protocol("wrong number of values for locked keys".to_owned()));
         }
-        let mut values = answer.values.into_iter();
+        let mut values = response.values.into_iter();
         self.txn.with_state(|state| {
-            for (key, not_found) in keys.iter().zip(answer.not_founds) {
+            for (key, not_found) in keys.iter().zip(response.not_founds) {
                 let value = values.next().filter(|_| with_values && !not_found);
                 // A key that is locked again to fetch its value keeps its original lock timestamp.
-                let known = state.locked.get(key).filter(|known| !known.uncertain);
-                if not_found && known.is_none() && self.only_existing(keys) {
+                let existing = state.locked.get(key).filter(|known| !known.uncertain);
+                if not_found && existing.is_none() && self.only_existing(keys) {
                     continue;
                 }
-                let locked_at = known.map_or(locked_at, |known| known.locked_at.min(locked_at));
-                let locked_in = known.map_or(state.try_number, |known| known.tries.0);
-                let shared = state.shares(key, self.options.shared);
-                let lock = LockedKey {
+                let locked_at = existing.map_or(locked_at, |known| known.locked_at.min(locked_at));
+                let locked_in = existing.map_or(state.attempt, |known| known.attempts.0);
+                let shared = state.stays_shared(key, self.options.shared);
+                let lock = HeldLock {
                     exists: Some(!not_found),
                     value,
                     value_known: with_values,
                     uncertain: false,
                     shared,
                     locked_at,
-                    tries: (locked_in, state.try_number),
+                    attempts: (locked_in, state.attempt),
                 };
                 state.locked.insert(key.clone(), lock);
             }
@@ -265,12 +270,12 @@ impl Locker<'_> {
     }
 
     /// Records that the keys may be locked, so that a rollback releases them.
-    fn note_uncertain(&self, keys: &[Bytes]) {
+    fn record_uncertain(&self, keys: &[Bytes]) {
         self.txn.with_state(|state| {
             for key in keys {
                 let shared = self.options.shared;
-                let tries = (state.try_number, state.try_number);
-                let uncertain = || LockedKey { uncertain: true, shared, tries, ..LockedKey::default() };
+                let attempts = (state.attempt, state.attempt);
+                let uncertain = || HeldLock { uncertain: true, shared, attempts, ..HeldLock::default() };
                 state.locked.entry(key.clone()).or_insert_with(uncertain);
             }
         });
@@ -282,7 +287,7 @@ impl Locker<'_> {
         &self,
         error: KeyError,
         start_ts: Timestamp,
-        asked: Timestamp,
+        requested_ts: Timestamp,
         backoff: &mut Backoff,
     ) -> Result<()> {
         if let Some(lock) = error.locked {
@@ -297,8 +302,8 @@ impl Locker<'_> {
                 Some(at) if Instant::now() >= at => Err(Error::LockWaitTimeout { key: lock.key }),
                 // The store has already waited and keeps the queue fair, so retry almost immediately.
                 Some(_) => {
-                    let mut pause = Backoff::new(Backoff::WRITE_MS);
-                    pause.wait(BackoffKind::TxnLock, locked(&lock)).await
+                    let mut brief_backoff = Backoff::new(Backoff::WRITE_MS);
+                    brief_backoff.wait(BackoffKind::TxnLock, key_is_locked(&lock)).await
                 }
             };
         }
@@ -307,7 +312,7 @@ impl Locker<'_> {
                 return Err(conflict(conflicting));
             }
             // Another batch of this call may have refreshed it already.
-            if self.txn.for_update_ts() <= asked {
+            if self.txn.for_update_ts() <= requested_ts {
                 self.txn.refresh_for_update_ts().await?;
             }
             // A 1PC or async commit timestamp may be one greater than the latest allocated timestamp.
@@ -328,9 +333,9 @@ impl Locker<'_> {
 
 /// Sends heartbeats for the primary lock until the commit starts and takes over.
 fn spawn_heartbeat(txn: &Transaction, primary: Bytes) -> tokio::task::AbortHandle {
-    let start_ts = txn.start_ts_now().unwrap_or_default();
-    let beats = keep_alive(txn.core().clone(), start_ts, txn.begun(), primary, LOCK_TTL_MS);
-    tokio::spawn(beats).abort_handle()
+    let start_ts = txn.try_start_ts().unwrap_or_default();
+    let heartbeats = keep_alive(txn.core().clone(), start_ts, txn.started(), primary, LOCK_TTL_MS);
+    tokio::spawn(heartbeats).abort_handle()
 }
 
 /// Extends the primary lock's TTL until the future is dropped. The lock outlives this process by at most
@@ -338,26 +343,26 @@ fn spawn_heartbeat(txn: &Transaction, primary: Bytes) -> tokio::task::AbortHandl
 pub(crate) async fn keep_alive(
     core: Arc<TxnCore>,
     start_ts: Timestamp,
-    begun: Instant,
+    started: Instant,
     primary: Bytes,
     ttl_ms: u64,
 ) -> Infallible {
     let interval = Duration::from_millis(ttl_ms / 2);
-    let mut pause = interval;
+    let mut delay = interval;
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
         // Retry sooner unless the heartbeat succeeds.
-        pause = interval / 3;
+        delay = interval / 3;
         let request = TxnHeartBeatRequest {
             primary_lock: primary.clone(),
             start_version: start_ts.0,
-            advise_lock_ttl: begun.elapsed().as_millis() as u64 + ttl_ms,
+            advise_lock_ttl: started.elapsed().as_millis() as u64 + ttl_ms,
             ..Default::default()
         };
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let key = txn_pd_key(&primary);
         match Box::pin(core.cluster.call(&key, &request, |_| (), &mut backoff)).await {
-            Ok(answer) if answer.error.is_none() => pause = interval,
+            Ok(response) if response.error.is_none() => delay = interval,
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, %start_ts, "heartbeat of a transaction failed"),
         }
@@ -380,9 +385,9 @@ pub(crate) async fn release(core: &Arc<TxnCore>, start_ts: Timestamp, keys: Vec<
                     ..Default::default()
                 };
                 match core.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                    Sent::Relocate => pending.extend_from_slice(chunk),
-                    Sent::Answer(answer) => {
-                        if let Some(error) = answer.errors.first() {
+                    SendOutcome::Relocate => pending.extend_from_slice(chunk),
+                    SendOutcome::Response(response) => {
+                        if let Some(error) = response.errors.first() {
                             return Err(Error::Protocol(format!("releasing locks: {error:?}")));
                         }
                     }

@@ -19,11 +19,11 @@ const ENTRY_OVERHEAD_BYTES: usize = 120;
 #[derive(Debug)]
 pub struct PrivateKeys {
     range: KeyRange,
-    state: RwLock<State>,
+    state: RwLock<PrivateState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct PrivateState {
     pairs: BTreeMap<Bytes, Bytes>,
     /// The open key prefixes.
     prefixes: BTreeSet<Bytes>,
@@ -54,10 +54,10 @@ impl PrivateKeys {
         let mut state = self.state.write();
         state.prefixes.remove(prefix);
         let KeyRange { start, end } = KeyRange::prefix(prefix);
-        let mut gone = state.pairs.split_off(&start);
-        let mut behind = gone.split_off(&end);
-        state.pairs.append(&mut behind);
-        state.memory_bytes -= gone.iter().map(|(key, value)| size_of(key, value)).sum::<usize>();
+        let mut removed = state.pairs.split_off(&start);
+        let mut tail = removed.split_off(&end);
+        state.pairs.append(&mut tail);
+        state.memory_bytes -= removed.iter().map(|(key, value)| size_of(key, value)).sum::<usize>();
     }
 
     /// Returns the approximate memory usage.
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_closed_is_gone_and_stays_away() {
+    fn closed_prefix_is_deleted_and_ignores_writes() {
         let keys = PrivateKeys::new(KeyRange::prefix(b"p"));
         let write = |key: &'static str| (Bytes::from_static(key.as_bytes()), Some(Bytes::from_static(b"v")));
         keys.open(&b"p1"[..]);

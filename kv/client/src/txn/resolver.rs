@@ -18,7 +18,7 @@ use rutile_proto::kvrpcpb::{
 
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
-use crate::sender::{Cluster, Sent};
+use crate::sender::{ClusterHandle, SendOutcome};
 
 /// Maximum number of cached transaction statuses.
 const CACHE_MAX: usize = 4096;
@@ -27,11 +27,11 @@ const LITE_TXN_SIZE_MAX: u64 = 256;
 
 /// Status of the transaction that owns a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum TxnStatus {
     Committed(Timestamp),
     RolledBack,
     /// Only this pessimistic lock is stale; its transaction may still be alive.
-    LockVoid,
+    StaleLock,
     /// The transaction is alive. If `pushed` is set, its `min_commit_ts` is above the reader's timestamp, so
     /// the reader may ignore the lock.
     Alive {
@@ -40,11 +40,11 @@ enum Fate {
     },
 }
 
-impl Fate {
+impl TxnStatus {
     /// Returns the commit version for a `ResolveLock` request, where 0 means rollback.
     fn commit_version(self) -> u64 {
         match self {
-            Fate::Committed(ts) => ts.0,
+            TxnStatus::Committed(ts) => ts.0,
             _ => 0,
         }
     }
@@ -66,13 +66,13 @@ pub(crate) struct Resolution {
 
 /// Resolves locks and caches final transaction statuses.
 pub(crate) struct LockResolver {
-    cluster: Arc<Cluster>,
-    fates: DashMap<u64, Fate>,
+    cluster: Arc<ClusterHandle>,
+    status_cache: DashMap<u64, TxnStatus>,
 }
 
 impl LockResolver {
-    pub fn new(cluster: Arc<Cluster>) -> Self {
-        LockResolver { cluster, fates: DashMap::new() }
+    pub fn new(cluster: Arc<ClusterHandle>) -> Self {
+        LockResolver { cluster, status_cache: DashMap::new() }
     }
 
     /// Resolves the locks of finished or expired transactions. A reader passes its timestamp as `reader_ts`,
@@ -88,39 +88,44 @@ impl LockResolver {
         backoff: &mut Backoff,
     ) -> Result<Resolution> {
         let mut resolution = Resolution { ttl_ms_left: u64::MAX, ..Resolution::default() };
-        let mut finished: HashMap<u64, (Fate, Vec<LockInfo>)> = HashMap::new();
-        for lock in flat(locks) {
-            let fate = match finished.get(&lock.lock_version) {
-                Some((fate @ (Fate::Committed(_) | Fate::RolledBack), _)) => *fate,
-                _ => self.fate_of(&lock, reader_ts, backoff).await?,
+        let mut finished: HashMap<u64, (TxnStatus, Vec<LockInfo>)> = HashMap::new();
+        for lock in flatten_shared_locks(locks) {
+            let txn_status = match finished.get(&lock.lock_version) {
+                Some((status @ (TxnStatus::Committed(_) | TxnStatus::RolledBack), _)) => *status,
+                _ => self.txn_status(&lock, reader_ts, backoff).await?,
             };
-            match fate {
-                Fate::Alive { pushed: true, .. } if !reader_ts.is_zero() => {
+            match txn_status {
+                TxnStatus::Alive { pushed: true, .. } if !reader_ts.is_zero() => {
                     resolution.ignore.push(lock.lock_version);
                 }
-                Fate::Alive { ttl_ms_left, .. } => {
+                TxnStatus::Alive { ttl_ms_left, .. } => {
                     resolution.wait = true;
                     let start_ts = Timestamp(lock.lock_version);
                     resolution.oldest_alive =
                         Some(resolution.oldest_alive.map_or(start_ts, |ts| ts.min(start_ts)));
                     resolution.ttl_ms_left = resolution.ttl_ms_left.min(ttl_ms_left);
                 }
-                Fate::LockVoid => self.release_pessimistic(&lock, backoff).await?,
-                Fate::Committed(_) | Fate::RolledBack => {
-                    let entry = finished.entry(lock.lock_version).or_insert((fate, Vec::new()));
+                TxnStatus::StaleLock => self.release_pessimistic(&lock, backoff).await?,
+                TxnStatus::Committed(_) | TxnStatus::RolledBack => {
+                    let entry = finished.entry(lock.lock_version).or_insert((txn_status, Vec::new()));
                     entry.1.push(lock);
                 }
             }
         }
-        for (fate, locks) in finished.into_values() {
-            self.finish(fate, locks, backoff).await?;
+        for (status, locks) in finished.into_values() {
+            self.finish(status, locks, backoff).await?;
         }
         Ok(resolution)
     }
 
-    async fn fate_of(&self, lock: &LockInfo, reader_ts: Timestamp, backoff: &mut Backoff) -> Result<Fate> {
-        if let Some(fate) = self.fates.get(&lock.lock_version) {
-            return Ok(*fate);
+    async fn txn_status(
+        &self,
+        lock: &LockInfo,
+        reader_ts: Timestamp,
+        backoff: &mut Backoff,
+    ) -> Result<TxnStatus> {
+        if let Some(status) = self.status_cache.get(&lock.lock_version) {
+            return Ok(*status);
         }
         let mut request = CheckTxnStatusRequest {
             primary_key: lock.primary_lock.clone(),
@@ -134,10 +139,10 @@ impl LockResolver {
             let now = self.cluster.timestamp().await?;
             request.current_ts = if lock.lock_ttl == 0 { u64::MAX } else { now.0 };
             let pd_key = txn_pd_key(&request.primary_key);
-            let answer = self.cluster.call(&pd_key, &request, |_| (), backoff).await?;
-            if let Some(error) = &answer.error {
+            let response = self.cluster.call(&pd_key, &request, |_| (), backoff).await?;
+            if let Some(error) = &response.error {
                 if error.primary_mismatch.is_some() && request.resolving_pessimistic_lock {
-                    return Ok(Fate::LockVoid);
+                    return Ok(TxnStatus::StaleLock);
                 }
                 if error.txn_not_found.is_none() {
                     return Err(Error::Protocol(format!("transaction status: {error:?}")));
@@ -146,16 +151,16 @@ impl LockResolver {
                 if lock.lock_ttl == 0 || ttl_ms_left == 0 {
                     request.rollback_if_not_exist = true;
                 } else if request.resolving_pessimistic_lock {
-                    return Ok(Fate::Alive { pushed: false, ttl_ms_left });
+                    return Ok(TxnStatus::Alive { pushed: false, ttl_ms_left });
                 } else {
-                    backoff.wait(BackoffKind::TxnLock, locked(lock)).await?;
+                    backoff.wait(BackoffKind::TxnLock, key_is_locked(lock)).await?;
                 }
                 continue;
             }
-            match self.interpret(&answer, &request, now, backoff).await? {
-                Some(fate) => {
-                    self.remember(lock.lock_version, fate);
-                    return Ok(fate);
+            match self.interpret(&response, &request, now, backoff).await? {
+                Some(status) => {
+                    self.cache_status(lock.lock_version, status);
+                    return Ok(status);
                 }
                 None => request.force_sync_commit = true,
             }
@@ -166,36 +171,40 @@ impl LockResolver {
     /// `force_sync_commit`.
     async fn interpret(
         &self,
-        answer: &CheckTxnStatusResponse,
+        response: &CheckTxnStatusResponse,
         request: &CheckTxnStatusRequest,
         now: Timestamp,
         backoff: &mut Backoff,
-    ) -> Result<Option<Fate>> {
-        if answer.lock_ttl > 0 {
-            let ttl_ms_left = ttl_ms_left(request.lock_ts, answer.lock_ttl, now);
+    ) -> Result<Option<TxnStatus>> {
+        if response.lock_ttl > 0 {
+            let ttl_ms_left = ttl_ms_left(request.lock_ts, response.lock_ttl, now);
             let expired = ttl_ms_left == 0 || request.current_ts == u64::MAX;
-            return match &answer.lock_info {
+            return match &response.lock_info {
                 Some(primary) if primary.use_async_commit && expired && !request.force_sync_commit => {
                     self.recover_async_commit(primary, backoff).await
                 }
                 _ => {
-                    let pushed = answer.action() == Action::MinCommitTsPushed;
-                    Ok(Some(Fate::Alive { pushed, ttl_ms_left }))
+                    let pushed = response.action() == Action::MinCommitTsPushed;
+                    Ok(Some(TxnStatus::Alive { pushed, ttl_ms_left }))
                 }
             };
         }
-        if answer.commit_version > 0 {
-            return Ok(Some(Fate::Committed(Timestamp(answer.commit_version))));
+        if response.commit_version > 0 {
+            return Ok(Some(TxnStatus::Committed(Timestamp(response.commit_version))));
         }
-        Ok(Some(match answer.action() {
-            Action::TtlExpirePessimisticRollback | Action::LockNotExistDoNothing => Fate::LockVoid,
-            _ => Fate::RolledBack,
+        Ok(Some(match response.action() {
+            Action::TtlExpirePessimisticRollback | Action::LockNotExistDoNothing => TxnStatus::StaleLock,
+            _ => TxnStatus::RolledBack,
         }))
     }
 
     /// Recovers an expired async-commit transaction: it is committed if all its keys are locked, and rolled
     /// back otherwise.
-    async fn recover_async_commit(&self, primary: &LockInfo, backoff: &mut Backoff) -> Result<Option<Fate>> {
+    async fn recover_async_commit(
+        &self,
+        primary: &LockInfo,
+        backoff: &mut Backoff,
+    ) -> Result<Option<TxnStatus>> {
         let mut pending = primary.secondaries.clone();
         let mut commit_ts = primary.min_commit_ts;
         while !pending.is_empty() {
@@ -206,47 +215,47 @@ impl LockResolver {
                     start_version: primary.lock_version,
                     ..Default::default()
                 };
-                let answer = match self.cluster.send(&region, request, |_| (), backoff).await? {
-                    Sent::Answer(answer) => answer,
-                    Sent::Relocate => {
+                let response = match self.cluster.send(&region, request, |_| (), backoff).await? {
+                    SendOutcome::Response(reply) => reply,
+                    SendOutcome::Relocate => {
                         pending.extend(keys);
                         continue;
                     }
                 };
-                if let Some(error) = answer.error {
+                if let Some(error) = response.error {
                     return Err(Error::Protocol(format!("secondary locks: {error:?}")));
                 }
-                if answer.commit_ts > 0 {
-                    let fate = Fate::Committed(Timestamp(answer.commit_ts));
-                    return self.finish_async_commit(primary, fate, backoff).await;
+                if response.commit_ts > 0 {
+                    let status = TxnStatus::Committed(Timestamp(response.commit_ts));
+                    return self.finish_async_commit(primary, status, backoff).await;
                 }
-                if answer.locks.len() < keys.len() {
+                if response.locks.len() < keys.len() {
                     // The check wrote a rollback record for the missing lock, so it can never be prewritten.
-                    return self.finish_async_commit(primary, Fate::RolledBack, backoff).await;
+                    return self.finish_async_commit(primary, TxnStatus::RolledBack, backoff).await;
                 }
-                if answer.locks.iter().any(|l| !l.use_async_commit) {
+                if response.locks.iter().any(|l| !l.use_async_commit) {
                     return Ok(None);
                 }
-                commit_ts = answer.locks.iter().map(|l| l.min_commit_ts).fold(commit_ts, u64::max);
+                commit_ts = response.locks.iter().map(|l| l.min_commit_ts).fold(commit_ts, u64::max);
             }
         }
-        self.finish_async_commit(primary, Fate::Committed(Timestamp(commit_ts)), backoff).await
+        self.finish_async_commit(primary, TxnStatus::Committed(Timestamp(commit_ts)), backoff).await
     }
 
     async fn finish_async_commit(
         &self,
         primary: &LockInfo,
-        fate: Fate,
+        status: TxnStatus,
         backoff: &mut Backoff,
-    ) -> Result<Option<Fate>> {
+    ) -> Result<Option<TxnStatus>> {
         // Resolve the primary first, so that its record holds the status from now on.
-        self.resolve_keys(primary.lock_version, fate, vec![primary.primary_lock.clone()], backoff).await?;
-        self.resolve_keys(primary.lock_version, fate, primary.secondaries.clone(), backoff).await?;
-        Ok(Some(fate))
+        self.resolve_keys(primary.lock_version, status, vec![primary.primary_lock.clone()], backoff).await?;
+        self.resolve_keys(primary.lock_version, status, primary.secondaries.clone(), backoff).await?;
+        Ok(Some(status))
     }
 
     /// Commits or rolls back the given locks of one transaction.
-    async fn finish(&self, fate: Fate, locks: Vec<LockInfo>, backoff: &mut Backoff) -> Result<()> {
+    async fn finish(&self, status: TxnStatus, locks: Vec<LockInfo>, backoff: &mut Backoff) -> Result<()> {
         let lock_ts = locks[0].lock_version;
         let (pessimistic, prewritten): (Vec<_>, Vec<_>) =
             locks.into_iter().partition(|l| l.lock_type() == Op::PessimisticLock);
@@ -254,26 +263,26 @@ impl LockResolver {
             self.release_pessimistic(lock, backoff).await?;
         }
         if prewritten.iter().any(|l| l.txn_size >= LITE_TXN_SIZE_MAX) {
-            return self.resolve_regions(lock_ts, fate, prewritten, backoff).await;
+            return self.resolve_regions(lock_ts, status, prewritten, backoff).await;
         }
         let keys = prewritten.into_iter().map(|l| l.key).collect();
-        self.resolve_keys(lock_ts, fate, keys, backoff).await
+        self.resolve_keys(lock_ts, status, keys, backoff).await
     }
 
     async fn resolve_keys(
         &self,
         lock_ts: u64,
-        fate: Fate,
+        status: TxnStatus,
         mut keys: Vec<Bytes>,
         backoff: &mut Backoff,
     ) -> Result<()> {
         while !keys.is_empty() {
             let groups = self.cluster.group_by_region(std::mem::take(&mut keys), encode, backoff).await?;
             for (region, group) in groups {
-                let request = resolve_request(lock_ts, fate.commit_version(), group.clone());
+                let request = resolve_request(lock_ts, status.commit_version(), group.clone());
                 match self.cluster.send(&region, request, |_| (), backoff).await? {
-                    Sent::Answer(answer) => resolved(answer.error)?,
-                    Sent::Relocate => keys.extend(group),
+                    SendOutcome::Response(response) => check_resolved(response.error)?,
+                    SendOutcome::Relocate => keys.extend(group),
                 }
             }
         }
@@ -284,7 +293,7 @@ impl LockResolver {
     async fn resolve_regions(
         &self,
         lock_ts: u64,
-        fate: Fate,
+        status: TxnStatus,
         mut locks: Vec<LockInfo>,
         backoff: &mut Backoff,
     ) -> Result<()> {
@@ -293,10 +302,10 @@ impl LockResolver {
             for (region, group) in
                 self.cluster.group_by_region(std::mem::take(&mut locks), pd_key, backoff).await?
             {
-                let request = resolve_request(lock_ts, fate.commit_version(), Vec::new());
+                let request = resolve_request(lock_ts, status.commit_version(), Vec::new());
                 match self.cluster.send(&region, request, |_| (), backoff).await? {
-                    Sent::Answer(answer) => resolved(answer.error)?,
-                    Sent::Relocate => locks.extend(group),
+                    SendOutcome::Response(response) => check_resolved(response.error)?,
+                    SendOutcome::Relocate => locks.extend(group),
                 }
             }
         }
@@ -310,31 +319,31 @@ impl LockResolver {
             keys: vec![lock.key.clone()],
             ..Default::default()
         };
-        let answer = self.cluster.call(&txn_pd_key(&lock.key), &request, |_| (), backoff).await?;
-        resolved(answer.errors.into_iter().next())
+        let response = self.cluster.call(&txn_pd_key(&lock.key), &request, |_| (), backoff).await?;
+        check_resolved(response.errors.into_iter().next())
     }
 
-    fn remember(&self, lock_ts: u64, fate: Fate) {
-        if matches!(fate, Fate::Committed(_) | Fate::RolledBack) {
-            if self.fates.len() >= CACHE_MAX {
-                self.fates.clear();
+    fn cache_status(&self, lock_ts: u64, status: TxnStatus) {
+        if matches!(status, TxnStatus::Committed(_) | TxnStatus::RolledBack) {
+            if self.status_cache.len() >= CACHE_MAX {
+                self.status_cache.clear();
             }
-            self.fates.insert(lock_ts, fate);
+            self.status_cache.insert(lock_ts, status);
         }
     }
 }
 
 /// Expands shared locks into one entry per owning transaction.
-pub(crate) fn flat(locks: Vec<LockInfo>) -> Vec<LockInfo> {
-    let each = |mut lock: LockInfo| match std::mem::take(&mut lock.shared_lock_infos) {
+pub(crate) fn flatten_shared_locks(locks: Vec<LockInfo>) -> Vec<LockInfo> {
+    let expand = |mut lock: LockInfo| match std::mem::take(&mut lock.shared_lock_infos) {
         shared if shared.is_empty() => vec![lock],
         shared => shared,
     };
-    locks.into_iter().flat_map(each).collect()
+    locks.into_iter().flat_map(expand).collect()
 }
 
 /// Builds the error returned when the wait for a lock is abandoned.
-pub(crate) fn locked(lock: &LockInfo) -> Error {
+pub(crate) fn key_is_locked(lock: &LockInfo) -> Error {
     Error::KeyIsLocked { key: lock.key.clone(), lock_ts: Timestamp(lock.lock_version) }
 }
 
@@ -348,7 +357,7 @@ pub(crate) fn resolve_request(lock_ts: u64, commit_version: u64, keys: Vec<Bytes
     ResolveLockRequest { start_version: lock_ts, commit_version, keys, ..Default::default() }
 }
 
-fn resolved(error: Option<rutile_proto::kvrpcpb::KeyError>) -> Result<()> {
+fn check_resolved(error: Option<rutile_proto::kvrpcpb::KeyError>) -> Result<()> {
     match error {
         Some(error) => Err(Error::Protocol(format!("resolving a lock: {error:?}"))),
         None => Ok(()),
@@ -366,7 +375,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_lives_through_its_last_millisecond() {
+    fn lock_is_alive_through_its_last_millisecond() {
         let lock_ts = Timestamp::compose(1000, 5).0;
         assert_eq!(ttl_ms_left(lock_ts, 10, Timestamp::compose(1000, 0)), 11);
         assert_eq!(ttl_ms_left(lock_ts, 10, Timestamp::compose(1010, 0)), 1);

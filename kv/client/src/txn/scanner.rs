@@ -12,21 +12,21 @@ use rutile_proto::{codec, kvrpcpb};
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
-use crate::sender::Sent;
+use crate::sender::SendOutcome;
 use crate::txn::snapshot::lock_of;
-use crate::txn::{ANSWER_BYTES_MAX, KeyRange, KvPair, ScanOptions, Snapshot};
+use crate::txn::{KeyRange, KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot};
 
 /// Number of pairs in the first page, unless the limit is smaller. Later pages grow.
-const FIRST_PAGE: usize = 128;
+const FIRST_PAGE_SIZE: usize = 128;
 /// Maximum number of pairs per page.
-const PAGE_MAX: usize = 4096;
+const PAGE_SIZE_MAX: usize = 4096;
 
 /// A buffered write, where `None` is a delete.
 type OwnWrite = (Bytes, Option<Bytes>);
 
 /// Reads a range page by page in key order (descending if reversed), merged with the transaction's buffered
 /// writes if it has any. Cancel-safe: the page of a dropped `next_page` is read again.
-pub struct Scanner {
+pub struct TxnScanner {
     snapshot: Snapshot,
     /// The part of the range not yet read from the stores.
     range: KeyRange,
@@ -34,29 +34,29 @@ pub struct Scanner {
     reverse: bool,
     key_only: bool,
     changed_since: Option<Timestamp>,
-    follows_changes: bool,
+    track_changes: bool,
     limit_left: usize,
-    page: usize,
+    page_size: usize,
     own: VecDeque<OwnWrite>,
 }
 
-impl Scanner {
+impl TxnScanner {
     /// Creates a scanner. `own` holds the buffered writes within `range`, in ascending order.
     pub(crate) fn new(snapshot: Snapshot, range: KeyRange, options: ScanOptions, own: Vec<OwnWrite>) -> Self {
         let mut own = VecDeque::from(own);
         if options.reverse {
             own.make_contiguous().reverse();
         }
-        Scanner {
+        TxnScanner {
             at_end: range.is_empty(),
             snapshot,
             range,
             reverse: options.reverse,
             key_only: options.key_only,
             changed_since: options.changed_since,
-            follows_changes: options.follows_changes,
+            track_changes: options.track_changes,
             limit_left: options.limit.unwrap_or(usize::MAX),
-            page: FIRST_PAGE,
+            page_size: FIRST_PAGE_SIZE,
             own,
         }
     }
@@ -77,7 +77,7 @@ impl Scanner {
             } else {
                 let before = self.range.clone();
                 let stored = self.fetch().await?;
-                self.note_read(before);
+                self.record_read(before);
                 stored
             };
             let mut merged = if self.own.is_empty() { stored } else { self.merge(stored) };
@@ -151,12 +151,12 @@ impl Scanner {
     /// Fetches the next pairs from the store and advances `range`. The result may be empty.
     async fn fetch(&mut self) -> Result<Vec<KvPair>> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
-        let wanted = self.limit_left.saturating_add(self.own.len()).min(self.page);
-        self.page = (self.page * 2).min(PAGE_MAX);
-        if let Some(private) = self.snapshot.core().private_of(&self.range.start) {
-            let pairs = private.page(&self.range, self.reverse, wanted, self.key_only);
+        let limit = self.limit_left.saturating_add(self.own.len()).min(self.page_size);
+        self.page_size = (self.page_size * 2).min(PAGE_SIZE_MAX);
+        if let Some(private) = self.snapshot.core().private_keys_for(&self.range.start) {
+            let pairs = private.page(&self.range, self.reverse, limit, self.key_only);
             match pairs.last() {
-                Some(last) if pairs.len() == wanted => self.move_past(&last.key.clone()),
+                Some(last) if pairs.len() == limit => self.move_past(&last.key.clone()),
                 _ => self.at_end = true,
             }
             return Ok(pairs);
@@ -173,17 +173,18 @@ impl Scanner {
             } else {
                 cluster.locate(&codec::encoded_bytes(&self.range.start), &mut backoff).await?
             };
-            let request = self.request(wanted);
-            let (from, snapshot) = (self.snapshot.from(), &self.snapshot);
-            let sent = cluster.read(&region, request, from, |c| snapshot.adjust(c), &mut backoff).await?;
-            let Sent::Answer(answer) = sent else { continue };
-            if let Some(error) = answer.error {
+            let request = self.request(limit);
+            let (from, snapshot) = (self.snapshot.replica_mode(), &self.snapshot);
+            let sent =
+                cluster.read(&region, request, from, |c| snapshot.fill_context(c), &mut backoff).await?;
+            let SendOutcome::Response(response) = sent else { continue };
+            if let Some(error) = response.error {
                 self.snapshot.on_locks(vec![lock_of(error, self.snapshot.ts())?], &mut backoff).await?;
                 continue;
             }
-            let whole = answer.pairs.len() < wanted && !answer.cut_short;
-            let (pairs, locks) = split_locked(answer.pairs, self.snapshot.ts())?;
-            let whole = whole && locks.is_empty();
+            let region_done = response.pairs.len() < limit && !response.cut_short;
+            let (pairs, locks) = split_locked(response.pairs, self.snapshot.ts())?;
+            let region_done = region_done && locks.is_empty();
             if !locks.is_empty() {
                 self.snapshot.on_locks(locks, &mut backoff).await?;
                 if pairs.is_empty() {
@@ -191,7 +192,7 @@ impl Scanner {
                 }
             }
             // For cancel safety, there is no await between advancing the range and returning the pairs.
-            if whole {
+            if region_done {
                 self.leave_region(&region)?;
             } else if let Some(last) = pairs.last() {
                 self.move_past(&last.key);
@@ -213,21 +214,21 @@ impl Scanner {
             version: self.snapshot.ts().0,
             key_only: self.key_only,
             reverse: self.reverse,
-            max_bytes: ANSWER_BYTES_MAX,
+            max_bytes: RESPONSE_BYTES_MAX,
             changed_since: self.changed_since.map_or(0, |ts| ts.0),
-            follows_changes: self.follows_changes,
+            follows_changes: self.track_changes,
             ..Default::default()
         }
     }
 
     /// Records the part of `before` that the last fetch consumed in the read set.
-    fn note_read(&self, before: KeyRange) {
+    fn record_read(&self, before: KeyRange) {
         let read = match (self.at_end, self.reverse) {
             (true, _) => before,
             (false, false) => KeyRange::new(before.start, self.range.start.clone()),
             (false, true) => KeyRange::new(self.range.end.clone(), before.end),
         };
-        self.snapshot.note_read(read);
+        self.snapshot.record_read(read);
     }
 
     fn move_past(&mut self, last: &Bytes) {
@@ -249,8 +250,9 @@ impl Scanner {
             self.at_end = true;
             return Ok(());
         }
-        let bound = codec::decode_bytes_exact(bound)
-            .map_err(|_| Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id())))?;
+        let bound = codec::decode_bytes_exact(bound).map_err(|_| {
+            Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id()))
+        })?;
         if self.reverse {
             self.range.end = bound.into();
         } else {
@@ -263,12 +265,12 @@ impl Scanner {
 
 /// Splits a response into the pairs before the first locked key and all locks found.
 fn split_locked(
-    answer: Vec<kvrpcpb::KvPair>,
+    scanned: Vec<kvrpcpb::KvPair>,
     ts: Timestamp,
 ) -> Result<(Vec<KvPair>, Vec<kvrpcpb::LockInfo>)> {
-    let mut pairs = Vec::with_capacity(answer.len());
+    let mut pairs = Vec::with_capacity(scanned.len());
     let mut locks = Vec::new();
-    for pair in answer {
+    for pair in scanned {
         match pair.error {
             Some(error) => locks.push(lock_of(*error, ts)?),
             None if locks.is_empty() => pairs.push(KvPair { key: pair.key, value: pair.value }),

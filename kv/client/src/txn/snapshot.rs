@@ -16,21 +16,21 @@ use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
 use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
-use crate::sender::Sent;
-use crate::txn::open::OpenGuard;
-use crate::txn::reads::Reads;
-use crate::txn::resolver::locked;
-use crate::txn::{ANSWER_BYTES_MAX, KeyRange, ScanOptions, Scanner, TxnCore};
+use crate::sender::SendOutcome;
+use crate::txn::active_ts::OpenGuard;
+use crate::txn::read_set::ReadSet;
+use crate::txn::resolver::key_is_locked;
+use crate::txn::{KeyRange, RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner};
 
 /// Maximum number of keys per `BatchGet` request.
 const BATCH_GET_KEYS_MAX: usize = 4096;
 
 /// Partial result of a batch get.
 #[derive(Default)]
-struct Page {
+struct BatchGetPage {
     found: HashMap<Bytes, Bytes>,
     /// Keys that were not read because the responses were full.
-    left: Vec<Bytes>,
+    unread: Vec<Bytes>,
 }
 
 /// The committed data as of a timestamp. Cheap to clone.
@@ -45,7 +45,7 @@ pub struct Snapshot {
     /// Start timestamps of live locks whose transactions will commit after `ts`.
     ignored: Arc<Mutex<Vec<u64>>>,
     /// The read set of a serializable transaction.
-    reads: Option<Reads>,
+    reads: Option<ReadSet>,
     /// Whether requests are sent at low priority.
     background: bool,
     /// Protects `ts` from GC while any clone is alive, for snapshots outside a transaction.
@@ -59,7 +59,7 @@ impl Snapshot {
     }
 
     /// Returns a snapshot that records its reads in `reads`.
-    pub(crate) fn noting(self, reads: Option<Reads>) -> Self {
+    pub(crate) fn with_read_set(self, reads: Option<ReadSet>) -> Self {
         Snapshot { reads, ..self }
     }
 
@@ -70,13 +70,13 @@ impl Snapshot {
     }
 
     /// Returns a snapshot that ignores the locks of the given transaction.
-    pub(crate) fn ignoring(self, start_ts: Timestamp) -> Self {
+    pub(crate) fn ignoring_locks_of(self, start_ts: Timestamp) -> Self {
         Snapshot { ignored: Arc::new(Mutex::new(vec![start_ts.0])), ..self }
     }
 
-    pub(crate) fn note_read(&self, range: KeyRange) {
+    pub(crate) fn record_read(&self, range: KeyRange) {
         if let Some(reads) = &self.reads
-            && self.core.private_of(&range.start).is_none()
+            && self.core.private_keys_for(&range.start).is_none()
         {
             reads.add(range);
         }
@@ -89,7 +89,7 @@ impl Snapshot {
     }
 
     /// Returns the replica selection mode.
-    pub(crate) fn from(&self) -> ReadFrom {
+    pub(crate) fn replica_mode(&self) -> ReadFrom {
         self.from
     }
 
@@ -114,9 +114,9 @@ impl Snapshot {
     #[must_use]
     pub fn try_get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         if self.reads.is_some() {
-            self.note_read(KeyRange::point(key));
+            self.record_read(KeyRange::point(key));
         }
-        if let Some(private) = self.core.private_of(key) {
+        if let Some(private) = self.core.private_keys_for(key) {
             return Some(private.get(key));
         }
         if self.from != ReadFrom::Leader {
@@ -129,9 +129,9 @@ impl Snapshot {
             version: self.ts.0,
             ..Default::default()
         };
-        let answer = self.core.cluster.transport().try_get(region.leader_store()?, &request)?;
-        let served = answer.region_error.is_none() && answer.error.is_none();
-        served.then(|| (!answer.not_found).then_some(answer.value))
+        let response = self.core.cluster.transport().try_get(region.leader_store()?, &request)?;
+        let served = response.region_error.is_none() && response.error.is_none();
+        served.then(|| (!response.not_found).then_some(response.value))
     }
 
     /// Returns the value of `key`. At `Timestamp::MAX`, it is the latest committed value and needs no TSO
@@ -151,10 +151,11 @@ impl Snapshot {
             GetRequest { key: Bytes::copy_from_slice(key), version: self.ts.0, ..Default::default() };
         loop {
             let cluster = &self.core.cluster;
-            let answer =
-                cluster.read_key(&pd_key, &request, self.from, |c| self.adjust(c), &mut backoff).await?;
-            match answer.error {
-                None => return Ok((!answer.not_found).then_some(answer.value)),
+            let response = cluster
+                .read_key(&pd_key, &request, self.from, |c| self.fill_context(c), &mut backoff)
+                .await?;
+            match response.error {
+                None => return Ok((!response.not_found).then_some(response.value)),
                 Some(error) => self.on_locks(vec![lock_of(*error, self.ts)?], &mut backoff).await?,
             }
         }
@@ -167,11 +168,11 @@ impl Snapshot {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Bytes>> {
-        let (mut found, mut left) = self.batch_get_page(keys).await?;
-        while !left.is_empty() {
-            let (more, rest) = self.batch_get_page(left).await?;
+        let (mut found, mut unread) = self.batch_get_page(keys).await?;
+        while !unread.is_empty() {
+            let (more, rest) = self.batch_get_page(unread).await?;
             found.extend(more);
-            left = rest;
+            unread = rest;
         }
         Ok(found)
     }
@@ -184,9 +185,9 @@ impl Snapshot {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn batch_get_page(&self, keys: Vec<Bytes>) -> Result<(HashMap<Bytes, Bytes>, Vec<Bytes>)> {
-        let mut page = Page { found: HashMap::with_capacity(keys.len()), left: Vec::new() };
+        let mut page = BatchGetPage { found: HashMap::with_capacity(keys.len()), unread: Vec::new() };
         if self.reads.is_some() {
-            keys.iter().for_each(|key| self.note_read(KeyRange::point(key)));
+            keys.iter().for_each(|key| self.record_read(KeyRange::point(key)));
         }
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let mut pending = keys;
@@ -211,21 +212,21 @@ impl Snapshot {
             let calls = batches.iter().map(|(region, keys)| {
                 let mut backoff = backoff.clone();
                 async move {
-                    let mut page = Page::default();
-                    let again = self.batch_get_region(region, keys, &mut page, &mut backoff).await?;
-                    Ok::<_, Error>((page, again, backoff))
+                    let mut page = BatchGetPage::default();
+                    let to_retry = self.batch_get_region(region, keys, &mut page, &mut backoff).await?;
+                    Ok::<_, Error>((page, to_retry, backoff))
                 }
             });
-            for (part, again, spent) in futures::future::try_join_all(calls).await? {
+            for (part, to_retry, spent) in futures::future::try_join_all(calls).await? {
                 page.found.extend(part.found);
-                page.left.extend(part.left);
-                if !again.is_empty() {
-                    pending.extend(again);
+                page.unread.extend(part.unread);
+                if !to_retry.is_empty() {
+                    pending.extend(to_retry);
                     backoff = spent;
                 }
             }
         }
-        Ok((page.found, page.left))
+        Ok((page.found, page.unread))
     }
 
     /// Reads keys of one region. Returns the keys to retry because of a region error or a lock.
@@ -233,34 +234,35 @@ impl Snapshot {
         &self,
         region: &Arc<Region>,
         keys: &[Bytes],
-        page: &mut Page,
+        page: &mut BatchGetPage,
         backoff: &mut Backoff,
     ) -> Result<Vec<Bytes>> {
         let request = BatchGetRequest {
             keys: keys.to_vec(),
             version: self.ts.0,
-            max_bytes: ANSWER_BYTES_MAX,
+            max_bytes: RESPONSE_BYTES_MAX,
             ..Default::default()
         };
         let cluster = &self.core.cluster;
-        let answer = match cluster.read(region, request, self.from, |c| self.adjust(c), backoff).await? {
-            Sent::Answer(answer) => answer,
-            Sent::Relocate => return Ok(keys.to_vec()),
-        };
-        if let Some(error) = answer.error {
+        let response =
+            match cluster.read(region, request, self.from, |c| self.fill_context(c), backoff).await? {
+                SendOutcome::Response(reply) => reply,
+                SendOutcome::Relocate => return Ok(keys.to_vec()),
+            };
+        if let Some(error) = response.error {
             self.on_locks(vec![lock_of(error, self.ts)?], backoff).await?;
             return Ok(keys.to_vec());
         }
-        let read = keys.len().saturating_sub(answer.left_off as usize);
-        page.left.extend_from_slice(&keys[read..]);
+        let read = keys.len().saturating_sub(response.left_off as usize);
+        page.unread.extend_from_slice(&keys[read..]);
         let mut locks = Vec::new();
-        let mut again = Vec::new();
-        for pair in answer.pairs {
+        let mut to_retry = Vec::new();
+        for pair in response.pairs {
             match pair.error {
                 None => drop(page.found.insert(pair.key, pair.value)),
                 Some(error) => {
                     let lock = lock_of(*error, self.ts)?;
-                    again.push(lock.key.clone());
+                    to_retry.push(lock.key.clone());
                     locks.push(lock);
                 }
             }
@@ -268,13 +270,13 @@ impl Snapshot {
         if !locks.is_empty() {
             self.on_locks(locks, backoff).await?;
         }
-        Ok(again)
+        Ok(to_retry)
     }
 
     /// Returns a scanner over a range.
     #[must_use]
-    pub fn scan(&self, range: KeyRange, options: ScanOptions) -> Scanner {
-        Scanner::new(self.clone(), range, options, Vec::new())
+    pub fn scan(&self, range: KeyRange, options: ScanOptions) -> TxnScanner {
+        TxnScanner::new(self.clone(), range, options, Vec::new())
     }
 
     /// Exports the first part of the request's range as a backup file.
@@ -287,10 +289,10 @@ impl Snapshot {
         let request = ExportRequest { version: self.ts.0, ..request };
         let (pd_key, mut backoff) = (txn_pd_key(&request.start_key), Backoff::new(Backoff::WRITE_MS));
         loop {
-            let mut answer =
-                self.core.cluster.call(&pd_key, &request, |c| self.adjust(c), &mut backoff).await?;
-            match answer.error.take() {
-                None => return Ok(answer),
+            let mut response =
+                self.core.cluster.call(&pd_key, &request, |c| self.fill_context(c), &mut backoff).await?;
+            match response.error.take() {
+                None => return Ok(response),
                 Some(error) => self.on_locks(vec![lock_of(error, self.ts)?], &mut backoff).await?,
             }
         }
@@ -299,7 +301,7 @@ impl Snapshot {
     /// Resolves or waits for locks that block this snapshot.
     pub(crate) async fn on_locks(&self, locks: Vec<LockInfo>, backoff: &mut Backoff) -> Result<()> {
         let Some(first) = locks.first() else { return Ok(()) };
-        let failure = locked(first);
+        let failure = key_is_locked(first);
         let resolution = Box::pin(self.core.resolver.resolve(locks, self.ts, backoff)).await?;
         if !resolution.ignore.is_empty() {
             self.ignored.lock().extend(resolution.ignore);
@@ -310,7 +312,7 @@ impl Snapshot {
         Ok(())
     }
 
-    pub(crate) fn adjust(&self, context: &mut Context) {
+    pub(crate) fn fill_context(&self, context: &mut Context) {
         if self.background {
             context.set_priority(CommandPri::Low);
         }

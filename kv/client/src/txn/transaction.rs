@@ -12,13 +12,13 @@ use tokio::task::AbortHandle;
 
 use crate::error::{Error, Result};
 use crate::read_from::ReadFrom;
+use crate::txn::active_ts::OpenGuard;
 use crate::txn::committer::Committer;
 use crate::txn::gate::CommitGate;
 use crate::txn::membuffer::MemBuffer;
-use crate::txn::open::OpenGuard;
 use crate::txn::pessimistic;
-use crate::txn::reads::{ReadCheck, Reads};
-use crate::txn::{KeyRange, ReadView, ScanOptions, Scanner, Snapshot, TxnCore};
+use crate::txn::read_set::{ReadSet, ReadValidator};
+use crate::txn::{KeyRange, ReadView, ScanOptions, Snapshot, TxnCore, TxnScanner};
 
 /// The concurrency control mode, which determines when conflicts are detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub struct TxnOptions {
     pub lock_wait_ms: Option<u64>,
     /// Whether to commit even if the stores' disks are almost full. Meant for small essential writes and for
     /// writes that free space.
-    pub even_on_full_disk: bool,
+    pub allow_on_almost_full: bool,
 }
 
 /// Policy for waiting on another transaction's lock.
@@ -132,15 +132,15 @@ struct Inner {
     core: Arc<TxnCore>,
     options: TxnOptions,
     start_ts: OnceCell<Timestamp>,
-    begun: Instant,
-    state: Mutex<State>,
+    started: Instant,
+    state: Mutex<TxnState>,
     /// Protects the start timestamp from GC until the transaction ends.
     open: Mutex<Option<OpenGuard>>,
 }
 
 /// A key that this transaction has locked.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LockedKey {
+pub(crate) struct HeldLock {
     /// Whether the key exists in the store, which cannot change while it is locked.
     pub exists: Option<bool>,
     /// The stored value, if it was requested and the key exists.
@@ -154,24 +154,24 @@ pub(crate) struct LockedKey {
     /// Whether the lock is shared.
     pub shared: bool,
     /// The statement attempt that acquired the lock, and the last attempt that requested it.
-    pub tries: (u64, u64),
+    pub attempts: (u64, u64),
 }
 
 #[derive(Default)]
-pub(crate) struct State {
+pub(crate) struct TxnState {
     pub buffer: MemBuffer,
-    pub locked: BTreeMap<Bytes, LockedKey>,
+    pub locked: BTreeMap<Bytes, HeldLock>,
     pub primary: Option<Bytes>,
     pub for_update_ts: Timestamp,
     pub heartbeat: Option<AbortHandle>,
     /// Counter of statement attempts, across all statements.
-    pub try_number: u64,
+    pub attempt: u64,
     /// The first attempt of the current statement.
-    first_try: u64,
+    first_attempt: u64,
     /// Whether the next statement is a retry of the current one.
-    tries_again: bool,
+    is_retry: bool,
     /// Read sets to validate at commit, in serializable transactions.
-    reads: Vec<Reads>,
+    reads: Vec<ReadSet>,
     ended: bool,
 }
 
@@ -180,7 +180,7 @@ impl Transaction {
         let start_ts = OnceCell::new_with(options.start_ts);
         let lazy = options.lazy;
         let open = Mutex::new(options.start_ts.and_then(|ts| core.open.enter(ts)));
-        let inner = Inner { core, options, start_ts, begun: Instant::now(), state: Mutex::default(), open };
+        let inner = Inner { core, options, start_ts, started: Instant::now(), state: Mutex::default(), open };
         let txn = Transaction { inner: Arc::new(inner) };
         if !lazy {
             txn.start_ts().await?;
@@ -196,18 +196,18 @@ impl Transaction {
         &self.inner.options
     }
 
-    pub(crate) fn with_state<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
+    pub(crate) fn with_state<T>(&self, f: impl FnOnce(&mut TxnState) -> T) -> T {
         f(&mut self.inner.state.lock())
     }
 
     /// Returns the local time at which the transaction began.
-    pub(crate) fn begun(&self) -> Instant {
-        self.inner.begun
+    pub(crate) fn started(&self) -> Instant {
+        self.inner.started
     }
 
     /// Returns the milliseconds since the transaction began.
     pub(crate) fn elapsed_ms(&self) -> u64 {
-        self.inner.begun.elapsed().as_millis() as u64
+        self.inner.started.elapsed().as_millis() as u64
     }
 
     /// Returns the concurrency control mode.
@@ -222,17 +222,17 @@ impl Transaction {
     ///
     /// Returns `Error::Pd` if the timestamp cannot be allocated.
     pub async fn start_ts(&self) -> Result<Timestamp> {
-        let ask = || async {
+        let allocate = || async {
             let ts = self.inner.core.cluster.timestamp().await?;
             *self.inner.open.lock() = self.inner.core.open.enter(ts);
             Ok(ts)
         };
-        self.inner.start_ts.get_or_try_init(ask).await.copied()
+        self.inner.start_ts.get_or_try_init(allocate).await.copied()
     }
 
     /// Returns the start timestamp if it has been allocated.
     #[must_use]
-    pub fn start_ts_now(&self) -> Option<Timestamp> {
+    pub fn try_start_ts(&self) -> Option<Timestamp> {
         self.inner.start_ts.get().copied()
     }
 
@@ -241,7 +241,7 @@ impl Transaction {
     #[must_use]
     pub fn view(&self, ts: Timestamp) -> ReadView {
         let reads = self.inner.options.serializable.then(|| self.with_state(|state| state.reads_at(ts)));
-        let snapshot = Snapshot::new(self.inner.core.clone(), ts).noting(reads);
+        let snapshot = Snapshot::new(self.inner.core.clone(), ts).with_read_set(reads);
         ReadView::new(snapshot.read_from(self.inner.options.read_from), self.clone())
     }
 
@@ -268,7 +268,7 @@ impl Transaction {
     /// # Errors
     ///
     /// Returns `Error::Pd` if the start timestamp cannot be allocated.
-    pub async fn scan(&self, range: KeyRange, options: ScanOptions) -> Result<Scanner> {
+    pub async fn scan(&self, range: KeyRange, options: ScanOptions) -> Result<TxnScanner> {
         Ok(self.view(self.start_ts().await?).scan(range, options))
     }
 
@@ -305,15 +305,15 @@ impl Transaction {
         let key = key.into();
         let mut state = self.inner.state.lock();
         state.check_running()?;
-        let known = match (self.inner.core.private_of(&key), self.mode()) {
+        let exists = match (self.inner.core.private_keys_for(&key), self.mode()) {
             (Some(private), _) => Some(private.get(&key).is_some()),
             (None, TxnMode::Pessimistic) => state.locked.get(&key).and_then(|l| l.exists),
             (None, TxnMode::Optimistic) => None,
         };
-        if known == Some(true) && state.buffer.get(&key).is_none() {
+        if exists == Some(true) && state.buffer.get(&key).is_none() {
             return Err(Error::AlreadyExists { key });
         }
-        state.buffer.insert(key, value.into(), known == Some(false))
+        state.buffer.insert(key, value.into(), exists == Some(false))
     }
 
     /// Deletes a key.
@@ -340,18 +340,19 @@ impl Transaction {
         self.inner.state.lock().check_running()?;
         let core = &self.inner.core;
         let options =
-            LockOptions { shared: options.shared && core.has(crate::Feature::SharedLocks), ..options };
-        let shared: Vec<Bytes> = keys.iter().filter(|key| core.private_of(key).is_none()).cloned().collect();
+            LockOptions { shared: options.shared && core.supports(crate::Feature::SharedLocks), ..options };
+        let cluster_keys: Vec<Bytes> =
+            keys.iter().filter(|key| core.private_keys_for(key).is_none()).cloned().collect();
         let skipped = match self.mode() {
-            _ if shared.is_empty() => HashSet::new(),
-            TxnMode::Pessimistic => Box::pin(pessimistic::lock_keys(self, &shared, options)).await?,
+            _ if cluster_keys.is_empty() => HashSet::new(),
+            TxnMode::Pessimistic => Box::pin(pessimistic::lock_keys(self, &cluster_keys, options)).await?,
             TxnMode::Optimistic => {
-                Box::pin(self.lock_optimistically(&shared, options)).await?;
+                Box::pin(self.lock_optimistically(&cluster_keys, options)).await?;
                 HashSet::new()
             }
         };
         let state = self.inner.state.lock();
-        let value = |key: &Bytes| match (skipped.contains(key), core.private_of(key)) {
+        let value = |key: &Bytes| match (skipped.contains(key), core.private_keys_for(key)) {
             (true, _) => LockedValue { skipped: true, ..LockedValue::default() },
             (false, None) => state.locked_value(key),
             (false, Some(private)) => {
@@ -373,14 +374,14 @@ impl Transaction {
         for key in keys {
             let value = found.remove(key);
             let exists = Some(value.is_some());
-            let shared = state.shares(key, options.shared);
-            let locked = LockedKey {
+            let shared = state.stays_shared(key, options.shared);
+            let locked = HeldLock {
                 exists,
                 value,
                 value_known: true,
                 shared,
                 locked_at: start_ts,
-                ..LockedKey::default()
+                ..HeldLock::default()
             };
             state.locked.insert(key.clone(), locked);
         }
@@ -391,7 +392,7 @@ impl Transaction {
     /// timestamp.
     #[must_use]
     pub fn for_update_ts(&self) -> Timestamp {
-        let started = self.start_ts_now().unwrap_or_default();
+        let started = self.try_start_ts().unwrap_or_default();
         self.inner.state.lock().for_update_ts.max(started)
     }
 
@@ -401,7 +402,7 @@ impl Transaction {
     ///
     /// Returns `Error::Pd` if the timestamp cannot be allocated.
     pub async fn refresh_for_update_ts(&self) -> Result<Timestamp> {
-        if self.start_ts_now().is_none() {
+        if self.try_start_ts().is_none() {
             return self.start_ts().await;
         }
         let now = self.inner.core.cluster.timestamp().await?;
@@ -421,13 +422,13 @@ impl Transaction {
     pub fn begin_statement(&self) -> Savepoint {
         let mut state = self.inner.state.lock();
         state.buffer.begin_statement();
-        state.try_number += 1;
-        if std::mem::take(&mut state.tries_again) {
+        state.attempt += 1;
+        if std::mem::take(&mut state.is_retry) {
             // The reads of earlier attempts were never exposed, so they need no validation.
-            let first_try = state.first_try;
-            state.reads.retain(|reads| reads.try_number() < first_try);
+            let first_attempt = state.first_attempt;
+            state.reads.retain(|reads| reads.attempt() < first_attempt);
         } else {
-            state.first_try = state.try_number;
+            state.first_attempt = state.attempt;
         }
         Savepoint(state.buffer.savepoint())
     }
@@ -438,9 +439,9 @@ impl Transaction {
     }
 
     /// Undoes the current statement so that it can be retried. Locks are retained.
-    pub fn try_again(&self, savepoint: Savepoint) {
+    pub fn rollback_for_retry(&self, savepoint: Savepoint) {
         self.rollback_to(savepoint);
-        self.inner.state.lock().tries_again = true;
+        self.inner.state.lock().is_retry = true;
     }
 
     /// Releases the locks that earlier attempts of the current statement acquired but its last attempt did
@@ -449,31 +450,31 @@ impl Transaction {
     /// # Errors
     ///
     /// Fails if a region stays unavailable or a store rejects the release.
-    pub async fn release_unwanted(&self) -> Result<()> {
-        let unwanted: Vec<Bytes> = self.with_state(|state| {
-            let (first, last) = (state.first_try, state.try_number);
+    pub async fn release_unused_locks(&self) -> Result<()> {
+        let unused: Vec<Bytes> = self.with_state(|state| {
+            let (first, last) = (state.first_attempt, state.attempt);
             if first == last || self.mode() == TxnMode::Optimistic {
                 return Vec::new();
             }
-            let State { locked, buffer, primary, .. } = state;
-            let is_unwanted = |key: &Bytes, lock: &LockedKey| {
-                let (locked_in, asked_in) = lock.tries;
+            let TxnState { locked, buffer, primary, .. } = state;
+            let is_unused = |key: &Bytes, lock: &HeldLock| {
+                let (locked_in, requested_in) = lock.attempts;
                 // The other locks refer to the primary.
                 locked_in >= first
-                    && asked_in < last
+                    && requested_in < last
                     && primary.as_ref() != Some(key)
                     && buffer.get(key).is_none()
             };
             let found: Vec<Bytes> = locked
                 .iter()
-                .filter(|(key, lock)| is_unwanted(key, lock))
+                .filter(|(key, lock)| is_unused(key, lock))
                 .map(|(key, _)| key.clone())
                 .collect();
             found.iter().for_each(|key| drop(locked.remove(key)));
             found
         });
-        match (self.start_ts_now(), unwanted.is_empty()) {
-            (Some(start_ts), false) => pessimistic::release(&self.inner.core, start_ts, unwanted).await,
+        match (self.try_start_ts(), unused.is_empty()) {
+            (Some(start_ts), false) => pessimistic::release(&self.inner.core, start_ts, unused).await,
             _ => Ok(()),
         }
     }
@@ -486,13 +487,13 @@ impl Transaction {
     /// Fails if a region stays unavailable or a store rejects the release.
     pub async fn unlock_keys(&self, mut keys: Vec<Bytes>) -> Result<()> {
         self.with_state(|state| {
-            let is_shared = |key: &Bytes| self.inner.core.private_of(key).is_none();
+            let is_in_cluster = |key: &Bytes| self.inner.core.private_keys_for(key).is_none();
             keys.retain(|key| {
-                is_shared(key) && state.primary.as_ref() != Some(key) && state.buffer.get(key).is_none()
+                is_in_cluster(key) && state.primary.as_ref() != Some(key) && state.buffer.get(key).is_none()
             });
             keys.iter().for_each(|key| drop(state.locked.remove(key)));
         });
-        match (self.start_ts_now(), keys.is_empty() || self.mode() == TxnMode::Optimistic) {
+        match (self.try_start_ts(), keys.is_empty() || self.mode() == TxnMode::Optimistic) {
             (Some(start_ts), false) => pessimistic::release(&self.inner.core, start_ts, keys).await,
             _ => Ok(()),
         }
@@ -542,7 +543,7 @@ impl Transaction {
     /// Fails on conflicts, duplicate keys or unavailable regions. Nothing was committed unless the error is
     /// `Error::ResultUndetermined`.
     pub async fn commit(&self) -> Result<Option<Timestamp>> {
-        self.commit_through(None).await
+        self.commit_with_gate(None).await
     }
 
     /// Commits like [`Transaction::commit`], provided that `gate` allows the commit timestamp.
@@ -551,9 +552,9 @@ impl Transaction {
     ///
     /// Returns `Error::CommitTsRejected` if the gate rejects the timestamp, in addition to the errors of
     /// [`Transaction::commit`].
-    pub async fn commit_through(&self, gate: Option<Arc<dyn CommitGate>>) -> Result<Option<Timestamp>> {
+    pub async fn commit_with_gate(&self, gate: Option<Arc<dyn CommitGate>>) -> Result<Option<Timestamp>> {
         let mut state = self.end()?;
-        state.buffer.forget_undo();
+        state.buffer.clear_undo();
         let private = self.inner.core.private.as_ref();
         let private = private.map(|private| (private, state.buffer.take(private.range())));
         let result = Box::pin(self.commit_state(state, gate)).await;
@@ -566,7 +567,7 @@ impl Transaction {
 
     async fn commit_state(
         &self,
-        mut state: State,
+        mut state: TxnState,
         gate: Option<Arc<dyn CommitGate>>,
     ) -> Result<Option<Timestamp>> {
         if state.buffer.is_empty() && state.locked.is_empty() && state.reads.len() < 2 {
@@ -574,7 +575,7 @@ impl Transaction {
         }
         let start_ts = self.start_ts().await?;
         let reads =
-            ReadCheck::new(&self.inner.core, start_ts, std::mem::take(&mut state.reads), &state.locked);
+            ReadValidator::new(&self.inner.core, start_ts, std::mem::take(&mut state.reads), &state.locked);
         if state.buffer.is_empty() {
             let checked = match reads {
                 Some(reads) => reads.run_at_last_read().await,
@@ -603,7 +604,7 @@ impl Transaction {
     pub async fn rollback(&self) -> Result<()> {
         let Ok(state) = self.end() else { return Ok(()) };
         self.inner.open.lock().take();
-        match self.start_ts_now() {
+        match self.try_start_ts() {
             Some(start_ts) if self.mode() == TxnMode::Pessimistic && !state.locked.is_empty() => {
                 let keys = state.locked.into_keys().collect();
                 Box::pin(pessimistic::release(&self.inner.core, start_ts, keys)).await
@@ -613,16 +614,16 @@ impl Transaction {
     }
 
     /// Ends the transaction and takes its state.
-    fn end(&self) -> Result<State> {
+    fn end(&self) -> Result<TxnState> {
         self.inner.end()
     }
 }
 
 impl Inner {
-    fn end(&self) -> Result<State> {
+    fn end(&self) -> Result<TxnState> {
         let mut state = self.state.lock();
         state.check_running()?;
-        let taken = std::mem::replace(&mut *state, State { ended: true, ..State::default() });
+        let taken = std::mem::replace(&mut *state, TxnState { ended: true, ..TxnState::default() });
         if let Some(heartbeat) = &taken.heartbeat {
             heartbeat.abort();
         }
@@ -651,10 +652,10 @@ impl Drop for Inner {
     }
 }
 
-impl State {
+impl TxnState {
     /// Creates the read set for the current statement's reads at `ts`.
-    fn reads_at(&mut self, ts: Timestamp) -> Reads {
-        let reads = Reads::new(self.try_number, ts);
+    fn reads_at(&mut self, ts: Timestamp) -> ReadSet {
+        let reads = ReadSet::new(self.attempt, ts);
         self.reads.push(reads.clone());
         reads
     }
@@ -664,14 +665,14 @@ impl State {
     }
 
     fn locked_value(&self, key: &Bytes) -> LockedValue {
-        let known = self.locked.get(key);
-        let locked_at = known.map_or(Timestamp::ZERO, |k| k.locked_at);
+        let lock = self.locked.get(key);
+        let locked_at = lock.map_or(Timestamp::ZERO, |k| k.locked_at);
         if let Some(own) = self.buffer.get(key) {
             return LockedValue { exists: own.is_some(), value: own, locked_at, skipped: false };
         }
         LockedValue {
-            exists: known.is_some_and(|k| k.exists == Some(true)),
-            value: known.and_then(|k| k.value.clone()),
+            exists: lock.is_some_and(|k| k.exists == Some(true)),
+            value: lock.and_then(|k| k.value.clone()),
             locked_at,
             skipped: false,
         }
@@ -679,7 +680,7 @@ impl State {
 
     /// Returns whether a key being locked, possibly again, ends up with a shared lock. An exclusive lock is
     /// never downgraded.
-    pub fn shares(&self, key: &Bytes, wants_shared: bool) -> bool {
-        wants_shared && self.locked.get(key).is_none_or(|known| known.shared || known.uncertain)
+    pub fn stays_shared(&self, key: &Bytes, wants_shared: bool) -> bool {
+        wants_shared && self.locked.get(key).is_none_or(|lock| lock.shared || lock.uncertain)
     }
 }

@@ -8,7 +8,7 @@ use rutile_proto::ids::Timestamp;
 use crate::error::Result;
 use crate::read_from::ReadFrom;
 use crate::txn::membuffer::MemBuffer;
-use crate::txn::{Computation, Computing, KeyRange, ScanOptions, Scanner, Snapshot, Transaction};
+use crate::txn::{CoprRequest, CoprStream, KeyRange, ScanOptions, Snapshot, Transaction, TxnScanner};
 
 /// The read view of one statement, created from a [`Snapshot`] or by [`Transaction::view`]. Cheap to clone.
 #[derive(Clone)]
@@ -74,8 +74,8 @@ impl ReadView {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Bytes>> {
-        let (mut found, left) = self.batch_get_page(keys).await?;
-        found.extend(self.snapshot.batch_get(left).await?);
+        let (mut found, unread) = self.batch_get_page(keys).await?;
+        found.extend(self.snapshot.batch_get(unread).await?);
         Ok(found)
     }
 
@@ -96,32 +96,32 @@ impl ReadView {
                 None => true,
             });
         }
-        let (mut found, left) = self.snapshot.batch_get_page(keys).await?;
+        let (mut found, unread) = self.snapshot.batch_get_page(keys).await?;
         found.extend(own);
-        Ok((found, left))
+        Ok((found, unread))
     }
 
     /// Returns a scanner over a range, merged with the writes buffered **at this moment**. Writes made during
     /// the scan are not visible.
     #[must_use]
-    pub fn scan(&self, range: KeyRange, options: ScanOptions) -> Scanner {
+    pub fn scan(&self, range: KeyRange, options: ScanOptions) -> TxnScanner {
         let writes = |buffer: &MemBuffer| match self.before_statement {
-            true => buffer.range_before(&range),
+            true => buffer.range_at_statement_start(&range),
             false => buffer.range(&range),
         };
         let own = self.own.as_ref().map_or_else(Vec::new, |txn| txn.with_buffer(writes));
-        Scanner::new(self.snapshot.clone(), range, options, own)
+        TxnScanner::new(self.snapshot.clone(), range, options, own)
     }
 
     /// Returns whether the ranges contain data that the stores do not have: buffered writes or private keys.
     #[must_use]
-    pub fn is_known_here_only(&self, ranges: &[KeyRange]) -> bool {
-        if ranges.iter().any(|range| self.snapshot.core().private_of(&range.start).is_some()) {
+    pub fn has_local_data(&self, ranges: &[KeyRange]) -> bool {
+        if ranges.iter().any(|range| self.snapshot.core().private_keys_for(&range.start).is_some()) {
             return true;
         }
         let writes = |buffer: &MemBuffer| match self.before_statement {
-            true => ranges.iter().any(|range| !buffer.range_before(range).is_empty()),
-            false => ranges.iter().any(|range| buffer.touches(range)),
+            true => ranges.iter().any(|range| !buffer.range_at_statement_start(range).is_empty()),
+            false => ranges.iter().any(|range| buffer.has_writes_in(range)),
         };
         self.own.as_ref().is_some_and(|txn| txn.with_buffer(writes))
     }
@@ -129,8 +129,8 @@ impl ReadView {
     /// Runs a coprocessor plan in the stores over sorted, non-overlapping ranges. Buffered writes are **not**
     /// visible to it.
     #[must_use]
-    pub fn compute(&self, ranges: Vec<KeyRange>, job: Computation) -> Computing {
-        Computing::new(self.snapshot.clone(), ranges, job)
+    pub fn coprocess(&self, ranges: Vec<KeyRange>, request: CoprRequest) -> CoprStream {
+        CoprStream::new(self.snapshot.clone(), ranges, request)
     }
 
     fn own_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
@@ -138,6 +138,6 @@ impl ReadView {
     }
 
     fn in_buffer(&self, buffer: &MemBuffer, key: &[u8]) -> Option<Option<Bytes>> {
-        if self.before_statement { buffer.get_before(key) } else { buffer.get(key) }
+        if self.before_statement { buffer.get_at_statement_start(key) } else { buffer.get(key) }
     }
 }

@@ -20,7 +20,7 @@ async fn scan(
     let mut all = Vec::new();
     let mut cost = copr::Summary::default();
     loop {
-        let response = store.ask(request.clone()).await;
+        let response = store.send(request.clone()).await;
         if let Some(lock) = response.locked {
             return Err(lock.lock_version);
         }
@@ -38,7 +38,7 @@ async fn scan(
 }
 
 /// A prewritten transaction that has not finished.
-struct Open {
+struct PrewrittenTxn {
     start_ts: u64,
     commit_ts: Option<u64>,
     rows: Vec<(i64, Bytes)>,
@@ -50,14 +50,14 @@ struct History {
     rng: StdRng,
     now: u64,
     safe_point: u64,
-    open: Vec<Open>,
+    open: Vec<PrewrittenTxn>,
     /// The handle after the last row.
     next: i64,
 }
 
 impl History {
     async fn new(seed: u64) -> History {
-        let store = filled(ROWS).await;
+        let store = store_with_rows(ROWS).await;
         let plain = store.without_cache();
         let (rng, open) = (StdRng::seed_from_u64(seed), Vec::new());
         History { store, plain, rng, now: 100, safe_point: 20, open, next: ROWS + 1 }
@@ -75,7 +75,7 @@ impl History {
         let is_removal = self.rng.random_bool(0.3);
         let text = if self.rng.random_bool(0.5) { "changed".to_owned() } else { "longer".repeat(60) };
         let row = |handle| (handle, if is_removal { Bytes::new() } else { row_of(value, &text) });
-        let is_locked = |open: &Open, handle| open.rows.iter().any(|(locked, _)| *locked == handle);
+        let is_locked = |open: &PrewrittenTxn, handle| open.rows.iter().any(|(locked, _)| *locked == handle);
         let is_free =
             |handle: &i64| *handle < self.next && !self.open.iter().any(|open| is_locked(open, *handle));
         (0..count).map(|at| first + at * step).filter(is_free).map(row).collect()
@@ -112,7 +112,7 @@ impl History {
                 if !rows.is_empty() {
                     let start_ts = self.tick();
                     self.store.prewrite(start_ts, &rows).await;
-                    self.open.push(Open { start_ts, commit_ts: None, rows });
+                    self.open.push(PrewrittenTxn { start_ts, commit_ts: None, rows });
                 }
             }
             14 => {
@@ -127,11 +127,11 @@ impl History {
                 self.end(at).await;
             }
             // Skip this when untracked writes are being injected, because it would reset that flag.
-            21 if !self.store.kv.unnoted.load(Ordering::Relaxed) => {
+            21 if !self.store.kv.skip_change_tracking.load(Ordering::Relaxed) => {
                 let rows = self.rows(3, 500);
-                self.store.kv.change_elsewhere(true);
+                self.store.kv.set_untracked_writes(true);
                 self.write(&rows).await;
-                self.store.kv.change_elsewhere(false);
+                self.store.kv.set_untracked_writes(false);
             }
             22 => {
                 let start = self.rng.random_range(1..ROWS);
@@ -142,7 +142,7 @@ impl History {
                     ..DeleteRangeRequest::default()
                 };
                 let is_free =
-                    |open: &Open| open.rows.iter().all(|(h, _)| !(start..start + count).contains(h));
+                    |open: &PrewrittenTxn| open.rows.iter().all(|(h, _)| !(start..start + count).contains(h));
                 if self.open.iter().all(is_free) {
                     self.store.txns.delete_range(&range).await.unwrap();
                 }
@@ -180,14 +180,14 @@ impl History {
     }
 
     /// Generates a scan with random columns, ranges and timestamp.
-    fn asked(&mut self) -> coprocessor::Request {
+    fn random_request(&mut self) -> coprocessor::Request {
         let old = self.rng.random_range(self.safe_point..=self.now);
         let ts = if self.rng.random_bool(0.3) { old } else { self.tick() };
         let steps = match self.rng.random_range(0..5) {
-            0 => vec![Step::Filter(vec![call("=", vec![column(1), Expr::int(3)])])],
+            0 => vec![StoreStep::Filter(vec![call("=", vec![column(1), Expr::int(3)])])],
             1 => vec![
-                Step::Filter(vec![call("<", vec![column(0), Expr::int(5000)])]),
-                Step::Project(vec![column(2)]),
+                StoreStep::Filter(vec![call("<", vec![column(0), Expr::int(5000)])]),
+                StoreStep::Project(vec![column(2)]),
             ],
             _ => Vec::new(),
         };
@@ -196,55 +196,56 @@ impl History {
             columns.retain(|_| self.rng.random_bool(0.6));
         }
         let scan = Arc::new(ScanSpec { source: ScanSource::Rows, columns });
-        let mut asked = request_of(scan, steps, false, ts);
+        let mut scan_request = request_of(scan, steps, false, ts);
         if self.rng.random_bool(0.8) {
             // Act like a client that has checked these transactions and knows that they will commit later.
             let undecided = self.open.iter().filter(|open| open.commit_ts.is_none());
             let resolved_locks = undecided.map(|open| open.start_ts).collect();
-            asked.context = Some(Context { resolved_locks, ..Context::default() });
+            scan_request.context = Some(Context { resolved_locks, ..Context::default() });
         }
         if self.rng.random_bool(0.3) {
             let start = self.rng.random_range(1..ROWS);
             let end = self.rng.random_range(start..=ROWS);
-            asked.ranges = vec![coprocessor::KeyRange { start: key(start), end: key(end) }];
+            scan_request.ranges = vec![coprocessor::KeyRange { start: key(start), end: key(end) }];
         } else if self.rng.random_bool(0.2) {
             // A lookup of many short ranges.
             let (step, len) = (self.rng.random_range(5..400), self.rng.random_range(1..5));
             let range = |start| coprocessor::KeyRange { start: key(start), end: key(start + len) };
-            asked.ranges = (1..self.next).step_by(step).map(range).collect();
+            scan_request.ranges = (1..self.next).step_by(step).map(range).collect();
         }
-        asked
+        scan_request
     }
 
     /// Compares cached scans with uncached ones. Returns how many scans used the cache and how many reread
     /// only changed rows, or the first round that differed.
     async fn run(mut self, rounds: usize) -> Result<(usize, usize), usize> {
-        let (mut kept, mut patched) = (0, 0);
+        let (mut cached, mut patched) = (0, 0);
         for round in 0..rounds {
             for _ in 0..self.rng.random_range(0..3) {
                 self.change().await;
             }
-            let asked = self.asked();
-            let (got, wanted) = (scan(&self.store, asked.clone()).await, scan(&self.plain, asked).await);
+            let scan_request = self.random_request();
+            let (got, expected) =
+                (scan(&self.store, scan_request.clone()).await, scan(&self.plain, scan_request).await);
             let cost = got.as_ref().map_or(copr::Summary::default(), |(_, cost)| *cost);
-            if got.map(|(rows, _)| rows) != wanted.map(|(rows, _)| rows) {
+            if got.map(|(rows, _)| rows) != expected.map(|(rows, _)| rows) {
                 return Err(round);
             }
-            kept += usize::from(cost.kept_keys > 0);
+            cached += usize::from(cost.kept_keys > 0);
             let read = cost.scanned_keys - cost.kept_keys;
             patched += usize::from(cost.kept_keys > 0 && (1..500).contains(&read));
         }
-        assert_eq!(self.plain.endpoint.kept_bytes(), 0);
-        Ok((kept, patched))
+        assert_eq!(self.plain.endpoint.column_cache_bytes(), 0);
+        Ok((cached, patched))
     }
 }
 
 #[tokio::test]
-async fn kept_columns_are_what_the_engine_has() {
+async fn cached_scans_match_the_engine() {
     let mut all = (0, 0);
     for seed in 0..3 {
         match History::new(seed).await.run(80).await {
-            Ok((kept, patched)) => all = (all.0 + kept, all.1 + patched),
+            Ok((cached, patched)) => all = (all.0 + cached, all.1 + patched),
             Err(round) => panic!("seed {seed} is wrong in round {round}"),
         }
     }
@@ -252,37 +253,38 @@ async fn kept_columns_are_what_the_engine_has() {
 }
 
 #[tokio::test]
-async fn a_change_that_is_not_noted_is_found() {
+async fn untracked_write_is_detected() {
     let history = History::new(1).await;
-    history.store.kv.unnoted.store(true, Ordering::Relaxed);
+    history.store.kv.skip_change_tracking.store(true, Ordering::Relaxed);
     assert!(history.run(80).await.is_err());
 }
 
 #[tokio::test]
-async fn columns_in_files_are_what_the_engine_has() {
+async fn spilled_columns_match_the_engine() {
     let mut history = History::new(4).await;
-    history.store = history.store.with_room(1, 64 << 20);
-    let (kept, _) = history.run(80).await.unwrap();
-    assert!(kept > 20, "used: {kept}");
+    history.store = history.store.with_cache_capacity(1, 64 << 20);
+    let (cached, _) = history.run(80).await.unwrap();
+    assert!(cached > 20, "used: {cached}");
 }
 
 #[tokio::test]
-async fn a_damaged_file_costs_time_only() {
-    let store = filled(ROWS).await.with_room(1, 64 << 20);
+async fn corrupt_spill_file_falls_back_to_the_engine() {
+    let store = store_with_rows(ROWS).await.with_cache_capacity(1, 64 << 20);
     let all = async |ts| scan(&store, request(Vec::new(), false, ts)).await.unwrap();
-    let (wanted, _) = all(100).await;
+    let (expected, _) = all(100).await;
     all(101).await;
     assert_eq!(all(102).await.1.filed_keys, ROWS as u64);
-    store.endpoint.cache.files.damage();
+    store.endpoint.cache.files.corrupt();
     let (got, cost) = all(103).await;
-    assert_eq!((got == wanted, cost.kept_keys), (true, 0));
+    assert_eq!((got == expected, cost.kept_keys), (true, 0));
     assert_eq!(all(104).await.1.filed_keys, ROWS as u64);
 }
 
 #[tokio::test]
 async fn blocks_without_a_passing_row_are_skipped() {
-    let store = filled(ROWS).await;
-    let last = || request(vec![Step::Filter(vec![call("=", vec![column(0), Expr::int(ROWS)])])], false, 100);
+    let store = store_with_rows(ROWS).await;
+    let last =
+        || request(vec![StoreStep::Filter(vec![call("=", vec![column(0), Expr::int(ROWS)])])], false, 100);
     for _ in 0..2 {
         scan(&store, last()).await.unwrap();
     }
@@ -293,31 +295,36 @@ async fn blocks_without_a_passing_row_are_skipped() {
 
 /// Reuses cached responses as a client does and compares them with uncached scans. Returns the number of
 /// hits, or `None` if one was wrong. With `ignore_ts`, responses are also reused for older snapshots.
-async fn answers_used_again(careless: bool) -> Option<usize> {
+async fn count_cache_hits(ignore_ts: bool) -> Option<usize> {
     let mut history = History::new(5).await;
-    let (mut kept, mut used): (Option<(u64, coprocessor::Response)>, usize) = (None, 0);
+    let (mut cached, mut used): (Option<(u64, coprocessor::Response)>, usize) = (None, 0);
     for round in 0..300 {
         if round % 3 == 0 {
             history.change().await;
         }
-        let coprocessor::Request { start_ts, context, .. } = history.asked();
-        let asked = coprocessor::Request { context, ..request(Vec::new(), false, start_ts) };
-        let known = kept.clone().filter(|(ts, _)| careless || *ts <= start_ts).map(|(_, answer)| answer);
-        let cache_if_match_version = known.as_ref().map_or(0, |answer| answer.cache_last_version);
-        let again = coprocessor::Request { is_cache_enabled: true, cache_if_match_version, ..asked.clone() };
-        let answer = history.store.ask(again).await;
-        if answer.is_cache_hit {
-            scan(&history.plain, asked).await.ok().filter(|(rows, _)| *rows == rows_of(&known.unwrap()))?;
+        let coprocessor::Request { start_ts, context, .. } = history.random_request();
+        let scan_request = coprocessor::Request { context, ..request(Vec::new(), false, start_ts) };
+        let candidate =
+            cached.clone().filter(|(ts, _)| ignore_ts || *ts <= start_ts).map(|(_, answer)| answer);
+        let cache_if_match_version = candidate.as_ref().map_or(0, |answer| answer.cache_last_version);
+        let again =
+            coprocessor::Request { is_cache_enabled: true, cache_if_match_version, ..scan_request.clone() };
+        let response = history.store.send(again).await;
+        if response.is_cache_hit {
+            scan(&history.plain, scan_request)
+                .await
+                .ok()
+                .filter(|(rows, _)| *rows == rows_of(&candidate.unwrap()))?;
             used += 1;
-        } else if answer.can_be_cached && answer.range.is_none() {
-            kept = Some((start_ts, answer));
+        } else if response.can_be_cached && response.range.is_none() {
+            cached = Some((start_ts, response));
         }
     }
     Some(used)
 }
 
 #[tokio::test]
-async fn answers_hold_while_their_region_is_where_it_was() {
-    assert!(answers_used_again(false).await > Some(20));
-    assert_eq!(answers_used_again(true).await, None);
+async fn cached_responses_are_valid_while_the_region_is_unchanged() {
+    assert!(count_cache_hits(false).await > Some(20));
+    assert_eq!(count_cache_hits(true).await, None);
 }

@@ -14,7 +14,7 @@
 //! sufficient: any transaction that later commits below that timestamp already holds a lock, either here or
 //! among the in-flight writes, which the read checks first.
 
-mod piece;
+mod chunk;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -29,34 +29,34 @@ use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::kvrpcpb::Context;
 use smallvec::SmallVec;
 
-use self::piece::Piece;
+use self::chunk::LoadedChunk;
 use super::Result;
 use super::key::split_ts;
 use super::pair::PairKey;
-use super::point_getter::Version;
+use super::point_getter::VersionedValue;
 use super::write::{Write, WriteRef, WriteType};
 use crate::engine::Cf;
-use crate::raftstore::{RecordWatch, RegionSnapshot};
+use crate::raftstore::{RecordObserver, RegionSnapshot};
 
 /// Maximum number of bytes loaded by one fill.
 const FILL_BYTES_MAX: usize = 512 << 10;
 /// Memory overhead of an entry, excluding its key and value.
-const ENTRY_BYTES: usize = 160;
+const ENTRY_OVERHEAD_BYTES: usize = 160;
 /// Maximum number of new keys admitted from one write batch.
 const NEW_KEYS_MAX: usize = if cfg!(test) { 2 } else { 256 };
 /// Number of misses in a region before its cache is filled.
-const READS_BEFORE: u32 = if cfg!(test) { 1 } else { 32 };
+const MISSES_BEFORE_FILL: u32 = if cfg!(test) { 1 } else { 32 };
 /// Regions that have not been read for this long may be evicted.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An encoded key. Row keys with an integer handle fit inline.
 type CacheKey = SmallVec<[u8; 32]>;
 
 #[derive(Debug, Default)]
-enum Known {
+enum CachedValue {
     /// Not cached; the engine must be read.
     #[default]
-    Nothing,
+    Unknown,
     /// The key has no value.
     Absent,
     Value {
@@ -64,9 +64,9 @@ enum Known {
         value: Bytes,
     },
     /// The value is too long to cache.
-    Long,
+    TooLong,
     /// Sentinel for the end of the region; not a real key.
-    End,
+    RegionEnd,
 }
 
 #[derive(Debug, Default)]
@@ -75,20 +75,20 @@ struct Entry {
     commit_ts: Timestamp,
     start_ts: Timestamp,
     /// Timestamp of the newest Lock or Rollback record.
-    marked_at: Timestamp,
-    known: Known,
+    lock_or_rollback_ts: Timestamp,
+    cached: CachedValue,
     /// No key with versions lies between the previous entry and this one.
-    joined: bool,
+    continuous: bool,
     locked: bool,
     /// Number of changes that may be visible in the engine but are not yet applied to this entry.
-    busy: u32,
+    pending_changes: u32,
 }
 
 /// The effect of a write on a key's cache entry.
 enum Change {
     Locked(bool),
-    Version { commit_ts: Timestamp, start_ts: Timestamp, has_mark: bool, known: Known },
-    Marked { at: Timestamp },
+    Version { commit_ts: Timestamp, start_ts: Timestamp, has_overlapped_rollback: bool, cached: CachedValue },
+    LockOrRollback { at: Timestamp },
     Removed { commit_ts: Timestamp },
 }
 
@@ -97,7 +97,7 @@ struct State {
     entries: BTreeMap<CacheKey, Entry>,
     /// Keys without an entry have no record newer than this. Reads below it may need their old versions and
     /// bypass the cache.
-    floor: Timestamp,
+    read_ts_min: Timestamp,
     /// Total size of the entries.
     bytes: usize,
     /// Changes that were announced but are not yet visible.
@@ -106,12 +106,12 @@ struct State {
     generation: u64,
     is_filling: bool,
     /// Keys that changed since the current fill began.
-    changed: Vec<CacheKey>,
+    changed_during_fill: Vec<CacheKey>,
 }
 
 /// The reason why a read must go to the engine.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Miss {
+pub enum CacheMiss {
     /// Nothing is cached from this key onwards.
     Unknown(Vec<u8>),
     /// The read needs an older version, the key is locked or has a pending change, or the value is too long.
@@ -122,7 +122,7 @@ pub enum Miss {
 pub struct VersionCache {
     state: RwLock<State>,
     /// Region epoch version. Nothing in the cache was read under an earlier one.
-    version: AtomicU64,
+    epoch_version: AtomicU64,
     /// The cache may have entries, or a fill is in progress.
     is_active: AtomicBool,
     /// A change was reported while the cache was inactive.
@@ -136,8 +136,8 @@ pub struct VersionCache {
 struct Shared {
     bytes: AtomicUsize,
     bytes_max: AtomicUsize,
-    begun: Instant,
-    swept: Mutex<Instant>,
+    created_at: Instant,
+    last_eviction: Mutex<Instant>,
 }
 
 impl Default for Shared {
@@ -146,8 +146,8 @@ impl Default for Shared {
         Shared {
             bytes: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(0),
-            begun: now,
-            swept: Mutex::new(now),
+            created_at: now,
+            last_eviction: Mutex::new(now),
         }
     }
 }
@@ -160,7 +160,7 @@ pub struct VersionCaches {
 }
 
 /// A fill in progress: its key range and the cache generation in which it began.
-pub struct Filling<'a> {
+pub struct CacheFill<'a> {
     cache: &'a VersionCache,
     generation: u64,
     from: Vec<u8>,
@@ -168,11 +168,11 @@ pub struct Filling<'a> {
     to: Vec<u8>,
 }
 
-impl Drop for Filling<'_> {
+impl Drop for CacheFill<'_> {
     fn drop(&mut self) {
         let mut state = self.cache.state.write();
         state.is_filling = false;
-        state.changed = Vec::new();
+        state.changed_during_fill = Vec::new();
         if state.is_unused() {
             self.cache.is_active.store(false, Ordering::SeqCst);
         }
@@ -198,7 +198,7 @@ impl VersionCaches {
     }
 
     /// Creates a cache for a region, replacing any existing one. Returns `None` if caching is disabled.
-    pub fn begin(&self, region_id: RegionId) -> Option<Arc<VersionCache>> {
+    pub fn create(&self, region_id: RegionId) -> Option<Arc<VersionCache>> {
         if self.shared.bytes_max.load(Ordering::Relaxed) == 0 {
             return None;
         }
@@ -213,15 +213,15 @@ impl VersionCaches {
         if self.shared.has_room() {
             return true;
         }
-        let Some(mut swept) = self.shared.swept.try_lock() else { return false };
-        if swept.elapsed() < IDLE / 10 {
+        let Some(mut last_eviction) = self.shared.last_eviction.try_lock() else { return false };
+        if last_eviction.elapsed() < IDLE_TIMEOUT / 10 {
             return false;
         }
-        *swept = Instant::now();
+        *last_eviction = Instant::now();
         let now = self.shared.now();
         self.regions.retain(|_, cache| {
-            if now.saturating_sub(cache.used_at.load(Ordering::Relaxed)) >= IDLE.as_secs() as u32 {
-                cache.on_lost();
+            if now.saturating_sub(cache.used_at.load(Ordering::Relaxed)) >= IDLE_TIMEOUT.as_secs() as u32 {
+                cache.on_changes_missed();
             }
             // If the apply thread no longer holds the cache, the region is gone.
             Arc::strong_count(cache) > 1
@@ -236,7 +236,7 @@ impl Shared {
     }
 
     fn now(&self) -> u32 {
-        self.begun.elapsed().as_secs() as u32
+        self.created_at.elapsed().as_secs() as u32
     }
 
     fn resize(&self, before: usize, after: usize) {
@@ -249,41 +249,49 @@ impl Shared {
 
 impl Entry {
     fn bytes(&self, key: &[u8]) -> usize {
-        let value = match &self.known {
-            Known::Value { raw, value } => raw.len() + value.len(),
+        let value = match &self.cached {
+            CachedValue::Value { raw, value } => raw.len() + value.len(),
             _ => 0,
         };
-        ENTRY_BYTES + key.len() + value
+        ENTRY_OVERHEAD_BYTES + key.len() + value
     }
 
     /// Returns the key-value pair visible at `ts`, if any.
-    fn read(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<(&Bytes, &Bytes)>, Miss> {
-        if self.busy > 0 || self.locked {
-            return Err(Miss::Other);
+    fn read(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<(&Bytes, &Bytes)>, CacheMiss> {
+        if self.pending_changes > 0 || self.locked {
+            return Err(CacheMiss::Other);
         }
-        match &self.known {
-            Known::Nothing => Err(Miss::Unknown(key.to_vec())),
-            _ if self.commit_ts > ts => Err(Miss::Other),
-            Known::Long => Err(Miss::Other),
-            Known::Absent | Known::End => Ok(None),
-            Known::Value { raw, value } => Ok(Some((raw, value))),
+        match &self.cached {
+            CachedValue::Unknown => Err(CacheMiss::Unknown(key.to_vec())),
+            _ if self.commit_ts > ts => Err(CacheMiss::Other),
+            CachedValue::TooLong => Err(CacheMiss::Other),
+            CachedValue::Absent | CachedValue::RegionEnd => Ok(None),
+            CachedValue::Value { raw, value } => Ok(Some((raw, value))),
         }
     }
 
-    fn take(&mut self, change: Change) {
-        self.busy = self.busy.saturating_sub(1);
-        if matches!(self.known, Known::Nothing) {
+    fn apply(&mut self, change: Change) {
+        self.pending_changes = self.pending_changes.saturating_sub(1);
+        if matches!(self.cached, CachedValue::Unknown) {
             // The lock state may be unknown too, so the key must be reloaded.
             return;
         }
         match change {
             Change::Locked(locked) => self.locked = locked,
-            Change::Version { commit_ts, start_ts, has_mark, known } if commit_ts >= self.commit_ts => {
-                (self.commit_ts, self.start_ts, self.known) = (commit_ts, start_ts, known);
-                self.marked_at = self.marked_at.max(if has_mark { commit_ts } else { Timestamp::ZERO });
+            Change::Version { commit_ts, start_ts, has_overlapped_rollback, cached }
+                if commit_ts >= self.commit_ts =>
+            {
+                (self.commit_ts, self.start_ts, self.cached) = (commit_ts, start_ts, cached);
+                self.lock_or_rollback_ts = self.lock_or_rollback_ts.max(if has_overlapped_rollback {
+                    commit_ts
+                } else {
+                    Timestamp::ZERO
+                });
             }
-            Change::Marked { at } => self.marked_at = self.marked_at.max(at),
-            Change::Removed { commit_ts } if commit_ts == self.commit_ts => self.known = Known::Nothing,
+            Change::LockOrRollback { at } => self.lock_or_rollback_ts = self.lock_or_rollback_ts.max(at),
+            Change::Removed { commit_ts } if commit_ts == self.commit_ts => {
+                self.cached = CachedValue::Unknown
+            }
             Change::Version { .. } | Change::Removed { .. } => {}
         }
     }
@@ -296,16 +304,16 @@ impl State {
     }
 
     /// Removes all entries but keeps the pending changes. Returns the entries and their size in bytes.
-    fn forget(&mut self) -> (BTreeMap<CacheKey, Entry>, usize) {
+    fn clear(&mut self) -> (BTreeMap<CacheKey, Entry>, usize) {
         self.generation += 1;
-        self.floor = Timestamp::ZERO;
+        self.read_ts_min = Timestamp::ZERO;
         (std::mem::take(&mut self.entries), std::mem::take(&mut self.bytes))
     }
 
     /// Returns whether `key`, which has no entry, lies in a gap that is known to be empty.
-    fn is_gap_known(&self, key: &[u8]) -> bool {
+    fn is_in_cached_gap(&self, key: &[u8]) -> bool {
         let mut after = self.entries.range::<[u8], _>((Excluded(key), Unbounded));
-        after.next().is_some_and(|(_, entry)| entry.joined)
+        after.next().is_some_and(|(_, entry)| entry.continuous)
     }
 }
 
@@ -313,7 +321,7 @@ impl VersionCache {
     fn new(shared: Arc<Shared>) -> Self {
         VersionCache {
             state: RwLock::default(),
-            version: AtomicU64::new(0),
+            epoch_version: AtomicU64::new(0),
             is_active: AtomicBool::new(false),
             skipped: AtomicBool::new(false),
             misses: AtomicU32::new(0),
@@ -325,21 +333,21 @@ impl VersionCache {
     /// Clears the cache if the request has a newer region epoch. Must be called before serving a request
     /// whose epoch was validated. A merge is applied before the larger range is published, so a fill in
     /// between records a region end that is no longer correct.
-    pub fn enter(&self, ctx: &Context) {
+    pub fn observe_epoch(&self, ctx: &Context) {
         let version = ctx.region_epoch.unwrap_or_default().version;
-        if self.version.load(Ordering::Acquire) < version {
+        if self.epoch_version.load(Ordering::Acquire) < version {
             let mut state = self.state.write();
-            self.shared.resize(state.forget().1, 0);
-            self.version.fetch_max(version, Ordering::Release);
+            self.shared.resize(state.clear().1, 0);
+            self.epoch_version.fetch_max(version, Ordering::Release);
         }
     }
 
     /// Counts a miss and returns whether the region has missed often enough to fill the cache.
-    pub fn is_worth_it(&self) -> bool {
-        self.misses.fetch_add(1, Ordering::Relaxed) >= READS_BEFORE
+    pub fn should_fill(&self) -> bool {
+        self.misses.fetch_add(1, Ordering::Relaxed) >= MISSES_BEFORE_FILL
     }
 
-    fn note_use(&self) {
+    fn touch(&self) {
         let now = self.shared.now();
         if self.used_at.load(Ordering::Relaxed) != now {
             self.used_at.store(now, Ordering::Relaxed);
@@ -351,23 +359,23 @@ impl VersionCache {
     /// # Errors
     ///
     /// Returns a `CacheMiss` if the read must go to the engine.
-    pub fn get(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<Version>, Miss> {
+    pub fn get(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<VersionedValue>, CacheMiss> {
         let state = self.state.read();
-        if ts < state.floor {
-            return Err(Miss::Other);
+        if ts < state.read_ts_min {
+            return Err(CacheMiss::Other);
         }
         let found = match state.entries.get(key) {
             Some(entry) => {
-                let version = |(_, value): (&Bytes, &Bytes)| Version {
+                let version = |(_, value): (&Bytes, &Bytes)| VersionedValue {
                     value: value.clone(),
                     commit_ts: entry.commit_ts,
                 };
                 entry.read(key, ts)?.map(version)
             }
-            None if state.is_gap_known(key) => None,
-            None => return Err(Miss::Unknown(key.to_vec())),
+            None if state.is_in_cached_gap(key) => None,
+            None => return Err(CacheMiss::Unknown(key.to_vec())),
         };
-        self.note_use();
+        self.touch();
         Ok(found)
     }
 
@@ -376,22 +384,24 @@ impl VersionCache {
     #[must_use]
     pub fn newest_record(&self, key: &[u8], ts: Timestamp) -> Option<Option<(Timestamp, Write)>> {
         let state = self.state.read();
-        let has_none = state.floor.is_zero();
+        let has_none = state.read_ts_min.is_zero();
         let Some(entry) = state.entries.get(key) else {
-            return (has_none && state.is_gap_known(key)).then_some(None);
+            return (has_none && state.is_in_cached_gap(key)).then_some(None);
         };
-        if entry.busy > 0 {
+        if entry.pending_changes > 0 {
             return None;
         }
-        let write = match &entry.known {
-            Known::Nothing | Known::Long | Known::End => return None,
-            Known::Absent if entry.commit_ts.is_zero() => {
-                return (has_none && entry.marked_at.is_zero()).then_some(None);
+        let write = match &entry.cached {
+            CachedValue::Unknown | CachedValue::TooLong | CachedValue::RegionEnd => return None,
+            CachedValue::Absent if entry.commit_ts.is_zero() => {
+                return (has_none && entry.lock_or_rollback_ts.is_zero()).then_some(None);
             }
-            Known::Absent => Write::new(WriteType::Delete, entry.start_ts, None),
-            Known::Value { value, .. } => Write::new(WriteType::Put, entry.start_ts, Some(value.clone())),
+            CachedValue::Absent => Write::new(WriteType::Delete, entry.start_ts, None),
+            CachedValue::Value { value, .. } => {
+                Write::new(WriteType::Put, entry.start_ts, Some(value.clone()))
+            }
         };
-        let is_newest = entry.commit_ts > entry.marked_at && entry.commit_ts <= ts;
+        let is_newest = entry.commit_ts > entry.lock_or_rollback_ts && entry.commit_ts <= ts;
         is_newest.then_some(Some((entry.commit_ts, write)))
     }
 
@@ -400,8 +410,10 @@ impl VersionCache {
     pub fn is_unlocked(&self, key: &[u8]) -> bool {
         let state = self.state.read();
         match state.entries.get(key) {
-            Some(entry) => entry.busy == 0 && !entry.locked && !matches!(entry.known, Known::Nothing),
-            None => state.is_gap_known(key),
+            Some(entry) => {
+                entry.pending_changes == 0 && !entry.locked && !matches!(entry.cached, CachedValue::Unknown)
+            }
+            None => state.is_in_cached_gap(key),
         }
     }
 
@@ -416,37 +428,37 @@ impl VersionCache {
         lower: &[u8],
         upper: &[u8],
         ts: Timestamp,
-        take: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
-    ) -> std::result::Result<(), Miss> {
+        visitor: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
+    ) -> std::result::Result<(), CacheMiss> {
         let state = self.state.read();
-        if ts < state.floor {
-            return Err(Miss::Other);
+        if ts < state.read_ts_min {
+            return Err(CacheMiss::Other);
         }
         // The range is fully cached up to this key.
         let mut last: Option<&CacheKey> = None;
         for (key, entry) in state.entries.range::<[u8], _>((Included(lower), Unbounded)) {
-            if !entry.joined && (last.is_some() || key[..] != *lower) {
+            if !entry.continuous && (last.is_some() || key[..] != *lower) {
                 break;
             }
-            if matches!(entry.known, Known::End) || !upper.is_empty() && key[..] >= *upper {
-                self.note_use();
+            if matches!(entry.cached, CachedValue::RegionEnd) || !upper.is_empty() && key[..] >= *upper {
+                self.touch();
                 return Ok(());
             }
             if let Some((raw, value)) = entry.read(key, ts)?
-                && !take(raw, value)
+                && !visitor(raw, value)
             {
-                self.note_use();
+                self.touch();
                 return Ok(());
             }
             last = Some(key);
         }
-        Err(Miss::Unknown(last.map_or_else(|| lower.to_vec(), |key| behind(key))))
+        Err(CacheMiss::Unknown(last.map_or_else(|| lower.to_vec(), |key| successor(key))))
     }
 
     /// Starts a fill at `from`, unless one is already in progress. The snapshot must be taken after this
     /// call.
     #[must_use]
-    pub fn fill(&self, from: Vec<u8>) -> Option<Filling<'_>> {
+    pub fn fill(&self, from: Vec<u8>) -> Option<CacheFill<'_>> {
         let mut state = self.state.write();
         if std::mem::replace(&mut state.is_filling, true) {
             return None;
@@ -454,77 +466,79 @@ impl VersionCache {
         self.is_active.store(true, Ordering::SeqCst);
         let next = state.entries.range::<[u8], _>((Excluded(&from[..]), Unbounded)).next();
         let to = next.map(|(key, _)| key.to_vec()).unwrap_or_default();
-        Some(Filling { cache: self, generation: state.generation, from, to })
+        Some(CacheFill { cache: self, generation: state.generation, from, to })
     }
 
-    fn put(&self, piece: Piece, from: &[u8], generation: u64) {
+    fn insert_chunk(&self, chunk: LoadedChunk, from: &[u8], generation: u64) {
         let mut state = self.state.write();
         let state = &mut *state;
-        if state.generation != generation || *from >= piece.to[..] {
+        if state.generation != generation || *from >= chunk.to[..] {
             return;
         }
         let before = state.bytes;
-        let old = state.entries.range::<[u8], _>((Included(from), Excluded(&piece.to[..])));
+        let old = state.entries.range::<[u8], _>((Included(from), Excluded(&chunk.to[..])));
         let old: Vec<CacheKey> = old.map(|(key, _)| key.clone()).collect();
-        let is_begin_joined = match old.first() {
-            Some(first) if first[..] == *from => state.entries.get(first).is_some_and(|entry| entry.joined),
+        let is_start_continuous = match old.first() {
+            Some(first) if first[..] == *from => {
+                state.entries.get(first).is_some_and(|entry| entry.continuous)
+            }
             _ => false,
         };
-        let before_it = state.entries.range::<[u8], _>((Unbounded, Excluded(from))).next_back();
-        let goes_on = before_it.is_some_and(|(key, _)| behind(key) == from);
+        let previous = state.entries.range::<[u8], _>((Unbounded, Excluded(from))).next_back();
+        let extends_previous = previous.is_some_and(|(key, _)| successor(key) == from);
         for key in old {
             if let Some(entry) = state.entries.remove(&key) {
                 state.bytes -= entry.bytes(&key);
             }
         }
-        let bound = |joined| Entry { known: Known::Absent, joined, ..Entry::default() };
-        let mut entries = piece.entries;
+        let bound = |continuous| Entry { cached: CachedValue::Absent, continuous, ..Entry::default() };
+        let mut entries = chunk.entries;
         match entries.first_mut() {
-            _ if goes_on => {}
-            Some((key, first)) if key[..] == *from => first.joined = is_begin_joined,
-            _ => entries.insert(0, (from.into(), bound(is_begin_joined))),
+            _ if extends_previous => {}
+            Some((key, first)) if key[..] == *from => first.continuous = is_start_continuous,
+            _ => entries.insert(0, (from.into(), bound(is_start_continuous))),
         }
         for (key, entry) in entries {
             state.bytes += entry.bytes(&key);
             state.entries.insert(key, entry);
         }
-        match state.entries.get_mut(&piece.to[..]) {
-            Some(next) => next.joined = true,
+        match state.entries.get_mut(&chunk.to[..]) {
+            Some(next) => next.continuous = true,
             None => {
-                let known = if piece.ends_region { Known::End } else { Known::Absent };
-                let entry = Entry { known, ..bound(true) };
-                state.bytes += entry.bytes(&piece.to);
-                state.entries.insert(piece.to[..].into(), entry);
+                let cached = if chunk.ends_region { CachedValue::RegionEnd } else { CachedValue::Absent };
+                let entry = Entry { cached, ..bound(true) };
+                state.bytes += entry.bytes(&chunk.to);
+                state.entries.insert(chunk.to[..].into(), entry);
             }
         }
-        state.floor = state.floor.max(piece.removed_at);
-        let on_their_way = state.changes.iter().map(|(key, _)| key);
-        let changed: Vec<CacheKey> = state.changed.iter().chain(on_their_way).cloned().collect();
-        for key in changed.into_iter().filter(|key| key[..] >= *from && key[..] < piece.to[..]) {
+        state.read_ts_min = state.read_ts_min.max(chunk.removed_at);
+        let pending = state.changes.iter().map(|(key, _)| key);
+        let changed: Vec<CacheKey> = state.changed_during_fill.iter().chain(pending).cloned().collect();
+        for key in changed.into_iter().filter(|key| key[..] >= *from && key[..] < chunk.to[..]) {
             state.bytes -= state.entries.get(&key).map_or(0, |entry| entry.bytes(&key));
             let entry = state.entries.entry(key.clone()).or_insert_with(|| bound(true));
-            (entry.known, entry.locked) = (Known::Nothing, false);
+            (entry.cached, entry.locked) = (CachedValue::Unknown, false);
             state.bytes += entry.bytes(&key);
         }
         self.shared.resize(before, state.bytes);
     }
 }
 
-impl Filling<'_> {
+impl CacheFill<'_> {
     /// Loads the chunk from `snapshot` into the cache.
     ///
     /// # Errors
     ///
     /// Fails if storage cannot be read or a record is corrupt.
     pub fn read(self, snapshot: &RegionSnapshot) -> Result<()> {
-        let piece = Piece::read(snapshot, &self.from, &self.to)?;
-        self.cache.put(piece, &self.from, self.generation);
+        let chunk = LoadedChunk::read(snapshot, &self.from, &self.to)?;
+        self.cache.insert_chunk(chunk, &self.from, self.generation);
         Ok(())
     }
 }
 
 /// Returns the immediate successor of an encoded key, which is never a valid key itself.
-fn behind(key: &[u8]) -> Vec<u8> {
+fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
@@ -539,7 +553,7 @@ fn change_of(cf: Cf, key: &[u8], value: Option<&[u8]>) -> Option<(CacheKey, Chan
         (Cf::Write, Some(record)) => {
             let (key, commit_ts) = split_ts(key).ok()?;
             let write = WriteRef::parse(record).ok()?;
-            let known = match (write.write_type, write.short_value) {
+            let cached = match (write.write_type, write.short_value) {
                 (WriteType::Put, Some(value)) => {
                     // Allocate the exact size rather than part of an arena chunk, because the entry is
                     // long-lived.
@@ -547,22 +561,22 @@ fn change_of(cf: Cf, key: &[u8], value: Option<&[u8]>) -> Option<(CacheKey, Chan
                     PairKey::Encoded(key).raw_into(&mut pair).ok()?;
                     pair.extend_from_slice(value);
                     let mut raw = Bytes::from(pair);
-                    Known::Value { value: raw.split_off(raw.len() - value.len()), raw }
+                    CachedValue::Value { value: raw.split_off(raw.len() - value.len()), raw }
                 }
-                (WriteType::Put, None) => Known::Nothing,
-                (WriteType::Delete, _) => Known::Absent,
+                (WriteType::Put, None) => CachedValue::Unknown,
+                (WriteType::Delete, _) => CachedValue::Absent,
                 (WriteType::Lock | WriteType::Rollback, _) => {
-                    return Some((key.into(), Change::Marked { at: commit_ts }));
+                    return Some((key.into(), Change::LockOrRollback { at: commit_ts }));
                 }
             };
-            let (start_ts, has_mark) = (write.start_ts, write.has_overlapped_rollback);
-            Some((key.into(), Change::Version { commit_ts, start_ts, has_mark, known }))
+            let (start_ts, has_overlapped_rollback) = (write.start_ts, write.has_overlapped_rollback);
+            Some((key.into(), Change::Version { commit_ts, start_ts, has_overlapped_rollback, cached }))
         }
         _ => None,
     }
 }
 
-impl RecordWatch for VersionCache {
+impl RecordObserver for VersionCache {
     fn on_change(&self, cf: Cf, key: &[u8], value: Option<&[u8]>) {
         if !matches!(cf, Cf::Lock | Cf::Write) {
             return;
@@ -574,12 +588,17 @@ impl RecordWatch for VersionCache {
         let Some((key, change)) = change_of(cf, key, value) else { return };
         let mut state = self.state.write();
         let state = &mut *state;
-        let has_entry = state.entries.get_mut(&key).map(|entry| entry.busy += 1).is_some();
-        match has_entry || !state.is_gap_known(&key) {
+        let has_entry = state.entries.get_mut(&key).map(|entry| entry.pending_changes += 1).is_some();
+        match has_entry || !state.is_in_cached_gap(&key) {
             true => {}
             // Keys from large write batches are unlikely to be read soon.
             false if state.changes.len() < NEW_KEYS_MAX && self.shared.has_room() => {
-                let entry = Entry { known: Known::Absent, joined: true, busy: 1, ..Entry::default() };
+                let entry = Entry {
+                    cached: CachedValue::Absent,
+                    continuous: true,
+                    pending_changes: 1,
+                    ..Entry::default()
+                };
                 let bytes = entry.bytes(&key);
                 state.entries.insert(key.clone(), entry);
                 state.bytes += bytes;
@@ -588,7 +607,7 @@ impl RecordWatch for VersionCache {
             false => {
                 let mut after = state.entries.range_mut::<[u8], _>((Excluded(&key[..]), Unbounded));
                 if let Some((_, next)) = after.next() {
-                    next.joined = false;
+                    next.continuous = false;
                 }
             }
         }
@@ -603,16 +622,16 @@ impl RecordWatch for VersionCache {
         let state = &mut *state;
         if self.skipped.swap(false, Ordering::SeqCst) {
             // A concurrent fill may have missed the skipped changes.
-            self.shared.resize(state.forget().1, 0);
+            self.shared.resize(state.clear().1, 0);
         }
         let before = state.bytes;
         for (key, change) in std::mem::take(&mut state.changes) {
             if state.is_filling {
-                state.changed.push(key.clone());
+                state.changed_during_fill.push(key.clone());
             }
             if let Some(entry) = state.entries.get_mut(&key) {
                 let bytes = entry.bytes(&key);
-                entry.take(change);
+                entry.apply(change);
                 state.bytes = state.bytes + entry.bytes(&key) - bytes;
             }
         }
@@ -622,8 +641,8 @@ impl RecordWatch for VersionCache {
         }
     }
 
-    fn on_lost(&self) {
-        let lost = self.state.write().forget();
+    fn on_changes_missed(&self) {
+        let lost = self.state.write().clear();
         self.shared.resize(lost.1, 0);
     }
 }

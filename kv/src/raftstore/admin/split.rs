@@ -6,12 +6,12 @@ use tokio::sync::oneshot;
 
 use crate::pd_client::PdClient;
 use crate::raftstore::api::RegionResult;
-use crate::raftstore::command::{self, SplitCommand, SplitPiece};
+use crate::raftstore::command::{self, NewRegion, SplitCommand};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::StoreMsg;
 use crate::raftstore::region_error;
-use crate::raftstore::registry::Published;
+use crate::raftstore::registry::ReadDelegate;
 
 /// Length in bytes of the timestamp suffix of a versioned key.
 const TS_SIZE_BYTES: usize = 8;
@@ -29,7 +29,7 @@ pub fn split_bound(pd_key: &[u8]) -> Bytes {
 }
 
 /// Returns the keys that lie strictly inside the region, sorted and deduplicated.
-pub(in crate::raftstore) fn cuts(region: &metapb::Region, mut keys: Vec<Bytes>) -> Vec<Bytes> {
+pub(in crate::raftstore) fn valid_split_keys(region: &metapb::Region, mut keys: Vec<Bytes>) -> Vec<Bytes> {
     keys.retain(|k| k > &region.start_key && key::in_range(k, &region.start_key, &region.end_key));
     keys.sort();
     keys.dedup();
@@ -40,14 +40,14 @@ pub(in crate::raftstore) fn cuts(region: &metapb::Region, mut keys: Vec<Bytes>) 
 pub(in crate::raftstore) async fn split(
     ctx: &StoreContext,
     pd: &dyn PdClient,
-    published: &Published,
+    delegate: &ReadDelegate,
     keys: Vec<Bytes>,
 ) -> RegionResult<Vec<metapb::Region>> {
-    let region = &published.region;
-    if !published.is_leader {
-        return Err(region_error::not_leader(region.id(), published.leader));
+    let region = &delegate.region;
+    if !delegate.is_leader {
+        return Err(region_error::not_leader(region.id(), delegate.leader));
     }
-    let keys = cuts(region, keys);
+    let keys = valid_split_keys(region, keys);
     if keys.is_empty() {
         return Ok(vec![(**region).clone()]);
     }
@@ -56,17 +56,17 @@ pub(in crate::raftstore) async fn split(
     if ids.len() != keys.len() || ids.iter().any(|id| id.new_peer_ids.len() != region.peers.len()) {
         return Err(region_error::other("the placement driver returned too few IDs"));
     }
-    let piece = |(end_key, id): (Bytes, rutile_proto::pdpb::SplitId)| SplitPiece {
+    let new_region = |(end_key, id): (Bytes, rutile_proto::pdpb::SplitId)| NewRegion {
         end_key,
         region_id: id.new_region_id,
         peer_ids: id.new_peer_ids,
     };
-    let pieces = keys.into_iter().zip(ids).map(piece).collect();
+    let new_regions = keys.into_iter().zip(ids).map(new_region).collect();
     let version = region.region_epoch.unwrap_or_default().version;
-    let data = command::encode_split(version, &SplitCommand { pieces });
+    let data = command::encode_split(version, &SplitCommand { new_regions });
     let (tx, rx) = oneshot::channel();
     let callback = Callback::Admin(Box::new(move |result| drop(tx.send(result))));
-    let propose = StoreMsg::Propose { region_id: region.id(), term: published.term, data, callback };
+    let propose = StoreMsg::Propose { region_id: region.id(), term: delegate.term, data, callback };
     let _ = ctx.store_of(region.id()).send(propose);
     rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
 }
@@ -96,9 +96,9 @@ mod tests {
     }
 
     #[test]
-    fn only_keys_strictly_inside_cut() {
+    fn only_interior_keys_are_split_keys() {
         let region = metapb::Region { start_key: "b".into(), end_key: "f".into(), ..Default::default() };
         let keys = ["f", "d", "a", "b", "c", "d", "z"].map(Bytes::from).to_vec();
-        assert_eq!(cuts(&region, keys), ["c", "d"]);
+        assert_eq!(valid_split_keys(&region, keys), ["c", "d"]);
     }
 }

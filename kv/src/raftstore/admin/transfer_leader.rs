@@ -7,15 +7,23 @@ use crate::raftstore::messages::StoreMsg;
 use crate::raftstore::region::leader_context;
 
 /// Maximum time that a leader transfer waits for observers.
-const PREPARATION_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+const TRANSFER_PREPARE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// See [`RaftStore::hand_over`].
 ///
 /// [`RaftStore::hand_over`]: crate::raftstore::RaftStore::hand_over
-pub(in crate::raftstore) async fn hand_over(ctx: &StoreContext, region: &metapb::Region, peer: metapb::Peer) {
+pub(in crate::raftstore) async fn transfer_leader_gracefully(
+    ctx: &StoreContext,
+    region: &metapb::Region,
+    peer: metapb::Peer,
+) {
     let context = leader_context(region, ctx.store_id);
-    let preparing: Vec<_> =
-        ctx.observers.read().iter().filter_map(|observer| observer.before_hand_over(&context)).collect();
-    let _ = tokio::time::timeout(PREPARATION_MAX, futures::future::join_all(preparing)).await;
+    let preparing: Vec<_> = ctx
+        .observers
+        .read()
+        .iter()
+        .filter_map(|observer| observer.before_leader_transfer(&context))
+        .collect();
+    let _ = tokio::time::timeout(TRANSFER_PREPARE_TIMEOUT, futures::future::join_all(preparing)).await;
     let _ = ctx.store_of(region.id()).send(StoreMsg::TransferLeader { region_id: region.id(), peer });
 }

@@ -13,20 +13,20 @@ const BYTES_MAX: usize = 64 << 20;
 pub(crate) struct Backlog(Arc<AtomicUsize>);
 
 /// Counts bytes towards the backlog until it is dropped.
-pub(crate) struct Queued {
+pub(crate) struct BacklogGuard {
     backlog: Backlog,
     bytes: usize,
 }
 
 impl Backlog {
     /// Adds entries to the backlog.
-    pub(crate) fn add(&self, entries: &[Entry]) -> Queued {
+    pub(crate) fn add(&self, entries: &[Entry]) -> BacklogGuard {
         self.add_bytes(entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum())
     }
 
-    pub(crate) fn add_bytes(&self, bytes: usize) -> Queued {
+    pub(crate) fn add_bytes(&self, bytes: usize) -> BacklogGuard {
         self.0.fetch_add(bytes, Ordering::Relaxed);
-        Queued { backlog: self.clone(), bytes }
+        BacklogGuard { backlog: self.clone(), bytes }
     }
 
     /// Returns whether the backlog exceeds its limit.
@@ -35,7 +35,7 @@ impl Backlog {
     }
 }
 
-impl Drop for Queued {
+impl Drop for BacklogGuard {
     fn drop(&mut self) {
         self.backlog.0.fetch_sub(self.bytes, Ordering::Relaxed);
     }

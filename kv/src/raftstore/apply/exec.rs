@@ -7,9 +7,9 @@ use raft::eraftpb::{Entry, EntryType};
 use rutile_proto::raft_serverpb::{PeerState, RaftApplyState, RegionLocalState};
 use rutile_proto::{key, metapb};
 
-use super::{Applier, Delegate};
+use super::{Applier, ApplyDelegate};
 use crate::engine::{Cf, Error};
-use crate::raftstore::command::{self, Change, Changes, Command, Malformed, SplitCommand};
+use crate::raftstore::command::{self, MalformedEntry, ModifyIter, ModifyRef, RaftCommand, SplitCommand};
 use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::ExecResult;
 use crate::raftstore::storage::peer_storage::{INIT_LOG_INDEX, INIT_LOG_TERM};
@@ -17,75 +17,79 @@ use crate::raftstore::{keys, region_error};
 
 impl Applier {
     /// Adds the entry's effect to the batch and queues its callback to run after the batch is written.
-    pub(super) fn exec(&mut self, delegate: &mut Delegate, entry: &Entry, callback: Option<Callback>) {
+    pub(super) fn exec(&mut self, delegate: &mut ApplyDelegate, entry: &Entry, callback: Option<Callback>) {
         match entry.get_entry_type() {
             EntryType::EntryNormal => {}
             EntryType::EntryConfChangeV2 => {
-                if self.exec_members(delegate, entry, callback).is_err() {
-                    self.malformed(delegate, entry);
+                if self.exec_conf_change(delegate, entry, callback).is_err() {
+                    self.fail_malformed(delegate, entry);
                 }
                 return;
             }
-            EntryType::EntryConfChange => return self.malformed(delegate, entry),
+            EntryType::EntryConfChange => return self.fail_malformed(delegate, entry),
         }
         let command = command::decode(&entry.data);
         if !matches!(
             command,
-            Ok(Command::Write { .. }
-                | Command::Noop
-                | Command::ComputeHash { .. }
-                | Command::VerifyHash { .. })
+            Ok(RaftCommand::Write { .. }
+                | RaftCommand::Noop
+                | RaftCommand::ComputeHash { .. }
+                | RaftCommand::VerifyHash { .. })
         ) {
-            delegate.handle.changed.note_all(entry.index);
-            delegate.records.lose(&delegate.handle);
+            delegate.handle.changes.invalidate_all(entry.index);
+            delegate.records.invalidate(&delegate.handle);
         }
         match command {
             // Raft substitutes an empty entry for a configuration change that it rejects.
-            Ok(Command::Noop) => callback.into_iter().for_each(|c| c.fail(region_error::stale_command())),
-            Ok(Command::Write { version, changes }) => {
-                if let Some(callback) = self.pass_epoch(delegate, version, callback) {
+            Ok(RaftCommand::Noop) => callback.into_iter().for_each(|c| c.fail(region_error::stale_command())),
+            Ok(RaftCommand::Write { version, changes }) => {
+                if let Some(callback) = self.check_epoch(delegate, version, callback) {
                     match self.exec_write(delegate, entry.index, changes) {
-                        Ok(()) => self.done.extend(callback.and_then(into_write)),
-                        Err(Malformed) => self.malformed(delegate, entry),
+                        Ok(()) => self.pending_callbacks.extend(callback.and_then(into_write)),
+                        Err(MalformedEntry) => self.fail_malformed(delegate, entry),
                     }
                 }
             }
-            Ok(Command::Split { version, split }) => match self.pass_epoch(delegate, version, callback) {
-                Some(callback) => self.exec_split(delegate, &split, callback),
-                None => delegate.results.push(ExecResult::SplitRefused),
-            },
-            Ok(Command::PrepareMerge { version, prepare }) => {
-                match self.pass_epoch(delegate, version, callback) {
-                    Some(callback) => self.exec_prepare_merge(delegate, entry.index, prepare, callback),
-                    None => delegate.results.push(ExecResult::MergeEnded { region: None }),
+            Ok(RaftCommand::Split { version, split }) => {
+                match self.check_epoch(delegate, version, callback) {
+                    Some(callback) => self.exec_split(delegate, &split, callback),
+                    None => delegate.results.push(ExecResult::SplitRejected),
                 }
             }
-            Ok(Command::CommitMerge { commit, .. }) => self.exec_commit_merge(delegate, &commit, callback),
-            Ok(Command::RollbackMerge { version }) => {
-                if self.pass_epoch(delegate, version, callback).is_some() {
+            Ok(RaftCommand::PrepareMerge { version, prepare }) => {
+                match self.check_epoch(delegate, version, callback) {
+                    Some(callback) => self.exec_prepare_merge(delegate, entry.index, prepare, callback),
+                    None => delegate.results.push(ExecResult::MergeAborted { region: None }),
+                }
+            }
+            Ok(RaftCommand::CommitMerge { commit, .. }) => {
+                self.exec_commit_merge(delegate, &commit, callback)
+            }
+            Ok(RaftCommand::RollbackMerge { version }) => {
+                if self.check_epoch(delegate, version, callback).is_some() {
                     self.exec_rollback_merge(delegate);
                 }
             }
-            Ok(Command::Ingest { version, ingest }) => {
-                if let Some(callback) = self.pass_epoch(delegate, version, callback) {
+            Ok(RaftCommand::Ingest { version, ingest }) => {
+                if let Some(callback) = self.check_epoch(delegate, version, callback) {
                     self.exec_ingest(delegate, entry.index, &ingest, callback);
                 }
             }
             // The batch must be written first; see `Applier::schedule_hash`.
-            Ok(Command::ComputeHash { .. }) => {}
-            Ok(Command::VerifyHash { index, hash }) => {
+            Ok(RaftCommand::ComputeHash { .. }) => {}
+            Ok(RaftCommand::VerifyHash { index, hash }) => {
                 delegate.results.push(ExecResult::VerifyHash { index, hash });
             }
-            Err(Malformed) => self.malformed(delegate, entry),
+            Err(MalformedEntry) => self.fail_malformed(delegate, entry),
         }
     }
 
     /// Checks an entry's epoch version. Returns `None` and fails the callback if the epoch changed after the
     /// proposal, in which case the entry has no effect.
     #[allow(clippy::option_option)]
-    fn pass_epoch(
+    fn check_epoch(
         &self,
-        delegate: &Delegate,
+        delegate: &ApplyDelegate,
         version: u64,
         callback: Option<Callback>,
     ) -> Option<Option<Callback>> {
@@ -103,44 +107,44 @@ impl Applier {
 
     fn exec_write(
         &mut self,
-        delegate: &mut Delegate,
+        delegate: &mut ApplyDelegate,
         index: u64,
-        changes: Changes<'_>,
-    ) -> Result<(), Malformed> {
-        let noting = delegate.handle.changed.begin(index);
+        changes: ModifyIter<'_>,
+    ) -> Result<(), MalformedEntry> {
+        let recorder = delegate.handle.changes.begin(index);
         for change in changes {
             delegate.keys += 1;
             let change = change?;
-            delegate.locks.note(&delegate.handle, &change);
+            delegate.locks.record(&delegate.handle, &change);
             match change {
-                Change::Put(cf, key, value) => {
-                    noting.put(cf, key);
-                    delegate.records.note(&delegate.handle, cf, key, Some(value));
+                ModifyRef::Put(cf, key, value) => {
+                    recorder.put(cf, key);
+                    delegate.records.record(&delegate.handle, cf, key, Some(value));
                     delegate.bytes += (key.len() + value.len()) as u64;
-                    self.with_data_key(key);
+                    self.set_data_key(key);
                     self.batch.put(cf, &self.key_buffer, value);
                 }
-                Change::Delete(cf, key) => {
-                    noting.delete(cf, key);
-                    delegate.records.note(&delegate.handle, cf, key, None);
+                ModifyRef::Delete(cf, key) => {
+                    recorder.delete(cf, key);
+                    delegate.records.record(&delegate.handle, cf, key, None);
                     delegate.bytes += key.len() as u64;
-                    self.with_data_key(key);
+                    self.set_data_key(key);
                     self.batch.delete(cf, &self.key_buffer);
                 }
-                Change::DeleteVersions(key) => {
+                ModifyRef::DeleteVersions(key) => {
                     // A failing engine has already reported the error to the node.
                     let versions = self.engine.versions_from(&key::data_key(key));
                     self.failed |= versions.is_err();
                     for version in versions.unwrap_or_default() {
-                        delegate.records.note(&delegate.handle, Cf::Write, &version[1..], None);
+                        delegate.records.record(&delegate.handle, Cf::Write, &version[1..], None);
                         self.batch.delete(Cf::Write, &version);
                     }
                 }
-                Change::DeleteRange(cf, start, end) => {
-                    noting.note_range(start, end);
-                    delegate.records.lose(&delegate.handle);
+                ModifyRef::DeleteRange(cf, start, end) => {
+                    recorder.record_range(start, end);
+                    delegate.records.invalidate(&delegate.handle);
                     let end = if end.is_empty() { &delegate.region.end_key[..] } else { end };
-                    self.with_data_key(start);
+                    self.set_data_key(start);
                     self.batch.delete_range(cf, &self.key_buffer, &key::data_end_key(end));
                 }
             }
@@ -148,18 +152,18 @@ impl Applier {
         Ok(())
     }
 
-    fn with_data_key(&mut self, pd_key: &[u8]) {
+    fn set_data_key(&mut self, pd_key: &[u8]) {
         self.key_buffer.clear();
         self.key_buffer.push(key::DATA_PREFIX);
         self.key_buffer.extend_from_slice(pd_key);
     }
 
-    fn exec_split(&mut self, delegate: &mut Delegate, split: &SplitCommand, callback: Option<Callback>) {
+    fn exec_split(&mut self, delegate: &mut ApplyDelegate, split: &SplitCommand, callback: Option<Callback>) {
         let Some(regions) = split_region(&delegate.region, split) else {
             if let Some(callback) = callback {
                 callback.fail(region_error::other("the split keys are invalid for this region"));
             }
-            delegate.results.push(ExecResult::SplitRefused);
+            delegate.results.push(ExecResult::SplitRejected);
             return;
         };
         for region in &regions {
@@ -188,7 +192,7 @@ impl Applier {
     }
 
     /// Stops the store: a committed entry that cannot be decoded means that the log is corrupt.
-    pub(super) fn malformed(&mut self, delegate: &Delegate, entry: &Entry) {
+    pub(super) fn fail_malformed(&mut self, delegate: &ApplyDelegate, entry: &Entry) {
         self.failed = true;
         self.engine.fail(Error::Corruption(format!(
             "raft log entry {} of region {} cannot be decoded",
@@ -209,24 +213,25 @@ fn into_write(callback: Callback) -> Option<super::WriteCallback> {
 /// ascending and inside the region.
 fn split_region(region: &metapb::Region, split: &SplitCommand) -> Option<Vec<metapb::Region>> {
     let mut epoch = region.region_epoch.unwrap_or_default();
-    epoch.version += split.pieces.len() as u64;
+    epoch.version += split.new_regions.len() as u64;
     let mut start = region.start_key.clone();
-    let mut regions = Vec::with_capacity(split.pieces.len() + 1);
-    for piece in &split.pieces {
-        let inside = piece.end_key > start && (region.end_key.is_empty() || piece.end_key < region.end_key);
-        if !inside || piece.peer_ids.len() != region.peers.len() {
+    let mut regions = Vec::with_capacity(split.new_regions.len() + 1);
+    for new_region in &split.new_regions {
+        let inside =
+            new_region.end_key > start && (region.end_key.is_empty() || new_region.end_key < region.end_key);
+        if !inside || new_region.peer_ids.len() != region.peers.len() {
             return None;
         }
         let with_id = |(peer, id): (&metapb::Peer, &u64)| metapb::Peer { id: *id, ..*peer };
         regions.push(metapb::Region {
-            id: piece.region_id,
+            id: new_region.region_id,
             start_key: start,
-            end_key: piece.end_key.clone(),
+            end_key: new_region.end_key.clone(),
             region_epoch: Some(epoch),
-            peers: region.peers.iter().zip(&piece.peer_ids).map(with_id).collect(),
+            peers: region.peers.iter().zip(&new_region.peer_ids).map(with_id).collect(),
             ..Default::default()
         });
-        start = piece.end_key.clone();
+        start = new_region.end_key.clone();
     }
     regions.push(metapb::Region { start_key: start, region_epoch: Some(epoch), ..region.clone() });
     Some(regions)
@@ -237,10 +242,10 @@ mod tests {
     use rutile_proto::ids::PeerId;
 
     use super::*;
-    use crate::raftstore::command::SplitPiece;
+    use crate::raftstore::command::NewRegion;
 
     #[test]
-    fn split_keeps_the_tiling() {
+    fn split_regions_cover_the_original_range() {
         let region = metapb::Region {
             id: 1,
             start_key: "b".into(),
@@ -249,16 +254,16 @@ mod tests {
             peers: vec![metapb::Peer { id: 2, store_id: 1, ..Default::default() }],
             ..Default::default()
         };
-        let piece =
-            |id, end: &'static str| SplitPiece { end_key: end.into(), region_id: id, peer_ids: vec![id + 1] };
-        let split = |pieces| split_region(&region, &SplitCommand { pieces });
-        let regions = split(vec![piece(10, "d"), piece(20, "m")]).unwrap();
+        let new_region =
+            |id, end: &'static str| NewRegion { end_key: end.into(), region_id: id, peer_ids: vec![id + 1] };
+        let split = |pieces| split_region(&region, &SplitCommand { new_regions: pieces });
+        let regions = split(vec![new_region(10, "d"), new_region(20, "m")]).unwrap();
         let ranges: Vec<_> = regions.iter().map(|r| (r.id, &r.start_key[..], &r.end_key[..])).collect();
         assert_eq!(ranges, [(10, &b"b"[..], &b"d"[..]), (20, b"d", b"m"), (1, b"m", b"y")]);
         assert!(regions.iter().all(|r| r.region_epoch.unwrap().version == 9));
         assert_eq!(regions[1].peers[0].id(), PeerId(21));
-        assert!(split(vec![piece(10, "m"), piece(20, "d")]).is_none());
-        assert!(split(vec![piece(10, "b")]).is_none());
-        assert!(split(vec![piece(10, "y")]).is_none());
+        assert!(split(vec![new_region(10, "m"), new_region(20, "d")]).is_none());
+        assert!(split(vec![new_region(10, "b")]).is_none());
+        assert!(split(vec![new_region(10, "y")]).is_none());
     }
 }

@@ -5,10 +5,10 @@ use raft::eraftpb::Entry;
 use rutile_proto::import_sstpb::SstMeta;
 use rutile_proto::raft_serverpb::IngestCommand;
 
-use super::{Applier, Delegate};
+use super::{Applier, ApplyDelegate};
 use crate::engine::{Error, Result};
 use crate::metrics;
-use crate::raftstore::command::{self, Command};
+use crate::raftstore::command::{self, RaftCommand};
 use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::StoreMsg;
 use crate::raftstore::storage::ingest::{self, Ingested};
@@ -18,17 +18,17 @@ impl Applier {
     /// current batch first, because ingested files are ordered before any later write.
     pub(super) fn has_files(
         &mut self,
-        delegate: Box<Delegate>,
+        delegate: Box<ApplyDelegate>,
         entry: &Entry,
-    ) -> Option<(Box<Delegate>, bool)> {
-        let Ok(Command::Ingest { version, ingest }) = command::decode(&entry.data) else {
+    ) -> Option<(Box<ApplyDelegate>, bool)> {
+        let Ok(RaftCommand::Ingest { version, ingest }) = command::decode(&entry.data) else {
             return Some((delegate, true));
         };
         if version != delegate.region.region_epoch.unwrap_or_default().version {
             // The entry has a stale epoch and no effect.
             return Some((delegate, true));
         }
-        let delegate = self.write_effects(delegate)?;
+        let delegate = self.flush_with_delegate(delegate)?;
         let missing = ingest.files.iter().find_map(|meta| ingest::check_file(&self.engine, meta).err());
         let Some(error) = missing else { return Some((delegate, true)) };
         let region_id = delegate.region.id();
@@ -47,14 +47,14 @@ impl Applier {
     /// Ingests the files. The batch is empty at this point; see `Applier::has_files`.
     pub(super) fn exec_ingest(
         &mut self,
-        delegate: &mut Delegate,
+        delegate: &mut ApplyDelegate,
         index: u64,
         ingest: &IngestCommand,
         callback: Option<Callback>,
     ) {
-        let result = self.take_in(delegate, index, ingest);
+        let result = self.ingest_files(delegate, index, ingest);
         match (result, callback) {
-            (Ok(()), Some(Callback::Ingest(callback))) => self.done.push(callback),
+            (Ok(()), Some(Callback::Ingest(callback))) => self.pending_callbacks.push(callback),
             (Ok(()), _) => {}
             (Err(error), callback) => {
                 self.failed = true;
@@ -65,7 +65,7 @@ impl Applier {
         }
     }
 
-    fn take_in(&self, delegate: &mut Delegate, index: u64, ingest: &IngestCommand) -> Result<()> {
+    fn ingest_files(&self, delegate: &mut ApplyDelegate, index: u64, ingest: &IngestCommand) -> Result<()> {
         let malformed =
             |meta: &SstMeta| Error::Corruption(format!("invalid SST metadata {:?}", meta.encode_to_vec()));
         let mut files = Vec::with_capacity(ingest.files.len());

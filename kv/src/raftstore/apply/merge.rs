@@ -13,15 +13,15 @@ use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
 
-use super::{Applier, ApplyTask, Delegate};
+use super::{Applier, ApplyDelegate, ApplyTask};
 use crate::engine::{Cf, Error};
 use crate::metrics;
-use crate::raftstore::command::{self, Command, CommitMergeCommand, PrepareMergeCommand};
+use crate::raftstore::command::{self, CommitMergeCommand, PrepareMergeCommand, RaftCommand};
 use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::{AdminCallback, ExecResult, StoreMsg};
 use crate::raftstore::{keys, region_error};
 
-fn admin(callback: Option<Callback>) -> Option<AdminCallback> {
+fn into_admin(callback: Option<Callback>) -> Option<AdminCallback> {
     match callback {
         Some(Callback::Admin(callback)) => Some(callback),
         _ => None,
@@ -37,18 +37,18 @@ impl Applier {
     /// Applies `PrepareMerge`: the source stops accepting writes and membership changes.
     pub(super) fn exec_prepare_merge(
         &mut self,
-        delegate: &mut Delegate,
+        delegate: &mut ApplyDelegate,
         index: u64,
         prepare: PrepareMergeCommand,
         callback: Option<Callback>,
     ) {
-        let callback = admin(callback);
+        let callback = into_admin(callback);
         let mut region = (*delegate.region).clone();
         let epoch = region.region_epoch.get_or_insert_default();
         if epoch.conf_ver != prepare.conf_ver {
             let error = region_error::epoch_not_match(region.id(), vec![(*delegate.region).clone()]);
             callback.into_iter().for_each(|callback| callback(Err(error.clone())));
-            delegate.results.push(ExecResult::MergeEnded { region: None });
+            delegate.results.push(ExecResult::MergeAborted { region: None });
             return;
         }
         epoch.conf_ver += 1;
@@ -62,7 +62,7 @@ impl Applier {
     }
 
     /// Applies `RollbackMerge`: the target has changed, so the source resumes service.
-    pub(super) fn exec_rollback_merge(&mut self, delegate: &mut Delegate) {
+    pub(super) fn exec_rollback_merge(&mut self, delegate: &mut ApplyDelegate) {
         if !delegate.merging {
             return;
         }
@@ -73,19 +73,20 @@ impl Applier {
         delegate.region = Arc::clone(&region);
         delegate.merging = false;
         metrics::MERGE_ROLLBACKS.inc();
-        delegate.results.push(ExecResult::MergeEnded { region: Some(region) });
+        delegate.results.push(ExecResult::MergeAborted { region: Some(region) });
     }
 
     /// Applies `CommitMerge`: the target absorbs the source's range.
     pub(super) fn exec_commit_merge(
         &mut self,
-        delegate: &mut Delegate,
+        delegate: &mut ApplyDelegate,
         commit: &CommitMergeCommand,
         callback: Option<Callback>,
     ) {
-        let callback = admin(callback);
+        let callback = into_admin(callback);
         let source = commit.source.clone().unwrap_or_default();
-        let merged = if expects(delegate, commit) { merge_regions(&delegate.region, &source) } else { None };
+        let merged =
+            if target_matches(delegate, commit) { merge_regions(&delegate.region, &source) } else { None };
         let Some(region) = merged else {
             let error = region_error::epoch_not_match(delegate.region.id(), vec![(*delegate.region).clone()]);
             callback.into_iter().for_each(|callback| callback(Err(error.clone())));
@@ -106,22 +107,22 @@ impl Applier {
     /// failed. Writes the current batch before inspecting the source.
     pub(super) fn is_source_ready(
         &mut self,
-        delegate: Box<Delegate>,
+        delegate: Box<ApplyDelegate>,
         entry: &Entry,
-    ) -> Option<(Box<Delegate>, bool)> {
-        let Ok(Command::CommitMerge { commit, .. }) = command::decode(&entry.data) else {
+    ) -> Option<(Box<ApplyDelegate>, bool)> {
+        let Ok(RaftCommand::CommitMerge { commit, .. }) = command::decode(&entry.data) else {
             return Some((delegate, true));
         };
-        if !expects(&delegate, &commit) {
+        if !target_matches(&delegate, &commit) {
             // The entry is stale and has no effect.
             return Some((delegate, true));
         }
         let target_id = delegate.region.id();
-        let delegate = self.write_effects(delegate)?;
+        let delegate = self.flush_with_delegate(delegate)?;
         let source_id = commit.source.as_ref().map_or(RegionId::UNSET, |s| s.id());
-        match self.source(source_id) {
-            Ok(Source::Prepared(index)) if index == commit.commit => Some((delegate, true)),
-            Ok(Source::Gone) => {
+        match self.source_state(source_id) {
+            Ok(MergeSourceState::Prepared(index)) if index == commit.commit => Some((delegate, true)),
+            Ok(MergeSourceState::Destroyed) => {
                 let store = &self.stores[(target_id.get() % self.stores.len() as u64) as usize];
                 let _ = store.send(StoreMsg::NeedsSnapshot { region_id: target_id });
                 Some((delegate, false))
@@ -139,9 +140,9 @@ impl Applier {
         }
     }
 
-    fn source(&self, source_id: RegionId) -> Result<Source, Error> {
+    fn source_state(&self, source_id: RegionId) -> Result<MergeSourceState, Error> {
         let Some(state) = self.engine.get(Cf::Raft, &keys::region_state(source_id))? else {
-            return Ok(Source::Behind);
+            return Ok(MergeSourceState::Behind);
         };
         let corrupt = || Error::Corruption(format!("the state of region {source_id} cannot be decoded"));
         let state = RegionLocalState::decode(state).map_err(|_| corrupt())?;
@@ -151,41 +152,41 @@ impl Applier {
                     self.engine.get(Cf::Raft, &keys::apply_state(source_id))?.ok_or_else(corrupt)?;
                 let applied = RaftApplyState::decode(applied).map_err(|_| corrupt())?;
                 assert!(applied.applied_index >= merge.commit, "region {source_id} merges too early");
-                Ok(Source::Prepared(merge.commit))
+                Ok(MergeSourceState::Prepared(merge.commit))
             }
-            (PeerState::Tombstone, _) => Ok(Source::Gone),
-            _ => Ok(Source::Behind),
+            (PeerState::Tombstone, _) => Ok(MergeSourceState::Destroyed),
+            _ => Ok(MergeSourceState::Behind),
         }
     }
 
     /// Pauses the region, holding back this entry and all later ones.
-    pub(super) fn pause(&mut self, mut delegate: Box<Delegate>, rest: ApplyTask) {
+    pub(super) fn pause(&mut self, mut delegate: Box<ApplyDelegate>, rest: ApplyTask) {
         tracing::debug!(region_id = %delegate.region.id(), "pausing apply at an entry that is not ready");
-        delegate.waiting = Some(VecDeque::from([rest]));
+        delegate.paused_tasks = Some(VecDeque::from([rest]));
         self.delegates.insert(delegate.region.id(), delegate);
     }
 
     /// Resumes a paused region and applies the entries that were held back.
     pub(super) fn resume(&mut self, region_id: RegionId) {
         let Some(delegate) = self.delegates.get_mut(&region_id) else { return };
-        for task in delegate.waiting.take().into_iter().flatten() {
+        for task in delegate.paused_tasks.take().into_iter().flatten() {
             self.apply(task);
         }
     }
 }
 
 /// The progress of a merge source on this store.
-enum Source {
+enum MergeSourceState {
     /// The source has not yet applied its prepare.
     Behind,
     /// The source has applied the prepare at this log index.
     Prepared(u64),
     /// The source was destroyed because other stores have already merged it.
-    Gone,
+    Destroyed,
 }
 
 /// Returns whether the target still has the epoch that the source expects and is not itself merging.
-fn expects(delegate: &Delegate, commit: &CommitMergeCommand) -> bool {
+fn target_matches(delegate: &ApplyDelegate, commit: &CommitMergeCommand) -> bool {
     let epoch = delegate.region.region_epoch.unwrap_or_default();
     (epoch.conf_ver, epoch.version) == (commit.conf_ver, commit.version) && !delegate.merging
 }
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_merge_on_both_sides() {
+    fn adjacent_regions_merge_on_either_side() {
         let target = region(1, "d", "m", 3);
         let left = merge_regions(&target, &region(2, "a", "d", 7)).unwrap();
         assert_eq!((&left.start_key[..], &left.end_key[..]), (&b"a"[..], &b"m"[..]));

@@ -6,10 +6,10 @@
 //! Invariant: a region's apply state in RocksDB covers exactly the entries whose effects are in RocksDB.
 
 mod backlog;
+pub(crate) mod conf_change;
 mod exec;
 pub(super) mod ingest;
 mod locks;
-pub(crate) mod members;
 pub(super) mod merge;
 mod records;
 
@@ -26,7 +26,7 @@ use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::RaftApplyState;
 
-pub(crate) use self::backlog::{Backlog, Queued};
+pub(crate) use self::backlog::{Backlog, BacklogGuard};
 use self::locks::LockChanges;
 use self::records::RecordChanges;
 use super::api::WriteCallback;
@@ -34,7 +34,7 @@ use super::messages::{Callback, ClearTask, ExecResult, HashTask, RegionTask, Sna
 use super::registry::RegionHandle;
 use super::storage::ingest::IngestedFiles;
 use super::{command, keys, region_error};
-use crate::engine::{Cf, Engine, GarbageRule, WriteBatch};
+use crate::engine::{Cf, Engine, GcRule, WriteBatch};
 use crate::metrics;
 
 /// A batch is written once it reaches this size, even if more entries are queued.
@@ -46,9 +46,9 @@ pub(crate) struct ApplyTask {
     pub(crate) entries: Vec<Entry>,
     pub(crate) callbacks: Vec<(u64, Callback)>,
     /// Time at which the entries were queued, for metrics.
-    pub(crate) at: Instant,
+    pub(crate) queued_at: Instant,
     /// Counts the entries towards the backlog while they are queued.
-    pub(crate) queued: Option<Queued>,
+    pub(crate) backlog_guard: Option<BacklogGuard>,
 }
 
 /// A message to an apply thread.
@@ -73,7 +73,7 @@ pub(crate) enum ApplyMsg {
 }
 
 /// The state machine of one region. Counterpart of TiKV's `ApplyDelegate`.
-struct Delegate {
+struct ApplyDelegate {
     region: Arc<metapb::Region>,
     handle: Arc<RegionHandle>,
     applied_index: u64,
@@ -90,12 +90,12 @@ struct Delegate {
     /// Record changes in the current batch, for the record observer.
     records: RecordChanges,
     /// Tasks held back while the region is paused, for example until a merge source is ready.
-    waiting: Option<VecDeque<ApplyTask>>,
+    paused_tasks: Option<VecDeque<ApplyTask>>,
 }
 
 /// Destroys a delegate. Callbacks of unapplied entries fail with an undetermined result.
-fn end_delegate(delegate: Delegate) -> metapb::Region {
-    for task in delegate.waiting.into_iter().flatten() {
+fn destroy_delegate(delegate: ApplyDelegate) -> metapb::Region {
+    for task in delegate.paused_tasks.into_iter().flatten() {
         for (_, callback) in task.callbacks {
             callback.fail(region_error::undetermined("the peer was destroyed or replaced by a snapshot"));
         }
@@ -113,12 +113,12 @@ pub(crate) struct Applier {
     size_checks: tokio::sync::mpsc::UnboundedSender<RegionId>,
     split_check_diff: u64,
     region_tasks: Sender<RegionTask>,
-    delegates: AHashMap<RegionId, Box<Delegate>>,
+    delegates: AHashMap<RegionId, Box<ApplyDelegate>>,
     batch: WriteBatch,
     dirty: Vec<RegionId>,
     /// Time at which the oldest entry in the batch was queued.
-    oldest: Option<Instant>,
-    done: Vec<WriteCallback>,
+    oldest_queued_at: Option<Instant>,
+    pending_callbacks: Vec<WriteCallback>,
     key_buffer: Vec<u8>,
     ingested: IngestedFiles,
     /// An entry could not be applied, so nothing more is written.
@@ -146,8 +146,8 @@ impl Applier {
             delegates: AHashMap::new(),
             batch,
             dirty: Vec::new(),
-            oldest: None,
-            done: Vec::new(),
+            oldest_queued_at: None,
+            pending_callbacks: Vec::new(),
             key_buffer: Vec::with_capacity(256),
             ingested,
             failed: false,
@@ -157,7 +157,7 @@ impl Applier {
     /// Runs until it is stopped or the engine fails.
     pub(crate) fn run(mut self) {
         while let Ok(first) = self.rx.recv() {
-            if !self.pump(Some(first), usize::MAX) {
+            if !self.run_once(Some(first), usize::MAX) {
                 return;
             }
         }
@@ -165,7 +165,7 @@ impl Applier {
 
     /// Handles up to `messages_max` queued messages, starting with `first`, or until the batch is full, then
     /// writes the batch. Returns false if the thread is stopped or the engine fails.
-    pub(crate) fn pump(&mut self, first: Option<ApplyMsg>, messages_max: usize) -> bool {
+    pub(crate) fn run_once(&mut self, first: Option<ApplyMsg>, messages_max: usize) -> bool {
         let mut next = first.or_else(|| self.rx.try_recv().ok());
         let mut taken = 0;
         while let Some(msg) = next {
@@ -187,21 +187,21 @@ impl Applier {
 
     /// Handles one message. Returns false if the thread is stopped or the engine fails.
     fn handle(&mut self, msg: ApplyMsg) -> bool {
-        let ended = |this: &mut Self, region_id: RegionId| {
+        let unregister = |this: &mut Self, region_id: RegionId| {
             let written = this.flush();
-            written.then(|| this.delegates.remove(&region_id).map(|delegate| end_delegate(*delegate)))
+            written.then(|| this.delegates.remove(&region_id).map(|delegate| destroy_delegate(*delegate)))
         };
         match msg {
             ApplyMsg::Register { region, handle, merging } => self.register(region, handle, merging),
             ApplyMsg::Resume { region_id } => self.resume(region_id),
             ApplyMsg::Apply(task) => self.apply(task),
             ApplyMsg::Snapshot(mut task) => {
-                let Some(old) = ended(self, task.region_id) else { return false };
+                let Some(old) = unregister(self, task.region_id) else { return false };
                 task.old = old;
                 let _ = self.region_tasks.send(RegionTask::ApplySnapshot(task));
             }
             ApplyMsg::Clear(mut task) => {
-                let Some(old) = ended(self, task.region_id) else { return false };
+                let Some(old) = unregister(self, task.region_id) else { return false };
                 task.old = old;
                 let _ = self.region_tasks.send(RegionTask::Clear(task));
             }
@@ -214,11 +214,11 @@ impl Applier {
     }
 
     fn register(&mut self, region: Arc<metapb::Region>, handle: Arc<RegionHandle>, merging: bool) {
-        handle.changed.note_all(handle.applied_index());
-        if let Some(watch) = &*handle.record_watch.read() {
-            watch.on_lost();
+        handle.changes.invalidate_all(handle.applied_index());
+        if let Some(observer) = &*handle.record_observer.read() {
+            observer.on_changes_missed();
         }
-        let delegate = Box::new(Delegate {
+        let delegate = Box::new(ApplyDelegate {
             region,
             applied_index: handle.applied_index(),
             applied_term: handle.applied_term(),
@@ -230,7 +230,7 @@ impl Applier {
             merging,
             locks: LockChanges::default(),
             records: RecordChanges::default(),
-            waiting: None,
+            paused_tasks: None,
         });
         self.delegates.insert(delegate.handle.region_id, delegate);
     }
@@ -242,15 +242,15 @@ impl Applier {
             }
             return;
         };
-        if let Some(waiting) = &mut delegate.waiting {
+        if let Some(paused_tasks) = &mut delegate.paused_tasks {
             // Release the backlog, because the region that this one waits for must be able to make progress.
-            task.queued = None;
-            waiting.push_back(task);
+            task.backlog_guard = None;
+            paused_tasks.push_back(task);
             self.delegates.insert(delegate.region.id(), delegate);
             return;
         }
-        let ApplyTask { region_id, entries, callbacks, at, queued: _queued } = task;
-        self.oldest.get_or_insert(at);
+        let ApplyTask { region_id, entries, callbacks, queued_at: at, backlog_guard: _queued } = task;
+        self.oldest_queued_at.get_or_insert(at);
         let mut callbacks = callbacks.into_iter().peekable();
         let mut entries = entries.into_iter();
         while let Some(entry) = entries.next() {
@@ -264,7 +264,10 @@ impl Applier {
             if !is_ready {
                 let entries = std::iter::once(entry).chain(entries).collect();
                 let callbacks = callbacks.collect();
-                self.pause(ready, ApplyTask { region_id, entries, callbacks, at, queued: None });
+                self.pause(
+                    ready,
+                    ApplyTask { region_id, entries, callbacks, queued_at: at, backlog_guard: None },
+                );
                 return;
             }
             let callback =
@@ -279,11 +282,11 @@ impl Applier {
             }
             delegate = ready;
             if entry.data.first() == Some(&command::KIND_COMPUTE_HASH)
-                && let Ok(command::Command::ComputeHash { safe_point }) = command::decode(&entry.data)
+                && let Ok(command::RaftCommand::ComputeHash { safe_point }) = command::decode(&entry.data)
             {
-                let Some(written) = self.write_effects(delegate) else { return };
+                let Some(written) = self.flush_with_delegate(delegate) else { return };
                 delegate = written;
-                self.hash(&delegate, safe_point);
+                self.schedule_hash(&delegate, safe_point);
             }
         }
         assert!(callbacks.next().is_none(), "a callback without its entry in region {region_id}");
@@ -292,18 +295,22 @@ impl Applier {
 
     /// Returns whether an entry can be applied now; if not, the region must pause. Returns `None` if the
     /// engine failed.
-    fn is_ready(&mut self, delegate: Box<Delegate>, entry: &Entry) -> Option<(Box<Delegate>, bool)> {
+    fn is_ready(
+        &mut self,
+        delegate: Box<ApplyDelegate>,
+        entry: &Entry,
+    ) -> Option<(Box<ApplyDelegate>, bool)> {
         match entry.data.first() {
             Some(&command::KIND_COMMIT_MERGE) => self.is_source_ready(delegate, entry),
             Some(&command::KIND_INGEST) => self.has_files(delegate, entry),
-            Some(&command::KIND_COLLECT) => Some((self.write_effects(delegate)?, true)),
+            Some(&command::KIND_GC) => Some((self.flush_with_delegate(delegate)?, true)),
             _ => Some((delegate, true)),
         }
     }
 
     /// Writes the current batch, including the effects of a delegate that is in use. Returns `None` if the
     /// engine failed.
-    fn write_effects(&mut self, mut delegate: Box<Delegate>) -> Option<Box<Delegate>> {
+    fn flush_with_delegate(&mut self, mut delegate: Box<ApplyDelegate>) -> Option<Box<ApplyDelegate>> {
         let region_id = delegate.region.id();
         if !delegate.dirty {
             delegate.dirty = true;
@@ -314,9 +321,9 @@ impl Applier {
     }
 
     /// Schedules a checksum of the region's current data.
-    fn hash(&self, delegate: &Delegate, safe_point: Timestamp) {
+    fn schedule_hash(&self, delegate: &ApplyDelegate, safe_point: Timestamp) {
         let snapshot = Arc::new(self.engine.snapshot());
-        let garbage = GarbageRule { safe_point, ..self.engine.garbage_rule() };
+        let garbage = GcRule { safe_point, ..self.engine.gc_rule() };
         let task = HashTask {
             region: Arc::clone(&delegate.region),
             index: delegate.applied_index,
@@ -353,7 +360,9 @@ impl Applier {
         if written.is_err() {
             // The engine has already reported the failure to the node. The outcome of pending writes is
             // unknown.
-            self.done.drain(..).for_each(|done| done(Err(region_error::undetermined("the store is stopping"))));
+            self.pending_callbacks
+                .drain(..)
+                .for_each(|done| done(Err(region_error::undetermined("the store is stopping"))));
             return false;
         }
         crash_point!("raftstore::apply::before_acknowledge");
@@ -365,12 +374,12 @@ impl Applier {
             }
             self.publish(*region_id);
         }
-        if let Some(at) = self.oldest.take() {
+        if let Some(at) = self.oldest_queued_at.take() {
             metrics::APPLY_SECONDS.observe(at.elapsed().as_secs_f64());
         }
-        self.done.drain(..).for_each(|done| done(Ok(())));
+        self.pending_callbacks.drain(..).for_each(|done| done(Ok(())));
         for region_id in dirty.drain(..) {
-            self.tell_store(region_id);
+            self.notify_store(region_id);
         }
         self.dirty = dirty;
         true
@@ -384,16 +393,16 @@ impl Applier {
         let (bytes, keys) = (std::mem::take(&mut delegate.bytes), std::mem::take(&mut delegate.keys));
         handle.flow.written.add(keys, bytes);
         let unchecked = handle.unchecked_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if unchecked >= self.split_check_diff && !handle.checking.swap(true, Ordering::AcqRel) {
+        if unchecked >= self.split_check_diff && !handle.split_check_pending.swap(true, Ordering::AcqRel) {
             let _ = self.size_checks.send(region_id);
         }
     }
 
     /// Sends apply results to the store thread, but only if it has something to do.
-    fn tell_store(&mut self, region_id: RegionId) {
+    fn notify_store(&mut self, region_id: RegionId) {
         let Some(delegate) = self.delegates.get_mut(&region_id) else { return };
         let results = std::mem::take(&mut delegate.results);
-        if results.is_empty() && !delegate.handle.take_notice(delegate.applied_index) {
+        if results.is_empty() && !delegate.handle.take_apply_notification(delegate.applied_index) {
             return;
         }
         let store = &self.stores[(region_id.get() % self.stores.len() as u64) as usize];

@@ -4,48 +4,48 @@ use std::sync::Arc;
 
 use super::RegionHandle;
 use crate::engine::Cf;
-use crate::raftstore::RecordWatch;
+use crate::raftstore::RecordObserver;
 
 /// Notification state for the current batch.
 #[derive(Default)]
 pub(super) struct RecordChanges {
-    told: Option<Arc<dyn RecordWatch>>,
+    notified: Option<Arc<dyn RecordObserver>>,
     /// Some changes happened without an observer, or affected more than single records.
-    lost: bool,
+    missed: bool,
 }
 
 impl RecordChanges {
     /// Announces a put or delete.
-    pub(super) fn note(&mut self, handle: &RegionHandle, cf: Cf, key: &[u8], value: Option<&[u8]>) {
-        let watch = handle.record_watch.read();
-        let Some(watch) = &*watch else {
-            self.lost = true;
+    pub(super) fn record(&mut self, handle: &RegionHandle, cf: Cf, key: &[u8], value: Option<&[u8]>) {
+        let observer = handle.record_observer.read();
+        let Some(observer) = &*observer else {
+            self.missed = true;
             return;
         };
-        watch.on_change(cf, key, value);
-        if !self.told.as_ref().is_some_and(|told| Arc::ptr_eq(told, watch)) {
-            self.lost |= self.told.replace(Arc::clone(watch)).is_some();
+        observer.on_change(cf, key, value);
+        if !self.notified.as_ref().is_some_and(|told| Arc::ptr_eq(told, observer)) {
+            self.missed |= self.notified.replace(Arc::clone(observer)).is_some();
         }
     }
 
     /// Announces that any record may change.
-    pub(super) fn lose(&mut self, handle: &RegionHandle) {
-        self.lost = true;
-        if let Some(watch) = &*handle.record_watch.read() {
-            watch.on_lost();
+    pub(super) fn invalidate(&mut self, handle: &RegionHandle) {
+        self.missed = true;
+        if let Some(observer) = &*handle.record_observer.read() {
+            observer.on_changes_missed();
         }
     }
 
     /// Reports that the batch is visible. An observer that registered partway through is told that it missed
     /// changes.
     pub(super) fn deliver(&mut self, handle: &RegionHandle) {
-        let (told, lost) = (self.told.take(), std::mem::take(&mut self.lost));
-        if let Some(watch) = &*handle.record_watch.read() {
-            if lost {
-                watch.on_lost();
+        let (notified, missed) = (self.notified.take(), std::mem::take(&mut self.missed));
+        if let Some(observer) = &*handle.record_observer.read() {
+            if missed {
+                observer.on_changes_missed();
             }
-            if told.is_some() {
-                watch.on_visible();
+            if notified.is_some() {
+                observer.on_visible();
             }
         }
     }

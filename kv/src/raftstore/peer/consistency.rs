@@ -10,14 +10,14 @@ use crate::raftstore::command;
 /// Holds the local or the leader's checksum until the other one arrives.
 #[derive(Default)]
 pub(super) struct Checksums {
-    own: Option<(u64, u64)>,
-    leaders: Option<(u64, u64)>,
+    local: Option<(u64, u64)>,
+    leader: Option<(u64, u64)>,
 }
 
 impl Checksums {
     /// Returns whether no checksum is waiting to be compared.
     pub(super) fn is_empty(&self) -> bool {
-        self.own.is_none() && self.leaders.is_none()
+        self.local.is_none() && self.leader.is_none()
     }
 }
 
@@ -31,35 +31,35 @@ impl Peer {
     }
 
     /// Records this peer's checksum at `index`. A leader also replicates it.
-    pub(crate) fn on_hashed(&mut self, index: u64, hash: u64) {
-        self.checksums.own = Some((index, hash));
+    pub(crate) fn on_hash_computed(&mut self, index: u64, hash: u64) {
+        self.checksums.local = Some((index, hash));
         if self.is_leader && !self.is_merging() {
             self.wake();
             let _ = self.raft.propose(Vec::new(), command::encode_verify_hash(index, hash));
         }
-        self.compare();
+        self.compare_checksums();
     }
 
     /// Records the leader's checksum at `index`.
     pub(crate) fn on_verify_hash(&mut self, index: u64, hash: u64) {
-        self.checksums.leaders = Some((index, hash));
-        self.compare();
+        self.checksums.leader = Some((index, hash));
+        self.compare_checksums();
     }
 
-    fn compare(&mut self) {
-        let (Some(own), Some(leaders)) = (self.checksums.own, self.checksums.leaders) else { return };
-        if own.0 != leaders.0 {
+    fn compare_checksums(&mut self) {
+        let (Some(local), Some(leader)) = (self.checksums.local, self.checksums.leader) else { return };
+        if local.0 != leader.0 {
             return;
         }
         self.checksums = Checksums::default();
         metrics::CONSISTENCY_CHECKS.inc();
-        if own.1 != leaders.1 {
+        if local.1 != leader.1 {
             metrics::CONSISTENCY_ERRORS.inc();
             tracing::error!(
                 region_id = %self.region.id(),
                 peer_id = %self.peer.id(),
                 store_id = %self.peer.store_id(),
-                index = own.0,
+                index = local.0,
                 "this replica's data differs from that of its leader"
             );
         }

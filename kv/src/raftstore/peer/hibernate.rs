@@ -18,46 +18,46 @@ use crate::raftstore::context::StoreContext;
 
 /// The hibernation state of a peer.
 #[derive(Default)]
-pub(super) struct Sleep {
+pub(super) struct HibernateState {
     /// Number of consecutive idle ticks.
     idle_ticks: usize,
     /// The peer is not ticking.
-    asleep: bool,
+    hibernating: bool,
     /// Followers that have agreed to hibernate.
     agreed: Vec<PeerId>,
     /// The followers must be woken.
-    rouse: bool,
+    must_wake_followers: bool,
 }
 
-impl Sleep {
+impl HibernateState {
     /// Restores the state of a reloaded peer.
-    pub(super) fn resume(&mut self, asleep: bool) {
-        self.asleep = asleep;
+    pub(super) fn resume(&mut self, hibernating: bool) {
+        self.hibernating = hibernating;
     }
 }
 
 impl Peer {
     /// Returns whether the peer is hibernating.
-    pub(crate) fn is_asleep(&self) -> bool {
-        self.sleep.asleep
+    pub(crate) fn is_hibernating(&self) -> bool {
+        self.hibernation.hibernating
     }
 
     /// Records activity, waking the peer if it is hibernating.
     pub(crate) fn wake(&mut self) {
-        if !self.sleep.asleep {
-            self.sleep.idle_ticks = 0;
+        if !self.hibernation.hibernating {
+            self.hibernation.idle_ticks = 0;
             return;
         }
-        self.sleep = Sleep::default();
+        self.hibernation = HibernateState::default();
         // Silence during hibernation does not mean that a follower is down.
-        self.heard.clear();
-        self.handle.asleep.store(false, Ordering::Release);
-        self.sleep.rouse = self.is_leader;
+        self.last_heard.clear();
+        self.handle.hibernating.store(false, Ordering::Release);
+        self.hibernation.must_wake_followers = self.is_leader;
     }
 
     /// Wakes the followers in the first round after their leader woke.
-    pub(super) fn rouse_followers(&mut self, ctx: &StoreContext) {
-        if !std::mem::take(&mut self.sleep.rouse) {
+    pub(super) fn wake_followers(&mut self, ctx: &StoreContext) {
+        if !std::mem::take(&mut self.hibernation.must_wake_followers) {
             return;
         }
         for to in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
@@ -69,23 +69,23 @@ impl Peer {
     /// Called on every tick. Returns whether a single-member region has been idle long enough to be unloaded.
     /// Always true for other regions, which hibernate first.
     pub(crate) fn is_idle(&mut self, ctx: &StoreContext) -> bool {
-        if ctx.config.hibernate_ticks == 0 || !self.is_only_member() || self.is_asleep() {
+        if ctx.config.hibernate_ticks == 0 || !self.is_only_member() || self.is_hibernating() {
             return true;
         }
-        self.sleep.idle_ticks += 1;
-        self.voteless_ticks = self.voteless_ticks.saturating_sub(1);
-        self.sleep.idle_ticks >= ctx.config.hibernate_ticks.max(ctx.config.election_ticks)
+        self.hibernation.idle_ticks += 1;
+        self.vote_suppression_ticks = self.vote_suppression_ticks.saturating_sub(1);
+        self.hibernation.idle_ticks >= ctx.config.hibernate_ticks.max(ctx.config.election_ticks)
     }
 
-    fn fall_asleep(&mut self) {
-        self.sleep.asleep = true;
-        self.handle.asleep.store(true, Ordering::Release);
+    fn hibernate(&mut self) {
+        self.hibernation.hibernating = true;
+        self.handle.hibernating.store(true, Ordering::Release);
     }
 
     /// Releases spare buffer capacity.
     pub(crate) fn shrink(&mut self) {
         self.proposals.shrink_to_fit();
-        self.members_at.shrink_to_fit();
+        self.applying_conf_changes.shrink_to_fit();
         self.raft.mut_store().shrink_cache();
         let raft = &mut self.raft.raft;
         raft.maybe_free_inflight_buffers();
@@ -95,25 +95,25 @@ impl Peer {
     }
 
     /// Called after every tick. Asks the followers to hibernate once the region has been idle long enough.
-    pub(super) fn consider_sleep(&mut self, ctx: &StoreContext) {
-        if ctx.config.hibernate_ticks == 0 || !self.is_leader || !self.has_nothing_to_do() {
-            self.sleep.idle_ticks = 0;
-            self.sleep.agreed.clear();
+    pub(super) fn maybe_hibernate(&mut self, ctx: &StoreContext) {
+        if ctx.config.hibernate_ticks == 0 || !self.is_leader || !self.is_quiescent() {
+            self.hibernation.idle_ticks = 0;
+            self.hibernation.agreed.clear();
             return;
         }
-        self.sleep.idle_ticks += 1;
-        if self.sleep.idle_ticks < ctx.config.hibernate_ticks {
+        self.hibernation.idle_ticks += 1;
+        if self.hibernation.idle_ticks < ctx.config.hibernate_ticks {
             return;
         }
         let missing: Vec<metapb::Peer> = self
             .region
             .peers
             .iter()
-            .filter(|p| p.id() != self.peer.id() && !self.sleep.agreed.contains(&p.id()))
+            .filter(|p| p.id() != self.peer.id() && !self.hibernation.agreed.contains(&p.id()))
             .copied()
             .collect();
         if missing.is_empty() {
-            self.fall_asleep();
+            self.hibernate();
             return;
         }
         for to in missing {
@@ -122,12 +122,12 @@ impl Peer {
     }
 
     /// Returns whether the log is fully replicated and applied, and no request is pending.
-    pub(super) fn has_nothing_to_do(&self) -> bool {
+    pub(super) fn is_quiescent(&self) -> bool {
         let raft = &self.raft.raft;
         let last = raft.raft_log.last_index();
         let quiet = self.proposals.is_empty()
             && self.reads.is_empty()
-            && self.applying.is_none()
+            && self.applying_snapshot.is_none()
             && !self.is_merging()
             && raft.lead_transferee.is_none()
             && raft.raft_log.committed == last
@@ -153,23 +153,24 @@ impl Peer {
         kind: ExtraMessageType,
         raft: &Message,
     ) {
-        let same = raft.term == self.raft.raft.term && raft.index == self.raft.raft.raft_log.last_index();
+        let is_current =
+            raft.term == self.raft.raft.term && raft.index == self.raft.raft.raft_log.last_index();
         match kind {
             ExtraMessageType::MsgHibernateRequest => {
                 self.on_applied();
                 let follows = !self.is_leader && self.raft.raft.leader_id == from.id;
-                if same && follows && self.has_nothing_to_do() {
+                if is_current && follows && self.is_quiescent() {
                     self.send_extra(ctx, *from, ExtraMessageType::MsgHibernateResponse);
-                    self.fall_asleep();
+                    self.hibernate();
                 }
             }
             ExtraMessageType::MsgHibernateResponse => {
-                if same
+                if is_current
                     && self.is_leader
-                    && self.sleep.idle_ticks > 0
-                    && !self.sleep.agreed.contains(&from.id())
+                    && self.hibernation.idle_ticks > 0
+                    && !self.hibernation.agreed.contains(&from.id())
                 {
-                    self.sleep.agreed.push(from.id());
+                    self.hibernation.agreed.push(from.id());
                 }
             }
             // Only removed peers get a reply.

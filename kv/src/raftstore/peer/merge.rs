@@ -14,7 +14,7 @@ use rutile_proto::raft_serverpb::{MergeState, PeerState};
 
 use super::Peer;
 use crate::raftstore::apply::ApplyMsg;
-use crate::raftstore::apply::members::is_joint;
+use crate::raftstore::apply::conf_change::is_joint;
 use crate::raftstore::apply::merge::merge_regions;
 use crate::raftstore::command::{self, CommitMergeCommand, PrepareMergeCommand};
 use crate::raftstore::context::StoreContext;
@@ -28,12 +28,12 @@ const LAG_MAX: u64 = 1024;
 const OFFER_TICKS: u32 = 5;
 
 /// The state of a merge source.
-pub(super) struct Merge {
+pub(super) struct PendingMerge {
     /// `None` while the prepare is committed but not yet applied.
     state: Option<MergeState>,
     ticks: u32,
     /// ID of the local target region, if it is paused waiting for this source.
-    waiting: Option<RegionId>,
+    waiting_target: Option<RegionId>,
 }
 
 impl Peer {
@@ -43,9 +43,9 @@ impl Peer {
     }
 
     /// Returns the highest index up to which the log may be truncated without breaking a merge.
-    pub(super) fn merge_needs(&self) -> u64 {
+    pub(super) fn merge_truncation_limit(&self) -> u64 {
         match &self.merge {
-            Some(Merge { state: Some(state), .. }) => state.min_index,
+            Some(PendingMerge { state: Some(state), .. }) => state.min_index,
             Some(_) => 0,
             None => u64::MAX,
         }
@@ -53,7 +53,7 @@ impl Peer {
 
     /// Restores the merge state loaded from disk.
     pub(crate) fn set_merging(&mut self, state: MergeState) {
-        self.merge = Some(Merge { state: Some(state), ticks: 0, waiting: None });
+        self.merge = Some(PendingMerge { state: Some(state), ticks: 0, waiting_target: None });
     }
 
     /// Proposes merging this region into an adjacent one.
@@ -83,20 +83,21 @@ impl Peer {
     ) -> Result<u64, rutile_proto::errorpb::Error> {
         let region = &self.region;
         if !self.is_leader {
-            return Err(region_error::not_leader(region.id(), self.published().leader));
+            return Err(region_error::not_leader(region.id(), self.read_delegate().leader));
         }
         if epoch.is_some() && epoch != region.region_epoch {
             return Err(region_error::epoch_not_match(region.id(), vec![(**region).clone()]));
         }
-        let known = ctx.registry.get(target.id()).map(|h| h.published());
-        let same = known.is_some_and(|k| k.region.region_epoch == target.region_epoch && !k.merging);
+        let local_target = ctx.registry.get(target.id()).map(|h| h.delegate());
+        let target_matches =
+            local_target.is_some_and(|k| k.region.region_epoch == target.region_epoch && !k.merging);
         let stores = |r: &metapb::Region| {
             let mut stores: Vec<_> = r.peers.iter().map(|p| (p.store_id(), p.role)).collect();
             stores.sort_unstable();
             stores
         };
         let raft = &self.raft.raft;
-        let wrong = if !same {
+        let reason = if !target_matches {
             "the target is missing, merging or at a different epoch on this store"
         } else if merge_regions(target, region).is_none() {
             "the target is not adjacent"
@@ -106,7 +107,9 @@ impl Peer {
             "the members are changing"
         } else if raft.lead_transferee.is_some() || !raft.commit_to_current_term() {
             "the leader is changing"
-        } else if region.peers.iter().any(|peer| self.may_need_snapshot(peer)) && !injected_bug!(MergeUnapplied) {
+        } else if region.peers.iter().any(|peer| self.may_need_snapshot(peer))
+            && !injected_bug!(MergeUnapplied)
+        {
             // A merging source sends no snapshots, so the target would wait forever.
             "a peer may not be able to apply the log"
         } else {
@@ -117,36 +120,36 @@ impl Peer {
             }
             "a peer lags behind"
         };
-        Err(region_error::other(wrong))
+        Err(region_error::other(reason))
     }
 
     /// Stops serving when a prepare is committed. Must be called before other peers learn of the commit,
     /// because another store may then merge the region and write to it.
-    pub(super) fn note_prepares(&mut self, ctx: &StoreContext, entries: &[Entry]) {
-        let prepares = |e: &&Entry| e.data.first() == Some(&command::KIND_PREPARE_MERGE);
-        let count = entries.iter().filter(prepares).count();
+    pub(super) fn on_prepares_committed(&mut self, ctx: &StoreContext, entries: &[Entry]) {
+        let is_prepare = |e: &&Entry| e.data.first() == Some(&command::KIND_PREPARE_MERGE);
+        let count = entries.iter().filter(is_prepare).count();
         if count == 0 {
             return;
         }
-        self.prepares += count;
-        ctx.registry.end_lease(&self.handle);
-        self.merge.get_or_insert(Merge { state: None, ticks: 0, waiting: None });
+        self.pending_prepares += count;
+        ctx.registry.expire_lease(&self.handle);
+        self.merge.get_or_insert(PendingMerge { state: None, ticks: 0, waiting_target: None });
         self.reads.fail_all(&region_error::merging(self.region.id()));
     }
 
     /// Discards the merge state, because a snapshot supersedes it. A waiting target is resumed so that it
     /// checks again.
-    pub(super) fn forget_merge(&mut self, ctx: &StoreContext) {
-        if let Some(region_id) = self.merge.as_ref().and_then(|merge| merge.waiting) {
+    pub(super) fn reset_merge(&mut self, ctx: &StoreContext) {
+        if let Some(region_id) = self.merge.as_ref().and_then(|merge| merge.waiting_target) {
             let _ = ctx.applier_of(region_id).send(ApplyMsg::Resume { region_id });
         }
-        (self.merge, self.prepares, self.merging_source) = (None, 0, None);
+        (self.merge, self.pending_prepares, self.merging_source) = (None, 0, None);
         self.needs_snapshot = false;
-        self.splits = 0;
+        self.pending_splits = 0;
     }
 
     /// Returns whether a Raft message must be ignored: a merge source does not confirm reads.
-    pub(super) fn refuses(&self, kind: MessageType) -> bool {
+    pub(super) fn ignores_while_merging(&self, kind: MessageType) -> bool {
         self.is_merging() && kind == MessageType::MsgReadIndex
     }
 
@@ -157,7 +160,7 @@ impl Peer {
         region: Arc<metapb::Region>,
         state: MergeState,
     ) {
-        if self.is_applying() {
+        if self.is_applying_snapshot() {
             return;
         }
         tracing::info!(
@@ -166,22 +169,22 @@ impl Peer {
             store_id = %ctx.store_id,
             "merge prepared"
         );
-        self.prepares = self.prepares.saturating_sub(1);
-        let waiting = self.merge.take().and_then(|m| m.waiting);
-        self.merge = Some(Merge { state: Some(state), ticks: 0, waiting: None });
+        self.pending_prepares = self.pending_prepares.saturating_sub(1);
+        let waiting_target = self.merge.take().and_then(|m| m.waiting_target);
+        self.merge = Some(PendingMerge { state: Some(state), ticks: 0, waiting_target: None });
         self.region = region;
-        ctx.registry.publish(&self.handle, self.published());
+        ctx.registry.publish(&self.handle, self.read_delegate());
         if self.is_leader {
             ctx.heartbeat(self.region.id());
         }
-        if let Some(target_id) = waiting {
+        if let Some(target_id) = waiting_target {
             let _ = ctx.applier_of(target_id).send(ApplyMsg::Resume { region_id: target_id });
         }
     }
 
     /// Handles a merge that was rolled back or whose prepare was rejected.
-    pub(crate) fn on_merge_ended(&mut self, ctx: &StoreContext, region: Option<Arc<metapb::Region>>) {
-        if self.is_applying() {
+    pub(crate) fn on_merge_aborted(&mut self, ctx: &StoreContext, region: Option<Arc<metapb::Region>>) {
+        if self.is_applying_snapshot() {
             return;
         }
         match region {
@@ -192,18 +195,19 @@ impl Peer {
                     merge.state = None;
                 }
             }
-            None => self.prepares = self.prepares.saturating_sub(1),
+            None => self.pending_prepares = self.pending_prepares.saturating_sub(1),
         }
         // Another prepare is already committed or applied, or the target is waiting for one.
-        if self.prepares > 0 || self.merge.as_ref().is_some_and(|m| m.state.is_some() || m.waiting.is_some())
+        if self.pending_prepares > 0
+            || self.merge.as_ref().is_some_and(|m| m.state.is_some() || m.waiting_target.is_some())
         {
             return;
         }
         self.merge = None;
-        ctx.registry.publish(&self.handle, self.published());
+        ctx.registry.publish(&self.handle, self.read_delegate());
         if self.is_leader {
             if self.is_only_voter() {
-                ctx.registry.lease_forever(&self.handle);
+                ctx.registry.grant_unbounded_lease(&self.handle);
             }
             ctx.heartbeat(self.region.id());
         }
@@ -222,13 +226,13 @@ impl Peer {
             }
             return;
         };
-        let known = target.published();
+        let local_target = target.delegate();
         let epoch = |r: &metapb::Region| {
             let epoch = r.region_epoch.unwrap_or_default();
             (epoch.version, epoch.conf_ver)
         };
-        if epoch(&known.region) == epoch(expected) {
-            if !known.is_leader {
+        if epoch(&local_target.region) == epoch(expected) {
+            if !local_target.is_leader {
                 return;
             }
             let (min_index, expected) = (state.min_index, expected.clone());
@@ -238,7 +242,7 @@ impl Peer {
             let offer = CommitMergeCommand { conf_ver, version, source, commit, entries, min_index };
             let region_id = expected.id();
             let _ = ctx.store_of(region_id).send(StoreMsg::CommitMerge { region_id, commit: offer });
-        } else if self.is_leader && epoch(&known.region) > epoch(expected) && self.still_merging(ctx) {
+        } else if self.is_leader && epoch(&local_target.region) > epoch(expected) && self.still_merging(ctx) {
             // The change to the target precedes the merge in its log, so no store can commit the merge any
             // more.
             self.propose_rollback();
@@ -255,14 +259,14 @@ impl Peer {
     /// Returns whether a region was itself merged into another. Its log has then ended on this store without
     /// committing this merge.
     fn is_merged(&self, ctx: &StoreContext, region_id: RegionId) -> bool {
-        let state = ctx.state_of(region_id);
+        let state = ctx.load_region_state(region_id);
         state
             .is_some_and(|s| s.state() == PeerState::Tombstone && s.merge_state.is_some_and(|m| m.commit > 0))
     }
 
     /// Checks the persisted state of the source, which changes in the same batch as the target's.
     fn still_merging(&self, ctx: &StoreContext) -> bool {
-        ctx.state_of(self.region.id()).is_some_and(|s| s.state() == PeerState::Merging)
+        ctx.load_region_state(self.region.id()).is_some_and(|s| s.state() == PeerState::Merging)
     }
 
     /// Returns the entries `[low, last]`, or the suffix that is still available after a log truncation or
@@ -282,11 +286,11 @@ impl Peer {
     /// On the target: proposes `CommitMerge` if this peer is the leader.
     pub(crate) fn propose_commit_merge(&mut self, ctx: &StoreContext, commit: &CommitMergeCommand) {
         let epoch = self.region.region_epoch.unwrap_or_default();
-        let fits = (epoch.conf_ver, epoch.version) == (commit.conf_ver, commit.version);
+        let epoch_matches = (epoch.conf_ver, epoch.version) == (commit.conf_ver, commit.version);
         let source = commit.source.as_ref().map_or(RegionId::UNSET, |s| s.id());
-        let this = (source, commit.commit, self.raft.raft.term);
-        let under_way = self.merging_source == Some(this);
-        if !self.is_leader || !fits || under_way || self.is_merging() {
+        let proposal = (source, commit.commit, self.raft.raft.term);
+        let in_progress = self.merging_source == Some(proposal);
+        if !self.is_leader || !epoch_matches || in_progress || self.is_merging() {
             return;
         }
         let data = command::encode_commit_merge(commit);
@@ -300,7 +304,7 @@ impl Peer {
         self.propose(ctx, self.raft.raft.term, data, Callback::Admin(callback));
         // A dropped proposal, for example during a leader transfer, is retried on the next offer.
         if self.raft.raft.raft_log.last_index() > last {
-            self.merging_source = Some(this);
+            self.merging_source = Some(proposal);
         }
     }
 
@@ -313,18 +317,18 @@ impl Peer {
             let _ = ctx.applier_of(target_id).send(ApplyMsg::Resume { region_id: target_id });
             return;
         }
-        let merge = self.merge.get_or_insert(Merge { state: None, ticks: 0, waiting: None });
-        merge.waiting = Some(target_id);
-        ctx.registry.end_lease(&self.handle);
+        let merge = self.merge.get_or_insert(PendingMerge { state: None, ticks: 0, waiting_target: None });
+        merge.waiting_target = Some(target_id);
+        ctx.registry.expire_lease(&self.handle);
         self.wake();
-        if !self.append_merged(commit) {
+        if !self.append_merge_entries(commit) {
             let _ = ctx.store_of(target_id).send(StoreMsg::NeedsSnapshot { region_id: target_id });
         }
     }
 
     /// Appends committed entries supplied by another source peer, which Raft will no longer deliver. Returns
     /// false if there is a gap.
-    fn append_merged(&mut self, commit: &CommitMergeCommand) -> bool {
+    fn append_merge_entries(&mut self, commit: &CommitMergeCommand) -> bool {
         let committed = self.raft.raft.raft_log.committed;
         if committed >= commit.commit {
             return true;
@@ -335,8 +339,8 @@ impl Peer {
         let (Some(first), Some(last)) = (missing.first(), missing.last()) else { return false };
         let index = first.index - 1;
         // Local entries after this index may differ from the committed ones.
-        let known = committed.max(commit.min_index).min(self.raft.raft.raft_log.last_index());
-        if index > known || last.index < commit.commit {
+        let verified_index = committed.max(commit.min_index).min(self.raft.raft.raft_log.last_index());
+        if index > verified_index || last.index < commit.commit {
             return false;
         }
         if last.term > self.raft.raft.term {
@@ -351,18 +355,18 @@ impl Peer {
     /// On the target: takes over the source's range after `CommitMerge` is applied.
     pub(crate) fn on_merge_committed(&mut self, ctx: &StoreContext, region: Arc<metapb::Region>) {
         self.merging_source = None;
-        if self.is_applying() {
+        if self.is_applying_snapshot() {
             return;
         }
         self.region = region;
-        ctx.registry.publish(&self.handle, self.published());
+        ctx.registry.publish(&self.handle, self.read_delegate());
         if self.is_leader {
             ctx.heartbeat(self.region.id());
         }
     }
 
     /// Fails the callback if this region is a merge source; otherwise returns it.
-    pub(super) fn refuse_while_merging(&self, callback: Callback) -> Option<Callback> {
+    pub(super) fn reject_while_merging(&self, callback: Callback) -> Option<Callback> {
         if self.is_merging() {
             callback.fail(region_error::merging(self.region.id()));
             return None;

@@ -11,12 +11,12 @@ use rutile_proto::raft_serverpb::{ExtraMessageType, RaftMessage};
 use super::{Peer, validate};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::PdEvent;
-use crate::raftstore::registry::Followers;
+use crate::raftstore::registry::FollowerHealth;
 
 /// Maximum number of cached non-member senders.
-const SENDERS_MAX: usize = 8;
+const PEER_CACHE_LEN_MAX: usize = 8;
 /// A follower is considered down after this many election timeouts of silence.
-const DOWN_ELECTIONS: u32 = 3;
+const DOWN_ELECTION_TIMEOUTS: u32 = 3;
 /// Maximum time for which an unanswered leader transfer request may still be in flight.
 const TRANSFER_IN_FLIGHT_MAX: Duration = Duration::from_secs(30);
 
@@ -53,16 +53,16 @@ impl Peer {
     pub(crate) fn step(&mut self, ctx: &StoreContext, from: &metapb::Peer, message: Message) {
         let is_vote =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
-        if is_vote && self.voteless_ticks > 0 {
+        if is_vote && self.vote_suppression_ticks > 0 {
             // The peer must keep ticking until it may vote.
             self.wake();
             return;
         }
-        if self.refuses(message.get_msg_type()) {
+        if self.ignores_while_merging(message.get_msg_type()) {
             return;
         }
         // Raft would look for entries that the snapshot covers. The leader transfer will be retried.
-        if self.is_applying() && message.get_msg_type() == MessageType::MsgTimeoutNow {
+        if self.is_applying_snapshot() && message.get_msg_type() == MessageType::MsgTimeoutNow {
             return;
         }
         // Heartbeats do not count as activity; otherwise a region could never hibernate.
@@ -70,7 +70,7 @@ impl Peer {
             self.wake();
         }
         if let Some(fault) =
-            validate::fault(&message, self.raft.raft.term, self.raft.raft.raft_log.last_index())
+            validate::reason(&message, self.raft.raft.term, self.raft.raft.raft_log.last_index())
         {
             let region_id = self.region.id();
             tracing::warn!(
@@ -88,14 +88,14 @@ impl Peer {
             // Backpressure: drop the append as if it were lost. The leader resends it.
             return;
         }
-        self.remember(ctx, from);
+        self.record_sender(ctx, from);
         if let Err(error) = self.raft.step(message) {
             tracing::debug!(region_id = %self.region.id(), %error, "raft message rejected");
         }
     }
 
     /// Returns whether a message is ordinary replication traffic in this peer's term and epoch.
-    pub(crate) fn is_plain(&self, outer: &RaftMessage, message: &Message) -> bool {
+    pub(crate) fn is_plain_replication(&self, outer: &RaftMessage, message: &Message) -> bool {
         use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse};
         matches!(message.get_msg_type(), MsgAppend | MsgAppendResponse | MsgHeartbeat | MsgHeartbeatResponse)
             && message.term == self.raft.raft.term
@@ -106,39 +106,39 @@ impl Peer {
             && outer.extra_msg.is_none()
     }
 
-    fn remember(&mut self, ctx: &StoreContext, from: &metapb::Peer) {
+    fn record_sender(&mut self, ctx: &StoreContext, from: &metapb::Peer) {
         if self.is_leader {
-            match self.heard.iter_mut().find(|(id, _)| *id == from.id()) {
+            match self.last_heard.iter_mut().find(|(id, _)| *id == from.id()) {
                 Some((_, at)) => *at = ctx.clock.now(),
-                None => self.heard.push((from.id(), ctx.clock.now())),
+                None => self.last_heard.push((from.id(), ctx.clock.now())),
             }
         }
-        let known = |peers: &[metapb::Peer]| peers.iter().any(|p| p.id() == from.id());
-        if !known(&self.region.peers) && !known(&self.senders) {
-            if self.senders.len() == SENDERS_MAX {
-                self.senders.remove(0);
+        let contains_sender = |peers: &[metapb::Peer]| peers.iter().any(|p| p.id() == from.id());
+        if !contains_sender(&self.region.peers) && !contains_sender(&self.peer_cache) {
+            if self.peer_cache.len() == PEER_CACHE_LEN_MAX {
+                self.peer_cache.remove(0);
             }
-            self.senders.push(*from);
+            self.peer_cache.push(*from);
         }
     }
 
     /// Records the applied index that a member reported.
-    pub(crate) fn note_applied(&mut self, peer_id: PeerId, index: u64) {
-        match self.applied_by.iter_mut().find(|(id, _)| *id == peer_id) {
-            Some((_, known)) => *known = index,
+    pub(crate) fn record_peer_applied(&mut self, peer_id: PeerId, index: u64) {
+        match self.peer_applied_indexes.iter_mut().find(|(id, _)| *id == peer_id) {
+            Some((_, applied)) => *applied = index,
             None => {
-                self.applied_by.retain(|(id, _)| self.region.peers.iter().any(|p| p.id() == *id));
-                self.applied_by.push((peer_id, index));
+                self.peer_applied_indexes.retain(|(id, _)| self.region.peers.iter().any(|p| p.id() == *id));
+                self.peer_applied_indexes.push((peer_id, index));
             }
         }
     }
 
-    fn address(&self, peer_id: PeerId) -> Option<metapb::Peer> {
-        self.region.peers.iter().chain(&self.senders).find(|p| p.id() == peer_id).copied()
+    fn find_peer(&self, peer_id: PeerId) -> Option<metapb::Peer> {
+        self.region.peers.iter().chain(&self.peer_cache).find(|p| p.id() == peer_id).copied()
     }
 
     pub(super) fn to_raft_message(&self, message: &Message) -> Option<RaftMessage> {
-        let to_peer = self.address(PeerId(message.to))?;
+        let to_peer = self.find_peer(PeerId(message.to))?;
         let mut out = wrap(&self.region, self.peer, to_peer, message)?;
         // Zero is reserved for stores that do not report an applied index.
         out.applied_index = self.handle.applied_index().max(1);
@@ -150,15 +150,15 @@ impl Peer {
     }
 
     /// Returns whether the sender is a former member with a stale epoch.
-    pub(crate) fn is_gone(&self, from: &metapb::Peer, epoch: &metapb::RegionEpoch) -> bool {
-        let own = self.region.region_epoch.unwrap_or_default();
+    pub(crate) fn is_removed_peer(&self, from: &metapb::Peer, epoch: &metapb::RegionEpoch) -> bool {
+        let local = self.region.region_epoch.unwrap_or_default();
         self.is_initialized()
-            && epoch.conf_ver < own.conf_ver
+            && epoch.conf_ver < local.conf_ver
             && self.region.peers.iter().all(|p| p.id() != from.id())
     }
 
     /// Tells a peer that it has been removed from the region.
-    pub(crate) fn send_gone(&self, ctx: &StoreContext, to: metapb::Peer) {
+    pub(crate) fn send_tombstone(&self, ctx: &StoreContext, to: metapb::Peer) {
         ctx.transport.send(RaftMessage {
             region_id: self.region.id,
             from_peer: Some(self.peer),
@@ -172,13 +172,13 @@ impl Peer {
     /// Wakes a hibernating follower if its leader's store is unreachable. Returns whether it was woken.
     pub(crate) fn on_store_unreachable(&mut self, store_id: StoreId) -> bool {
         let leader = self.raft.raft.leader_id;
-        let concerns = self.is_asleep()
+        let is_affected = self.is_hibernating()
             && !self.is_leader
             && self.region.peers.iter().any(|p| p.id() == PeerId(leader) && p.store_id() == store_id);
-        if concerns {
+        if is_affected {
             self.wake();
         }
-        concerns
+        is_affected
     }
 
     /// A message to a member was lost.
@@ -189,8 +189,8 @@ impl Peer {
     }
 
     /// Reports to Raft whether a snapshot was delivered to a member.
-    pub(crate) fn on_snapshot_sent(&mut self, peer_id: PeerId, arrived: bool) {
-        let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+    pub(crate) fn on_snapshot_sent(&mut self, peer_id: PeerId, delivered: bool) {
+        let status = if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raft.report_snapshot(peer_id.get(), status);
     }
 
@@ -204,49 +204,49 @@ impl Peer {
             return;
         }
         self.wake();
-        ctx.registry.end_lease(&self.handle);
-        self.lease_after = Some(ctx.clock.now() + TRANSFER_IN_FLIGHT_MAX);
+        ctx.registry.expire_lease(&self.handle);
+        self.lease_blocked_until = Some(ctx.clock.now() + TRANSFER_IN_FLIGHT_MAX);
         self.raft.transfer_leader(to.id);
     }
 
     /// Updates the lists of pending and down followers that are reported to PD.
-    pub(super) fn look_at_followers(&mut self, ctx: &StoreContext) {
+    pub(super) fn check_followers(&mut self, ctx: &StoreContext) {
         let now = ctx.clock.now();
-        let silent = ctx.config.tick.0 * ctx.config.election_ticks as u32 * DOWN_ELECTIONS;
+        let down_after = ctx.config.tick.0 * ctx.config.election_ticks as u32 * DOWN_ELECTION_TIMEOUTS;
         let (last, first) = {
             let log = &self.raft.raft.raft_log;
             (log.committed, raft::Storage::first_index(self.raft.store()).unwrap_or(0))
         };
-        let mut followers = Followers::default();
+        let mut followers = FollowerHealth::default();
         for peer in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
             let Some(progress) = self.raft.raft.prs().get(peer.id) else { continue };
             // A follower is pending if it needs a snapshot or lags far behind.
             if progress.matched < first.saturating_sub(1) || progress.matched + PENDING_LAG < last {
                 followers.pending.push(*peer);
             }
-            let at = match self.heard.iter().find(|(id, _)| *id == peer.id()) {
+            let at = match self.last_heard.iter().find(|(id, _)| *id == peer.id()) {
                 Some((_, at)) => *at,
                 None => {
-                    self.heard.push((peer.id(), now));
+                    self.last_heard.push((peer.id(), now));
                     now
                 }
             };
-            if now.saturating_sub(at) >= silent {
+            if now.saturating_sub(at) >= down_after {
                 followers.down.push((*peer, at));
             }
         }
-        let known = std::mem::replace(&mut *self.handle.followers.lock(), followers.clone());
-        if known.pending != followers.pending || known.down.len() != followers.down.len() {
+        let previous = std::mem::replace(&mut *self.handle.followers.lock(), followers.clone());
+        if previous.pending != followers.pending || previous.down.len() != followers.down.len() {
             // Report at once: PD may be waiting for a member to catch up, or need to replace it.
             ctx.heartbeat(self.region.id());
         }
     }
 
     /// After a long time without a leader, asks PD and the other members whether this peer is still a member.
-    pub(super) fn look_for_leader(&mut self, ctx: &StoreContext) {
+    pub(super) fn check_stale_peer(&mut self, ctx: &StoreContext) {
         // A learner never campaigns, so it keeps its last known leader.
         let raft = &self.raft.raft;
-        let silent = raft.election_elapsed > ctx.config.election_ticks * DOWN_ELECTIONS as usize;
+        let silent = raft.election_elapsed > ctx.config.election_ticks * DOWN_ELECTION_TIMEOUTS as usize;
         if (raft.leader_id != INVALID_ID && !silent) || !self.is_initialized() {
             self.leaderless_since = None;
             return;
@@ -255,7 +255,7 @@ impl Peer {
         let since = *self.leaderless_since.get_or_insert(now);
         if now.saturating_sub(since) >= ctx.config.leaderless_max.0 {
             self.leaderless_since = None;
-            let _ = ctx.pd.send(PdEvent::IsMember { region_id: self.region.id(), peer: self.peer });
+            let _ = ctx.pd.send(PdEvent::ValidatePeer { region_id: self.region.id(), peer: self.peer });
             // PD does not remember merged regions, but the stores that hosted them do.
             for to in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
                 self.send_extra(ctx, *to, ExtraMessageType::MsgCheckStalePeer);

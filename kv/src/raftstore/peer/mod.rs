@@ -1,8 +1,8 @@
 //! A peer: one replica of a region, driven by its store thread.
 
+mod conf_change;
 mod consistency;
 mod hibernate;
-mod members;
 mod merge;
 mod message;
 mod propose;
@@ -21,21 +21,21 @@ use raft::{RawNode, StateRole};
 use rutile_proto::ids::{PeerId, RegionId};
 use rutile_proto::{errorpb, metapb};
 
-use self::read::Reads;
+use self::read::ReadIndexQueue;
 use super::api::RegionEvent;
 use super::apply::ApplyMsg;
 use super::context::StoreContext;
 use super::messages::Callback;
 use super::region_error;
-use super::registry::{Published, RegionHandle};
+use super::registry::{ReadDelegate, RegionHandle};
 use super::storage::peer_storage::PeerStorage;
 use crate::config::RaftConfig;
 use crate::engine::{Error, Result};
 use crate::metrics;
 
 pub(crate) use self::message::{is_initial, wrap};
-pub(crate) use self::ready::{PendingReady, Unwritten};
-pub(crate) use self::unloaded::Resting;
+pub(crate) use self::ready::{PendingReady, UnpersistedReady};
+pub(crate) use self::unloaded::UnloadedPeer;
 
 /// Maximum size of the entries in one append message, unless a single entry is larger.
 const APPEND_SIZE_BYTES_MAX: usize = 1 << 20;
@@ -44,16 +44,16 @@ const APPEND_SIZE_BYTES_MAX: usize = 1 << 20;
 struct Proposal {
     index: u64,
     term: u64,
-    at: Duration,
+    proposed_at: Duration,
     callback: Callback,
 }
 
 /// A small deterministic random number generator for timeouts (SplitMix64).
-struct Luck(u64);
+struct SplitMix64(u64);
 
-impl Luck {
+impl SplitMix64 {
     fn new(seed: u64) -> Self {
-        Luck(seed)
+        SplitMix64(seed)
     }
 
     /// Returns a number in `0..bound`.
@@ -75,47 +75,47 @@ pub(crate) struct Peer {
     proposals: VecDeque<Proposal>,
     /// Ticks since the peer lost the leadership under which its pending proposals were made.
     orphaned_ticks: usize,
-    reads: Reads,
+    reads: ReadIndexQueue,
     is_leader: bool,
     /// The peer is in the store loop's list of peers to poll.
     pub(crate) is_pending: bool,
     /// Last index sent to the apply thread.
-    handed_to_apply: u64,
+    last_applying_index: u64,
     /// Indexes of configuration changes that are still being applied. Raft's applied index must not pass them
     /// until it is given their results.
-    members_at: VecDeque<u64>,
+    applying_conf_changes: VecDeque<u64>,
     /// Message senders that are not (yet) known as members, cached so that replies can be addressed.
-    senders: Vec<metapb::Peer>,
+    peer_cache: Vec<metapb::Peer>,
     /// Index and term of a snapshot that is passed to Raft once all applied data is flushed.
-    settling: Option<(u64, u64)>,
+    snapshot_awaiting_flush: Option<(u64, u64)>,
     /// The snapshot that is being applied to the engine. Raft is paused meanwhile.
-    applying: Option<snapshot::Applying>,
+    applying_snapshot: Option<snapshot::ApplyingSnapshot>,
     /// Ticks during which the peer must not vote. After a restart, a leader's lease may still rely on the
     /// peer's earlier promise.
-    voteless_ticks: usize,
+    vote_suppression_ticks: usize,
     /// Time at which each member was last heard from. Maintained by the leader.
-    heard: Vec<(PeerId, Duration)>,
+    last_heard: Vec<(PeerId, Duration)>,
     /// The applied index that each member last reported.
-    applied_by: Vec<(PeerId, u64)>,
+    peer_applied_indexes: Vec<(PeerId, u64)>,
     /// No lease is granted before this time, because a requested leader transfer may still take effect.
-    lease_after: Option<Duration>,
+    lease_blocked_until: Option<Duration>,
     leaderless_since: Option<Duration>,
     /// Randomizes election timeouts.
-    luck: Luck,
-    sleep: hibernate::Sleep,
+    rng: SplitMix64,
+    hibernation: hibernate::HibernateState,
     checksums: consistency::Checksums,
     /// Set while the region is waiting to be merged into another.
-    merge: Option<merge::Merge>,
+    merge: Option<merge::PendingMerge>,
     /// Number of committed splits whose results have not yet returned from the apply thread.
-    splits: usize,
+    pending_splits: usize,
     /// Number of committed `PrepareMerge` entries whose results have not yet returned from the apply thread.
-    prepares: usize,
+    pending_prepares: usize,
     /// The proposed merge into this region: source region ID, index of its prepare, and term of the proposal.
     merging_source: Option<(RegionId, u64, u64)>,
     /// The log cannot be applied on this store.
     needs_snapshot: bool,
     /// The term in which a snapshot was last requested.
-    snapshot_asked_in: u64,
+    snapshot_request_term: u64,
 }
 
 impl Peer {
@@ -128,7 +128,7 @@ impl Peer {
 
     /// Loads a peer from disk. `applied` is the index of the last applied entry.
     pub(crate) fn load(ctx: &StoreContext, region: Arc<metapb::Region>, applied: u64) -> Result<Self> {
-        let Some(peer) = ctx.own_peer(&region).copied() else {
+        let Some(peer) = ctx.local_peer(&region).copied() else {
             return Err(Error::Corruption(format!(
                 "region {} has no peer on store {}",
                 region.id(),
@@ -174,8 +174,8 @@ impl Peer {
         };
         let mut raft =
             RawNode::new(&config, storage, &ctx.raft_logger).map_err(|e| Error::RaftLog(e.to_string()))?;
-        raft.mut_store().forget_members();
-        let handed_to_apply = applied;
+        raft.mut_store().clear_conf_state();
+        let last_applying_index = applied;
         Ok(Self {
             region,
             handle,
@@ -183,27 +183,27 @@ impl Peer {
             raft,
             proposals: VecDeque::new(),
             orphaned_ticks: 0,
-            reads: Reads::default(),
+            reads: ReadIndexQueue::default(),
             is_leader: false,
             is_pending: false,
-            handed_to_apply,
-            members_at: VecDeque::new(),
-            senders: Vec::new(),
-            settling: None,
-            applying: None,
-            voteless_ticks: 0,
-            luck: Luck::new(ctx.seed ^ peer.id().get()),
-            heard: Vec::new(),
-            applied_by: Vec::new(),
-            lease_after: None,
+            last_applying_index,
+            applying_conf_changes: VecDeque::new(),
+            peer_cache: Vec::new(),
+            snapshot_awaiting_flush: None,
+            applying_snapshot: None,
+            vote_suppression_ticks: 0,
+            rng: SplitMix64::new(ctx.seed ^ peer.id().get()),
+            last_heard: Vec::new(),
+            peer_applied_indexes: Vec::new(),
+            lease_blocked_until: None,
             leaderless_since: None,
-            sleep: hibernate::Sleep::default(),
+            hibernation: hibernate::HibernateState::default(),
             checksums: consistency::Checksums::default(),
             merge: None,
-            splits: 0,
-            prepares: 0,
+            pending_splits: 0,
+            pending_prepares: 0,
             needs_snapshot: false,
-            snapshot_asked_in: 0,
+            snapshot_request_term: 0,
             merging_source: None,
         })
     }
@@ -215,9 +215,9 @@ impl Peer {
 
     /// Suppresses voting after a restart, because the peer may have made lease promises that it no longer
     /// remembers.
-    pub(crate) fn set_loaded(&mut self, ctx: &StoreContext) {
+    pub(crate) fn suppress_votes_after_restart(&mut self, ctx: &StoreContext) {
         // Counted in ticks, because a clock jump produces only one tick.
-        self.voteless_ticks = ctx.config.election_ticks;
+        self.vote_suppression_ticks = ctx.config.election_ticks;
     }
 
     /// Registers the peer with the registry and its apply thread.
@@ -244,34 +244,34 @@ impl Peer {
     /// Returns whether the peer needs Raft ticks. A leader that is the only member needs neither heartbeats
     /// nor elections.
     pub(crate) fn needs_ticks(&self) -> bool {
-        let clock = self.region.peers.len() != 1 || !self.is_leader || self.is_merging();
-        clock && self.applying.is_none() && !self.is_asleep()
+        let needs_clock = self.region.peers.len() != 1 || !self.is_leader || self.is_merging();
+        needs_clock && self.applying_snapshot.is_none() && !self.is_hibernating()
     }
 
     pub(crate) fn tick(&mut self, ctx: &StoreContext) {
-        self.voteless_ticks = self.voteless_ticks.saturating_sub(1);
+        self.vote_suppression_ticks = self.vote_suppression_ticks.saturating_sub(1);
         let raft = &mut self.raft.raft;
         if raft.election_elapsed == 0 {
             // The randomization in raft-rs is not reproducible from a seed.
             let ticks = ctx.config.election_ticks;
-            raft.set_randomized_election_timeout(ticks + self.luck.below(ticks as u64) as usize);
+            raft.set_randomized_election_timeout(ticks + self.rng.below(ticks as u64) as usize);
         }
         self.raft.tick();
-        self.forsake_proposals(ctx);
+        self.expire_orphaned_proposals(ctx);
         self.reads.retry(&mut self.raft);
         self.offer_merge(ctx);
-        self.ask_for_snapshot(ctx);
+        self.maybe_request_snapshot(ctx);
         if self.is_leader {
-            self.look_at_followers(ctx);
-            self.consider_sleep(ctx);
+            self.check_followers(ctx);
+            self.maybe_hibernate(ctx);
         } else {
-            self.look_for_leader(ctx);
+            self.check_stale_peer(ctx);
         }
     }
 
     /// Starts an election.
     pub(crate) fn campaign(&mut self) {
-        if self.is_applying() {
+        if self.is_applying_snapshot() {
             return;
         }
         if let Err(error) = self.raft.campaign() {
@@ -280,23 +280,23 @@ impl Peer {
     }
 
     /// Starts an election without pre-vote, for a new region that cannot have a leader yet.
-    pub(crate) fn campaign_first(&mut self) {
+    pub(crate) fn campaign_without_pre_vote(&mut self) {
         self.raft.raft.pre_vote = false;
         self.campaign();
         self.raft.raft.pre_vote = true;
     }
 
     /// Returns whether a snapshot is being applied.
-    pub(crate) fn is_applying(&self) -> bool {
-        self.applying.is_some()
+    pub(crate) fn is_applying_snapshot(&self) -> bool {
+        self.applying_snapshot.is_some()
     }
 
     /// Shuts the peer down. Pending proposals fail with `outcome`, and pending reads with `region_not_found`.
-    pub(crate) fn end(mut self, ctx: &StoreContext, outcome: &errorpb::Error) {
-        ctx.registry.end_lease(&self.handle);
+    pub(crate) fn shut_down(mut self, ctx: &StoreContext, outcome: &errorpb::Error) {
+        ctx.registry.expire_lease(&self.handle);
         if self.is_leader {
             let (region, term) = (Arc::clone(&self.region), self.raft.raft.term);
-            ctx.tell_then(&RegionEvent::LostLeader { region, term }, || ());
+            ctx.notify_then_publish(&RegionEvent::LostLeader { region, term }, || ());
         }
         for proposal in std::mem::take(&mut self.proposals) {
             proposal.callback.fail(outcome.clone());
@@ -313,7 +313,7 @@ impl Peer {
             self.raft.mut_store().trim_cache(applied);
         }
         self.finish_reads();
-        self.raft.store().is_cached()
+        self.raft.store().has_cached_entries()
     }
 
     /// Truncates the log up to `index`, but not beyond the applied index. Unless forced, or a follower lags
@@ -325,10 +325,10 @@ impl Peer {
         index: u64,
         force: bool,
     ) -> Option<rutile_proto::raft_serverpb::RaftTruncatedState> {
-        if self.applying.is_some() || !self.is_initialized() {
+        if self.applying_snapshot.is_some() || !self.is_initialized() {
             return None;
         }
-        let mut index = index.min(self.handle.applied_index()).min(self.merge_needs());
+        let mut index = index.min(self.handle.applied_index()).min(self.merge_truncation_limit());
         if self.is_leader && !force {
             let slowest = self.raft.raft.prs().iter().map(|(_, p)| p.matched).min().unwrap_or(0);
             index = slowest.max(index.saturating_sub(ctx.config.log_gc_lag_max)).min(index);
@@ -343,9 +343,9 @@ impl Peer {
         Some(truncated)
     }
 
-    fn published(&self) -> Published {
+    fn read_delegate(&self) -> ReadDelegate {
         let leader_id = PeerId(self.raft.raft.leader_id);
-        Published {
+        ReadDelegate {
             region: Arc::clone(&self.region),
             term: self.raft.raft.term,
             is_leader: self.is_leader,
@@ -355,36 +355,36 @@ impl Peer {
     }
 
     /// Publishes the role, term and leader after Raft's state has changed.
-    fn on_role(&mut self, ctx: &StoreContext) {
-        let leads = self.raft.raft.state == StateRole::Leader;
-        let was_leader = std::mem::replace(&mut self.is_leader, leads);
-        let state = self.published();
+    fn on_role_changed(&mut self, ctx: &StoreContext) {
+        let is_leader = self.raft.raft.state == StateRole::Leader;
+        let was_leader = std::mem::replace(&mut self.is_leader, is_leader);
+        let state = self.read_delegate();
         let (region, term) = (Arc::clone(&self.region), state.term);
         let publish = || ctx.registry.publish(&self.handle, state);
-        match (was_leader, leads) {
+        match (was_leader, is_leader) {
             (false, true) => {
                 metrics::LEADERSHIPS.inc();
-                self.heard.clear();
-                self.lease_after = None;
-                ctx.registry.end_lease(&self.handle);
+                self.last_heard.clear();
+                self.lease_blocked_until = None;
+                ctx.registry.expire_lease(&self.handle);
                 if self.is_only_voter() && !self.is_merging() {
-                    ctx.registry.lease_forever(&self.handle);
+                    ctx.registry.grant_unbounded_lease(&self.handle);
                 }
-                ctx.tell_then(&RegionEvent::BecameLeader { region, term }, publish);
+                ctx.notify_then_publish(&RegionEvent::BecameLeader { region, term }, publish);
                 ctx.heartbeat(self.region.id());
             }
             (true, false) => {
                 self.raft.skip_bcast_commit(true);
-                ctx.registry.end_lease(&self.handle);
+                ctx.registry.expire_lease(&self.handle);
                 publish();
-                ctx.tell_then(&RegionEvent::LostLeader { region, term }, || ());
+                ctx.notify_then_publish(&RegionEvent::LostLeader { region, term }, || ());
             }
             _ => publish(),
         }
     }
 
     /// Returns the lease duration: the time for which a quorum's promise not to elect another leader holds.
-    pub(crate) fn lease(config: &RaftConfig) -> Duration {
+    pub(crate) fn lease_duration(config: &RaftConfig) -> Duration {
         // Followers wait an election timeout before voting. Subtract one tick because the first may fire
         // immediately, and one for clock drift.
         config.tick.0 * (config.election_ticks as u32 - 2)

@@ -12,7 +12,7 @@ impl Peer {
     /// Proposes an entry. The region epoch is checked again when the entry is applied.
     pub(crate) fn propose(&mut self, ctx: &StoreContext, term: u64, data: Vec<u8>, callback: Callback) {
         if !self.is_leader {
-            let leader = self.published().leader;
+            let leader = self.read_delegate().leader;
             callback.fail(region_error::not_leader(self.region.id(), leader));
             return;
         }
@@ -21,7 +21,7 @@ impl Peer {
             callback.fail(region_error::stale_command());
             return;
         }
-        let Some(callback) = self.refuse_while_merging(callback) else { return };
+        let Some(callback) = self.reject_while_merging(callback) else { return };
         let size = data.len() as u64;
         if size > ctx.config.entry_size_max.bytes() {
             callback.fail(region_error::raft_entry_too_large(self.region.id(), size));
@@ -40,13 +40,13 @@ impl Peer {
             self.raft.skip_bcast_commit(false);
         }
         let index = self.raft.raft.raft_log.last_index();
-        self.proposals.push_back(Proposal { index, term, at: ctx.clock.now(), callback });
+        self.proposals.push_back(Proposal { index, term, proposed_at: ctx.clock.now(), callback });
     }
 
     /// Called on every tick. After leadership is lost, the next leader's log determines the outcome of
     /// pending proposals. If no leader is elected in time, they fail as undetermined, because their callers
     /// hold latches and proposal permits.
-    pub(super) fn forsake_proposals(&mut self, ctx: &StoreContext) {
+    pub(super) fn expire_orphaned_proposals(&mut self, ctx: &StoreContext) {
         if self.is_leader || self.proposals.is_empty() {
             self.orphaned_ticks = 0;
             return;
@@ -82,12 +82,14 @@ impl Peer {
         let mut newest = None;
         for entry in entries {
             while let Some(front) = self.proposals.front() {
-                let is_it = front.term == entry.term && front.index == entry.index;
-                if !is_it && front.term >= entry.term {
+                let is_match = front.term == entry.term && front.index == entry.index;
+                if !is_match && front.term >= entry.term {
                     break;
                 }
-                let Some(Proposal { at, callback, .. }) = self.proposals.pop_front() else { break };
-                if is_it {
+                let Some(Proposal { proposed_at: at, callback, .. }) = self.proposals.pop_front() else {
+                    break;
+                };
+                if is_match {
                     newest = Some(at);
                     callbacks.push((entry.index, callback));
                     break;

@@ -14,7 +14,7 @@ use crate::raftstore::storage::peer_storage::PeerStorage;
 /// Ticks after which an unanswered read index request is resent.
 const RETRY_TICKS: u32 = 4;
 
-struct Round {
+struct ReadIndexRequest {
     id: u64,
     at: Duration,
     callbacks: Vec<ReadCallback>,
@@ -22,21 +22,21 @@ struct Round {
 
 /// The pending reads of a peer.
 #[derive(Default)]
-pub(super) struct Reads {
+pub(super) struct ReadIndexQueue {
     /// Reads not yet sent to Raft. They wait here while the leader has committed nothing in its term.
     queued: Vec<(Duration, ReadCallback)>,
     /// Requests awaiting confirmation, in order.
-    rounds: VecDeque<Round>,
+    in_flight: VecDeque<ReadIndexRequest>,
     /// Confirmed reads, each waiting for its index to be applied.
     confirmed: Vec<(u64, ReadCallback)>,
     last_id: u64,
     ticks: u32,
 }
 
-impl Reads {
+impl ReadIndexQueue {
     /// Returns whether no reads are pending.
     pub(super) fn is_empty(&self) -> bool {
-        self.queued.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty()
+        self.queued.is_empty() && self.in_flight.is_empty() && self.confirmed.is_empty()
     }
 
     /// Returns the ID of the last request.
@@ -64,9 +64,9 @@ impl Reads {
 
     /// Fails all pending reads.
     pub(super) fn fail_all(&mut self, error: &rutile_proto::errorpb::Error) {
-        let rounds = self.rounds.drain(..).flat_map(|r| r.callbacks);
+        let in_flight = self.in_flight.drain(..).flat_map(|r| r.callbacks);
         let confirmed = self.confirmed.drain(..).map(|(_, c)| c);
-        let all = self.queued.drain(..).map(|(_, c)| c).chain(rounds).chain(confirmed);
+        let all = self.queued.drain(..).map(|(_, c)| c).chain(in_flight).chain(confirmed);
         all.for_each(|callback| callback(Err(error.clone())));
     }
 
@@ -77,8 +77,8 @@ impl Reads {
             return;
         }
         self.ticks = 0;
-        for round in &self.rounds {
-            raft.read_index(round.id.to_be_bytes().to_vec());
+        for request in &self.in_flight {
+            raft.read_index(request.id.to_be_bytes().to_vec());
         }
     }
 }
@@ -106,7 +106,7 @@ impl Peer {
     }
 
     /// Sends one read index request for all queued reads, once the leader has committed an entry in its term.
-    pub(super) fn ask_queued_reads(&mut self) {
+    pub(super) fn send_queued_reads(&mut self) {
         if self.reads.queued.is_empty() || (self.is_leader && !self.raft.raft.commit_to_current_term()) {
             return;
         }
@@ -114,7 +114,7 @@ impl Peer {
         let id = self.reads.last_id;
         let queued = std::mem::take(&mut self.reads.queued);
         let at = queued.iter().map(|(at, _)| *at).min().unwrap_or_default();
-        self.reads.rounds.push_back(Round {
+        self.reads.in_flight.push_back(ReadIndexRequest {
             id,
             at,
             callbacks: queued.into_iter().map(|(_, c)| c).collect(),
@@ -126,27 +126,27 @@ impl Peer {
     pub(super) fn extend_lease(&mut self, ctx: &StoreContext, at: Duration) {
         if !self.is_leader
             || self.is_merging()
-            || self.splits > 0
+            || self.pending_splits > 0
             || self.is_only_voter()
             || self.raft.raft.lead_transferee.is_some()
         {
             return;
         }
-        if self.lease_after.is_some_and(|after| at < after) {
+        if self.lease_blocked_until.is_some_and(|after| at < after) {
             return;
         }
-        self.lease_after = None;
-        ctx.registry.extend_lease(&self.handle, at, Peer::lease(&ctx.config));
+        self.lease_blocked_until = None;
+        ctx.registry.extend_lease(&self.handle, at, Peer::lease_duration(&ctx.config));
     }
 
     /// Handles read index requests confirmed by Raft, which also extend the lease.
     pub(super) fn on_read_states(&mut self, ctx: &StoreContext, states: Vec<ReadState>) {
         for state in states {
             let Ok(id) = state.request_ctx[..].try_into().map(u64::from_be_bytes) else { continue };
-            while self.reads.rounds.front().is_some_and(|r| r.id <= id) {
-                let Some(round) = self.reads.rounds.pop_front() else { break };
-                self.extend_lease(ctx, round.at);
-                self.reads.confirmed.extend(round.callbacks.into_iter().map(|c| (state.index, c)));
+            while self.reads.in_flight.front().is_some_and(|r| r.id <= id) {
+                let Some(request) = self.reads.in_flight.pop_front() else { break };
+                self.extend_lease(ctx, request.at);
+                self.reads.confirmed.extend(request.callbacks.into_iter().map(|c| (state.index, c)));
             }
         }
         self.finish_reads();
@@ -154,14 +154,14 @@ impl Peer {
 
     /// Completes the reads whose index is applied, and requests a notification for the next one.
     pub(super) fn finish_reads(&mut self) {
-        if self.splits > 0 {
+        if self.pending_splits > 0 {
             return;
         }
         loop {
             self.reads.finish(self.handle.applied_index());
             match self.reads.confirmed.iter().map(|(index, _)| *index).min() {
                 // The index was applied before the request was registered.
-                Some(next) if !self.handle.want_notice(next) => {}
+                Some(next) if !self.handle.request_apply_notification(next) => {}
                 _ => return,
             }
         }
@@ -171,10 +171,10 @@ impl Peer {
     pub(super) fn fail_reads(&mut self) {
         let reads = std::mem::take(&mut self.reads);
         self.reads.last_id = reads.last_id;
-        let rounds = reads.rounds.into_iter().flat_map(|r| r.callbacks);
-        let all = reads.queued.into_iter().map(|(_, c)| c).chain(rounds);
+        let in_flight = reads.in_flight.into_iter().flat_map(|r| r.callbacks);
+        let all = reads.queued.into_iter().map(|(_, c)| c).chain(in_flight);
         for callback in all {
-            callback(Err(region_error::not_leader(self.region.id(), self.published().leader)));
+            callback(Err(region_error::not_leader(self.region.id(), self.read_delegate().leader)));
         }
         self.reads.confirmed = reads.confirmed;
     }

@@ -24,13 +24,13 @@ pub(crate) struct PendingReady {
 
 impl PendingReady {
     /// Returns whether the peer can advance before the write completes.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub(crate) fn can_write_async(&self) -> bool {
         self.snapshot.is_none()
     }
 }
 
 /// A `Ready` that the peer has advanced past but that is not yet persisted.
-pub(crate) struct Unwritten {
+pub(crate) struct UnpersistedReady {
     pub(crate) region_id: RegionId,
     number: u64,
     /// Messages that may only be sent once the `Ready` is persisted.
@@ -45,22 +45,22 @@ impl Peer {
         ctx: &StoreContext,
         batch: &mut RaftLogBatch,
     ) -> Result<Option<(PendingReady, bool)>> {
-        if self.applying.is_some() {
+        if self.applying_snapshot.is_some() {
             return Ok(None);
         }
         self.on_applied();
-        self.rouse_followers(ctx);
-        self.ask_queued_reads();
+        self.wake_followers(ctx);
+        self.send_queued_reads();
         if !self.raft.has_ready() {
             return Ok(None);
         }
         let mut ready = self.raft.ready();
-        self.note_prepares(ctx, ready.committed_entries());
-        self.note_splits(ready.committed_entries());
+        self.on_prepares_committed(ctx, ready.committed_entries());
+        self.on_splits_committed(ready.committed_entries());
         // A leader replicates in parallel with its own write (raft thesis, 10.2.1).
         self.send(ctx, ready.take_messages());
-        if ready.ss().is_some() || ready.hs().is_some_and(|hs| hs.term != self.handle.published().term) {
-            self.on_role(ctx);
+        if ready.ss().is_some() || ready.hs().is_some_and(|hs| hs.term != self.handle.delegate().term) {
+            self.on_role_changed(ctx);
             if !self.is_leader {
                 self.fail_reads();
             }
@@ -68,7 +68,7 @@ impl Peer {
         let snapshot = self.persist_snapshot(ctx, batch, &ready)?;
         if snapshot.is_none() {
             // Raft only returns committed entries that are already persisted locally.
-            self.hand_to_apply(ctx, ready.take_committed_entries());
+            self.schedule_apply(ctx, ready.take_committed_entries());
         }
         let entries = ready.take_entries();
         let replicates = self.is_leader && !entries.is_empty() && !self.is_only_voter();
@@ -84,8 +84,12 @@ impl Peer {
     }
 
     /// Advances Raft while the round is written asynchronously.
-    pub(crate) fn go_on(&mut self, ctx: &StoreContext, pending: PendingReady) -> Unwritten {
-        assert!(pending.is_plain(), "region {} takes a snapshot while its log is written", self.region.id());
+    pub(crate) fn advance_async(&mut self, ctx: &StoreContext, pending: PendingReady) -> UnpersistedReady {
+        assert!(
+            pending.can_write_async(),
+            "region {} takes a snapshot while its log is written",
+            self.region.id()
+        );
         let mut ready = pending.ready;
         let (number, messages, read_states) =
             (ready.number(), ready.take_persisted_messages(), ready.take_read_states());
@@ -93,11 +97,11 @@ impl Peer {
         if !read_states.is_empty() {
             self.on_read_states(ctx, read_states);
         }
-        Unwritten { region_id: self.region.id(), number, messages }
+        UnpersistedReady { region_id: self.region.id(), number, messages }
     }
 
     /// Completes a `Ready` that has been persisted.
-    pub(crate) fn on_written(&mut self, ctx: &StoreContext, written: Unwritten) {
+    pub(crate) fn on_persisted(&mut self, ctx: &StoreContext, written: UnpersistedReady) {
         self.raft.on_persist_ready(written.number);
         self.send(ctx, written.messages);
     }
@@ -110,32 +114,32 @@ impl Peer {
         let read_states = ready.take_read_states();
         let mut committed = ready.take_committed_entries();
         let mut light = self.raft.advance_append(ready);
-        self.note_prepares(ctx, light.committed_entries());
-        self.note_splits(light.committed_entries());
+        self.on_prepares_committed(ctx, light.committed_entries());
+        self.on_splits_committed(light.committed_entries());
         self.send(ctx, light.take_messages());
         committed.extend(light.take_committed_entries());
         if let Some(task) = pending.snapshot {
             self.begin_snapshot(ctx, task, committed);
             return false;
         }
-        self.hand_to_apply(ctx, committed);
+        self.schedule_apply(ctx, committed);
         if !read_states.is_empty() {
             self.on_read_states(ctx, read_states);
         }
-        self.ask_queued_reads();
+        self.send_queued_reads();
         self.raft.has_ready()
     }
 
-    pub(super) fn hand_to_apply(&mut self, ctx: &StoreContext, entries: Vec<Entry>) {
+    pub(super) fn schedule_apply(&mut self, ctx: &StoreContext, entries: Vec<Entry>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         assert!(
-            first.index == self.handed_to_apply + 1,
+            first.index == self.last_applying_index + 1,
             "region {} commits entry {} after {}",
             self.region.id(),
             first.index,
-            self.handed_to_apply
+            self.last_applying_index
         );
-        self.handed_to_apply = last.index;
+        self.last_applying_index = last.index;
         let (callbacks, newest) = self.take_callbacks(&entries);
         if callbacks.iter().any(|(_, callback)| matches!(callback, Callback::Admin(_))) {
             self.raft.skip_bcast_commit(true);
@@ -144,12 +148,18 @@ impl Peer {
             metrics::COMMIT_SECONDS.observe(ctx.clock.now().saturating_sub(at).as_secs_f64());
             self.extend_lease(ctx, at);
         }
-        let members = entries.iter().filter(|e| e.get_entry_type() != EntryType::EntryNormal);
-        self.members_at.extend(members.map(|e| e.index));
+        let conf_changes = entries.iter().filter(|e| e.get_entry_type() != EntryType::EntryNormal);
+        self.applying_conf_changes.extend(conf_changes.map(|e| e.index));
         crash_point!("raftstore::apply::before_send");
         let queued = Some(ctx.backlog.add(&entries));
         let at = std::time::Instant::now();
-        let task = ApplyTask { region_id: self.region.id(), entries, callbacks, at, queued };
+        let task = ApplyTask {
+            region_id: self.region.id(),
+            entries,
+            callbacks,
+            queued_at: at,
+            backlog_guard: queued,
+        };
         let _ = ctx.applier_of(self.region.id()).send(ApplyMsg::Apply(task));
     }
 
@@ -178,7 +188,7 @@ fn join_appends(messages: Vec<Message>) -> Vec<Message> {
         let at = last.iter().position(|(to, ..)| *to == message.to);
         if let Some((_, before, bytes)) = at.map(|at| &mut last[at])
             && *bytes + size <= APPEND_SIZE_BYTES_MAX
-            && continues(&joined[*before], &message)
+            && is_contiguous(&joined[*before], &message)
         {
             let before = &mut joined[*before];
             before.commit = before.commit.max(message.commit);
@@ -197,7 +207,7 @@ fn join_appends(messages: Vec<Message>) -> Vec<Message> {
 }
 
 /// Returns whether the append `after` starts exactly where `before` ends.
-fn continues(before: &Message, after: &Message) -> bool {
+fn is_contiguous(before: &Message, after: &Message) -> bool {
     let appends = |m: &Message| m.get_msg_type() == MessageType::MsgAppend;
     let (end, term) = match before.entries.last() {
         Some(entry) => (entry.index, entry.term),
@@ -227,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn only_appends_that_continue_one_another_are_joined() {
+    fn only_contiguous_appends_are_joined() {
         let rounds = vec![
             append(2, 5, 8, &[(6, 9)]),
             append(3, 4, 8, &[(5, 8), (6, 9)]),

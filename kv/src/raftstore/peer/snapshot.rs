@@ -28,7 +28,7 @@ fn index_and_term(message: &Message) -> (u64, u64) {
 }
 
 /// A snapshot that is being applied to the engine.
-pub(super) struct Applying {
+pub(super) struct ApplyingSnapshot {
     region: Arc<metapb::Region>,
     index: u64,
     term: u64,
@@ -47,58 +47,65 @@ impl Peer {
         let files = SnapshotFiles::new(&ctx.engine, region_id, index, term);
         let Some(region) = data.region.as_ref().filter(|r| r.id() == region_id) else { return };
         let raft = &self.raft.raft;
-        if validate::fault(&message, raft.term, raft.raft_log.last_index()).is_some()
-            || files.of(&data).is_err()
+        if validate::reason(&message, raft.term, raft.raft_log.last_index()).is_some()
+            || files.paths(&data).is_err()
         {
             tracing::debug!(%region_id, store_id = %from.store_id(), index, "ignoring an unusable snapshot");
             return;
         }
-        let under_way = self.snapshot_under_way();
-        if under_way == Some(id) {
+        let in_progress = self.snapshot_in_progress();
+        if in_progress == Some(id) {
             // A duplicate of the snapshot in progress, whose files are still needed.
             return;
         }
-        if under_way.is_some() || !ctx.registry.reserve(region_id, &region.start_key, &region.end_key) {
-            tracing::debug!(%region_id, index, ?under_way, "the range of a snapshot is not free");
-            self.free_range(ctx, region);
+        if in_progress.is_some() || !ctx.registry.reserve(region_id, &region.start_key, &region.end_key) {
+            tracing::debug!(%region_id, index, ?in_progress, "the range of a snapshot is not free");
+            self.destroy_merged_overlaps(ctx, region);
             files.remove();
             return;
         }
         self.wake();
-        self.settling = Some(id);
-        let task = RegionTask::Settle { region_id, from: *from, message: Box::new(message) };
+        self.snapshot_awaiting_flush = Some(id);
+        let task = RegionTask::FlushForSnapshot { region_id, from: *from, message: Box::new(message) };
         let _ = ctx.region_tasks.send(task);
     }
 
     /// Returns the index and term of the snapshot in progress.
-    fn snapshot_under_way(&self) -> Option<(u64, u64)> {
-        let noted = self.raft.snap().filter(|s| !s.is_empty());
-        let noted = noted.map(|s| (s.get_metadata().index, s.get_metadata().term));
-        self.settling.or(noted).or_else(|| self.applying.as_ref().map(|a| (a.index, a.term)))
+    fn snapshot_in_progress(&self) -> Option<(u64, u64)> {
+        let accepted = self.raft.snap().filter(|s| !s.is_empty());
+        let accepted = accepted.map(|s| (s.get_metadata().index, s.get_metadata().term));
+        self.snapshot_awaiting_flush
+            .or(accepted)
+            .or_else(|| self.applying_snapshot.as_ref().map(|a| (a.index, a.term)))
     }
 
     /// Destroys local peers that overlap a snapshot and that other stores have already merged.
-    fn free_range(&self, ctx: &StoreContext, region: &metapb::Region) {
+    fn destroy_merged_overlaps(&self, ctx: &StoreContext, region: &metapb::Region) {
         // Entries that are still being applied could commit the merge locally in the meantime.
-        let settled = self.needs_snapshot || self.handle.applied_index() == self.handed_to_apply;
+        let is_apply_idle = self.needs_snapshot || self.handle.applied_index() == self.last_applying_index;
         let version = region.region_epoch.unwrap_or_default().version;
         for (merged_id, merged) in ctx.registry.merged_in(&region.start_key, &region.end_key) {
             let is_target = merged.target.id() == region.id();
             if version >= merged.version()
-                && if is_target { settled } else { ctx.state_of(merged.target.id()).is_none() }
+                && if is_target { is_apply_idle } else { ctx.load_region_state(merged.target.id()).is_none() }
             {
-                let _ = ctx.store_of(merged_id).send(StoreMsg::EndMerged { region_id: merged_id });
+                let _ = ctx.store_of(merged_id).send(StoreMsg::DestroyMerged { region_id: merged_id });
             }
         }
     }
 
     /// Passes the snapshot to Raft once all applied data is flushed.
-    pub(crate) fn step_settled(&mut self, ctx: &StoreContext, from: &metapb::Peer, message: Message) {
+    pub(crate) fn step_flushed_snapshot(
+        &mut self,
+        ctx: &StoreContext,
+        from: &metapb::Peer,
+        message: Message,
+    ) {
         let (index, term) = index_and_term(&message);
-        self.settling = None;
+        self.snapshot_awaiting_flush = None;
         self.step(ctx, from, message);
-        let taken = self.raft.snap().is_some_and(|s| s.get_metadata().index == index);
-        if !taken {
+        let accepted = self.raft.snap().is_some_and(|s| s.get_metadata().index == index);
+        if !accepted {
             ctx.registry.unreserve(self.region.id());
             SnapshotFiles::new(&ctx.engine, self.region.id(), index, term).remove();
         }
@@ -106,10 +113,10 @@ impl Peer {
 
     /// On the leader: returns whether a member has unapplied entries that it may be unable to apply.
     pub(super) fn may_need_snapshot(&self, member: &metapb::Peer) -> bool {
-        let applied = match self.applied_by.iter().find(|(id, _)| *id == member.id()) {
+        let applied = match self.peer_applied_indexes.iter().find(|(id, _)| *id == member.id()) {
             _ if member.id() == self.peer.id() => self.handle.applied_index(),
             // All members apply the whole log before hibernating.
-            _ if self.is_asleep() => return false,
+            _ if self.is_hibernating() => return false,
             // Stores of release 0.1 do not report an applied index.
             Some((_, 0)) => return false,
             Some((_, index)) => *index,
@@ -143,20 +150,20 @@ impl Peer {
     }
 
     /// Marks the log as impossible to apply on this store.
-    pub(crate) fn need_snapshot(&mut self) {
+    pub(crate) fn set_needs_snapshot(&mut self) {
         self.needs_snapshot = true;
         self.wake();
     }
 
     /// Called on every tick while the log cannot be applied. A follower requests a snapshot; a leader
     /// transfers its leadership.
-    pub(super) fn ask_for_snapshot(&mut self, ctx: &StoreContext) {
-        if !self.needs_snapshot || self.is_applying() {
+    pub(super) fn maybe_request_snapshot(&mut self, ctx: &StoreContext) {
+        if !self.needs_snapshot || self.is_applying_snapshot() {
             return;
         }
         if !self.is_leader {
             let term = self.raft.raft.term;
-            if std::mem::replace(&mut self.snapshot_asked_in, term) != term {
+            if std::mem::replace(&mut self.snapshot_request_term, term) != term {
                 // A peer waiting for a snapshot accepts no entries, but a new leader may need to commit one
                 // before it can create a snapshot.
                 self.raft.raft.pending_request_snapshot = raft::INVALID_INDEX;
@@ -177,7 +184,7 @@ impl Peer {
         let others: Vec<_> = self.region.peers.iter().filter(can_lead).copied().collect();
         if !others.is_empty() && raft.lead_transferee.is_none() {
             // Choose at random, because the target may need a snapshot too.
-            let to = others[self.luck.below(others.len() as u64) as usize];
+            let to = others[self.rng.below(others.len() as u64) as usize];
             self.transfer_leader(ctx, &to);
         }
     }
@@ -211,41 +218,44 @@ impl Peer {
     /// engine.
     pub(super) fn begin_snapshot(&mut self, ctx: &StoreContext, task: SnapshotTask, committed: Vec<Entry>) {
         let region = Arc::new(task.data.region.clone().unwrap_or_default());
-        self.applying = Some(Applying { region, index: task.index, term: task.term, committed });
+        self.applying_snapshot =
+            Some(ApplyingSnapshot { region, index: task.index, term: task.term, committed });
         if self.is_initialized() {
             // Reserve the old range until it is cleared.
             let old = Arc::clone(&self.region);
             ctx.registry.remove(&self.handle);
             ctx.registry.reserve(old.id(), &old.start_key, &old.end_key);
         }
-        self.members_at.clear();
-        self.forget_merge(ctx);
+        self.applying_conf_changes.clear();
+        self.reset_merge(ctx);
         self.fail_proposals_before(task.index, task.term);
         let _ = ctx.applier_of(self.region.id()).send(ApplyMsg::Snapshot(task));
     }
 
     /// Resumes the peer after the snapshot's data is in the engine.
     pub(crate) fn finish_snapshot(&mut self, ctx: &StoreContext) {
-        let Some(Applying { region, index, term, committed }) = self.applying.take() else { return };
-        let Some(peer) = ctx.own_peer(&region).copied() else { return };
+        let Some(ApplyingSnapshot { region, index, term, committed }) = self.applying_snapshot.take() else {
+            return;
+        };
+        let Some(peer) = ctx.local_peer(&region).copied() else { return };
         self.peer = peer;
         self.region = Arc::clone(&region);
-        self.senders.retain(|s| region.peers.iter().all(|p| p.id() != s.id()));
+        self.peer_cache.retain(|s| region.peers.iter().all(|p| p.id() != s.id()));
         self.handle = Arc::new(RegionHandle::new(Arc::clone(&region), peer, (index, term)));
-        self.handed_to_apply = index;
+        self.last_applying_index = index;
         self.raft.advance_apply_to(index);
         ctx.registry.unreserve(region.id());
         self.register(ctx);
-        ctx.registry.publish(&self.handle, self.published());
+        ctx.registry.publish(&self.handle, self.read_delegate());
         SnapshotFiles::new(&ctx.engine, region.id(), index, term).remove();
-        ctx.tell_then(&RegionEvent::MembersChanged { region }, || ());
-        self.hand_to_apply(ctx, committed);
+        ctx.notify_then_publish(&RegionEvent::MembersChanged { region }, || ());
+        self.schedule_apply(ctx, committed);
     }
 
     /// Returns the applied index to report to Raft, which stays below any configuration change that Raft has
     /// not yet applied.
     pub(super) fn applied_for_raft(&self) -> u64 {
         let applied = self.handle.applied_index();
-        self.members_at.front().map_or(applied, |at| applied.min(at - 1))
+        self.applying_conf_changes.front().map_or(applied, |at| applied.min(at - 1))
     }
 }

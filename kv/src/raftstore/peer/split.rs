@@ -19,12 +19,12 @@ impl Peer {
             region.id(),
             self.region.id()
         );
-        self.end_split();
-        if self.is_applying() {
+        self.finish_split();
+        if self.is_applying_snapshot() {
             return;
         }
         self.region = region;
-        ctx.registry.publish(&self.handle, self.published());
+        ctx.registry.publish(&self.handle, self.read_delegate());
         // Assume an even split; the next split check measures the size.
         let size = self.handle.approximate_size.load(std::sync::atomic::Ordering::Relaxed);
         self.handle.approximate_size.store(size / 2, std::sync::atomic::Ordering::Relaxed);
@@ -32,13 +32,14 @@ impl Peer {
     }
 
     /// Records that the result of a committed split has arrived.
-    pub(crate) fn end_split(&mut self) {
-        self.splits = self.splits.saturating_sub(1);
+    pub(crate) fn finish_split(&mut self) {
+        self.pending_splits = self.pending_splits.saturating_sub(1);
     }
 
     /// Counts committed splits. From now on another store may lead and write to a new region while this peer
     /// still has the whole range, so no read is confirmed until the smaller range is published.
-    pub(super) fn note_splits(&mut self, entries: &[Entry]) {
-        self.splits += entries.iter().filter(|e| e.data.first() == Some(&command::KIND_SPLIT)).count();
+    pub(super) fn on_splits_committed(&mut self, entries: &[Entry]) {
+        self.pending_splits +=
+            entries.iter().filter(|e| e.data.first() == Some(&command::KIND_SPLIT)).count();
     }
 }

@@ -16,10 +16,10 @@ use super::Peer;
 use crate::engine::{Error, Result};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::registry::RegionHandle;
-use crate::raftstore::storage::peer_storage::{LogEnd, PeerStorage};
+use crate::raftstore::storage::peer_storage::{LogBounds, PeerStorage};
 
 /// The compact state of an unloaded peer.
-pub(crate) struct Resting {
+pub(crate) struct UnloadedPeer {
     handle: Arc<RegionHandle>,
     term: u64,
     vote: PeerId,
@@ -29,45 +29,45 @@ pub(crate) struct Resting {
     truncated: RaftTruncatedState,
     /// ID of the last read index request. IDs are never reused, because old responses may still be in flight.
     last_read_id: u64,
-    asleep: bool,
+    hibernating: bool,
 }
 
-impl Resting {
+impl UnloadedPeer {
     /// Returns whether the peer follows a leader on the given store, and so must wake if that store is
     /// unreachable.
-    pub(crate) fn follows(&self, store_id: StoreId) -> bool {
-        let region = Arc::clone(&self.handle.published().region);
-        let leads_there = |p: &metapb::Peer| p.id() == self.leader_id && p.store_id() == store_id;
-        self.handle.peer_id() != self.leader_id && region.peers.iter().any(leads_there)
+    pub(crate) fn has_leader_on(&self, store_id: StoreId) -> bool {
+        let region = Arc::clone(&self.handle.delegate().region);
+        let is_leader_on_store = |p: &metapb::Peer| p.id() == self.leader_id && p.store_id() == store_id;
+        self.handle.peer_id() != self.leader_id && region.peers.iter().any(is_leader_on_store)
     }
 }
 
 impl Peer {
     /// Returns the compact state of an idle peer, or `None` if it must stay loaded.
-    pub(crate) fn rest(&self, ctx: &StoreContext) -> Option<Resting> {
+    pub(crate) fn try_unload(&self, ctx: &StoreContext) -> Option<UnloadedPeer> {
         let raft = &self.raft.raft;
-        let settled = match raft.state {
+        let has_stable_role = match raft.state {
             StateRole::Leader => self.is_leader,
             StateRole::Follower => !self.is_leader && raft.leader_id != INVALID_ID,
             _ => false,
         };
-        let quiet = ctx.config.hibernate_ticks != 0
-            && (self.is_asleep() || self.is_only_member())
-            && settled
+        let can_unload = ctx.config.hibernate_ticks != 0
+            && (self.is_hibernating() || self.is_only_member())
+            && has_stable_role
             && !self.is_pending
             && self.is_initialized()
-            && self.has_nothing_to_do()
+            && self.is_quiescent()
             && !self.raft.has_ready()
             && !raft.has_pending_conf()
-            && self.members_at.is_empty()
-            && self.lease_after.is_none()
-            && self.voteless_ticks == 0
-            && self.settling.is_none()
+            && self.applying_conf_changes.is_empty()
+            && self.lease_blocked_until.is_none()
+            && self.vote_suppression_ticks == 0
+            && self.snapshot_awaiting_flush.is_none()
             && self.checksums.is_empty()
-            && self.prepares == 0
-            && self.splits == 0
+            && self.pending_prepares == 0
+            && self.pending_splits == 0
             && !self.raft.store().has_snapshots();
-        quiet.then(|| Resting {
+        can_unload.then(|| UnloadedPeer {
             handle: Arc::clone(&self.handle),
             term: raft.term,
             vote: PeerId(raft.vote),
@@ -76,7 +76,7 @@ impl Peer {
             last_term: raft.raft_log.last_term(),
             truncated: *self.raft.store().truncated(),
             last_read_id: self.reads.last_id(),
-            asleep: self.is_asleep(),
+            hibernating: self.is_hibernating(),
         })
     }
 
@@ -86,10 +86,10 @@ impl Peer {
     }
 
     /// Rebuilds a peer from its unloaded state.
-    pub(crate) fn resume(ctx: &StoreContext, resting: &Resting) -> Result<Self> {
-        let Resting { handle, last_index, last_term, .. } = resting;
-        let region = Arc::clone(&handle.published().region);
-        let Some(peer) = ctx.own_peer(&region).copied() else {
+    pub(crate) fn reload(ctx: &StoreContext, unloaded: &UnloadedPeer) -> Result<Self> {
+        let UnloadedPeer { handle, last_index, last_term, .. } = unloaded;
+        let region = Arc::clone(&handle.delegate().region);
+        let Some(peer) = ctx.local_peer(&region).copied() else {
             return Err(Error::Corruption(format!(
                 "region {} has no peer on store {}",
                 region.id(),
@@ -97,31 +97,32 @@ impl Peer {
             )));
         };
         let hard_state = HardState {
-            term: resting.term,
-            vote: resting.vote.get(),
+            term: unloaded.term,
+            vote: unloaded.vote.get(),
             commit: *last_index,
             ..Default::default()
         };
-        let end = LogEnd { truncated: resting.truncated, last_index: *last_index, last_term: *last_term };
+        let bounds =
+            LogBounds { truncated: unloaded.truncated, last_index: *last_index, last_term: *last_term };
         let storage =
-            PeerStorage::resume(ctx.engine.clone(), ctx.raft_log.clone(), &region, hard_state, &end);
+            PeerStorage::resume(ctx.engine.clone(), ctx.raft_log.clone(), &region, hard_state, &bounds);
         let mut this = Self::build(ctx, region, peer, storage, *last_index, Some(Arc::clone(handle)))?;
-        this.resume_role(resting);
-        this.reads.resume_at(resting.last_read_id);
-        this.sleep.resume(resting.asleep);
+        this.restore_role(unloaded);
+        this.reads.resume_at(unloaded.last_read_id);
+        this.hibernation.resume(unloaded.hibernating);
         Ok(this)
     }
 
     /// Restores the peer's role. Raft starts as a follower without a leader, but no state of the term was
     /// lost, so the peer can continue as before.
-    fn resume_role(&mut self, resting: &Resting) {
+    fn restore_role(&mut self, unloaded: &UnloadedPeer) {
         let raft = &mut self.raft.raft;
-        raft.become_follower(resting.term, resting.leader_id.get());
-        if resting.leader_id == self.peer.id() {
+        raft.become_follower(unloaded.term, unloaded.leader_id.get());
+        if unloaded.leader_id == self.peer.id() {
             raft.state = StateRole::Leader;
             for (_, progress) in raft.mut_prs().iter_mut() {
-                progress.matched = resting.last_index;
-                progress.committed_index = resting.last_index;
+                progress.matched = unloaded.last_index;
+                progress.committed_index = unloaded.last_index;
                 progress.recent_active = true;
                 progress.become_replicate();
             }
@@ -130,10 +131,14 @@ impl Peer {
         // Discard the `Ready` for the role change, which is not a real transition.
         if self.raft.has_ready() {
             let ready = self.raft.ready();
-            let nothing = ready.entries().is_empty() && ready.hs().is_none() && ready.messages().is_empty();
-            assert!(nothing, "region {} has pending work after reloading", self.region.id());
+            let is_empty = ready.entries().is_empty() && ready.hs().is_none() && ready.messages().is_empty();
+            assert!(is_empty, "region {} has pending work after reloading", self.region.id());
             let light = self.raft.advance_append(ready);
-            assert!(light.committed_entries().is_empty(), "region {} committed entries while unloaded", self.region.id());
+            assert!(
+                light.committed_entries().is_empty(),
+                "region {} committed entries while unloaded",
+                self.region.id()
+            );
         }
     }
 }

@@ -5,7 +5,7 @@ use prost::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 use rutile_proto::raft_serverpb::RaftSnapshotData;
 
-use crate::raftstore::command::{self, Command, MembersCommand};
+use crate::raftstore::command::{self, ConfChangeContext, RaftCommand};
 use crate::raftstore::region::conf_state;
 
 /// Maximum number of terms that a peer may have missed.
@@ -13,7 +13,7 @@ const TERMS_MISSED_MAX: u64 = 1 << 32;
 
 /// Returns why a message is invalid for a peer in `term` whose log ends at `last_index`, or `None` if it is
 /// valid.
-pub(super) fn fault(message: &Message, term: u64, last_index: u64) -> Option<&'static str> {
+pub(super) fn reason(message: &Message, term: u64, last_index: u64) -> Option<&'static str> {
     let kind = message.get_msg_type();
     // raft-rs treats a message without a term as a local message.
     if (message.term == 0) != (kind == MessageType::MsgReadIndex) || message.term > term + TERMS_MISSED_MAX {
@@ -23,7 +23,7 @@ pub(super) fn fault(message: &Message, term: u64, last_index: u64) -> Option<&'s
         return Some("invalid index");
     }
     match kind {
-        MessageType::MsgAppend => append_fault(message),
+        MessageType::MsgAppend => append_violation(message),
         // A heartbeat from an earlier term is merely late.
         MessageType::MsgHeartbeat if message.term >= term && message.commit > last_index => {
             Some("commit index is beyond the last index")
@@ -33,7 +33,7 @@ pub(super) fn fault(message: &Message, term: u64, last_index: u64) -> Option<&'s
         {
             Some("acknowledged index is beyond the last index")
         }
-        MessageType::MsgSnapshot => snapshot_fault(message),
+        MessageType::MsgSnapshot => snapshot_violation(message),
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp if message.entries.len() != 1 => {
             Some("read index message without a request ID")
         }
@@ -52,7 +52,7 @@ pub(super) fn fault(message: &Message, term: u64, last_index: u64) -> Option<&'s
     }
 }
 
-fn append_fault(message: &Message) -> Option<&'static str> {
+fn append_violation(message: &Message) -> Option<&'static str> {
     let (mut index, mut term) = (message.index, message.log_term);
     if (index == 0) != (term == 0) {
         return Some("inconsistent previous index and term");
@@ -61,7 +61,7 @@ fn append_fault(message: &Message) -> Option<&'static str> {
         if entry.index != index + 1 || entry.term < term || entry.term > message.term {
             return Some("entries out of order");
         }
-        if !is_understood(entry) {
+        if !is_decodable(entry) {
             return Some("undecodable entry");
         }
         (index, term) = (entry.index, entry.term);
@@ -70,28 +70,30 @@ fn append_fault(message: &Message) -> Option<&'static str> {
 }
 
 /// Returns whether the entry can be decoded. Once it is committed, it must be applied.
-fn is_understood(entry: &Entry) -> bool {
+fn is_decodable(entry: &Entry) -> bool {
     match entry.get_entry_type() {
         EntryType::EntryNormal => match command::decode(&entry.data) {
-            Ok(Command::Write { mut changes, .. }) => changes.all(|change| change.is_ok()),
+            Ok(RaftCommand::Write { mut changes, .. }) => changes.all(|change| change.is_ok()),
             decoded => decoded.is_ok(),
         },
         EntryType::EntryConfChangeV2 => {
             let change: Result<ConfChangeV2, _> = protobuf::Message::parse_from_bytes(&entry.data);
-            let members = MembersCommand::decode(&entry.context[..]);
-            matches!((change, members), (Ok(change), Ok(members)) if change.changes.len() == members.peers.len())
+            let context = ConfChangeContext::decode(&entry.context[..]);
+            matches!((change, context), (Ok(change), Ok(members)) if change.changes.len() == members.peers.len())
         }
         EntryType::EntryConfChange => false,
     }
 }
 
-fn snapshot_fault(message: &Message) -> Option<&'static str> {
+fn snapshot_violation(message: &Message) -> Option<&'static str> {
     let metadata = message.get_snapshot().get_metadata();
     let data = RaftSnapshotData::decode(&message.get_snapshot().data[..]).unwrap_or_default();
     let members = data.region.map(|region| conf_state(&region));
-    let is_whole = metadata.index > 0 && metadata.term > 0 && metadata.term <= message.term;
+    let is_well_formed = metadata.index > 0 && metadata.term > 0 && metadata.term <= message.term;
     match members {
-        Some(members) if is_whole && members == *metadata.get_conf_state() && !members.voters.is_empty() => {
+        Some(members)
+            if is_well_formed && members == *metadata.get_conf_state() && !members.voters.is_empty() =>
+        {
             None
         }
         _ => Some("inconsistent snapshot metadata"),
@@ -116,23 +118,23 @@ mod tests {
     }
 
     #[test]
-    fn what_raft_sends_passes() {
+    fn valid_messages_pass() {
         let write = WriteData::new(vec![Modify::Put(Cf::Default, "k".into(), "v".into())]);
         let mut append = message(MessageType::MsgAppend, 10, 99);
         append.set_entries(
             vec![entry(11, 5, Vec::new()), entry(12, 7, command::encode_write(1, &write))].into(),
         );
-        assert_eq!(fault(&append, 6, 20), None);
-        assert_eq!(fault(&message(MessageType::MsgHeartbeat, 0, 20), 6, 20), None);
-        assert_eq!(fault(&message(MessageType::MsgRequestVote, 30, 30), 6, 20), None);
+        assert_eq!(reason(&append, 6, 20), None);
+        assert_eq!(reason(&message(MessageType::MsgHeartbeat, 0, 20), 6, 20), None);
+        assert_eq!(reason(&message(MessageType::MsgRequestVote, 30, 30), 6, 20), None);
         let mut read = message(MessageType::MsgReadIndex, 0, 0);
         read.term = 0;
         read.set_entries(vec![Entry::default()].into());
-        assert_eq!(fault(&read, 6, 20), None);
+        assert_eq!(reason(&read, 6, 20), None);
     }
 
     #[test]
-    fn what_raft_would_panic_on_does_not() {
+    fn messages_that_would_panic_raft_are_rejected() {
         for (kind, index, commit) in [
             (MessageType::MsgHeartbeat, 0, 21),
             (MessageType::MsgAppend, u64::MAX, 0),
@@ -141,7 +143,7 @@ mod tests {
             (MessageType::MsgHup, 0, 0),
             (MessageType::MsgReadIndexResp, 0, 0),
         ] {
-            assert!(fault(&message(kind, index, commit), 6, 20).is_some(), "{kind:?}");
+            assert!(reason(&message(kind, index, commit), 6, 20).is_some(), "{kind:?}");
         }
         for entries in [
             vec![entry(13, 5, Vec::new())],
@@ -151,16 +153,16 @@ mod tests {
         ] {
             let mut append = message(MessageType::MsgAppend, 10, 0);
             append.set_entries(entries.into());
-            assert!(fault(&append, 6, 20).is_some(), "{append:?}");
+            assert!(reason(&append, 6, 20).is_some(), "{append:?}");
         }
-        let mut behind_none = message(MessageType::MsgAppend, 1 << 40, 1 << 40);
-        behind_none.log_term = 0;
-        assert!(fault(&behind_none, 6, 20).is_some());
+        let mut no_log_term = message(MessageType::MsgAppend, 1 << 40, 1 << 40);
+        no_log_term.log_term = 0;
+        assert!(reason(&no_log_term, 6, 20).is_some());
         let ahead = message(MessageType::MsgAppendResponse, 21, 0);
-        assert!(fault(&ahead, 7, 20).is_some());
-        assert_eq!(fault(&ahead, 8, 20), None, "late");
+        assert!(reason(&ahead, 7, 20).is_some());
+        assert_eq!(reason(&ahead, 8, 20), None, "late");
         let mut local = message(MessageType::MsgAppend, 10, 0);
         local.term = 0;
-        assert!(fault(&local, 6, 20).is_some());
+        assert!(reason(&local, 6, 20).is_some());
     }
 }

@@ -20,7 +20,7 @@ use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use smallvec::SmallVec;
 
-use super::changed_key_index::Journal;
+use super::changed_key_index::ChangeJournal;
 use crate::engine::Cf;
 
 /// Length of the timestamp suffix of a versioned key.
@@ -29,34 +29,34 @@ const TS_LEN: usize = 8;
 /// rescanning the segment.
 const KEYS_MAX: usize = 128;
 /// Once this many segments exist, appends no longer create new ones.
-const AREAS_MAX: usize = 8192;
+const SEGMENTS_MAX: usize = 8192;
 /// Tracking stops after this many changes without a query.
-const UNASKED_MAX: u32 = 1 << 20;
+const UNQUERIED_CHANGES_MAX: u32 = 1 << 20;
 
 /// The change subscribers of a region: its dirty-key trackers and its change journal.
 #[derive(Debug, Default)]
-pub struct Changed(Mutex<State>);
+pub struct RegionChanges(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     /// Index of the last command that has started to apply.
-    latest: u64,
-    watched: Vec<Weak<Notes>>,
-    journal: Option<Arc<Journal>>,
+    latest_index: u64,
+    trackers: Vec<Weak<DirtyKeyTracker>>,
+    journal: Option<Arc<ChangeJournal>>,
 }
 
 /// Tracks changes to the keys with one prefix. All keys are encoded and have no timestamp.
 #[derive(Debug)]
-pub struct Notes {
+pub struct DirtyKeyTracker {
     prefix: Vec<u8>,
     /// Number of changes since the last query.
-    unasked: AtomicU32,
+    unqueried_changes: AtomicU32,
     /// Segments by start key. Each ends where the next one starts.
-    areas: Mutex<BTreeMap<Vec<u8>, Area>>,
+    segments: Mutex<BTreeMap<Vec<u8>, Segment>>,
 }
 
 #[derive(Debug, Clone)]
-struct Area {
+struct Segment {
     /// All changes after this log index are tracked.
     since: u64,
     /// Index of the last command that changed each key.
@@ -64,84 +64,86 @@ struct Area {
 }
 
 /// Records the changes of one command while it is applied.
-pub(crate) struct Noting {
+pub(crate) struct ChangeRecorder {
     index: u64,
-    watched: SmallVec<[Arc<Notes>; 1]>,
-    journal: Option<Arc<Journal>>,
+    trackers: SmallVec<[Arc<DirtyKeyTracker>; 1]>,
+    journal: Option<Arc<ChangeJournal>>,
 }
 
-impl Changed {
+impl RegionChanges {
     /// Starts recording the command at `index`.
-    pub(crate) fn begin(&self, index: u64) -> Noting {
+    pub(crate) fn begin(&self, index: u64) -> ChangeRecorder {
         let mut state = self.0.lock();
-        state.latest = index;
-        let watched = if state.watched.is_empty() { SmallVec::new() } else { state.watched() };
-        state.journal.take_if(|journal| journal.has_ended());
-        Noting { index, watched, journal: state.journal.clone() }
+        state.latest_index = index;
+        let trackers = if state.trackers.is_empty() { SmallVec::new() } else { state.live_trackers() };
+        state.journal.take_if(|journal| journal.is_invalidated());
+        ChangeRecorder { index, trackers, journal: state.journal.clone() }
     }
 
     /// Returns the region's change journal, creating it if necessary.
     #[must_use]
-    pub fn journal(&self) -> Arc<Journal> {
+    pub fn journal(&self) -> Arc<ChangeJournal> {
         let mut state = self.0.lock();
-        state.journal.take_if(|journal| journal.has_ended());
+        state.journal.take_if(|journal| journal.is_invalidated());
         Arc::clone(state.journal.get_or_insert_default())
     }
 
     /// Records that the command at `index` changes the entire region.
-    pub(crate) fn note_all(&self, index: u64) {
-        self.begin(index).note_range(&[], &[]);
+    pub(crate) fn invalidate_all(&self, index: u64) {
+        self.begin(index).record_range(&[], &[]);
     }
 
     /// Records that the keys in `[start, end)` were deleted outside Raft.
-    pub(crate) fn note_removed(&self, start: &[u8], end: &[u8]) {
+    pub(crate) fn record_destroyed_range(&self, start: &[u8], end: &[u8]) {
         let mut state = self.0.lock();
         // Earlier snapshots may already include the last command, so use the next index.
-        let index = state.latest + 1;
-        Noting { index, watched: state.watched(), journal: None }.note_range(start, end);
+        let index = state.latest_index + 1;
+        ChangeRecorder { index, trackers: state.live_trackers(), journal: None }.record_range(start, end);
     }
 
     /// Starts tracking the keys that extend the raw key prefix `raw_prefix`.
     #[must_use]
-    pub fn watch(&self, beginning: &[u8]) -> Arc<Notes> {
-        let mut prefix = codec::encoded_bytes(beginning);
+    pub fn watch(&self, raw_prefix: &[u8]) -> Arc<DirtyKeyTracker> {
+        let mut prefix = codec::encoded_bytes(raw_prefix);
         // Drop the final padding and marker, which differ in longer keys.
-        prefix.truncate(beginning.len() + beginning.len() / 8);
+        prefix.truncate(raw_prefix.len() + raw_prefix.len() / 8);
         let mut state = self.0.lock();
-        let whole = Area { since: state.latest, keys: BTreeMap::new() };
-        let notes = Arc::new(Notes {
+        let full_range = Segment { since: state.latest_index, keys: BTreeMap::new() };
+        let tracker = Arc::new(DirtyKeyTracker {
             prefix,
-            unasked: AtomicU32::new(0),
-            areas: Mutex::new(BTreeMap::from([(Vec::new(), whole)])),
+            unqueried_changes: AtomicU32::new(0),
+            segments: Mutex::new(BTreeMap::from([(Vec::new(), full_range)])),
         });
-        state.watched.push(Arc::downgrade(&notes));
-        notes
+        state.trackers.push(Arc::downgrade(&tracker));
+        tracker
     }
 }
 
 impl State {
-    fn watched(&mut self) -> SmallVec<[Arc<Notes>; 1]> {
-        let watched: SmallVec<[Arc<Notes>; 1]> = self.watched.iter().filter_map(Weak::upgrade).collect();
-        let is_wanted = |notes: &Arc<Notes>| !notes.have_ended();
-        if watched.len() < self.watched.len() || !watched.iter().all(is_wanted) {
-            self.watched = watched.iter().filter(|notes| is_wanted(notes)).map(Arc::downgrade).collect();
+    fn live_trackers(&mut self) -> SmallVec<[Arc<DirtyKeyTracker>; 1]> {
+        let trackers: SmallVec<[Arc<DirtyKeyTracker>; 1]> =
+            self.trackers.iter().filter_map(Weak::upgrade).collect();
+        let is_active = |tracker: &Arc<DirtyKeyTracker>| !tracker.is_expired();
+        if trackers.len() < self.trackers.len() || !trackers.iter().all(is_active) {
+            self.trackers =
+                trackers.iter().filter(|tracker| is_active(tracker)).map(Arc::downgrade).collect();
         }
-        watched
+        trackers
     }
 }
 
-impl Noting {
+impl ChangeRecorder {
     /// Records a put.
     pub(crate) fn put(&self, cf: Cf, key: &[u8]) {
         match cf {
-            Cf::Lock => self.note(key),
+            Cf::Lock => self.record(key),
             Cf::Write => {
                 let (key, mut ts) = key.split_at(key.len().saturating_sub(TS_LEN));
-                self.note(key);
+                self.record(key);
                 if let Some(journal) = &self.journal
                     && let Ok(ts) = codec::decode_u64_desc(&mut ts)
                 {
-                    journal.note(key, Timestamp(ts));
+                    journal.record(key, Timestamp(ts));
                 }
             }
             // A value only becomes visible through its write record, which is tracked separately.
@@ -152,85 +154,90 @@ impl Noting {
     /// Records a delete. Versions are only deleted once they are no longer readable, so only locks matter.
     pub(crate) fn delete(&self, cf: Cf, key: &[u8]) {
         if cf == Cf::Lock {
-            self.note(key);
+            self.record(key);
         }
     }
 
-    fn note(&self, key: &[u8]) {
-        for notes in self.watched.iter().filter(|notes| key.starts_with(&notes.prefix)) {
-            notes.add(key, self.index);
+    fn record(&self, key: &[u8]) {
+        for tracker in self.trackers.iter().filter(|notes| key.starts_with(&notes.prefix)) {
+            tracker.add(key, self.index);
         }
     }
 
     /// Records that any key in `[start, end)` may have changed. An empty end means unbounded.
-    pub(crate) fn note_range(&self, start: &[u8], end: &[u8]) {
+    pub(crate) fn record_range(&self, start: &[u8], end: &[u8]) {
         if let Some(journal) = &self.journal {
-            journal.end();
+            journal.invalidate();
         }
-        let touches = |notes: &&Arc<Notes>| {
-            let prefix = &notes.prefix[..];
+        let touches = |tracker: &&Arc<DirtyKeyTracker>| {
+            let prefix = &tracker.prefix[..];
             (end.is_empty() || prefix < end) && (prefix >= start || start.starts_with(prefix))
         };
-        for notes in self.watched.iter().filter(touches) {
-            let whole = Area { since: self.index, keys: BTreeMap::new() };
-            *notes.areas.lock() = BTreeMap::from([(Vec::new(), whole)]);
+        for tracker in self.trackers.iter().filter(touches) {
+            let full_range = Segment { since: self.index, keys: BTreeMap::new() };
+            *tracker.segments.lock() = BTreeMap::from([(Vec::new(), full_range)]);
         }
     }
 }
 
-impl Notes {
+impl DirtyKeyTracker {
     /// Returns whether tracking has stopped because the tracker was not queried for too long.
     #[must_use]
-    pub fn have_ended(&self) -> bool {
-        self.unasked.load(Ordering::Relaxed) >= UNASKED_MAX
+    pub fn is_expired(&self) -> bool {
+        self.unqueried_changes.load(Ordering::Relaxed) >= UNQUERIED_CHANGES_MAX
     }
 
     fn add(&self, key: &[u8], index: u64) {
-        let mut areas = self.areas.lock();
-        if self.have_ended() || self.unasked.fetch_add(1, Ordering::Relaxed) + 1 == UNASKED_MAX {
-            areas.clear();
+        let mut segments = self.segments.lock();
+        if self.is_expired()
+            || self.unqueried_changes.fetch_add(1, Ordering::Relaxed) + 1 == UNQUERIED_CHANGES_MAX
+        {
+            segments.clear();
             return;
         }
-        let count = areas.len();
-        let area =
-            areas.range_mut::<[u8], _>(up_to(key)).next_back().expect("the first segment starts at the empty key").1;
-        if let Some(last) = area.keys.get_mut(key) {
+        let count = segments.len();
+        let segment = segments
+            .range_mut::<[u8], _>(up_to(key))
+            .next_back()
+            .expect("the first segment starts at the empty key")
+            .1;
+        if let Some(last) = segment.keys.get_mut(key) {
             *last = index;
             return;
         }
-        if area.keys.len() < KEYS_MAX {
-            area.keys.insert(key.to_vec(), index);
+        if segment.keys.len() < KEYS_MAX {
+            segment.keys.insert(key.to_vec(), index);
             return;
         }
-        let is_appended = area.keys.last_key_value().is_some_and(|(last, _)| key > &last[..]);
-        let since = area.since;
-        area.since = area.keys.values().copied().fold(since, u64::max);
-        area.keys.clear();
-        if is_appended && count < AREAS_MAX {
+        let is_appended = segment.keys.last_key_value().is_some_and(|(last, _)| key > &last[..]);
+        let since = segment.since;
+        segment.since = segment.keys.values().copied().fold(since, u64::max);
+        segment.keys.clear();
+        if is_appended && count < SEGMENTS_MAX {
             // Keys beyond the last appended row have not changed yet.
             let keys = BTreeMap::from([(key.to_vec(), index)]);
-            areas.insert(key.to_vec(), Area { since, keys });
+            segments.insert(key.to_vec(), Segment { since, keys });
         } else {
-            area.since = index;
+            segment.since = index;
         }
     }
 
     /// Returns the keys in `[start, end)` that changed after log index `since`, or `None` if they are not all
     /// tracked.
     #[must_use]
-    pub fn changed(&self, start: &[u8], end: &[u8], since: u64) -> Option<Vec<Vec<u8>>> {
-        let areas = self.areas.lock();
-        if self.have_ended() {
+    pub fn changed_since(&self, start: &[u8], end: &[u8], since: u64) -> Option<Vec<Vec<u8>>> {
+        let segments = self.segments.lock();
+        if self.is_expired() {
             return None;
         }
-        self.unasked.store(0, Ordering::Relaxed);
+        self.unqueried_changes.store(0, Ordering::Relaxed);
         let mut found = Vec::new();
-        for (_, area) in over(&areas, start, end) {
-            if area.since > since {
+        for (_, segment) in overlapping(&segments, start, end) {
+            if segment.since > since {
                 return None;
             }
-            if !area.keys.is_empty() {
-                let keys = area.keys.range::<[u8], _>(bounds(start, end));
+            if !segment.keys.is_empty() {
+                let keys = segment.keys.range::<[u8], _>(bounds(start, end));
                 found.extend(keys.filter(|(_, index)| **index > since).map(|(key, _)| key.clone()));
             }
         }
@@ -239,32 +246,33 @@ impl Notes {
 
     /// Makes `[start, end)` a segment of its own and drops its changes up to log index `since`, because a
     /// cache now reflects them. Returns false if later changes are not all tracked.
-    pub fn claim(&self, start: &[u8], end: &[u8], since: u64) -> bool {
-        let mut areas = self.areas.lock();
-        if self.have_ended() || over(&areas, start, end).any(|(_, area)| area.since > since) {
+    pub fn mark_clean(&self, start: &[u8], end: &[u8], since: u64) -> bool {
+        let mut segments = self.segments.lock();
+        if self.is_expired() || overlapping(&segments, start, end).any(|(_, segment)| segment.since > since) {
             return false;
         }
         for at in [start, end] {
-            let (from, area) = areas.range_mut::<[u8], _>(up_to(at)).next_back().expect("a segment covers every key");
+            let (from, segment) =
+                segments.range_mut::<[u8], _>(up_to(at)).next_back().expect("a segment covers every key");
             if from != at {
-                let rest = Area { since: area.since, keys: area.keys.split_off(at) };
-                areas.insert(at.to_vec(), rest);
+                let rest = Segment { since: segment.since, keys: segment.keys.split_off(at) };
+                segments.insert(at.to_vec(), rest);
             }
         }
-        let mut claimed = Area { since: 0, keys: BTreeMap::new() };
+        let mut merged = Segment { since: 0, keys: BTreeMap::new() };
         let inside: Vec<Vec<u8>> =
-            areas.range::<[u8], _>(bounds(start, end)).map(|(at, _)| at.clone()).collect();
-        for area in inside.iter().filter_map(|at| areas.remove(at)) {
-            claimed.since = claimed.since.max(area.since);
-            for (key, index) in area.keys {
+            segments.range::<[u8], _>(bounds(start, end)).map(|(at, _)| at.clone()).collect();
+        for segment in inside.iter().filter_map(|at| segments.remove(at)) {
+            merged.since = merged.since.max(segment.since);
+            for (key, index) in segment.keys {
                 if index > since {
-                    claimed.keys.insert(key, index);
+                    merged.keys.insert(key, index);
                 } else {
-                    claimed.since = claimed.since.max(index);
+                    merged.since = merged.since.max(index);
                 }
             }
         }
-        areas.insert(start.to_vec(), claimed);
+        segments.insert(start.to_vec(), merged);
         true
     }
 }
@@ -280,13 +288,13 @@ fn up_to(last: &[u8]) -> Bounds<'_> {
 }
 
 /// Returns the segments that overlap the non-empty range `[start, end)`.
-fn over<'a>(
-    areas: &'a BTreeMap<Vec<u8>, Area>,
+fn overlapping<'a>(
+    segments: &'a BTreeMap<Vec<u8>, Segment>,
     start: &[u8],
     end: &'a [u8],
-) -> impl Iterator<Item = (&'a Vec<u8>, &'a Area)> {
-    let first = areas.range::<[u8], _>(up_to(start)).next_back().map_or(&[][..], |(at, _)| &at[..]);
-    areas.range::<[u8], _>(bounds(first, end))
+) -> impl Iterator<Item = (&'a Vec<u8>, &'a Segment)> {
+    let first = segments.range::<[u8], _>(up_to(start)).next_back().map_or(&[][..], |(at, _)| &at[..]);
+    segments.range::<[u8], _>(bounds(first, end))
 }
 
 #[cfg(test)]
@@ -297,84 +305,87 @@ mod tests {
         [b"t", &number.to_be_bytes()[..]].concat()
     }
 
-    fn note(changed: &Changed, index: u64, numbers: std::ops::Range<u32>) {
-        let noting = changed.begin(index);
-        numbers.for_each(|number| noting.put(Cf::Lock, &key(number)));
+    fn record(changed: &RegionChanges, index: u64, numbers: std::ops::Range<u32>) {
+        let recorder = changed.begin(index);
+        numbers.for_each(|number| recorder.put(Cf::Lock, &key(number)));
     }
 
     #[test]
-    fn changes_are_known_from_the_watch_on() {
-        let changed = Changed::default();
-        note(&changed, 5, 1..2);
-        let notes = changed.watch(b"t");
-        note(&changed, 6, 2..4);
+    fn changes_are_tracked_after_subscribing() {
+        let changed = RegionChanges::default();
+        record(&changed, 5, 1..2);
+        let tracker = changed.watch(b"t");
+        record(&changed, 6, 2..4);
         changed.begin(7).put(Cf::Lock, b"other");
         changed.begin(8).delete(Cf::Write, &key(5));
         changed.begin(9).put(Cf::Write, &[key(3), vec![0; TS_LEN]].concat());
-        assert_eq!(notes.changed(&key(0), &key(9), 4), None);
-        assert_eq!(notes.changed(&key(0), &key(9), 5), Some(vec![key(2), key(3)]));
-        assert_eq!(notes.changed(&key(0), &key(9), 6), Some(vec![key(3)]));
-        assert_eq!(notes.changed(&key(0), &key(3), 6), Some(vec![]));
-        changed.note_all(10);
-        assert_eq!(notes.changed(&key(0), &key(1), 9), None);
-        assert_eq!(notes.changed(&key(0), &key(1), 10), Some(vec![]));
-        changed.note_removed(b"u", b"v");
-        assert_eq!(notes.changed(&key(0), &key(1), 10), Some(vec![]));
-        changed.note_removed(b"s", b"u");
-        assert_eq!(notes.changed(&key(0), &key(1), 10), None);
-        drop(notes);
-        assert!(changed.begin(12).watched.is_empty());
+        assert_eq!(tracker.changed_since(&key(0), &key(9), 4), None);
+        assert_eq!(tracker.changed_since(&key(0), &key(9), 5), Some(vec![key(2), key(3)]));
+        assert_eq!(tracker.changed_since(&key(0), &key(9), 6), Some(vec![key(3)]));
+        assert_eq!(tracker.changed_since(&key(0), &key(3), 6), Some(vec![]));
+        changed.invalidate_all(10);
+        assert_eq!(tracker.changed_since(&key(0), &key(1), 9), None);
+        assert_eq!(tracker.changed_since(&key(0), &key(1), 10), Some(vec![]));
+        changed.record_destroyed_range(b"u", b"v");
+        assert_eq!(tracker.changed_since(&key(0), &key(1), 10), Some(vec![]));
+        changed.record_destroyed_range(b"s", b"u");
+        assert_eq!(tracker.changed_since(&key(0), &key(1), 10), None);
+        drop(tracker);
+        assert!(changed.begin(12).trackers.is_empty());
     }
 
     #[test]
-    fn what_is_kept_forgets_what_it_has() {
-        let changed = Changed::default();
-        let notes = changed.watch(b"t");
-        note(&changed, 5, 10..20);
-        note(&changed, 6, 15..25);
-        assert!(notes.claim(&key(12), &key(18), 5));
-        assert_eq!(notes.changed(&key(12), &key(18), 5), Some((15..18).map(key).collect()));
+    fn mark_clean_drops_cached_changes() {
+        let changed = RegionChanges::default();
+        let tracker = changed.watch(b"t");
+        record(&changed, 5, 10..20);
+        record(&changed, 6, 15..25);
+        assert!(tracker.mark_clean(&key(12), &key(18), 5));
+        assert_eq!(tracker.changed_since(&key(12), &key(18), 5), Some((15..18).map(key).collect()));
         // The changes since an older snapshot are no longer known.
-        assert_eq!(notes.changed(&key(12), &key(18), 4), None);
-        assert!(!notes.claim(&key(11), &key(13), 4));
-        assert_eq!(notes.changed(&key(18), &key(30), 4), Some((18..25).map(key).collect()));
-        assert!(notes.claim(&key(0), &key(30), 6));
-        assert_eq!(notes.changed(&key(0), &key(30), 6), Some(vec![]));
+        assert_eq!(tracker.changed_since(&key(12), &key(18), 4), None);
+        assert!(!tracker.mark_clean(&key(11), &key(13), 4));
+        assert_eq!(tracker.changed_since(&key(18), &key(30), 4), Some((18..25).map(key).collect()));
+        assert!(tracker.mark_clean(&key(0), &key(30), 6));
+        assert_eq!(tracker.changed_since(&key(0), &key(30), 6), Some(vec![]));
     }
 
     #[test]
-    fn notes_end_when_nobody_asks() {
-        let changed = Changed::default();
-        let notes = changed.watch(b"t");
-        note(&changed, 1, 0..UNASKED_MAX / 2);
-        assert_eq!(notes.changed(&key(UNASKED_MAX), &key(UNASKED_MAX + 1), 0), Some(vec![]));
-        note(&changed, 2, 0..UNASKED_MAX);
-        assert!(notes.have_ended());
-        assert_eq!(notes.changed(&key(0), &key(1), 2), None);
-        assert!(!notes.claim(&key(0), &key(1), 2));
-        note(&changed, 3, 0..1);
-        assert!(changed.begin(4).watched.is_empty() && notes.have_ended());
+    fn tracker_expires_without_queries() {
+        let changed = RegionChanges::default();
+        let tracker = changed.watch(b"t");
+        record(&changed, 1, 0..UNQUERIED_CHANGES_MAX / 2);
+        assert_eq!(
+            tracker.changed_since(&key(UNQUERIED_CHANGES_MAX), &key(UNQUERIED_CHANGES_MAX + 1), 0),
+            Some(vec![])
+        );
+        record(&changed, 2, 0..UNQUERIED_CHANGES_MAX);
+        assert!(tracker.is_expired());
+        assert_eq!(tracker.changed_since(&key(0), &key(1), 2), None);
+        assert!(!tracker.mark_clean(&key(0), &key(1), 2));
+        record(&changed, 3, 0..1);
+        assert!(changed.begin(4).trackers.is_empty() && tracker.is_expired());
     }
 
     #[test]
-    fn many_changes_are_forgotten_where_they_are() {
-        let changed = Changed::default();
-        let notes = changed.watch(b"t");
-        assert!(notes.claim(&key(0), &key(1000), 0));
-        assert!(notes.claim(&key(1000), &key(2000), 0));
-        note(&changed, 3, 1000..1001);
+    fn overflow_affects_only_its_segment() {
+        let changed = RegionChanges::default();
+        let tracker = changed.watch(b"t");
+        assert!(tracker.mark_clean(&key(0), &key(1000), 0));
+        assert!(tracker.mark_clean(&key(1000), &key(2000), 0));
+        record(&changed, 3, 1000..1001);
         for number in (0..1000).rev() {
-            note(&changed, 4, number..number + 1);
+            record(&changed, 4, number..number + 1);
         }
-        assert_eq!(notes.changed(&key(0), &key(1000), 3), None);
-        assert_eq!(notes.changed(&key(1000), &key(2000), 0), Some(vec![key(1000)]));
+        assert_eq!(tracker.changed_since(&key(0), &key(1000), 3), None);
+        assert_eq!(tracker.changed_since(&key(1000), &key(2000), 0), Some(vec![key(1000)]));
         // Appends do not invalidate rows that were appended much earlier.
         for number in 3000..10_000 {
-            note(&changed, u64::from(number), number..number + 1);
+            record(&changed, u64::from(number), number..number + 1);
         }
-        assert_eq!(notes.changed(&key(3000), &key(9000), 9500), Some(vec![]));
-        assert_eq!(notes.changed(&key(9500), &key(10_000), 9500), None);
-        assert!(notes.claim(&key(3000), &key(9500), 9800));
-        assert!(!notes.claim(&key(9500), &key(10_000), 9500));
+        assert_eq!(tracker.changed_since(&key(3000), &key(9000), 9500), Some(vec![]));
+        assert_eq!(tracker.changed_since(&key(9500), &key(10_000), 9500), None);
+        assert!(tracker.mark_clean(&key(3000), &key(9500), 9800));
+        assert!(!tracker.mark_clean(&key(9500), &key(10_000), 9500));
     }
 }

@@ -8,20 +8,20 @@ use prost::Message;
 use rutile_proto::raft_serverpb::RaftApplyState;
 use rutile_proto::{key, metapb};
 
-use super::dirty_keys::Changed;
+use super::dirty_keys::RegionChanges;
 use crate::engine::{Cf, EngineIterator, EngineSnapshot, IterOptions, Result};
 use crate::raftstore::keys;
 
 /// Counts the bytes and keys read from or written to a region.
 #[derive(Debug, Default)]
-pub struct Flow {
+pub struct FlowCounter {
     bytes: AtomicU64,
     keys: AtomicU64,
-    told_bytes: AtomicU64,
-    told_keys: AtomicU64,
+    reported_bytes: AtomicU64,
+    reported_keys: AtomicU64,
 }
 
-impl Flow {
+impl FlowCounter {
     /// Adds to the counters.
     pub fn add(&self, keys: u64, bytes: u64) {
         self.keys.fetch_add(keys, Ordering::Relaxed);
@@ -31,8 +31,8 @@ impl Flow {
     /// Returns the bytes and keys counted since the last call.
     pub fn take(&self) -> (u64, u64) {
         let (bytes, keys) = self.total();
-        let since = |told: &AtomicU64, now: u64| now - told.swap(now, Ordering::Relaxed).min(now);
-        (since(&self.told_bytes, bytes), since(&self.told_keys, keys))
+        let since = |reported: &AtomicU64, now: u64| now - reported.swap(now, Ordering::Relaxed).min(now);
+        (since(&self.reported_bytes, bytes), since(&self.reported_keys, keys))
     }
 
     /// Returns the total bytes and keys.
@@ -47,33 +47,33 @@ pub struct RegionSnapshot {
     snapshot: Arc<EngineSnapshot>,
     region: Arc<metapb::Region>,
     term: u64,
-    flow: Option<Arc<Flow>>,
-    changed: Option<Arc<Changed>>,
+    flow: Option<Arc<FlowCounter>>,
+    changes: Option<Arc<RegionChanges>>,
 }
 
 impl RegionSnapshot {
     /// Restricts an engine snapshot to `region`. `term` is the term in which it was taken.
     #[must_use]
     pub fn new(snapshot: Arc<EngineSnapshot>, region: Arc<metapb::Region>, term: u64) -> Self {
-        Self { snapshot, region, term, flow: None, changed: None }
+        Self { snapshot, region, term, flow: None, changes: None }
     }
 
     /// Attaches a counter for the reads served from this snapshot.
     #[must_use]
-    pub fn counted(self, flow: Arc<Flow>) -> Self {
+    pub fn with_flow(self, flow: Arc<FlowCounter>) -> Self {
         Self { flow: Some(flow), ..self }
     }
 
     /// Attaches the region's change tracking.
     #[must_use]
-    pub fn with_changed(self, changed: Arc<Changed>) -> Self {
-        Self { changed: Some(changed), ..self }
+    pub fn with_changes(self, changes: Arc<RegionChanges>) -> Self {
+        Self { changes: Some(changes), ..self }
     }
 
     /// Returns the region's change tracking, which may include changes newer than this snapshot.
     #[must_use]
-    pub fn changed(&self) -> Option<&Arc<Changed>> {
-        self.changed.as_ref()
+    pub fn changes(&self) -> Option<&Arc<RegionChanges>> {
+        self.changes.as_ref()
     }
 
     /// Counts data returned to a client.

@@ -66,7 +66,7 @@ pub(in crate::raftstore) fn check_file(engine: &Engine, meta: &SstMeta) -> std::
 }
 
 /// Returns whether any transaction has written a key within the file's range.
-pub(crate) fn holds_keys(engine: &Engine, meta: &SstMeta) -> Result<bool> {
+pub(crate) fn range_has_data(engine: &Engine, meta: &SstMeta) -> Result<bool> {
     let range = meta.range.clone().unwrap_or_default();
     let (start, mut end) = (key::txn_pd_key(&range.start), key::txn_pd_key(&range.end));
     // Sorts after all versions of the last key.

@@ -24,7 +24,7 @@ pub(crate) const INIT_LOG_TERM: u64 = 5;
 pub const FIRST_TERM: u64 = INIT_LOG_TERM + 1;
 
 /// The first and last positions of a log.
-pub(crate) struct LogEnd {
+pub(crate) struct LogBounds {
     pub(crate) truncated: RaftTruncatedState,
     pub(crate) last_index: u64,
     pub(crate) last_term: u64,
@@ -115,7 +115,7 @@ impl PeerStorage {
         log: RaftLog,
         region: &metapb::Region,
         hard_state: HardState,
-        end: &LogEnd,
+        bounds: &LogBounds,
     ) -> Self {
         Self {
             region_id: region.id(),
@@ -123,9 +123,9 @@ impl PeerStorage {
             log,
             hard_state,
             conf_state: conf_state(region),
-            truncated: end.truncated,
-            last_index: end.last_index,
-            last_term: end.last_term,
+            truncated: bounds.truncated,
+            last_index: bounds.last_index,
+            last_term: bounds.last_term,
             cache: VecDeque::new(),
             snapshots: Mutex::default(),
         }
@@ -159,7 +159,7 @@ impl PeerStorage {
     }
 
     /// Frees the initial configuration. Raft has read it and tracks membership itself from now on.
-    pub(crate) fn forget_members(&mut self) {
+    pub(crate) fn clear_conf_state(&mut self) {
         self.conf_state = ConfState::default();
     }
 
@@ -194,7 +194,7 @@ impl PeerStorage {
         self.cache.shrink_to_fit();
     }
 
-    pub(crate) fn is_cached(&self) -> bool {
+    pub(crate) fn has_cached_entries(&self) -> bool {
         !self.cache.is_empty()
     }
 

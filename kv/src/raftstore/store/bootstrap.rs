@@ -63,7 +63,11 @@ pub enum Error {
 /// # Errors
 ///
 /// Fails if the directory is incomplete, inconsistent or from another cluster, or on an engine or PD error.
-pub async fn identify(engine: &Engine, log: &RaftLog, pd: &dyn PdClient) -> Result<StoreIdent, Error> {
+pub async fn load_or_create_ident(
+    engine: &Engine,
+    log: &RaftLog,
+    pd: &dyn PdClient,
+) -> Result<StoreIdent, Error> {
     let dir = || log.dir().display().to_string();
     let cluster_id = pd.cluster_id().await?.get();
     if let Some(ident) = log.ident()? {
@@ -74,7 +78,7 @@ pub async fn identify(engine: &Engine, log: &RaftLog, pd: &dyn PdClient) -> Resu
                 actual: ident.cluster_id,
             });
         }
-        let mark = engine.get(Cf::Raft, keys::STORE_MARK)?.and_then(|m| StoreIdent::decode(m).ok());
+        let mark = engine.get(Cf::Raft, keys::STORE_IDENT)?.and_then(|m| StoreIdent::decode(m).ok());
         // Stores in different clusters may have the same ID.
         if let Some(mark) = mark.filter(|mark| *mark != ident) {
             let name = |store: &StoreIdent| format!("{} of cluster {}", store.store_id(), store.cluster_id);
@@ -85,12 +89,12 @@ pub async fn identify(engine: &Engine, log: &RaftLog, pd: &dyn PdClient) -> Resu
     if !log.is_empty()? {
         return Err(Error::Incomplete { dir: dir(), what: "the raft logs have no store identity" });
     }
-    if engine.get(Cf::Raft, keys::STORE_MARK)?.is_some() {
+    if engine.get(Cf::Raft, keys::STORE_IDENT)?.is_some() {
         return Err(Error::Incomplete { dir: dir(), what: "there is data but there are no raft logs" });
     }
     let ident = StoreIdent { cluster_id, store_id: pd.alloc_ids(1).await? };
     let mut batch = engine.batch();
-    batch.put(Cf::Raft, keys::STORE_MARK, &ident.encode_to_vec());
+    batch.put(Cf::Raft, keys::STORE_IDENT, &ident.encode_to_vec());
     engine.write(batch)?;
     engine.flush()?;
     let mut batch = log.batch();
@@ -106,7 +110,7 @@ pub async fn identify(engine: &Engine, log: &RaftLog, pd: &dyn PdClient) -> Resu
 ///
 /// Fails if the directory has Raft logs but no data, or on an engine or PD error.
 pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store) -> Result<(), Error> {
-    if engine.get(Cf::Raft, keys::STORE_MARK)?.is_none() {
+    if engine.get(Cf::Raft, keys::STORE_IDENT)?.is_none() {
         return Err(Error::Incomplete {
             dir: engine.dir().display().to_string(),
             what: "there are raft logs but no data",
@@ -115,7 +119,7 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
     if pd.is_bootstrapped().await? {
         return Ok(());
     }
-    let region = match prepared(engine)? {
+    let region = match prepared_region(engine)? {
         Some(region) => region,
         None => {
             // Allocate one ID at a time, because older PD releases ignore the count.
@@ -145,7 +149,7 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
 }
 
 /// Returns the first region written by an earlier, interrupted start, if any.
-fn prepared(engine: &Engine) -> Result<Option<metapb::Region>, Error> {
+fn prepared_region(engine: &Engine) -> Result<Option<metapb::Region>, Error> {
     let Some(id) = engine.get(Cf::Raft, keys::FIRST_REGION)? else { return Ok(None) };
     let Ok(id) = id[..].try_into().map(u64::from_be_bytes) else { return Ok(None) };
     let state = engine.get(Cf::Raft, &keys::region_state(RegionId(id)))?;

@@ -20,18 +20,18 @@ use crate::raftstore::worker::region::{apply_snapshot, clear};
 /// Loads all peers. Finishes applying interrupted snapshots and deletes the logs of removed peers.
 pub(super) fn load_peers(ctx: &StoreContext) -> Result<Vec<Peer>> {
     let interrupted = interrupted_snapshots(ctx)?;
-    let kept: Vec<SnapshotFiles> = interrupted.iter().map(|(files, _)| files.clone()).collect();
-    SnapshotFiles::remove_others(&ctx.engine, &kept);
+    let needed: Vec<SnapshotFiles> = interrupted.iter().map(|(files, _)| files.clone()).collect();
+    SnapshotFiles::remove_others(&ctx.engine, &needed);
     for (files, task) in interrupted {
         finish_snapshot(ctx, task)?;
         files.remove();
     }
     ingest_gc::remove_unused(ctx, true)?;
     let mut peers = Vec::new();
-    for State { region, kind, applied, merge } in states(ctx)?.into_values() {
+    for PersistedRegion { region, kind, applied, merge } in load_region_states(ctx)?.into_values() {
         match applied {
             _ if kind == PeerState::Tombstone => remove_log(ctx, region.id())?,
-            _ if ctx.own_peer(&region).is_none() => finish_removal(ctx, region)?,
+            _ if ctx.local_peer(&region).is_none() => finish_removal(ctx, region)?,
             Some(applied) => {
                 let mut peer = Peer::load(ctx, Arc::new(region), applied)?;
                 merge.filter(|_| kind == PeerState::Merging).into_iter().for_each(|m| peer.set_merging(m));
@@ -48,7 +48,7 @@ fn corrupt(ctx: &StoreContext, region_id: RegionId, what: &str) -> Error {
     Error::Corruption(format!("{dir}: {what} of region {region_id} cannot be decoded"))
 }
 
-struct State {
+struct PersistedRegion {
     region: metapb::Region,
     kind: PeerState,
     applied: Option<u64>,
@@ -56,7 +56,7 @@ struct State {
 }
 
 /// Returns the regions in the engine, with their applied indexes.
-fn states(ctx: &StoreContext) -> Result<BTreeMap<RegionId, State>> {
+fn load_region_states(ctx: &StoreContext) -> Result<BTreeMap<RegionId, PersistedRegion>> {
     let snapshot = Arc::new(ctx.engine.snapshot());
     let options = IterOptions {
         lower: keys::REGIONS_MIN.to_vec(),
@@ -79,7 +79,7 @@ fn states(ctx: &StoreContext) -> Result<BTreeMap<RegionId, State>> {
                 None => None,
             };
             let region = metapb::Region { id: id.get(), ..region };
-            states.insert(id, State { region, kind, applied, merge: state.merge_state });
+            states.insert(id, PersistedRegion { region, kind, applied, merge: state.merge_state });
         }
         valid = iter.next()?;
     }
@@ -102,7 +102,7 @@ fn interrupted_snapshots(ctx: &StoreContext) -> Result<Vec<(SnapshotFiles, Snaps
 /// Reapplies a snapshot that a crash interrupted, unless it had completed.
 fn finish_snapshot(ctx: &StoreContext, mut task: SnapshotTask) -> Result<()> {
     let region_id = task.region_id;
-    let mut states = states(ctx)?;
+    let mut states = load_region_states(ctx)?;
     let old = states.remove(&region_id);
     let complete = old.as_ref().is_some_and(|old| {
         old.kind == PeerState::Normal && old.applied.is_some_and(|applied| applied >= task.index)

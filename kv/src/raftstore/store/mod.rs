@@ -21,18 +21,18 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use self::load::load_peers;
 use super::admin::split;
-use super::admin::transfer_leader::hand_over;
+use super::admin::transfer_leader::transfer_leader_gracefully;
 use super::api::{
-    LockWatch, Modify, PeerState, RaftKv, RecordWatch, RegionEvent, RegionObserver, RegionResult,
+    LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver, RegionResult,
     WriteCallback, WriteData,
 };
 use super::apply::{Applier, ApplyMsg, Backlog};
-use super::clock::Clock;
-use super::context::{RaftRouter, StoreContext, Transport};
+use super::clock::MonotonicClock;
+use super::context::{RaftRouter, RaftTransport, StoreContext};
 use super::messages::Callback;
 use super::messages::{PdEvent, RegionTask, StoreMsg};
-use super::region::snapshot::Flow;
-use super::registry::{Published, RegionHandle, Registry, data_range};
+use super::region::snapshot::FlowCounter;
+use super::registry::{ReadDelegate, RegionHandle, Registry, data_range};
 use super::storage::ingest::{self, IngestedFiles};
 use super::store_loop::StoreLoop;
 use super::worker::region::RegionWorker;
@@ -57,13 +57,13 @@ pub struct StoreOptions {
     /// The PD client, used for split IDs and heartbeats.
     pub pd: Arc<dyn PdClient>,
     /// The transport to other stores.
-    pub transport: Arc<dyn Transport>,
+    pub transport: Arc<dyn RaftTransport>,
     /// Start time in Unix seconds, sent with store heartbeats.
     pub start_time_s: u32,
 }
 
 /// The state machines that drive replication. Each runs on its own thread, or is stepped by the simulator.
-pub(crate) struct Machines {
+pub(crate) struct StoreComponents {
     pub(crate) loops: Vec<StoreLoop>,
     pub(crate) appliers: Vec<Applier>,
     pub(crate) region_worker: RegionWorker,
@@ -91,11 +91,12 @@ impl RaftStore {
     pub async fn start(options: StoreOptions) -> Result<Arc<Self>> {
         let start_time_s = options.start_time_s;
         let seed = rand::random();
-        let assembled = tokio::task::spawn_blocking(move || Self::assemble(options, Clock::system(), seed));
+        let assembled =
+            tokio::task::spawn_blocking(move || Self::assemble(options, MonotonicClock::system(), seed));
         let assembled = assembled.await.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()));
-        let (store, machines) = assembled?;
+        let (store, components) = assembled?;
         let (ctx, engine) = (&store.ctx, &store.ctx.engine);
-        let Machines { loops, appliers, region_worker, pd_events, size_checks } = machines;
+        let StoreComponents { loops, appliers, region_worker, pd_events, size_checks } = components;
         let mut threads = vec![spawn(engine, "region-0".to_owned(), move || region_worker.run())?];
         for (i, applier) in appliers.into_iter().enumerate() {
             threads.push(spawn(engine, format!("apply-{i}"), move || applier.run())?);
@@ -109,7 +110,11 @@ impl RaftStore {
 
     /// Loads all peers and builds the components, without starting threads.
     #[expect(clippy::disallowed_methods, reason = "one message per region and kind waits at most")]
-    pub(crate) fn assemble(options: StoreOptions, clock: Clock, seed: u64) -> Result<(Self, Machines)> {
+    pub(crate) fn assemble(
+        options: StoreOptions,
+        clock: MonotonicClock,
+        seed: u64,
+    ) -> Result<(Self, StoreComponents)> {
         let StoreOptions { store_id, config, engine, raft_log, pd, transport, start_time_s: _ } = options;
         let (stores, store_rxs) = channels::<StoreMsg>(config.store_threads);
         let (appliers, apply_rxs) = channels::<ApplyMsg>(config.apply_threads);
@@ -136,23 +141,23 @@ impl RaftStore {
             disk_available: AtomicU64::new(u64::MAX),
             backlog: Backlog::default(),
             ingested: IngestedFiles::default(),
-            rounds: stores.iter().map(|_| AtomicU64::new(0)).collect(),
+            round_started_at: stores.iter().map(|_| AtomicU64::new(0)).collect(),
         });
-        worker::disk::look(&ctx);
+        worker::disk::refresh(&ctx);
         let new_loop = |(i, rx)| StoreLoop::new(Arc::clone(&ctx), i, rx);
         let mut loops: Vec<StoreLoop> = store_rxs.into_iter().enumerate().map(new_loop).collect();
         for peer in load_peers(&ctx)? {
             let owner = (peer.region.id().get() % loops.len() as u64) as usize;
             loops[owner].add(peer);
         }
-        let machines = Machines {
+        let components = StoreComponents {
             loops,
-            appliers: appliers_of(&ctx, apply_rxs, &check_tx),
+            appliers: build_appliers(&ctx, apply_rxs, &check_tx),
             region_worker: RegionWorker { engine, rx: region_rx, stores },
             pd_events: pd_rx,
             size_checks: check_rx,
         };
-        Ok((Self { ctx, pd, permits, threads: Mutex::default(), workers: Mutex::new(None) }, machines))
+        Ok((Self { ctx, pd, permits, threads: Mutex::default(), workers: Mutex::new(None) }, components))
     }
 
     /// Stops all threads. All acknowledged writes are in the Raft log; the caller flushes the engine.
@@ -201,7 +206,8 @@ impl RaftStore {
         let callback = Box::new(move |result| drop(tx.send(result)));
         let change = StoreMsg::ChangePeers { region_id, epoch, changes, callback };
         let _ = self.ctx.store_of(region_id).send(change);
-        let regions = rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))?;
+        let regions =
+            rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))?;
         regions.into_iter().next().ok_or_else(|| region_error::other("no region"))
     }
 
@@ -216,7 +222,8 @@ impl RaftStore {
         let callback = Box::new(move |result| drop(tx.send(result)));
         let merge = StoreMsg::PrepareMerge { region_id, epoch: None, target, callback };
         let _ = self.ctx.store_of(region_id).send(merge);
-        let regions = rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))?;
+        let regions =
+            rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))?;
         regions.into_iter().next().ok_or_else(|| region_error::other("no region"))
     }
 
@@ -228,11 +235,11 @@ impl RaftStore {
     /// Returns a region error if this peer is not the leader, the disk is full, or a file is missing, stale
     /// or out of range.
     pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
-        let published = self.checked_leader(ctx)?;
-        if !self.ctx.has_room(false) {
+        let delegate = self.check_leader(ctx)?;
+        if !self.ctx.has_disk_space(false) {
             return Err(region_error::disk_full(self.ctx.store_id));
         }
-        let region = &published.region;
+        let region = &delegate.region;
         for meta in &files {
             if meta.region_id() != region.id()
                 || meta.region_epoch.map(|e| e.version) != region.region_epoch.map(|e| e.version)
@@ -255,7 +262,7 @@ impl RaftStore {
         let data = command::encode_ingest(version, &IngestCommand { files });
         let (tx, rx) = oneshot::channel();
         let callback = Callback::Ingest(Box::new(move |result| drop(tx.send(result))));
-        let (region_id, term) = (region.id(), published.term);
+        let (region_id, term) = (region.id(), delegate.term);
         let _ = self.ctx.store_of(region_id).send(StoreMsg::Propose { region_id, term, data, callback });
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
@@ -277,25 +284,25 @@ impl RaftStore {
     }
 
     /// Transfers a region's leadership after giving the observers time to prepare.
-    pub async fn hand_over(&self, region: &metapb::Region, peer: metapb::Peer) {
-        hand_over(&self.ctx, region, peer).await;
+    pub async fn transfer_leader_gracefully(&self, region: &metapb::Region, peer: metapb::Peer) {
+        transfer_leader_gracefully(&self.ctx, region, peer).await;
     }
 
     /// Returns the locally led regions whose leadership can be transferred, each with a target peer.
     /// Successive values of `attempt` rotate through the candidates.
     #[must_use]
-    pub fn successors(&self, turn: usize) -> Vec<(Arc<metapb::Region>, metapb::Peer)> {
+    pub fn transfer_candidates(&self, attempt: usize) -> Vec<(Arc<metapb::Region>, metapb::Peer)> {
         let successor = |handle: Arc<RegionHandle>| {
-            let (published, followers) = (handle.published(), handle.followers.lock().clone());
+            let (delegate, followers) = (handle.delegate(), handle.followers.lock().clone());
             let can_lead = |peer: &&metapb::Peer| {
-                published.is_leader
+                delegate.is_leader
                     && peer.store_id() != self.ctx.store_id
                     && peer.role() == metapb::PeerRole::Voter
                     && followers.down.iter().all(|(down, _)| down.id() != peer.id())
             };
-            let peers: Vec<_> = published.region.peers.iter().filter(can_lead).collect();
-            let at = (published.region.id().get() as usize + turn).checked_rem(peers.len())?;
-            Some((Arc::clone(&published.region), *peers[at]))
+            let peers: Vec<_> = delegate.region.peers.iter().filter(can_lead).collect();
+            let at = (delegate.region.id().get() as usize + attempt).checked_rem(peers.len())?;
+            Some((Arc::clone(&delegate.region), *peers[at]))
         };
         self.ctx.registry.all().into_iter().filter_map(successor).collect()
     }
@@ -326,11 +333,11 @@ impl RaftStore {
 
     /// Validates a request. If a hibernating follower rejects it, the follower is woken, because its leader
     /// may be down.
-    fn checked(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<RegionHandle>, Arc<Published>)> {
+    fn check_request(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<RegionHandle>, Arc<ReadDelegate>)> {
         let result = self.ctx.registry.check(ctx);
         if result.as_ref().is_err_and(|e| e.not_leader.is_some())
             && let Some(handle) = self.ctx.registry.get(ctx.region_id())
-            && handle.asleep.load(Ordering::Acquire)
+            && handle.hibernating.load(Ordering::Acquire)
         {
             let region_id = ctx.region_id();
             let _ = self.ctx.store_of(region_id).send(StoreMsg::WakeUp { region_id });
@@ -338,29 +345,29 @@ impl RaftStore {
         result
     }
 
-    fn checked_leader(&self, ctx: &kvrpcpb::Context) -> RegionResult<Arc<Published>> {
-        let (_, published) = self.checked(ctx)?;
-        if !published.is_leader {
-            return Err(region_error::not_leader(ctx.region_id(), published.leader));
+    fn check_leader(&self, ctx: &kvrpcpb::Context) -> RegionResult<Arc<ReadDelegate>> {
+        let (_, delegate) = self.check_request(ctx)?;
+        if !delegate.is_leader {
+            return Err(region_error::not_leader(ctx.region_id(), delegate.leader));
         }
-        Ok(published)
+        Ok(delegate)
     }
 
     /// Validates and encodes a write. Returns the entry and the term in which it was validated.
     fn prepare(&self, ctx: &kvrpcpb::Context, data: &WriteData) -> RegionResult<(Vec<u8>, u64)> {
-        let published = self.checked_leader(ctx)?;
-        if !self.ctx.has_room(data.urgent) {
+        let delegate = self.check_leader(ctx)?;
+        if !self.ctx.has_disk_space(data.allowed_on_disk_full) {
             return Err(region_error::disk_full(self.ctx.store_id));
         }
         for modify in &data.modifies {
-            check_bounds(&published.region, modify)?;
+            check_bounds(&delegate.region, modify)?;
         }
         let size = data.size_bytes() as u64;
         if size > self.ctx.config.entry_size_max.bytes() {
             return Err(region_error::raft_entry_too_large(ctx.region_id(), size));
         }
-        let version = published.region.region_epoch.unwrap_or_default().version;
-        Ok((command::encode_write(version, data), published.term))
+        let version = delegate.region.region_epoch.unwrap_or_default().version;
+        Ok((command::encode_write(version, data), delegate.term))
     }
 
     fn permits_of(&self, region_id: RegionId, size_bytes: usize) -> (&Arc<Semaphore>, u32) {
@@ -375,7 +382,7 @@ impl RaftStore {
     }
 }
 
-fn appliers_of(
+fn build_appliers(
     ctx: &StoreContext,
     rxs: Vec<Receiver<ApplyMsg>>,
     checks: &mpsc::UnboundedSender<RegionId>,
@@ -434,12 +441,12 @@ fn spawn(engine: &Engine, name: String, run: impl FnOnce() + Send + 'static) -> 
 fn region_snapshot(
     snapshot: Arc<EngineSnapshot>,
     handle: &RegionHandle,
-    published: &Published,
+    delegate: &ReadDelegate,
 ) -> RegionSnapshot {
-    let region = Arc::clone(&published.region);
-    RegionSnapshot::new(snapshot, region, published.term)
-        .counted(Arc::clone(&handle.flow.read))
-        .with_changed(Arc::clone(&handle.changed))
+    let region = Arc::clone(&delegate.region);
+    RegionSnapshot::new(snapshot, region, delegate.term)
+        .with_flow(Arc::clone(&handle.flow.read))
+        .with_changes(Arc::clone(&handle.changes))
 }
 
 fn check_bounds(region: &metapb::Region, modify: &Modify) -> RegionResult<()> {
@@ -465,24 +472,24 @@ fn check_bounds(region: &metapb::Region, modify: &Modify) -> RegionResult<()> {
 impl RaftKv for RaftStore {
     fn try_snapshot(&self, ctx: &kvrpcpb::Context) -> Option<RegionResult<RegionSnapshot>> {
         let registry = &self.ctx.registry;
-        let (handle, published) = match self.checked(ctx) {
+        let (handle, delegate) = match self.check_request(ctx) {
             Ok(found) => found,
             Err(error) => return Some(Err(error)),
         };
-        if !registry.lease_holds(&handle, &published) {
+        if !registry.has_valid_lease(&handle, &delegate) {
             return None;
         }
         let snapshot = Arc::new(self.ctx.engine.snapshot());
         // If a split or leader change intervened, the caller must retry.
-        let current = handle.is_current(&published);
-        current.then(|| Ok(region_snapshot(snapshot, &handle, &published)))
+        let current = handle.is_current(&delegate);
+        current.then(|| Ok(region_snapshot(snapshot, &handle, &delegate)))
     }
 
     async fn snapshot(&self, ctx: &kvrpcpb::Context) -> RegionResult<RegionSnapshot> {
         if let Some(result) = self.try_snapshot(ctx) {
             return result;
         }
-        self.checked(ctx)?;
+        self.check_request(ctx)?;
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
         let read = StoreMsg::ReadIndex { region_id: ctx.region_id(), at: self.ctx.clock.now(), callback };
@@ -505,7 +512,7 @@ impl RaftKv for RaftStore {
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
 
-    fn write_with(&self, ctx: &kvrpcpb::Context, data: WriteData, callback: WriteCallback) {
+    fn write_with_callback(&self, ctx: &kvrpcpb::Context, data: WriteData, callback: WriteCallback) {
         let (entry, term) = match self.prepare(ctx, &data) {
             Ok(prepared) => prepared,
             Err(error) => return callback(Err(error)),
@@ -524,27 +531,27 @@ impl RaftKv for RaftStore {
     }
 
     async fn split(&self, ctx: &kvrpcpb::Context, keys: Vec<Bytes>) -> RegionResult<Vec<metapb::Region>> {
-        let published = self.checked_leader(ctx)?;
-        split::split(&self.ctx, &*self.pd, &published, keys).await
+        let delegate = self.check_leader(ctx)?;
+        split::split(&self.ctx, &*self.pd, &delegate, keys).await
     }
 
     fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<metapb::Region>, u64)> {
-        let (_, published) = self.checked(ctx)?;
-        Ok((Arc::clone(&published.region), published.term))
+        let (_, delegate) = self.check_request(ctx)?;
+        Ok((Arc::clone(&delegate.region), delegate.term))
     }
 
-    fn peer_state(&self, region_id: RegionId) -> Option<PeerState> {
+    fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus> {
         let handle = self.ctx.registry.get(region_id)?;
-        let published = handle.published();
-        Some(PeerState {
-            region: Arc::clone(&published.region),
-            term: published.term,
-            is_leader: published.is_leader,
-            leader: published.leader,
-            has_lease: self.ctx.registry.lease_holds(&handle, &published),
+        let delegate = handle.delegate();
+        Some(PeerStatus {
+            region: Arc::clone(&delegate.region),
+            term: delegate.term,
+            is_leader: delegate.is_leader,
+            leader: delegate.leader,
+            has_lease: self.ctx.registry.has_valid_lease(&handle, &delegate),
             applied_index: handle.applied_index(),
             applied_term: handle.applied_term(),
-            merging: published.merging,
+            merging: delegate.merging,
         })
     }
 
@@ -562,61 +569,66 @@ impl RaftKv for RaftStore {
 
     fn local_snapshot(&self, ctx: &kvrpcpb::Context) -> RegionResult<RegionSnapshot> {
         loop {
-            let (handle, published) = self.ctx.registry.check(ctx)?;
+            let (handle, delegate) = self.ctx.registry.check(ctx)?;
             let snapshot = Arc::new(self.ctx.engine.snapshot());
-            if handle.is_current(&published) {
-                return Ok(region_snapshot(snapshot, &handle, &published));
+            if handle.is_current(&delegate) {
+                return Ok(region_snapshot(snapshot, &handle, &delegate));
             }
         }
     }
 
-    fn watch_locks(&self, region_id: RegionId, watch: Option<Arc<dyn LockWatch>>) -> bool {
+    fn set_lock_observer(&self, region_id: RegionId, observer: Option<Arc<dyn LockObserver>>) -> bool {
         let handle = self.ctx.registry.get(region_id);
-        handle.map(|handle| *handle.lock_watch.write() = watch).is_some()
+        handle.map(|handle| *handle.lock_observer.write() = observer).is_some()
     }
 
-    fn watch_records(&self, region_id: RegionId, watch: Arc<dyn RecordWatch>) -> bool {
+    fn set_record_observer(&self, region_id: RegionId, observer: Arc<dyn RecordObserver>) -> bool {
         let Some(handle) = self.ctx.registry.get(region_id) else { return false };
-        let mut told = handle.record_watch.write();
-        if !told.as_ref().is_some_and(|told| Arc::ptr_eq(told, &watch)) {
-            watch.on_lost();
-            *told = Some(watch);
+        let mut registered = handle.record_observer.write();
+        if !registered.as_ref().is_some_and(|registered| Arc::ptr_eq(registered, &observer)) {
+            observer.on_changes_missed();
+            *registered = Some(observer);
         }
         true
     }
 
-    fn serves_from(&self, ctx: &kvrpcpb::Context, watch: &dyn RecordWatch) -> Option<Arc<Flow>> {
-        let (handle, published) = self.ctx.registry.check(ctx).ok()?;
-        let is_told = handle
-            .record_watch
+    fn check_cached_read(
+        &self,
+        ctx: &kvrpcpb::Context,
+        observer: &dyn RecordObserver,
+    ) -> Option<Arc<FlowCounter>> {
+        let (handle, delegate) = self.ctx.registry.check(ctx).ok()?;
+        let is_registered = handle
+            .record_observer
             .read()
             .as_ref()
-            .is_some_and(|told| std::ptr::addr_eq(Arc::as_ptr(told), watch));
-        (is_told && self.ctx.registry.lease_holds(&handle, &published)).then(|| Arc::clone(&handle.flow.read))
+            .is_some_and(|registered| std::ptr::addr_eq(Arc::as_ptr(registered), observer));
+        (is_registered && self.ctx.registry.has_valid_lease(&handle, &delegate))
+            .then(|| Arc::clone(&handle.flow.read))
     }
 
     fn region_of_key(&self, key: &[u8]) -> Option<Arc<metapb::Region>> {
-        self.ctx.registry.by_key(key).map(|handle| Arc::clone(&handle.published().region))
+        self.ctx.registry.by_key(key).map(|handle| Arc::clone(&handle.delegate().region))
     }
 
     fn regions(&self) -> Vec<(Arc<metapb::Region>, bool)> {
         let all = self.ctx.registry.all();
-        all.into_iter().map(|h| h.published()).map(|p| (Arc::clone(&p.region), p.is_leader)).collect()
+        all.into_iter().map(|h| h.delegate()).map(|p| (Arc::clone(&p.region), p.is_leader)).collect()
     }
 
     fn unsafe_destroy_range(&self, start: &[u8], end: &[u8]) -> std::result::Result<(), Error> {
         let (from, to) = (key::data_key(start), key::data_end_key(end));
         self.ctx.engine.destroy_range(&from, &to)?;
         for handle in self.ctx.registry.all() {
-            let (own_from, own_to) = data_range(&handle.published().region);
+            let (own_from, own_to) = data_range(&handle.delegate().region);
             if own_from < to && from < own_to {
                 // Re-estimate the size from the SST files, so that emptied regions get merged.
                 handle.approximate_size.store(0, Ordering::Relaxed);
                 handle.unchecked_bytes.store(0, Ordering::Relaxed);
             }
-            handle.changed.note_removed(start, end);
-            if let Some(watch) = &*handle.record_watch.read() {
-                watch.on_lost();
+            handle.changes.record_destroyed_range(start, end);
+            if let Some(observer) = &*handle.record_observer.read() {
+                observer.on_changes_missed();
             }
         }
         Ok(())
@@ -624,8 +636,8 @@ impl RaftKv for RaftStore {
 
     fn observe(&self, observer: Arc<dyn RegionObserver>) {
         let mut observers = self.ctx.observers.write();
-        for published in self.ctx.registry.all().into_iter().map(|h| h.published()).filter(|p| p.is_leader) {
-            let (region, term) = (Arc::clone(&published.region), published.term);
+        for delegate in self.ctx.registry.all().into_iter().map(|h| h.delegate()).filter(|p| p.is_leader) {
+            let (region, term) = (Arc::clone(&delegate.region), delegate.term);
             observer.on_region_event(&RegionEvent::BecameLeader { region, term });
         }
         observers.push(observer);

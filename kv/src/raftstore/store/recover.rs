@@ -16,16 +16,16 @@ use rutile_proto::raft_serverpb::RegionLocalState;
 use crate::config::RaftConfig;
 use crate::engine::{Cf, Engine, Error, RaftLog, Result};
 use crate::pd_client::GrpcPdClient;
-use crate::raftstore::{NoTransport, RaftKv, RaftStore, StoreOptions, keys};
+use crate::raftstore::{NoopTransport, RaftKv, RaftStore, StoreOptions, keys};
 
 /// Epoch increment large enough to exceed any change that the lost peers made without this store.
-const EPOCH_LEAP: u64 = 1 << 20;
+const EPOCH_INCREMENT: u64 = 1 << 20;
 /// If apply makes no progress for this long, it is waiting for data that was lost.
-const STANDSTILL: Duration = Duration::from_secs(30);
+const APPLY_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Summary of a recovery.
 #[derive(Debug)]
-pub struct Recovered {
+pub struct RecoveryReport {
     pub store_id: StoreId,
     /// Number of regions of which this store is now the only member.
     pub regions: usize,
@@ -43,22 +43,23 @@ pub async fn recover(
     engine: &Engine,
     log: &RaftLog,
     others: &[StoreId],
-) -> Result<Recovered> {
-    let refused = |why: &str| Error::io(engine.dir(), &std::io::Error::other(why.to_owned()));
-    let store_id = log.ident()?.ok_or_else(|| refused("no store has run here"))?.store_id();
-    let is_alone = others.iter().all(|other| *other == store_id);
-    let heir = |region: &Region| {
-        heir(region, |id| id == store_id || others.contains(&id)).filter(|peer| peer.store_id() == store_id)
+) -> Result<RecoveryReport> {
+    let error = |reason: &str| Error::io(engine.dir(), &std::io::Error::other(reason.to_owned()));
+    let store_id = log.ident()?.ok_or_else(|| error("no store has run here"))?.store_id();
+    let is_sole_survivor = others.iter().all(|other| *other == store_id);
+    let local_successor = |region: &Region| {
+        choose_successor(region, |id| id == store_id || others.contains(&id))
+            .filter(|peer| peer.store_id() == store_id)
     };
 
     let regions = apply_logs(config, engine, log, store_id).await?;
-    if is_alone && !has_all_keys(&regions) {
-        return Err(refused(
+    if is_sole_survivor && !has_all_keys(&regions) {
+        return Err(error(
             "this store does not have all keys; list the other surviving stores with --survivors, or restore a backup",
         ));
     }
     let mut batch = log.batch();
-    for region in regions.iter().filter(|region| heir(region).is_some()) {
+    for region in regions.iter().filter(|region| local_successor(region).is_some()) {
         if let (Some(mut state), Some(last)) = (log.hard_state(region.id())?, log.last_index(region.id())?) {
             state.commit = last;
             batch.put_hard_state(region.id(), &state)?;
@@ -68,7 +69,7 @@ pub async fn recover(
 
     let (mut batch, mut count) = (engine.batch(), 0);
     for region in apply_logs(config, engine, log, store_id).await? {
-        let Some(peer) = heir(&region) else { continue };
+        let Some(peer) = local_successor(&region) else { continue };
         let key = keys::region_state(region.id());
         let state = engine
             .get(Cf::Raft, &key)?
@@ -76,19 +77,19 @@ pub async fn recover(
             .unwrap_or_default();
         let mut epoch = region.region_epoch.unwrap_or_default();
         // With several survivors, a stale replica must not supersede a healthy region.
-        epoch.conf_ver += if is_alone { EPOCH_LEAP } else { 1 };
-        epoch.version += if is_alone { EPOCH_LEAP } else { 0 };
+        epoch.conf_ver += if is_sole_survivor { EPOCH_INCREMENT } else { 1 };
+        epoch.version += if is_sole_survivor { EPOCH_INCREMENT } else { 0 };
         let region = Some(Region { peers: vec![peer], region_epoch: Some(epoch), ..Region::clone(&region) });
         batch.put(Cf::Raft, &key, &RegionLocalState { region, ..state }.encode_to_vec());
         count += 1;
     }
     engine.write(batch)?;
     engine.flush()?;
-    Ok(Recovered { store_id, regions: count })
+    Ok(RecoveryReport { store_id, regions: count })
 }
 
 /// Returns the peer that becomes the only member, if the region can no longer elect a leader.
-fn heir(region: &Region, survives: impl Fn(StoreId) -> bool) -> Option<Peer> {
+fn choose_successor(region: &Region, survives: impl Fn(StoreId) -> bool) -> Option<Peer> {
     let has_majority = |side| {
         let voters = || region.peers.iter().filter(|peer| [PeerRole::Voter, side].contains(&peer.role()));
         voters().filter(|peer| survives(peer.store_id())).count() * 2 > voters().count()
@@ -96,8 +97,8 @@ fn heir(region: &Region, survives: impl Fn(StoreId) -> bool) -> Option<Peer> {
     if has_majority(PeerRole::IncomingVoter) && has_majority(PeerRole::DemotingVoter) {
         return None;
     }
-    let left = region.peers.iter().filter(|peer| survives(peer.store_id()));
-    let best = left.min_by_key(|peer| (peer.role() == PeerRole::Learner, peer.store_id()))?;
+    let survivors = region.peers.iter().filter(|peer| survives(peer.store_id()));
+    let best = survivors.min_by_key(|peer| (peer.role() == PeerRole::Learner, peer.store_id()))?;
     Some(Peer { role: PeerRole::Voter.into(), ..*best })
 }
 
@@ -122,26 +123,26 @@ async fn apply_logs(
         engine: engine.clone(),
         raft_log: log.clone(),
         pd: Arc::new(GrpcPdClient::new(Vec::new())),
-        transport: Arc::new(NoTransport),
+        transport: Arc::new(NoopTransport),
         start_time_s: 0,
     })
     .await?;
     let (mut before, mut since) = (None, Instant::now());
     let regions = loop {
         let regions: Vec<_> = store.regions().into_iter().map(|(region, _)| region).collect();
-        let mut left = 0;
+        let mut unapplied = 0;
         for region in &regions {
-            let applied = store.peer_state(region.id()).map_or(0, |state| state.applied_index);
-            left += log.hard_state(region.id())?.map_or(0, |state| state.commit).saturating_sub(applied);
+            let applied = store.peer_status(region.id()).map_or(0, |state| state.applied_index);
+            unapplied += log.hard_state(region.id())?.map_or(0, |state| state.commit).saturating_sub(applied);
         }
         // The new regions of a split appear shortly after it is applied.
-        if before.replace((left, regions.len())) != Some((left, regions.len())) {
+        if before.replace((unapplied, regions.len())) != Some((unapplied, regions.len())) {
             since = Instant::now();
-        } else if left == 0 {
+        } else if unapplied == 0 {
             break Ok(regions);
-        } else if since.elapsed() > STANDSTILL {
+        } else if since.elapsed() > APPLY_STALL_TIMEOUT {
             break Err(Error::Corruption(format!(
-                "{left} entries depend on data that only the lost stores had; restore a backup"
+                "{unapplied} entries depend on data that only the lost stores had; restore a backup"
             )));
         }
         tokio::time::sleep(Duration::from_millis(300)).await;

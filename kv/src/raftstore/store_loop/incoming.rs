@@ -31,16 +31,17 @@ impl PendingVotes {
         if self.0.is_empty() {
             return Vec::new();
         }
-        let (taken, kept) = std::mem::take(&mut self.0).into_iter().partition(|m| m.region_id() == region_id);
-        self.0 = kept;
+        let (taken, remaining) =
+            std::mem::take(&mut self.0).into_iter().partition(|m| m.region_id() == region_id);
+        self.0 = remaining;
         taken
     }
 }
 
 /// Decodes the raft-rs payload of a message. Returns `None` if it is corrupt.
 pub(super) fn decode(message: &RaftMessage) -> Option<Message> {
-    let is_whole = message.checksum == 0 || message.checksum == crc32fast::hash(&message.message);
-    protobuf::Message::parse_from_carllerche_bytes(&message.message).ok().filter(|_| is_whole)
+    let is_intact = message.checksum == 0 || message.checksum == crc32fast::hash(&message.message);
+    protobuf::Message::parse_from_carllerche_bytes(&message.message).ok().filter(|_| is_intact)
 }
 
 impl StoreLoop {
@@ -56,38 +57,38 @@ impl StoreLoop {
             return;
         }
         if message.is_tombstone {
-            self.on_gone(message, &to);
+            self.on_tombstone_message(message, &to);
             return;
         }
         let Some(raft) = raft else {
             tracing::warn!(region_id = %message.region_id(), store_id = %from.store_id(), "corrupt raft message");
             return;
         };
-        if !self.find_or_make(message, &raft, &from, &to) {
+        if !self.maybe_create_peer(message, &raft, &from, &to) {
             return;
         }
         let Some(peer) = self.peers.get(message.region_id()) else { return };
-        let is_gone = peer.is_gone(&from, &message.region_epoch.unwrap_or_default());
-        if let Some(extra) = message.extra_msg.as_ref().filter(|_| !is_gone) {
+        let is_removed = peer.is_removed_peer(&from, &message.region_epoch.unwrap_or_default());
+        if let Some(extra) = message.extra_msg.as_ref().filter(|_| !is_removed) {
             peer.on_extra(&self.ctx, &from, extra.r#type(), &raft);
-            self.mark(message.region_id());
+            self.mark_pending(message.region_id());
             return;
         }
-        if is_gone {
-            peer.send_gone(&self.ctx, from);
+        if is_removed {
+            peer.send_tombstone(&self.ctx, from);
             return;
         }
-        peer.note_applied(from.id(), message.applied_index);
+        peer.record_peer_applied(from.id(), message.applied_index);
         if raft.get_msg_type() == MessageType::MsgSnapshot {
             peer.step_snapshot(&self.ctx, &from, raft);
         } else {
             peer.step(&self.ctx, &from, raft);
         }
-        self.mark(message.region_id());
+        self.mark_pending(message.region_id());
     }
 
     /// Returns whether the addressed peer exists, creating it if appropriate.
-    fn find_or_make(
+    fn maybe_create_peer(
         &mut self,
         message: &RaftMessage,
         raft: &Message,
@@ -106,12 +107,12 @@ impl StoreLoop {
             None => {}
         }
         let is_vote = is_initial(raft) && raft.get_msg_type() != MessageType::MsgHeartbeat;
-        if !self.may_make(message, from, is_vote) || !is_initial(raft) {
+        if !self.may_create_peer(message, from, is_vote) || !is_initial(raft) {
             return false;
         }
         if self.ctx.registry.overlaps(&message.start_key, &message.end_key, region_id) {
             // An overlapping local region has yet to be split or removed.
-            self.make_room(message);
+            self.destroy_merged_overlaps(message);
             if is_vote {
                 self.votes.push(message);
             }
@@ -130,8 +131,8 @@ impl StoreLoop {
     }
 
     /// Returns whether the region's persisted state allows creating a peer.
-    fn may_make(&mut self, message: &RaftMessage, from: &metapb::Peer, is_vote: bool) -> bool {
-        let Some(state) = self.ctx.state_of(message.region_id()) else { return true };
+    fn may_create_peer(&mut self, message: &RaftMessage, from: &metapb::Peer, is_vote: bool) -> bool {
+        let Some(state) = self.ctx.load_region_state(message.region_id()) else { return true };
         if state.state() != PeerState::Tombstone {
             // A split has been applied. Its peer is about to be created and will respond then.
             if is_vote {
@@ -139,18 +140,20 @@ impl StoreLoop {
             }
             return false;
         }
-        let gone = state.region.unwrap_or_default();
-        let own = gone.region_epoch.unwrap_or_default();
-        let theirs = message.region_epoch.unwrap_or_default();
-        if theirs.conf_ver > own.conf_ver {
+        let tombstone = state.region.unwrap_or_default();
+        let local_epoch = tombstone.region_epoch.unwrap_or_default();
+        let message_epoch = message.region_epoch.unwrap_or_default();
+        if message_epoch.conf_ver > local_epoch.conf_ver {
             return true;
         }
-        if theirs.conf_ver < own.conf_ver && gone.peers.iter().all(|p| p.id() != from.id()) {
+        if message_epoch.conf_ver < local_epoch.conf_ver
+            && tombstone.peers.iter().all(|p| p.id() != from.id())
+        {
             self.ctx.transport.send(RaftMessage {
                 region_id: message.region_id,
                 from_peer: message.to_peer,
                 to_peer: message.from_peer,
-                region_epoch: gone.region_epoch,
+                region_epoch: tombstone.region_epoch,
                 is_tombstone: true,
                 merge_target: state.merge_state.and_then(|m| m.target),
                 ..Default::default()
@@ -160,41 +163,41 @@ impl StoreLoop {
     }
 
     /// Handles a tombstone message, with which a member or PD reports that this peer was removed.
-    fn on_gone(&mut self, message: &RaftMessage, to: &metapb::Peer) {
+    fn on_tombstone_message(&mut self, message: &RaftMessage, to: &metapb::Peer) {
         let Some(peer) = self.peers.get(message.region_id()) else { return };
-        let theirs = message.region_epoch.unwrap_or_default();
-        let (id, own) = (peer.id(), peer.region.region_epoch.unwrap_or_default());
-        if id != to.id() || theirs.conf_ver <= own.conf_ver {
+        let message_epoch = message.region_epoch.unwrap_or_default();
+        let (id, local_epoch) = (peer.id(), peer.region.region_epoch.unwrap_or_default());
+        if id != to.id() || message_epoch.conf_ver <= local_epoch.conf_ver {
             return;
         }
         match message.merge_target.as_ref().filter(|target| target.id() != RegionId::UNSET) {
             Some(target) => {
-                self.on_merged_elsewhere(message.region_id(), target, theirs);
+                self.on_merged_elsewhere(message.region_id(), target, message_epoch);
             }
-            None => self.destroy_replaced(message.region_id(), theirs),
+            None => self.destroy_replaced(message.region_id(), message_epoch),
         }
     }
 
     fn destroy_replaced(&mut self, region_id: RegionId, epoch: metapb::RegionEpoch) {
         let initialized = self.peers.get(region_id).is_some_and(|peer| peer.is_initialized());
-        let state = self.ctx.state_of(region_id);
+        let state = self.ctx.load_region_state(region_id);
         if initialized && state.is_some_and(|state| state.state() == PeerState::Tombstone) {
             // A merge target has absorbed the range and data; this thread is about to be notified.
             return;
         }
         let Some(peer) = self.peers.get(region_id) else { return };
-        if peer.is_applying() {
+        if peer.is_applying_snapshot() {
             // Wait for the snapshot to be applied. The sender will repeat its message.
             return;
         }
-        let own = peer.id();
+        let peer_id = peer.id();
         let mut tombstone = (*peer.region).clone();
-        let known = tombstone.region_epoch.unwrap_or_default();
-        tombstone.peers.retain(|p| p.id() != own);
+        let local_epoch = tombstone.region_epoch.unwrap_or_default();
+        tombstone.peers.retain(|p| p.id() != peer_id);
         // The new peer was added in a later epoch than the one in which this peer was removed.
-        let conf_ver = epoch.conf_ver.saturating_sub(1).max(known.conf_ver);
+        let conf_ver = epoch.conf_ver.saturating_sub(1).max(local_epoch.conf_ver);
         tombstone.region_epoch =
-            Some(metapb::RegionEpoch { conf_ver, version: epoch.version.max(known.version) });
+            Some(metapb::RegionEpoch { conf_ver, version: epoch.version.max(local_epoch.version) });
         self.destroy(region_id, tombstone);
     }
 }

@@ -27,12 +27,14 @@ impl StoreLoop {
         callback: Option<AdminCallback>,
     ) {
         let campaign = self.peers.get(region_id).is_some_and(|p| p.is_leader());
-        let (original, pieces) = regions.split_last().expect("a split has at least the original region");
+        let (original, new_regions) = regions.split_last().expect("a split has at least the original region");
         let threads = self.ctx.stores.len() as u64;
-        let (own, others): (Vec<_>, Vec<_>) =
-            pieces.iter().cloned().partition(|piece| (piece.id().get() % threads) as usize == self.index);
-        for piece in own {
-            self.create(piece, campaign);
+        let (local, others): (Vec<_>, Vec<_>) = new_regions
+            .iter()
+            .cloned()
+            .partition(|region| (region.id().get() % threads) as usize == self.index);
+        for region in local {
+            self.create(region, campaign);
         }
         let term = self.peers.get(region_id).filter(|p| p.is_leader()).map(|p| p.term());
         let event = RegionEvent::Split { region_id, regions: regions.clone(), term };
@@ -40,12 +42,12 @@ impl StoreLoop {
         // The original peer may have been removed from this store in the meantime, but the new regions were
         // not.
         if let Some(peer) = self.peers.get(region_id) {
-            ctx.tell_then(&event, || peer.on_split(&ctx, Arc::clone(original)));
+            ctx.notify_then_publish(&event, || peer.on_split(&ctx, Arc::clone(original)));
         }
         tracing::info!(%region_id, regions = regions.len(), "region split");
         metrics::SPLITS.inc();
         let report = campaign || callback.is_some();
-        let done = Arc::new(Done {
+        let done = Arc::new(SplitCompletion {
             regions: regions.clone(),
             callback: parking_lot::Mutex::new(callback),
             report,
@@ -76,16 +78,16 @@ impl StoreLoop {
         };
         peer.register(&self.ctx);
         if campaign || peer.is_only_voter() {
-            peer.campaign_first();
+            peer.campaign_without_pre_vote();
         }
         self.peers.insert(region_id, peer);
-        self.mark(region_id);
+        self.mark_pending(region_id);
         for vote in self.votes.take(region_id) {
             self.step(&vote);
         }
     }
 
-    pub(super) fn on_members(
+    pub(super) fn on_conf_change_applied(
         &mut self,
         region_id: RegionId,
         index: u64,
@@ -94,7 +96,7 @@ impl StoreLoop {
     ) {
         let region = changed.as_ref().map(|(region, _)| Arc::clone(region));
         let Some(peer) = self.peers.get(region_id) else { return };
-        let removed = peer.on_members(&self.ctx, index, changed);
+        let removed = peer.on_conf_change_applied(&self.ctx, index, changed);
         let Some(region) = region else { return };
         if removed {
             self.destroy(region_id, (*region).clone());
@@ -116,10 +118,10 @@ impl StoreLoop {
             self.ctx.registry.reserve(region_id, &region.start_key, &region.end_key);
         }
         let target = peer.handle.merged.lock().take().map(|merged| merged.target);
-        peer.end(&self.ctx, &region_error::undetermined("the peer was removed"));
+        peer.shut_down(&self.ctx, &region_error::undetermined("the peer was removed"));
         let task = ClearTask { region_id, tombstone, target, keep_data: false, old: None };
         let _ = self.ctx.applier_of(region_id).send(ApplyMsg::Clear(task));
-        self.ctx.tell_then(&RegionEvent::Destroyed { region }, || ());
+        self.ctx.notify_then_publish(&RegionEvent::Destroyed { region }, || ());
     }
 
     pub(super) fn on_cleared(&mut self, region_id: RegionId) {
@@ -129,11 +131,16 @@ impl StoreLoop {
         self.sync = true;
     }
 
-    pub(super) fn on_settled(&mut self, region_id: RegionId, from: &metapb::Peer, message: Message) {
+    pub(super) fn on_flushed_for_snapshot(
+        &mut self,
+        region_id: RegionId,
+        from: &metapb::Peer,
+        message: Message,
+    ) {
         match self.peers.get(region_id) {
             Some(peer) if peer.id() == PeerId(message.to) => {
-                peer.step_settled(&self.ctx, from, message);
-                self.mark(region_id);
+                peer.step_flushed_snapshot(&self.ctx, from, message);
+                self.mark_pending(region_id);
             }
             // The range stays reserved for a newer peer, or for a cleanup in progress.
             Some(_) => {}
@@ -150,18 +157,18 @@ impl StoreLoop {
         peer.finish_snapshot(&self.ctx);
         self.batch.delete_applying(region_id);
         self.sync = true;
-        self.mark(region_id);
+        self.mark_pending(region_id);
     }
 
     /// Wakes hibernating followers, which have no other way to learn that their leader is down.
     pub(super) fn on_store_unreachable(&mut self, store_id: StoreId) {
         let woken = self.peers.store_unreachable(store_id);
-        woken.into_iter().for_each(|region_id| self.mark(region_id));
+        woken.into_iter().for_each(|region_id| self.mark_pending(region_id));
     }
 }
 
 /// Reports a split when dropped, after the last of its regions has been created.
-struct Done {
+struct SplitCompletion {
     regions: Vec<Arc<metapb::Region>>,
     callback: parking_lot::Mutex<Option<AdminCallback>>,
     /// Only the leader reports to PD.
@@ -169,7 +176,7 @@ struct Done {
     ctx: Arc<StoreContext>,
 }
 
-impl Drop for Done {
+impl Drop for SplitCompletion {
     fn drop(&mut self) {
         if let Some(callback) = self.callback.lock().take() {
             callback(Ok(self.regions.iter().map(|r| (**r).clone()).collect()));

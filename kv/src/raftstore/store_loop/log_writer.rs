@@ -15,7 +15,7 @@ use super::StoreLoop;
 use crate::engine::{Error, RaftLog, RaftLogBatch, Result};
 use crate::metrics;
 use crate::raftstore::messages::StoreMsg;
-use crate::raftstore::peer::Unwritten;
+use crate::raftstore::peer::UnpersistedReady;
 
 /// Handle to the writer, which performs one synced write at a time.
 #[derive(Default)]
@@ -24,9 +24,9 @@ pub(super) struct LogWriter {
     thread: Option<(Sender<RaftLogBatch>, Receiver<Result<()>>)>,
     deferred: Option<RaftLogBatch>,
     /// Readies waiting for the write in progress.
-    writing: Option<Vec<Unwritten>>,
+    writing: Option<Vec<UnpersistedReady>>,
     /// Readies waiting for the store thread's current batch.
-    pub(super) next: Vec<Unwritten>,
+    pub(super) next: Vec<UnpersistedReady>,
 }
 
 impl LogWriter {
@@ -48,26 +48,26 @@ fn write(log: &RaftLog, batch: &mut RaftLogBatch, sync: bool) -> Result<()> {
     Ok(())
 }
 
-fn gone() -> Error {
+fn writer_stopped() -> Error {
     Error::RaftLog("the log writer has stopped".to_owned())
 }
 
 impl StoreLoop {
     /// Returns the body of the writer thread, which exits when this loop is dropped.
     pub(crate) fn log_writer(&mut self) -> impl FnOnce() + Send + use<> {
-        let ((batches, taken), (tell, results)) = (bounded(1), bounded(1));
+        let ((batches, batch_rx), (result_tx, results)) = (bounded(1), bounded(1));
         self.writer.thread = Some((batches, results));
         let (ctx, index) = (Arc::clone(&self.ctx), self.index);
         move || {
-            for mut batch in taken {
-                let _ = tell.send(write(&ctx.raft_log, &mut batch, true));
-                let _ = ctx.stores[index].send(StoreMsg::Written);
+            for mut batch in batch_rx {
+                let _ = result_tx.send(write(&ctx.raft_log, &mut batch, true));
+                let _ = ctx.stores[index].send(StoreMsg::LogWritten);
             }
         }
     }
 
     /// Submits the batch to the writer, unless the previous write is still in progress.
-    pub(super) fn write_behind(&mut self) -> Result<()> {
+    pub(super) fn submit_write(&mut self) -> Result<()> {
         if self.writer.writing.is_some() {
             return Ok(());
         }
@@ -77,20 +77,20 @@ impl StoreLoop {
         let batch = std::mem::replace(&mut self.batch, self.ctx.raft_log.batch());
         self.writer.writing = Some(std::mem::take(&mut self.writer.next));
         match &self.writer.thread {
-            Some((batches, _)) => batches.send(batch).map_err(|_| gone())?,
+            Some((batches, _)) => batches.send(batch).map_err(|_| writer_stopped())?,
             None => {
                 self.writer.deferred = Some(batch);
-                let _ = self.ctx.stores[self.index].send(StoreMsg::Written);
+                let _ = self.ctx.stores[self.index].send(StoreMsg::LogWritten);
             }
         }
         Ok(())
     }
 
     /// Completes the write in progress. Without `wait`, does so only if it has already finished.
-    pub(super) fn end_write(&mut self, wait: bool) -> Result<()> {
+    pub(super) fn complete_write(&mut self, wait: bool) -> Result<()> {
         match &self.writer.thread {
             Some((_, results)) if self.writer.writing.is_some() && (wait || !results.is_empty()) => {
-                results.recv().map_err(|_| gone())??;
+                results.recv().map_err(|_| writer_stopped())??;
             }
             _ => match self.writer.deferred.take() {
                 Some(mut batch) => write(&self.ctx.raft_log, &mut batch, true)?,
@@ -98,31 +98,31 @@ impl StoreLoop {
             },
         }
         let written = self.writer.writing.take().unwrap_or_default();
-        self.on_written(written);
+        self.on_persisted(written);
         Ok(())
     }
 
     /// Writes the batch on this thread, after the write in progress.
     pub(super) fn write_all(&mut self) -> Result<()> {
-        self.end_write(true)?;
+        self.complete_write(true)?;
         write(&self.ctx.raft_log, &mut self.batch, std::mem::take(&mut self.sync))?;
         let written = std::mem::take(&mut self.writer.next);
-        self.on_written(written);
+        self.on_persisted(written);
         Ok(())
     }
 
     /// Waits until every `Ready` is persisted. Returns false if the disk has failed.
-    pub(super) fn catch_up_log(&mut self) -> bool {
+    pub(super) fn wait_for_log(&mut self) -> bool {
         !self.writer.is_busy()
-            || self.watched(Self::write_all).map_err(|error| self.ctx.engine.fail(error)).is_ok()
+            || self.with_stall_tracking(Self::write_all).map_err(|error| self.ctx.engine.fail(error)).is_ok()
     }
 
-    fn on_written(&mut self, written: Vec<Unwritten>) {
+    fn on_persisted(&mut self, written: Vec<UnpersistedReady>) {
         for ready in written {
             let region_id = ready.region_id;
             if let Some(peer) = self.peers.get(region_id) {
-                peer.on_written(&self.ctx, ready);
-                self.mark(region_id);
+                peer.on_persisted(&self.ctx, ready);
+                self.mark_pending(region_id);
             }
         }
         self.ctx.transport.flush();

@@ -26,7 +26,7 @@ impl StoreLoop {
         match self.peers.get(region_id) {
             Some(peer) => {
                 peer.propose_merge(&self.ctx, epoch, target, callback);
-                self.mark(region_id);
+                self.mark_pending(region_id);
             }
             None => callback(Err(region_error::region_not_found(region_id))),
         }
@@ -35,16 +35,16 @@ impl StoreLoop {
     pub(super) fn propose_commit_merge(&mut self, region_id: RegionId, commit: &CommitMergeCommand) {
         if let Some(peer) = self.peers.get(region_id) {
             peer.propose_commit_merge(&self.ctx, commit);
-            self.mark(region_id);
+            self.mark_pending(region_id);
         }
     }
 
     /// Makes the source catch up for a target that is waiting for it.
     pub(super) fn catch_up(&mut self, region_id: RegionId, target_id: RegionId, commit: &CommitMergeCommand) {
         match self.peers.get(region_id) {
-            Some(peer) if !peer.is_applying() => {
+            Some(peer) if !peer.is_applying_snapshot() => {
                 peer.catch_up(&self.ctx, target_id, commit);
-                self.mark(region_id);
+                self.mark_pending(region_id);
             }
             // A split or snapshot is about to create the source. The target checks again on the next tick.
             _ => self.waiting_targets.push(target_id),
@@ -84,9 +84,9 @@ impl StoreLoop {
         let region = Arc::clone(&peer.region);
         self.clearing.insert(region_id);
         // Entries proposed after the prepare are never applied on any store.
-        peer.end(&self.ctx, &region_error::region_not_found(region_id));
+        peer.shut_down(&self.ctx, &region_error::region_not_found(region_id));
         let task = ClearTask { region_id, tombstone, target: None, keep_data: true, old: None };
         let _ = self.ctx.applier_of(region_id).send(ApplyMsg::Clear(task));
-        self.ctx.tell_then(&RegionEvent::Destroyed { region }, || ());
+        self.ctx.notify_then_publish(&RegionEvent::Destroyed { region }, || ());
     }
 }

@@ -9,7 +9,7 @@ mod incoming;
 mod lifecycle;
 mod log_writer;
 mod merge;
-mod merged;
+mod missed_merge;
 mod peers;
 
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ use crate::engine::{RaftLogBatch, Result};
 /// Maximum number of messages handled per round.
 const MESSAGES_MAX: usize = 4096;
 /// Maximum sleep time of a thread that has no ticking peers.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state of one store thread.
 pub(crate) struct StoreLoop {
@@ -51,7 +51,7 @@ pub(crate) struct StoreLoop {
     sync: bool,
     writer: LogWriter,
     /// Only ordinary replication has happened since the last round.
-    is_plain: bool,
+    only_replication: bool,
     /// Time of the next tick, by the store's clock.
     next_tick: Duration,
     /// Callbacks to run after the next round, when new peers have published their leadership.
@@ -77,7 +77,7 @@ impl StoreLoop {
             batch,
             sync: false,
             writer: LogWriter::default(),
-            is_plain: false,
+            only_replication: false,
             after_round: Vec::new(),
             clearing: AHashSet::new(),
             votes: PendingVotes::default(),
@@ -87,14 +87,14 @@ impl StoreLoop {
 
     /// Adds a peer loaded from disk, before the loop starts.
     pub(crate) fn add(&mut self, mut peer: Peer) {
-        peer.set_loaded(&self.ctx);
+        peer.suppress_votes_after_restart(&self.ctx);
         peer.register(&self.ctx);
         if peer.is_only_voter() {
             peer.campaign();
         }
         let region_id = peer.region.id();
         self.peers.insert(region_id, peer);
-        self.mark(region_id);
+        self.mark_pending(region_id);
     }
 
     /// Runs until it is stopped or the disk fails. `started` is called after the first round.
@@ -128,11 +128,11 @@ impl StoreLoop {
                 Err(RecvTimeoutError::Disconnected) => return false,
             }
         }
-        self.take(MESSAGES_MAX)
+        self.poll_messages(MESSAGES_MAX)
     }
 
     /// Handles queued messages and a due tick. Returns false if the thread must stop.
-    pub(crate) fn take(&mut self, messages_max: usize) -> bool {
+    pub(crate) fn poll_messages(&mut self, messages_max: usize) -> bool {
         for _ in 0..messages_max {
             match self.rx.try_recv() {
                 Ok(msg) => {
@@ -144,7 +144,7 @@ impl StoreLoop {
             }
         }
         if self.ctx.clock.now() >= self.next_tick {
-            if !self.end_plain() {
+            if !self.require_sync_round() {
                 return false;
             }
             self.tick();
@@ -170,24 +170,24 @@ impl StoreLoop {
                 peer.tick(ctx);
                 touched.push(*region_id);
             }
-            let awake = cached || peer.needs_ticks() || peer.is_applying() || !peer.is_idle(ctx);
+            let awake = cached || peer.needs_ticks() || peer.is_applying_snapshot() || !peer.is_idle(ctx);
             if !awake {
                 peer.shrink();
                 idle.push(*region_id);
             }
             awake
         });
-        idle.into_iter().for_each(|region_id| self.peers.rest(region_id));
-        touched.into_iter().for_each(|region_id| self.mark(region_id));
+        idle.into_iter().for_each(|region_id| self.peers.try_unload(region_id));
+        touched.into_iter().for_each(|region_id| self.mark_pending(region_id));
         for region_id in self.waiting_targets.drain(..) {
             let _ = self.ctx.applier_of(region_id).send(ApplyMsg::Resume { region_id });
         }
-        self.next_tick =
-            self.ctx.clock.now() + if self.awake.is_empty() { IDLE } else { self.ctx.config.tick.0 };
+        self.next_tick = self.ctx.clock.now()
+            + if self.awake.is_empty() { IDLE_TICK_INTERVAL } else { self.ctx.config.tick.0 };
     }
 
     /// Schedules a peer for this round. It keeps ticking until it is idle.
-    fn mark(&mut self, region_id: RegionId) {
+    fn mark_pending(&mut self, region_id: RegionId) {
         if let Some(peer) = self.peers.get(region_id)
             && !peer.is_pending
         {
@@ -200,20 +200,20 @@ impl StoreLoop {
 
     /// Runs one round, with a single write for all peers that have state to persist.
     pub(crate) fn round(&mut self) -> Result<()> {
-        self.watched(Self::work)
+        self.with_stall_tracking(Self::handle_readies)
     }
 
     /// Runs potentially slow work while recording its start time for the stall heartbeat worker.
-    fn watched(&mut self, work: fn(&mut Self) -> Result<()>) -> Result<()> {
-        let begun = self.ctx.clock.now().as_nanos() as u64;
-        self.ctx.rounds[self.index].store(begun.max(1), Ordering::Relaxed);
+    fn with_stall_tracking(&mut self, work: fn(&mut Self) -> Result<()>) -> Result<()> {
+        let started_at = self.ctx.clock.now().as_nanos() as u64;
+        self.ctx.round_started_at[self.index].store(started_at.max(1), Ordering::Relaxed);
         let result = work(self);
-        self.ctx.rounds[self.index].store(0, Ordering::Relaxed);
+        self.ctx.round_started_at[self.index].store(0, Ordering::Relaxed);
         result
     }
 
-    fn work(&mut self) -> Result<()> {
-        let is_plain = std::mem::replace(&mut self.is_plain, true);
+    fn handle_readies(&mut self) -> Result<()> {
+        let only_replication = std::mem::replace(&mut self.only_replication, true);
         let touched = std::mem::take(&mut self.pending);
         let mut readies: Vec<PendingReady> = Vec::with_capacity(touched.len());
         for region_id in touched {
@@ -225,16 +225,18 @@ impl StoreLoop {
             }
         }
         self.ctx.transport.flush();
-        let pays = self.ctx.config.log_writer && readies.iter().any(|ready| ready.replicates);
-        if self.writer.is_busy() || (pays && is_plain && readies.iter().all(PendingReady::is_plain)) {
-            return self.go_on(readies);
+        let benefits_from_async = self.ctx.config.log_writer && readies.iter().any(|ready| ready.replicates);
+        if self.writer.is_busy()
+            || (benefits_from_async && only_replication && readies.iter().all(PendingReady::can_write_async))
+        {
+            return self.advance_async(readies);
         }
         self.write_all()?;
         for ready in readies {
             let region_id = ready.region_id;
             let Some(peer) = self.peers.get(region_id) else { continue };
             if peer.finish_ready(&self.ctx, ready) {
-                self.mark(region_id);
+                self.mark_pending(region_id);
             }
         }
         self.ctx.transport.flush();
@@ -243,56 +245,56 @@ impl StoreLoop {
     }
 
     /// Finishes a round without waiting for its write.
-    fn go_on(&mut self, readies: Vec<PendingReady>) -> Result<()> {
+    fn advance_async(&mut self, readies: Vec<PendingReady>) -> Result<()> {
         for ready in readies {
             if let Some(peer) = self.peers.get(ready.region_id) {
-                self.writer.next.push(peer.go_on(&self.ctx, ready));
+                self.writer.next.push(peer.advance_async(&self.ctx, ready));
             }
         }
-        self.write_behind()
+        self.submit_write()
     }
 
     /// Prepares for an event other than ordinary replication: waits for earlier writes and makes this round
     /// synchronous. Returns false if the disk has failed.
-    fn end_plain(&mut self) -> bool {
-        self.is_plain = false;
-        self.catch_up_log()
+    fn require_sync_round(&mut self) -> bool {
+        self.only_replication = false;
+        self.wait_for_log()
     }
 
     /// Handles one message. Returns false on `Stop` or if the disk has failed.
     fn handle(&mut self, msg: StoreMsg) -> bool {
-        let is_plain = match &msg {
+        let is_replication = match &msg {
             StoreMsg::Propose { callback, .. } => matches!(callback, Callback::Write(_)),
             StoreMsg::Applied { results, .. } => results.is_empty(),
             // Raft messages are classified after they are decoded.
-            StoreMsg::Written
+            StoreMsg::LogWritten
             | StoreMsg::Raft(_)
             | StoreMsg::ReadIndex { .. }
             | StoreMsg::AwaitApplied { .. } => true,
             _ => false,
         };
-        if !is_plain && !self.end_plain() {
+        if !is_replication && !self.require_sync_round() {
             return false;
         }
         match msg {
             StoreMsg::Propose { region_id, term, data, callback } => match self.peers.get(region_id) {
                 Some(peer) => {
                     peer.propose(&self.ctx, term, data, callback);
-                    self.mark(region_id);
+                    self.mark_pending(region_id);
                 }
                 None => callback.fail(region_error::region_not_found(region_id)),
             },
             StoreMsg::ReadIndex { region_id, at, callback } => match self.peers.get(region_id) {
                 Some(peer) => {
                     peer.read_index(at, callback);
-                    self.mark(region_id);
+                    self.mark_pending(region_id);
                 }
                 None => callback(Err(region_error::region_not_found(region_id))),
             },
             StoreMsg::AwaitApplied { region_id, index, callback } => match self.peers.get(region_id) {
                 Some(peer) => {
                     peer.await_applied(index, callback);
-                    self.mark(region_id);
+                    self.mark_pending(region_id);
                 }
                 None => callback(Err(region_error::region_not_found(region_id))),
             },
@@ -301,15 +303,16 @@ impl StoreLoop {
             StoreMsg::Raft(message) => {
                 let raft = incoming::decode(&message);
                 let peer = self.peers.get(message.region_id());
-                let is_plain =
-                    peer.zip(raft.as_ref()).is_some_and(|(peer, raft)| peer.is_plain(&message, raft));
-                if !is_plain && !self.end_plain() {
+                let is_replication = peer
+                    .zip(raft.as_ref())
+                    .is_some_and(|(peer, raft)| peer.is_plain_replication(&message, raft));
+                if !is_replication && !self.require_sync_round() {
                     return false;
                 }
                 self.step_decoded(&message, raft);
             }
-            StoreMsg::Written => {
-                if let Err(error) = self.end_write(false) {
+            StoreMsg::LogWritten => {
+                if let Err(error) = self.complete_write(false) {
                     self.ctx.engine.fail(error);
                     return false;
                 }
@@ -317,7 +320,7 @@ impl StoreLoop {
             StoreMsg::TransferLeader { region_id, peer: to } => {
                 if let Some(peer) = self.peers.get(region_id) {
                     peer.transfer_leader(&self.ctx, &to);
-                    self.mark(region_id);
+                    self.mark_pending(region_id);
                 }
             }
             StoreMsg::Create { region, campaign, created } => {
@@ -327,8 +330,8 @@ impl StoreLoop {
             StoreMsg::ChangePeers { region_id, epoch, changes, callback } => {
                 match self.peers.get(region_id) {
                     Some(peer) => {
-                        peer.propose_members(&self.ctx, epoch, &changes, callback);
-                        self.mark(region_id);
+                        peer.propose_conf_change(&self.ctx, epoch, &changes, callback);
+                        self.mark_pending(region_id);
                     }
                     None => callback(Err(region_error::region_not_found(region_id))),
                 }
@@ -339,13 +342,15 @@ impl StoreLoop {
                 }
             }
             StoreMsg::StoreUnreachable { store_id } => self.on_store_unreachable(store_id),
-            StoreMsg::SnapshotSent { region_id, peer_id, arrived } => {
+            StoreMsg::SnapshotSent { region_id, peer_id, delivered: arrived } => {
                 if let Some(peer) = self.peers.get(region_id) {
                     peer.on_snapshot_sent(peer_id, arrived);
-                    self.mark(region_id);
+                    self.mark_pending(region_id);
                 }
             }
-            StoreMsg::Settled { region_id, from, message } => self.on_settled(region_id, &from, *message),
+            StoreMsg::FlushedForSnapshot { region_id, from, message } => {
+                self.on_flushed_for_snapshot(region_id, &from, *message)
+            }
             StoreMsg::SnapshotApplied { region_id } => self.on_snapshot_applied(region_id),
             StoreMsg::Cleared { region_id } => self.on_cleared(region_id),
             StoreMsg::PrepareMerge { region_id, epoch, target, callback } => {
@@ -356,24 +361,24 @@ impl StoreLoop {
                 self.catch_up(region_id, target_id, &commit);
             }
             StoreMsg::Merged { region_id, tombstone } => self.on_merged(region_id, tombstone),
-            StoreMsg::EndMerged { region_id } => self.end_merged(region_id),
+            StoreMsg::DestroyMerged { region_id } => self.destroy_merged(region_id),
             StoreMsg::NeedsSnapshot { region_id } => self.on_snapshot_needed(region_id),
             StoreMsg::CheckConsistency { region_id } => {
                 if let Some(peer) = self.peers.get(region_id) {
-                    peer.check_consistency(self.ctx.engine.garbage_rule().safe_point);
-                    self.mark(region_id);
+                    peer.check_consistency(self.ctx.engine.gc_rule().safe_point);
+                    self.mark_pending(region_id);
                 }
             }
-            StoreMsg::Hashed { region_id, index, hash } => {
+            StoreMsg::HashComputed { region_id, index, hash } => {
                 if let Some(peer) = self.peers.get(region_id) {
-                    peer.on_hashed(index, hash);
-                    self.mark(region_id);
+                    peer.on_hash_computed(index, hash);
+                    self.mark_pending(region_id);
                 }
             }
             StoreMsg::WakeUp { region_id } => {
                 if let Some(peer) = self.peers.get(region_id) {
                     peer.wake();
-                    self.mark(region_id);
+                    self.mark_pending(region_id);
                 }
             }
             StoreMsg::Stop => return false,
@@ -386,13 +391,13 @@ impl StoreLoop {
         for result in results {
             match result {
                 ExecResult::Split { regions, callback } => self.on_split(region_id, regions, callback),
-                ExecResult::SplitRefused => {
+                ExecResult::SplitRejected => {
                     if let Some(peer) = self.peers.get(region_id) {
-                        peer.end_split();
+                        peer.finish_split();
                     }
                 }
-                ExecResult::Members { index, changed, callback } => {
-                    self.on_members(region_id, index, changed, callback);
+                ExecResult::ConfChange { index, changed, callback } => {
+                    self.on_conf_change_applied(region_id, index, changed, callback);
                 }
                 ExecResult::VerifyHash { index, hash } => {
                     if let Some(peer) = self.peers.get(region_id) {
@@ -405,9 +410,9 @@ impl StoreLoop {
                     }
                     callback.into_iter().for_each(|callback| callback(Ok(vec![(*region).clone()])));
                 }
-                ExecResult::MergeEnded { region } => {
+                ExecResult::MergeAborted { region } => {
                     if let Some(peer) = self.peers.get(region_id) {
-                        peer.on_merge_ended(&self.ctx, region);
+                        peer.on_merge_aborted(&self.ctx, region);
                     }
                 }
                 ExecResult::MergeCommitted { region, source, callback } => {
@@ -418,7 +423,7 @@ impl StoreLoop {
         if let Some(peer) = self.peers.get(region_id) {
             peer.on_applied();
         }
-        self.mark(region_id);
+        self.mark_pending(region_id);
     }
 
     fn truncate(&mut self, region_id: RegionId, index: u64, force: bool) {

@@ -6,24 +6,24 @@ use ahash::AHashMap;
 use rutile_proto::ids::{RegionId, StoreId};
 
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::peer::{Peer, Resting};
+use crate::raftstore::peer::{Peer, UnloadedPeer};
 
 /// Peers by region ID. An unloaded peer is reloaded on access.
 pub(super) struct Peers {
     ctx: Arc<StoreContext>,
     active: AHashMap<RegionId, Box<Peer>>,
-    resting: AHashMap<RegionId, Box<Resting>>,
+    unloaded: AHashMap<RegionId, Box<UnloadedPeer>>,
 }
 
 impl Peers {
     pub(super) fn new(ctx: Arc<StoreContext>) -> Self {
-        Self { ctx, active: AHashMap::new(), resting: AHashMap::new() }
+        Self { ctx, active: AHashMap::new(), unloaded: AHashMap::new() }
     }
 
     /// Returns a region's peer, or `None` if there is none or reloading it failed.
     pub(super) fn get(&mut self, region_id: RegionId) -> Option<&mut Peer> {
-        if let Some(resting) = self.resting.remove(&region_id) {
-            match Peer::resume(&self.ctx, &resting) {
+        if let Some(unloaded) = self.unloaded.remove(&region_id) {
+            match Peer::reload(&self.ctx, &unloaded) {
                 Ok(peer) => drop(self.active.insert(region_id, Box::new(peer))),
                 Err(error) => self.ctx.engine.fail(error),
             }
@@ -41,25 +41,25 @@ impl Peers {
     }
 
     /// Unloads a peer if it is idle.
-    pub(super) fn rest(&mut self, region_id: RegionId) {
-        let resting = self.active.get(&region_id).and_then(|peer| peer.rest(&self.ctx));
-        if let Some(resting) = resting {
+    pub(super) fn try_unload(&mut self, region_id: RegionId) {
+        let unloaded = self.active.get(&region_id).and_then(|peer| peer.try_unload(&self.ctx));
+        if let Some(resting) = unloaded {
             self.active.remove(&region_id);
-            self.resting.insert(region_id, Box::new(resting));
+            self.unloaded.insert(region_id, Box::new(resting));
             // Release the capacity that was needed when many peers were active at startup.
-            let left = self.active.len();
-            if left * 4 < self.active.capacity() {
-                self.active.shrink_to(left * 2);
+            let active_count = self.active.len();
+            if active_count * 4 < self.active.capacity() {
+                self.active.shrink_to(active_count * 2);
             }
         }
     }
 
     /// Wakes the hibernating peers whose leader is on an unreachable store, and returns their region IDs.
     pub(super) fn store_unreachable(&mut self, store_id: StoreId) -> Vec<RegionId> {
-        let resting = self.resting.iter().filter(|(_, p)| p.follows(store_id)).map(|(id, _)| *id);
-        let mut concerned: Vec<RegionId> = resting.chain(self.active.keys().copied()).collect();
-        concerned.sort_unstable();
-        concerned.retain(|id| self.get(*id).is_some_and(|peer| peer.on_store_unreachable(store_id)));
-        concerned
+        let unloaded = self.unloaded.iter().filter(|(_, p)| p.has_leader_on(store_id)).map(|(id, _)| *id);
+        let mut affected: Vec<RegionId> = unloaded.chain(self.active.keys().copied()).collect();
+        affected.sort_unstable();
+        affected.retain(|id| self.get(*id).is_some_and(|peer| peer.on_store_unreachable(store_id)));
+        affected
     }
 }

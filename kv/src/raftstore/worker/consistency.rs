@@ -7,7 +7,7 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::StoreMsg;
 
 /// Delay between regions, to limit the impact of the scans.
-const PAUSE: Duration = Duration::from_millis(200);
+const REGION_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Checks all locally led regions at the configured interval.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
@@ -18,11 +18,11 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     loop {
         tokio::time::sleep(interval).await;
         for handle in ctx.registry.all() {
-            let published = handle.published();
+            let published = handle.delegate();
             if published.is_leader && published.region.peers.len() > 1 {
                 let region_id = handle.region_id;
                 let _ = ctx.store_of(region_id).send(StoreMsg::CheckConsistency { region_id });
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(REGION_INTERVAL).await;
             }
         }
     }

@@ -16,15 +16,15 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        look(&ctx);
+        refresh(&ctx);
     }
 }
 
 /// Refreshes the free space once.
-pub(in crate::raftstore) fn look(ctx: &StoreContext) {
+pub(in crate::raftstore) fn refresh(ctx: &StoreContext) {
     let Ok(available) = fs2::available_space(ctx.engine.dir()) else { return };
     let full = available < ctx.config.disk_reserve.bytes();
-    let was_full = !ctx.has_room(false);
+    let was_full = !ctx.has_disk_space(false);
     ctx.disk_available.store(available, Ordering::Relaxed);
     if full != was_full {
         let store_id = ctx.store_id;

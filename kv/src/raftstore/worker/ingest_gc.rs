@@ -7,14 +7,14 @@ use rutile_proto::import_sstpb::SstMeta;
 
 use super::log_gc::flushed_index;
 use crate::engine::Result;
-use crate::raftstore::command::{self, Command};
+use crate::raftstore::command::{self, RaftCommand};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::storage::ingest::{IngestedFiles, dir, file_of};
 
 /// Age after which an unreferenced file is deleted.
-const UNUSED_MAX: Duration = Duration::from_secs(3600);
+const UNUSED_FILE_TTL: Duration = Duration::from_secs(3600);
 /// Time after startup within which a store is expected to catch up on missed entries.
-const CATCHING_UP: Duration = Duration::from_secs(600);
+const CATCH_UP_PERIOD: Duration = Duration::from_secs(600);
 /// Number of log bytes read at a time.
 const LOG_PAGE_BYTES: usize = 1 << 20;
 
@@ -23,11 +23,11 @@ impl IngestedFiles {
     pub(super) fn remove_flushed(&self, ctx: &StoreContext) -> Result<()> {
         // Do not lock in the loop header: the guard would be held for the whole loop.
         let all = self.take();
-        let mut ended = ahash::AHashSet::new();
+        let mut removed_regions = ahash::AHashSet::new();
         for ingested in all {
             if ctx.registry.get(ingested.region_id).is_none() {
                 // Until the region's removal is flushed, a restart would bring it back.
-                if ended.insert(ingested.region_id) {
+                if removed_regions.insert(ingested.region_id) {
                     ctx.engine.flush()?;
                 }
             } else if flushed_index(ctx, ingested.region_id)? < ingested.index {
@@ -52,17 +52,17 @@ pub(in crate::raftstore) fn remove_unused(ctx: &StoreContext, at_start: bool) ->
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_due = match at_start {
             true => !name.ends_with(".sst"),
-            false => age >= UNUSED_MAX && ctx.clock.now() >= CATCHING_UP,
+            false => age >= UNUSED_FILE_TTL && ctx.clock.now() >= CATCH_UP_PERIOD,
         };
         if !is_due {
             continue;
         }
         let region_id = name.split_once('-').and_then(|(region, _)| region.parse().ok());
-        let named = match region_id {
-            Some(region_id) if name.ends_with(".sst") => is_named(ctx, region_id, &name)?,
+        let referenced = match region_id {
+            Some(region_id) if name.ends_with(".sst") => is_referenced(ctx, region_id, &name)?,
             _ => false,
         };
-        if !named {
+        if !referenced {
             let _ = std::fs::remove_file(entry.path());
         }
     }
@@ -70,7 +70,7 @@ pub(in crate::raftstore) fn remove_unused(ctx: &StoreContext, at_start: bool) ->
 }
 
 /// Returns whether an entry whose effect is not yet flushed references the file.
-fn is_named(ctx: &StoreContext, region_id: RegionId, name: &str) -> Result<bool> {
+fn is_referenced(ctx: &StoreContext, region_id: RegionId, name: &str) -> Result<bool> {
     let Some(last) = ctx.raft_log.last_index(region_id)? else { return Ok(false) };
     let truncated = ctx.raft_log.truncated(region_id)?.map_or(0, |truncated| truncated.index);
     let mut next = flushed_index(ctx, region_id)?.max(truncated) + 1;
@@ -84,12 +84,12 @@ fn is_named(ctx: &StoreContext, region_id: RegionId, name: &str) -> Result<bool>
             if entry.data.first() != Some(&command::KIND_INGEST) {
                 continue;
             }
-            let Ok(Command::Ingest { ingest, .. }) = command::decode(&entry.data) else { continue };
-            let is_it = |meta: &SstMeta| {
+            let Ok(RaftCommand::Ingest { ingest, .. }) = command::decode(&entry.data) else { continue };
+            let matches_file = |meta: &SstMeta| {
                 let file = file_of(&ctx.engine, meta);
-                file.is_some_and(|(_, path)| path.file_name().is_some_and(|known| *known == *name))
+                file.is_some_and(|(_, path)| path.file_name().is_some_and(|file_name| *file_name == *name))
             };
-            if ingest.files.iter().any(is_it) {
+            if ingest.files.iter().any(matches_file) {
                 return Ok(true);
             }
         }

@@ -21,30 +21,30 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     let mut ticks = tokio::time::interval(ctx.config.log_gc_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     ticks.tick().await;
-    let mut cut = AHashMap::new();
+    let mut truncated_at = AHashMap::new();
     loop {
         ticks.tick().await;
         let ctx = Arc::clone(&ctx);
         let work = tokio::task::spawn_blocking(move || {
-            let result = collect(&ctx, &mut cut);
+            let result = collect(&ctx, &mut truncated_at);
             if let Err(error) = result {
                 ctx.engine.fail(error);
             }
-            cut
+            truncated_at
         });
         match work.await {
-            Ok(back) => cut = back,
+            Ok(updated) => truncated_at = updated,
             Err(_) => return,
         }
     }
 }
 
-fn collect(ctx: &StoreContext, cut: &mut AHashMap<RegionId, u64>) -> Result<()> {
+fn collect(ctx: &StoreContext, truncated_at: &mut AHashMap<RegionId, u64>) -> Result<()> {
     ctx.ingested.remove_flushed(ctx)?;
     ingest_gc::remove_unused(ctx, false)?;
     let keep = ctx.config.log_gc_keep;
     for handle in ctx.registry.all() {
-        let last = cut.entry(handle.region_id).or_default();
+        let last = truncated_at.entry(handle.region_id).or_default();
         if handle.applied_index() < *last + 2 * keep.max(1) {
             continue;
         }
@@ -54,11 +54,11 @@ fn collect(ctx: &StoreContext, cut: &mut AHashMap<RegionId, u64>) -> Result<()> 
             truncate(ctx, handle.region_id, flushed - keep, false);
         }
     }
-    let in_the_way = ctx.raft_log.purge()?;
-    if !in_the_way.is_empty() {
+    let blocking_regions = ctx.raft_log.purge()?;
+    if !blocking_regions.is_empty() {
         // Their oldest entries are unflushed, or are retained for followers that lag too far behind.
         ctx.engine.flush()?;
-        for region_id in in_the_way {
+        for region_id in blocking_regions {
             truncate(ctx, region_id, flushed_index(ctx, region_id)?, true);
         }
     }

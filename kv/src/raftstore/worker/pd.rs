@@ -23,7 +23,7 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{PdEvent, StoreMsg};
 use crate::raftstore::registry::{RegionHandle, data_range};
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum number of region heartbeats queued for PD.
 const QUEUE_MAX: usize = 1024;
 
@@ -35,17 +35,17 @@ fn now_s() -> u64 {
 pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, start_time_s: u32) {
     let mut ticks = tokio::time::interval(ctx.config.store_heartbeat_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut last, mut told) = (now_s(), Totals::default());
+    let (mut last, mut reported) = (now_s(), Totals::default());
     loop {
         ticks.tick().await;
         let (now, totals) = (now_s(), Totals::of(&ctx));
         let mut stats = store_stats(&ctx, start_time_s, last, now);
         // The totals can decrease when a peer is removed.
-        stats.bytes_written = totals.written.0.saturating_sub(told.written.0);
-        stats.keys_written = totals.written.1.saturating_sub(told.written.1);
-        stats.bytes_read = totals.read.0.saturating_sub(told.read.0);
-        stats.keys_read = totals.read.1.saturating_sub(told.read.1);
-        (last, told) = (now, totals);
+        stats.bytes_written = totals.written.0.saturating_sub(reported.written.0);
+        stats.keys_written = totals.written.1.saturating_sub(reported.written.1);
+        stats.bytes_read = totals.read.0.saturating_sub(reported.read.0);
+        stats.keys_read = totals.read.1.saturating_sub(reported.read.1);
+        (last, reported) = (now, totals);
         if let Err(error) = pd.store_heartbeat(stats).await {
             tracing::warn!(%error, "store heartbeat failed");
         }
@@ -72,7 +72,7 @@ impl Totals {
 fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb::StoreStats {
     let dir = ctx.engine.dir();
     let all = ctx.registry.all();
-    let leaders = all.iter().filter(|h| h.published().is_leader).count();
+    let leaders = all.iter().filter(|h| h.delegate().is_leader).count();
     let label = [ctx.store_id.to_string()];
     metrics::REGIONS.with_label_values(&label).set(all.len() as i64);
     metrics::LEADERS.with_label_values(&label).set(leaders as i64);
@@ -97,36 +97,37 @@ pub(super) async fn region_heartbeats(
     loop {
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
         match pd.region_heartbeats(rx).await {
-            Ok(answers) => session(&ctx, &pd, &mut events, tx, answers).await,
+            Ok(responses) => run_stream(&ctx, &pd, &mut events, tx, responses).await,
             Err(error) => tracing::warn!(%error, "failed to open the region heartbeat stream"),
         }
         if events.is_closed() {
             return;
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_BACKOFF).await;
     }
 }
 
-type Answers = futures::stream::BoxStream<'static, crate::pd_client::Result<pdpb::RegionHeartbeatResponse>>;
+type HeartbeatResponses =
+    futures::stream::BoxStream<'static, crate::pd_client::Result<pdpb::RegionHeartbeatResponse>>;
 
 /// Runs one heartbeat stream, starting with a heartbeat for every locally led region.
 ///
 /// Responses are read while heartbeats wait for queue space, because PD may not accept more heartbeats until
 /// its responses are consumed.
-async fn session(
+async fn run_stream(
     ctx: &Arc<StoreContext>,
     pd: &Arc<dyn PdClient>,
     events: &mut UnboundedReceiver<PdEvent>,
     tx: mpsc::Sender<pdpb::RegionHeartbeatRequest>,
-    mut answers: Answers,
+    mut responses: HeartbeatResponses,
 ) {
     let mut ticks = tokio::time::interval(ctx.config.region_heartbeat_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut due = Due::default();
+    let mut due = DueHeartbeats::default();
     loop {
         tokio::select! {
             _ = ticks.tick() => {
-                due.regions.extend(ctx.registry.all().iter().map(|handle| handle.published().region.id()));
+                due.regions.extend(ctx.registry.all().iter().map(|handle| handle.delegate().region.id()));
             }
             permit = tx.reserve(), if !due.regions.is_empty() => {
                 let Ok(permit) = permit else { return };
@@ -143,15 +144,15 @@ async fn session(
                         tracing::info!(%error, "failed to report the split; heartbeats will report it");
                     }
                 }
-                Some(PdEvent::IsMember { region_id, peer }) => {
+                Some(PdEvent::ValidatePeer { region_id, peer }) => {
                 let (ctx, pd) = (Arc::clone(ctx), Arc::clone(pd));
-                tokio::spawn(async move { check_member(&ctx, &*pd, region_id, peer).await });
+                tokio::spawn(async move { validate_peer(&ctx, &*pd, region_id, peer).await });
             }
                 None => return,
             },
-            response = answers.next() => match response {
-                Some(Ok(answer)) if asks_for_news(&answer) => drop(due.regions.insert(answer.region_id())),
-                Some(Ok(response)) => act(ctx, pd, response),
+            response = responses.next() => match response {
+                Some(Ok(answer)) if requests_heartbeat(&answer) => drop(due.regions.insert(answer.region_id())),
+                Some(Ok(response)) => execute_step(ctx, pd, response),
                 Some(Err(error)) => {
                     tracing::warn!(%error, "the region heartbeat stream failed");
                     return;
@@ -164,12 +165,12 @@ async fn session(
 
 /// The set of regions that are due for a heartbeat.
 #[derive(Default)]
-struct Due {
+struct DueHeartbeats {
     regions: BTreeSet<RegionId>,
     last: RegionId,
 }
 
-impl Due {
+impl DueHeartbeats {
     /// Takes the next region in round-robin order.
     fn next(&mut self) -> Option<RegionId> {
         let later = self.regions.range(RegionId(self.last.get().saturating_add(1))..).next();
@@ -189,8 +190,8 @@ fn size_bytes(ctx: &StoreContext, handle: &RegionHandle, region: &metapb::Region
 
 /// Builds the heartbeat of a region, if this store leads it.
 fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHeartbeatRequest> {
-    let published = handle.published();
-    if !published.is_leader {
+    let delegate = handle.delegate();
+    if !delegate.is_leader {
         return None;
     }
     let followers = handle.followers.lock().clone();
@@ -202,14 +203,14 @@ fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHe
         down_seconds: now.saturating_sub(since).as_secs(),
     };
     Some(pdpb::RegionHeartbeatRequest {
-        region: Some((*published.region).clone()),
-        leader: published.region.peers.iter().find(|p| p.store_id() == ctx.store_id).copied(),
+        region: Some((*delegate.region).clone()),
+        leader: delegate.region.peers.iter().find(|p| p.store_id() == ctx.store_id).copied(),
         bytes_written,
         keys_written,
         bytes_read,
         keys_read,
-        approximate_size: size_bytes(ctx, handle, &published.region),
-        term: published.term,
+        approximate_size: size_bytes(ctx, handle, &delegate.region),
+        term: delegate.term,
         pending_peers: followers.pending,
         down_peers: followers.down.into_iter().map(down).collect(),
         ..Default::default()
@@ -217,44 +218,51 @@ fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHe
 }
 
 /// Returns whether a response has no operator step, which requests an immediate heartbeat.
-fn asks_for_news(answer: &pdpb::RegionHeartbeatResponse) -> bool {
-    answer.region_id() != RegionId::UNSET
-        && answer.header.as_ref().is_none_or(|header| header.error.is_none())
-        && answer.change_peer.is_none()
-        && answer.change_peer_v2.is_none()
-        && answer.transfer_leader.is_none()
-        && answer.merge.is_none()
-        && answer.split_region.is_none()
+fn requests_heartbeat(response: &pdpb::RegionHeartbeatResponse) -> bool {
+    response.region_id() != RegionId::UNSET
+        && response.header.as_ref().is_none_or(|header| header.error.is_none())
+        && response.change_peer.is_none()
+        && response.change_peer_v2.is_none()
+        && response.transfer_leader.is_none()
+        && response.merge.is_none()
+        && response.split_region.is_none()
 }
 
 /// Executes one operator step, if the region's leader and epoch still match.
-fn act(ctx: &Arc<StoreContext>, pd: &Arc<dyn PdClient>, mut answer: pdpb::RegionHeartbeatResponse) {
-    let Some(handle) = ctx.registry.get(answer.region_id()) else { return };
-    let published = handle.published();
-    if !published.is_leader || answer.region_epoch != published.region.region_epoch {
+fn execute_step(
+    ctx: &Arc<StoreContext>,
+    pd: &Arc<dyn PdClient>,
+    mut response: pdpb::RegionHeartbeatResponse,
+) {
+    let Some(handle) = ctx.registry.get(response.region_id()) else { return };
+    let delegate = handle.delegate();
+    if !delegate.is_leader || response.region_epoch != delegate.region.region_epoch {
         return;
     }
-    if let Some(peer) = answer.transfer_leader.as_ref().and_then(|t| t.peer) {
+    if let Some(peer) = response.transfer_leader.as_ref().and_then(|t| t.peer) {
         let ctx = Arc::clone(ctx);
-        tokio::spawn(async move { transfer_leader::hand_over(&ctx, &published.region, peer).await });
-    } else if let Some(step) = answer.split_region.clone() {
+        tokio::spawn(async move {
+            transfer_leader::transfer_leader_gracefully(&ctx, &delegate.region, peer).await
+        });
+    } else if let Some(step) = response.split_region.clone() {
         let (ctx, pd) = (Arc::clone(ctx), Arc::clone(pd));
         tokio::spawn(async move {
-            let keys = if step.keys.is_empty() { middle(&ctx, &published.region).await } else { step.keys };
-            if let Err(error) = split::split(&ctx, &*pd, &published, keys).await {
-                tracing::info!(region_id = %published.region.id(), ?error, "the requested split failed");
+            let keys =
+                if step.keys.is_empty() { midpoint_keys(&ctx, &delegate.region).await } else { step.keys };
+            if let Err(error) = split::split(&ctx, &*pd, &delegate, keys).await {
+                tracing::info!(region_id = %delegate.region.id(), ?error, "the requested split failed");
             }
         });
-    } else if let Some(changes) = changes_of(&answer) {
-        let (region_id, epoch) = (answer.region_id(), answer.region_epoch);
+    } else if let Some(changes) = changes_of(&response) {
+        let (region_id, epoch) = (response.region_id(), response.region_epoch);
         let callback = Box::new(move |result: RegionResult<_>| {
             if let Err(error) = result {
                 tracing::info!(%region_id, ?error, "the requested membership change failed");
             }
         });
         let _ = ctx.store_of(region_id).send(StoreMsg::ChangePeers { region_id, epoch, changes, callback });
-    } else if let Some(target) = answer.merge.take().and_then(|m| m.target) {
-        let (region_id, epoch) = (answer.region_id(), answer.region_epoch);
+    } else if let Some(target) = response.merge.take().and_then(|m| m.target) {
+        let (region_id, epoch) = (response.region_id(), response.region_epoch);
         let callback = Box::new(move |result: RegionResult<_>| {
             if let Err(error) = result {
                 tracing::info!(%region_id, ?error, "the requested merge failed to start");
@@ -265,15 +273,15 @@ fn act(ctx: &Arc<StoreContext>, pd: &Arc<dyn PdClient>, mut answer: pdpb::Region
 }
 
 /// Finds the midpoint of a region, for a split request without keys.
-async fn middle(ctx: &Arc<StoreContext>, region: &Arc<metapb::Region>) -> Vec<Bytes> {
+async fn midpoint_keys(ctx: &Arc<StoreContext>, region: &Arc<metapb::Region>) -> Vec<Bytes> {
     let (ctx, region) = (Arc::clone(ctx), Arc::clone(region));
-    let found = tokio::task::spawn_blocking(move || split_check::middle(&ctx, &region)).await;
+    let found = tokio::task::spawn_blocking(move || split_check::midpoint(&ctx, &region)).await;
     found.ok().and_then(Result::ok).flatten().into_iter().collect()
 }
 
 /// Returns the membership change in a response, or `None` if there is none or it is invalid.
-fn changes_of(answer: &pdpb::RegionHeartbeatResponse) -> Option<Vec<(ConfChangeType, metapb::Peer)>> {
-    let changes = match (&answer.change_peer, &answer.change_peer_v2) {
+fn changes_of(response: &pdpb::RegionHeartbeatResponse) -> Option<Vec<(ConfChangeType, metapb::Peer)>> {
+    let changes = match (&response.change_peer, &response.change_peer_v2) {
         (Some(change), _) => std::slice::from_ref(change),
         (None, Some(joint)) => &joint.changes[..],
         (None, None) => return None,
@@ -291,15 +299,15 @@ fn changes_of(answer: &pdpb::RegionHeartbeatResponse) -> Option<Vec<(ConfChangeT
 }
 
 /// Destroys a peer that, according to PD, is no longer a member of its region.
-async fn check_member(ctx: &StoreContext, pd: &dyn PdClient, region_id: RegionId, peer: metapb::Peer) {
+async fn validate_peer(ctx: &StoreContext, pd: &dyn PdClient, region_id: RegionId, peer: metapb::Peer) {
     let Ok(Some((region, _))) = pd.get_region_by_id(region_id).await else { return };
-    if let Some(gone) = gone(&region, peer) {
-        let _ = ctx.store_of(region_id).send(StoreMsg::Raft(Box::new(gone)));
+    if let Some(tombstone) = tombstone_message(&region, peer) {
+        let _ = ctx.store_of(region_id).send(StoreMsg::Raft(Box::new(tombstone)));
     }
 }
 
 /// Returns a tombstone message for `peer` if it is not a member of `region`.
-pub(crate) fn gone(region: &metapb::Region, peer: metapb::Peer) -> Option<RaftMessage> {
+pub(crate) fn tombstone_message(region: &metapb::Region, peer: metapb::Peer) -> Option<RaftMessage> {
     region.peers.iter().all(|p| p.id() != peer.id()).then(|| RaftMessage {
         region_id: region.id,
         from_peer: Some(peer),

@@ -9,7 +9,7 @@ use prost::Message as _;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
 
-use crate::engine::{Cf, Engine, Error, GarbageFilter, IterOptions, Result};
+use crate::engine::{Cf, Engine, Error, GcFilter, IterOptions, Result};
 use crate::raftstore::keys;
 use crate::raftstore::messages::{ClearTask, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::data_range;
@@ -34,7 +34,7 @@ impl RegionWorker {
 
     /// Runs one queued task, if any. Returns false if the worker is stopped or the engine fails.
     #[cfg(test)]
-    pub(crate) fn pump(&self) -> bool {
+    pub(crate) fn run_once(&self) -> bool {
         self.rx.try_recv().map_or(true, |task| self.handle(task))
     }
 
@@ -46,8 +46,8 @@ impl RegionWorker {
 
     fn handle(&self, task: RegionTask) -> bool {
         let (region_id, result, done) = match task {
-            RegionTask::Settle { region_id, from, message } => {
-                (region_id, self.engine.flush(), StoreMsg::Settled { region_id, from, message })
+            RegionTask::FlushForSnapshot { region_id, from, message } => {
+                (region_id, self.engine.flush(), StoreMsg::FlushedForSnapshot { region_id, from, message })
             }
             RegionTask::ApplySnapshot(task) => {
                 let region_id = task.region_id;
@@ -62,11 +62,11 @@ impl RegionWorker {
                 let (hash, result) = match hash(&task) {
                     // The safe point advanced, so compaction may have dropped hashed versions. Skip this
                     // check.
-                    Ok(_) if self.engine.garbage_rule().safe_point > task.garbage.safe_point => return true,
+                    Ok(_) if self.engine.gc_rule().safe_point > task.garbage.safe_point => return true,
                     Ok(hash) => (hash, Ok(())),
                     Err(error) => (0, Err(error)),
                 };
-                (region_id, result, StoreMsg::Hashed { region_id, index, hash })
+                (region_id, result, StoreMsg::HashComputed { region_id, index, hash })
             }
             RegionTask::Stop => return false,
         };
@@ -88,7 +88,7 @@ pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()>
         clear_data(engine, region)?;
     }
     let files = SnapshotFiles::new(engine, task.region_id, task.index, task.term);
-    engine.ingest(&files.of(&task.data)?)?;
+    engine.ingest(&files.paths(&task.data)?)?;
     crash_point!("raftstore::snapshot::after_ingest");
     let mut batch = engine.batch();
     let state = RegionLocalState {
@@ -110,7 +110,7 @@ pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()>
 pub(crate) fn hash(task: &HashTask) -> Result<u64> {
     let (start, end) = data_range(&task.region);
     let mut digest = crc64fast::Digest::new();
-    let mut garbage = GarbageFilter::new(task.garbage);
+    let mut garbage = GcFilter::new(task.garbage);
     digest.write(&task.region.encode_to_vec());
     for cf in Cf::DATA {
         let options = IterOptions {
@@ -122,8 +122,8 @@ pub(crate) fn hash(task: &HashTask) -> Result<u64> {
         let mut iter = task.snapshot.iter(cf, options);
         let mut valid = iter.seek_to_first()?;
         while valid {
-            let counts = cf != Cf::Write || !garbage.drops(iter.key(), iter.value());
-            for bytes in [iter.key(), iter.value()].into_iter().filter(|_| counts) {
+            let is_included = cf != Cf::Write || !garbage.should_drop(iter.key(), iter.value());
+            for bytes in [iter.key(), iter.value()].into_iter().filter(|_| is_included) {
                 digest.write(&(bytes.len() as u64).to_le_bytes());
                 digest.write(bytes);
             }

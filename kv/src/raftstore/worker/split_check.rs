@@ -22,7 +22,7 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::registry::data_range;
 
 /// Larger scans run at background priority, so that they yield to client requests.
-const SHORT_READ_BYTES: u64 = 16 << 20;
+const FOREGROUND_SCAN_BYTES_MAX: u64 = 16 << 20;
 
 /// Checks the regions that the apply threads report.
 pub(super) async fn run(
@@ -35,11 +35,11 @@ pub(super) async fn run(
     while let Some(region_id) = checks.recv().await {
         let worker_ctx = Arc::clone(&ctx);
         let last = measured.get(&region_id).copied().unwrap_or(0);
-        let look = tokio::task::spawn_blocking(move || too_large(&worker_ctx, region_id, last));
-        let Ok(Some(snapshot)) = look.await else { continue };
+        let check = tokio::task::spawn_blocking(move || snapshot_if_oversized(&worker_ctx, region_id, last));
+        let Ok(Some(snapshot)) = check.await else { continue };
         let (max, split_size) = (ctx.config.region_size_max.bytes(), ctx.config.region_split_size.bytes());
         let read = move || measure(&snapshot, snapshot.region(), split_size);
-        let read = match max > SHORT_READ_BYTES {
+        let read = match max > FOREGROUND_SCAN_BYTES_MAX {
             true => background::run(read).await.ok(),
             false => tokio::task::spawn_blocking(read).await.ok(),
         };
@@ -51,8 +51,8 @@ pub(super) async fn run(
         if size_bytes <= max || keys.is_empty() {
             continue;
         }
-        let published = handle.published();
-        match split::split(&ctx, &*pd, &published, keys).await {
+        let delegate = handle.delegate();
+        match split::split(&ctx, &*pd, &delegate, keys).await {
             Ok(_) => {
                 measured.remove(&region_id);
             }
@@ -62,7 +62,7 @@ pub(super) async fn run(
 }
 
 /// Returns the key that splits a region into roughly equal halves, or `None` if it has too few keys.
-pub(super) fn middle(ctx: &StoreContext, region: &Arc<metapb::Region>) -> Result<Option<Bytes>> {
+pub(super) fn midpoint(ctx: &StoreContext, region: &Arc<metapb::Region>) -> Result<Option<Bytes>> {
     let snapshot = RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(region), 0);
     let (size, _) = measure(&snapshot, region, u64::MAX)?;
     let (_, keys) = measure(&snapshot, region, (size / 2).max(1))?;
@@ -70,21 +70,25 @@ pub(super) fn middle(ctx: &StoreContext, region: &Arc<metapb::Region>) -> Result
 }
 
 /// Returns a snapshot of the region if it may be too large.
-fn too_large(ctx: &StoreContext, region_id: RegionId, last_measured: u64) -> Option<RegionSnapshot> {
+fn snapshot_if_oversized(
+    ctx: &StoreContext,
+    region_id: RegionId,
+    last_measured: u64,
+) -> Option<RegionSnapshot> {
     let handle = ctx.registry.get(region_id)?;
     let written = handle.unchecked_bytes.swap(0, Ordering::Relaxed);
-    handle.checking.store(false, Ordering::Release);
-    let published = handle.published();
-    let (start, end) = data_range(&published.region);
+    handle.split_check_pending.store(false, Ordering::Release);
+    let delegate = handle.delegate();
+    let (start, end) = data_range(&delegate.region);
     let grown = handle.approximate_size.fetch_add(written, Ordering::Relaxed) + written;
     let bound = grown.max(ctx.engine.approximate_size_bytes(&start, &end));
     handle.approximate_size.store(bound, Ordering::Relaxed);
     let max = ctx.config.region_size_max.bytes();
     // Do not rescan a region just below the maximum until it could have grown by an eighth.
-    if !published.is_leader || bound <= max || bound < last_measured + max / 8 {
+    if !delegate.is_leader || bound <= max || bound < last_measured + max / 8 {
         return None;
     }
-    Some(RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(&published.region), published.term))
+    Some(RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(&delegate.region), delegate.term))
 }
 
 /// Returns the size of a region and the keys that split it into parts of `split_size` bytes.
@@ -94,7 +98,7 @@ fn measure(snapshot: &RegionSnapshot, region: &metapb::Region, split_size: u64) 
     for iter in &mut iters {
         iter.seek_to_first()?;
     }
-    let (mut size, mut piece) = (0, 0);
+    let (mut size, mut part_size) = (0, 0);
     let mut keys: Vec<Bytes> = Vec::new();
     loop {
         let next = match (iters[0].valid(), iters[1].valid()) {
@@ -104,21 +108,21 @@ fn measure(snapshot: &RegionSnapshot, region: &metapb::Region, split_size: u64) 
             (false, false) => break,
         };
         let iter = &mut iters[next];
-        if piece >= split_size {
+        if part_size >= split_size {
             let bound = split::split_bound(iter.key());
             let after = keys.last().unwrap_or(&region.start_key);
             if bound > *after && (region.end_key.is_empty() || bound < region.end_key) {
                 keys.push(bound);
-                piece = 0;
+                part_size = 0;
             }
         }
         let bytes = (iter.key().len() + iter.value().len()) as u64;
         size += bytes;
-        piece += bytes;
+        part_size += bytes;
         iter.next()?;
     }
     // Avoid a small final region.
-    if piece < split_size / 2 && keys.len() > 1 {
+    if part_size < split_size / 2 && keys.len() > 1 {
         keys.pop();
     }
     Ok((size, keys))

@@ -16,19 +16,19 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::peer::wrap;
 
 /// Maximum stall that is masked, in election timeouts.
-const ELECTIONS_MAX: u32 = 3;
+const STALL_ELECTION_TIMEOUTS_MAX: u32 = 3;
 
 /// Checks the store threads once per heartbeat interval.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
     let interval = ctx.config.tick.0 * ctx.config.heartbeat_ticks as u32;
-    let longest = ctx.config.tick.0 * ctx.config.election_ticks as u32 * ELECTIONS_MAX;
+    let stall_max = ctx.config.tick.0 * ctx.config.election_ticks as u32 * STALL_ELECTION_TIMEOUTS_MAX;
     loop {
         tokio::time::sleep(interval).await;
         let now = ctx.clock.now();
-        for (thread, round) in ctx.rounds.iter().enumerate() {
-            let begun = round.load(Ordering::Relaxed);
-            let stuck = now.saturating_sub(Duration::from_nanos(begun));
-            if begun > 0 && stuck >= interval && stuck < longest {
+        for (thread, round) in ctx.round_started_at.iter().enumerate() {
+            let started_at = round.load(Ordering::Relaxed);
+            let stuck = now.saturating_sub(Duration::from_nanos(started_at));
+            if started_at > 0 && stuck >= interval && stuck < stall_max {
                 heartbeats(&ctx, thread).into_iter().for_each(|message| ctx.transport.send(message));
                 ctx.transport.flush();
             }
@@ -40,9 +40,9 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
 fn heartbeats(ctx: &StoreContext, thread: usize) -> Vec<RaftMessage> {
     let mut messages = Vec::new();
     for handle in ctx.registry.all() {
-        let state = handle.published();
-        let is_here = handle.region_id.get() % ctx.rounds.len() as u64 == thread as u64;
-        if !is_here || !state.is_leader || handle.asleep.load(Ordering::Acquire) {
+        let state = handle.delegate();
+        let is_on_thread = handle.region_id.get() % ctx.round_started_at.len() as u64 == thread as u64;
+        if !is_on_thread || !state.is_leader || handle.hibernating.load(Ordering::Acquire) {
             continue;
         }
         for to in state.region.peers.iter().filter(|to| to.id() != handle.peer.id()) {

@@ -7,10 +7,10 @@ use rutile_proto::kvrpcpb::write_conflict::Reason;
 use super::reader::{CommandReader, FoundLock};
 use super::{check_not_exists, is_rollback_of, own_and_blocking};
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::{Lock, LockType, info_of};
+use crate::mvcc::lock::{Lock, LockType, to_lock_info};
 use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
-use crate::txn::error::{Conflict, Error, Result};
+use crate::txn::error::{Error, Result, WriteConflictInfo};
 
 /// Parameters shared by all keys of a lock request.
 #[derive(Debug, Clone)]
@@ -29,7 +29,7 @@ pub struct LockProps {
 
 /// A key to lock.
 #[derive(Debug, Clone)]
-pub struct WantedLock {
+pub struct KeyLockRequest {
     pub key: Key,
     /// Fail if the key exists.
     pub must_not_exist: bool,
@@ -39,7 +39,7 @@ pub struct WantedLock {
 
 /// The result of locking one key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LockedKey {
+pub struct KeyLockResult {
     /// The value, if it was requested or the lock was forced.
     pub value: Option<Bytes>,
     pub exists: bool,
@@ -57,21 +57,21 @@ pub fn acquire_pessimistic_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
     props: &LockProps,
-    wanted: &WantedLock,
-) -> Result<LockedKey> {
-    let key = &wanted.key;
+    request: &KeyLockRequest,
+) -> Result<KeyLockResult> {
+    let key = &request.key;
     if props.lock_only_if_exists && !props.return_value {
         return Err(Error::InvalidRequest("lock_only_if_exists without return_values".into()));
     }
-    let (own, others) = own_and_blocking(reader, key, props.start_ts, wanted.shared)?;
+    let (own, others) = own_and_blocking(reader, key, props.start_ts, request.shared)?;
     match own {
         Some(found) if !found.lock.shared || others.is_empty() => {
-            return relock(txn, reader, props, wanted, found);
+            return relock(txn, reader, props, request, found);
         }
-        _ if !others.is_empty() => return Err(Error::locked(info_of(&others, key.raw()))),
+        _ if !others.is_empty() => return Err(Error::locked(to_lock_info(&others, key.raw()))),
         _ => {}
     }
-    let newest = if wanted.shared {
+    let newest = if request.shared {
         // Lock records do not conflict with a shared lock, which only needs the value to stay unchanged.
         reader.visible_write(key, Timestamp::MAX)?
     } else {
@@ -82,17 +82,17 @@ pub fn acquire_pessimistic_lock(
     if let Some((commit_ts, write)) = &newest {
         if *commit_ts > props.for_update_ts {
             if !props.force {
-                return Err(newer_version(props, key, *commit_ts, write));
+                return Err(write_conflict(props, key, *commit_ts, write));
             }
             conflict_ts = Some(*commit_ts);
             for_update_ts = *commit_ts;
         }
-        check_not_rolled_back(reader, props, wanted, *commit_ts, write)?;
-        if wanted.must_not_exist {
+        check_not_rolled_back(reader, props, request, *commit_ts, write)?;
+        if request.must_not_exist {
             check_not_exists(reader, key, *commit_ts, write)?;
         }
     }
-    let mut locked = look(reader, props, key, newest, conflict_ts.is_some())?;
+    let mut locked = load_result(reader, props, key, newest, conflict_ts.is_some())?;
     locked.conflict_ts = conflict_ts;
     if props.lock_only_if_exists && !locked.exists {
         return Ok(locked);
@@ -101,7 +101,7 @@ pub fn acquire_pessimistic_lock(
     lock.for_update_ts = for_update_ts;
     lock.min_commit_ts = props.min_commit_ts;
     lock.locked_with_conflict = conflict_ts.is_some();
-    lock.shared = wanted.shared;
+    lock.shared = request.shared;
     txn.put_memory_lock(key, lock);
     Ok(locked)
 }
@@ -112,10 +112,10 @@ fn relock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
     props: &LockProps,
-    wanted: &WantedLock,
+    request: &KeyLockRequest,
     found: FoundLock,
-) -> Result<LockedKey> {
-    let key = &wanted.key;
+) -> Result<KeyLockResult> {
+    let key = &request.key;
     let FoundLock { mut lock, in_memory } = found;
     if !lock.is_pessimistic() {
         return Err(Error::LockTypeNotMatch {
@@ -125,16 +125,16 @@ fn relock(
         });
     }
     let newest = reader.seek_write(key, Timestamp::MAX)?;
-    if wanted.must_not_exist
+    if request.must_not_exist
         && let Some((commit_ts, write)) = &newest
     {
         check_not_exists(reader, key, *commit_ts, write)?;
     }
     let conflict_ts = newest.as_ref().map(|(c, _)| *c).filter(|c| *c > props.for_update_ts && props.force);
     let newest = reader.seek_write(key, Timestamp::MAX)?;
-    let mut locked = look(reader, props, key, newest, conflict_ts.is_some())?;
+    let mut locked = load_result(reader, props, key, newest, conflict_ts.is_some())?;
     locked.conflict_ts = conflict_ts;
-    let upgrade = lock.shared && !wanted.shared;
+    let upgrade = lock.shared && !request.shared;
     if props.for_update_ts > lock.for_update_ts || upgrade {
         lock.shared &= !upgrade;
         lock.for_update_ts = lock.for_update_ts.max(props.for_update_ts);
@@ -145,8 +145,8 @@ fn relock(
     Ok(locked)
 }
 
-fn newer_version(props: &LockProps, key: &Key, commit_ts: Timestamp, write: &Write) -> Error {
-    Error::WriteConflict(Box::new(Conflict {
+fn write_conflict(props: &LockProps, key: &Key, commit_ts: Timestamp, write: &Write) -> Error {
+    Error::WriteConflict(Box::new(WriteConflictInfo {
         start_ts: props.start_ts,
         conflict_start_ts: write.start_ts,
         conflict_commit_ts: commit_ts,
@@ -159,13 +159,13 @@ fn newer_version(props: &LockProps, key: &Key, commit_ts: Timestamp, write: &Wri
 fn check_not_rolled_back(
     reader: &mut CommandReader,
     props: &LockProps,
-    wanted: &WantedLock,
+    request: &KeyLockRequest,
     commit_ts: Timestamp,
     write: &Write,
 ) -> Result<()> {
-    let key = &wanted.key;
+    let key = &request.key;
     let mut rolled_back = is_rollback_of(props.start_ts, commit_ts, write);
-    if (commit_ts > props.start_ts || wanted.shared)
+    if (commit_ts > props.start_ts || request.shared)
         && let Some((older_ts, older)) = reader.seek_write(key, props.start_ts)?
     {
         rolled_back = is_rollback_of(props.start_ts, older_ts, &older);
@@ -177,16 +177,16 @@ fn check_not_rolled_back(
 }
 
 /// Loads the value and existence of the newest version, as far as they were requested.
-fn look(
+fn load_result(
     reader: &mut CommandReader,
     props: &LockProps,
     key: &Key,
     newest: Option<(Timestamp, Write)>,
     forced: bool,
-) -> Result<LockedKey> {
-    let wants_value = props.return_value || forced;
-    if !wants_value && !props.check_existence {
-        return Ok(LockedKey::default());
+) -> Result<KeyLockResult> {
+    let needs_value = props.return_value || forced;
+    if !needs_value && !props.check_existence {
+        return Ok(KeyLockResult::default());
     }
     let data = match newest {
         Some((commit_ts, write)) if matches!(write.write_type, WriteType::Lock | WriteType::Rollback) => {
@@ -195,8 +195,8 @@ fn look(
         other => other,
     };
     let Some((_, write)) = data.filter(|(_, w)| w.write_type == WriteType::Put) else {
-        return Ok(LockedKey::default());
+        return Ok(KeyLockResult::default());
     };
-    let value = if wants_value { reader.value_of(key, &write)? } else { None };
-    Ok(LockedKey { value, exists: true, conflict_ts: None })
+    let value = if needs_value { reader.value_of(key, &write)? } else { None };
+    Ok(KeyLockResult { value, exists: true, conflict_ts: None })
 }

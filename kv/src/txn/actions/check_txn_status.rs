@@ -4,7 +4,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Action, LockInfo};
 
 use super::reader::{CommandReader, FoundLock};
-use super::rollback::{MissingLock, known_outcome, rollback_lock, rollback_missing_lock};
+use super::rollback::{MissingLock, recorded_status, rollback_lock, rollback_missing_lock};
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::{Error, Result};
@@ -41,48 +41,48 @@ pub enum TxnStatus {
 pub fn check_txn_status(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
-    ask: &CheckTxnStatus,
+    request: &CheckTxnStatus,
 ) -> Result<TxnStatus> {
-    match reader.find_lock(&ask.primary, ask.lock_ts)? {
-        Some(found) if found.lock.start_ts == ask.lock_ts => {
-            if ask.verify_is_primary && found.lock.primary != ask.primary.raw() {
-                if found.lock.is_pessimistic() && !ask.resolving_pessimistic_lock {
+    match reader.find_lock(&request.primary, request.lock_ts)? {
+        Some(found) if found.lock.start_ts == request.lock_ts => {
+            if request.verify_is_primary && found.lock.primary != request.primary.raw() {
+                if found.lock.is_pessimistic() && !request.resolving_pessimistic_lock {
                     // A stale lock from an attempt that used another primary key.
-                    txn.unlock(&ask.primary, &found.lock, found.in_memory);
-                    return without_lock(txn, reader, ask, None);
+                    txn.unlock(&request.primary, &found.lock, found.in_memory);
+                    return without_lock(txn, reader, request, None);
                 }
-                let info = found.lock.to_info(ask.primary.raw().clone());
+                let info = found.lock.to_info(request.primary.raw().clone());
                 return Err(Error::PrimaryMismatch(Box::new(info)));
             }
-            with_lock(txn, reader, ask, found)
+            with_lock(txn, reader, request, found)
         }
-        other => without_lock(txn, reader, ask, other.as_ref()),
+        other => without_lock(txn, reader, request, other.as_ref()),
     }
 }
 
 fn with_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
-    ask: &CheckTxnStatus,
+    request: &CheckTxnStatus,
     mut found: FoundLock,
 ) -> Result<TxnStatus> {
-    let key = &ask.primary;
-    if found.lock.use_async_commit && !ask.force_sync_commit {
+    let key = &request.primary;
+    if found.lock.use_async_commit && !request.force_sync_commit {
         // The status depends on all keys, so the caller must check the secondaries.
         return Ok(TxnStatus::Locked(found.lock.to_info(key.raw().clone()), Action::NoAction));
     }
-    if found.lock.is_expired(ask.current_ts) {
-        if ask.resolving_pessimistic_lock && found.lock.is_pessimistic() {
+    if found.lock.is_expired(request.current_ts) {
+        if request.resolving_pessimistic_lock && found.lock.is_pessimistic() {
             txn.unlock(key, &found.lock, found.in_memory);
             return Ok(TxnStatus::RolledBack(Action::TtlExpirePessimisticRollback));
         }
         rollback_lock(txn, reader, key, &found, true)?;
         return Ok(TxnStatus::RolledBack(Action::TtlExpireRollback));
     }
-    let caller = ask.caller_start_ts;
+    let caller = request.caller_start_ts;
     let lock = &mut found.lock;
     if !lock.min_commit_ts.is_zero() && caller != Timestamp::MAX && caller >= lock.min_commit_ts {
-        lock.min_commit_ts = caller.next().max(ask.current_ts);
+        lock.min_commit_ts = caller.next().max(request.current_ts);
         txn.update_lock(key, lock, found.in_memory);
     }
     // The reader may ignore all locks of a transaction that will commit above its snapshot.
@@ -94,21 +94,21 @@ fn with_lock(
 fn without_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
-    ask: &CheckTxnStatus,
+    request: &CheckTxnStatus,
     other: Option<&FoundLock>,
 ) -> Result<TxnStatus> {
-    let key = &ask.primary;
-    match known_outcome(reader, key, ask.lock_ts)? {
+    let key = &request.primary;
+    match recorded_status(reader, key, request.lock_ts)? {
         Ok(MissingLock::Committed(commit_ts)) => return Ok(TxnStatus::Committed(commit_ts)),
         Ok(_) => return Ok(TxnStatus::RolledBack(Action::NoAction)),
         Err(_) => {}
     }
-    if !ask.rollback_if_not_exist {
-        return Err(Error::TxnNotFound { start_ts: ask.lock_ts, primary: key.raw().clone() });
+    if !request.rollback_if_not_exist {
+        return Err(Error::TxnNotFound { start_ts: request.lock_ts, primary: key.raw().clone() });
     }
-    if ask.resolving_pessimistic_lock {
+    if request.resolving_pessimistic_lock {
         return Ok(TxnStatus::RolledBack(Action::LockNotExistDoNothing));
     }
-    rollback_missing_lock(txn, reader, key, ask.lock_ts, other, true)?;
+    rollback_missing_lock(txn, reader, key, request.lock_ts, other, true)?;
     Ok(TxnStatus::RolledBack(Action::LockNotExistRollback))
 }

@@ -84,11 +84,13 @@ pub fn put_commit_record(
         if previous.as_ref().is_some_and(|(ts, _)| *ts == commit_ts) {
             return Ok(false);
         }
-        if let Some((ts, _)) = previous.filter(|(_, w)| w.is_shared_mark() && !w.has_overlapped_rollback) {
+        if let Some((ts, _)) =
+            previous.filter(|(_, w)| w.is_shared_lock_record() && !w.has_overlapped_rollback)
+        {
             txn.delete_write(key, ts);
         }
         if lock.primary != key.raw() {
-            write = Write::new_shared_mark(lock.start_ts);
+            write = Write::new_shared_lock_record(lock.start_ts);
         }
     }
     write.has_overlapped_rollback = lock.rollback_ts.contains(&commit_ts);

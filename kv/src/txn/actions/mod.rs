@@ -27,14 +27,14 @@ fn own_and_blocking(
     reader: &CommandReader,
     key: &Key,
     start_ts: Timestamp,
-    wants_shared: bool,
+    is_shared: bool,
 ) -> Result<(Option<FoundLock>, Vec<Lock>)> {
     let mut own = None;
     let mut blocking = Vec::new();
     for found in reader.locks(key)? {
         if found.lock.start_ts == start_ts {
             own = Some(found);
-        } else if !(wants_shared && found.lock.shared) {
+        } else if !(is_shared && found.lock.shared) {
             blocking.push(found.lock);
         }
     }

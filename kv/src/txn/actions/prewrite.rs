@@ -11,10 +11,10 @@ use super::reader::{CommandReader, FoundLock};
 use super::{check_not_exists, is_rollback_of, own_and_blocking};
 use crate::mvcc::SHORT_VALUE_LEN_MAX;
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::{Lock, LockType, info_of};
+use crate::mvcc::lock::{Lock, LockType, to_lock_info};
 use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
-use crate::txn::error::{Conflict, Error, Result};
+use crate::txn::error::{Error, Result, WriteConflictInfo};
 use crate::txn::lock_manager::concurrency::InFlightLocks;
 
 /// The commit protocol of a transaction.
@@ -95,10 +95,10 @@ pub struct PrewriteOutput<'a> {
 
 enum LockStatus {
     /// The key was already prewritten. Holds the lock's `min_commit_ts` for async commit, otherwise zero.
-    Done(Timestamp),
+    AlreadyPrewritten(Timestamp),
     /// The transaction holds a pessimistic lock that must be replaced.
     Replace(FoundLock),
-    Free,
+    Unlocked,
 }
 
 /// Prewrites one key. Returns its `min_commit_ts` for async commit and 1PC, otherwise zero.
@@ -124,10 +124,10 @@ pub fn prewrite(
             if props.is_pessimistic() && mutation.action == PessimisticAction::DoPessimisticCheck {
                 amend_pessimistic_lock(reader, props, mutation)?;
             }
-            LockStatus::Free
+            LockStatus::Unlocked
         }
     };
-    if let LockStatus::Done(min_commit_ts) = status {
+    if let LockStatus::AlreadyPrewritten(min_commit_ts) = status {
         let in_two_phases = props.kind == CommitKind::Async && min_commit_ts.is_zero();
         if props.kind == CommitKind::OnePhase || in_two_phases {
             // An earlier attempt prewrote the key for two-phase commit, so this one must fall back too.
@@ -155,7 +155,7 @@ pub fn prewrite(
 fn blocked(props: &PrewriteProps, mutation: &Mutation, others: &[Lock]) -> Error {
     let key = mutation.key.raw();
     if !props.is_pessimistic() {
-        return Error::locked(info_of(others, key));
+        return Error::locked(to_lock_info(others, key));
     }
     if mutation.action == PessimisticAction::DoPessimisticCheck {
         return lost_lock(props, key, "another transaction holds the lock");
@@ -163,7 +163,7 @@ fn blocked(props: &PrewriteProps, mutation: &Mutation, others: &[Lock]) -> Error
     // A pessimistic transaction has already done its waiting. A zero TTL makes the client resolve the locks
     // immediately.
     let others: Vec<Lock> = others.iter().map(|lock| Lock { ttl: 0, ..lock.clone() }).collect();
-    Error::locked(info_of(&others, key))
+    Error::locked(to_lock_info(&others, key))
 }
 
 /// Checks the transaction's own lock. `others` are conflicting locks that coexist with it because it is
@@ -188,12 +188,12 @@ fn check_own_lock(
             return Err(lost_lock(props, key, "for_update_ts is not the expected one"));
         }
         if !others.is_empty() {
-            return Err(Error::locked(info_of(others, key)));
+            return Err(Error::locked(to_lock_info(others, key)));
         }
         return Ok(LockStatus::Replace(found));
     }
     let min_commit_ts = if lock.use_async_commit { lock.min_commit_ts } else { Timestamp::ZERO };
-    Ok(LockStatus::Done(min_commit_ts))
+    Ok(LockStatus::AlreadyPrewritten(min_commit_ts))
 }
 
 fn lost_lock(props: &PrewriteProps, key: &Bytes, reason: &'static str) -> Error {
@@ -270,7 +270,7 @@ fn check_newer_version(
 }
 
 fn conflict(props: &PrewriteProps, key: &Key, commit_ts: Timestamp, write: &Write, reason: Reason) -> Error {
-    Error::WriteConflict(Box::new(Conflict {
+    Error::WriteConflict(Box::new(WriteConflictInfo {
         start_ts: props.start_ts,
         conflict_start_ts: write.start_ts,
         conflict_commit_ts: commit_ts,

@@ -71,10 +71,10 @@ impl CommandReader {
         start: &[u8],
         end: &[u8],
         limit: usize,
-        want: impl Fn(&Lock) -> bool,
+        filter: impl Fn(&Lock) -> bool,
     ) -> Result<Vec<(Key, FoundLock)>> {
-        let stored = self.mvcc.scan_locks(start, end, limit, &want)?;
-        let in_memory = self.memory.scan(start, end, &want);
+        let stored = self.mvcc.scan_locks(start, end, limit, &filter)?;
+        let in_memory = self.memory.scan(start, end, &filter);
         let mut found: Vec<_> =
             stored.into_iter().map(|(key, lock)| (key, FoundLock { lock, in_memory: false })).collect();
         if !in_memory.is_empty() {

@@ -95,8 +95,8 @@ pub fn rollback_missing_lock(
     other: Option<&FoundLock>,
     protected: bool,
 ) -> Result<MissingLock> {
-    let overlapped = match known_outcome(reader, key, start_ts)? {
-        Ok(known) => return Ok(known),
+    let overlapped = match recorded_status(reader, key, start_ts)? {
+        Ok(status) => return Ok(status),
         Err(overlapped) => overlapped,
     };
     if let Some(found) = other
@@ -120,7 +120,7 @@ pub fn rollback_missing_lock(
 /// # Errors
 ///
 /// Fails if storage cannot be read.
-pub fn known_outcome(
+pub fn recorded_status(
     reader: &mut CommandReader,
     key: &Key,
     start_ts: Timestamp,

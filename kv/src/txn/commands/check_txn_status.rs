@@ -16,7 +16,7 @@ impl Scheduler {
     /// Fails with `TxnNotFound` or `PrimaryMismatch`, or on a region error.
     pub async fn check_txn_status(&self, req: &CheckTxnStatusRequest) -> Result<CheckTxnStatusResponse> {
         let ctx = req.context.clone().unwrap_or_default();
-        let ask = CheckTxnStatus {
+        let request = CheckTxnStatus {
             primary: Key::from_raw(&req.primary_key),
             lock_ts: Timestamp(req.lock_ts),
             caller_start_ts: Timestamp(req.caller_start_ts),
@@ -26,11 +26,11 @@ impl Scheduler {
             resolving_pessimistic_lock: req.resolving_pessimistic_lock,
             verify_is_primary: req.verify_is_primary,
         };
-        for ts in [ask.lock_ts, ask.caller_start_ts, ask.current_ts] {
+        for ts in [request.lock_ts, request.caller_start_ts, request.current_ts] {
             self.observe_ts(ts).await?;
         }
-        let keys = std::slice::from_ref(&ask.primary);
-        let status = self.run(&ctx, keys, |txn, reader| check_txn_status(txn, reader, &ask)).await?;
+        let keys = std::slice::from_ref(&request.primary);
+        let status = self.run(&ctx, keys, |txn, reader| check_txn_status(txn, reader, &request)).await?;
         let mut response = CheckTxnStatusResponse::default();
         match status {
             TxnStatus::Committed(commit_ts) => response.commit_version = commit_ts.0,

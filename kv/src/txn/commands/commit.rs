@@ -25,9 +25,9 @@ impl Scheduler {
         let committed = self.run(&ctx, &keys, |txn, reader| {
             let mut committed = None;
             for key in &keys {
-                let at = commit(txn, reader, key, start_ts, commit_ts)?;
-                if *committed.get_or_insert(at) != at {
-                    return Err(Error::Committed { start_ts, commit_ts: at, key: key.raw().clone() });
+                let actual_ts = commit(txn, reader, key, start_ts, commit_ts)?;
+                if *committed.get_or_insert(actual_ts) != actual_ts {
+                    return Err(Error::Committed { start_ts, commit_ts: actual_ts, key: key.raw().clone() });
                 }
             }
             Ok(committed.unwrap_or(commit_ts))

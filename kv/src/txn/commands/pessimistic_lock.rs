@@ -9,28 +9,28 @@ use rutile_proto::kvrpcpb::{
 };
 
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::{Lock, info_of};
+use crate::mvcc::lock::{Lock, to_lock_info};
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::actions::acquire_pessimistic_lock::{
-    LockProps, LockedKey, WantedLock, acquire_pessimistic_lock,
+    KeyLockRequest, KeyLockResult, LockProps, acquire_pessimistic_lock,
 };
 use crate::txn::actions::reader::CommandReader;
 use crate::txn::error::{Error, Result};
-use crate::txn::lock_manager::lock_wait::{WAIT_MS_MAX, WaitHandle, WaitRequest, Wake, WakeToken};
+use crate::txn::lock_manager::lock_wait::{WAIT_MS_MAX, WaitHandle, WaitRequest, WakeReason, WakeToken};
 use crate::txn::scheduler::Scheduler;
 
 /// A parsed lock request.
 struct LockCommand {
     ctx: Context,
     props: LockProps,
-    wanted: Vec<WantedLock>,
+    keys: Vec<KeyLockRequest>,
     /// False for a transaction's first lock.
     detect_deadlock: bool,
 }
 
 /// The outcome of one lock attempt.
 enum Attempt {
-    Locked(Vec<LockedKey>),
+    Locked(Vec<KeyLockResult>),
     /// The request is queued behind the given lock.
     Waiting(WaitHandle, LockInfo),
     /// The request does not wait; holds all conflicting locks.
@@ -47,24 +47,28 @@ impl Scheduler {
     pub async fn pessimistic_lock(&self, req: PessimisticLockRequest) -> Result<PessimisticLockResponse> {
         let deadline = wait_deadline(req.wait_timeout);
         let force = req.wake_up_mode() == PessimisticLockWakeUpMode::WakeUpModeForceLock;
-        let command = read_request(req)?;
+        let command = parse_request(req)?;
         self.check_safe_point(command.props.start_ts)?;
         if command.props.return_value || force {
             self.observe_ts(command.props.for_update_ts).await?;
         }
         let mut token: Option<WakeToken> = None;
-        let mut place: Option<(usize, u64)> = None;
+        let mut position: Option<(usize, u64)> = None;
         loop {
-            match self.try_lock(&command, deadline.is_some(), &mut place).await {
+            match self.try_lock(&command, deadline.is_some(), &mut position).await {
                 Ok(Attempt::Locked(locked)) => {
-                    for (wanted, result) in command.wanted.iter().zip(&locked) {
+                    for (key_request, result) in command.keys.iter().zip(&locked) {
                         if result.exists || !command.props.lock_only_if_exists {
-                            self.lock_wait().locked_by(&wanted.key, command.props.start_ts, wanted.shared);
+                            self.lock_wait().on_lock_acquired(
+                                &key_request.key,
+                                command.props.start_ts,
+                                key_request.shared,
+                            );
                         }
                     }
                     match token {
                         // The next waiter may be able to share the lock.
-                        Some(token) if command.wanted.iter().any(|wanted| wanted.shared) => drop(token),
+                        Some(token) if command.keys.iter().any(|wanted| wanted.shared) => drop(token),
                         Some(token) => token.consume(),
                         None => {}
                     }
@@ -79,8 +83,8 @@ impl Scheduler {
                     }
                     let deadline = deadline.unwrap_or_else(tokio::time::Instant::now);
                     match handle.wait(deadline).await {
-                        Some(Wake::Released(woken)) => token = Some(woken),
-                        Some(Wake::Deadlock(deadlock)) => return Err(Error::Deadlock(deadlock)),
+                        Some(WakeReason::Released(woken)) => token = Some(woken),
+                        Some(WakeReason::Deadlock(deadlock)) => return Err(Error::Deadlock(deadlock)),
                         None => {
                             let duration_to_last_update_ms = handle.holder_age_ms().max(1);
                             return Err(Error::locked(LockInfo { duration_to_last_update_ms, ..info }));
@@ -90,7 +94,7 @@ impl Scheduler {
                 Err(e) => {
                     if let Some(token) = token {
                         match e {
-                            Error::WriteConflict(_) => token.pass_on_later(),
+                            Error::WriteConflict(_) => token.wake_next_delayed(),
                             _ => drop(token),
                         }
                     }
@@ -114,7 +118,7 @@ impl Scheduler {
         let locks: Vec<Lock> = reader.locks(key)?.into_iter().map(|found| found.lock).collect();
         let joins =
             locks.first().is_some_and(|lock| lock.shared) && locks.iter().all(|l| l.start_ts != start_ts);
-        Ok(joins.then(|| (info_of(&locks, key.raw()), waiter)))
+        Ok(joins.then(|| (to_lock_info(&locks, key.raw()), waiter)))
     }
 
     /// Makes one attempt. On a conflicting lock, queues (if `may_wait`) before the latches are released.
@@ -122,23 +126,23 @@ impl Scheduler {
         &self,
         command: &LockCommand,
         may_wait: bool,
-        place: &mut Option<(usize, u64)>,
+        position: &mut Option<(usize, u64)>,
     ) -> Result<Attempt> {
-        let LockCommand { ctx, props, wanted, detect_deadlock } = command;
-        let mut started = self.start(ctx, wanted.iter().map(|w| &w.key)).await?;
+        let LockCommand { ctx, props, keys, detect_deadlock } = command;
+        let mut latched = self.start(ctx, keys.iter().map(|w| &w.key)).await?;
         let mut txn = MvccTxn::new();
-        let mut locked = Vec::with_capacity(wanted.len());
+        let mut locked = Vec::with_capacity(keys.len());
         let mut blocked = Vec::new();
-        for (i, wanted) in wanted.iter().enumerate() {
-            let ticket = place.filter(|(index, _)| *index == i).map(|(_, ticket)| ticket);
-            let ahead = if may_wait && wanted.shared {
-                self.exclusive_ahead(&started.reader, &wanted.key, props.start_ts, ticket)?
+        for (i, key_request) in keys.iter().enumerate() {
+            let ticket = position.filter(|(index, _)| *index == i).map(|(_, ticket)| ticket);
+            let ahead = if may_wait && key_request.shared {
+                self.exclusive_ahead(&latched.reader, &key_request.key, props.start_ts, ticket)?
             } else {
                 None
             };
             let (info, holders) = match ahead {
                 Some((info, waiter)) => (info, vec![waiter]),
-                None => match acquire_pessimistic_lock(&mut txn, &mut started.reader, props, wanted) {
+                None => match acquire_pessimistic_lock(&mut txn, &mut latched.reader, props, key_request) {
                     Ok(result) => {
                         locked.push(result);
                         continue;
@@ -154,22 +158,22 @@ impl Scheduler {
                 },
             };
             let request = WaitRequest {
-                key: &wanted.key,
+                key: &key_request.key,
                 start_ts: props.start_ts,
                 holders: &holders,
-                shared: wanted.shared,
+                shared: key_request.shared,
                 ticket,
                 detect_deadlock: *detect_deadlock,
             };
             let handle = self.lock_wait().enqueue(&request).map_err(|d| Error::Deadlock(Box::new(d)))?;
-            *place = Some((i, handle.ticket()));
+            *position = Some((i, handle.ticket()));
             return Ok(Attempt::Waiting(handle, info));
         }
         if !blocked.is_empty() {
             return Ok(Attempt::Blocked(blocked));
         }
         if !txn.is_empty() {
-            self.finish(ctx, started, txn, None).await?;
+            self.finish(ctx, latched, txn, None).await?;
         }
         Ok(Attempt::Locked(locked))
     }
@@ -193,15 +197,15 @@ fn wait_deadline(wait_timeout_ms: i64) -> Option<tokio::time::Instant> {
     Some(tokio::time::Instant::now() + Duration::from_millis(ms))
 }
 
-fn wanted(mutation: &Mutation) -> WantedLock {
-    WantedLock {
+fn key_lock_request(mutation: &Mutation) -> KeyLockRequest {
+    KeyLockRequest {
         key: Key::from_raw(&mutation.key),
         must_not_exist: mutation.assertion() == Assertion::NotExist,
         shared: mutation.op() == Op::SharedPessimisticLock,
     }
 }
 
-fn read_request(req: PessimisticLockRequest) -> Result<LockCommand> {
+fn parse_request(req: PessimisticLockRequest) -> Result<LockCommand> {
     let force = req.wake_up_mode() == PessimisticLockWakeUpMode::WakeUpModeForceLock;
     if force && req.mutations.len() > 1 {
         return Err(Error::InvalidRequest("force lock takes one key".into()));
@@ -211,7 +215,7 @@ fn read_request(req: PessimisticLockRequest) -> Result<LockCommand> {
         return Err(Error::InvalidRequest(format!("{:?} in a pessimistic lock request", m.op())));
     }
     Ok(LockCommand {
-        wanted: req.mutations.iter().map(wanted).collect(),
+        keys: req.mutations.iter().map(key_lock_request).collect(),
         detect_deadlock: !req.is_first_lock,
         props: LockProps {
             start_ts: Timestamp(req.start_version),
@@ -228,7 +232,7 @@ fn read_request(req: PessimisticLockRequest) -> Result<LockCommand> {
     })
 }
 
-fn respond(props: &LockProps, locked: Vec<LockedKey>) -> PessimisticLockResponse {
+fn respond(props: &LockProps, locked: Vec<KeyLockResult>) -> PessimisticLockResponse {
     let mut response = PessimisticLockResponse::default();
     if props.force {
         response.results = locked.into_iter().map(key_result).collect();
@@ -243,7 +247,7 @@ fn respond(props: &LockProps, locked: Vec<LockedKey>) -> PessimisticLockResponse
     response
 }
 
-fn key_result(locked: LockedKey) -> PessimisticLockKeyResult {
+fn key_result(locked: KeyLockResult) -> PessimisticLockKeyResult {
     let kind = match locked.conflict_ts {
         Some(_) => PessimisticLockKeyResultType::LockResultLockedWithConflict,
         None => PessimisticLockKeyResultType::LockResultNormal,

@@ -22,7 +22,7 @@ impl Scheduler {
         let ctx = req.context.clone().unwrap_or_default();
         let (start_ts, for_update_ts) = (Timestamp(req.start_version), Timestamp(req.for_update_ts));
         let keys = if req.keys.is_empty() {
-            let reader = self.look(&ctx).await?;
+            let reader = self.unlatched_reader(&ctx).await?;
             let own = reader.find_locks(b"", b"", 0, |l| l.is_pessimistic() && l.start_ts == start_ts)?;
             own.into_iter().map(|(key, _)| key).collect()
         } else {

@@ -17,7 +17,7 @@ use crate::txn::lock_manager::concurrency::InFlightLocks;
 use crate::txn::scheduler::Scheduler;
 
 /// The outcome of a whole prewrite request.
-enum Outcome {
+enum PrewriteOutcome {
     /// All keys are prewritten, or committed by 1PC. Holds the largest `min_commit_ts`.
     Prewritten(MvccTxn, InFlightLocks, Timestamp),
     /// The request is a retry of a transaction that has already committed.
@@ -37,42 +37,45 @@ impl Scheduler {
     /// `BelowSafePoint`, or on a region error. Conflicting locks are returned in the response.
     pub async fn prewrite(&self, req: PrewriteRequest) -> Result<PrewriteResponse> {
         let ctx = req.context.clone().unwrap_or_default();
-        let wants_async = req.use_async_commit;
-        let (mut props, mutations) = read_request(&ctx, req)?;
+        let use_async_commit = req.use_async_commit;
+        let (mut props, mutations) = parse_request(&ctx, req)?;
         if mutations.iter().any(|m| m.checks_absence()) {
             self.observe_ts(props.start_ts).await?;
         }
         self.check_safe_point(props.start_ts)?;
-        let mut started = self.start(&ctx, mutations.iter().map(|m| &m.key)).await?;
+        let mut latched = self.start(&ctx, mutations.iter().map(|m| &m.key)).await?;
         if props.kind != CommitKind::TwoPhase {
-            self.sync_max_ts(&started).await?;
+            self.sync_max_ts(&latched).await?;
         }
-        let mut outcome = self.prewrite_all(&mut started.reader, &props, &mutations)?;
-        if matches!(outcome, Outcome::FallBack) {
+        let mut outcome = self.prewrite_all(&mut latched.reader, &props, &mutations)?;
+        if matches!(outcome, PrewriteOutcome::FallBack) {
             props.kind = CommitKind::TwoPhase;
-            outcome = self.prewrite_all(&mut started.reader, &props, &mutations)?;
+            outcome = self.prewrite_all(&mut latched.reader, &props, &mutations)?;
         }
         let mut response = PrewriteResponse::default();
         match outcome {
-            Outcome::Prewritten(txn, in_flight, min_commit_ts) => {
+            PrewriteOutcome::Prewritten(txn, in_flight, min_commit_ts) => {
                 if !txn.is_empty() {
-                    self.finish(&ctx, started, txn, Some(in_flight)).await?;
+                    self.finish(&ctx, latched, txn, Some(in_flight)).await?;
                 }
                 if props.kind == CommitKind::OnePhase {
                     response.one_pc_commit_ts = min_commit_ts.0;
                 }
-                if props.kind == CommitKind::Async || (props.kind == CommitKind::OnePhase && wants_async) {
+                if props.kind == CommitKind::Async || (props.kind == CommitKind::OnePhase && use_async_commit)
+                {
                     response.min_commit_ts = min_commit_ts.0;
                 }
             }
-            Outcome::Committed(commit_ts) => {
+            PrewriteOutcome::Committed(commit_ts) => {
                 response.min_commit_ts = commit_ts.0;
                 if props.kind == CommitKind::OnePhase {
                     response.one_pc_commit_ts = commit_ts.0;
                 }
             }
-            Outcome::Locked(errors) => response.errors = errors,
-            Outcome::FallBack => return Err(Error::InvalidRequest("two-phase prewrite has no limit".into())),
+            PrewriteOutcome::Locked(errors) => response.errors = errors,
+            PrewriteOutcome::FallBack => {
+                return Err(Error::InvalidRequest("two-phase prewrite has no limit".into()));
+            }
         }
         Ok(response)
     }
@@ -82,7 +85,7 @@ impl Scheduler {
         reader: &mut CommandReader,
         props: &PrewriteProps,
         mutations: &[Mutation],
-    ) -> Result<Outcome> {
+    ) -> Result<PrewriteOutcome> {
         let mut txn = MvccTxn::new();
         let mut in_flight = self.concurrency().in_flight();
         let mut one_phase: Vec<OnePhaseLock> = Vec::new();
@@ -106,18 +109,18 @@ impl Scheduler {
                     reader.txn_record(&mutation.key, props.start_ts)?
                 && write.write_type != WriteType::Rollback
             {
-                return Ok(Outcome::Committed(commit_ts));
+                return Ok(PrewriteOutcome::Committed(commit_ts));
             }
             match error {
                 e if e.lock_info().is_some() => locked.push(e.split()?),
                 Error::CommitTsTooLarge { .. } if props.kind != CommitKind::TwoPhase => {
-                    return Ok(Outcome::FallBack);
+                    return Ok(PrewriteOutcome::FallBack);
                 }
                 e => return Err(e),
             }
         }
         if !locked.is_empty() {
-            return Ok(Outcome::Locked(locked));
+            return Ok(PrewriteOutcome::Locked(locked));
         }
         if props.kind == CommitKind::OnePhase {
             // Without any lock there is nothing to order, so any timestamp above `start_ts` is valid.
@@ -128,7 +131,7 @@ impl Scheduler {
             // Existence checks leave no lock, but returning zero would signal a fallback to two-phase commit.
             min_commit_ts = min_commit_ts.max(props.min_commit_ts).max(props.start_ts.next());
         }
-        Ok(Outcome::Prewritten(txn, in_flight, min_commit_ts))
+        Ok(PrewriteOutcome::Prewritten(txn, in_flight, min_commit_ts))
     }
 }
 
@@ -141,7 +144,7 @@ fn may_be_committed(error: &Error) -> bool {
     }
 }
 
-fn read_request(ctx: &Context, req: PrewriteRequest) -> Result<(PrewriteProps, Vec<Mutation>)> {
+fn parse_request(ctx: &Context, req: PrewriteRequest) -> Result<(PrewriteProps, Vec<Mutation>)> {
     let kind = match (req.try_one_pc, req.use_async_commit) {
         (true, _) => CommitKind::OnePhase,
         (false, true) => CommitKind::Async,

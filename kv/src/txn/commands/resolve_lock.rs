@@ -25,35 +25,35 @@ impl Scheduler {
     /// Fails if a commit timestamp is invalid, or on a region or storage error.
     pub async fn resolve_lock(&self, req: &ResolveLockRequest) -> Result<ResolveLockResponse> {
         let ctx = req.context.clone().unwrap_or_default();
-        let fates: HashMap<Timestamp, Timestamp> = if req.start_version == 0 {
+        let statuses: HashMap<Timestamp, Timestamp> = if req.start_version == 0 {
             req.txn_infos.iter().map(|t| (Timestamp(t.txn), Timestamp(t.status))).collect()
         } else {
             HashMap::from([(Timestamp(req.start_version), Timestamp(req.commit_version))])
         };
-        for (start_ts, commit_ts) in fates.iter().filter(|(_, commit_ts)| !commit_ts.is_zero()) {
+        for (start_ts, commit_ts) in statuses.iter().filter(|(_, commit_ts)| !commit_ts.is_zero()) {
             check_commit_ts(*start_ts, *commit_ts)?;
         }
         // As with any rollback, no later commit may use the `start_ts` as its timestamp.
-        for start_ts in fates.keys() {
+        for start_ts in statuses.keys() {
             self.observe_ts(*start_ts).await?;
         }
         let found: Vec<(Key, Timestamp)> = if !req.keys.is_empty() && req.start_version != 0 {
             let start_ts = Timestamp(req.start_version);
             keys(&req.keys).into_iter().map(|key| (key, start_ts)).collect()
         } else {
-            let reader = self.look(&ctx).await?;
-            let locks = reader.find_locks(b"", b"", 0, |l| fates.contains_key(&l.start_ts))?;
+            let reader = self.unlatched_reader(&ctx).await?;
+            let locks = reader.find_locks(b"", b"", 0, |l| statuses.contains_key(&l.start_ts))?;
             locks.into_iter().map(|(key, found)| (key, found.lock.start_ts)).collect()
         };
         let mut batches = found.chunks(BATCH_KEYS_MAX);
         loop {
-            let together: Vec<_> = batches.by_ref().take(BATCHES_MAX).collect();
-            if together.is_empty() {
+            let concurrent: Vec<_> = batches.by_ref().take(BATCHES_MAX).collect();
+            if concurrent.is_empty() {
                 break;
             }
-            let mut writes = Vec::with_capacity(together.len());
-            for batch in together {
-                writes.push(self.resolve_batch(&ctx, batch, &fates));
+            let mut writes = Vec::with_capacity(concurrent.len());
+            for batch in concurrent {
+                writes.push(self.resolve_batch(&ctx, batch, &statuses));
             }
             futures::future::try_join_all(writes).await?;
         }
@@ -64,13 +64,13 @@ impl Scheduler {
         &self,
         ctx: &Context,
         batch: &[(Key, Timestamp)],
-        fates: &HashMap<Timestamp, Timestamp>,
+        statuses: &HashMap<Timestamp, Timestamp>,
     ) -> Result<()> {
         let keys: Vec<Key> = batch.iter().map(|(key, _)| key.clone()).collect();
         self.run(ctx, &keys, |txn, reader| {
             batch
                 .iter()
-                .try_for_each(|(key, start_ts)| resolve_lock(txn, reader, key, *start_ts, fates[start_ts]))
+                .try_for_each(|(key, start_ts)| resolve_lock(txn, reader, key, *start_ts, statuses[start_ts]))
         })
         .await
     }

@@ -20,7 +20,7 @@ use crate::mvcc::lock::Lock;
 
 const SHARD_COUNT: usize = 64;
 /// Capacity that an empty shard retains.
-const SHARD_ROOM: usize = 14;
+const SHARD_IDLE_CAPACITY: usize = 14;
 
 struct Entry {
     key: Key,
@@ -184,7 +184,7 @@ impl InFlightLocks {
             locks.remove(&key);
             // Range reads iterate over the whole capacity, so release what a large transaction allocated.
             if locks.is_empty() {
-                locks.shrink_to(SHARD_ROOM);
+                locks.shrink_to(SHARD_IDLE_CAPACITY);
             }
             drop(locks);
             self.manager.0.lock_count.fetch_sub(1, Ordering::SeqCst);

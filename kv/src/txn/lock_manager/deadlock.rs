@@ -14,7 +14,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb;
 
 /// Edges older than this are ignored. No wait lasts this long, so their removal must have been lost.
-const AGE_MAX: Duration = Duration::from_secs(10);
+const EDGE_TTL: Duration = Duration::from_secs(10);
 
 /// One transaction waiting for another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,9 +23,9 @@ pub struct Edge {
     /// The raw key being waited on.
     pub key: Bytes,
     /// The reporter of the edge: 0 for this store, otherwise a detector session ID.
-    pub owner: u64,
+    pub session_id: u64,
     /// Time at which the edge was reported.
-    pub at: Instant,
+    pub reported_at: Instant,
 }
 
 /// All edges, by waiting transaction.
@@ -49,7 +49,7 @@ impl WaitForGraph {
     ///
     /// Returns the deadlock, without adding the edge, if the edge would close a cycle.
     pub fn add(&mut self, waiter: Timestamp, edge: Edge) -> Result<(), kvrpcpb::Deadlock> {
-        if let Some(path) = self.path(edge.holder, waiter, edge.at) {
+        if let Some(path) = self.path(edge.holder, waiter, edge.reported_at) {
             return Err(deadlock(waiter, edge.holder, &edge.key, &path));
         }
         self.edges.entry(waiter).or_default().push(edge);
@@ -57,9 +57,9 @@ impl WaitForGraph {
     }
 
     /// Removes one matching edge reported by `session_id`.
-    pub fn remove(&mut self, owner: u64, waiter: Timestamp, holder: Timestamp, key: &[u8]) {
+    pub fn remove(&mut self, session_id: u64, waiter: Timestamp, holder: Timestamp, key: &[u8]) {
         if let Some(edges) = self.edges.get_mut(&waiter) {
-            let same = |e: &Edge| e.owner == owner && e.holder == holder && e.key == key;
+            let same = |e: &Edge| e.session_id == session_id && e.holder == holder && e.key == key;
             if let Some(at) = edges.iter().position(same) {
                 edges.swap_remove(at);
             }
@@ -75,9 +75,9 @@ impl WaitForGraph {
     }
 
     /// Removes all edges reported by `session_id`, and all expired edges.
-    pub fn remove_owner(&mut self, owner: u64, now: Instant) {
+    pub fn remove_session(&mut self, session_id: u64, now: Instant) {
         self.edges.retain(|_, edges| {
-            edges.retain(|e| e.owner != owner && !is_outdated(e, now));
+            edges.retain(|e| e.session_id != session_id && !is_expired(e, now));
             !edges.is_empty()
         });
     }
@@ -88,16 +88,16 @@ impl WaitForGraph {
             return Some(Vec::new());
         }
         let mut visited = HashSet::from([from]);
-        let mut came_by: HashMap<Timestamp, (Timestamp, Edge)> = HashMap::new();
+        let mut predecessors: HashMap<Timestamp, (Timestamp, Edge)> = HashMap::new();
         let mut stack = vec![from];
         while let Some(at) = stack.pop() {
             for edge in self.edges.get(&at).into_iter().flatten() {
-                if is_outdated(edge, now) || !visited.insert(edge.holder) {
+                if is_expired(edge, now) || !visited.insert(edge.holder) {
                     continue;
                 }
-                came_by.insert(edge.holder, (at, edge.clone()));
+                predecessors.insert(edge.holder, (at, edge.clone()));
                 if edge.holder == to {
-                    return Some(walk_back(&mut came_by, from, to));
+                    return Some(walk_back(&mut predecessors, from, to));
                 }
                 stack.push(edge.holder);
             }
@@ -118,18 +118,19 @@ impl WaitForGraph {
     }
 }
 
-fn is_outdated(edge: &Edge, now: Instant) -> bool {
-    now.saturating_duration_since(edge.at) > AGE_MAX
+fn is_expired(edge: &Edge, now: Instant) -> bool {
+    now.saturating_duration_since(edge.reported_at) > EDGE_TTL
 }
 
 fn walk_back(
-    came_by: &mut HashMap<Timestamp, (Timestamp, Edge)>,
+    predecessors: &mut HashMap<Timestamp, (Timestamp, Edge)>,
     from: Timestamp,
     mut at: Timestamp,
 ) -> Vec<(Timestamp, Edge)> {
     let mut path = Vec::new();
     while at != from {
-        let (previous, edge) = came_by.remove(&at).expect("every visited transaction was reached by an edge");
+        let (previous, edge) =
+            predecessors.remove(&at).expect("every visited transaction was reached by an edge");
         at = previous;
         path.push((previous, edge));
     }
@@ -184,7 +185,7 @@ mod tests {
         key: &Bytes,
         at: Instant,
     ) -> Result<(), kvrpcpb::Deadlock> {
-        graph.add(ts(waiter), Edge { holder: ts(holder), key: key.clone(), owner: 0, at })
+        graph.add(ts(waiter), Edge { holder: ts(holder), key: key.clone(), session_id: 0, reported_at: at })
     }
 
     #[test]
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_twice_is_no_circle() {
+    fn duplicate_edges_are_not_a_cycle() {
         let (mut graph, now) = (WaitForGraph::default(), Instant::now());
         add(&mut graph, 1, 2, &A, now).unwrap();
         add(&mut graph, 1, 2, &A, now).unwrap();
@@ -216,18 +217,18 @@ mod tests {
     }
 
     #[test]
-    fn edges_go_with_their_owner_and_with_time() {
+    fn edges_are_removed_with_their_session_or_on_expiry() {
         let (mut graph, now) = (WaitForGraph::default(), Instant::now());
-        let edge = |owner| Edge { holder: ts(2), key: A, owner, at: now };
+        let edge = |session_id| Edge { holder: ts(2), key: A, session_id, reported_at: now };
         graph.add(ts(1), edge(7)).unwrap();
         graph.remove(8, ts(1), ts(2), &A);
         assert!(add(&mut graph, 2, 1, &B, now).is_err(), "another session's edge must not be removed");
-        graph.remove_owner(7, now);
+        graph.remove_session(7, now);
         assert!(graph.is_empty());
         graph.add(ts(1), edge(7)).unwrap();
-        let later = now + AGE_MAX + Duration::from_millis(1);
+        let later = now + EDGE_TTL + Duration::from_millis(1);
         add(&mut graph, 2, 1, &B, later).unwrap();
-        graph.remove_owner(0, later);
+        graph.remove_session(0, later);
         assert!(graph.is_empty(), "expired edges are removed too");
     }
 }

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_large_command_leaves_other_keys_alone() {
+    async fn large_command_does_not_block_other_keys() {
         let latches = Latches::default();
         let many: Vec<[u8; 4]> = (0u32..20_000).map(u32::to_be_bytes).collect();
         let large = latches.acquire(many.iter().map(|key| &key[..])).await;

@@ -25,10 +25,10 @@ use crate::mvcc::key::Key;
 pub const WAIT_MS_MAX: u64 = 1000;
 /// When a woken transaction fails with a write conflict, its retry gets this head start before the next
 /// waiter is woken.
-const PASS_ON_DELAY: Duration = Duration::from_millis(5);
+const WAKE_UP_DELAY: Duration = Duration::from_millis(5);
 
 /// The reason why a waiter is woken.
-pub enum Wake {
+pub enum WakeReason {
     /// The lock was released; retry.
     Released(WakeToken),
     /// Another transaction acquired the lock, and waiting for it would deadlock.
@@ -44,7 +44,7 @@ struct Waiter {
     shared: bool,
     /// Whether the wait is an edge in the graph.
     in_graph: bool,
-    sender: oneshot::Sender<Wake>,
+    sender: oneshot::Sender<WakeReason>,
 }
 
 #[derive(Default)]
@@ -62,24 +62,24 @@ struct Inner {
     /// Channel to the cluster-wide deadlock detector.
     detector: OnceLock<mpsc::Sender<DeadlockRequest>>,
     /// An update was dropped because the channel was full.
-    lost: AtomicBool,
+    updates_dropped: AtomicBool,
 }
 
 /// The wait queues of a store. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct LockWait(Arc<Inner>);
+pub struct LockWaitQueues(Arc<Inner>);
 
 /// The obligation to wake the next waiter of a key. Dropping it does so.
 pub struct WakeToken {
-    queue: Option<(LockWait, Vec<u8>)>,
+    queue: Option<(LockWaitQueues, Vec<u8>)>,
 }
 
 /// A position in a wait queue. Dropping it leaves the queue.
 pub struct WaitHandle {
-    lock_wait: LockWait,
+    lock_wait: LockWaitQueues,
     key: Key,
     ticket: u64,
-    receiver: oneshot::Receiver<Wake>,
+    receiver: oneshot::Receiver<WakeReason>,
 }
 
 /// A request to wait for a lock.
@@ -97,10 +97,10 @@ pub struct WaitRequest<'a> {
 }
 
 impl State {
-    fn waits(&self, counts: fn(&Waiter) -> bool) -> Vec<WaitForEntry> {
+    fn waits(&self, filter: fn(&Waiter) -> bool) -> Vec<WaitForEntry> {
         let waiters = self.queues.iter().flat_map(|(encoded, queue)| {
             let raw = Bytes::from(rutile_proto::codec::decode_bytes_exact(encoded).unwrap_or_default());
-            queue.values().filter(|w| counts(w)).flat_map(move |waiter| {
+            queue.values().filter(|w| filter(w)).flat_map(move |waiter| {
                 let raw = raw.clone();
                 waiter.holders.iter().map(move |holder| WaitForEntry {
                     wait_time: waiter.holder_since.elapsed().as_millis() as u64,
@@ -112,7 +112,7 @@ impl State {
     }
 }
 
-impl LockWait {
+impl LockWaitQueues {
     /// Adds a waiter. Call this while holding the key's latch and after seeing the lock, so that its release
     /// cannot be missed.
     ///
@@ -132,7 +132,7 @@ impl LockWait {
                 }
             }
             for holder in request.holders {
-                self.tell(DeadlockRequestType::Detect, entry(request.start_ts, *holder, raw));
+                self.report(DeadlockRequestType::Detect, entry(request.start_ts, *holder, raw));
             }
         }
         let ticket = request.ticket.unwrap_or_else(|| {
@@ -164,18 +164,18 @@ impl LockWait {
         let woken = {
             let mut state = self.0.state.lock();
             let first = state.queues.get(encoded).and_then(|q| q.keys().next().copied());
-            first.and_then(|ticket| self.take(&mut state, encoded, ticket))
+            first.and_then(|ticket| self.remove_waiter(&mut state, encoded, ticket))
         };
         if let Some(waiter) = woken {
             let queue = Some((self.clone(), encoded.to_vec()));
             // If the send fails, dropping the token wakes the next waiter.
-            let _ = waiter.sender.send(Wake::Released(WakeToken { queue }));
+            let _ = waiter.sender.send(WakeReason::Released(WakeToken { queue }));
         }
     }
 
     /// Updates the waiters of `key` to wait for its new `holder`. A shared lock does not block waiters that
     /// also request a shared lock.
-    pub fn locked_by(&self, key: &Key, holder: Timestamp, shared: bool) {
+    pub fn on_lock_acquired(&self, key: &Key, holder: Timestamp, shared: bool) {
         if self.0.waiting.load(Ordering::SeqCst) == 0 {
             return;
         }
@@ -184,24 +184,27 @@ impl LockWait {
             let mut guard = self.0.state.lock();
             let state = &mut *guard;
             let Some(queue) = state.queues.get_mut(key.encoded()) else { return };
-            let concerned = |w: &Waiter| {
+            let is_affected = |w: &Waiter| {
                 if shared { !w.shared && !w.holders.contains(&holder) } else { w.holders != [holder] }
             };
-            for (ticket, waiter) in queue.iter_mut().filter(|(_, w)| concerned(w)) {
-                let gone = if shared { Vec::new() } else { std::mem::take(&mut waiter.holders) };
+            for (ticket, waiter) in queue.iter_mut().filter(|(_, w)| is_affected(w)) {
+                let previous_holders = if shared { Vec::new() } else { std::mem::take(&mut waiter.holders) };
                 waiter.holders.push(holder);
                 waiter.holder_since = Instant::now();
                 if waiter.in_graph {
-                    for old in gone {
+                    for old in previous_holders {
                         state.graph.remove(0, waiter.start_ts, old, key.raw());
-                        self.tell(
+                        self.report(
                             DeadlockRequestType::CleanUpWaitFor,
                             entry(waiter.start_ts, old, key.raw()),
                         );
                     }
                     match state.graph.add(waiter.start_ts, edge(holder, key.raw())) {
                         Ok(()) => {
-                            self.tell(DeadlockRequestType::Detect, entry(waiter.start_ts, holder, key.raw()));
+                            self.report(
+                                DeadlockRequestType::Detect,
+                                entry(waiter.start_ts, holder, key.raw()),
+                            );
                         }
                         Err(deadlock) => {
                             waiter.holders.pop();
@@ -211,14 +214,14 @@ impl LockWait {
                 }
             }
             for (ticket, deadlock) in deadlocked {
-                if let Some(waiter) = self.take(state, key.encoded(), ticket) {
-                    let _ = waiter.sender.send(Wake::Deadlock(Box::new(deadlock)));
+                if let Some(waiter) = self.remove_waiter(state, key.encoded(), ticket) {
+                    let _ = waiter.sender.send(WakeReason::Deadlock(Box::new(deadlock)));
                 }
             }
         }
     }
 
-    fn take(&self, state: &mut State, encoded: &[u8], ticket: u64) -> Option<Waiter> {
+    fn remove_waiter(&self, state: &mut State, encoded: &[u8], ticket: u64) -> Option<Waiter> {
         let queue = state.queues.get_mut(encoded)?;
         let waiter = queue.remove(&ticket)?;
         if queue.is_empty() {
@@ -229,7 +232,7 @@ impl LockWait {
             let raw = Bytes::from(rutile_proto::codec::decode_bytes_exact(encoded).unwrap_or_default());
             for holder in &waiter.holders {
                 state.graph.remove(0, waiter.start_ts, *holder, &raw);
-                self.tell(DeadlockRequestType::CleanUpWaitFor, entry(waiter.start_ts, *holder, &raw));
+                self.report(DeadlockRequestType::CleanUpWaitFor, entry(waiter.start_ts, *holder, &raw));
             }
         }
         Some(waiter)
@@ -237,45 +240,45 @@ impl LockWait {
 
     /// Sends all future wait-for updates to `detector`, in order. Use `edges` for the waits that already
     /// exist.
-    pub fn tell_to(&self, detector: mpsc::Sender<DeadlockRequest>) {
+    pub fn set_detector(&self, detector: mpsc::Sender<DeadlockRequest>) {
         assert!(self.0.detector.set(detector).is_ok(), "the detector is already set");
     }
 
     /// Sends an update to the detector. Called under the mutex, so that updates stay in order.
-    fn tell(&self, tp: DeadlockRequestType, entry: WaitForEntry) {
+    fn report(&self, tp: DeadlockRequestType, entry: WaitForEntry) {
         if let Some(detector) = self.0.detector.get()
             && detector.try_send(DeadlockRequest { tp: tp.into(), entry: Some(entry) }).is_err()
         {
-            self.0.lost.store(true, Ordering::SeqCst);
+            self.0.updates_dropped.store(true, Ordering::SeqCst);
         }
     }
 
     /// Returns whether an update was dropped since the last call.
     #[must_use]
-    pub fn take_lost(&self) -> bool {
-        self.0.lost.swap(false, Ordering::SeqCst)
+    pub fn take_updates_dropped(&self) -> bool {
+        self.0.updates_dropped.swap(false, Ordering::SeqCst)
     }
 
     /// Returns this store's wait-for edges with their wait times. `under_lock` runs while the queues cannot
     /// change.
     #[must_use]
-    pub fn edges(&self, forget: impl FnOnce()) -> Vec<WaitForEntry> {
+    pub fn edges(&self, under_lock: impl FnOnce()) -> Vec<WaitForEntry> {
         let state = self.0.state.lock();
-        forget();
+        under_lock();
         state.waits(|waiter| waiter.in_graph)
     }
 
     /// Returns all waits, including those of transactions that hold no lock.
     #[must_use]
-    pub fn all(&self) -> Vec<WaitForEntry> {
+    pub fn all_waits(&self) -> Vec<WaitForEntry> {
         self.0.state.lock().waits(|_| true)
     }
 
     /// Reports a wait to the detector again, if it still exists.
-    pub fn tell_again(&self, wait: &WaitForEntry) {
+    pub fn report_again(&self, wait: &WaitForEntry) {
         let state = self.0.state.lock();
         if ticket_of(&state, wait).is_some() {
-            self.tell(DeadlockRequestType::Detect, WaitForEntry { wait_time: 0, ..wait.clone() });
+            self.report(DeadlockRequestType::Detect, WaitForEntry { wait_time: 0, ..wait.clone() });
         }
     }
 
@@ -284,9 +287,9 @@ impl LockWait {
         let woken = {
             let mut state = self.0.state.lock();
             let Some((encoded, ticket)) = ticket_of(&state, wait) else { return false };
-            self.take(&mut state, &encoded, ticket)
+            self.remove_waiter(&mut state, &encoded, ticket)
         };
-        woken.is_some_and(|waiter| waiter.sender.send(Wake::Deadlock(Box::new(deadlock))).is_ok())
+        woken.is_some_and(|waiter| waiter.sender.send(WakeReason::Deadlock(Box::new(deadlock))).is_ok())
     }
 
     /// Returns the first exclusive waiter for `key` that is ahead of `ticket`.
@@ -297,19 +300,19 @@ impl LockWait {
         }
         let state = self.0.state.lock();
         let queue = state.queues.get(key.encoded())?;
-        let mut ahead = queue.iter().take_while(|(other, _)| ticket.is_none_or(|own| **other < own));
+        let mut ahead = queue.iter().take_while(|(other, _)| ticket.is_none_or(|ticket| **other < ticket));
         ahead.find(|(_, waiter)| !waiter.shared).map(|(_, waiter)| waiter.start_ts)
     }
 
     /// Returns the number of waiters.
     #[must_use]
-    pub fn waiting(&self) -> usize {
+    pub fn waiter_count(&self) -> usize {
         self.0.waiting.load(Ordering::SeqCst)
     }
 }
 
 fn edge(holder: Timestamp, key: &Bytes) -> Edge {
-    Edge { holder, key: key.clone(), owner: 0, at: Instant::now() }
+    Edge { holder, key: key.clone(), session_id: 0, reported_at: Instant::now() }
 }
 
 fn entry(waiter: Timestamp, holder: Timestamp, key: &Bytes) -> WaitForEntry {
@@ -340,7 +343,7 @@ impl WaitHandle {
     }
 
     /// Waits until woken, or returns `None` at `deadline`. Cancel-safe.
-    pub async fn wait(&mut self, deadline: tokio::time::Instant) -> Option<Wake> {
+    pub async fn wait(&mut self, deadline: tokio::time::Instant) -> Option<WakeReason> {
         match tokio::time::timeout_at(deadline, &mut self.receiver).await {
             Ok(Ok(wake)) => Some(wake),
             // The sender is only dropped together with this handle.
@@ -360,12 +363,12 @@ impl WaitHandle {
 impl Drop for WaitHandle {
     fn drop(&mut self) {
         // A token that was already sent is dropped with the receiver and wakes the next waiter.
-        let left = {
+        let removed = {
             let mut state = self.lock_wait.0.state.lock();
-            self.lock_wait.take(&mut state, self.key.encoded(), self.ticket)
+            self.lock_wait.remove_waiter(&mut state, self.key.encoded(), self.ticket)
         };
         // This waiter may have been the only thing blocking shared waiters behind it.
-        if left.is_some_and(|waiter| !waiter.shared) {
+        if removed.is_some_and(|waiter| !waiter.shared) {
             self.lock_wait.wake(self.key.encoded());
         }
     }
@@ -379,11 +382,11 @@ impl WakeToken {
 
     /// Wakes the next waiter after a delay, because the woken one failed and will probably retry with a newer
     /// timestamp.
-    pub fn pass_on_later(mut self) {
+    pub fn wake_next_delayed(mut self) {
         let Some((lock_wait, key)) = self.queue.take() else { return };
-        if lock_wait.waiting() > 0 {
+        if lock_wait.waiter_count() > 0 {
             tokio::spawn(async move {
-                tokio::time::sleep(PASS_ON_DELAY).await;
+                tokio::time::sleep(WAKE_UP_DELAY).await;
                 lock_wait.wake(&key);
             });
         }
@@ -423,43 +426,43 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_longest_waiter_first_and_lost_wakes_pass_on() {
-        let waits = LockWait::default();
+    async fn waiters_wake_in_order_and_unused_wakeups_propagate() {
+        let waits = LockWaitQueues::default();
         let k = key("k");
         let mut first = waits.enqueue(&request(&k, 2, 1)).unwrap();
         let second = waits.enqueue(&request(&k, 3, 1)).unwrap();
         let mut third = waits.enqueue(&request(&k, 4, 1)).unwrap();
         waits.wake(k.encoded());
-        let Some(Wake::Released(token)) = first.wait(soon()).await else { panic!("not woken") };
+        let Some(WakeReason::Released(token)) = first.wait(soon()).await else { panic!("not woken") };
         token.consume();
         drop(first);
         waits.wake(k.encoded());
         drop(second);
-        assert!(matches!(third.wait(soon()).await, Some(Wake::Released(_))));
-        assert_eq!(waits.waiting(), 0);
+        assert!(matches!(third.wait(soon()).await, Some(WakeReason::Released(_))));
+        assert_eq!(waits.waiter_count(), 0);
     }
 
     #[tokio::test]
     async fn a_deadline_ends_the_wait() {
-        let waits = LockWait::default();
+        let waits = LockWaitQueues::default();
         let k = key("k");
         let mut waiter = waits.enqueue(&request(&k, 2, 1)).unwrap();
         assert!(waiter.wait(tokio::time::Instant::now()).await.is_none());
         drop(waiter);
-        assert_eq!(waits.waiting(), 0);
+        assert_eq!(waits.waiter_count(), 0);
         assert!(waits.0.state.lock().graph.is_empty());
     }
 
     #[tokio::test]
-    async fn circles_are_found_when_queueing_and_when_the_holder_changes() {
-        let waits = LockWait::default();
+    async fn deadlocks_are_detected_on_enqueue_and_on_holder_change() {
+        let waits = LockWaitQueues::default();
         let (a, b, c) = (key("a"), key("b"), key("c"));
         let _one = waits.enqueue(&request(&a, 1, 2)).unwrap();
         assert!(waits.enqueue(&request(&b, 2, 1)).is_err());
         // 3 waits on c for 9; 2 waits for 3; then 2 gets c: 3 must fail.
         let mut three = waits.enqueue(&request(&c, 3, 9)).unwrap();
         let _two = waits.enqueue(&request(&b, 2, 3)).unwrap();
-        waits.locked_by(&c, Timestamp(2), false);
-        assert!(matches!(three.wait(soon()).await, Some(Wake::Deadlock(_))));
+        waits.on_lock_acquired(&c, Timestamp(2), false);
+        assert!(matches!(three.wait(soon()).await, Some(WakeReason::Deadlock(_))));
     }
 }

@@ -28,15 +28,15 @@ use crate::mvcc::lock::{KeyLocks, Lock, locks_to_bytes, parse_locks};
 /// Memory quota. Above it, new pessimistic locks are replicated instead.
 const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// Time for which a region accepts no in-memory locks. A leader transfer that takes longer has failed.
-const CLOSED: Duration = Duration::from_secs(5);
+const CLOSE_DURATION: Duration = Duration::from_secs(5);
 /// Approximate memory overhead per key, in bytes.
-const PLACE_BYTES: usize = 112;
+const ENTRY_OVERHEAD_BYTES: usize = 112;
 
 /// An encoded key.
-type LockedKey = SmallVec<[u8; 32]>;
+type EncodedKey = SmallVec<[u8; 32]>;
 /// The locks of one key in their compact storage encoding, because a transaction may hold millions.
-type Stored = Box<[u8]>;
-type Locks = BTreeMap<LockedKey, Stored>;
+type EncodedLocks = Box<[u8]>;
+type Locks = BTreeMap<EncodedKey, EncodedLocks>;
 
 #[derive(Default)]
 struct RegionLocks {
@@ -69,10 +69,10 @@ pub struct RegionView {
 
 /// Returns the memory charged for a key's locks.
 fn cost(key: &[u8], stored: &[u8]) -> usize {
-    PLACE_BYTES + key.len().saturating_sub(32) + stored.len()
+    ENTRY_OVERHEAD_BYTES + key.len().saturating_sub(32) + stored.len()
 }
 
-fn read(stored: &[u8]) -> KeyLocks {
+fn decode(stored: &[u8]) -> KeyLocks {
     parse_locks(stored).expect("in-memory locks are well-formed")
 }
 
@@ -90,12 +90,12 @@ impl MemoryLocks {
                 state.term = term;
                 state.version = version;
             } else if state.term == term && state.version < version {
-                let (keep, gone) = std::mem::take(&mut state.locks)
+                let (keep, removed) = std::mem::take(&mut state.locks)
                     .into_iter()
                     .partition(|(k, _)| in_range(k, &region.start_key, &region.end_key));
                 state.locks = keep;
                 state.version = version;
-                self.0.release(gone);
+                self.0.release(removed);
             }
         }
         RegionView { inner: self.0.clone(), locks, region_id: region.id(), term, version }
@@ -114,10 +114,10 @@ impl MemoryLocks {
                 parent.version = parent.version.max(version);
                 continue;
             }
-            let (moved, kept) = std::mem::take(&mut parent.locks)
+            let (moved, remaining) = std::mem::take(&mut parent.locks)
                 .into_iter()
                 .partition::<Locks, _>(|(k, _)| in_range(k, &region.start_key, &region.end_key));
-            parent.locks = kept;
+            parent.locks = remaining;
             if !moved.is_empty() {
                 let state = RegionLocks { term: FIRST_TERM, version, locks: moved, closed_until: None };
                 self.0.regions.insert(region.id(), Arc::new(Mutex::new(state)));
@@ -126,7 +126,7 @@ impl MemoryLocks {
     }
 
     /// Drops all locks of a region.
-    fn forget(&self, region_id: RegionId) {
+    fn remove_region(&self, region_id: RegionId) {
         if let Some((_, locks)) = self.0.regions.remove(&region_id) {
             let mut state = locks.lock();
             // Prevent existing views from adding locks.
@@ -139,9 +139,9 @@ impl MemoryLocks {
     pub fn remove_range(&self, start: &[u8], end: &[u8]) {
         for region in self.0.all() {
             let locks = &mut region.lock().locks;
-            let gone: Vec<LockedKey> =
+            let removed: Vec<EncodedKey> =
                 locks.range::<[u8], _>(bounds(start, end)).map(|(k, _)| k.clone()).collect();
-            self.0.release(gone.iter().filter_map(|key| locks.remove_entry(key)).collect());
+            self.0.release(removed.iter().filter_map(|key| locks.remove_entry(key)).collect());
         }
     }
 
@@ -159,7 +159,7 @@ impl RegionObserver for MemoryLocks {
                 self.split(*region_id, regions, *term);
             }
             RegionEvent::LostLeader { region, .. } | RegionEvent::Destroyed { region } => {
-                self.forget(region.id());
+                self.remove_region(region.id());
             }
             _ => {}
         }
@@ -178,7 +178,7 @@ impl Inner {
         loop {
             let regions = self.all();
             for region in &regions {
-                if let Some(freed) = take(&mut region.lock().locks, encoded, start_ts) {
+                if let Some(freed) = remove_lock(&mut region.lock().locks, encoded, start_ts) {
                     self.bytes.fetch_sub(freed, Ordering::Relaxed);
                     return;
                 }
@@ -203,9 +203,9 @@ fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8
 }
 
 /// Removes one transaction's lock on a key and returns the number of bytes freed.
-fn take(locks: &mut Locks, encoded: &[u8], start_ts: Timestamp) -> Option<usize> {
+fn remove_lock(locks: &mut Locks, encoded: &[u8], start_ts: Timestamp) -> Option<usize> {
     let stored = locks.get_mut(encoded)?;
-    let mut held = read(stored);
+    let mut held = decode(stored);
     held.swap_remove(held.iter().position(|lock| lock.start_ts == start_ts)?);
     let before = cost(encoded, stored);
     if held.is_empty() {
@@ -237,21 +237,21 @@ impl RegionView {
     /// Stops accepting in-memory locks for a while, and returns the encoded keys that are locked.
     pub fn close(&mut self) -> Vec<Vec<u8>> {
         let mut state = self.state().lock();
-        state.closed_until = Some(Instant::now() + CLOSED);
+        state.closed_until = Some(Instant::now() + CLOSE_DURATION);
         state.locks.keys().map(|key| key.to_vec()).collect()
     }
 
     /// Returns the locks on an encoded key.
     #[must_use]
     pub fn get(&self, encoded: &[u8]) -> KeyLocks {
-        self.with(|locks| locks.get(encoded).map(|stored| read(stored))).flatten().unwrap_or_default()
+        self.with(|locks| locks.get(encoded).map(|stored| decode(stored))).flatten().unwrap_or_default()
     }
 
     /// Sets or replaces a transaction's lock on a key. Returns false if the lock must be replicated instead:
     /// the quota is exceeded, the view is stale, or a leader transfer is pending.
     #[must_use]
     pub fn put(&mut self, key: &Key, lock: Lock) -> bool {
-        if self.inner.bytes.load(Ordering::Relaxed) + PLACE_BYTES > MEMORY_BYTES_MAX {
+        if self.inner.bytes.load(Ordering::Relaxed) + ENTRY_OVERHEAD_BYTES > MEMORY_BYTES_MAX {
             return false;
         }
         // Check and insert under one mutex, so that the region cannot be closed in between.
@@ -264,10 +264,10 @@ impl RegionView {
         }
         let encoded = key.encoded();
         let before = state.locks.get(encoded);
-        let mut held = before.map(|stored| read(stored)).unwrap_or_default();
+        let mut held = before.map(|stored| decode(stored)).unwrap_or_default();
         held.retain(|old| old.start_ts != lock.start_ts);
         held.push(lock);
-        let stored: Stored = locks_to_bytes(&held).into();
+        let stored: EncodedLocks = locks_to_bytes(&held).into();
         let (before, after) = (before.map_or(0, |stored| cost(encoded, stored)), cost(encoded, &stored));
         state.locks.insert(encoded.into(), stored);
         drop(state);
@@ -278,7 +278,7 @@ impl RegionView {
 
     /// Removes the lock of one transaction on `encoded`, if there is one; the caller holds the key's latch.
     pub fn remove(&self, encoded: &[u8], start_ts: Timestamp) {
-        match self.with(|locks| take(locks, encoded, start_ts)) {
+        match self.with(|locks| remove_lock(locks, encoded, start_ts)) {
             Some(Some(freed)) => drop(self.inner.bytes.fetch_sub(freed, Ordering::Relaxed)),
             Some(None) => {}
             None if self.locks.is_some() => self.inner.remove_moved(encoded, start_ts),
@@ -289,11 +289,12 @@ impl RegionView {
     /// Returns the locks in `[start, end)` (encoded keys; an empty end means unbounded) that pass `filter`,
     /// in key order.
     #[must_use]
-    pub fn scan(&self, start: &[u8], end: &[u8], want: impl Fn(&Lock) -> bool) -> Vec<(Vec<u8>, Lock)> {
+    pub fn scan(&self, start: &[u8], end: &[u8], filter: impl Fn(&Lock) -> bool) -> Vec<(Vec<u8>, Lock)> {
         self.with(|locks| {
             let range = locks.range::<[u8], _>(bounds(start, end));
-            let each = range.flat_map(|(key, stored)| read(stored).into_iter().map(move |lock| (key, lock)));
-            each.filter(|(_, lock)| want(lock)).map(|(key, lock)| (key.to_vec(), lock)).collect()
+            let each =
+                range.flat_map(|(key, stored)| decode(stored).into_iter().map(move |lock| (key, lock)));
+            each.filter(|(_, lock)| filter(lock)).map(|(key, lock)| (key.to_vec(), lock)).collect()
         })
         .unwrap_or_default()
     }
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_keeps_the_locks_that_stay() {
+    fn split_retains_locks_inside_the_new_range() {
         let table = MemoryLocks::default();
         let (a, z) = (Key::from_raw(&Bytes::from_static(b"a")), Key::from_raw(&Bytes::from_static(b"z")));
         let lock = Lock::new(LockType::Pessimistic, Bytes::from_static(b"a"), Timestamp(1), 10);
@@ -358,7 +359,10 @@ mod tests {
         };
         split(None);
         split(Some(8));
-        assert!(table.view(&left, FIRST_TERM).get(a.encoded()).is_empty(), "a split from another term moves no locks");
+        assert!(
+            table.view(&left, FIRST_TERM).get(a.encoded()).is_empty(),
+            "a split from another term moves no locks"
+        );
         split(Some(9));
         assert_eq!(table.view(&left, FIRST_TERM).get(a.encoded())[..], *std::slice::from_ref(&lock));
         assert_eq!(table.view(&right, 9).get(z.encoded())[..], *std::slice::from_ref(&lock));
@@ -375,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn splits_and_searches_do_not_wait_for_each_other() {
+    fn concurrent_splits_and_searches_do_not_deadlock() {
         let table = MemoryLocks::default();
         let key = |i: u64| Key::from_raw(&Bytes::from(format!("{i:08}")));
         let searched = table.clone();
@@ -398,7 +402,7 @@ mod tests {
                 let regions = vec![Arc::new(child), Arc::new(parent)];
                 let term = Some(FIRST_TERM);
                 table.on_region_event(&RegionEvent::Split { region_id: RegionId(i), regions, term });
-                table.forget(RegionId(i));
+                table.remove_region(RegionId(i));
             }
             finished.send(()).unwrap();
         });

@@ -8,39 +8,40 @@ use rutile_proto::kvrpcpb::{Context, IsolationLevel};
 use super::replica::ReadScope;
 use crate::metrics;
 use crate::mvcc::ReadOptions;
-use crate::mvcc::version_cache::{Miss, VersionCache};
-use crate::raftstore::Flow;
+use crate::mvcc::version_cache::{CacheMiss, VersionCache};
+use crate::raftstore::FlowCounter;
 use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
 /// A leader read that tries the version cache first.
-pub struct KnownRead {
+pub struct CachedRead {
     region_id: RegionId,
     /// The region's cache and read counter, if the cache may be used now.
-    known: Option<(Arc<VersionCache>, Arc<Flow>)>,
+    cache: Option<(Arc<VersionCache>, Arc<FlowCounter>)>,
     /// The key at which to fill the cache after a miss.
-    unknown: Option<Vec<u8>>,
+    fill_from: Option<Vec<u8>>,
 }
 
-impl KnownRead {
+impl CachedRead {
     /// Runs `read` against the cache. Returns `None` on a miss, in which case the engine must be read.
     pub fn try_read<T>(
         &mut self,
         from: &[u8],
-        read: impl FnOnce(&VersionCache, &Flow) -> std::result::Result<T, Miss>,
+        read: impl FnOnce(&VersionCache, &FlowCounter) -> std::result::Result<T, CacheMiss>,
     ) -> Option<T> {
-        let found = match &self.known {
+        let found = match &self.cache {
             Some((cache, flow)) => read(cache, flow),
-            None => Err(Miss::Unknown(from.to_vec())),
+            None => Err(CacheMiss::Unknown(from.to_vec())),
         };
-        if self.known.is_some() {
-            let counter = if found.is_ok() { &metrics::KNOWN_READS } else { &metrics::UNKNOWN_READS };
+        if self.cache.is_some() {
+            let counter =
+                if found.is_ok() { &metrics::VERSION_CACHE_HITS } else { &metrics::VERSION_CACHE_MISSES };
             counter.inc();
         }
         match found {
             Ok(found) => return Some(found),
-            Err(Miss::Unknown(from)) => self.unknown = Some(from),
-            Err(Miss::Other) => {}
+            Err(CacheMiss::Unknown(from)) => self.fill_from = Some(from),
+            Err(CacheMiss::Other) => {}
         }
         None
     }
@@ -52,43 +53,43 @@ impl Scheduler {
     /// # Errors
     ///
     /// Fails if an in-flight lock blocks the read or the read timestamp is rejected.
-    pub async fn known_read(
+    pub async fn begin_cached_read(
         &self,
         ctx: &Context,
         options: &ReadOptions,
         scope: ReadScope<'_>,
-    ) -> Result<Option<KnownRead>> {
-        let is_plain = !ctx.stale_read
+    ) -> Result<Option<CachedRead>> {
+        let is_cacheable = !ctx.stale_read
             && !ctx.replica_read
             && !options.skip_cache
             && options.isolation == IsolationLevel::Si
             && options.access_locks.is_empty();
-        if !is_plain {
+        if !is_cacheable {
             return Ok(None);
         }
         let region_id = ctx.region_id();
-        let Some(cache) = self.versions().get(region_id) else {
-            return Ok(Some(KnownRead { region_id, known: None, unknown: None }));
+        let Some(cache) = self.version_caches().get(region_id) else {
+            return Ok(Some(CachedRead { region_id, cache: None, fill_from: None }));
         };
-        self.begin(options, scope).await?;
-        let flow = self.raft().serves_from(ctx, &*cache).inspect(|_| cache.enter(ctx));
-        Ok(Some(KnownRead { region_id, known: flow.map(|flow| (cache, flow)), unknown: None }))
+        self.begin_scoped_read(options, scope).await?;
+        let flow = self.raft().check_cached_read(ctx, &*cache).inspect(|_| cache.observe_epoch(ctx));
+        Ok(Some(CachedRead { region_id, cache: flow.map(|flow| (cache, flow)), fill_from: None }))
     }
 
     /// Fills the cache after a read that missed, so that nearby reads can hit.
-    pub fn learn(&self, ctx: &Context, read: Option<KnownRead>) {
-        let Some(KnownRead { region_id, unknown: Some(from), .. }) = read else { return };
-        let versions = self.versions();
-        let Some(cache) = versions.get(region_id).or_else(|| versions.begin(region_id)) else { return };
-        if !cache.is_worth_it() || !versions.has_room() {
+    pub fn fill_cache(&self, ctx: &Context, read: Option<CachedRead>) {
+        let Some(CachedRead { region_id, fill_from: Some(from), .. }) = read else { return };
+        let versions = self.version_caches();
+        let Some(cache) = versions.get(region_id).or_else(|| versions.create(region_id)) else { return };
+        if !cache.should_fill() || !versions.has_room() {
             return;
         }
-        if !self.raft().watch_records(region_id, Arc::clone(&cache) as _) {
+        if !self.raft().set_record_observer(region_id, Arc::clone(&cache) as _) {
             return;
         }
-        let Some(filling) = cache.fill(from) else { return };
+        let Some(fill) = cache.fill(from) else { return };
         if let Some(Ok(snapshot)) = self.raft().try_snapshot(ctx)
-            && let Err(error) = filling.read(&snapshot)
+            && let Err(error) = fill.read(&snapshot)
         {
             tracing::warn!(%region_id, %error, "failed to fill the version cache");
         }

@@ -14,7 +14,7 @@ use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 
 /// Maximum time that a read waits for an in-flight write before it fails with `KeyIsLocked`.
-const IN_FLIGHT_WAIT: Duration = Duration::from_secs(1);
+const IN_FLIGHT_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Encodes a range bound. An empty bound stays empty.
 pub(super) fn encoded_bound(raw: &[u8]) -> Vec<u8> {
@@ -23,7 +23,7 @@ pub(super) fn encoded_bound(raw: &[u8]) -> Vec<u8> {
 
 /// Returns whether a read must check in-flight locks. A read of the latest version may be ordered before
 /// writes that are not yet applied.
-fn heeds_in_flight(options: &ReadOptions) -> bool {
+fn checks_in_flight_locks(options: &ReadOptions) -> bool {
     options.ts != Timestamp::MAX && options.isolation != rutile_proto::kvrpcpb::IsolationLevel::Rc
 }
 
@@ -37,14 +37,14 @@ impl Scheduler {
     /// writes that it must see.
     pub(super) async fn begin_read(&self, keys: &[Key], options: &ReadOptions) -> Result<()> {
         self.observe_ts(options.ts).await?;
-        if !heeds_in_flight(options) {
+        if !checks_in_flight_locks(options) {
             return Ok(());
         }
         let bypass = &options.bypass_locks;
         for key in keys {
             let Some(info) = self.concurrency().blocking_lock(key, options.ts, bypass) else { continue };
             let released = self.concurrency().wait_released(key, options.ts, bypass);
-            if tokio::time::timeout(IN_FLIGHT_WAIT, released).await.is_err() {
+            if tokio::time::timeout(IN_FLIGHT_WAIT_TIMEOUT, released).await.is_err() {
                 return Err(Error::locked(info));
             }
         }
@@ -59,14 +59,14 @@ impl Scheduler {
         options: &ReadOptions,
     ) -> Result<()> {
         self.observe_ts(options.ts).await?;
-        if !heeds_in_flight(options) {
+        if !checks_in_flight_locks(options) {
             return Ok(());
         }
         let ignored = ignored_locks(options);
         let concurrency = self.concurrency();
         while let Some((key, info)) = concurrency.blocking_lock_in_range(lower, upper, options.ts, &ignored) {
             let released = concurrency.wait_released(&key, options.ts, &ignored);
-            if tokio::time::timeout(IN_FLIGHT_WAIT, released).await.is_err() {
+            if tokio::time::timeout(IN_FLIGHT_WAIT_TIMEOUT, released).await.is_err() {
                 return Err(Error::locked(info));
             }
         }

@@ -15,14 +15,14 @@ use rutile_proto::kvrpcpb::{self, Context, KeyRange, ReadIndexRequest, ReadIndex
 use super::encoded_bound;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
-use crate::raftstore::{PeerState, RegionSnapshot, region_error};
+use crate::raftstore::{PeerStatus, RegionSnapshot, region_error};
 use crate::txn::error::{Error, Result};
 use crate::txn::scheduler::Scheduler;
 
 /// Maximum time that a follower may take to catch up before the read is redirected.
-const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of the request to the leader.
-const ANSWER_MAX: Duration = Duration::from_millis(1500);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The keys that a read accesses.
 pub enum ReadScope<'a> {
@@ -78,17 +78,21 @@ impl Scheduler {
             return self.stale_snapshot(ctx, options.ts);
         }
         if ctx.replica_read
-            && let Some(state) = self.raft().peer_state(ctx.region_id())
+            && let Some(state) = self.raft().peer_status(ctx.region_id())
             && !state.is_leader
         {
             return self.replica_snapshot(ctx, options, &scope, &state).await;
         }
-        self.begin(options, scope).await?;
+        self.begin_scoped_read(options, scope).await?;
         self.snapshot(ctx).await
     }
 
     /// Performs the leader's checks before a read; see `Scheduler::begin_read`.
-    pub(in crate::txn) async fn begin(&self, options: &ReadOptions, scope: ReadScope<'_>) -> Result<()> {
+    pub(in crate::txn) async fn begin_scoped_read(
+        &self,
+        options: &ReadOptions,
+        scope: ReadScope<'_>,
+    ) -> Result<()> {
         match scope {
             ReadScope::Keys(keys) => self.begin_read(keys, options).await,
             ReadScope::Range(start, end) => {
@@ -102,7 +106,7 @@ impl Scheduler {
         ctx: &Context,
         options: &ReadOptions,
         scope: &ReadScope<'_>,
-        state: &PeerState,
+        state: &PeerStatus,
     ) -> Result<RegionSnapshot> {
         let region_id = ctx.region_id();
         // Reject invalid requests before contacting the leader.
@@ -121,10 +125,12 @@ impl Scheduler {
             start_ts: options.ts.0,
             ranges: scope.ranges(),
         };
-        let others = self.other_stores().ok_or_else(|| not_ready(region_id, "no connection to the leader"))?;
-        let asked = tokio::time::timeout(ANSWER_MAX, others.read_index(leader.store_id(), request)).await;
-        let answer = match asked {
-            Ok(Ok(answer)) => answer,
+        let store_rpc =
+            self.store_rpc().ok_or_else(|| not_ready(region_id, "no connection to the leader"))?;
+        let result =
+            tokio::time::timeout(READ_INDEX_TIMEOUT, store_rpc.read_index(leader.store_id(), request)).await;
+        let response = match result {
+            Ok(Ok(reply)) => reply,
             failed => {
                 let reason = failed.map_or_else(|_| "timed out".to_owned(), |f| f.err().unwrap_or_default());
                 // The leader may be down. Trigger a `not_leader` rejection, which wakes a hibernating peer.
@@ -132,14 +138,14 @@ impl Scheduler {
                 return Err(not_ready(region_id, format!("the leader is not responding: {reason}")));
             }
         };
-        if let Some(error) = answer.region_error {
+        if let Some(error) = response.region_error {
             return Err(error.into());
         }
-        if let Some(lock) = answer.locked {
+        if let Some(lock) = response.locked {
             return Err(Error::locked(lock));
         }
-        let caught_up = self.raft().await_applied(region_id, answer.read_index);
-        match tokio::time::timeout(CATCH_UP_MAX, caught_up).await {
+        let caught_up = self.raft().await_applied(region_id, response.read_index);
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await {
             Ok(result) => result?,
             Err(_) => return Err(not_ready(region_id, "this peer lags behind")),
         }
@@ -175,7 +181,7 @@ impl Scheduler {
         }
         let snapshot = self.snapshot(&ctx).await?;
         let region_id = snapshot.region().id();
-        let state = self.raft().peer_state(region_id);
+        let state = self.raft().peer_status(region_id);
         let state = state.ok_or_else(|| region_error::region_not_found(region_id))?;
         Ok(ReadIndexResponse { read_index: state.applied_index, ..ReadIndexResponse::default() })
     }

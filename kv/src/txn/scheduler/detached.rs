@@ -44,7 +44,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     #[tokio::test]
-    async fn finishes_after_its_owner_left() {
+    async fn completes_after_being_dropped() {
         let (go, wait) = oneshot::channel::<()>();
         let (done, finished) = oneshot::channel::<()>();
         let mut work = Detached::new(async move {

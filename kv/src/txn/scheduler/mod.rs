@@ -2,9 +2,9 @@
 //! Counterpart of TiKV's `TxnScheduler`.
 
 pub(crate) mod detached;
-pub mod other_stores;
 pub mod pd_clock;
 pub mod resolved_ts;
+pub mod store_rpc;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -16,26 +16,26 @@ use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
 use self::detached::Detached;
-use self::other_stores::OtherStores;
 use self::pd_clock::PdClock;
 use self::resolved_ts::ResolvedTs;
+use self::store_rpc::StoreRpc;
 use super::actions::reader::CommandReader;
 use super::error::{Error, Result};
 use super::lock_manager::concurrency::{ConcurrencyManager, InFlightLocks};
 use super::lock_manager::latch::{LatchGuard, Latches};
-use super::lock_manager::lock_wait::LockWait;
+use super::lock_manager::lock_wait::LockWaitQueues;
 use super::lock_manager::memory_locks::{MemoryLocks, RegionView};
 use crate::engine::Cf;
 use crate::mvcc::key::Key;
 use crate::mvcc::reader::MvccReader;
-use crate::mvcc::txn::{MemoryChange, MvccTxn, SharedChange, TxnParts, merge_shared};
+use crate::mvcc::txn::{MemoryLockChange, MvccTxn, SharedLockChange, TxnParts, merge_shared_locks};
 use crate::mvcc::version_cache::VersionCaches;
 use crate::pd_client::{self, PdClient};
 use crate::raftstore::{Modify, RaftKv, RegionEvent, RegionObserver, RegionSnapshot, WriteData};
 
 /// Maximum amount by which a client's timestamp may exceed the estimate of PD's clock, which can lag by this
 /// much.
-const UNCERTAINTY: Duration = Duration::from_millis(100);
+const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
 const LOCKS_PER_WRITE: usize = 4096;
 
@@ -66,7 +66,7 @@ struct Inner {
     pd_clock: PdClock,
     concurrency: ConcurrencyManager,
     latches: Latches,
-    lock_wait: LockWait,
+    lock_wait: LockWaitQueues,
     memory_locks: MemoryLocks,
     /// For each region, the term and epoch version at which `max_ts` was raised above all reads served
     /// elsewhere.
@@ -74,8 +74,8 @@ struct Inner {
     /// The GC safe point. Versions needed only by earlier reads may be gone.
     safe_point: AtomicU64,
     resolved: ResolvedTs,
-    other_stores: OnceLock<Arc<dyn OtherStores>>,
-    versions: VersionCaches,
+    store_rpc: OnceLock<Arc<dyn StoreRpc>>,
+    version_caches: VersionCaches,
 }
 
 /// Runs transactional commands on a store. Cheap to clone.
@@ -83,12 +83,15 @@ struct Inner {
 pub struct Scheduler(Arc<Inner>);
 
 /// Replicates in-memory locks before a leader transfer, so that none is lost.
-struct LockKeeper(std::sync::Weak<Inner>);
+struct LockReplicator(std::sync::Weak<Inner>);
 
-impl RegionObserver for LockKeeper {
+impl RegionObserver for LockReplicator {
     fn on_region_event(&self, _: &RegionEvent) {}
 
-    fn before_hand_over(&self, region: &kvrpcpb::Context) -> Option<futures::future::BoxFuture<'static, ()>> {
+    fn before_leader_transfer(
+        &self,
+        region: &kvrpcpb::Context,
+    ) -> Option<futures::future::BoxFuture<'static, ()>> {
         let (scheduler, region) = (Scheduler(self.0.upgrade()?), region.clone());
         Some(Box::pin(async move {
             if let Err(error) = scheduler.replicate_locks(&region).await {
@@ -99,7 +102,7 @@ impl RegionObserver for LockKeeper {
 }
 
 /// A write command that holds its latches and snapshot but has not yet written.
-pub struct Started {
+pub struct LatchedCommand {
     latches: LatchGuard,
     view: RegionView,
     snapshot: RegionSnapshot,
@@ -145,15 +148,15 @@ impl Scheduler {
             pd_clock: PdClock::default(),
             concurrency: ConcurrencyManager::default(),
             latches: Latches::default(),
-            lock_wait: LockWait::default(),
+            lock_wait: LockWaitQueues::default(),
             memory_locks,
             max_ts_synced: DashMap::default(),
             safe_point: AtomicU64::new(0),
             resolved: ResolvedTs::default(),
-            other_stores: OnceLock::new(),
-            versions: VersionCaches::default(),
+            store_rpc: OnceLock::new(),
+            version_caches: VersionCaches::default(),
         });
-        inner.raft.observe(Arc::new(LockKeeper(Arc::downgrade(&inner))));
+        inner.raft.observe(Arc::new(LockReplicator(Arc::downgrade(&inner))));
         Scheduler(inner)
     }
 
@@ -162,19 +165,19 @@ impl Scheduler {
     /// # Panics
     ///
     /// Panics if called twice.
-    pub fn connect(&self, others: Arc<dyn OtherStores>) {
-        assert!(self.0.other_stores.set(others).is_ok(), "connected twice");
+    pub fn set_store_rpc(&self, store_rpc: Arc<dyn StoreRpc>) {
+        assert!(self.0.store_rpc.set(store_rpc).is_ok(), "connected twice");
     }
 
     /// Returns the RPC client for other stores, if it is set.
     #[must_use]
-    pub fn other_stores(&self) -> Option<&Arc<dyn OtherStores>> {
-        self.0.other_stores.get()
+    pub fn store_rpc(&self) -> Option<&Arc<dyn StoreRpc>> {
+        self.0.store_rpc.get()
     }
 
     /// Returns the resolved timestamp state used by stale reads.
     #[must_use]
-    pub fn resolved(&self) -> &ResolvedTs {
+    pub fn resolved_ts(&self) -> &ResolvedTs {
         &self.0.resolved
     }
 
@@ -185,18 +188,18 @@ impl Scheduler {
     /// Fails if PD is unavailable.
     pub async fn timestamp(&self) -> pd_client::Result<Timestamp> {
         let ts = self.0.timestamps.timestamp().await?;
-        self.0.pd_clock.note(ts);
+        self.0.pd_clock.observe(ts);
         Ok(ts)
     }
 
     /// Updates the estimate of PD's clock from a timestamp allocated elsewhere.
     #[cfg(test)]
-    pub fn note_timestamp(&self, ts: Timestamp) {
-        self.0.pd_clock.note(ts);
+    pub fn observe_pd_timestamp(&self, ts: Timestamp) {
+        self.0.pd_clock.observe(ts);
     }
 
     /// Allocates a timestamp that a command requires. A failure becomes a retryable region error.
-    async fn needed_timestamp(&self) -> Result<Timestamp> {
+    async fn required_timestamp(&self) -> Result<Timestamp> {
         let failed = |e| errorpb::Error {
             message: format!("failed to get a timestamp from the placement driver: {e}"),
             stale_command: Some(errorpb::StaleCommand {}),
@@ -219,13 +222,13 @@ impl Scheduler {
 
     /// Returns the version caches.
     #[must_use]
-    pub fn versions(&self) -> &VersionCaches {
-        &self.0.versions
+    pub fn version_caches(&self) -> &VersionCaches {
+        &self.0.version_caches
     }
 
     /// Returns the lock wait queues.
     #[must_use]
-    pub fn lock_wait(&self) -> &LockWait {
+    pub fn lock_wait(&self) -> &LockWaitQueues {
         &self.0.lock_wait
     }
 
@@ -269,9 +272,9 @@ impl Scheduler {
     /// Fails with `InvalidRequest` if `ts` is in the future, or with a region error if PD is unavailable.
     pub async fn observe_ts(&self, ts: Timestamp) -> Result<()> {
         if ts != Timestamp::MAX && ts > self.0.concurrency.max_ts() {
-            if !self.0.pd_clock.has_reached(ts, UNCERTAINTY) {
-                self.needed_timestamp().await?;
-                if !self.0.pd_clock.has_reached(ts, UNCERTAINTY) {
+            if !self.0.pd_clock.has_reached(ts, CLOCK_TOLERANCE) {
+                self.required_timestamp().await?;
+                if !self.0.pd_clock.has_reached(ts, CLOCK_TOLERANCE) {
                     return Err(Error::InvalidRequest(format!("timestamp {ts} lies in the future")));
                 }
             }
@@ -309,7 +312,7 @@ impl Scheduler {
         &self,
         ctx: &kvrpcpb::Context,
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
-    ) -> Result<Started> {
+    ) -> Result<LatchedCommand> {
         let latches = self.0.latches.acquire(keys.clone().map(Key::encoded)).await;
         let snapshot = self.snapshot(ctx).await?;
         for key in keys {
@@ -318,11 +321,11 @@ impl Scheduler {
             }
         }
         let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
-        let known = self.0.versions.get(ctx.region_id());
-        let known = known.filter(|known| self.0.raft.serves_from(ctx, &**known).is_some());
-        let known = known.inspect(|known| known.enter(ctx));
-        let reader = CommandReader::new(MvccReader::new(snapshot.clone()).knowing(known), view.clone());
-        Ok(Started { latches, view, snapshot, reader })
+        let cache = self.0.version_caches.get(ctx.region_id());
+        let cache = cache.filter(|known| self.0.raft.check_cached_read(ctx, &**known).is_some());
+        let cache = cache.inspect(|known| known.observe_epoch(ctx));
+        let reader = CommandReader::new(MvccReader::new(snapshot.clone()).with_cache(cache), view.clone());
+        Ok(LatchedCommand { latches, view, snapshot, reader })
     }
 
     /// Returns a reader without acquiring latches, for commands that scan first and latch later.
@@ -330,7 +333,7 @@ impl Scheduler {
     /// # Errors
     ///
     /// Fails with a region error if no leader snapshot can be taken.
-    pub async fn look(&self, ctx: &kvrpcpb::Context) -> Result<CommandReader> {
+    pub async fn unlatched_reader(&self, ctx: &kvrpcpb::Context) -> Result<CommandReader> {
         let snapshot = self.snapshot(ctx).await?;
         let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
         Ok(CommandReader::new(MvccReader::new(snapshot), view))
@@ -350,17 +353,17 @@ impl Scheduler {
     pub async fn finish(
         &self,
         ctx: &kvrpcpb::Context,
-        started: Started,
+        latched: LatchedCommand,
         txn: MvccTxn,
         in_flight: Option<InFlightLocks>,
     ) -> Result<()> {
-        let Started { latches, mut view, snapshot, reader } = started;
+        let LatchedCommand { latches, mut view, snapshot, reader } = latched;
         let TxnParts { mut modifies, mut shared, memory, released, adds_data } = txn.into_parts();
         let mut added = Vec::new();
         let mut removed = Vec::new();
         for change in memory {
             match change {
-                MemoryChange::Put(key, lock) => {
+                MemoryLockChange::Put(key, lock) => {
                     let start_ts = lock.start_ts;
                     if view.put(&key, lock.clone()) {
                         added.push((key, start_ts));
@@ -369,19 +372,19 @@ impl Scheduler {
                     // An older in-memory lock would hide the persisted one.
                     removed.push((key.clone(), start_ts));
                     if lock.shared {
-                        shared.push(SharedChange { key, start_ts, lock: Some(lock) });
+                        shared.push(SharedLockChange { key, start_ts, lock: Some(lock) });
                     } else {
                         let encoded = bytes::Bytes::copy_from_slice(key.encoded());
                         modifies.push(Modify::Put(Cf::Lock, encoded, lock.to_bytes().into()));
                     }
                 }
-                MemoryChange::Remove(key, start_ts) => removed.push((key, start_ts)),
+                MemoryLockChange::Remove(key, start_ts) => removed.push((key, start_ts)),
             }
         }
-        let merged = if shared.is_empty() { Ok(Vec::new()) } else { merge_shared(&reader, shared) };
+        let merged = if shared.is_empty() { Ok(Vec::new()) } else { merge_shared_locks(&reader, shared) };
         drop(reader);
         let this = self.clone();
-        let settle = move |written: bool| {
+        let release = move |written: bool| {
             for (key, start_ts) in if written { &removed } else { &added } {
                 view.remove(key.encoded(), *start_ts);
             }
@@ -396,21 +399,22 @@ impl Scheduler {
         match merged {
             Ok(merged) => modifies.extend(merged),
             Err(e) => {
-                settle(false);
+                release(false);
                 return Err(e.into());
             }
         }
         if modifies.is_empty() {
-            settle(true);
+            release(true);
             return Ok(());
         }
-        let urgent = !adds_data || ctx.disk_full_opt() != kvrpcpb::DiskFullOpt::NotAllowedOnFull;
+        let allowed_on_disk_full =
+            !adds_data || ctx.disk_full_opt() != kvrpcpb::DiskFullOpt::NotAllowedOnFull;
         let ctx = write_context(ctx, snapshot.term());
         drop(snapshot);
         let raft = self.0.raft.clone();
         let write = Detached::new(async move {
-            let result = raft.write(&ctx, WriteData { modifies, urgent }).await;
-            settle(result.is_ok());
+            let result = raft.write(&ctx, WriteData { modifies, allowed_on_disk_full }).await;
+            release(result.is_ok());
             result
         });
         Ok(write.await?)
@@ -423,12 +427,12 @@ impl Scheduler {
         let locked = self.0.memory_locks.view(snapshot.region(), snapshot.term()).close();
         for encoded in locked.chunks(LOCKS_PER_WRITE) {
             let keys: Vec<Key> = encoded.iter().filter_map(|key| Key::from_encoded(key).ok()).collect();
-            let (started, mut txn) = (self.start(ctx, keys.iter()).await?, MvccTxn::new());
+            let (latched, mut txn) = (self.start(ctx, keys.iter()).await?, MvccTxn::new());
             for key in &keys {
-                started.view.get(key.encoded()).into_iter().for_each(|lock| txn.put_memory_lock(key, lock));
+                latched.view.get(key.encoded()).into_iter().for_each(|lock| txn.put_memory_lock(key, lock));
             }
 
-            self.finish(ctx, started, txn, None).await?;
+            self.finish(ctx, latched, txn, None).await?;
         }
         Ok(())
     }
@@ -442,13 +446,13 @@ impl Scheduler {
         &self,
         ctx: &kvrpcpb::Context,
         keys: &[Key],
-        act: impl FnOnce(&mut MvccTxn, &mut CommandReader) -> Result<R>,
+        action: impl FnOnce(&mut MvccTxn, &mut CommandReader) -> Result<R>,
     ) -> Result<R> {
-        let mut started = self.start(ctx, keys.iter()).await?;
+        let mut latched = self.start(ctx, keys.iter()).await?;
         let mut txn = MvccTxn::new();
-        let reply = act(&mut txn, &mut started.reader)?;
+        let reply = action(&mut txn, &mut latched.reader)?;
         if !txn.is_empty() {
-            self.finish(ctx, started, txn, None).await?;
+            self.finish(ctx, latched, txn, None).await?;
         }
         Ok(reply)
     }
@@ -459,14 +463,14 @@ impl Scheduler {
     /// # Errors
     ///
     /// Fails with a region error if PD is unavailable.
-    pub async fn sync_max_ts(&self, started: &Started) -> Result<()> {
-        let region = started.snapshot.region();
+    pub async fn sync_max_ts(&self, latched: &LatchedCommand) -> Result<()> {
+        let region = latched.snapshot.region();
         let version = region.region_epoch.as_ref().map_or(0, |e| e.version);
-        let leadership = (started.snapshot.term(), version);
+        let leadership = (latched.snapshot.term(), version);
         if self.0.max_ts_synced.get(&region.id()).is_some_and(|synced| *synced == leadership) {
             return Ok(());
         }
-        let fresh = self.needed_timestamp().await?;
+        let fresh = self.required_timestamp().await?;
         self.0.concurrency.update_max_ts(fresh);
         self.0.max_ts_synced.insert(region.id(), leadership);
         Ok(())

@@ -12,9 +12,9 @@ pub struct PdClock(Mutex<Option<(u64, Instant)>>);
 
 impl PdClock {
     /// Updates the bound from a freshly allocated timestamp.
-    pub fn note(&self, ts: Timestamp) {
+    pub fn observe(&self, ts: Timestamp) {
         let mut seen = self.0.lock();
-        if seen.is_none_or(|(ms, at)| shown_ms(ms, at) <= ts.physical_ms()) {
+        if seen.is_none_or(|(ms, at)| estimate_ms(ms, at) <= ts.physical_ms()) {
             *seen = Some((ts.physical_ms(), Instant::now()));
         }
     }
@@ -24,11 +24,11 @@ impl PdClock {
     #[must_use]
     pub fn has_reached(&self, ts: Timestamp, tolerance: Duration) -> bool {
         let seen = *self.0.lock();
-        seen.is_some_and(|(ms, at)| ts.physical_ms() <= shown_ms(ms, at) + tolerance.as_millis() as u64)
+        seen.is_some_and(|(ms, at)| ts.physical_ms() <= estimate_ms(ms, at) + tolerance.as_millis() as u64)
     }
 }
 
-fn shown_ms(seen_ms: u64, at: Instant) -> u64 {
+fn estimate_ms(seen_ms: u64, at: Instant) -> u64 {
     seen_ms + at.elapsed().as_millis() as u64
 }
 
@@ -37,13 +37,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn knows_what_it_was_told_and_the_time_since() {
+    fn bound_follows_observations_and_elapsed_time() {
         let clock = PdClock::default();
         let at = |ms| Timestamp::compose(ms, 0);
         let second = Duration::from_secs(1);
         assert!(!clock.has_reached(at(0), second));
-        clock.note(at(10_000));
-        clock.note(at(5_000));
+        clock.observe(at(10_000));
+        clock.observe(at(5_000));
         assert!(clock.has_reached(at(10_900), second));
         assert!(!clock.has_reached(at(60_000_000), second));
         std::thread::sleep(Duration::from_millis(20));

@@ -32,11 +32,11 @@ use tokio::sync::watch;
 use super::Scheduler;
 use crate::engine::{Cf, IterOptions};
 use crate::mvcc::lock::{Lock, LockType};
-use crate::raftstore::{LockWatch, PeerState, RegionSnapshot};
+use crate::raftstore::{LockObserver, PeerStatus, RegionSnapshot};
 use crate::txn::error::{Error, Result};
 
 /// Number of read states retained per region, because the newest ones may not be applied locally yet.
-const FACTS_MAX: usize = 8;
+const READ_STATES_MAX: usize = 8;
 /// Maximum number of regions whose locks are scanned in one round.
 const SCANS_MAX: usize = 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,33 +58,33 @@ fn bound_of(stored: &[u8]) -> Option<Timestamp> {
 }
 
 #[derive(Default)]
-enum Known {
+enum TrackerState {
     /// The locks are unknown and must be scanned.
     #[default]
-    Nothing,
+    Uninitialized,
     /// A scan is in progress; holds the changes since it began, by key.
-    Changes(AHashMap<Box<[u8]>, Option<Timestamp>>),
+    Scanning(AHashMap<Box<[u8]>, Option<Timestamp>>),
     /// Holds the bound of every lock, by key.
-    All(AHashMap<Box<[u8]>, Timestamp>),
+    Ready(AHashMap<Box<[u8]>, Timestamp>),
 }
 
 /// Tracks the locks of a region for one term and epoch version.
-struct Tracker {
+struct LockTracker {
     term: u64,
     version: u64,
-    known: Mutex<Known>,
+    state: Mutex<TrackerState>,
 }
 
-impl LockWatch for Tracker {
-    fn digest(&self, lock: &[u8]) -> Option<Timestamp> {
+impl LockObserver for LockTracker {
+    fn tracked_ts(&self, lock: &[u8]) -> Option<Timestamp> {
         bound_of(lock)
     }
 
     fn on_changes(&self, changes: &mut Vec<(Box<[u8]>, Option<Timestamp>)>) {
-        match &mut *self.known.lock() {
-            Known::Nothing => {}
-            Known::Changes(changed) => changed.extend(changes.drain(..)),
-            Known::All(locks) => {
+        match &mut *self.state.lock() {
+            TrackerState::Uninitialized => {}
+            TrackerState::Scanning(changed) => changed.extend(changes.drain(..)),
+            TrackerState::Ready(locks) => {
                 for (key, bound) in changes.drain(..) {
                     match bound {
                         Some(bound) => drop(locks.insert(key, bound)),
@@ -95,55 +95,57 @@ impl LockWatch for Tracker {
         }
     }
 
-    fn on_lost(&self) {
-        *self.known.lock() = Known::Nothing;
+    fn on_changes_missed(&self) {
+        *self.state.lock() = TrackerState::Uninitialized;
     }
 }
 
-impl Tracker {
+impl LockTracker {
     /// Returns the smallest bound, or `None` if the locks are unknown.
-    fn smallest(&self) -> Option<Timestamp> {
-        match &*self.known.lock() {
-            Known::All(locks) => Some(locks.values().copied().min().unwrap_or(Timestamp::MAX)),
-            Known::Nothing | Known::Changes(_) => None,
+    fn min_bound(&self) -> Option<Timestamp> {
+        match &*self.state.lock() {
+            TrackerState::Ready(locks) => Some(locks.values().copied().min().unwrap_or(Timestamp::MAX)),
+            TrackerState::Uninitialized | TrackerState::Scanning(_) => None,
         }
     }
 
     /// Removes the locks in a destroyed range.
-    fn forget(&self, start: &[u8], end: &[u8]) {
-        let mut known = self.known.lock();
-        match &mut *known {
-            Known::Nothing => {}
+    fn remove_range(&self, start: &[u8], end: &[u8]) {
+        let mut state = self.state.lock();
+        match &mut *state {
+            TrackerState::Uninitialized => {}
             // The scan in progress may or may not include them.
-            Known::Changes(_) => *known = Known::Nothing,
-            Known::All(locks) => locks.retain(|key, _| !rutile_proto::key::in_range(key, start, end)),
+            TrackerState::Scanning(_) => *state = TrackerState::Uninitialized,
+            TrackerState::Ready(locks) => {
+                locks.retain(|key, _| !rutile_proto::key::in_range(key, start, end))
+            }
         }
     }
 
     /// Starts buffering changes until `finish_scan` is called.
-    fn begin(&self) {
-        *self.known.lock() = Known::Changes(AHashMap::new());
+    fn begin_scan(&self) {
+        *self.state.lock() = TrackerState::Scanning(AHashMap::new());
     }
 
     /// Merges the scanned locks with the buffered changes. A key's last change wins, whether or not the scan
     /// saw it.
-    fn finish(&self, read: AHashMap<Box<[u8]>, Timestamp>) {
-        let mut known = self.known.lock();
-        let Known::Changes(changed) = &mut *known else { return };
-        let mut locks = read;
+    fn finish_scan(&self, scanned: AHashMap<Box<[u8]>, Timestamp>) {
+        let mut state = self.state.lock();
+        let TrackerState::Scanning(changed) = &mut *state else { return };
+        let mut locks = scanned;
         for (key, bound) in changed.drain() {
             match bound {
                 Some(bound) => drop(locks.insert(key, bound)),
                 None => drop(locks.remove(&key)),
             }
         }
-        *known = Known::All(locks);
+        *state = TrackerState::Ready(locks);
     }
 }
 
 /// Any peer that has applied `applied_index`, at epoch `version`, can serve reads at `ts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Fact {
+struct SafeReadState {
     version: u64,
     applied_index: u64,
     ts: Timestamp,
@@ -152,35 +154,37 @@ struct Fact {
 /// The resolved timestamp state of a store's regions.
 #[derive(Default)]
 pub struct ResolvedTs {
-    trackers: Mutex<HashMap<RegionId, Arc<Tracker>>>,
-    facts: DashMap<RegionId, VecDeque<Fact>, ahash::RandomState>,
+    trackers: Mutex<HashMap<RegionId, Arc<LockTracker>>>,
+    read_states: DashMap<RegionId, VecDeque<SafeReadState>, ahash::RandomState>,
 }
 
 impl ResolvedTs {
-    fn learn(&self, region_id: RegionId, fact: Fact) {
-        let mut facts = self.facts.entry(region_id).or_default();
-        facts.retain(|known| known.version >= fact.version);
-        let newer = |known: &Fact| known.version == fact.version && known.ts < fact.ts;
-        if facts.back().is_none_or(newer) {
-            if facts.len() == FACTS_MAX {
-                facts.pop_front();
+    fn record(&self, region_id: RegionId, read_state: SafeReadState) {
+        let mut states = self.read_states.entry(region_id).or_default();
+        states.retain(|known| known.version >= read_state.version);
+        let newer = |known: &SafeReadState| known.version == read_state.version && known.ts < read_state.ts;
+        if states.back().is_none_or(newer) {
+            if states.len() == READ_STATES_MAX {
+                states.pop_front();
             }
-            facts.push_back(fact);
+            states.push_back(read_state);
         }
     }
 
     /// Returns the largest timestamp at which a peer may serve stale reads, or zero if there is none.
-    fn safe_ts(&self, state: &PeerState) -> Timestamp {
+    fn safe_ts(&self, state: &PeerStatus) -> Timestamp {
         let version = version_of(&state.region);
-        let Some(facts) = self.facts.get(&state.region.id()) else { return Timestamp::ZERO };
-        let holds = |fact: &&Fact| fact.version == version && fact.applied_index <= state.applied_index;
-        facts.iter().rev().find(holds).map_or(Timestamp::ZERO, |fact| fact.ts)
+        let Some(read_states) = self.read_states.get(&state.region.id()) else { return Timestamp::ZERO };
+        let holds = |read_state: &&SafeReadState| {
+            read_state.version == version && read_state.applied_index <= state.applied_index
+        };
+        read_states.iter().rev().find(holds).map_or(Timestamp::ZERO, |read_state| read_state.ts)
     }
 
     /// Removes the tracked locks in `[start, end)` (encoded keys; an empty end means unbounded), which were
     /// deleted outside Raft.
-    pub fn forget_locks(&self, start: &[u8], end: &[u8]) {
-        self.trackers.lock().values().for_each(|tracker| tracker.forget(start, end));
+    pub fn remove_locks(&self, start: &[u8], end: &[u8]) {
+        self.trackers.lock().values().for_each(|tracker| tracker.remove_range(start, end));
     }
 }
 
@@ -190,16 +194,16 @@ fn version_of(region: &metapb::Region) -> u64 {
 
 /// A locally led region whose resolved timestamp awaits leadership confirmation.
 struct Candidate {
-    state: PeerState,
+    state: PeerStatus,
     resolved: Timestamp,
 }
 
 impl Candidate {
     fn info(&self, store_id: StoreId, with_state: bool) -> LeaderInfo {
-        let own = self.state.region.peers.iter().find(|peer| peer.store_id() == store_id);
+        let local_peer = self.state.region.peers.iter().find(|peer| peer.store_id() == store_id);
         LeaderInfo {
             region_id: self.state.region.id,
-            peer_id: own.map_or(0, |peer| peer.id),
+            peer_id: local_peer.map_or(0, |peer| peer.id),
             term: self.state.term,
             region_epoch: self.state.region.region_epoch,
             read_state: with_state
@@ -215,12 +219,12 @@ impl Candidate {
             return peers.iter().all(agrees);
         }
         let voters = peers.iter().filter(|peer| peer.role() == PeerRole::Voter);
-        let (mut all, mut yes) = (0, 0);
+        let (mut total, mut votes) = (0, 0);
         for voter in voters {
-            all += 1;
-            yes += usize::from(agrees(voter));
+            total += 1;
+            votes += usize::from(agrees(voter));
         }
-        yes * 2 > all
+        votes * 2 > total
     }
 }
 
@@ -250,70 +254,75 @@ impl Scheduler {
         };
         self.concurrency().update_max_ts(ts);
         let floor = self.concurrency().smallest_in_flight(bound).unwrap_or(ts).min(ts);
-        let (candidates, unread) = self.candidates(floor);
-        let confirmed = self.confirm(candidates).await;
+        let (candidates, unscanned) = self.resolve_candidates(floor);
+        let confirmed = self.confirm_leadership(candidates).await;
         for candidate in &confirmed {
-            let fact = Fact {
+            let read_state = SafeReadState {
                 version: version_of(&candidate.state.region),
                 applied_index: candidate.state.applied_index,
                 ts: candidate.resolved,
             };
-            self.resolved().learn(candidate.state.region.id(), fact);
+            self.resolved_ts().record(candidate.state.region.id(), read_state);
         }
-        self.ask_followers(&confirmed, true).await;
-        if !unread.is_empty() {
+        self.broadcast_check_leader(&confirmed, true).await;
+        if !unscanned.is_empty() {
             let this = self.clone();
-            let read = move || unread.iter().for_each(|(region, tracker)| this.read_locks(region, tracker));
+            let read = move || {
+                unscanned.iter().for_each(|(region, tracker)| this.init_lock_tracker(region, tracker))
+            };
             let _ = tokio::task::spawn_blocking(read).await;
         }
     }
 
     /// Returns the locally led regions with their bounds, and those whose locks must be scanned first.
     #[allow(clippy::type_complexity)]
-    fn candidates(&self, floor: Timestamp) -> (Vec<Candidate>, Vec<(Arc<metapb::Region>, Arc<Tracker>)>) {
-        let (mut candidates, mut unread) = (Vec::new(), Vec::new());
-        let mut trackers = self.resolved().trackers.lock();
-        let mut here = ahash::AHashSet::new();
-        for (region, leads) in self.raft().regions() {
-            here.insert(region.id());
-            if !leads {
+    fn resolve_candidates(
+        &self,
+        floor: Timestamp,
+    ) -> (Vec<Candidate>, Vec<(Arc<metapb::Region>, Arc<LockTracker>)>) {
+        let (mut candidates, mut unscanned) = (Vec::new(), Vec::new());
+        let mut trackers = self.resolved_ts().trackers.lock();
+        let mut local_regions = ahash::AHashSet::new();
+        for (region, is_leader) in self.raft().regions() {
+            local_regions.insert(region.id());
+            if !is_leader {
                 if trackers.remove(&region.id()).is_some() {
-                    self.raft().watch_locks(region.id(), None);
+                    self.raft().set_lock_observer(region.id(), None);
                 }
                 continue;
             }
             // The applied index must be read after the in-flight writes and before the locks.
-            let Some(state) = self.raft().peer_state(region.id()) else { continue };
+            let Some(state) = self.raft().peer_status(region.id()) else { continue };
             if !state.is_leader || state.merging || state.applied_term != state.term {
                 continue;
             }
             let version = version_of(&state.region);
             let tracker = trackers.get(&region.id());
             let tracker = tracker.filter(|t| (t.term, t.version) == (state.term, version));
-            match tracker.map(|tracker| (tracker, tracker.smallest())) {
+            match tracker.map(|tracker| (tracker, tracker.min_bound())) {
                 Some((_, Some(smallest))) => {
                     candidates.push(Candidate { state, resolved: floor.min(smallest) });
                 }
-                other if unread.len() < SCANS_MAX => {
+                other if unscanned.len() < SCANS_MAX => {
                     let tracker = other.map_or_else(
-                        || Arc::new(Tracker { term: state.term, version, known: Mutex::default() }),
+                        || Arc::new(LockTracker { term: state.term, version, state: Mutex::default() }),
                         |(tracker, _)| Arc::clone(tracker),
                     );
                     trackers.insert(region.id(), Arc::clone(&tracker));
-                    unread.push((state.region, tracker));
+                    unscanned.push((state.region, tracker));
                 }
                 _ => {}
             }
         }
-        trackers.retain(|id, _| here.contains(id));
-        self.resolved().facts.retain(|id, _| here.contains(id));
-        (candidates, unread)
+        trackers.retain(|id, _| local_regions.contains(id));
+        self.resolved_ts().read_states.retain(|id, _| local_regions.contains(id));
+        (candidates, unscanned)
     }
 
     /// Scans the locks of a region while the tracker buffers concurrent changes.
-    fn read_locks(&self, region: &metapb::Region, tracker: &Arc<Tracker>) {
-        tracker.begin();
-        if !self.raft().watch_locks(region.id(), Some(Arc::clone(tracker) as Arc<dyn LockWatch>)) {
+    fn init_lock_tracker(&self, region: &metapb::Region, tracker: &Arc<LockTracker>) {
+        tracker.begin_scan();
+        if !self.raft().set_lock_observer(region.id(), Some(Arc::clone(tracker) as Arc<dyn LockObserver>)) {
             return;
         }
         let ctx = Context {
@@ -337,54 +346,55 @@ impl Scheduler {
             Some(locks)
         };
         match read() {
-            Some(locks) => tracker.finish(locks),
-            None => tracker.on_lost(),
+            Some(locks) => tracker.finish_scan(locks),
+            None => tracker.on_changes_missed(),
         }
     }
 
     /// Returns the candidates whose leadership was confirmed at some point during this call.
-    async fn confirm(&self, candidates: Vec<Candidate>) -> Vec<Candidate> {
+    async fn confirm_leadership(&self, candidates: Vec<Candidate>) -> Vec<Candidate> {
         let store_id = self.raft().store_id();
-        let still = |candidate: &Candidate, lease: bool| {
-            let now = self.raft().peer_state(candidate.state.region.id());
+        let still_leads = |candidate: &Candidate, lease: bool| {
+            let now = self.raft().peer_status(candidate.state.region.id());
             now.is_some_and(|now| {
                 now.is_leader && now.term == candidate.state.term && (now.has_lease || !lease)
             })
         };
-        let (mut confirmed, doubtful): (Vec<_>, Vec<_>) =
-            candidates.into_iter().partition(|candidate| still(candidate, true));
-        let agreed = self.ask_followers(&doubtful, false).await;
+        let (mut confirmed, without_lease): (Vec<_>, Vec<_>) =
+            candidates.into_iter().partition(|candidate| still_leads(candidate, true));
+        let agreed = self.broadcast_check_leader(&without_lease, false).await;
         let none = Vec::new();
-        confirmed.extend(doubtful.into_iter().filter(|candidate| {
+        confirmed.extend(without_lease.into_iter().filter(|candidate| {
             let agreed = agreed.get(&candidate.state.region.id()).unwrap_or(&none);
-            candidate.has_quorum(store_id, agreed) && still(candidate, false)
+            candidate.has_quorum(store_id, agreed) && still_leads(candidate, false)
         }));
         confirmed
     }
 
     /// Sends `CheckLeader` to the stores of all followers. Returns, for each region, the stores that
     /// acknowledge the leader.
-    async fn ask_followers(
+    async fn broadcast_check_leader(
         &self,
         candidates: &[Candidate],
         with_state: bool,
     ) -> HashMap<RegionId, Vec<StoreId>> {
-        let own = self.raft().store_id();
+        let local_store_id = self.raft().store_id();
         let mut by_store: HashMap<StoreId, Vec<LeaderInfo>> = HashMap::new();
         for candidate in candidates {
-            for peer in candidate.state.region.peers.iter().filter(|peer| peer.store_id() != own) {
-                by_store.entry(peer.store_id()).or_default().push(candidate.info(own, with_state));
+            for peer in candidate.state.region.peers.iter().filter(|peer| peer.store_id() != local_store_id) {
+                by_store.entry(peer.store_id()).or_default().push(candidate.info(local_store_id, with_state));
             }
         }
-        let Some(others) = self.other_stores() else { return HashMap::new() };
-        let ask = |(store_id, regions)| async move {
+        let Some(store_rpc) = self.store_rpc() else { return HashMap::new() };
+        let send = |(store_id, regions)| async move {
             let request = CheckLeaderRequest { regions, ts: 0 };
-            let answer = tokio::time::timeout(CALL_TIMEOUT, others.check_leader(store_id, request)).await;
-            (store_id, answer.ok().and_then(std::result::Result::ok).unwrap_or_default())
+            let response =
+                tokio::time::timeout(CALL_TIMEOUT, store_rpc.check_leader(store_id, request)).await;
+            (store_id, response.ok().and_then(std::result::Result::ok).unwrap_or_default())
         };
         let mut agreed: HashMap<RegionId, Vec<StoreId>> = HashMap::new();
-        for (store_id, answer) in futures::future::join_all(by_store.into_iter().map(ask)).await {
-            for region_id in answer.regions {
+        for (store_id, response) in futures::future::join_all(by_store.into_iter().map(send)).await {
+            for region_id in response.regions {
                 agreed.entry(RegionId(region_id)).or_default().push(store_id);
             }
         }
@@ -397,17 +407,17 @@ impl Scheduler {
     pub fn check_leader(&self, req: &CheckLeaderRequest) -> CheckLeaderResponse {
         let mut response = CheckLeaderResponse { ts: req.ts, ..CheckLeaderResponse::default() };
         for info in &req.regions {
-            let Some(state) = self.raft().peer_state(info.region_id()) else { continue };
+            let Some(state) = self.raft().peer_status(info.region_id()) else { continue };
             if state.term == info.term && state.leader.is_some_and(|leader| leader.id() == info.peer_id()) {
                 response.regions.push(info.region_id);
             }
             if let Some(read) = &info.read_state {
-                let fact = Fact {
+                let read_state = SafeReadState {
                     version: info.region_epoch.map_or(0, |epoch| epoch.version),
                     applied_index: read.applied_index,
                     ts: Timestamp(read.safe_ts),
                 };
-                self.resolved().learn(info.region_id(), fact);
+                self.resolved_ts().record(info.region_id(), read_state);
             }
         }
         response
@@ -421,8 +431,8 @@ impl Scheduler {
     /// error.
     pub fn stale_snapshot(&self, ctx: &Context, ts: Timestamp) -> Result<RegionSnapshot> {
         self.raft().check(ctx)?;
-        let state = self.raft().peer_state(ctx.region_id());
-        let safe_ts = state.as_ref().map_or(Timestamp::ZERO, |state| self.resolved().safe_ts(state));
+        let state = self.raft().peer_status(ctx.region_id());
+        let safe_ts = state.as_ref().map_or(Timestamp::ZERO, |state| self.resolved_ts().safe_ts(state));
         if ts > safe_ts {
             let region_id = ctx.region_id();
             let peer_id = ctx.peer.map_or(0, |peer| peer.id);
@@ -451,8 +461,8 @@ impl Scheduler {
         let regions = self.raft().regions();
         let states = regions.iter().filter(|(region, _)| overlaps(region));
         let safe = states.map(|(region, _)| {
-            let state = self.raft().peer_state(region.id());
-            state.map_or(Timestamp::ZERO, |state| self.resolved().safe_ts(&state))
+            let state = self.raft().peer_status(region.id());
+            state.map_or(Timestamp::ZERO, |state| self.resolved_ts().safe_ts(&state))
         });
         safe.min().map_or(0, |ts| ts.0)
     }
@@ -462,8 +472,8 @@ impl Scheduler {
 mod tests {
     use super::*;
 
-    fn tracker() -> Tracker {
-        Tracker { term: 1, version: 1, known: Mutex::default() }
+    fn tracker() -> LockTracker {
+        LockTracker { term: 1, version: 1, state: Mutex::default() }
     }
 
     fn changes(list: &[(&str, Option<u64>)]) -> Vec<(Box<[u8]>, Option<Timestamp>)> {
@@ -475,11 +485,11 @@ mod tests {
     }
 
     #[test]
-    fn the_last_change_of_a_key_counts() {
+    fn last_change_of_a_key_wins() {
         let tracker = tracker();
         tracker.on_changes(&mut changes(&[("a", Some(5))]));
-        assert_eq!(tracker.smallest(), None);
-        tracker.begin();
+        assert_eq!(tracker.min_bound(), None);
+        tracker.begin_scan();
         // `a` was scanned and then removed, `b` was added and removed, and `c` was locked again.
         tracker.on_changes(&mut changes(&[
             ("a", None),
@@ -488,33 +498,33 @@ mod tests {
             ("c", None),
             ("c", Some(30)),
         ]));
-        assert_eq!(tracker.smallest(), None);
-        tracker.finish(read(&[("a", 1), ("c", 3), ("d", 40)]));
-        assert_eq!(tracker.smallest(), Some(Timestamp(30)));
+        assert_eq!(tracker.min_bound(), None);
+        tracker.finish_scan(read(&[("a", 1), ("c", 3), ("d", 40)]));
+        assert_eq!(tracker.min_bound(), Some(Timestamp(30)));
         tracker.on_changes(&mut changes(&[("c", None)]));
-        assert_eq!(tracker.smallest(), Some(Timestamp(40)));
+        assert_eq!(tracker.min_bound(), Some(Timestamp(40)));
         tracker.on_changes(&mut changes(&[("d", None)]));
-        assert_eq!(tracker.smallest(), Some(Timestamp::MAX));
+        assert_eq!(tracker.min_bound(), Some(Timestamp::MAX));
         tracker.on_changes(&mut changes(&[("e", Some(50)), ("f", Some(60))]));
-        tracker.forget(b"e", b"f");
-        assert_eq!(tracker.smallest(), Some(Timestamp(60)), "the other locks are still tracked");
-        tracker.on_lost();
-        assert_eq!(tracker.smallest(), None);
+        tracker.remove_range(b"e", b"f");
+        assert_eq!(tracker.min_bound(), Some(Timestamp(60)), "the other locks are still tracked");
+        tracker.on_changes_missed();
+        assert_eq!(tracker.min_bound(), None);
     }
 
     #[test]
-    fn changes_lost_while_reading() {
+    fn missed_changes_invalidate_the_scan() {
         let tracker = tracker();
-        tracker.begin();
-        tracker.on_lost();
-        tracker.finish(read(&[("a", 1)]));
-        assert_eq!(tracker.smallest(), None, "the scan may be outdated");
+        tracker.begin_scan();
+        tracker.on_changes_missed();
+        tracker.finish_scan(read(&[("a", 1)]));
+        assert_eq!(tracker.min_bound(), None, "the scan may be outdated");
     }
 
     #[test]
-    fn facts_hold_for_one_version_and_what_is_applied() {
-        let known = ResolvedTs::default();
-        let state = |version, applied_index| PeerState {
+    fn read_states_require_matching_version_and_applied_index() {
+        let resolved = ResolvedTs::default();
+        let state = |version, applied_index| PeerStatus {
             region: Arc::new(metapb::Region {
                 id: 1,
                 region_epoch: Some(metapb::RegionEpoch { conf_ver: 1, version }),
@@ -528,18 +538,19 @@ mod tests {
             applied_term: 1,
             merging: false,
         };
-        let fact = |version, applied_index, ts| Fact { version, applied_index, ts: Timestamp(ts) };
-        known.learn(RegionId(1), fact(1, 10, 100));
-        known.learn(RegionId(1), fact(1, 20, 200));
-        assert_eq!(known.safe_ts(&state(1, 9)), Timestamp::ZERO);
-        assert_eq!(known.safe_ts(&state(1, 19)), Timestamp(100));
-        assert_eq!(known.safe_ts(&state(1, 20)), Timestamp(200));
-        known.learn(RegionId(1), fact(1, 15, 150));
-        assert_eq!(known.safe_ts(&state(1, 20)), Timestamp(200), "the safe timestamp never decreases");
-        assert_eq!(known.safe_ts(&state(2, 20)), Timestamp::ZERO, "split or merged since");
-        known.learn(RegionId(1), fact(2, 30, 300));
-        assert_eq!(known.safe_ts(&state(1, 99)), Timestamp::ZERO);
-        assert_eq!(known.safe_ts(&state(2, 30)), Timestamp(300));
+        let read_state =
+            |version, applied_index, ts| SafeReadState { version, applied_index, ts: Timestamp(ts) };
+        resolved.record(RegionId(1), read_state(1, 10, 100));
+        resolved.record(RegionId(1), read_state(1, 20, 200));
+        assert_eq!(resolved.safe_ts(&state(1, 9)), Timestamp::ZERO);
+        assert_eq!(resolved.safe_ts(&state(1, 19)), Timestamp(100));
+        assert_eq!(resolved.safe_ts(&state(1, 20)), Timestamp(200));
+        resolved.record(RegionId(1), read_state(1, 15, 150));
+        assert_eq!(resolved.safe_ts(&state(1, 20)), Timestamp(200), "the safe timestamp never decreases");
+        assert_eq!(resolved.safe_ts(&state(2, 20)), Timestamp::ZERO, "split or merged since");
+        resolved.record(RegionId(1), read_state(2, 30, 300));
+        assert_eq!(resolved.safe_ts(&state(1, 99)), Timestamp::ZERO);
+        assert_eq!(resolved.safe_ts(&state(2, 30)), Timestamp(300));
     }
 
     #[test]
@@ -552,7 +563,7 @@ mod tests {
         };
         let candidate = |roles: &[PeerRole]| {
             let peers = roles.iter().zip(1..).map(|(role, store)| peer(store, *role)).collect();
-            let state = PeerState {
+            let state = PeerStatus {
                 region: Arc::new(metapb::Region { id: 1, peers, ..Default::default() }),
                 term: 1,
                 is_leader: true,

@@ -6,7 +6,7 @@ use futures::FutureExt;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::*;
 
-use super::{Script, b, lock_request, prewrite_request, put};
+use super::{TxnHarness, b, lock_request, prewrite_request, put};
 use crate::engine::Cf;
 
 fn one_phase(start_ts: u64, mutations: Vec<Mutation>) -> PrewriteRequest {
@@ -20,7 +20,7 @@ fn async_commit(start_ts: u64, mutations: Vec<Mutation>) -> PrewriteRequest {
 
 #[tokio::test]
 async fn one_phase_commits_above_every_read() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     let first = s.prewrite(one_phase(2_000_000, vec![put("a", "1"), put("b", "1")])).await.unwrap();
     assert_eq!((first.one_pc_commit_ts, first.min_commit_ts), (2_000_001, 0));
     s.expect("a", 2_000_000, None).await;
@@ -36,8 +36,8 @@ async fn one_phase_commits_above_every_read() {
 }
 
 #[tokio::test]
-async fn nobody_reads_in_the_future() {
-    let s = Script::new();
+async fn future_reads_are_rejected() {
+    let s = TxnHarness::new();
     let ahead = Timestamp::compose(60_000, 0).0;
     assert!(!s.get("a", ahead).await.unwrap_err().abort.is_empty());
     let at = s.prewrite(one_phase(10, vec![put("a", "1")])).await.unwrap().one_pc_commit_ts;
@@ -45,16 +45,16 @@ async fn nobody_reads_in_the_future() {
 }
 
 #[tokio::test]
-async fn checks_alone_take_part_in_async_commit() {
-    let s = Script::new();
+async fn check_only_prewrite_returns_min_commit_ts() {
+    let s = TxnHarness::new();
     let check = Mutation { op: Op::CheckNotExists as i32, key: b("a"), ..Default::default() };
     let response = s.prewrite(async_commit(10, vec![check])).await.unwrap();
     assert!(response.min_commit_ts > 10);
 }
 
 #[tokio::test]
-async fn a_commit_that_others_made_is_not_repeated_elsewhere() {
-    let s = Script::new();
+async fn resolved_transaction_is_not_committed_at_another_timestamp() {
+    let s = TxnHarness::new();
     let at = s.prewrite(async_commit(10, vec![put("a", "1"), put("b", "1")])).await.unwrap().min_commit_ts;
     let resolve = ResolveLockRequest {
         start_version: 10,
@@ -62,7 +62,7 @@ async fn a_commit_that_others_made_is_not_repeated_elsewhere() {
         keys: vec![b("a")],
         ..Default::default()
     };
-    s.txns.resolve_lock(&resolve).await.unwrap();
+    s.scheduler.resolve_lock(&resolve).await.unwrap();
     // The client falls back to two-phase commit.
     let commit = |keys: &[&str]| CommitRequest {
         start_version: 10,
@@ -70,26 +70,26 @@ async fn a_commit_that_others_made_is_not_repeated_elsewhere() {
         keys: keys.iter().map(|k| b(k)).collect(),
         ..Default::default()
     };
-    assert!(s.txns.commit(&commit(&["a", "b"])).await.is_err(), "a transaction has one timestamp");
-    assert_eq!(s.txns.commit(&commit(&["a"])).await.unwrap().commit_version, at);
+    assert!(s.scheduler.commit(&commit(&["a", "b"])).await.is_err(), "a transaction has one timestamp");
+    assert_eq!(s.scheduler.commit(&commit(&["a"])).await.unwrap().commit_version, at);
 }
 
 #[tokio::test]
-async fn a_new_leader_learns_of_earlier_reads() {
-    let s = Script::new();
+async fn new_leader_syncs_max_ts() {
+    let s = TxnHarness::new();
     let response = s.prewrite(one_phase(10, vec![put("a", "1")])).await.unwrap();
     assert!(response.one_pc_commit_ts > 1_000_000, "a fresh timestamp was taken first");
-    let before = s.txns.concurrency().max_ts();
+    let before = s.scheduler.concurrency().max_ts();
     s.prewrite(one_phase(response.one_pc_commit_ts + 1, vec![put("a", "1")])).await.unwrap();
-    assert_eq!(s.txns.concurrency().max_ts(), before, "once per leadership");
+    assert_eq!(s.scheduler.concurrency().max_ts(), before, "once per leadership");
     s.kv.next_term();
     s.prewrite(one_phase(response.one_pc_commit_ts + 9, vec![put("a", "1")])).await.unwrap();
-    assert!(s.txns.concurrency().max_ts() > before);
+    assert!(s.scheduler.concurrency().max_ts() > before);
 }
 
 #[tokio::test]
 async fn one_phase_over_pessimistic_locks() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     s.lock(lock_request(10, 12, &["a"])).await.unwrap();
     let mut req = one_phase(10, vec![put("a", "1")]);
     (req.for_update_ts, req.pessimistic_actions) = (12, vec![1]);
@@ -100,8 +100,8 @@ async fn one_phase_over_pessimistic_locks() {
 
 #[tokio::test]
 async fn async_commit_locks_and_their_commit() {
-    let s = Script::new();
-    s.txns.concurrency().update_max_ts(Timestamp(2_000_000));
+    let s = TxnHarness::new();
+    s.scheduler.concurrency().update_max_ts(Timestamp(2_000_000));
     let response = s.prewrite(async_commit(10, vec![put("a", "1"), put("b", "1")])).await.unwrap();
     assert_eq!((response.min_commit_ts, response.one_pc_commit_ts), (2_000_001, 0));
     let again = s.prewrite(async_commit(10, vec![put("a", "1"), put("b", "1")])).await.unwrap();
@@ -118,9 +118,9 @@ async fn async_commit_locks_and_their_commit() {
 }
 
 #[tokio::test]
-async fn a_limit_makes_it_fall_back_to_two_phases() {
-    let s = Script::new();
-    s.txns.concurrency().update_max_ts(Timestamp(2_000_000));
+async fn exceeding_max_commit_ts_falls_back_to_two_phases() {
+    let s = TxnHarness::new();
+    s.scheduler.concurrency().update_max_ts(Timestamp(2_000_000));
     for (key, mut req) in
         [("a", async_commit(10, vec![put("a", "1")])), ("b", one_phase(11, vec![put("b", "1")]))]
     {
@@ -130,39 +130,44 @@ async fn a_limit_makes_it_fall_back_to_two_phases() {
         let lock = s.locks(u64::MAX).await.into_iter().find(|l| l.key == b(key)).unwrap();
         assert!(!lock.use_async_commit);
     }
-    assert!(s.txns.concurrency().blocking_lock_in_range(b"", b"", Timestamp(u64::MAX - 1), &[]).is_none());
+    assert!(
+        s.scheduler.concurrency().blocking_lock_in_range(b"", b"", Timestamp(u64::MAX - 1), &[]).is_none()
+    );
 }
 
 #[tokio::test]
-async fn a_rollback_on_a_commit_timestamp_is_kept() {
-    let s = Script::new();
+async fn overlapped_rollback_is_preserved() {
+    let s = TxnHarness::new();
     let at = s.prewrite(async_commit(10, vec![put("a", "1")])).await.unwrap().min_commit_ts;
     // Another transaction started at exactly that timestamp and gets a protected rollback on the same key.
     let cleanup = CleanupRequest { key: b("a"), start_version: at, ..Default::default() };
-    s.txns.cleanup(&cleanup).await.unwrap();
+    s.scheduler.cleanup(&cleanup).await.unwrap();
     s.commit(10, at, &["a"]).await.unwrap();
     s.expect("a", at, Some("1")).await;
     assert!(s.prewrite(prewrite_request(at, vec![put("a", "2")])).await.is_err());
-    s.txns.cleanup(&cleanup).await.unwrap();
+    s.scheduler.cleanup(&cleanup).await.unwrap();
     // The reverse order: the rollback comes after the commit.
     let start = at + 10;
     let at = s.prewrite(async_commit(start, vec![put("b", "1")])).await.unwrap().min_commit_ts;
     s.commit(start, at, &["b"]).await.unwrap();
-    s.txns.cleanup(&CleanupRequest { key: b("b"), start_version: at, ..Default::default() }).await.unwrap();
+    s.scheduler
+        .cleanup(&CleanupRequest { key: b("b"), start_version: at, ..Default::default() })
+        .await
+        .unwrap();
     s.expect("b", at, Some("1")).await;
     assert!(s.prewrite(prewrite_request(at, vec![put("b", "2")])).await.is_err());
 }
 
 #[tokio::test]
 async fn readers_wait_for_writes_in_flight() {
-    let s = Script::new();
-    let txns = s.txns.clone();
+    let s = TxnHarness::new();
+    let scheduler = s.scheduler.clone();
     // Sync `max_ts` first, so that the next prewrite proceeds directly to its write.
     let first = s.prewrite(one_phase(10, vec![put("z", "1")])).await.unwrap().one_pc_commit_ts;
-    let mut write = Box::pin(txns.prewrite(one_phase(first + 1, vec![put("a", "1")])));
+    let mut write = Box::pin(scheduler.prewrite(one_phase(first + 1, vec![put("a", "1")])));
     assert!((&mut write).now_or_never().is_none(), "the write is under way");
     s.expect("a", u64::MAX, None).await;
-    let read = s.txns.clone();
+    let read = s.scheduler.clone();
     let read = tokio::spawn(async move {
         read.get(&GetRequest { key: b("a"), version: first + 100, ..Default::default() }).await
     });

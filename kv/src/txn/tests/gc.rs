@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::*;
 
-use super::{Script, mutation, put};
+use super::{TxnHarness, mutation, put};
 use crate::mvcc::key::Key;
 use crate::txn::gc::{Sweep, find_garbage, garbage_rule};
 
@@ -14,19 +14,19 @@ const LONG: &str = "a value of more than two hundred and fifty-five bytes lies i
     this one is made long enough by saying so at some length, and then by going on about it for a while, since nothing \
     else is asked of it than to be long, which is easy, but takes its time; so here it ends";
 
-impl Script {
+impl TxnHarness {
     /// Removes all garbage, as the GC worker does. Returns the number of keys that had garbage.
     async fn collect_garbage(&self, safe_point: u64) -> usize {
-        self.txns.raise_safe_point(Timestamp(safe_point));
+        self.scheduler.raise_safe_point(Timestamp(safe_point));
         let ctx = Context::default();
         let mut lower = Some(Vec::new());
         let mut count = 0;
         let mut sweep = Sweep { safe_point: Timestamp(safe_point), ..Sweep::default() };
         while let Some(from) = lower {
-            let snapshot = self.txns.snapshot(&ctx).await.unwrap();
+            let snapshot = self.scheduler.snapshot(&ctx).await.unwrap();
             let (keys, next) = find_garbage(&snapshot, from, &mut sweep).unwrap();
             count += keys.len();
-            while self.txns.collect_garbage(&ctx, &keys, Timestamp(safe_point)).await.unwrap() {}
+            while self.scheduler.collect_garbage(&ctx, &keys, Timestamp(safe_point)).await.unwrap() {}
             lower = next;
         }
         count
@@ -34,14 +34,14 @@ impl Script {
 
     async fn versions(&self, key: &str) -> (usize, usize) {
         let req = MvccGetByKeyRequest { key: super::b(key), ..Default::default() };
-        let info = self.txns.mvcc_get_by_key(&req).await.unwrap().info.unwrap_or_default();
+        let info = self.scheduler.mvcc_get_by_key(&req).await.unwrap().info.unwrap_or_default();
         (info.writes.len(), info.values.len())
     }
 }
 
 #[tokio::test]
 async fn the_newest_version_at_the_safe_point_stays() {
-    let script = Script::new();
+    let script = TxnHarness::new();
     for (start_ts, value) in [(10, LONG), (20, "b"), (30, LONG), (40, "d")] {
         script.write(start_ts, start_ts + 5, vec![put("k", value)]).await;
     }
@@ -50,8 +50,8 @@ async fn the_newest_version_at_the_safe_point_stays() {
     script.expect("k", 36, Some(LONG)).await;
     script.expect("k", 50, Some("d")).await;
     assert_eq!(script.versions("k").await.0, 2);
-    let refused = script.get("k", 35).await.unwrap_err();
-    assert!(refused.abort.contains("safe point 36"), "{refused:?}");
+    let error = script.get("k", 35).await.unwrap_err();
+    assert!(error.abort.contains("safe point 36"), "{error:?}");
     assert_eq!(script.collect_garbage(36).await, 0, "nothing is left");
     assert_eq!(script.collect_garbage(45).await, 1);
     assert_eq!(script.versions("k").await, (1, 0));
@@ -60,7 +60,7 @@ async fn the_newest_version_at_the_safe_point_stays() {
 
 #[tokio::test]
 async fn a_deleted_key_leaves_nothing() {
-    let script = Script::new();
+    let script = TxnHarness::new();
     script.write(10, 11, vec![put("k", LONG)]).await;
     script.write(20, 21, vec![mutation(Op::Del, "k", "")]).await;
     script.write(30, 31, vec![put("other", "x")]).await;
@@ -73,15 +73,15 @@ async fn a_deleted_key_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn compactions_drop_what_no_replica_misses() {
-    let script = Script::new();
+async fn compaction_filter_drops_only_safe_records() {
+    let script = TxnHarness::new();
     for (start_ts, value) in [(10, LONG), (20, "b"), (30, "c"), (40, "d")] {
         script.write(start_ts, start_ts + 5, vec![put("k", value)]).await;
     }
     script.rollback(36, &["k"]).await.unwrap();
     script.write(10, 11, vec![put("gone", "a"), put("once", "a")]).await;
     script.write(20, 21, vec![mutation(Op::Del, "gone", "")]).await;
-    script.kv.engine.set_garbage_rule(garbage_rule(Timestamp(38)));
+    script.kv.engine.set_gc_rule(garbage_rule(Timestamp(38)));
     script.kv.engine.compact_versions();
     assert_eq!(script.versions("k").await, (3, 1), "the long one, the one at the safe point, the newer one");
     assert_eq!(script.versions("gone").await, (1, 0), "the removal");
@@ -93,29 +93,29 @@ async fn compactions_drop_what_no_replica_misses() {
 }
 
 #[test]
-fn large_regions_are_read_again_when_much_was_written() {
+fn large_regions_are_swept_again_after_many_writes() {
     let (sweep, soon) =
         (Sweep { records: 1_000_000, ..Sweep::default() }, std::time::Duration::from_secs(600));
     assert!(!sweep.is_outdated(0, soon * 1000) && !sweep.is_outdated(1000, soon));
     assert!(sweep.is_outdated(100_000, soon) && sweep.is_outdated(1, soon * 1000));
-    assert!(Sweep { left: 100_000, ..sweep }.is_outdated(0, soon));
+    assert!(Sweep { pending_garbage: 100_000, ..sweep }.is_outdated(0, soon));
 }
 
 #[tokio::test]
-async fn old_transactions_are_refused() {
-    let script = Script::new();
+async fn transactions_below_the_safe_point_are_rejected() {
+    let script = TxnHarness::new();
     script.collect_garbage(100).await;
-    let refused = script.prewrite(super::prewrite_request(99, vec![put("k", "v")])).await.unwrap_err();
-    assert!(refused.abort.contains("safe point"), "{refused:?}");
-    let refused = script.lock(super::lock_request(99, 120, &["k"])).await.unwrap_err();
-    assert!(refused.abort.contains("safe point"), "{refused:?}");
+    let error = script.prewrite(super::prewrite_request(99, vec![put("k", "v")])).await.unwrap_err();
+    assert!(error.abort.contains("safe point"), "{error:?}");
+    let error = script.lock(super::lock_request(99, 120, &["k"])).await.unwrap_err();
+    assert!(error.abort.contains("safe point"), "{error:?}");
     script.write(100, 101, vec![put("k", "v")]).await;
     script.expect("k", u64::MAX, Some("v")).await;
 }
 
 #[tokio::test]
-async fn more_keys_and_versions_than_one_removal_takes() {
-    let script = Script::new();
+async fn gc_spans_multiple_batches() {
+    let script = TxnHarness::new();
     for ts in 0..2100 {
         script.write(10 + 2 * ts, 11 + 2 * ts, vec![put("hot", "v")]).await;
     }
@@ -135,7 +135,7 @@ async fn more_keys_and_versions_than_one_removal_takes() {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum GcStep {
     Put(usize, bool),
     Delete(usize),
     Lock(usize),
@@ -143,14 +143,14 @@ enum Step {
     Collect,
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<GcStep>> {
     let key = 0..4usize;
     let step = prop_oneof![
-        4 => (key.clone(), any::<bool>()).prop_map(|(k, long)| Step::Put(k, long)),
-        2 => key.clone().prop_map(Step::Delete),
-        1 => key.clone().prop_map(Step::Lock),
-        1 => key.prop_map(Step::Rollback),
-        1 => Just(Step::Collect),
+        4 => (key.clone(), any::<bool>()).prop_map(|(k, long)| GcStep::Put(k, long)),
+        2 => key.clone().prop_map(GcStep::Delete),
+        1 => key.clone().prop_map(GcStep::Lock),
+        1 => key.prop_map(GcStep::Rollback),
+        1 => Just(GcStep::Collect),
     ];
     prop::collection::vec(step, 1..40)
 }
@@ -164,7 +164,7 @@ proptest! {
     fn reads_above_the_safe_point_never_change(steps in steps(), back in 0u64..60) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let script = Script::new();
+            let script = TxnHarness::new();
             let mut history: BTreeMap<(usize, u64), Option<String>> = BTreeMap::new();
             let mut ts = 10;
             let mut safe_point = 0;
@@ -172,18 +172,18 @@ proptest! {
                 ts += 10;
                 let name = |k: usize| format!("key{k}");
                 match step {
-                    Step::Put(k, long) => {
+                    GcStep::Put(k, long) => {
                         let value = format!("{}{ts}", if long { LONG } else { "" });
                         script.write(ts, ts + 5, vec![put(&name(k), &value)]).await;
                         history.insert((k, ts + 5), Some(value));
                     }
-                    Step::Delete(k) => {
+                    GcStep::Delete(k) => {
                         script.write(ts, ts + 5, vec![mutation(Op::Del, &name(k), "")]).await;
                         history.insert((k, ts + 5), None);
                     }
-                    Step::Lock(k) => script.write(ts, ts + 5, vec![mutation(Op::Lock, &name(k), "")]).await,
-                    Step::Rollback(k) => script.rollback(ts, &[&name(k)]).await.unwrap(),
-                    Step::Collect => {
+                    GcStep::Lock(k) => script.write(ts, ts + 5, vec![mutation(Op::Lock, &name(k), "")]).await,
+                    GcStep::Rollback(k) => script.rollback(ts, &[&name(k)]).await.unwrap(),
+                    GcStep::Collect => {
                         safe_point = safe_point.max(ts.saturating_sub(back));
                         script.collect_garbage(safe_point).await;
                     }

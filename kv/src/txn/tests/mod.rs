@@ -1,8 +1,8 @@
 //! Scripted tests of the transactional commands on a single unreplicated region.
 
 mod async_commit;
+mod cached_reads;
 mod gc;
-mod known_reads;
 mod model;
 mod optimistic;
 mod pessimistic;
@@ -19,8 +19,8 @@ use super::scheduler::Scheduler;
 use super::test_kv::{TestKv, test_scheduler};
 
 /// Test harness that wraps the commands with concise arguments.
-pub struct Script {
-    pub txns: Scheduler,
+pub struct TxnHarness {
+    pub scheduler: Scheduler,
     pub kv: Arc<TestKv>,
 }
 
@@ -60,16 +60,16 @@ pub fn lock_request(start_ts: u64, for_update_ts: u64, keys: &[&str]) -> Pessimi
     }
 }
 
-impl Script {
+impl TxnHarness {
     pub fn new() -> Self {
-        let (txns, kv) = test_scheduler();
+        let (scheduler, kv) = test_scheduler();
         // Tests choose their own timestamps, so treat the whole first second as already allocated.
-        txns.note_timestamp(Timestamp::compose(1000, 0));
-        Script { txns, kv }
+        scheduler.observe_pd_timestamp(Timestamp::compose(1000, 0));
+        TxnHarness { scheduler, kv }
     }
 
     pub async fn prewrite(&self, req: PrewriteRequest) -> Result<PrewriteResponse, KeyError> {
-        match self.txns.prewrite(req).await {
+        match self.scheduler.prewrite(req).await {
             Ok(mut r) if !r.errors.is_empty() => Err(r.errors.remove(0)),
             Ok(r) => Ok(r),
             Err(e) => Err(e.split().expect("a key error")),
@@ -83,18 +83,18 @@ impl Script {
             keys: keys.iter().map(|k| b(k)).collect(),
             ..Default::default()
         };
-        self.txns.commit(&req).await.map(|_| ()).map_err(|e| e.split().unwrap())
+        self.scheduler.commit(&req).await.map(|_| ()).map_err(|e| e.split().unwrap())
     }
 
     pub async fn rollback(&self, start_ts: u64, keys: &[&str]) -> Result<(), KeyError> {
         let keys = keys.iter().map(|k| b(k)).collect();
         let req = BatchRollbackRequest { start_version: start_ts, keys, ..Default::default() };
-        self.txns.batch_rollback(&req).await.map(|_| ()).map_err(|e| e.split().unwrap())
+        self.scheduler.batch_rollback(&req).await.map(|_| ()).map_err(|e| e.split().unwrap())
     }
 
     pub async fn get(&self, key: &str, ts: u64) -> Result<Option<String>, KeyError> {
         let req = GetRequest { key: b(key), version: ts, ..Default::default() };
-        match self.txns.get(&req).await {
+        match self.scheduler.get(&req).await {
             Ok(r) if r.not_found => Ok(None),
             Ok(r) => Ok(Some(String::from_utf8(r.value.to_vec()).unwrap())),
             Err(e) => Err(e.split().unwrap()),
@@ -115,7 +115,7 @@ impl Script {
     }
 
     pub async fn lock(&self, req: PessimisticLockRequest) -> Result<PessimisticLockResponse, KeyError> {
-        match self.txns.pessimistic_lock(req).await {
+        match self.scheduler.pessimistic_lock(req).await {
             Ok(mut r) if !r.errors.is_empty() => Err(r.errors.remove(0)),
             Ok(r) => Ok(r),
             Err(e) => Err(e.split().unwrap()),
@@ -123,7 +123,7 @@ impl Script {
     }
 
     pub async fn scan(&self, req: ScanRequest) -> Vec<String> {
-        let pairs = self.txns.scan(&req).await.unwrap().pairs;
+        let pairs = self.scheduler.scan(&req).await.unwrap().pairs;
         let text = |b: &Bytes| String::from_utf8(b.to_vec()).unwrap();
         let show = |p: &KvPair| match &p.error {
             Some(e) => format!("locked by {}", e.locked.as_ref().unwrap().lock_version),
@@ -134,6 +134,6 @@ impl Script {
 
     pub async fn locks(&self, max_ts: u64) -> Vec<LockInfo> {
         let req = ScanLockRequest { max_version: max_ts, ..Default::default() };
-        self.txns.scan_lock(&req).await.unwrap().locks
+        self.scheduler.scan_lock(&req).await.unwrap().locks
     }
 }

@@ -5,35 +5,38 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use rutile_proto::kvrpcpb::*;
 
-use super::{Script, b, lock_request, mutation, prewrite_request};
+use super::{TxnHarness, b, lock_request, mutation, prewrite_request};
 
 const KEYS: [&str; 6] = ["a", "aa", "b", "bbbbbbbb", "c", "d"];
 
 #[derive(Debug, Clone, Copy)]
-enum End {
+enum TxnEnd {
     Commit,
     OnePhase,
     Rollback,
-    Leave,
+    Abandon,
 }
 
 #[derive(Debug, Clone)]
-struct Step {
+struct TxnStep {
     writes: BTreeMap<usize, Option<u16>>,
     pessimistic: bool,
-    end: End,
+    end: TxnEnd,
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<TxnStep>> {
     let writes = prop::collection::btree_map(0..KEYS.len(), prop::option::of(any::<u16>()), 1..4);
     let end = prop_oneof![
-        4 => Just(End::Commit),
-        3 => Just(End::OnePhase),
-        2 => Just(End::Rollback),
-        1 => Just(End::Leave)
+        4 => Just(TxnEnd::Commit),
+        3 => Just(TxnEnd::OnePhase),
+        2 => Just(TxnEnd::Rollback),
+        1 => Just(TxnEnd::Abandon)
     ];
-    let step =
-        (writes, any::<bool>(), end).prop_map(|(writes, pessimistic, end)| Step { writes, pessimistic, end });
+    let step = (writes, any::<bool>(), end).prop_map(|(writes, pessimistic, end)| TxnStep {
+        writes,
+        pessimistic,
+        end,
+    });
     prop::collection::vec(step, 1..30)
 }
 
@@ -44,8 +47,8 @@ fn value(n: u16) -> String {
 
 type Model = BTreeMap<&'static str, BTreeMap<u64, Option<String>>>;
 
-async fn run(steps: Vec<Step>) {
-    let s = Script::new();
+async fn run(steps: Vec<TxnStep>) {
+    let s = TxnHarness::new();
     let mut model: Model = BTreeMap::new();
     let mut clock = 2_000_000;
     for step in &steps {
@@ -69,23 +72,23 @@ async fn run(steps: Vec<Step>) {
             req.for_update_ts = start_ts;
             req.pessimistic_actions = vec![1; keys.len()];
         }
-        req.try_one_pc = matches!(step.end, End::OnePhase);
+        req.try_one_pc = matches!(step.end, TxnEnd::OnePhase);
         let Ok(response) = s.prewrite(req).await else {
             s.rollback(start_ts, &keys).await.unwrap();
             continue;
         };
         clock = clock.max(response.one_pc_commit_ts) + 10;
         let commit_ts = match step.end {
-            End::OnePhase => response.one_pc_commit_ts,
-            End::Commit => {
+            TxnEnd::OnePhase => response.one_pc_commit_ts,
+            TxnEnd::Commit => {
                 s.commit(start_ts, clock, &keys).await.unwrap();
                 clock
             }
-            End::Rollback => {
+            TxnEnd::Rollback => {
                 s.rollback(start_ts, &keys).await.unwrap();
                 continue;
             }
-            End::Leave => continue,
+            TxnEnd::Abandon => continue,
         };
         for (k, v) in &step.writes {
             model.entry(KEYS[*k]).or_default().insert(commit_ts, v.map(value));
@@ -100,15 +103,15 @@ async fn run(steps: Vec<Step>) {
 }
 
 /// Checks all kinds of reads at `ts`, bypassing abandoned locks.
-async fn check(s: &Script, model: &Model, ts: u64) {
-    let left: Vec<u64> = s.locks(u64::MAX).await.iter().map(|l| l.lock_version).collect();
-    let context = Some(Context { resolved_locks: left, ..Default::default() });
+async fn check(s: &TxnHarness, model: &Model, ts: u64) {
+    let abandoned: Vec<u64> = s.locks(u64::MAX).await.iter().map(|l| l.lock_version).collect();
+    let context = Some(Context { resolved_locks: abandoned, ..Default::default() });
     let visible =
         |k: &str| model.get(k).and_then(|v| v.range(..=ts).next_back()).and_then(|(_, v)| v.clone());
     let expected: Vec<_> = KEYS.iter().filter_map(|k| visible(k).map(|v| format!("{k}={v}"))).collect();
     for k in KEYS {
         let req = GetRequest { context: context.clone(), key: b(k), version: ts, ..Default::default() };
-        let got = s.txns.get(&req).await.unwrap();
+        let got = s.scheduler.get(&req).await.unwrap();
         let got = (!got.not_found).then(|| String::from_utf8(got.value.to_vec()).unwrap());
         assert_eq!(got, visible(k), "{k} at {ts}");
     }

@@ -3,12 +3,12 @@
 use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::*;
 
-use super::{Script, b, mutation, prewrite_request, put};
+use super::{TxnHarness, b, mutation, prewrite_request, put};
 use crate::engine::Cf;
 
 #[tokio::test]
 async fn versions_become_visible_at_their_commit() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     let long = "x".repeat(300);
     s.write(10, 20, vec![put("a", "1"), put("b", &long)]).await;
     s.write(30, 40, vec![mutation(Op::Del, "a", ""), put("b", "short")]).await;
@@ -24,7 +24,7 @@ async fn versions_become_visible_at_their_commit() {
 
 #[tokio::test]
 async fn locks_block_readers_above_their_start() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     s.write(10, 20, vec![put("a", "1"), put("b", "1")]).await;
     s.prewrite(prewrite_request(30, vec![put("a", "2"), put("b", "2")])).await.unwrap();
     s.expect("b", 29, Some("1")).await;
@@ -38,15 +38,15 @@ async fn locks_block_readers_above_their_start() {
         Some(Context { resolved_locks: resolved, committed_locks: committed, ..Default::default() })
     };
     let get = |context| GetRequest { key: b("b"), version: 50, context, ..Default::default() };
-    assert_eq!(s.txns.get(&get(ctx(vec![30], vec![]))).await.unwrap().value, b("1"));
-    assert_eq!(s.txns.get(&get(ctx(vec![], vec![30]))).await.unwrap().value, b("2"));
+    assert_eq!(s.scheduler.get(&get(ctx(vec![30], vec![]))).await.unwrap().value, b("1"));
+    assert_eq!(s.scheduler.get(&get(ctx(vec![], vec![30]))).await.unwrap().value, b("2"));
     let rc = Context { isolation_level: IsolationLevel::Rc as i32, ..Default::default() };
-    assert_eq!(s.txns.get(&get(Some(rc))).await.unwrap().value, b("1"));
+    assert_eq!(s.scheduler.get(&get(Some(rc))).await.unwrap().value, b("1"));
 }
 
 #[tokio::test]
 async fn prewrite_conflicts() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     s.write(10, 20, vec![put("a", "1")]).await;
     let e = s.prewrite(prewrite_request(15, vec![put("a", "2")])).await.unwrap_err();
     let conflict = e.conflict.unwrap();
@@ -62,15 +62,15 @@ async fn prewrite_conflicts() {
     s.expect("c", 50, None).await;
     assert_eq!(s.locks(100).await.len(), 2, "nothing of a failed prewrite is written");
     // All locked keys are reported.
-    let all = s.txns.prewrite(prewrite_request(40, vec![put("a", "3"), put("b", "3")])).await.unwrap();
+    let all = s.scheduler.prewrite(prewrite_request(40, vec![put("a", "3"), put("b", "3")])).await.unwrap();
     assert_eq!(all.errors.len(), 2);
     // Prewrite is idempotent.
     s.prewrite(prewrite_request(30, vec![put("a", "2")])).await.unwrap();
 }
 
 #[tokio::test]
-async fn inserts_need_absence() {
-    let s = Script::new();
+async fn insert_fails_if_key_exists() {
+    let s = TxnHarness::new();
     s.write(10, 20, vec![put("a", "1"), put("gone", "1")]).await;
     s.write(21, 22, vec![mutation(Op::Lock, "a", ""), mutation(Op::Del, "gone", "")]).await;
     for op in [Op::Insert, Op::CheckNotExists] {
@@ -84,7 +84,7 @@ async fn inserts_need_absence() {
 
 #[tokio::test]
 async fn assertions() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     s.write(10, 20, vec![put("a", "1")]).await;
     let request = |key, assertion: Assertion, level: AssertionLevel| {
         let mut m = put(key, "2");
@@ -102,8 +102,8 @@ async fn assertions() {
 }
 
 #[tokio::test]
-async fn commits_and_what_they_find() {
-    let s = Script::new();
+async fn commit_is_idempotent_and_validates_its_lock() {
+    let s = TxnHarness::new();
     s.prewrite(prewrite_request(10, vec![put("a", "1")])).await.unwrap();
     s.commit(10, 20, &["a"]).await.unwrap();
     s.commit(10, 20, &["a"]).await.unwrap();
@@ -120,8 +120,8 @@ async fn commits_and_what_they_find() {
 }
 
 #[tokio::test]
-async fn rollbacks_keep_late_prewrites_out() {
-    let s = Script::new();
+async fn rollback_rejects_late_prewrites() {
+    let s = TxnHarness::new();
     s.prewrite(prewrite_request(10, vec![put("a", &"x".repeat(300))])).await.unwrap();
     s.rollback(10, &["a", "b"]).await.unwrap();
     s.rollback(10, &["a", "b"]).await.unwrap();
@@ -140,25 +140,25 @@ async fn rollbacks_keep_late_prewrites_out() {
 }
 
 #[tokio::test]
-async fn cleanup_minds_the_ttl() {
-    let s = Script::new();
+async fn cleanup_respects_lock_ttl() {
+    let s = TxnHarness::new();
     let start = 100 << 18;
     let cleanup =
         |current_ts| CleanupRequest { key: b("a"), start_version: start, current_ts, ..Default::default() };
     s.prewrite(prewrite_request(start, vec![put("a", "1")])).await.unwrap();
-    let alive = s.txns.cleanup(&cleanup(110 << 18)).await.unwrap_err().split().unwrap();
+    let alive = s.scheduler.cleanup(&cleanup(110 << 18)).await.unwrap_err().split().unwrap();
     assert!(alive.locked.is_some());
-    s.txns.cleanup(&cleanup(111 << 18)).await.unwrap();
-    s.txns.cleanup(&cleanup(0)).await.unwrap();
+    s.scheduler.cleanup(&cleanup(111 << 18)).await.unwrap();
+    s.scheduler.cleanup(&cleanup(0)).await.unwrap();
     assert!(s.prewrite(prewrite_request(start, vec![put("a", "1")])).await.is_err());
     s.write(start + 1, start + 2, vec![put("c", "1")]).await;
     let late = CleanupRequest { key: b("c"), start_version: start + 1, ..Default::default() };
-    assert_eq!(s.txns.cleanup(&late).await.unwrap().commit_version, start + 2);
+    assert_eq!(s.scheduler.cleanup(&late).await.unwrap().commit_version, start + 2);
 }
 
 #[tokio::test]
-async fn scans_find_what_has_changed() {
-    let s = Script::new();
+async fn changed_since_scan_returns_changed_keys() {
+    let s = TxnHarness::new();
     s.write(10, 15, vec![put("a", "1"), put("b", "1"), put("c", "1"), put("d", "1")]).await;
     s.write(20, 25, vec![put("b", "2"), mutation(Op::Del, "c", ""), mutation(Op::Lock, "d", "")]).await;
     s.write(30, 35, vec![put("e", "1"), put("b", "3")]).await;
@@ -171,7 +171,7 @@ async fn scans_find_what_has_changed() {
     assert_eq!(s.scan(changed(35, 40, 10)).await, Vec::<String>::new());
     s.prewrite(prewrite_request(50, vec![put("f", "1")])).await.unwrap();
     assert_eq!(s.scan(changed(35, 45, 10)).await, Vec::<String>::new());
-    let locked = s.txns.scan(&changed(35, 60, 10)).await.unwrap().error.unwrap();
+    let locked = s.scheduler.scan(&changed(35, 60, 10)).await.unwrap().error.unwrap();
     assert_eq!(locked.locked.unwrap().lock_version, 50);
     let own = Context { resolved_locks: vec![50], ..Default::default() };
     let passed = ScanRequest { context: Some(own), ..changed(35, 60, 10) };
@@ -179,8 +179,8 @@ async fn scans_find_what_has_changed() {
 }
 
 #[tokio::test]
-async fn scans_fill_their_pages() {
-    let s = Script::new();
+async fn scans_respect_bounds_limits_and_direction() {
+    let s = TxnHarness::new();
     for (i, key) in ["a", "b", "c", "d", "e"].into_iter().enumerate() {
         let ts = 10 + 10 * i as u64;
         s.write(ts, ts + 5, vec![put(key, key)]).await;
@@ -215,26 +215,26 @@ async fn scans_fill_their_pages() {
     s.kv.set_end(b"c");
     assert_eq!(s.scan(scan("", "z", 10, 99, false)).await, ["a=a", "b=b"]);
     assert_eq!(s.scan(scan("z", "", 10, 99, true)).await, ["b=b", "a=a"]);
-    let outside = s.txns.get(&GetRequest { key: b("c"), version: 1, ..Default::default() }).await;
+    let outside = s.scheduler.get(&GetRequest { key: b("c"), version: 1, ..Default::default() }).await;
     assert!(outside.unwrap_err().split().unwrap_err().key_not_in_region.is_some());
 }
 
 #[tokio::test]
 async fn batch_get_reports_keys_and_locks() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     s.write(10, 20, vec![put("a", "1"), put("b", "2")]).await;
     s.prewrite(prewrite_request(30, vec![put("c", "3")])).await.unwrap();
     let keys = ["c", "b", "x", "a"].map(b).to_vec();
     let response =
-        s.txns.batch_get(&BatchGetRequest { keys, version: 40, ..Default::default() }).await.unwrap();
+        s.scheduler.batch_get(&BatchGetRequest { keys, version: 40, ..Default::default() }).await.unwrap();
     assert!(response.pairs[0].error.as_ref().unwrap().locked.is_some());
     assert_eq!((&response.pairs[1].value, &response.pairs[2].value), (&b("2"), &b("1")));
     assert_eq!(response.pairs.len(), 3);
 }
 
 #[tokio::test]
-async fn answers_end_where_their_bytes_do() {
-    let s = Script::new();
+async fn responses_respect_max_bytes() {
+    let s = TxnHarness::new();
     let long = "x".repeat(1000);
     for (i, key) in ["a", "b", "c", "d", "e"].into_iter().enumerate() {
         let ts = 10 + 10 * i as u64;
@@ -250,14 +250,14 @@ async fn answers_end_where_their_bytes_do() {
             (2000, 2, 2, false),
             (9000, 10, 5, false),
         ] {
-            let answer = s.txns.scan(&scan(max_bytes, limit)).await.unwrap();
-            assert_eq!((answer.pairs.len(), answer.cut_short), (pairs, cut_short), "{max_bytes} {limit}");
+            let response = s.scheduler.scan(&scan(max_bytes, limit)).await.unwrap();
+            assert_eq!((response.pairs.len(), response.cut_short), (pairs, cut_short), "{max_bytes} {limit}");
         }
     }
     let keys = ["e", "x", "a", "y", "b"].map(b).to_vec();
     for (max_bytes, pairs, left_off) in [(0, 3, 0), (1, 1, 4), (1500, 2, 2), (9000, 3, 0)] {
         let get = BatchGetRequest { keys: keys.clone(), version: 99, max_bytes, ..Default::default() };
-        let answer = s.txns.batch_get(&get).await.unwrap();
-        assert_eq!((answer.pairs.len(), answer.left_off), (pairs, left_off), "{max_bytes}");
+        let response = s.scheduler.batch_get(&get).await.unwrap();
+        assert_eq!((response.pairs.len(), response.left_off), (pairs, left_off), "{max_bytes}");
     }
 }

@@ -4,7 +4,7 @@ use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::*;
 
-use super::{Script, b, lock_request, mutation, prewrite_request, put};
+use super::{TxnHarness, b, lock_request, mutation, prewrite_request, put};
 use crate::engine::Cf;
 
 pub fn pessimistic_prewrite(start_ts: u64, for_update_ts: u64, mutations: Vec<Mutation>) -> PrewriteRequest {
@@ -14,18 +14,18 @@ pub fn pessimistic_prewrite(start_ts: u64, for_update_ts: u64, mutations: Vec<Mu
     req
 }
 
-impl Script {
+impl TxnHarness {
     pub async fn unlock(&self, start_ts: u64, for_update_ts: u64, keys: &[&str]) {
         let keys = keys.iter().map(|k| b(k)).collect();
         let req =
             PessimisticRollbackRequest { start_version: start_ts, for_update_ts, keys, ..Default::default() };
-        assert!(self.txns.pessimistic_rollback(&req).await.unwrap().errors.is_empty());
+        assert!(self.scheduler.pessimistic_rollback(&req).await.unwrap().errors.is_empty());
     }
 }
 
 #[tokio::test]
-async fn locks_stay_in_memory_and_answer_values() {
-    let s = Script::new();
+async fn locks_stay_in_memory_and_return_values() {
+    let s = TxnHarness::new();
     s.write(10, 20, vec![put("a", "1")]).await;
     let mut req = lock_request(30, 30, &["a", "x"]);
     req.return_values = true;
@@ -45,12 +45,12 @@ async fn locks_stay_in_memory_and_answer_values() {
     s.commit(30, 40, &["a", "x"]).await.unwrap();
     s.expect("x", 40, Some("2")).await;
     assert!(s.locks(u64::MAX).await.is_empty());
-    assert_eq!(s.txns.memory_locks().bytes(), 0);
+    assert_eq!(s.scheduler.memory_locks().bytes(), 0);
 }
 
 #[tokio::test]
 async fn conflicts_existence_and_own_rollbacks() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     s.write(10, 20, vec![put("a", "1")]).await;
     let e = s.lock(lock_request(15, 15, &["a"])).await.unwrap_err();
     assert_eq!(e.conflict.unwrap().reason(), Reason::PessimisticRetry);
@@ -69,7 +69,7 @@ async fn conflicts_existence_and_own_rollbacks() {
 
 #[tokio::test]
 async fn forced_locks_report_the_conflict() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     s.write(10, 20, vec![put("a", "1")]).await;
     let mut req = lock_request(15, 15, &["a"]);
     req.wake_up_mode = PessimisticLockWakeUpMode::WakeUpModeForceLock as i32;
@@ -80,14 +80,15 @@ async fn forced_locks_report_the_conflict() {
 }
 
 #[tokio::test]
-async fn all_keys_or_none() {
-    let s = Script::new();
+async fn locks_all_keys_or_none() {
+    let s = TxnHarness::new();
     s.lock(lock_request(10, 10, &["b"])).await.unwrap();
     let e = s.lock(lock_request(20, 20, &["a", "b", "c"])).await.unwrap_err();
     let locked = e.locked.unwrap();
     assert_eq!((locked.lock_version, locked.lock_type()), (10, Op::PessimisticLock));
     s.lock(lock_request(11, 11, &["d"])).await.unwrap();
-    let blocked = s.txns.pessimistic_lock(lock_request(20, 20, &["a", "b", "c", "d"])).await.unwrap().errors;
+    let blocked =
+        s.scheduler.pessimistic_lock(lock_request(20, 20, &["a", "b", "c", "d"])).await.unwrap().errors;
     let keys: Vec<_> = blocked.into_iter().map(|e| e.locked.unwrap().key).collect();
     assert_eq!(keys, [b("b"), b("d")], "a no-wait request reports all conflicting locks");
     s.unlock(11, 11, &["d"]).await;
@@ -101,7 +102,7 @@ async fn all_keys_or_none() {
 
 #[tokio::test]
 async fn lost_locks_are_amended_when_nothing_changed() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     s.write(5, 6, vec![put("a", "0"), put("b", "0")]).await;
     s.lock(lock_request(10, 10, &["a", "b"])).await.unwrap();
     s.kv.next_term();
@@ -116,7 +117,7 @@ async fn lost_locks_are_amended_when_nothing_changed() {
 
 #[tokio::test]
 async fn keys_without_pessimistic_lock() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     s.write(5, 50, vec![put("a", "0")]).await;
     let request = |action: PessimisticAction, key| {
         let mut req = pessimistic_prewrite(10, 20, vec![put(key, "1")]);
@@ -146,20 +147,20 @@ async fn keys_without_pessimistic_lock() {
     assert!(!s.prewrite(check).await.unwrap_err().abort.is_empty());
 }
 
-pub async fn until_waiting(s: &Script, count: usize) {
-    while s.txns.lock_wait().waiting() != count {
+pub async fn until_waiting(s: &TxnHarness, count: usize) {
+    while s.scheduler.lock_wait().waiter_count() != count {
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test]
 async fn a_waiter_gets_the_lock_when_it_is_released() {
-    let s = Script::new();
+    let s = TxnHarness::new();
     s.lock(lock_request(10, 10, &["a"])).await.unwrap();
     let waiting = {
-        let txns = s.txns.clone();
+        let scheduler = s.scheduler.clone();
         let req = PessimisticLockRequest { wait_timeout: 0, ..lock_request(20, 20, &["a"]) };
-        tokio::spawn(async move { txns.pessimistic_lock(req).await })
+        tokio::spawn(async move { scheduler.pessimistic_lock(req).await })
     };
     until_waiting(&s, 1).await;
     s.unlock(10, 10, &["a"]).await;
@@ -167,9 +168,9 @@ async fn a_waiter_gets_the_lock_when_it_is_released() {
     assert_eq!(s.locks(u64::MAX).await[0].lock_version, 20);
     // After a commit with a newer timestamp, the waiter gets a write conflict and must retry.
     let waiting = {
-        let txns = s.txns.clone();
+        let scheduler = s.scheduler.clone();
         let req = PessimisticLockRequest { wait_timeout: 500, ..lock_request(21, 21, &["a"]) };
-        tokio::spawn(async move { txns.pessimistic_lock(req).await })
+        tokio::spawn(async move { scheduler.pessimistic_lock(req).await })
     };
     until_waiting(&s, 1).await;
     s.prewrite(pessimistic_prewrite(20, 20, vec![put("a", "1")])).await.unwrap();
@@ -179,25 +180,25 @@ async fn a_waiter_gets_the_lock_when_it_is_released() {
 }
 
 #[tokio::test]
-async fn a_wait_ends_with_the_lock_info() {
-    let s = Script::new();
+async fn wait_timeout_returns_lock_info() {
+    let s = TxnHarness::new();
     s.lock(lock_request(10, 10, &["a"])).await.unwrap();
     let req = PessimisticLockRequest { wait_timeout: 20, ..lock_request(20, 20, &["a"]) };
     let locked = s.lock(req).await.unwrap_err().locked.unwrap();
     assert_eq!(locked.lock_version, 10);
     assert!(locked.duration_to_last_update_ms > 0);
-    assert_eq!(s.txns.lock_wait().waiting(), 0);
+    assert_eq!(s.scheduler.lock_wait().waiter_count(), 0);
 }
 
 #[tokio::test]
-async fn the_one_who_closes_a_circle_fails() {
-    let s = Script::new();
+async fn transaction_that_closes_a_cycle_is_the_victim() {
+    let s = TxnHarness::new();
     s.lock(lock_request(10, 10, &["a"])).await.unwrap();
     s.lock(lock_request(20, 20, &["b"])).await.unwrap();
     let waiting = {
-        let txns = s.txns.clone();
+        let scheduler = s.scheduler.clone();
         let req = PessimisticLockRequest { wait_timeout: 0, ..lock_request(10, 10, &["b"]) };
-        tokio::spawn(async move { txns.pessimistic_lock(req).await })
+        tokio::spawn(async move { scheduler.pessimistic_lock(req).await })
     };
     until_waiting(&s, 1).await;
     let closing = PessimisticLockRequest { wait_timeout: 0, ..lock_request(20, 20, &["a"]) };

@@ -3,10 +3,10 @@
 use rutile_proto::kvrpcpb::*;
 
 use super::pessimistic::{pessimistic_prewrite, until_waiting};
-use super::{Script, b, lock_request, mutation, prewrite_request, put};
+use super::{TxnHarness, b, lock_request, mutation, prewrite_request, put};
 use crate::engine::Cf;
 
-fn share(start_ts: u64, for_update_ts: u64, keys: &[&str]) -> PessimisticLockRequest {
+fn shared_lock_request(start_ts: u64, for_update_ts: u64, keys: &[&str]) -> PessimisticLockRequest {
     let mut req = lock_request(start_ts, for_update_ts, keys);
     req.mutations.iter_mut().for_each(|m| m.op = Op::SharedPessimisticLock as i32);
     // The primary is another key, as when a child row references this parent row.
@@ -14,17 +14,17 @@ fn share(start_ts: u64, for_update_ts: u64, keys: &[&str]) -> PessimisticLockReq
     req
 }
 
-fn waiting(
-    s: &Script,
+fn spawn_waiter(
+    s: &TxnHarness,
     req: PessimisticLockRequest,
 ) -> tokio::task::JoinHandle<crate::txn::Result<PessimisticLockResponse>> {
-    let txns = s.txns.clone();
-    tokio::spawn(
-        async move { txns.pessimistic_lock(PessimisticLockRequest { wait_timeout: 0, ..req }).await },
-    )
+    let scheduler = s.scheduler.clone();
+    tokio::spawn(async move {
+        scheduler.pessimistic_lock(PessimisticLockRequest { wait_timeout: 0, ..req }).await
+    })
 }
 
-impl Script {
+impl TxnHarness {
     /// Commits a row that references `parent`, on which the transaction holds a shared lock.
     async fn commit_child(&self, start_ts: u64, commit_ts: u64, parent: &str) {
         let row = format!("row{start_ts}");
@@ -38,18 +38,19 @@ impl Script {
 }
 
 #[tokio::test]
-async fn many_share_and_one_waits_for_all() {
-    let s = Script::new();
+async fn exclusive_lock_waits_for_all_shared_holders() {
+    let s = TxnHarness::new();
     s.write(5, 6, vec![put("p", "1")]).await;
-    let mut req = share(10, 10, &["p"]);
+    let mut req = shared_lock_request(10, 10, &["p"]);
     req.return_values = true;
     assert_eq!(s.lock(req).await.unwrap().values, [b("1")]);
-    s.lock(share(11, 11, &["p"])).await.unwrap();
-    let refused = s.lock(lock_request(20, 20, &["p"])).await.unwrap_err().locked.unwrap();
-    assert_eq!(refused.lock_type(), Op::SharedLock);
-    let holders: Vec<_> = refused.shared_lock_infos.iter().map(|l| (l.lock_version, l.lock_type())).collect();
+    s.lock(shared_lock_request(11, 11, &["p"])).await.unwrap();
+    let conflict = s.lock(lock_request(20, 20, &["p"])).await.unwrap_err().locked.unwrap();
+    assert_eq!(conflict.lock_type(), Op::SharedLock);
+    let holders: Vec<_> =
+        conflict.shared_lock_infos.iter().map(|l| (l.lock_version, l.lock_type())).collect();
     assert_eq!(holders, [(10, Op::PessimisticLock), (11, Op::PessimisticLock)]);
-    let exclusive = waiting(&s, lock_request(20, 20, &["p"]));
+    let exclusive = spawn_waiter(&s, lock_request(20, 20, &["p"]));
     until_waiting(&s, 1).await;
     s.unlock(10, 10, &["p"]).await;
     until_waiting(&s, 1).await;
@@ -57,7 +58,10 @@ async fn many_share_and_one_waits_for_all() {
     s.unlock(11, 11, &["p"]).await;
     exclusive.await.unwrap().unwrap();
     // Shared requests in turn wait for the exclusive holder.
-    let others = [waiting(&s, share(30, 30, &["p"])), waiting(&s, share(31, 31, &["p"]))];
+    let others = [
+        spawn_waiter(&s, shared_lock_request(30, 30, &["p"])),
+        spawn_waiter(&s, shared_lock_request(31, 31, &["p"])),
+    ];
     until_waiting(&s, 2).await;
     s.unlock(20, 20, &["p"]).await;
     for other in others {
@@ -67,11 +71,11 @@ async fn many_share_and_one_waits_for_all() {
 }
 
 #[tokio::test]
-async fn prewritten_ones_are_shared_as_well() {
-    let s = Script::new();
+async fn prewritten_shared_locks_coexist() {
+    let s = TxnHarness::new();
     s.write(5, 6, vec![put("p", "1")]).await;
     for start_ts in [10, 11, 12] {
-        s.lock(share(start_ts, start_ts, &["p"])).await.unwrap();
+        s.lock(shared_lock_request(start_ts, start_ts, &["p"])).await.unwrap();
         let mut req = pessimistic_prewrite(start_ts, start_ts, vec![mutation(Op::SharedLock, "p", "")]);
         req.primary_lock = b(&format!("row{start_ts}"));
         s.prewrite(req.clone()).await.unwrap();
@@ -83,7 +87,7 @@ async fn prewritten_ones_are_shared_as_well() {
     s.commit(10, 40, &["p"]).await.unwrap();
     s.rollback(11, &["p"]).await.unwrap();
     let resolve = ResolveLockRequest { start_version: 12, commit_version: 41, ..Default::default() };
-    s.txns.resolve_lock(&resolve).await.unwrap();
+    s.scheduler.resolve_lock(&resolve).await.unwrap();
     assert!(s.locks(u64::MAX).await.is_empty());
     assert_eq!(s.kv.count(Cf::Lock), 0);
     // A writer that started before these commits gets a write conflict.
@@ -91,34 +95,34 @@ async fn prewritten_ones_are_shared_as_well() {
     assert_eq!(late.conflict.unwrap().conflict_commit_ts, 41);
     assert!(s.lock(lock_request(39, 39, &["p"])).await.unwrap_err().conflict.is_some());
     // Another shared lock does not.
-    s.lock(share(39, 39, &["p"])).await.unwrap();
+    s.lock(shared_lock_request(39, 39, &["p"])).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_busy_key_keeps_one_mark() {
-    let s = Script::new();
+async fn hot_key_retains_one_shared_lock_record() {
+    let s = TxnHarness::new();
     s.write(5, 6, vec![put("p", "1")]).await;
     let before = s.kv.count(Cf::Write);
     for ts in (100..200).step_by(10) {
-        s.lock(share(ts, ts, &["p"])).await.unwrap();
+        s.lock(shared_lock_request(ts, ts, &["p"])).await.unwrap();
         s.commit_child(ts, ts + 5, "p").await;
     }
     assert_eq!(s.kv.count(Cf::Write) - before, 10 + 1);
 }
 
 #[tokio::test]
-async fn a_holder_makes_its_own_exclusive() {
-    let s = Script::new();
-    s.lock(share(10, 10, &["p"])).await.unwrap();
+async fn holder_upgrades_to_exclusive() {
+    let s = TxnHarness::new();
+    s.lock(shared_lock_request(10, 10, &["p"])).await.unwrap();
     s.lock(lock_request(10, 10, &["p"])).await.unwrap();
-    assert!(s.lock(share(11, 11, &["p"])).await.is_err());
-    s.lock(share(10, 10, &["p"])).await.unwrap();
-    assert!(s.lock(share(11, 11, &["p"])).await.is_err(), "it stays exclusive");
+    assert!(s.lock(shared_lock_request(11, 11, &["p"])).await.is_err());
+    s.lock(shared_lock_request(10, 10, &["p"])).await.unwrap();
+    assert!(s.lock(shared_lock_request(11, 11, &["p"])).await.is_err(), "it stays exclusive");
     s.unlock(10, 10, &["p"]).await;
     // Two concurrent upgrades deadlock.
-    s.lock(share(20, 20, &["p"])).await.unwrap();
-    s.lock(share(21, 21, &["p"])).await.unwrap();
-    let first = waiting(&s, lock_request(20, 20, &["p"]));
+    s.lock(shared_lock_request(20, 20, &["p"])).await.unwrap();
+    s.lock(shared_lock_request(21, 21, &["p"])).await.unwrap();
+    let first = spawn_waiter(&s, lock_request(20, 20, &["p"]));
     until_waiting(&s, 1).await;
     let second = PessimisticLockRequest { wait_timeout: 0, ..lock_request(21, 21, &["p"]) };
     assert!(s.lock(second).await.unwrap_err().deadlock.is_some());
@@ -130,24 +134,24 @@ async fn a_holder_makes_its_own_exclusive() {
 }
 
 #[tokio::test]
-async fn circles_through_any_of_the_holders_are_found() {
-    let s = Script::new();
-    s.lock(share(10, 10, &["p"])).await.unwrap();
-    s.lock(share(11, 11, &["p"])).await.unwrap();
+async fn deadlock_through_any_holder_is_detected() {
+    let s = TxnHarness::new();
+    s.lock(shared_lock_request(10, 10, &["p"])).await.unwrap();
+    s.lock(shared_lock_request(11, 11, &["p"])).await.unwrap();
     s.lock(lock_request(20, 20, &["q"])).await.unwrap();
-    let _exclusive = waiting(&s, lock_request(20, 20, &["p"]));
+    let _exclusive = spawn_waiter(&s, lock_request(20, 20, &["p"]));
     until_waiting(&s, 1).await;
     let closing = PessimisticLockRequest { wait_timeout: 0, ..lock_request(11, 11, &["q"]) };
     assert_eq!(s.lock(closing).await.unwrap_err().deadlock.unwrap().lock_ts, 20);
 }
 
 #[tokio::test]
-async fn one_who_waits_is_not_passed_by_ever_new_ones() {
-    let s = Script::new();
-    s.lock(share(10, 10, &["p"])).await.unwrap();
-    let exclusive = waiting(&s, lock_request(20, 20, &["p"]));
+async fn exclusive_waiter_is_not_starved() {
+    let s = TxnHarness::new();
+    s.lock(shared_lock_request(10, 10, &["p"])).await.unwrap();
+    let exclusive = spawn_waiter(&s, lock_request(20, 20, &["p"]));
     until_waiting(&s, 1).await;
-    let late = waiting(&s, share(30, 30, &["p"]));
+    let late = spawn_waiter(&s, shared_lock_request(30, 30, &["p"]));
     until_waiting(&s, 2).await;
     s.unlock(10, 10, &["p"]).await;
     exclusive.await.unwrap().unwrap();
@@ -156,10 +160,10 @@ async fn one_who_waits_is_not_passed_by_ever_new_ones() {
 }
 
 #[tokio::test]
-async fn a_shared_primary_tells_its_transactions_fate() {
-    let s = Script::new();
+async fn shared_primary_records_transaction_status() {
+    let s = TxnHarness::new();
     for start_ts in [10, 11] {
-        let mut req = share(start_ts, start_ts, &["p"]);
+        let mut req = shared_lock_request(start_ts, start_ts, &["p"]);
         (req.primary_lock, req.lock_ttl) = (b("p"), 5000);
         s.lock(req).await.unwrap();
     }
@@ -169,7 +173,7 @@ async fn a_shared_primary_tells_its_transactions_fate() {
         advise_lock_ttl: 9000,
         ..Default::default()
     };
-    assert_eq!(s.txns.txn_heart_beat(&beat).await.unwrap().lock_ttl, 9000);
+    assert_eq!(s.scheduler.txn_heart_beat(&beat).await.unwrap().lock_ttl, 9000);
     for start_ts in [10, 11] {
         let mut req = pessimistic_prewrite(start_ts, start_ts, vec![mutation(Op::SharedLock, "p", "")]);
         req.primary_lock = b("p");
@@ -181,22 +185,22 @@ async fn a_shared_primary_tells_its_transactions_fate() {
         current_ts: 12,
         ..Default::default()
     };
-    assert_eq!(s.txns.check_txn_status(&status(11)).await.unwrap().lock_ttl, 9000);
+    assert_eq!(s.scheduler.check_txn_status(&status(11)).await.unwrap().lock_ttl, 9000);
     s.commit(10, 40, &["p"]).await.unwrap();
     let taken = s.commit(11, 40, &["p"]).await.unwrap_err();
     assert_eq!(taken.commit_ts_expired.unwrap().min_commit_ts, 41);
     s.commit(11, 41, &["p"]).await.unwrap();
     for (start_ts, commit_ts) in [(10, 40), (11, 41)] {
-        assert_eq!(s.txns.check_txn_status(&status(start_ts)).await.unwrap().commit_version, commit_ts);
+        assert_eq!(s.scheduler.check_txn_status(&status(start_ts)).await.unwrap().commit_version, commit_ts);
     }
 }
 
 #[tokio::test]
-async fn lost_ones_are_restored_while_the_value_stays() {
-    let s = Script::new();
+async fn lost_shared_lock_is_amended_if_value_is_unchanged() {
+    let s = TxnHarness::new();
     s.write(5, 6, vec![put("p", "1"), put("q", "1")]).await;
-    s.lock(share(10, 10, &["p", "q"])).await.unwrap();
-    s.lock(share(11, 11, &["p"])).await.unwrap();
+    s.lock(shared_lock_request(10, 10, &["p", "q"])).await.unwrap();
+    s.lock(shared_lock_request(11, 11, &["p"])).await.unwrap();
     s.kv.next_term();
     s.commit_child(11, 20, "p").await;
     s.write(30, 31, vec![put("q", "2")]).await;
@@ -207,16 +211,20 @@ async fn lost_ones_are_restored_while_the_value_stays() {
 }
 
 #[tokio::test]
-async fn one_phase_needs_no_trace_of_them() {
-    let s = Script::new();
+async fn one_phase_commit_with_shared_locks_is_idempotent() {
+    let s = TxnHarness::new();
     s.write(5, 6, vec![put("p", "1")]).await;
     let request = |start_ts, row| PrewriteRequest {
         try_one_pc: true,
         ..prewrite_request(start_ts, vec![mutation(Op::SharedLock, "p", ""), put(row, "1")])
     };
-    s.lock(share(8, 8, &["p"])).await.unwrap();
+    s.lock(shared_lock_request(8, 8, &["p"])).await.unwrap();
     let first = s.prewrite(request(10, "r1")).await.unwrap().one_pc_commit_ts;
     let second = s.prewrite(request(11, "r2")).await.unwrap().one_pc_commit_ts;
     assert!(first > 0 && second > 0);
-    assert_eq!(s.prewrite(request(10, "r1")).await.unwrap().one_pc_commit_ts, first, "a retry returns the same timestamp");
+    assert_eq!(
+        s.prewrite(request(10, "r1")).await.unwrap().one_pc_commit_ts,
+        first,
+        "a retry returns the same timestamp"
+    );
 }

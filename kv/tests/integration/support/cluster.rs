@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
-use rutile_kv::config::{Config, Span};
+use rutile_kv::config::{Config, ReadableDuration};
 use rutile_kv::engine::Cf;
 use rutile_kv::raftstore::{Modify, RaftKv, WriteData};
 use rutile_proto::metapb::{self, PeerRole};
@@ -14,7 +14,7 @@ use super::net::Net;
 use super::{MemoryPd, TestStore};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 struct Slot {
     config: Config,
@@ -31,11 +31,11 @@ pub struct TestCluster {
 }
 
 /// Waits until a condition holds. Panics with its description on timeout.
-pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(POLL).await;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {description}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -57,9 +57,9 @@ impl TestCluster {
     pub async fn add_store(&mut self, configure: impl Fn(&mut Config)) -> usize {
         let dir = tempfile::tempdir().unwrap();
         let mut config = super::config(dir.path());
-        config.raft.tick = Span::ms(25);
-        config.raft.region_heartbeat_interval = Span::ms(300);
-        config.raft.leaderless_max = Span::ms(1500);
+        config.raft.tick = ReadableDuration::ms(25);
+        config.raft.region_heartbeat_interval = ReadableDuration::ms(300);
+        config.raft.leaderless_max = ReadableDuration::ms(1500);
         configure(&mut config);
         self.slots.push(Slot { config, id: 0, store: None, _dir: dir });
         let i = self.slots.len() - 1;
@@ -101,13 +101,13 @@ impl TestCluster {
 
     /// Returns the store that leads a key's region in the newest term, and its view of the region.
     pub fn leader(&self, key: &[u8]) -> Option<(usize, metapb::Region)> {
-        let leads = |i: usize| {
+        let leadership = |i: usize| {
             let store = &self.store(i).store;
             let region = store.region_of_key(key)?;
             let (region, term) = store.check(&store.context_of(&region)).ok()?;
             Some((term, i, (*region).clone()))
         };
-        let newest = self.running().into_iter().filter_map(leads).max_by_key(|(term, ..)| *term);
+        let newest = self.running().into_iter().filter_map(leadership).max_by_key(|(term, ..)| *term);
         newest.map(|(_, i, region)| (i, region))
     }
 
@@ -132,7 +132,7 @@ impl TestCluster {
                 Ok(region) => return region,
                 Err(error) => assert!(Instant::now() < deadline, "members do not change: {error:?}"),
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -222,7 +222,7 @@ impl TestCluster {
                 }
             }
             assert!(Instant::now() < deadline, "no store accepted a write of {key:?}");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -237,7 +237,7 @@ impl TestCluster {
                 }
             }
             assert!(Instant::now() < deadline, "no store serves a read of {key:?}");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -18,7 +18,7 @@ use rutile_kv::config::Config;
 use rutile_kv::engine::{Cf, Engine, RaftLog};
 use rutile_kv::pd_client::{Error, PdClient, Result};
 use rutile_kv::raftstore::{
-    Modify, NoTransport, RaftKv, RaftStore, StoreOptions, Transport, WriteData, bootstrap,
+    Modify, NoopTransport, RaftKv, RaftStore, RaftTransport, StoreOptions, WriteData, bootstrap,
 };
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::{kvrpcpb, metapb, pdpb};
@@ -26,9 +26,9 @@ use tokio::sync::mpsc;
 
 /// An in-memory PD. Cheap to clone.
 #[derive(Clone)]
-pub struct MemoryPd(Arc<State>);
+pub struct MemoryPd(Arc<MemoryPdState>);
 
-pub struct State {
+pub struct MemoryPdState {
     pub cluster_id: u64,
     ids: AtomicU64,
     timestamps: AtomicU64,
@@ -37,13 +37,13 @@ pub struct State {
     pub reported: Mutex<Vec<Vec<metapb::Region>>>,
     pub heartbeats: Mutex<Vec<pdpb::RegionHeartbeatRequest>>,
     stores: Mutex<BTreeMap<u64, metapb::Store>>,
-    forget: AtomicBool,
-    answers: Mutex<Vec<mpsc::UnboundedSender<pdpb::RegionHeartbeatResponse>>>,
+    ignores_heartbeats: AtomicBool,
+    response_streams: Mutex<Vec<mpsc::UnboundedSender<pdpb::RegionHeartbeatResponse>>>,
 }
 
 impl MemoryPd {
     pub fn new(cluster_id: u64) -> Self {
-        MemoryPd(Arc::new(State {
+        MemoryPd(Arc::new(MemoryPdState {
             cluster_id,
             ids: AtomicU64::new(1),
             timestamps: AtomicU64::new(1 << 18),
@@ -52,8 +52,8 @@ impl MemoryPd {
             reported: Mutex::default(),
             heartbeats: Mutex::default(),
             stores: Mutex::default(),
-            forget: AtomicBool::new(false),
-            answers: Mutex::default(),
+            ignores_heartbeats: AtomicBool::new(false),
+            response_streams: Mutex::default(),
         }))
     }
 
@@ -62,7 +62,7 @@ impl MemoryPd {
     pub fn order(&self, mut step: pdpb::RegionHeartbeatResponse) {
         let known = self.regions.lock().iter().find(|r| r.id == step.region_id).cloned();
         step.region_epoch = known.and_then(|r| r.region_epoch);
-        self.answers.lock().retain(|answers| answers.send(step.clone()).is_ok());
+        self.response_streams.lock().retain(|answers| answers.send(step.clone()).is_ok());
     }
 
     /// Returns the address of a store.
@@ -72,11 +72,11 @@ impl MemoryPd {
 
     /// Discards all further heartbeats.
     pub fn forget_heartbeats(&self) {
-        self.forget.store(true, Ordering::SeqCst);
+        self.ignores_heartbeats.store(true, Ordering::SeqCst);
     }
 
-    fn heard(&self, heartbeat: pdpb::RegionHeartbeatRequest) {
-        if self.forget.load(Ordering::SeqCst) {
+    fn on_heartbeat(&self, heartbeat: pdpb::RegionHeartbeatRequest) {
+        if self.ignores_heartbeats.load(Ordering::SeqCst) {
             return;
         }
         if let Some(region) = &heartbeat.region {
@@ -99,9 +99,9 @@ impl MemoryPd {
 }
 
 impl std::ops::Deref for MemoryPd {
-    type Target = State;
+    type Target = MemoryPdState;
 
-    fn deref(&self) -> &State {
+    fn deref(&self) -> &MemoryPdState {
         &self.0
     }
 }
@@ -130,7 +130,7 @@ impl PdClient for MemoryPd {
     }
     async fn get_store(&self, StoreId(store_id): StoreId) -> Result<metapb::Store> {
         let known = self.stores.lock().get(&store_id).cloned();
-        known.ok_or_else(|| Error::Refused(format!("invalid store ID {store_id}, not found")))
+        known.ok_or_else(|| Error::Rejected(format!("invalid store ID {store_id}, not found")))
     }
     async fn get_all_stores(&self) -> Result<Vec<metapb::Store>> {
         Ok(self.stores.lock().values().cloned().collect())
@@ -157,10 +157,10 @@ impl PdClient for MemoryPd {
         let pd = self.clone();
         #[expect(clippy::disallowed_methods, reason = "a test sends few")]
         let (tx, rx) = mpsc::unbounded_channel();
-        self.answers.lock().push(tx);
+        self.response_streams.lock().push(tx);
         tokio::spawn(async move {
             while let Some(heartbeat) = heartbeats.recv().await {
-                pd.heard(heartbeat);
+                pd.on_heartbeat(heartbeat);
             }
         });
         Ok(tokio_stream::wrappers::UnboundedReceiverStream::new(rx).map(Ok).boxed())
@@ -214,7 +214,7 @@ pub fn config(dir: &Path) -> Config {
 
 /// Returns whether an error may be caused by a split in progress, including one replayed after a restart. A
 /// new region has no leader for a moment.
-fn is_split_under_way(e: &rutile_proto::errorpb::Error) -> bool {
+fn is_split_in_progress(e: &rutile_proto::errorpb::Error) -> bool {
     e.epoch_not_match.is_some()
         || e.key_not_in_region.is_some()
         || e.region_not_found.is_some()
@@ -236,20 +236,20 @@ impl TestStore {
 
     /// Like [`TestStore::start`], but returns the error message on failure.
     pub async fn try_start(config: &Config, pd: &MemoryPd) -> std::result::Result<Self, String> {
-        Self::try_start_on(config, pd, |_| Arc::new(NoTransport)).await
+        Self::try_start_on(config, pd, |_| Arc::new(NoopTransport)).await
     }
 
     /// Like [`TestStore::try_start`], with a transport built from the store's ID.
     pub async fn try_start_on(
         config: &Config,
         pd: &MemoryPd,
-        transport: impl FnOnce(u64) -> Arc<dyn Transport>,
+        transport: impl FnOnce(u64) -> Arc<dyn RaftTransport>,
     ) -> std::result::Result<Self, String> {
         let text = |e: &dyn std::fmt::Display| e.to_string();
         let log = RaftLog::open(&config.data_dir.join("raft"), &config.raft_log).map_err(|e| text(&e))?;
         let engine = Engine::open(&config.data_dir.join("db"), &config.engine).map_err(|e| text(&e))?;
         engine.verify(u64::MAX).map_err(|e| text(&e))?;
-        let ident = bootstrap::identify(&engine, &log, pd).await.map_err(|e| text(&e))?;
+        let ident = bootstrap::load_or_create_ident(&engine, &log, pd).await.map_err(|e| text(&e))?;
         let meta = metapb::Store { id: ident.store_id, ..Default::default() };
         bootstrap::bootstrap(&engine, pd, &meta).await.map_err(|e| text(&e))?;
         let options = StoreOptions {
@@ -278,7 +278,7 @@ impl TestStore {
     pub async fn crash(self) {
         self.store.stop().await;
         let TestStore { store, engine, log } = self;
-        let image = engine.image().unwrap();
+        let image = engine.crash_image().unwrap();
         drop((store, engine, log));
         image.restore().unwrap();
     }
@@ -293,7 +293,7 @@ impl TestStore {
             let put = Modify::Put(Cf::Default, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             match self.store.write(&self.ctx(key), WriteData::new(vec![put])).await {
                 Ok(()) => return,
-                Err(e) if is_split_under_way(&e) => {
+                Err(e) if is_split_in_progress(&e) => {
                     tokio::time::sleep(std::time::Duration::from_millis(2)).await;
                 }
                 Err(e) => panic!("write failed: {e:?}"),
@@ -306,7 +306,7 @@ impl TestStore {
         for _ in 0..2000 {
             match self.store.snapshot(&self.ctx(key)).await {
                 Ok(snapshot) => return snapshot.get(Cf::Default, key).unwrap(),
-                Err(e) if is_split_under_way(&e) => {
+                Err(e) if is_split_in_progress(&e) => {
                     tokio::time::sleep(std::time::Duration::from_millis(2)).await;
                 }
                 Err(e) => panic!("read failed: {e:?}"),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use raft::eraftpb::{Message, MessageType};
-use rutile_kv::raftstore::{RaftRouter, SnapshotSource, Transport};
+use rutile_kv::raftstore::{RaftRouter, RaftTransport, SnapshotSource};
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::raft_serverpb::RaftMessage;
 
@@ -25,38 +25,38 @@ pub enum FilterAction {
 type Filter = Arc<dyn Fn(&RaftMessage) -> FilterAction + Send + Sync>;
 
 #[derive(Default)]
-struct State {
+struct NetState {
     routers: Mutex<BTreeMap<u64, RaftRouter>>,
     filters: Mutex<Vec<(&'static str, Filter)>>,
-    late: Mutex<BinaryHeap<Late>>,
+    delayed: Mutex<BinaryHeap<DelayedMessage>>,
     wake: Condvar,
     snapshots: AtomicU64,
 }
 
 /// The test network. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Net(Arc<State>);
+pub struct Net(Arc<NetState>);
 
-struct Late {
+struct DelayedMessage {
     at: Instant,
-    number: u64,
+    sequence: u64,
     message: RaftMessage,
 }
 
-impl PartialEq for Late {
+impl PartialEq for DelayedMessage {
     fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
+        self.sequence == other.sequence
     }
 }
-impl Eq for Late {}
-impl PartialOrd for Late {
+impl Eq for DelayedMessage {}
+impl PartialOrd for DelayedMessage {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
-impl Ord for Late {
+impl Ord for DelayedMessage {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (other.at, other.number).cmp(&(self.at, self.number))
+        (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }
 }
 
@@ -77,14 +77,18 @@ impl Net {
         let state = Arc::downgrade(&net.0);
         std::thread::spawn(move || {
             while let Some(state) = state.upgrade() {
-                Net(state).deliver_late();
+                Net(state).deliver_delayed();
             }
         });
         net
     }
 
     /// Adds a message filter. The name only labels it.
-    pub fn filter(&self, name: &'static str, filter: impl Fn(&RaftMessage) -> FilterAction + Send + Sync + 'static) {
+    pub fn filter(
+        &self,
+        name: &'static str,
+        filter: impl Fn(&RaftMessage) -> FilterAction + Send + Sync + 'static,
+    ) {
         self.0.filters.lock().push((name, Arc::new(filter)));
     }
 
@@ -93,7 +97,11 @@ impl Net {
         let stores = stores.to_vec();
         self.filter("isolate", move |m| {
             let (from, to) = endpoints(m);
-            if stores.contains(&from) == stores.contains(&to) { FilterAction::Pass } else { FilterAction::Drop }
+            if stores.contains(&from) == stores.contains(&to) {
+                FilterAction::Pass
+            } else {
+                FilterAction::Drop
+            }
         });
     }
 
@@ -108,13 +116,13 @@ impl Net {
     }
 
     /// Returns the transport for a store.
-    pub fn transport(&self, store_id: u64) -> Arc<dyn Transport> {
+    pub fn transport(&self, store_id: u64) -> Arc<dyn RaftTransport> {
         Arc::new(NetTransport { store_id, net: self.clone() })
     }
 
-    fn fate(&self, message: &RaftMessage) -> Vec<FilterAction> {
+    fn apply_filters(&self, message: &RaftMessage) -> Vec<FilterAction> {
         let filters: Vec<Filter> = self.0.filters.lock().iter().map(|(_, f)| Arc::clone(f)).collect();
-        filters.iter().map(|f| f(message)).filter(|fate| *fate != FilterAction::Pass).collect()
+        filters.iter().map(|f| f(message)).filter(|action| *action != FilterAction::Pass).collect()
     }
 
     fn router(&self, store_id: u64) -> Option<RaftRouter> {
@@ -124,11 +132,11 @@ impl Net {
     fn deliver(&self, message: RaftMessage) {
         match self.router(endpoints(&message).1) {
             Some(router) => router.step(message),
-            None => self.lost(&message),
+            None => self.report_dropped(&message),
         }
     }
 
-    fn lost(&self, message: &RaftMessage) {
+    fn report_dropped(&self, message: &RaftMessage) {
         if let (Some(router), Some(to)) = (self.router(endpoints(message).0), message.to_peer) {
             router.unreachable(message.region_id(), to.id());
         }
@@ -136,39 +144,39 @@ impl Net {
 
     fn send(&self, message: RaftMessage) {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let fates = self.fate(&message);
-        if fates.contains(&FilterAction::Drop) {
-            self.lost(&message);
+        let actions = self.apply_filters(&message);
+        if actions.contains(&FilterAction::Drop) {
+            self.report_dropped(&message);
             return;
         }
-        let delay = fates.iter().find_map(|f| if let FilterAction::Delay(d) = f { Some(*d) } else { None });
-        if fates.contains(&FilterAction::Duplicate) {
+        let delay = actions.iter().find_map(|f| if let FilterAction::Delay(d) = f { Some(*d) } else { None });
+        if actions.contains(&FilterAction::Duplicate) {
             self.deliver(message.clone());
         }
         match delay {
             Some(delay) => {
-                let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-                self.0.late.lock().push(Late { at: Instant::now() + delay, number, message });
+                let sequence = NUMBER.fetch_add(1, Ordering::Relaxed);
+                self.0.delayed.lock().push(DelayedMessage { at: Instant::now() + delay, sequence, message });
                 self.0.wake.notify_one();
             }
             None => self.deliver(message),
         }
     }
 
-    fn deliver_late(&self) {
-        let mut late = self.0.late.lock();
+    fn deliver_delayed(&self) {
+        let mut delayed = self.0.delayed.lock();
         let now = Instant::now();
         let mut due = Vec::new();
-        while late.peek().is_some_and(|l| l.at <= now) {
-            due.extend(late.pop());
+        while delayed.peek().is_some_and(|l| l.at <= now) {
+            due.extend(delayed.pop());
         }
         if due.is_empty() {
-            let until = late.peek().map_or(now + Duration::from_millis(100), |l| l.at);
-            self.0.wake.wait_until(&mut late, until.min(now + Duration::from_millis(100)));
+            let until = delayed.peek().map_or(now + Duration::from_millis(100), |l| l.at);
+            self.0.wake.wait_until(&mut delayed, until.min(now + Duration::from_millis(100)));
             return;
         }
-        drop(late);
-        due.into_iter().for_each(|late| self.deliver(late.message));
+        drop(delayed);
+        due.into_iter().for_each(|delayed| self.deliver(delayed.message));
     }
 }
 
@@ -177,7 +185,7 @@ struct NetTransport {
     net: Net,
 }
 
-impl Transport for NetTransport {
+impl RaftTransport for NetTransport {
     fn start(&self, router: RaftRouter) {
         self.net.0.routers.lock().insert(self.store_id, router);
     }
@@ -188,15 +196,15 @@ impl Transport for NetTransport {
 
     fn send_snapshot(&self, message: RaftMessage, source: SnapshotSource) {
         let net = self.net.clone();
-        let Some(own) = net.router(self.store_id) else { return };
+        let Some(sender) = net.router(self.store_id) else { return };
         let (region_id, to) = (message.region_id, message.to_peer.unwrap_or_default());
-        let dropped = net.fate(&message).contains(&FilterAction::Drop);
+        let dropped = net.apply_filters(&message).contains(&FilterAction::Drop);
         std::thread::spawn(move || {
             let target = net.router(to.store_id).filter(|_| !dropped);
             let chunks = source.chunks().map(|chunk| chunk.expect("the engine can be read"));
-            let arrived = target.is_some_and(|target| target.receive_snapshot(message, chunks).is_ok());
-            net.0.snapshots.fetch_add(u64::from(arrived), Ordering::SeqCst);
-            own.snapshot_sent(RegionId(region_id), to.id(), arrived);
+            let delivered = target.is_some_and(|target| target.receive_snapshot(message, chunks).is_ok());
+            net.0.snapshots.fetch_add(u64::from(delivered), Ordering::SeqCst);
+            sender.snapshot_sent(RegionId(region_id), to.id(), delivered);
         });
     }
 

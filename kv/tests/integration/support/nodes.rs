@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
-use rutile_kv::config::{Config, Span};
+use rutile_kv::config::{Config, ReadableDuration};
 use rutile_kv::pd_client::PdClient;
 use rutile_kv::raftstore::RaftKv;
-use rutile_kv::server::node::Node;
+use rutile_kv::server::node::StoreNode;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{self, *};
@@ -19,23 +19,23 @@ use super::MemoryPd;
 use super::cluster::wait_until;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Store nodes, addressed by index, and their PD.
 pub struct TestNodes {
     pub pd: MemoryPd,
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<StoreNode>,
     _dirs: Vec<tempfile::TempDir>,
 }
 
 /// Starts a store that serves gRPC on a free port.
-pub async fn start_node(dir: &Path, pd: &MemoryPd, configure: impl Fn(&mut Config)) -> Node {
+pub async fn start_node(dir: &Path, pd: &MemoryPd, configure: impl Fn(&mut Config)) -> StoreNode {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut config = super::config(dir);
     config.addr = listener.local_addr().unwrap().to_string();
-    config.raft.tick = Span::ms(30);
+    config.raft.tick = ReadableDuration::ms(30);
     configure(&mut config);
-    let node = Node::start(config, Arc::new(pd.clone())).await.unwrap();
+    let node = StoreNode::start(config, Arc::new(pd.clone())).await.unwrap();
     node.serve_grpc(listener).unwrap();
     node
 }
@@ -67,7 +67,7 @@ impl TestNodes {
                 let change =
                     async || all.nodes[0].raft().change_peers(region.id(), None, vec![(kind, peer)]).await;
                 while change().await.is_err() {
-                    tokio::time::sleep(POLL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
             wait_until("the new peer knows its region", || node.raft().region_of_key(b"").is_some()).await;
@@ -99,18 +99,18 @@ impl TestNodes {
 
     /// Splits a region at `key` and waits until all nodes have applied the split.
     pub async fn split(&self, key: &str) {
-        let cut = txn_pd_key(key.as_bytes());
+        let split_key = txn_pd_key(key.as_bytes());
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let (leader, ctx) = self.wait_leader(key).await;
-            if self.nodes[leader].raft().split(&ctx, vec![cut.clone().into()]).await.is_ok() {
+            if self.nodes[leader].raft().split(&ctx, vec![split_key.clone().into()]).await.is_ok() {
                 break;
             }
             assert!(Instant::now() < deadline, "the region of {key} is not split");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         for node in &self.nodes {
-            let begins = || node.raft().region_of_key(&cut).is_some_and(|r| r.start_key == cut);
+            let begins = || node.raft().region_of_key(&split_key).is_some_and(|r| r.start_key == split_key);
             wait_until("all nodes have the split", begins).await;
         }
     }
@@ -128,7 +128,7 @@ impl TestNodes {
             let region = raft.region_of_key(&txn_pd_key(key.as_bytes())).unwrap();
             let peer = region.peers.iter().find(|p| p.store_id() == self.nodes[to].store_id()).unwrap();
             raft.transfer_leader(ctx.region_id(), *peer);
-            tokio::time::sleep(POLL * 10).await;
+            tokio::time::sleep(POLL_INTERVAL * 10).await;
         }
     }
 
@@ -150,12 +150,12 @@ impl TestNodes {
                 ..Default::default()
             };
             adjust(&mut request);
-            let answer = self.nodes[leader].service().kv_prewrite(request).await;
-            if answer.region_error.is_none() {
-                return answer;
+            let response = self.nodes[leader].service().kv_prewrite(request).await;
+            if response.region_error.is_none() {
+                return response;
             }
-            assert!(Instant::now() < deadline, "{answer:?}");
-            tokio::time::sleep(POLL).await;
+            assert!(Instant::now() < deadline, "{response:?}");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -165,9 +165,9 @@ impl TestNodes {
             (request.start_version, request.try_one_pc) = (start_ts.0, true);
             request.mutations = vec![put(key, value)];
         };
-        let answer = self.prewrite(key, one_phase).await;
-        assert!(answer.errors.is_empty() && answer.one_pc_commit_ts > 0, "{answer:?}");
-        Timestamp(answer.one_pc_commit_ts)
+        let response = self.prewrite(key, one_phase).await;
+        assert!(response.errors.is_empty() && response.one_pc_commit_ts > 0, "{response:?}");
+        Timestamp(response.one_pc_commit_ts)
     }
 
     /// Reads once from node `i`. `adjust` modifies the context to select the kind of read.
@@ -197,9 +197,9 @@ impl TestNodes {
 }
 
 /// Returns the value of a response, asserting that it has no error.
-pub fn value(answer: &GetResponse) -> Option<Bytes> {
-    assert!(answer.region_error.is_none() && answer.error.is_none(), "{answer:?}");
-    (!answer.not_found).then(|| answer.value.clone())
+pub fn value(response: &GetResponse) -> Option<Bytes> {
+    assert!(response.region_error.is_none() && response.error.is_none(), "{response:?}");
+    (!response.not_found).then(|| response.value.clone())
 }
 
 /// Builds a pessimistic lock request.

@@ -5,14 +5,14 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value};
 use parking_lot::Mutex;
 
-use super::Move;
-use super::position::Position;
-use super::source::Snapshot;
-use super::state::State;
-use super::table::Table;
+use super::Migration;
+use super::position::BinlogPosition;
+use super::source::SourceSnapshot;
+use super::state::ReplicationState;
+use super::table::TargetTable;
 use crate::error::{Error, Result};
 use crate::import::load::{self, CHUNK_BYTES, TableLoad, TableName};
-use crate::import::values::Form;
+use crate::import::values::ColumnEncoding;
 use crate::remote::quoted;
 
 async fn definition(source: &mut Conn, what: String) -> Result<String> {
@@ -23,26 +23,26 @@ async fn definition(source: &mut Conn, what: String) -> Result<String> {
         .unwrap_or_default())
 }
 
-impl Move {
+impl Migration {
     /// Copies definitions and rows, and returns the snapshot's position. `is_retry` means that existing
     /// tables are from an earlier attempt whose snapshot is gone.
     ///
     /// # Errors
     ///
     /// Fails if a table already exists on the target, or a statement fails on either side.
-    pub async fn copy(&self, target: &mut Conn, again: bool) -> Result<Position> {
-        let Snapshot { mut conns, position } = self.source.snapshot(self.jobs).await?;
+    pub async fn copy(&self, target: &mut Conn, is_retry: bool) -> Result<BinlogPosition> {
+        let SourceSnapshot { mut conns, position } = self.source.snapshot(self.jobs).await?;
         let (tables, views) =
             (self.source.tables(&mut conns[0], false).await?, self.source.tables(&mut conns[0], true).await?);
         let databases = self.source.databases(&mut conns[0]).await?;
-        for (name, _) in tables.iter().chain(&views).filter(|_| !again) {
-            if Table::describe(target, name).await.is_ok() {
+        for (name, _) in tables.iter().chain(&views).filter(|_| !is_retry) {
+            if TargetTable::describe(target, name).await.is_ok() {
                 return Err(Error::Import(format!(
                     "table {name} already exists: drop it, or follow other databases"
                 )));
             }
         }
-        target.query_drop(State::default().statement(&self.source.name())).await?;
+        target.query_drop(ReplicationState::default().statement(&self.source.name())).await?;
         for database in databases {
             target
                 .query_drop(
@@ -53,10 +53,10 @@ impl Move {
         }
         self.create(&mut conns[0], target, "TABLE", &tables).await?;
         self.create(&mut conns[0], target, "VIEW", &views).await?;
-        self.name_what_stays(&mut conns[0]).await?;
+        self.warn_unsupported_objects(&mut conns[0]).await?;
         self.progress.expect_bytes(tables.iter().map(|(_, bytes)| bytes).sum());
-        let left = Mutex::new(tables.iter());
-        let next = || left.lock().next();
+        let remaining = Mutex::new(tables.iter());
+        let next = || remaining.lock().next();
         try_join_all(conns.iter_mut().map(|source| async {
             while let Some((name, _)) = next() {
                 self.copy_rows(source, name).await?;
@@ -64,7 +64,7 @@ impl Move {
             Ok::<_, Error>(())
         }))
         .await?;
-        self.progress.say(&format!(
+        self.progress.print_line(&format!(
             "copied {} rows of {} tables as of {position}",
             self.progress.rows(),
             tables.len()
@@ -80,10 +80,10 @@ impl Move {
         kind: &str,
         all: &[(TableName, u64)],
     ) -> Result<()> {
-        let mut left: Vec<&TableName> = all.iter().map(|(name, _)| name).collect();
-        while !left.is_empty() {
-            let (count, mut failure) = (left.len(), None);
-            for name in std::mem::take(&mut left) {
+        let mut remaining: Vec<&TableName> = all.iter().map(|(name, _)| name).collect();
+        while !remaining.is_empty() {
+            let (count, mut failure) = (remaining.len(), None);
+            for name in std::mem::take(&mut remaining) {
                 let create = definition(source, format!("{kind} {}", name.quoted())).await?;
                 if let Err(error) = target
                     .query_drop(format!(
@@ -94,23 +94,23 @@ impl Move {
                     .await
                 {
                     failure = Some(Error::Import(format!("{name}: {}", Error::from(error))));
-                    left.push(name);
+                    remaining.push(name);
                 }
             }
-            if let Some(failure) = failure.filter(|_| left.len() == count) {
+            if let Some(failure) = failure.filter(|_| remaining.len() == count) {
                 return Err(failure);
             }
         }
         Ok(())
     }
 
-    async fn name_what_stays(&self, source: &mut Conn) -> Result<()> {
+    async fn warn_unsupported_objects(&self, source: &mut Conn) -> Result<()> {
         for kind in ["trigger", "routine", "event"] {
             let found: Vec<(String, String)> = source
                 .query(format!("SELECT {kind}_schema, {kind}_name FROM information_schema.{kind}s"))
                 .await?;
             for (database, name) in found.iter().filter(|(database, _)| self.source.follows(database)) {
-                self.progress.say(&format!("warning: {kind} {database}.{name} is not migrated"));
+                self.progress.print_line(&format!("warning: {kind} {database}.{name} is not migrated"));
             }
         }
         Ok(())
@@ -118,22 +118,22 @@ impl Move {
 
     async fn copy_rows(&self, source: &mut Conn, name: &TableName) -> Result<()> {
         let mut target = self.connect().await?;
-        let table = Table::describe(&mut target, name).await?;
+        let table = TargetTable::describe(&mut target, name).await?;
         let mut columns = table.stored().map(|column| column.name.clone()).collect();
-        let forms = load::forms_of(&mut target, name, &mut columns).await?;
+        let forms = load::column_encodings(&mut target, name, &mut columns).await?;
         let statement = load::statement(name, &columns, &forms, "utf8mb4", false);
         let mut load = TableLoad::begin(target, statement, name.clone(), columns, forms, false);
         let mut rows = source.query_iter(table.select()).await?;
         while let Some(row) = rows.next().await? {
             let before = load.lines.len();
-            append_line(row, &load.forms, &mut load.lines);
+            append_line(row, &load.encodings, &mut load.lines);
             self.progress.add_bytes((load.lines.len() - before) as u64);
             if load.lines.len() >= CHUNK_BYTES && !load.send().await {
                 break;
             }
         }
         let (rows, warnings) = load.finish().await?;
-        warnings.iter().for_each(|warning| self.progress.say(&format!("warning: {warning}")));
+        warnings.iter().for_each(|warning| self.progress.print_line(&format!("warning: {warning}")));
         self.progress.add_rows(rows);
         Ok(())
     }
@@ -147,25 +147,28 @@ impl Move {
         let (tables, mut rows, mut differing) =
             (self.source.tables(&mut source, false).await?, 0, Vec::new());
         for (name, _) in &tables {
-            let select = Table::describe(&mut target, name).await?.select();
-            let (there, here) =
+            let select = TargetTable::describe(&mut target, name).await?.select();
+            let (source_sum, target_sum) =
                 tokio::try_join!(checksum(&mut source, &select), checksum(&mut target, &select))?;
-            rows += there.0;
-            differing
-                .extend((there != here).then(|| format!("{name} ({} rows in the source, {} in the target)", there.0, here.0)));
+            rows += source_sum.0;
+            differing.extend((source_sum != target_sum).then(|| {
+                format!("{name} ({} rows in the source, {} in the target)", source_sum.0, target_sum.0)
+            }));
         }
         if !differing.is_empty() {
             return Err(Error::Import(format!("checksums DIFFER: {}", differing.join(", "))));
         }
-        self.progress.say(&format!("checksums agree: {rows} rows of {} tables", tables.len()));
+        self.progress.print_line(&format!("checksums agree: {rows} rows of {} tables", tables.len()));
         Ok(())
     }
 }
 
-fn append_line(row: Row, forms: &[Form], line: &mut Vec<u8>) {
+fn append_line(row: Row, forms: &[ColumnEncoding], line: &mut Vec<u8>) {
     for (value, form) in row.unwrap().into_iter().zip(forms) {
         match (value, form) {
-            (Value::Bytes(bytes), Form::Bytes | Form::Bits) => line.extend(hex::encode(bytes).bytes()),
+            (Value::Bytes(bytes), ColumnEncoding::Bytes | ColumnEncoding::Bits) => {
+                line.extend(hex::encode(bytes).bytes())
+            }
             (Value::Bytes(text), _) => {
                 for byte in text {
                     match byte {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A position after a set of transactions. GTIDs are the same on all replicas of a source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Position {
+pub enum BinlogPosition {
     /// File name and offset, for MySQL without GTIDs.
     File(String, u64),
     /// MySQL GTID set: inclusive ranges of transaction numbers by server UUID.
@@ -19,9 +19,9 @@ fn parts(set: &str) -> impl Iterator<Item = &str> {
     set.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
 
-impl Position {
+impl BinlogPosition {
     /// Parses a MySQL GTID set such as `uuid:1-5:7,…`. Returns `None` if it has tags.
-    pub fn of_mysql(set: &str) -> Option<Position> {
+    pub fn parse_mysql(set: &str) -> Option<BinlogPosition> {
         let run = |run: &str| {
             let (first, last) = run.split_once('-').unwrap_or((run, run));
             Some((first.parse().ok()?, last.parse().ok()?))
@@ -30,11 +30,11 @@ impl Position {
             let (server, runs) = part.split_once(':')?;
             Some((server.to_owned(), runs.split(':').map(run).collect::<Option<_>>()?))
         };
-        parts(set).map(server).collect::<Option<_>>().map(Position::Mysql)
+        parts(set).map(server).collect::<Option<_>>().map(BinlogPosition::Mysql)
     }
 
     /// Parses a MariaDB GTID list such as `0-1-25,…`.
-    pub fn of_mariadb(set: &str) -> Option<Position> {
+    pub fn parse_mariadb(set: &str) -> Option<BinlogPosition> {
         let domain = |part: &str| {
             let mut numbers = part.split('-');
             Some((
@@ -42,18 +42,18 @@ impl Position {
                 (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?),
             ))
         };
-        parts(set).map(domain).collect::<Option<_>>().map(Position::Mariadb)
+        parts(set).map(domain).collect::<Option<_>>().map(BinlogPosition::Mariadb)
     }
 
     /// Advances this position to include `other`, if both are of the same kind.
-    pub fn add(&mut self, more: &Position) {
-        match (self, more) {
-            (Position::File(file, offset), Position::File(next, at))
+    pub fn add(&mut self, other: &BinlogPosition) {
+        match (self, other) {
+            (BinlogPosition::File(file, offset), BinlogPosition::File(next, at))
                 if (next.len(), next, at) > (file.len(), file, offset) =>
             {
                 (*file, *offset) = (next.clone(), *at)
             }
-            (Position::Mariadb(domains), Position::Mariadb(more)) => {
+            (BinlogPosition::Mariadb(domains), BinlogPosition::Mariadb(more)) => {
                 for (domain, gtid) in more {
                     domains
                         .entry(*domain)
@@ -61,7 +61,7 @@ impl Position {
                         .or_insert(*gtid);
                 }
             }
-            (Position::Mysql(servers), Position::Mysql(more)) => {
+            (BinlogPosition::Mysql(servers), BinlogPosition::Mysql(more)) => {
                 for (server, more) in more {
                     let runs = servers.entry(server.clone()).or_default();
                     runs.extend(more);
@@ -80,7 +80,7 @@ impl Position {
     }
 
     /// Returns whether this position includes all of `other`.
-    pub fn has(&self, other: &Position) -> bool {
+    pub fn contains(&self, other: &BinlogPosition) -> bool {
         let mut both = self.clone();
         both.add(other);
         both == *self && std::mem::discriminant(self) == std::mem::discriminant(other)
@@ -88,17 +88,17 @@ impl Position {
 }
 
 /// Formats the position in the source server's syntax.
-impl std::fmt::Display for Position {
+impl std::fmt::Display for BinlogPosition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let parts: Vec<String> = match self {
-            Position::File(file, offset) => vec![format!("{file}:{offset}")],
-            Position::Mysql(servers) => servers
+            BinlogPosition::File(file, offset) => vec![format!("{file}:{offset}")],
+            BinlogPosition::Mysql(servers) => servers
                 .iter()
                 .map(|(server, runs)| {
                     runs.iter().fold(server.clone(), |text, (first, last)| format!("{text}:{first}-{last}"))
                 })
                 .collect(),
-            Position::Mariadb(domains) => domains
+            BinlogPosition::Mariadb(domains) => domains
                 .iter()
                 .map(|(domain, (server, number))| format!("{domain}-{server}-{number}"))
                 .collect(),
@@ -112,12 +112,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_is_missing_until_it_is_filled() {
-        let set = |text| Position::of_mysql(text).unwrap();
+    fn gtid_set_with_gap_is_incomplete_until_filled() {
+        let set = |text| BinlogPosition::parse_mysql(text).unwrap();
         let mut at = set("a:1-5:7,\nb:1");
-        assert!(at.has(&set("a:2-5")) && !at.has(&set("a:1-7")));
+        assert!(at.contains(&set("a:2-5")) && !at.contains(&set("a:1-7")));
         at.add(&set("a:6"));
         assert_eq!(at.to_string(), "a:1-7,b:1-1");
-        assert!(Position::File("log.1000000".into(), 4).has(&Position::File("log.999999".into(), 900)));
+        assert!(
+            BinlogPosition::File("log.1000000".into(), 4)
+                .contains(&BinlogPosition::File("log.999999".into(), 900))
+        );
     }
 }

@@ -17,45 +17,45 @@ use rutile_parser::lexer::{Lexer, Tok};
 use rutile_parser::parse_one;
 use tokio::time::{Instant, timeout_at};
 
-use super::Move;
-use super::position::Position;
-use super::state::State;
-use super::table::Table;
+use super::Migration;
+use super::position::BinlogPosition;
+use super::state::ReplicationState;
+use super::table::TargetTable;
 use crate::error::{Error, Result};
 use crate::import::load::TableName;
 use crate::remote::{literal, quoted};
 
 /// Source transactions received within this interval are committed together.
-const ROUND: Duration = Duration::from_millis(100);
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Reconnect if the source sends no event or heartbeat for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size at which buffered statements are sent.
-const SENT_BYTES: usize = 256 << 10;
+const FLUSH_SIZE_BYTES: usize = 256 << 10;
 const MARIADB_GTID_EVENT: u8 = 162;
 /// Event types whose row changes cannot be replicated: incidents, XA, partial JSON updates, tagged GTIDs and
 /// MariaDB's compressed events.
-const REFUSED_EVENTS: [u8; 11] = [26, 38, 39, 42, 165, 166, 167, 168, 169, 170, 171];
+const UNSUPPORTED_EVENTS: [u8; 11] = [26, 38, 39, 42, 165, 166, 167, 168, 169, 170, 171];
 
 /// Applies a binlog stream to the target.
 pub struct Replay<'a> {
-    of: &'a Move,
+    migration: &'a Migration,
     target: Conn,
     binlog: BinlogStream,
     /// Position after the last complete transaction.
-    pub position: Position,
+    pub position: BinlogPosition,
     /// Position after the transaction that is being read.
-    next: Position,
+    next: BinlogPosition,
     file: String,
-    is_within: bool,
-    was_changing: bool,
-    checks_keys: bool,
-    heard: Instant,
-    tables: HashMap<TableName, Table>,
+    in_transaction: bool,
+    ddl_was_in_progress: bool,
+    foreign_key_checks: bool,
+    last_event_at: Instant,
+    tables: HashMap<TableName, TargetTable>,
     /// Buffered statements that have not been sent yet.
     sql: String,
     pub rows: u64,
     /// Source timestamp of the last applied event.
-    pub done_s: Option<u32>,
+    pub applied_time_s: Option<u32>,
 }
 
 fn unreadable(error: std::io::Error) -> Error {
@@ -69,28 +69,28 @@ impl<'a> Replay<'a> {
     ///
     /// Fails if the binlog stream cannot be opened or the target connection fails.
     pub async fn open(
-        of: &'a Move,
+        migration: &'a Migration,
         mut target: Conn,
-        position: Position,
-        was_changing: bool,
+        position: BinlogPosition,
+        ddl_was_in_progress: bool,
     ) -> Result<Replay<'a>> {
         target.query_drop("SET autocommit = 0").await?;
-        let binlog = of.source.binlog(&position).await?;
+        let binlog = migration.source.binlog(&position).await?;
         Ok(Replay {
-            of,
+            migration,
             target,
             binlog,
             next: position.clone(),
             position,
             file: String::new(),
-            is_within: false,
-            was_changing,
-            checks_keys: false,
-            heard: Instant::now(),
+            in_transaction: false,
+            ddl_was_in_progress,
+            foreign_key_checks: false,
+            last_event_at: Instant::now(),
             tables: HashMap::new(),
             sql: String::new(),
             rows: 0,
-            done_s: None,
+            applied_time_s: None,
         })
     }
 
@@ -100,19 +100,20 @@ impl<'a> Replay<'a> {
     ///
     /// Fails if the source disconnects or times out, an event is unsupported or the target rejects a
     /// statement.
-    pub async fn round(&mut self, until: Option<&Position>) -> Result<()> {
-        let (end, before) = (Instant::now() + ROUND, self.position.clone());
-        while self.is_within || Instant::now() < end && !until.is_some_and(|until| self.position.has(until)) {
-            match timeout_at(Instant::now() + ROUND, self.binlog.try_next()).await {
+    pub async fn apply_batch(&mut self, until: Option<&BinlogPosition>) -> Result<()> {
+        let (end, before) = (Instant::now() + BATCH_INTERVAL, self.position.clone());
+        while self.in_transaction
+            || Instant::now() < end && !until.is_some_and(|until| self.position.contains(until))
+        {
+            match timeout_at(Instant::now() + BATCH_INTERVAL, self.binlog.try_next()).await {
                 Ok(event) => {
-                    self.take(
-                        &event?
-                            .ok_or_else(|| Error::Connection("the source closed the binlog stream".to_owned()))?,
-                    )
+                    self.apply_event(&event?.ok_or_else(|| {
+                        Error::Connection("the source closed the binlog stream".to_owned())
+                    })?)
                     .await?;
-                    self.heard = Instant::now();
+                    self.last_event_at = Instant::now();
                 }
-                Err(_) if self.heard.elapsed() > SILENCE_MAX => {
+                Err(_) if self.last_event_at.elapsed() > HEARTBEAT_TIMEOUT => {
                     return Err(Error::Connection("the source stopped sending heartbeats".to_owned()));
                 }
                 Err(_) => {}
@@ -131,48 +132,48 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    async fn commit(&mut self, is_changing: bool) -> Result<()> {
-        self.sql +=
-            &State { position: Some(self.position.clone()), is_changing }.statement(&self.of.source.name());
+    async fn commit(&mut self, ddl_in_progress: bool) -> Result<()> {
+        self.sql += &ReplicationState { position: Some(self.position.clone()), ddl_in_progress }
+            .statement(&self.migration.source.name());
         self.sql += "; COMMIT";
         self.send().await
     }
 
-    async fn take(&mut self, event: &Event) -> Result<()> {
+    async fn apply_event(&mut self, event: &Event) -> Result<()> {
         let (header, kind) = (event.header(), event.header().event_type_raw());
-        if REFUSED_EVENTS.contains(&kind) {
+        if UNSUPPORTED_EVENTS.contains(&kind) {
             return Err(Error::Import(format!(
                 "unsupported binlog event after {}, such as XA (event {kind})",
                 self.position
             )));
         }
-        self.next.add(&Position::File(self.file.clone(), header.log_pos().into()));
-        if self.is_within {
-            self.done_s = self.done_s.max(Some(header.timestamp()));
+        self.next.add(&BinlogPosition::File(self.file.clone(), header.log_pos().into()));
+        if self.in_transaction {
+            self.applied_time_s = self.applied_time_s.max(Some(header.timestamp()));
         }
         match event.read_data().map_err(unreadable)? {
             Some(EventData::RotateEvent(next)) => self.file = next.name().into_owned(),
             Some(EventData::GtidEvent(gtid)) => {
-                self.next.add(&Position::Mysql(
+                self.next.add(&BinlogPosition::Mysql(
                     [(uuid::Uuid::from_bytes(gtid.sid()).to_string(), vec![(gtid.gno(), gtid.gno())])].into(),
                 ));
                 return Ok(());
             }
             None if kind == MARIADB_GTID_EVENT => {
                 let mut data = mysql_common::io::ParseBuf(event.data());
-                let (number, domain, is_alone) =
+                let (number, domain, is_standalone) =
                     (data.eat_u64_le(), data.eat_u32_le(), data.eat_u8() & 1 != 0);
-                self.next.add(&Position::Mariadb([(domain, (header.server_id(), number))].into()));
-                self.is_within = !is_alone;
+                self.next.add(&BinlogPosition::Mariadb([(domain, (header.server_id(), number))].into()));
+                self.in_transaction = !is_standalone;
                 return Ok(());
             }
-            Some(EventData::XidEvent(_)) => self.is_within = false,
+            Some(EventData::XidEvent(_)) => self.in_transaction = false,
             Some(EventData::RowsEvent(rows)) => self.change_rows(&rows).await?,
             Some(EventData::QueryEvent(query)) => self.statement(&query, header.timestamp()).await?,
             Some(EventData::FormatDescriptionEvent(_) | EventData::PreviousGtidsEvent(_)) => {}
             _ => return Ok(()),
         }
-        if !self.is_within {
+        if !self.in_transaction {
             self.position.clone_from(&self.next);
         }
         Ok(())
@@ -185,21 +186,21 @@ impl<'a> Replay<'a> {
             .ok_or_else(|| Error::Import("the binlog has a row event without a table map".to_owned()))?;
         let name =
             TableName { database: map.database_name().into_owned(), table: map.table_name().into_owned() };
-        if !self.of.source.follows(&name.database) {
+        if !self.migration.source.follows(&name.database) {
             return Ok(());
         }
         if !self.tables.contains_key(&name) {
-            self.tables.insert(name.clone(), Table::describe(&mut self.target, &name).await?);
+            self.tables.insert(name.clone(), TargetTable::describe(&mut self.target, &name).await?);
         }
-        let checks_keys =
-            !self.of.source.logs_cascades && !event.flags().contains(RowsEventFlags::NO_FOREIGN_KEY_CHECKS);
-        if std::mem::replace(&mut self.checks_keys, checks_keys) != checks_keys {
-            self.sql += &format!("SET foreign_key_checks = {checks_keys};");
+        let needs_checks = !self.migration.source.logs_cascades
+            && !event.flags().contains(RowsEventFlags::NO_FOREIGN_KEY_CHECKS);
+        if std::mem::replace(&mut self.foreign_key_checks, needs_checks) != needs_checks {
+            self.sql += &format!("SET foreign_key_checks = {needs_checks};");
         }
         self.rows += self.tables[&name]
             .replay(event, map, &mut self.sql)
             .map_err(|error| Error::Import(format!("{name}: {error}")))?;
-        if self.sql.len() > SENT_BYTES {
+        if self.sql.len() > FLUSH_SIZE_BYTES {
             self.send().await?;
         }
         Ok(())
@@ -211,49 +212,53 @@ impl<'a> Replay<'a> {
             query.query_raw().strip_suffix(b" START TRANSACTION").unwrap_or(query.query_raw()),
             query.schema(),
         );
-        let shown: String = String::from_utf8_lossy(&secrets::masked(text)).chars().take(200).collect();
+        let excerpt: String = String::from_utf8_lossy(&secrets::redact(text)).chars().take(200).collect();
         let (settings, options) = settings(query, time_s);
         let parsed = parse_one(text, options).ok().map(|parsed| parsed.statement);
         let databases = match &parsed {
             Some(Statement::Begin(_) | Statement::Commit(_)) => {
-                self.is_within = matches!(parsed, Some(Statement::Begin(_)));
+                self.in_transaction = matches!(parsed, Some(Statement::Begin(_)));
                 return Ok(());
             }
             Some(Statement::Savepoint(_) | Statement::RollbackTo(_)) => {
-                self.sql += &format!("{shown};");
+                self.sql += &format!("{excerpt};");
                 return Ok(());
             }
             Some(
                 Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) | Statement::Rollback(_),
             ) => {
                 return Err(Error::Import(format!(
-                    "a session of the source does not have binlog_format = 'ROW': {shown}"
+                    "a session of the source does not have binlog_format = 'ROW': {excerpt}"
                 )));
             }
             Some(statement) => databases_of(statement, &schema),
             // Send it anyway, so that the target reports what it does not support.
-            None if is_about_tables(text) => vec![&*schema],
+            None if looks_like_ddl(text) => vec![&*schema],
             None => Vec::new(),
         };
         if databases.is_empty() {
-            self.of.progress.say(&format!("skipped: {shown}"));
+            self.migration.progress.print_line(&format!("skipped: {excerpt}"));
         }
-        if !databases.iter().any(|database| database.is_empty() || self.of.source.follows(database)) {
+        if !databases.iter().any(|database| database.is_empty() || self.migration.source.follows(database)) {
             return Ok(());
         }
         self.commit(true).await?;
         self.tables.clear();
-        let mut conn = self.of.connect().await?;
+        let mut conn = self.migration.connect().await?;
         // The database may not be replicated, or may not exist yet.
         let _ = conn.query_drop(format!("USE {}", quoted(&schema))).await;
         conn.query_drop(settings).await?;
-        match (conn.query_drop(text).await.map_err(Error::from), std::mem::take(&mut self.was_changing)) {
-            (Err(Error::Import(why)), true) => {
-                self.of.progress.say(&format!("warning: assuming already applied: {shown}: {why}"))
-            }
-            (Err(Error::Import(why)), false) => {
+        match (
+            conn.query_drop(text).await.map_err(Error::from),
+            std::mem::take(&mut self.ddl_was_in_progress),
+        ) {
+            (Err(Error::Import(reason)), true) => self
+                .migration
+                .progress
+                .print_line(&format!("warning: assuming already applied: {excerpt}: {reason}")),
+            (Err(Error::Import(reason)), false) => {
                 return Err(Error::Import(format!(
-                    "{shown}: {why}. Apply the change to the target manually, then rerun the command to resume"
+                    "{excerpt}: {reason}. Apply the change to the target manually, then rerun the command to resume"
                 )));
             }
             (done, _) => done?,
@@ -315,7 +320,7 @@ fn databases_of<'a>(statement: &'a Statement, current: &'a str) -> Vec<&'a str> 
 }
 
 /// Returns whether an unparsable statement looks like table, index or database DDL.
-fn is_about_tables(text: &[u8]) -> bool {
+fn looks_like_ddl(text: &[u8]) -> bool {
     let mut lexer = Lexer::new(text, false, true);
     let mut words =
         std::iter::repeat_with(|| lexer.next_token()).take_while(|token| token.kind == Tok::Word).take(4);

@@ -5,16 +5,16 @@ use std::collections::HashMap;
 use mysql_async::prelude::Queryable;
 use mysql_async::{BinlogStream, BinlogStreamRequest, Conn, Opts, OptsBuilder, Row, Sid};
 
-use super::position::Position;
-use super::table::SESSION;
+use super::position::BinlogPosition;
+use super::table::SESSION_SETUP;
 use crate::error::{Error, Result};
 use crate::import::load::TableName;
-use crate::remote::Server;
+use crate::remote::RemoteServer;
 
-const OWN_DATABASES: [&str; 5] =
+const SYSTEM_DATABASES: [&str; 5] =
     ["information_schema", "mysql", "performance_schema", "sys", super::state::DATABASE];
 /// Required values of the source's variables, where the server has them.
-const NEEDED: [(&str, &str); 5] = [
+const REQUIRED_VARIABLES: [(&str, &str); 5] = [
     ("log_bin", "ON"),
     ("binlog_format", "ROW"),
     ("binlog_row_image", "FULL"),
@@ -23,8 +23,8 @@ const NEEDED: [(&str, &str); 5] = [
 ];
 
 /// The source server and the databases to replicate from it.
-pub struct Source {
-    pub server: Server,
+pub struct SourceServer {
+    pub server: RemoteServer,
     /// Databases to replicate. Empty means all.
     databases: Vec<String>,
     is_mariadb: bool,
@@ -35,18 +35,18 @@ pub struct Source {
 }
 
 /// Connections whose transactions all see the source at the same position.
-pub struct Snapshot {
+pub struct SourceSnapshot {
     pub conns: Vec<Conn>,
-    pub position: Position,
+    pub position: BinlogPosition,
 }
 
-impl Source {
+impl SourceServer {
     /// Connects to the source and checks its binlog settings.
     ///
     /// # Errors
     ///
     /// Fails if the URL is invalid, the server is unreachable or its binlog settings are unsuitable.
-    pub async fn open(url: &str) -> Result<Source> {
+    pub async fn open(url: &str) -> Result<SourceServer> {
         // Do not include the parser's message, which may quote the password.
         let options = Opts::from_url(url)
             .map_err(|_| Error::Config("--follow expects mysql://user@host:port/[database,…]".to_owned()))?;
@@ -54,20 +54,21 @@ impl Source {
             options.db_name().into_iter().flat_map(|names| names.split(',')).map(str::to_owned).collect();
         let password =
             options.pass().map(str::to_owned).or_else(|| std::env::var("RUTILE_SOURCE_PASSWORD").ok());
-        let server =
-            Server(OptsBuilder::from_opts(options).pass(password).max_allowed_packet(Some(1 << 30)).into());
+        let server = RemoteServer(
+            OptsBuilder::from_opts(options).pass(password).max_allowed_packet(Some(1 << 30)).into(),
+        );
         let variables: HashMap<String, Option<String>> =
             server.connect("").await?.query("SHOW GLOBAL VARIABLES").await?.into_iter().collect();
         let value = |name: &str| variables.get(name).and_then(Option::as_deref);
-        if let Some((name, wanted)) =
-            NEEDED.iter().find(|(name, wanted)| value(name).is_some_and(|is| is != *wanted))
+        if let Some((name, required)) =
+            REQUIRED_VARIABLES.iter().find(|(name, expected)| value(name).is_some_and(|is| is != *expected))
         {
             return Err(Error::Import(format!(
-                "{} cannot be followed: set {name} = '{wanted}' on it",
+                "{} cannot be followed: set {name} = '{required}' on it",
                 server.address()
             )));
         }
-        Ok(Source {
+        Ok(SourceServer {
             server,
             databases,
             is_mariadb: value("gtid_binlog_pos").is_some(),
@@ -84,7 +85,7 @@ impl Source {
     /// Returns whether the database is replicated.
     pub fn follows(&self, database: &str) -> bool {
         if self.databases.is_empty() {
-            !OWN_DATABASES.contains(&database)
+            !SYSTEM_DATABASES.contains(&database)
         } else {
             self.databases.iter().any(|name| name == database)
         }
@@ -109,10 +110,10 @@ impl Source {
     ///
     /// Fails if the query fails.
     pub async fn tables(&self, conn: &mut Conn, views: bool) -> Result<Vec<(TableName, u64)>> {
-        let asked = "SELECT table_schema, table_name, CAST(IFNULL(data_length, 0) AS UNSIGNED) FROM information_schema.tables \
+        let query = "SELECT table_schema, table_name, CAST(IFNULL(data_length, 0) AS UNSIGNED) FROM information_schema.tables \
                      WHERE (table_type = 'VIEW') = ? ORDER BY 3 DESC";
         let all = conn
-            .exec_map(asked, (views,), |(database, table, bytes)| (TableName { database, table }, bytes))
+            .exec_map(query, (views,), |(database, table, bytes)| (TableName { database, table }, bytes))
             .await?;
         Ok(all.into_iter().filter(|(name, _)| self.follows(&name.database)).collect())
     }
@@ -122,21 +123,23 @@ impl Source {
     /// # Errors
     ///
     /// Fails if the query fails or the source reports no position.
-    pub async fn end(&self, conn: &mut Conn) -> Result<Position> {
+    pub async fn end(&self, conn: &mut Conn) -> Result<BinlogPosition> {
         let position = if self.is_mariadb {
             conn.query_first("SELECT @@gtid_binlog_pos")
                 .await?
-                .and_then(|set: String| Position::of_mariadb(&set))
+                .and_then(|set: String| BinlogPosition::parse_mariadb(&set))
         } else {
-            let asked = if conn.server_version() < (8, 2, 0) {
+            let query = if conn.server_version() < (8, 2, 0) {
                 "SHOW MASTER STATUS"
             } else {
                 "SHOW BINARY LOG STATUS"
             };
-            conn.query_first(asked).await?.and_then(|row: Row| {
-                let gtids =
-                    row.get(4).filter(|_| self.has_gtids).and_then(|set: String| Position::of_mysql(&set));
-                gtids.or_else(|| Some(Position::File(row.get(0)?, row.get(1)?)))
+            conn.query_first(query).await?.and_then(|row: Row| {
+                let gtids = row
+                    .get(4)
+                    .filter(|_| self.has_gtids)
+                    .and_then(|set: String| BinlogPosition::parse_mysql(&set));
+                gtids.or_else(|| Some(BinlogPosition::File(row.get(0)?, row.get(1)?)))
             })
         };
         position.ok_or_else(|| Error::Import("the source did not report its binlog position".to_owned()))
@@ -148,21 +151,25 @@ impl Source {
     /// # Errors
     ///
     /// Fails if the global read lock cannot be taken or a connection fails.
-    pub async fn snapshot(&self, count: usize) -> Result<Snapshot> {
+    pub async fn snapshot(&self, count: usize) -> Result<SourceSnapshot> {
         let (mut lock, mut conns) = (self.server.connect("").await?, Vec::new());
         for _ in 0..count {
             let mut conn = self.server.connect("").await?;
-            conn.query_drop(format!("{SESSION}, net_write_timeout = 3600")).await?;
+            conn.query_drop(format!("{SESSION_SETUP}, net_write_timeout = 3600")).await?;
             conns.push(conn);
         }
         let locked = lock.query_drop("SET lock_wait_timeout = 5; FLUSH TABLES WITH READ LOCK").await;
-        locked.map_err(|error| Error::Import(format!("cannot lock the source; this requires RELOAD and no long-running statements: {error}")))?;
+        locked.map_err(|error| {
+            Error::Import(format!(
+                "cannot lock the source; this requires RELOAD and no long-running statements: {error}"
+            ))
+        })?;
         for conn in &mut conns {
-            hold_still(conn).await?;
+            begin_snapshot(conn).await?;
         }
         let position = self.end(&mut lock).await?;
         lock.query_drop("UNLOCK TABLES").await?;
-        Ok(Snapshot { conns, position })
+        Ok(SourceSnapshot { conns, position })
     }
 
     /// Opens the binlog stream after `from`, with a heartbeat every second.
@@ -170,19 +177,19 @@ impl Source {
     /// # Errors
     ///
     /// Fails if the source is unreachable or rejects the request.
-    pub async fn binlog(&self, from: &Position) -> Result<BinlogStream> {
+    pub async fn binlog(&self, from: &BinlogPosition) -> Result<BinlogStream> {
         let mut conn = self.server.connect("").await?;
         conn.query_drop("SET @master_heartbeat_period = 1000000000, @source_heartbeat_period = 1000000000, net_write_timeout = 3600").await?;
         let request = BinlogStreamRequest::new(uuid::Uuid::new_v4().as_fields().0 | 1 << 30).with_pos(4);
         let request = match from {
-            Position::File(file, offset) => request.with_filename(file.as_bytes()).with_pos(*offset),
-            Position::Mysql(_) => request.with_gtid().with_gtid_set(
+            BinlogPosition::File(file, offset) => request.with_filename(file.as_bytes()).with_pos(*offset),
+            BinlogPosition::Mysql(_) => request.with_gtid().with_gtid_set(
                 from.to_string()
                     .split(',')
                     .filter_map(|server| server.parse::<Sid>().ok())
                     .collect::<Vec<_>>(),
             ),
-            Position::Mariadb(_) => {
+            BinlogPosition::Mariadb(_) => {
                 conn.query_drop(format!(
                     "SET @mariadb_slave_capability = 4, @slave_connect_state = '{from}'"
                 ))
@@ -199,6 +206,6 @@ impl Source {
 /// # Errors
 ///
 /// Fails if the transaction cannot be started.
-pub async fn hold_still(conn: &mut Conn) -> Result<()> {
+pub async fn begin_snapshot(conn: &mut Conn) -> Result<()> {
     Ok(conn.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION WITH CONSISTENT SNAPSHOT").await?)
 }

@@ -5,7 +5,7 @@ use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use serde::{Deserialize, Serialize};
 
-use super::position::Position;
+use super::position::BinlogPosition;
 use crate::error::{Error, Result};
 use crate::remote::literal;
 
@@ -13,20 +13,21 @@ pub const DATABASE: &str = "rutile_import";
 
 /// The saved progress of replication from one source.
 #[derive(Default, Serialize, Deserialize)]
-pub struct State {
+pub struct ReplicationState {
     /// `None` until the initial copy is complete.
-    pub position: Option<Position>,
+    pub position: Option<BinlogPosition>,
     /// The next DDL statement was started and may already have been applied.
-    pub is_changing: bool,
+    #[serde(rename = "is_changing")]
+    pub ddl_in_progress: bool,
 }
 
-impl State {
+impl ReplicationState {
     /// Takes an exclusive lock on the source for the lifetime of the connection, and returns its saved state.
     ///
     /// # Errors
     ///
     /// Fails if another import holds the lock or the state cannot be read.
-    pub async fn claim(target: &mut Conn, source: &str) -> Result<Option<State>> {
+    pub async fn claim(target: &mut Conn, source: &str) -> Result<Option<ReplicationState>> {
         let table = "sources (source VARCHAR(700) PRIMARY KEY, state LONGTEXT)";
         target
             .query_drop(format!(

@@ -17,9 +17,9 @@ use crate::remote::{literal, quoted};
 
 /// Session settings for all connections. They make values mean the same on both sides, and let the target
 /// store anything that the source holds.
-pub const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0";
+pub const SESSION_SETUP: &str = "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0";
 
-pub struct Column {
+pub struct TargetColumn {
     pub name: String,
     ty: String,
     is_unsigned: bool,
@@ -30,20 +30,20 @@ pub struct Column {
 }
 
 /// A table definition read from the target.
-pub struct Table {
+pub struct TargetTable {
     name: TableName,
-    columns: Vec<Column>,
+    columns: Vec<TargetColumn>,
 }
 
-impl Table {
+impl TargetTable {
     /// # Errors
     ///
     /// Fails if the table does not exist on the target or the query fails.
-    pub async fn describe(target: &mut Conn, name: &TableName) -> Result<Table> {
-        let asked = "SELECT column_name, data_type, column_type LIKE '% unsigned%', character_set_name, character_octet_length, \
+    pub async fn describe(target: &mut Conn, name: &TableName) -> Result<TargetTable> {
+        let query = "SELECT column_name, data_type, column_type LIKE '% unsigned%', character_set_name, character_octet_length, \
                      column_key = 'PRI', generation_expression != '' FROM information_schema.columns \
                      WHERE table_schema = ? AND table_name = ? ORDER BY ordinal_position";
-        let column = |(name, ty, is_unsigned, charset, bytes, is_key, is_generated)| Column {
+        let column = |(name, ty, is_unsigned, charset, bytes, is_key, is_generated)| TargetColumn {
             name,
             ty,
             is_unsigned,
@@ -52,21 +52,21 @@ impl Table {
             is_key,
             is_generated,
         };
-        let columns = target.exec_map(asked, (&name.database, &name.table), column).await?;
+        let columns = target.exec_map(query, (&name.database, &name.table), column).await?;
         if columns.is_empty() {
             return Err(Error::Import(format!("there is no table {name} in the target")));
         }
-        Ok(Table { name: name.clone(), columns })
+        Ok(TargetTable { name: name.clone(), columns })
     }
 
     /// Returns the columns that are not generated.
-    pub fn stored(&self) -> impl Iterator<Item = &Column> {
+    pub fn stored(&self) -> impl Iterator<Item = &TargetColumn> {
         self.columns.iter().filter(|column| !column.is_generated)
     }
 
     /// Returns a query that reads the stored columns at full precision.
     pub fn select(&self) -> String {
-        let exactly = |column: &Column| match (&*column.ty, quoted(&column.name)) {
+        let exactly = |column: &TargetColumn| match (&*column.ty, quoted(&column.name)) {
             ("float" | "double", name) => format!("{name} + 0e0"),
             // Normalize decimals in JSON to ordinary numbers, as a dump does.
             ("json", name) => format!("CAST(CAST({name} AS CHAR) AS JSON)"),
@@ -144,13 +144,15 @@ impl Table {
                 " AND ",
             );
         }
-        let same =
-            |(column, value): (&Column, &String)| match (quoted(&column.name), column.charset.as_deref()) {
-                (name, Some(charset)) if !matches!(&*column.ty, "enum" | "set") => {
-                    format!("BINARY {name} <=> BINARY CONVERT({value} USING {charset})")
-                }
-                (name, _) => format!("{name} <=> {value}"),
-            };
+        let same = |(column, value): (&TargetColumn, &String)| match (
+            quoted(&column.name),
+            column.charset.as_deref(),
+        ) {
+            (name, Some(charset)) if !matches!(&*column.ty, "enum" | "set") => {
+                format!("BINARY {name} <=> BINARY CONVERT({value} USING {charset})")
+            }
+            (name, _) => format!("{name} <=> {value}"),
+        };
         list(values.map(same), " AND ") + " LIMIT 1"
     }
 
@@ -236,7 +238,7 @@ fn has_decimals(document: &JsonDom) -> bool {
     }
 }
 
-impl Column {
+impl TargetColumn {
     fn literal(&self, value: Value) -> String {
         let mut bytes = match value {
             Value::Bytes(bytes) => bytes,

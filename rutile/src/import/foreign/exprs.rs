@@ -25,15 +25,15 @@ pub fn name(name: &Ident) -> String {
 
 /// Translates an expression to MySQL syntax. Casts are dropped, because the columns have their own types.
 /// Returns `None` if MySQL may have no equivalent.
-pub fn written(expr: &Expr) -> Option<String> {
+pub fn to_mysql(expr: &Expr) -> Option<String> {
     let list =
-        |exprs: &[Expr]| exprs.iter().map(written).collect::<Option<Vec<_>>>().map(|texts| texts.join(", "));
+        |exprs: &[Expr]| exprs.iter().map(to_mysql).collect::<Option<Vec<_>>>().map(|texts| texts.join(", "));
     let not = |negated: &bool| if *negated { "NOT " } else { "" };
     Some(match expr {
         Expr::Identifier(ident) => name(ident),
         Expr::CompoundIdentifier(idents) => name(idents.last()?),
-        Expr::Cast { expr, .. } => written(expr)?,
-        Expr::Nested(expr) => format!("({})", written(expr)?),
+        Expr::Cast { expr, .. } => to_mysql(expr)?,
+        Expr::Nested(expr) => format!("({})", to_mysql(expr)?),
         Expr::Value(value) => match &value.value {
             Value::Number(number, _) => number.clone(),
             Value::SingleQuotedString(text) | Value::EscapedStringLiteral(text) => literal(text),
@@ -42,21 +42,21 @@ pub fn written(expr: &Expr) -> Option<String> {
             Value::Null => "NULL".into(),
             _ => return None,
         },
-        Expr::IsNull(expr) => format!("{} IS NULL", written(expr)?),
-        Expr::IsNotNull(expr) => format!("{} IS NOT NULL", written(expr)?),
+        Expr::IsNull(expr) => format!("{} IS NULL", to_mysql(expr)?),
+        Expr::IsNotNull(expr) => format!("{} IS NOT NULL", to_mysql(expr)?),
         Expr::InList { expr, list: members, negated } => {
-            format!("{} {}IN ({})", written(expr)?, not(negated), list(members)?)
+            format!("{} {}IN ({})", to_mysql(expr)?, not(negated), list(members)?)
         }
         // PostgreSQL rewrites IN as `= ANY (ARRAY[…])`.
         Expr::AnyOp { left, compare_op: Binary::Eq, right, .. } => {
             let Expr::Array(members) = inner(right) else { return None };
-            format!("{} IN ({})", written(left)?, list(&members.elem)?)
+            format!("{} IN ({})", to_mysql(left)?, list(&members.elem)?)
         }
         Expr::Between { expr, negated, low, high } => {
-            format!("{} {}BETWEEN {} AND {}", written(expr)?, not(negated), written(low)?, written(high)?)
+            format!("{} {}BETWEEN {} AND {}", to_mysql(expr)?, not(negated), to_mysql(low)?, to_mysql(high)?)
         }
         Expr::BinaryOp { left, op: Binary::StringConcat, right } => {
-            format!("CONCAT({}, {})", written(left)?, written(right)?)
+            format!("CONCAT({}, {})", to_mysql(left)?, to_mysql(right)?)
         }
         Expr::BinaryOp { left, op, right } => {
             let is_known = matches!(
@@ -75,15 +75,15 @@ pub fn written(expr: &Expr) -> Option<String> {
                     | Binary::Or
             );
             is_known.then_some(())?;
-            format!("{} {op} {}", written(left)?, written(right)?)
+            format!("{} {op} {}", to_mysql(left)?, to_mysql(right)?)
         }
-        Expr::UnaryOp { op: UnaryOperator::Not, expr } => format!("NOT {}", written(expr)?),
-        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => format!("-{}", written(expr)?),
+        Expr::UnaryOp { op: UnaryOperator::Not, expr } => format!("NOT {}", to_mysql(expr)?),
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => format!("-{}", to_mysql(expr)?),
         Expr::Function(function) => {
             let called = function.name.0.last()?.as_ident()?.value.to_ascii_lowercase();
             let FunctionArguments::List(arguments) = &function.args else { return None };
             let arguments = arguments.args.iter().map(|argument| match argument {
-                FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => written(expr),
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => to_mysql(expr),
                 _ => None,
             });
             let arguments = arguments.collect::<Option<Vec<_>>>()?.join(", ");

@@ -15,8 +15,8 @@ use sqlparser::ast::{
 use sqlparser::dialect::{Dialect as Grammar, PostgreSqlDialect, SQLiteDialect};
 use sqlparser::parser::Parser;
 
-use super::exprs::{inner, literal, name, written};
-use super::values::Kind;
+use super::exprs::{inner, literal, name, to_mysql};
+use super::values::ValueConversion;
 use crate::cli::Dialect;
 use crate::import::load::TableName;
 use crate::remote::quoted;
@@ -25,18 +25,18 @@ use crate::remote::quoted;
 const KEY_CHARACTERS: usize = 750;
 
 #[derive(Debug)]
-struct Column {
+struct ForeignColumn {
     name: String,
     ty: String,
-    kind: Kind,
+    kind: ValueConversion,
     is_nullable: bool,
-    counts: bool,
+    auto_increment: bool,
     default: Option<String>,
     generated: Option<String>,
 }
 
 #[derive(Debug, Default)]
-struct Key {
+struct ForeignIndex {
     name: Option<String>,
     is_unique: bool,
     /// Column names, each with a flag for descending order.
@@ -45,30 +45,30 @@ struct Key {
 
 /// A table to create.
 #[derive(Debug, Default)]
-pub struct Table {
-    columns: Vec<Column>,
+pub struct ForeignTable {
+    columns: Vec<ForeignColumn>,
     primary: Vec<(String, bool)>,
-    keys: Vec<Key>,
+    keys: Vec<ForeignIndex>,
     comment: Option<String>,
 }
 
 /// A statement that runs after the rows are loaded.
 #[derive(Debug)]
-pub struct Later {
+pub struct DeferredStatement {
     pub what: String,
     pub statement: String,
 }
 
 /// All definitions in a dump.
-pub struct Schema {
+pub struct ForeignSchema {
     dialect: Dialect,
     /// Target database for unqualified tables and those in the `public` schema.
     database: String,
-    pub tables: BTreeMap<TableName, Table>,
+    pub tables: BTreeMap<TableName, ForeignTable>,
     enums: HashMap<String, String>,
     references: Vec<(TableName, ForeignKeyConstraint)>,
-    later: Vec<Later>,
-    pub left_out: Vec<String>,
+    deferred: Vec<DeferredStatement>,
+    pub skipped: Vec<String>,
 }
 
 fn last(name: &ObjectName) -> String {
@@ -76,7 +76,7 @@ fn last(name: &ObjectName) -> String {
     ident.map_or_else(String::new, |ident| ident.value.clone())
 }
 
-fn goes_down(part: &OrderByExpr) -> bool {
+fn is_descending(part: &OrderByExpr) -> bool {
     matches!(part.options.sort, Some(OrderBySort::Desc))
 }
 
@@ -86,17 +86,17 @@ fn names(idents: &[Ident]) -> String {
 
 fn key_columns(columns: &[IndexColumn]) -> Option<Vec<(String, bool)>> {
     let column = |column: &IndexColumn| match inner(&column.column.expr) {
-        Expr::Identifier(ident) => Some((ident.value.clone(), goes_down(&column.column))),
+        Expr::Identifier(ident) => Some((ident.value.clone(), is_descending(&column.column))),
         _ => None,
     };
     columns.iter().map(column).collect()
 }
 
-impl Schema {
-    pub fn new(dialect: Dialect, database: String) -> Schema {
+impl ForeignSchema {
+    pub fn new(dialect: Dialect, database: String) -> ForeignSchema {
         let (tables, enums) = (BTreeMap::new(), HashMap::new());
-        let (references, later, left_out) = (Vec::new(), Vec::new(), Vec::new());
-        Schema { dialect, database, tables, enums, references, later, left_out }
+        let (references, deferred, skipped) = (Vec::new(), Vec::new(), Vec::new());
+        ForeignSchema { dialect, database, tables, enums, references, deferred, skipped }
     }
 
     /// Resolves a qualified name in the dump to a target table.
@@ -115,7 +115,7 @@ impl Schema {
     /// # Errors
     ///
     /// Returns a message if a CREATE TABLE cannot be parsed or translated.
-    pub fn take(&mut self, statement: &[u8]) -> Result<(), String> {
+    pub fn add_statement(&mut self, statement: &[u8]) -> Result<(), String> {
         let text = String::from_utf8_lossy(statement);
         let mut words = text.split_whitespace().map(str::to_ascii_lowercase);
         let (first, second) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
@@ -133,22 +133,22 @@ impl Schema {
         };
         match Parser::parse_sql(grammar, text) {
             Ok(statements) => {
-                statements.into_iter().try_for_each(|statement| self.take_parsed(statement, text))
+                statements.into_iter().try_for_each(|statement| self.add_parsed(statement, text))
             }
             Err(error) if first == "create" && second == "table" => Err(format!("cannot be read: {error}")),
             Err(_) => {
-                self.leave_out(text);
+                self.skip(text);
                 Ok(())
             }
         }
     }
 
-    fn leave_out(&mut self, text: &str) {
+    fn skip(&mut self, text: &str) {
         let words: Vec<&str> = text.split_whitespace().take(6).collect();
-        self.left_out.push(words.join(" "));
+        self.skipped.push(words.join(" "));
     }
 
-    fn take_parsed(&mut self, statement: Statement, text: &str) -> Result<(), String> {
+    fn add_parsed(&mut self, statement: Statement, text: &str) -> Result<(), String> {
         match statement {
             Statement::CreateType {
                 name,
@@ -159,7 +159,7 @@ impl Schema {
             }
             Statement::CreateTable(create) if create.query.is_none() => {
                 let name = self.named(&create.name);
-                let mut table = Table::default();
+                let mut table = ForeignTable::default();
                 for column in &create.columns {
                     self.column(&name, &mut table, column)?;
                 }
@@ -176,7 +176,7 @@ impl Schema {
                 let name = self.named(&index.table_name);
                 let is_tree = matches!(&index.using, None | Some(IndexType::BTree | IndexType::Hash));
                 // An IS NOT NULL predicate can be dropped, because NULLs never conflict in a unique index.
-                let is_whole = match index.predicate.as_ref().map(inner) {
+                let can_drop_predicate = match index.predicate.as_ref().map(inner) {
                     None => true,
                     Some(Expr::IsNotNull(_)) => true,
                     Some(_) => !index.unique,
@@ -184,13 +184,16 @@ impl Schema {
                 let title = index.name.as_ref().map(last);
                 let columns = key_columns(&index.columns);
                 match (self.tables.get_mut(&name), columns) {
-                    (Some(table), Some(columns)) if is_tree && is_whole => {
-                        table.keys.push(Key { name: title, is_unique: index.unique, columns });
+                    (Some(table), Some(columns)) if is_tree && can_drop_predicate => {
+                        table.keys.push(ForeignIndex { name: title, is_unique: index.unique, columns });
                     }
-                    (Some(_), None) if is_tree && is_whole => {
+                    (Some(_), None) if is_tree && can_drop_predicate => {
                         let parts = index.columns.iter().map(|column| {
-                            let expr = written(&column.column.expr)?;
-                            Some(format!("({expr}){}", if goes_down(&column.column) { " DESC" } else { "" }))
+                            let expr = to_mysql(&column.column.expr)?;
+                            Some(format!(
+                                "({expr}){}",
+                                if is_descending(&column.column) { " DESC" } else { "" }
+                            ))
                         });
                         match parts.collect::<Option<Vec<_>>>() {
                             Some(parts) => {
@@ -201,13 +204,15 @@ impl Schema {
                                     name.quoted(),
                                     parts.join(", ")
                                 );
-                                self.later
-                                    .push(Later { what: format!("index {title} of {name}"), statement });
+                                self.deferred.push(DeferredStatement {
+                                    what: format!("index {title} of {name}"),
+                                    statement,
+                                });
                             }
-                            None => self.leave_out(text),
+                            None => self.skip(text),
                         }
                     }
-                    _ => self.leave_out(text),
+                    _ => self.skip(text),
                 }
             }
             Statement::Comment { object_type: CommentObject::Table, object_name, comment, .. } => {
@@ -217,7 +222,7 @@ impl Schema {
                 }
             }
             Statement::Comment { .. } => {}
-            _ => self.leave_out(text),
+            _ => self.skip(text),
         }
         Ok(())
     }
@@ -230,13 +235,13 @@ impl Schema {
                     table.columns.iter_mut().find(|column| column.name == column_name.value)
                 });
                 match (column, op) {
-                    (Some(column), AlterColumnOperation::AddGenerated { .. }) => column.counts = true,
+                    (Some(column), AlterColumnOperation::AddGenerated { .. }) => column.auto_increment = true,
                     (Some(column), AlterColumnOperation::SetDefault { value }) => set_default(column, &value),
-                    _ => self.leave_out(text),
+                    _ => self.skip(text),
                 }
             }
             AlterTableOperation::OwnerTo { .. } | AlterTableOperation::ReplicaIdentity { .. } => {}
-            _ => self.leave_out(text),
+            _ => self.skip(text),
         }
     }
 
@@ -247,7 +252,7 @@ impl Schema {
             TableConstraint::Unique(key) => {
                 let title = key.name.map(|name| name.value);
                 let columns = key_columns(&key.columns).unwrap_or_default();
-                table.keys.push(Key { name: title, is_unique: true, columns });
+                table.keys.push(ForeignIndex { name: title, is_unique: true, columns });
             }
             TableConstraint::ForeignKey(key) => self.references.push((name.clone(), key)),
             TableConstraint::Check(check) => {
@@ -256,29 +261,34 @@ impl Schema {
                     .name
                     .as_ref()
                     .map_or_else(String::new, |title| format!("CONSTRAINT {} ", quoted(&title.value)));
-                match written(&check.expr) {
+                match to_mysql(&check.expr) {
                     Some(expr) => {
                         let statement = format!("ALTER TABLE {} ADD {title}CHECK ({expr})", name.quoted());
-                        self.later.push(Later { what, statement });
+                        self.deferred.push(DeferredStatement { what, statement });
                     }
-                    None => self.left_out.push(what),
+                    None => self.skipped.push(what),
                 }
             }
-            other => self.left_out.push(format!("{other} of {name}")),
+            other => self.skipped.push(format!("{other} of {name}")),
         }
     }
 
-    fn column(&mut self, of: &TableName, table: &mut Table, defined: &ColumnDef) -> Result<(), String> {
+    fn column(
+        &mut self,
+        of: &TableName,
+        table: &mut ForeignTable,
+        defined: &ColumnDef,
+    ) -> Result<(), String> {
         let title = defined.name.value.clone();
-        let (ty, kind) = self
-            .type_of(&defined.data_type)
-            .ok_or_else(|| format!("column {title} of {of}: MySQL has no equivalent of type {}", defined.data_type))?;
-        let mut column = Column {
+        let (ty, kind) = self.type_of(&defined.data_type).ok_or_else(|| {
+            format!("column {title} of {of}: MySQL has no equivalent of type {}", defined.data_type)
+        })?;
+        let mut column = ForeignColumn {
             name: title.clone(),
             ty,
             kind,
             is_nullable: true,
-            counts: false,
+            auto_increment: false,
             default: None,
             generated: None,
         };
@@ -289,10 +299,10 @@ impl Schema {
                 ColumnOption::PrimaryKey(_) => {
                     table.primary = vec![(title.clone(), false)];
                     // An INTEGER PRIMARY KEY is SQLite's auto-assigned rowid.
-                    column.counts = self.dialect == Dialect::Sqlite && column.ty == "BIGINT";
+                    column.auto_increment = self.dialect == Dialect::Sqlite && column.ty == "BIGINT";
                 }
                 ColumnOption::Unique(_) => {
-                    table.keys.push(Key {
+                    table.keys.push(ForeignIndex {
                         name: None,
                         is_unique: true,
                         columns: vec![(title.clone(), false)],
@@ -302,18 +312,20 @@ impl Schema {
                     let key = ForeignKeyConstraint { columns: vec![defined.name.clone()], ..key.clone() };
                     self.references.push((of.clone(), key));
                 }
-                ColumnOption::Check(check) => match written(&check.expr) {
-                    Some(expr) => self.later.push(Later {
+                ColumnOption::Check(check) => match to_mysql(&check.expr) {
+                    Some(expr) => self.deferred.push(DeferredStatement {
                         what: format!("CHECK ({}) of {of}", check.expr),
                         statement: format!("ALTER TABLE {} ADD CHECK ({expr})", of.quoted()),
                     }),
-                    None => self.left_out.push(format!("CHECK ({}) of {of}", check.expr)),
+                    None => self.skipped.push(format!("CHECK ({}) of {of}", check.expr)),
                 },
-                ColumnOption::Generated { generation_expr: None, .. } => column.counts = true,
+                ColumnOption::Generated { generation_expr: None, .. } => column.auto_increment = true,
                 ColumnOption::Generated { generation_expr: Some(expr), .. } => {
-                    column.generated = written(expr);
+                    column.generated = to_mysql(expr);
                     if column.generated.is_none() {
-                        return Err(format!("column {title} of {of}: cannot translate the expression {expr}"));
+                        return Err(format!(
+                            "column {title} of {of}: cannot translate the expression {expr}"
+                        ));
                     }
                 }
                 _ => {}
@@ -323,7 +335,7 @@ impl Schema {
         Ok(())
     }
 
-    fn type_of(&self, ty: &DataType) -> Option<(String, Kind)> {
+    fn type_of(&self, ty: &DataType) -> Option<(String, ValueConversion)> {
         let precise = |digits: Option<u64>| digits.map_or(6, |digits| digits.min(6));
         let length = |length: &Option<CharacterLength>| match length {
             Some(CharacterLength::IntegerLength { length, .. }) if *length <= 16_000 => Some(*length),
@@ -365,7 +377,7 @@ impl Schema {
             | DataType::Double(_)
             | DataType::DoublePrecision => "DOUBLE".to_owned(),
             DataType::Numeric(info) | DataType::Decimal(info) | DataType::Dec(info) => decimal(info),
-            DataType::Boolean | DataType::Bool => return Some(("BOOLEAN".to_owned(), Kind::Flag)),
+            DataType::Boolean | DataType::Bool => return Some(("BOOLEAN".to_owned(), ValueConversion::Bool)),
             DataType::Character(n) | DataType::Char(n) if length(n).is_none_or(|n| n <= 255) => {
                 format!("CHAR({})", length(n).unwrap_or(1))
             }
@@ -378,14 +390,16 @@ impl Schema {
                 Some(length) => format!("VARCHAR({length})"),
                 None => "LONGTEXT".to_owned(),
             },
-            DataType::Bytea | DataType::Blob(_) => return Some(("LONGBLOB".to_owned(), Kind::Bytes)),
+            DataType::Bytea | DataType::Blob(_) => {
+                return Some(("LONGBLOB".to_owned(), ValueConversion::Bytes));
+            }
             DataType::Date => "DATE".to_owned(),
             DataType::Time(digits, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => {
                 format!("TIME({})", precise(*digits))
             }
             // Stored as DATETIME in UTC, because MySQL's TIMESTAMP ends in 2038.
             DataType::Timestamp(digits, _) | DataType::Datetime(digits) => {
-                return Some((format!("DATETIME({})", precise(*digits)), Kind::Moment));
+                return Some((format!("DATETIME({})", precise(*digits)), ValueConversion::Timestamp));
             }
             DataType::JSON | DataType::JSONB => "JSON".to_owned(),
             DataType::Uuid => "CHAR(36)".to_owned(),
@@ -394,10 +408,10 @@ impl Schema {
             }
             DataType::Array(ArrayElemTypeDef::SquareBracket(member, _)) => {
                 let (member, _) = self.type_of(member)?;
-                let of_texts = !["INT", "SMALL", "BIG", "FLOAT", "DOUBLE", "DEC", "BOOL"]
+                let has_strings = !["INT", "SMALL", "BIG", "FLOAT", "DOUBLE", "DEC", "BOOL"]
                     .iter()
                     .any(|name| member.starts_with(name));
-                return Some(("JSON".to_owned(), Kind::List { of_texts }));
+                return Some(("JSON".to_owned(), ValueConversion::Array { has_strings }));
             }
             DataType::Custom(name, _) => match &*last(name).to_ascii_lowercase() {
                 "inet" | "cidr" | "macaddr" | "macaddr8" | "name" | "money" => "VARCHAR(64)".to_owned(),
@@ -417,14 +431,14 @@ impl Schema {
             _ if is_sqlite => "LONGTEXT".to_owned(),
             _ => return None,
         };
-        Some((name, Kind::Plain))
+        Some((name, ValueConversion::Plain))
     }
 
     /// Returns the CREATE TABLE statement for a table.
-    pub fn definition(&self, name: &TableName, table: &Table) -> String {
+    pub fn definition(&self, name: &TableName, table: &ForeignTable) -> String {
         let keys = || std::iter::once(&table.primary).chain(table.keys.iter().map(|key| &key.columns));
-        let has_text = |wanted: &String| {
-            table.columns.iter().any(|column| column.name == *wanted && column.ty.starts_with("LONG"))
+        let has_text = |part_name: &String| {
+            table.columns.iter().any(|column| column.name == *part_name && column.ty.starts_with("LONG"))
         };
         let mut lines = Vec::new();
         for column in &table.columns {
@@ -444,7 +458,8 @@ impl Schema {
                 line += " NOT NULL";
             }
             // MySQL allows AUTO_INCREMENT only on the first column of a key.
-            if column.counts && keys().any(|key| key.first().is_some_and(|(first, _)| *first == column.name))
+            if column.auto_increment
+                && keys().any(|key| key.first().is_some_and(|(first, _)| *first == column.name))
             {
                 line += " AUTO_INCREMENT";
             } else if let Some(default) = &column.default {
@@ -453,8 +468,8 @@ impl Schema {
             lines.push(line);
         }
         let columns = |columns: &[(String, bool)]| {
-            let column = |(name, down): &(String, bool)| {
-                format!("{}{}", quoted(name), if *down { " DESC" } else { "" })
+            let column = |(name, descending): &(String, bool)| {
+                format!("{}{}", quoted(name), if *descending { " DESC" } else { "" })
             };
             columns.iter().map(column).collect::<Vec<_>>().join(", ")
         };
@@ -478,8 +493,8 @@ impl Schema {
     }
 
     /// Takes the statements to run after the rows are loaded, including foreign keys.
-    pub fn later(&mut self) -> Vec<Later> {
-        let mut later = std::mem::take(&mut self.later);
+    pub fn take_deferred(&mut self) -> Vec<DeferredStatement> {
+        let mut deferred = std::mem::take(&mut self.deferred);
         for (child, key) in &self.references {
             let parent = self.named(&key.foreign_table);
             let columns = match (&key.referred_columns[..], self.tables.get(&parent)) {
@@ -501,13 +516,14 @@ impl Schema {
                     statement += &format!(" ON {event} {action}");
                 }
             }
-            later.push(Later { what: format!("foreign key of {child} to {parent}"), statement });
+            deferred
+                .push(DeferredStatement { what: format!("foreign key of {child} to {parent}"), statement });
         }
-        later
+        deferred
     }
 
     /// Returns the conversion for each column. An empty `columns` is filled with the table's stored columns.
-    pub fn kinds(&self, name: &TableName, columns: &mut Vec<String>) -> Option<Vec<Kind>> {
+    pub fn kinds(&self, name: &TableName, columns: &mut Vec<String>) -> Option<Vec<ValueConversion>> {
         let table = self.tables.get(name)?;
         if columns.is_empty() {
             let stored = table.columns.iter().filter(|column| column.generated.is_none());
@@ -518,23 +534,23 @@ impl Schema {
     }
 }
 
-fn set_default(column: &mut Column, value: &Expr) {
+fn set_default(column: &mut ForeignColumn, value: &Expr) {
     let value = inner(value);
     let text = value.to_string().to_ascii_lowercase();
     column.default = match value {
         Expr::Function(_) if text.starts_with("nextval(") => {
-            column.counts = true;
+            column.auto_increment = true;
             None
         }
         Expr::Function(_) if text.starts_with("gen_random_uuid") || text.starts_with("uuid_generate") => {
             Some("(UUID())".into())
         }
         _ if matches!(&*text, "now()" | "current_timestamp" | "current_timestamp()") => {
-            let is_moment = column.ty.starts_with("DATETIME");
-            is_moment.then(|| column.ty.replace("DATETIME", "CURRENT_TIMESTAMP"))
+            let is_datetime = column.ty.starts_with("DATETIME");
+            is_datetime.then(|| column.ty.replace("DATETIME", "CURRENT_TIMESTAMP"))
         }
         Expr::Value(found) if matches!(found.value, Value::Null) => None,
-        value => written(value).map(|text| match &*column.ty {
+        value => to_mysql(value).map(|text| match &*column.ty {
             // These types allow only expression defaults.
             "LONGTEXT" | "LONGBLOB" | "JSON" => format!("({text})"),
             _ => text,

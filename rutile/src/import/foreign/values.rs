@@ -4,48 +4,50 @@ use rutile_parser::lexer::unescape;
 
 /// A value of a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Value {
+pub enum ForeignValue {
     Null,
     Text(Vec<u8>),
 }
 
 /// The conversion to apply to a column's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueConversion {
     Plain,
     /// Booleans written as `t` and `f`.
-    Flag,
+    Bool,
     /// Binary data written as `\x00ff`.
     Bytes,
     /// Timestamps such as `2024-02-29 10:00:00+00`.
-    Moment,
+    Timestamp,
     /// Arrays such as `{a,"b c"}`. `has_strings` is true if the elements are strings.
-    List {
-        of_texts: bool,
+    Array {
+        has_strings: bool,
     },
 }
 
-impl Kind {
+impl ValueConversion {
     /// Converts a value to MySQL's format.
     pub fn convert(self, text: Vec<u8>) -> Vec<u8> {
         match (self, &text[..]) {
-            (Kind::Flag, b"t" | b"true") => b"1".to_vec(),
-            (Kind::Flag, b"f" | b"false") => b"0".to_vec(),
-            (Kind::Bytes, [b'\\', b'x', digits @ ..]) => of_hex(digits),
-            (Kind::Moment, [.., b'+' | b'-', _, _]) if text.len() > 10 => [&text[..], b":00"].concat(),
-            (Kind::List { of_texts }, [b'{', ..]) => json_of(&text, of_texts),
+            (ValueConversion::Bool, b"t" | b"true") => b"1".to_vec(),
+            (ValueConversion::Bool, b"f" | b"false") => b"0".to_vec(),
+            (ValueConversion::Bytes, [b'\\', b'x', digits @ ..]) => decode_hex(digits),
+            (ValueConversion::Timestamp, [.., b'+' | b'-', _, _]) if text.len() > 10 => {
+                [&text[..], b":00"].concat()
+            }
+            (ValueConversion::Array { has_strings: of_texts }, [b'{', ..]) => array_to_json(&text, of_texts),
             _ => text,
         }
     }
 }
 
-fn of_hex(digits: &[u8]) -> Vec<u8> {
+fn decode_hex(digits: &[u8]) -> Vec<u8> {
     let digit = |byte: u8| char::from(byte).to_digit(16).unwrap_or(0) as u8;
     digits.chunks_exact(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect()
 }
 
 /// Converts a PostgreSQL array to JSON.
-fn json_of(text: &[u8], of_texts: bool) -> Vec<u8> {
+fn array_to_json(text: &[u8], has_strings: bool) -> Vec<u8> {
     let mut json = Vec::with_capacity(text.len() + 8);
     let mut at = 0;
     while let Some(&byte) = text.get(at) {
@@ -75,9 +77,9 @@ fn json_of(text: &[u8], of_texts: bool) -> Vec<u8> {
                 at += member.len() - 1;
                 match member {
                     b"NULL" => json.extend_from_slice(b"null"),
-                    b"t" if !of_texts => json.extend_from_slice(b"true"),
-                    b"f" if !of_texts => json.extend_from_slice(b"false"),
-                    member if !of_texts => json.extend_from_slice(member),
+                    b"t" if !has_strings => json.extend_from_slice(b"true"),
+                    b"f" if !has_strings => json.extend_from_slice(b"false"),
+                    member if !has_strings => json.extend_from_slice(member),
                     member => put_json_text(member, &mut json),
                 }
             }
@@ -91,11 +93,11 @@ fn put_json_text(text: &[u8], json: &mut Vec<u8>) {
 }
 
 /// Parses a COPY row.
-pub fn copied(line: &[u8]) -> Vec<Value> {
+pub fn parse_copy_row(line: &[u8]) -> Vec<ForeignValue> {
     line.split(|byte| *byte == b'\t')
         .map(|field| match field {
-            b"\\N" => Value::Null,
-            field if !field.contains(&b'\\') => Value::Text(field.to_vec()),
+            b"\\N" => ForeignValue::Null,
+            field if !field.contains(&b'\\') => ForeignValue::Text(field.to_vec()),
             field => {
                 let mut text = Vec::with_capacity(field.len());
                 let mut bytes = field.iter();
@@ -114,28 +116,28 @@ pub fn copied(line: &[u8]) -> Vec<Value> {
                         byte => byte,
                     });
                 }
-                Value::Text(text)
+                ForeignValue::Text(text)
             }
         })
         .collect()
 }
 
 /// A parsed `INSERT INTO table [(columns)] VALUES` head, with a reader over its rows.
-pub struct Insert<'a> {
+pub struct ForeignInsert<'a> {
     pub table: Vec<String>,
     pub columns: Vec<String>,
-    rows: Reader<'a>,
+    rows: ValueParser<'a>,
 }
 
-struct Reader<'a> {
+struct ValueParser<'a> {
     text: &'a [u8],
     at: usize,
 }
 
-impl<'a> Insert<'a> {
+impl<'a> ForeignInsert<'a> {
     /// Parses the head of an INSERT. Returns `None` for any other statement.
-    pub fn read(text: &'a [u8]) -> Option<Insert<'a>> {
-        let mut reader = Reader { text, at: 0 };
+    pub fn read(text: &'a [u8]) -> Option<ForeignInsert<'a>> {
+        let mut reader = ValueParser { text, at: 0 };
         if !(reader.word("insert") && reader.word("into")) {
             return None;
         }
@@ -155,7 +157,7 @@ impl<'a> Insert<'a> {
                 return None;
             }
         }
-        reader.word("values").then_some(Insert { table, columns, rows: reader })
+        reader.word("values").then_some(ForeignInsert { table, columns, rows: reader })
     }
 
     /// Parses the next row.
@@ -163,7 +165,7 @@ impl<'a> Insert<'a> {
     /// # Errors
     ///
     /// Returns a message with the text that cannot be parsed.
-    pub fn row(&mut self) -> Result<Option<Vec<Value>>, String> {
+    pub fn row(&mut self) -> Result<Option<Vec<ForeignValue>>, String> {
         let rows = &mut self.rows;
         rows.take(b',');
         if !rows.take(b'(') {
@@ -172,19 +174,19 @@ impl<'a> Insert<'a> {
         let mut values = Vec::new();
         loop {
             let value = rows.value();
-            values.push(value.ok_or_else(|| format!("a value cannot be read: {}", rows.shown()))?);
+            values.push(value.ok_or_else(|| format!("a value cannot be read: {}", rows.excerpt()))?);
             if rows.take(b')') {
                 return Ok(Some(values));
             }
             if !rows.take(b',') {
-                return Err(format!("a row cannot be read: {}", rows.shown()));
+                return Err(format!("a row cannot be read: {}", rows.excerpt()));
             }
         }
     }
 }
 
-impl Reader<'_> {
-    fn shown(&self) -> String {
+impl ValueParser<'_> {
+    fn excerpt(&self) -> String {
         let rest = &self.text[self.at..];
         String::from_utf8_lossy(&rest[..rest.len().min(40)]).into_owned()
     }
@@ -196,8 +198,8 @@ impl Reader<'_> {
         self.text.get(self.at).copied()
     }
 
-    fn take(&mut self, wanted: u8) -> bool {
-        let found = self.peek() == Some(wanted);
+    fn take(&mut self, expected: u8) -> bool {
+        let found = self.peek() == Some(expected);
         self.at += usize::from(found);
         found
     }
@@ -213,9 +215,9 @@ impl Reader<'_> {
         &self.text[begin..self.at]
     }
 
-    fn word(&mut self, wanted: &str) -> bool {
+    fn word(&mut self, expected: &str) -> bool {
         let before = self.at;
-        let found = self.plain().eq_ignore_ascii_case(wanted.as_bytes());
+        let found = self.plain().eq_ignore_ascii_case(expected.as_bytes());
         if !found {
             self.at = before;
         }
@@ -251,15 +253,15 @@ impl Reader<'_> {
         }
     }
 
-    fn value(&mut self) -> Option<Value> {
+    fn value(&mut self) -> Option<ForeignValue> {
         if self.peek()? == b'\'' {
-            return self.quoted(b'\'').map(Value::Text);
+            return self.quoted(b'\'').map(ForeignValue::Text);
         }
         let word = self.plain().to_ascii_lowercase();
         let next = self.text.get(self.at).copied();
         Some(match (&word[..], next) {
-            (b"null", _) => Value::Null,
-            (b"x", Some(b'\'')) => Value::Text(of_hex(&self.quoted(b'\'')?)),
+            (b"null", _) => ForeignValue::Null,
+            (b"x", Some(b'\'')) => ForeignValue::Text(decode_hex(&self.quoted(b'\'')?)),
             (b"e", Some(b'\'')) => {
                 let begin = self.at;
                 let text = &self.text[begin + 1..];
@@ -268,33 +270,35 @@ impl Reader<'_> {
                     end += if matches!(text[end], b'\\' | b'\'') { 2 } else { 1 };
                 }
                 self.at = begin + end + 2;
-                Value::Text(unescape(&text[..end], b'\'', true))
+                ForeignValue::Text(unescape(&text[..end], b'\'', true))
             }
             // SQLite's shell writes control characters with `replace`, `char` and `unistr`.
             (b"replace", Some(b'(')) => {
                 self.at += 1;
                 let [text, from, to] = [self.value()?, self.comma_value()?, self.comma_value()?];
-                let (Value::Text(text), Value::Text(from), Value::Text(to)) = (text, from, to) else {
+                let (ForeignValue::Text(text), ForeignValue::Text(from), ForeignValue::Text(to)) =
+                    (text, from, to)
+                else {
                     return None;
                 };
-                self.take(b')').then(|| Value::Text(replaced(&text, &from, &to)))?
+                self.take(b')').then(|| ForeignValue::Text(replaced(&text, &from, &to)))?
             }
             (b"char", Some(b'(')) => {
                 self.at += 1;
                 let code: u8 = std::str::from_utf8(self.plain()).ok()?.parse().ok()?;
-                self.take(b')').then(|| Value::Text(vec![code]))?
+                self.take(b')').then(|| ForeignValue::Text(vec![code]))?
             }
             (b"unistr", Some(b'(')) => {
                 self.at += 1;
-                let Value::Text(text) = self.value()? else { return None };
-                self.take(b')').then(|| Value::Text(of_codes(&text)))?
+                let ForeignValue::Text(text) = self.value()? else { return None };
+                self.take(b')').then(|| ForeignValue::Text(decode_unicode_escapes(&text)))?
             }
-            ([b'0'..=b'9' | b'-' | b'+' | b'.', ..], _) | (b"true" | b"false", _) => Value::Text(word),
+            ([b'0'..=b'9' | b'-' | b'+' | b'.', ..], _) | (b"true" | b"false", _) => ForeignValue::Text(word),
             _ => return None,
         })
     }
 
-    fn comma_value(&mut self) -> Option<Value> {
+    fn comma_value(&mut self) -> Option<ForeignValue> {
         self.take(b',').then(|| self.value())?
     }
 }
@@ -314,7 +318,7 @@ fn replaced(text: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes Unicode escapes such as `\u000a`.
-fn of_codes(text: &[u8]) -> Vec<u8> {
+fn decode_unicode_escapes(text: &[u8]) -> Vec<u8> {
     let text = String::from_utf8_lossy(text);
     let (mut out, mut rest) = (String::with_capacity(text.len()), &*text);
     while let Some(place) = rest.find('\\') {
@@ -339,15 +343,15 @@ fn of_codes(text: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn text(text: &str) -> Value {
-        Value::Text(text.as_bytes().to_vec())
+    fn text(text: &str) -> ForeignValue {
+        ForeignValue::Text(text.as_bytes().to_vec())
     }
 
     #[test]
-    fn inserts_are_read() {
+    fn parses_inserts() {
         let statement = b"INSERT INTO public.\"Item\" (id, \"a\"\"b\") VALUES (1, 'it''s \\ x'), (-1.5e+3, NULL),\n(X'00ff', \
             replace('a\\nb','\\n',char(10))), (true, unistr('\\u000a\\\\'))";
-        let mut insert = Insert::read(statement).expect("an INSERT");
+        let mut insert = ForeignInsert::read(statement).expect("an INSERT");
         assert_eq!(
             (&insert.table[..], &insert.columns[..]),
             (&["public".into(), "Item".into()][..], &["id".into(), "a\"b".into()][..])
@@ -358,30 +362,40 @@ mod tests {
         }
         let expected = [
             vec![text("1"), text("it's \\ x")],
-            vec![text("-1.5e+3"), Value::Null],
-            vec![Value::Text(vec![0, 255]), text("a\nb")],
+            vec![text("-1.5e+3"), ForeignValue::Null],
+            vec![ForeignValue::Text(vec![0, 255]), text("a\nb")],
             vec![text("true"), text("\n\\")],
         ];
         assert_eq!(rows, expected);
-        assert!(Insert::read(b"INSERT INTO t SELECT 1").is_none());
-        assert!(Insert::read(b"INSERT INTO t VALUES (f(1))").expect("an INSERT").row().is_err());
+        assert!(ForeignInsert::read(b"INSERT INTO t SELECT 1").is_none());
+        assert!(ForeignInsert::read(b"INSERT INTO t VALUES (f(1))").expect("an INSERT").row().is_err());
     }
 
     #[test]
-    fn values_become_those_of_mysql() {
-        let convert =
-            |kind: Kind, text: &str| String::from_utf8(kind.convert(text.as_bytes().to_vec())).expect("text");
-        assert_eq!(convert(Kind::Flag, "t"), "1");
-        assert_eq!(convert(Kind::Moment, "2024-02-29 10:00:00+00"), "2024-02-29 10:00:00+00:00");
-        assert_eq!(convert(Kind::Moment, "2024-02-29 10:00:00+05:30"), "2024-02-29 10:00:00+05:30");
-        assert_eq!(convert(Kind::Moment, "2024-02-29"), "2024-02-29");
-        let texts = Kind::List { of_texts: true };
+    fn converts_values_to_mysql() {
+        let convert = |kind: ValueConversion, text: &str| {
+            String::from_utf8(kind.convert(text.as_bytes().to_vec())).expect("text")
+        };
+        assert_eq!(convert(ValueConversion::Bool, "t"), "1");
+        assert_eq!(
+            convert(ValueConversion::Timestamp, "2024-02-29 10:00:00+00"),
+            "2024-02-29 10:00:00+00:00"
+        );
+        assert_eq!(
+            convert(ValueConversion::Timestamp, "2024-02-29 10:00:00+05:30"),
+            "2024-02-29 10:00:00+05:30"
+        );
+        assert_eq!(convert(ValueConversion::Timestamp, "2024-02-29"), "2024-02-29");
+        let texts = ValueConversion::Array { has_strings: true };
         assert_eq!(
             convert(texts, r#"{a,"b \"c\"",NULL,"NULL",{x}}"#),
             r#"["a","b \"c\"",null,"NULL",["x"]]"#
         );
-        assert_eq!(convert(Kind::List { of_texts: false }, "{1,-2.5,t}"), "[1,-2.5,true]");
-        assert_eq!(Kind::Bytes.convert(b"\\x41ff".to_vec()), [0x41, 0xff]);
-        assert_eq!(copied(b"a\\tb\t\\N\t\t\\\\N"), [text("a\tb"), Value::Null, text(""), text("\\N")]);
+        assert_eq!(convert(ValueConversion::Array { has_strings: false }, "{1,-2.5,t}"), "[1,-2.5,true]");
+        assert_eq!(ValueConversion::Bytes.convert(b"\\x41ff".to_vec()), [0x41, 0xff]);
+        assert_eq!(
+            parse_copy_row(b"a\\tb\t\\N\t\t\\\\N"),
+            [text("a\tb"), ForeignValue::Null, text(""), text("\\N")]
+        );
     }
 }

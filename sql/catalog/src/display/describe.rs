@@ -4,7 +4,7 @@
 use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
 use rutile_expr::types::{Collation, FieldType, MysqlType};
 
-use crate::model::partition::PartitionBy;
+use crate::model::partition::PartitionInput;
 use crate::model::{ColumnDefault, ColumnInfo, IndexColumnInfo, Partitioning, TableInfo};
 
 /// Returns the bare type name, such as `int` or `varchar`.
@@ -117,11 +117,11 @@ fn bits(bytes: &[u8]) -> String {
 }
 
 /// Returns the `Default` column of SHOW COLUMNS. `None` means NULL.
-pub fn shown_default(column: &ColumnInfo) -> Option<String> {
+pub fn display_default(column: &ColumnInfo) -> Option<String> {
     match &column.default {
         ColumnDefault::None | ColumnDefault::Null => None,
         ColumnDefault::CurrentTimestamp => Some(now(column)),
-        ColumnDefault::Expr(text) => Some(shown_expression(text)),
+        ColumnDefault::Expr(text) => Some(escape_expression(text)),
         ColumnDefault::Value(bytes) if column.ty.tp == MysqlType::Bit => Some(bits(bytes)),
         ColumnDefault::Value(bytes) if column.ty.is_binary_string() => {
             // MySQL stops at the first zero byte here.
@@ -133,7 +133,7 @@ pub fn shown_default(column: &ColumnInfo) -> Option<String> {
 }
 
 /// Escapes an expression like a string, as `information_schema` does.
-pub fn shown_expression(text: &str) -> String {
+pub fn escape_expression(text: &str) -> String {
     text.replace('\\', "\\\\").replace('\'', "\\'")
 }
 
@@ -170,8 +170,8 @@ const CREATE_OPTIONS: [&str; 12] = [
 ];
 
 fn options_in<'t>(table: &'t TableInfo, order: &'t [&str]) -> impl Iterator<Item = (&'t str, &'t str)> {
-    order.iter().filter_map(|wanted| {
-        let option = table.options.iter().find(|(name, _)| name == wanted);
+    order.iter().filter_map(|option_name| {
+        let option = table.options.iter().find(|(name, _)| name == option_name);
         option.map(|(name, value)| (name.as_str(), value.as_str()))
     })
 }
@@ -205,19 +205,19 @@ pub fn create_options(table: &TableInfo) -> String {
         "KEY_BLOCK_SIZE" => format!("{name}={value}"),
         _ => format!("{}={value}", name.to_lowercase()),
     };
-    let names_nothing = |partitioning: &Partitioning| match &partitioning.function.by {
-        PartitionBy::Columns(columns) => columns.is_empty(),
-        PartitionBy::Expr(_) => false,
+    let has_no_columns = |partitioning: &Partitioning| match &partitioning.function.by {
+        PartitionInput::Columns(columns) => columns.is_empty(),
+        PartitionInput::Expr(_) => false,
     };
     // MySQL omits `partitioned` for tables partitioned by the implicit primary key.
-    let partitioned = table.partitioning.as_ref().filter(|partitioning| !names_nothing(partitioning));
+    let partitioned = table.partitioning.as_ref().filter(|partitioning| !has_no_columns(partitioning));
     let partitioned = partitioned.map(|_| "partitioned".to_owned());
     options_in(table, &CREATE_OPTIONS).map(option).chain(partitioned).collect::<Vec<_>>().join(" ")
 }
 
 /// `ROW_FORMAT` of information_schema.TABLES.
 pub fn row_format(table: &TableInfo) -> String {
-    let option = |wanted: &str| table.options.iter().find(|(name, _)| name == wanted);
+    let option = |option_name: &str| table.options.iter().find(|(name, _)| name == option_name);
     match (option("ROW_FORMAT"), option("KEY_BLOCK_SIZE")) {
         (Some((_, format)), _) => format[..1].to_owned() + &format[1..].to_lowercase(),
         (None, Some(_)) => "Compressed".to_owned(),
@@ -229,7 +229,7 @@ pub fn row_format(table: &TableInfo) -> String {
 pub fn key_part<'a>(table: &'a TableInfo, part: &IndexColumnInfo) -> (Option<&'a str>, Option<String>) {
     let column = &table.columns[part.offset];
     match &column.generated {
-        Some(generated) if column.hidden => (None, Some(shown_expression(&generated.expr))),
+        Some(generated) if column.hidden => (None, Some(escape_expression(&generated.expr))),
         _ => (Some(&column.name), None),
     }
 }
@@ -253,8 +253,8 @@ pub fn default_clause(column: &ColumnInfo) -> Option<String> {
 }
 
 /// Returns the column's ON UPDATE clause, if any, with the keywords spelled as in `keywords`.
-pub fn on_update_clause(column: &ColumnInfo, words: &str) -> Option<String> {
-    column.on_update_now.then(|| format!("{words} {}", now(column)))
+pub fn on_update_clause(column: &ColumnInfo, keywords: &str) -> Option<String> {
+    column.on_update_now.then(|| format!("{keywords} {}", now(column)))
 }
 
 /// Returns the `Extra` column of SHOW COLUMNS.
@@ -284,14 +284,14 @@ pub fn key(table: &TableInfo, offset: usize) -> &'static str {
     }
     // Without a primary key, the first unique index on NOT NULL columns is shown as the primary key.
     if table.primary().is_none() {
-        let stand_in = public().find(|index| {
+        let implicit_primary = public().find(|index| {
             index.unique
                 && index
                     .columns
                     .iter()
                     .all(|part| table.columns[part.offset].ty.not_null && part.prefix.is_none())
         });
-        if stand_in.is_some_and(|index| index.columns.iter().any(|part| part.offset == offset)) {
+        if implicit_primary.is_some_and(|index| index.columns.iter().any(|part| part.offset == offset)) {
             return "PRI";
         }
     }

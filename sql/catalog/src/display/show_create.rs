@@ -50,18 +50,18 @@ pub fn table(database: &str, table: &TableInfo, next_auto_id: u64) -> String {
 ///
 /// Fails if the stored query cannot be parsed.
 pub fn view(database: &str, table: &TableInfo, view: &ViewInfo, current: Option<&str>) -> Result<String> {
-    let here = current.is_some_and(|current| current.eq_ignore_ascii_case(database));
+    let is_current = current.is_some_and(|current| current.eq_ignore_ascii_case(database));
     let parsed = rutile_parser::parse_one(view.query.as_bytes(), rutile_parser::ParseOptions::default())?;
     let query = match &parsed.statement {
-        Statement::Query(query) => query.text_within(here.then_some(database)),
+        Statement::Query(query) => query.text_relative_to(is_current.then_some(database)),
         _ => None,
     };
     let query = query.unwrap_or_else(|| view.query.clone());
     let mut name = quote_name(&table.name);
-    if !here {
+    if !is_current {
         name = format!("{}.{name}", quote_name(database));
     }
-    if view.names_columns {
+    if view.has_column_list {
         let columns: Vec<String> = table.columns.iter().map(|column| quote_name(&column.name)).collect();
         let _ = write!(name, " ({})", columns.join(","));
     }
@@ -89,8 +89,8 @@ fn column_line(table: &TableInfo, column: &ColumnInfo) -> String {
             let _ = write!(line, " CHARACTER SET {}", collation.charset().name());
         }
         // Older MySQL versions had a different default collation for utf8mb4, so it is spelled out.
-        let says_more = differs && collation == Collation::DEFAULT;
-        if says_more || column.explicit_collation || !collation.is_default() {
+        let needs_collate = differs && collation == Collation::DEFAULT;
+        if needs_collate || column.explicit_collation || !collation.is_default() {
             let _ = write!(line, " COLLATE {}", collation.name());
         }
     }

@@ -5,7 +5,8 @@ use std::fmt::Write;
 use super::describe::{quote, quote_name};
 use crate::model::TableInfo;
 use crate::model::partition::{
-    PartitionBy, PartitionFunction, PartitionInfo, PartitionMethod, PartitionValue, PartitionValues, Written,
+    PartitionDeclaration, PartitionFunctionInfo, PartitionInfo, PartitionInput, PartitionMethod,
+    PartitionValue, PartitionValues,
 };
 use rutile_parser::keywords;
 
@@ -20,24 +21,29 @@ pub fn clause(table: &TableInfo) -> String {
     let function = &partitioning.function;
     let by_columns = is_by_columns(function);
     // COLUMNS partitioning and TO_SECONDS() require MySQL 5.5.
-    let reads_seconds = |function: &PartitionFunction| match &function.by {
-        PartitionBy::Expr(text) => text.contains("to_seconds("),
-        PartitionBy::Columns(_) => false,
+    let uses_to_seconds = |function: &PartitionFunctionInfo| match &function.by {
+        PartitionInput::Expr(text) => text.contains("to_seconds("),
+        PartitionInput::Columns(_) => false,
     };
-    let is_newer =
-        by_columns || reads_seconds(function) || partitioning.sub.as_ref().is_some_and(reads_seconds);
-    let mut sql = format!("\n/*!{} PARTITION BY {}", if is_newer { 50500 } else { 50100 }, by(function));
-    if partitioning.written == Written::Number {
+    let needs_mysql_55 =
+        by_columns || uses_to_seconds(function) || partitioning.sub.as_ref().is_some_and(uses_to_seconds);
+    let mut sql = format!(
+        "\n/*!{} PARTITION BY {}",
+        if needs_mysql_55 { 50500 } else { 50100 },
+        format_function(function)
+    );
+    if partitioning.declaration == PartitionDeclaration::Count {
         let _ = write!(sql, "\nPARTITIONS {}", partitioning.partitions.len());
     }
     if let Some(sub) = &partitioning.sub {
-        let _ = write!(sql, "\nSUBPARTITION BY {}", by(sub));
-        if partitioning.sub_written == Written::Number {
-            let _ = write!(sql, "\nSUBPARTITIONS {}", partitioning.parts_each());
+        let _ = write!(sql, "\nSUBPARTITION BY {}", format_function(sub));
+        if partitioning.sub_declaration == PartitionDeclaration::Count {
+            let _ = write!(sql, "\nSUBPARTITIONS {}", partitioning.subpartition_count());
         }
     }
-    if partitioning.written == Written::Each {
-        let with_subs = partitioning.sub.is_some() && partitioning.sub_written == Written::Each;
+    if partitioning.declaration == PartitionDeclaration::Explicit {
+        let with_subs =
+            partitioning.sub.is_some() && partitioning.sub_declaration == PartitionDeclaration::Explicit;
         let definition = |info: &PartitionInfo| {
             let mut sql = format!("PARTITION {}{}", name(&info.name), values(&info.values, by_columns));
             if !with_subs {
@@ -56,9 +62,9 @@ pub fn clause(table: &TableInfo) -> String {
 }
 
 /// Returns whether the method is RANGE COLUMNS or LIST COLUMNS.
-pub fn is_by_columns(function: &PartitionFunction) -> bool {
+pub fn is_by_columns(function: &PartitionFunctionInfo) -> bool {
     let by_value = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
-    by_value && matches!(function.by, PartitionBy::Columns(_))
+    by_value && matches!(function.by, PartitionInput::Columns(_))
 }
 
 /// Formats a name, quoting it only if necessary.
@@ -70,7 +76,7 @@ fn name(name: &str) -> String {
     if plain && !is_keyword { name.to_owned() } else { quote_name(name) }
 }
 
-fn by(function: &PartitionFunction) -> String {
+fn format_function(function: &PartitionFunctionInfo) -> String {
     let method = match function.method {
         PartitionMethod::Range => "RANGE",
         PartitionMethod::List => "LIST",
@@ -80,8 +86,8 @@ fn by(function: &PartitionFunction) -> String {
         PartitionMethod::Key { linear: true, .. } => "LINEAR KEY",
     };
     match (&function.by, function.method) {
-        (PartitionBy::Expr(text), _) => format!("{method} ({text})"),
-        (PartitionBy::Columns(columns), kind) => {
+        (PartitionInput::Expr(text), _) => format!("{method} ({text})"),
+        (PartitionInput::Columns(columns), kind) => {
             let names: Vec<String> = columns.iter().map(|column| name(column)).collect();
             let names = names.join(",");
             match kind {

@@ -34,15 +34,15 @@ use rutile_proto::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use self::schema_diff::{Touched, VERSIONS_MAX};
-use super::model::{Change, DatabaseId, DatabaseInfo, TableId, TableInfo};
-use crate::metadata_lock::InUse;
+use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
+use super::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId, TableInfo};
+use crate::metadata_lock::VersionsInUse;
 use crate::model::binding::Bindings;
-use crate::model::job::{Job, JobId, JobProgress, Shares, Wish};
+use crate::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
 use crate::privilege::{Account, AccountName, AccountSet};
 use rutile_error::{Error, Result};
 
-const UPDATE_TRIES_MAX: u32 = 10;
+const UPDATE_RETRIES_MAX: u32 = 10;
 
 const VERSION_KEY: &[u8] = b"m/v";
 const LAST_ID_KEY: &[u8] = b"m/n";
@@ -51,30 +51,32 @@ const DATABASE_PREFIX: &[u8] = b"m/d";
 const TABLE_PREFIX: &[u8] = b"m/t";
 const DROPPED_PREFIX: &[u8] = b"m/g";
 const SERVER_PREFIX: &[u8] = b"m/s";
-const TOUCHED_PREFIX: &[u8] = b"m/c";
+const SCHEMA_DIFF_PREFIX: &[u8] = b"m/c";
 const JOB_PREFIX: &[u8] = b"m/j";
 const PROGRESS_PREFIX: &[u8] = b"m/p";
-const WISH_PREFIX: &[u8] = b"m/k";
-const LIMIT_PREFIX: &[u8] = b"m/l";
-const SHARES_PREFIX: &[u8] = b"m/h";
+const CONTROL_REQUEST_PREFIX: &[u8] = b"m/k";
+const RATE_LIMIT_PREFIX: &[u8] = b"m/l";
+const SUBTASKS_PREFIX: &[u8] = b"m/h";
 const ACCOUNTS_VERSION_KEY: &[u8] = b"m/a";
 /// Key prefix of all accounts.
 pub const ACCOUNT_PREFIX: &[u8] = b"m_account/";
 
 /// Key prefixes of the records included in a backup. Databases come before tables.
-pub const BACKED_UP: [&[u8]; 4] = [BINDINGS_KEY, DATABASE_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
+pub const BACKUP_PREFIXES: [&[u8]; 4] = [BINDINGS_KEY, DATABASE_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
 
 /// Returns the change that recreates a backed-up record, or `None` for any other key.
 ///
 /// # Errors
 ///
 /// Fails if the record is corrupt.
-pub fn change_of(key: &[u8], value: &[u8]) -> Result<Option<Change>> {
+pub fn change_of(key: &[u8], value: &[u8]) -> Result<Option<CatalogChange>> {
     Ok(Some(match key.strip_prefix(TABLE_PREFIX).and_then(|mut ids| codec::decode_i64(&mut ids).ok()) {
-        Some(database) => Change::PutTable(DatabaseId(database), decode(key, value)?),
-        None if key.starts_with(DATABASE_PREFIX) => Change::PutDatabase(decode(key, value)?),
-        None if key.starts_with(ACCOUNT_PREFIX) => Change::PutAccount(Arc::new(Account::decode(value)?)),
-        None if key == BINDINGS_KEY => Change::PutBindings(decode(key, value)?),
+        Some(database) => CatalogChange::PutTable(DatabaseId(database), decode(key, value)?),
+        None if key.starts_with(DATABASE_PREFIX) => CatalogChange::PutDatabase(decode(key, value)?),
+        None if key.starts_with(ACCOUNT_PREFIX) => {
+            CatalogChange::PutAccount(Arc::new(Account::decode(value)?))
+        }
+        None if key == BINDINGS_KEY => CatalogChange::PutBindings(decode(key, value)?),
         None => return Ok(None),
     }))
 }
@@ -88,7 +90,7 @@ pub struct ServerEntry {
     pub until_ms: u64,
     /// The oldest versions in use, per table.
     #[serde(default)]
-    pub in_use: Option<InUse>,
+    pub in_use: Option<VersionsInUse>,
 }
 
 /// A dropped table or index whose data has not been deleted yet.
@@ -100,12 +102,12 @@ pub struct DroppedTable {
     pub index: Option<i64>,
     /// The table's definition, if it can be recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub definition: Option<Definition>,
+    pub definition: Option<DroppedDefinition>,
 }
 
 /// The definition of a table at the time it was dropped.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Definition {
+pub struct DroppedDefinition {
     /// Name of the table's database.
     pub database: String,
     pub table: Arc<TableInfo>,
@@ -131,7 +133,7 @@ impl DroppedTable {
 }
 
 /// A fully loaded schema version.
-pub struct Loaded {
+pub struct LoadedSchema {
     pub version: i64,
     pub databases: Vec<(DatabaseInfo, Vec<TableInfo>)>,
 }
@@ -197,16 +199,16 @@ pub async fn update<T: Serialize + DeserializeOwned>(
     key: &[u8],
     mut change: impl FnMut(Option<T>) -> Option<T>,
 ) -> Result<()> {
-    let mut tries = 0;
+    let mut retries = 0;
     loop {
-        let txn = client.begin(TxnOptions { even_on_full_disk: true, ..TxnOptions::default() }).await?;
+        let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
         match change(txn.get(key).await?.map(|value| decode(key, &value)).transpose()?) {
             Some(record) => txn.put(key.to_vec(), encode(&record)?)?,
             None => txn.delete(key.to_vec())?,
         }
         match txn.commit().await {
-            Err(error) if error.is_retryable_transaction() && tries < UPDATE_TRIES_MAX => tries += 1,
-            done => return Ok(done.map(drop)?),
+            Err(error) if error.is_retryable_transaction() && retries < UPDATE_RETRIES_MAX => retries += 1,
+            result => return Ok(result.map(drop)?),
         }
     }
 }
@@ -225,7 +227,7 @@ pub async fn newest_version(snapshot: &Snapshot) -> Result<i64> {
 /// # Errors
 ///
 /// Fails if a read fails, a record is corrupt, or a table has no database.
-pub async fn load(snapshot: &Snapshot) -> Result<Loaded> {
+pub async fn load(snapshot: &Snapshot) -> Result<LoadedSchema> {
     let version = newest_version(snapshot).await?;
     let databases =
         snapshot.scan(KeyRange::prefix(DATABASE_PREFIX), ScanOptions::default()).collect().await?;
@@ -246,7 +248,7 @@ pub async fn load(snapshot: &Snapshot) -> Result<Loaded> {
             None => return Err(Error::internal(format!("table {} belongs to no database", table.name))),
         }
     }
-    Ok(Loaded { version, databases: loaded })
+    Ok(LoadedSchema { version, databases: loaded })
 }
 
 /// Reads the schema diffs of `versions`. Returns `None` if any is missing.
@@ -254,9 +256,12 @@ pub async fn load(snapshot: &Snapshot) -> Result<Loaded> {
 /// # Errors
 ///
 /// Fails if the read fails or a record is corrupt.
-pub async fn touched(snapshot: &Snapshot, versions: RangeInclusive<i64>) -> Result<Option<Vec<Touched>>> {
+pub async fn schema_diffs(
+    snapshot: &Snapshot,
+    versions: RangeInclusive<i64>,
+) -> Result<Option<Vec<SchemaDiff>>> {
     let found =
-        records(snapshot, versions.map(|version| (version, id_key(TOUCHED_PREFIX, &[version])))).await?;
+        records(snapshot, versions.map(|version| (version, id_key(SCHEMA_DIFF_PREFIX, &[version])))).await?;
     Ok(found.into_iter().map(|(_, touched)| touched).collect())
 }
 
@@ -287,13 +292,13 @@ pub async fn tables_of(
 
 async fn records<I, T: DeserializeOwned>(
     snapshot: &Snapshot,
-    wanted: impl Iterator<Item = (I, Vec<u8>)>,
+    keys: impl Iterator<Item = (I, Vec<u8>)>,
 ) -> Result<Vec<(I, Option<T>)>> {
-    let wanted: Vec<(I, Bytes)> = wanted.map(|(id, key)| (id, key.into())).collect();
-    let found = snapshot.batch_get(wanted.iter().map(|(_, key)| key.clone()).collect()).await?;
+    let keys: Vec<(I, Bytes)> = keys.map(|(id, key)| (id, key.into())).collect();
+    let found = snapshot.batch_get(keys.iter().map(|(_, key)| key.clone()).collect()).await?;
     let record =
         |(id, key): (I, Bytes)| Ok((id, found.get(&key).map(|value| decode(&key, value)).transpose()?));
-    wanted.into_iter().map(record).collect()
+    keys.into_iter().map(record).collect()
 }
 
 /// Loads all accounts, or returns `cached` if they have not changed.
@@ -301,11 +306,11 @@ async fn records<I, T: DeserializeOwned>(
 /// # Errors
 ///
 /// Fails if a read fails or a record is corrupt.
-pub async fn accounts(snapshot: &Snapshot, known: &Arc<AccountSet>) -> Result<Arc<AccountSet>> {
+pub async fn accounts(snapshot: &Snapshot, cached: &Arc<AccountSet>) -> Result<Arc<AccountSet>> {
     let version = number(ACCOUNTS_VERSION_KEY, snapshot.get(ACCOUNTS_VERSION_KEY).await?)?;
     // Early releases did not record an accounts version.
-    if version > 0 && version == known.version() {
-        return Ok(Arc::clone(known));
+    if version > 0 && version == cached.version() {
+        return Ok(Arc::clone(cached));
     }
     let pairs = snapshot.scan(KeyRange::prefix(ACCOUNT_PREFIX), ScanOptions::default()).collect().await?;
     let accounts = pairs.iter().map(|pair| Account::decode(&pair.value)).collect::<Result<Vec<_>>>()?;
@@ -366,9 +371,9 @@ impl<'a> Meta<'a> {
     /// # Errors
     ///
     /// Fails if the transaction rejects the write.
-    pub fn put_touched(&self, version: i64, touched: &Touched) -> Result<()> {
-        self.txn.delete(id_key(TOUCHED_PREFIX, &[version - VERSIONS_MAX]))?;
-        Ok(self.txn.put(id_key(TOUCHED_PREFIX, &[version]), encode(touched)?)?)
+    pub fn put_schema_diff(&self, version: i64, diff: &SchemaDiff) -> Result<()> {
+        self.txn.delete(id_key(SCHEMA_DIFF_PREFIX, &[version - VERSIONS_MAX]))?;
+        Ok(self.txn.put(id_key(SCHEMA_DIFF_PREFIX, &[version]), encode(diff)?)?)
     }
 
     /// Reads the last allocated ID.
@@ -461,7 +466,7 @@ impl<'a> Meta<'a> {
     /// # Errors
     ///
     /// Fails if the transaction rejects the write.
-    pub fn put_job(&self, job: &Job) -> Result<()> {
+    pub fn put_job(&self, job: &DdlJob) -> Result<()> {
         Ok(self.txn.put(id_key(JOB_PREFIX, &[job.id.0]), encode(job)?)?)
     }
 
@@ -470,7 +475,7 @@ impl<'a> Meta<'a> {
     /// # Errors
     ///
     /// Fails if the read fails or the record is corrupt.
-    pub async fn job(&self, id: JobId) -> Result<Option<Job>> {
+    pub async fn job(&self, id: JobId) -> Result<Option<DdlJob>> {
         let key = id_key(JOB_PREFIX, &[id.0]);
         self.view.get(&key).await?.map(|value| decode(&key, &value)).transpose()
     }
@@ -489,10 +494,10 @@ impl<'a> Meta<'a> {
     /// # Errors
     ///
     /// Fails if the transaction rejects the write.
-    pub fn set_wish(&self, id: JobId, wish: Option<Wish>) -> Result<()> {
-        let key = id_key(WISH_PREFIX, &[id.0]);
-        match wish {
-            Some(wish) => Ok(self.txn.put(key, encode(&wish)?)?),
+    pub fn set_control_request(&self, id: JobId, request: Option<ControlRequest>) -> Result<()> {
+        let key = id_key(CONTROL_REQUEST_PREFIX, &[id.0]);
+        match request {
+            Some(request) => Ok(self.txn.put(key, encode(&request)?)?),
             None => Ok(self.txn.delete(key)?),
         }
     }
@@ -502,8 +507,8 @@ impl<'a> Meta<'a> {
     /// # Errors
     ///
     /// Fails if the transaction rejects the write.
-    pub fn set_limit(&self, id: JobId, rows_per_s: u64) -> Result<()> {
-        Ok(self.txn.put(id_key(LIMIT_PREFIX, &[id.0]), encode(&rows_per_s)?)?)
+    pub fn set_rate_limit(&self, id: JobId, rows_per_s: u64) -> Result<()> {
+        Ok(self.txn.put(id_key(RATE_LIMIT_PREFIX, &[id.0]), encode(&rows_per_s)?)?)
     }
 
     /// Writes a job's backfill subtasks.
@@ -511,8 +516,8 @@ impl<'a> Meta<'a> {
     /// # Errors
     ///
     /// Fails if the transaction rejects the write.
-    pub fn put_shares(&self, id: JobId, shares: &Shares) -> Result<()> {
-        Ok(self.txn.put(id_key(SHARES_PREFIX, &[id.0]), encode(shares)?)?)
+    pub fn put_subtasks(&self, id: JobId, subtasks: &Subtasks) -> Result<()> {
+        Ok(self.txn.put(id_key(SUBTASKS_PREFIX, &[id.0]), encode(subtasks)?)?)
     }
 
     /// Deletes all records of a job.
@@ -521,7 +526,9 @@ impl<'a> Meta<'a> {
     ///
     /// Fails if the transaction rejects the write.
     pub fn delete_job(&self, id: JobId) -> Result<()> {
-        for prefix in [JOB_PREFIX, PROGRESS_PREFIX, WISH_PREFIX, LIMIT_PREFIX, SHARES_PREFIX] {
+        for prefix in
+            [JOB_PREFIX, PROGRESS_PREFIX, CONTROL_REQUEST_PREFIX, RATE_LIMIT_PREFIX, SUBTASKS_PREFIX]
+        {
             self.txn.delete(id_key(prefix, &[id.0]))?;
         }
         Ok(())
@@ -585,8 +592,8 @@ pub fn job_key(id: JobId) -> Vec<u8> {
 /// # Errors
 ///
 /// Fails if the read fails or the record is corrupt.
-pub async fn job(snapshot: &Snapshot, id: JobId) -> Result<Option<Job>> {
-    of_job(snapshot, JOB_PREFIX, id).await
+pub async fn job(snapshot: &Snapshot, id: JobId) -> Result<Option<DdlJob>> {
+    job_record(snapshot, JOB_PREFIX, id).await
 }
 
 /// Reads a job's progress.
@@ -595,7 +602,7 @@ pub async fn job(snapshot: &Snapshot, id: JobId) -> Result<Option<Job>> {
 ///
 /// Fails if the read fails or the record is corrupt.
 pub async fn progress(snapshot: &Snapshot, id: JobId) -> Result<Option<JobProgress>> {
-    of_job(snapshot, PROGRESS_PREFIX, id).await
+    job_record(snapshot, PROGRESS_PREFIX, id).await
 }
 
 /// Reads a job's control request.
@@ -603,8 +610,8 @@ pub async fn progress(snapshot: &Snapshot, id: JobId) -> Result<Option<JobProgre
 /// # Errors
 ///
 /// Fails if the read fails or the record is corrupt.
-pub async fn wish(snapshot: &Snapshot, id: JobId) -> Result<Option<Wish>> {
-    of_job(snapshot, WISH_PREFIX, id).await
+pub async fn control_request(snapshot: &Snapshot, id: JobId) -> Result<Option<ControlRequest>> {
+    job_record(snapshot, CONTROL_REQUEST_PREFIX, id).await
 }
 
 /// Reads a job's rate limit in rows per second. 0 means unlimited.
@@ -612,8 +619,8 @@ pub async fn wish(snapshot: &Snapshot, id: JobId) -> Result<Option<Wish>> {
 /// # Errors
 ///
 /// Fails if the read fails or the record is corrupt.
-pub async fn limit(snapshot: &Snapshot, id: JobId) -> Result<u64> {
-    Ok(of_job(snapshot, LIMIT_PREFIX, id).await?.unwrap_or_default())
+pub async fn rate_limit(snapshot: &Snapshot, id: JobId) -> Result<u64> {
+    Ok(job_record(snapshot, RATE_LIMIT_PREFIX, id).await?.unwrap_or_default())
 }
 
 /// Reads a job's backfill subtasks.
@@ -621,11 +628,11 @@ pub async fn limit(snapshot: &Snapshot, id: JobId) -> Result<u64> {
 /// # Errors
 ///
 /// Fails if the read fails or the record is corrupt.
-pub async fn shares(snapshot: &Snapshot, id: JobId) -> Result<Shares> {
-    Ok(of_job(snapshot, SHARES_PREFIX, id).await?.unwrap_or_default())
+pub async fn subtasks(snapshot: &Snapshot, id: JobId) -> Result<Subtasks> {
+    Ok(job_record(snapshot, SUBTASKS_PREFIX, id).await?.unwrap_or_default())
 }
 
-async fn of_job<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8], id: JobId) -> Result<Option<T>> {
+async fn job_record<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8], id: JobId) -> Result<Option<T>> {
     let key = id_key(prefix, &[id.0]);
     snapshot.get(&key).await?.map(|value| decode(&key, &value)).transpose()
 }
@@ -635,7 +642,7 @@ async fn of_job<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8], id: Job
 /// # Errors
 ///
 /// Fails if the scan fails or a record is corrupt.
-pub async fn jobs(snapshot: &Snapshot) -> Result<Vec<Job>> {
+pub async fn jobs(snapshot: &Snapshot) -> Result<Vec<DdlJob>> {
     let pairs = snapshot.scan(KeyRange::prefix(JOB_PREFIX), ScanOptions::default()).collect().await?;
     pairs.iter().rev().map(|pair| decode(&pair.key, &pair.value)).collect()
 }

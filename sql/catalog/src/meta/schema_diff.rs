@@ -7,7 +7,7 @@ use rutile_client::Snapshot;
 use serde::{Deserialize, Serialize};
 
 use crate::meta;
-use crate::model::{Change, DatabaseId, InfoSchema, TableId};
+use crate::model::{CatalogChange, DatabaseId, InfoSchema, TableId};
 use rutile_error::Result;
 
 /// Number of schema diffs retained. A server that is further behind does a full reload.
@@ -15,7 +15,7 @@ pub const VERSIONS_MAX: i64 = 256;
 
 /// The records written or deleted by one schema version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Touched {
+pub struct SchemaDiff {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     databases: BTreeSet<i64>,
     /// Pairs of database ID and table ID.
@@ -23,28 +23,30 @@ pub struct Touched {
     tables: BTreeSet<(i64, i64)>,
 }
 
-impl Touched {
+impl SchemaDiff {
     /// Collects the records that `changes` write or delete. Tables of a dropped database are implied.
-    pub fn by(changes: &[Change]) -> Touched {
-        let mut touched = Touched::default();
+    pub fn from_changes(changes: &[CatalogChange]) -> SchemaDiff {
+        let mut diff = SchemaDiff::default();
         for change in changes {
             match change {
-                Change::PutDatabase(info) => drop(touched.databases.insert(info.id.0)),
-                Change::DropDatabase(id) => drop(touched.databases.insert(id.0)),
-                Change::PutTable(database, table) => drop(touched.tables.insert((database.0, table.id.0))),
-                Change::DropTable(database, table) | Change::ForgetTable(database, table) => {
-                    touched.tables.insert((database.0, table.0));
+                CatalogChange::PutDatabase(info) => drop(diff.databases.insert(info.id.0)),
+                CatalogChange::DropDatabase(id) => drop(diff.databases.insert(id.0)),
+                CatalogChange::PutTable(database, table) => {
+                    drop(diff.tables.insert((database.0, table.id.0)))
                 }
-                Change::PutAccount(_)
-                | Change::DropAccount(_)
-                | Change::PutBindings(_)
-                | Change::DropData(_)
-                | Change::KeepData(_)
-                | Change::DropIndexData(..)
-                | Change::PutJob(_) => {}
+                CatalogChange::DropTable(database, table) | CatalogChange::DetachTable(database, table) => {
+                    diff.tables.insert((database.0, table.0));
+                }
+                CatalogChange::PutAccount(_)
+                | CatalogChange::DropAccount(_)
+                | CatalogChange::PutBindings(_)
+                | CatalogChange::DropData(_)
+                | CatalogChange::KeepData(_)
+                | CatalogChange::DropIndexData(..)
+                | CatalogChange::PutJob(_) => {}
             }
         }
-        touched
+        diff
     }
 }
 
@@ -54,32 +56,32 @@ impl Touched {
 /// # Errors
 ///
 /// Fails if the catalog records cannot be read or decoded.
-pub async fn since(known: &InfoSchema, snapshot: &Snapshot) -> Result<Option<(i64, Vec<Change>)>> {
+pub async fn since(cached: &InfoSchema, snapshot: &Snapshot) -> Result<Option<(i64, Vec<CatalogChange>)>> {
     let newest = meta::newest_version(snapshot).await?;
-    let behind = newest - known.version();
-    if known.version() <= 0 || !(0..=VERSIONS_MAX).contains(&behind) {
+    let behind = newest - cached.version();
+    if cached.version() <= 0 || !(0..=VERSIONS_MAX).contains(&behind) {
         return Ok(None);
     }
-    let Some(versions) = meta::touched(snapshot, known.version() + 1..=newest).await? else {
+    let Some(versions) = meta::schema_diffs(snapshot, cached.version() + 1..=newest).await? else {
         return Ok(None);
     };
     let databases: BTreeSet<i64> = versions.iter().flat_map(|touched| &touched.databases).copied().collect();
     let tables: BTreeSet<(i64, i64)> = versions.iter().flat_map(|touched| &touched.tables).copied().collect();
-    let (mut gone, mut there) = (Vec::new(), Vec::new());
+    let (mut changes, mut puts) = (Vec::new(), Vec::new());
     for (id, info) in meta::databases_of(snapshot, databases.into_iter().map(DatabaseId)).await? {
         match info {
-            Some(info) => there.push(Change::PutDatabase(info)),
-            None => gone.push(Change::DropDatabase(id)),
+            Some(info) => puts.push(CatalogChange::PutDatabase(info)),
+            None => changes.push(CatalogChange::DropDatabase(id)),
         }
     }
     let tables = tables.into_iter().map(|(database, table)| (DatabaseId(database), TableId(table)));
     for ((database, id), table) in meta::tables_of(snapshot, tables).await? {
         match table {
-            Some(table) => there.push(Change::PutTable(database, Arc::new(table))),
-            None => gone.push(Change::ForgetTable(database, id)),
+            Some(table) => puts.push(CatalogChange::PutTable(database, Arc::new(table))),
+            None => changes.push(CatalogChange::DetachTable(database, id)),
         }
     }
     // Apply removals first, because a name may have moved from one object to another.
-    gone.extend(there);
-    Ok(Some((newest, gone)))
+    changes.extend(puts);
+    Ok(Some((newest, changes)))
 }

@@ -8,13 +8,13 @@ use crate::meta;
 use rutile_error::Result;
 
 const PREFIX: &[u8] = b"mtask";
-const KEPT: usize = 100;
+const HISTORY_SIZE_MAX: usize = 100;
 /// A task that has not reported progress for this long counts as interrupted.
-const SILENCE_MS: u64 = 30_000;
+const HEARTBEAT_TIMEOUT_MS: u64 = 30_000;
 
 /// A long-running task other than a DDL job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Task {
+pub struct BackgroundTask {
     pub id: u64,
     pub kind: String,
     pub subject: String,
@@ -31,7 +31,7 @@ fn key(id: u64) -> Vec<u8> {
     [PREFIX, &id.to_be_bytes()].concat()
 }
 
-impl Task {
+impl BackgroundTask {
     /// The value of `end` for a successful task.
     pub const DONE: &str = "done";
 
@@ -40,8 +40,8 @@ impl Task {
     /// # Errors
     ///
     /// Fails if the scan fails or a record is corrupt.
-    pub async fn list(client: &Client) -> Result<Vec<Task>> {
-        let mut tasks: Vec<Task> = meta::all(client, PREFIX).await?;
+    pub async fn list(client: &Client) -> Result<Vec<BackgroundTask>> {
+        let mut tasks: Vec<BackgroundTask> = meta::all(client, PREFIX).await?;
         tasks.sort_by_key(|task| std::cmp::Reverse(task.noted_ms));
         Ok(tasks)
     }
@@ -51,33 +51,33 @@ impl Task {
     /// # Errors
     ///
     /// Fails if the record cannot be written.
-    pub async fn note(&mut self, client: &Client) -> Result<()> {
+    pub async fn save(&mut self, client: &Client) -> Result<()> {
         self.noted_ms = now_ms();
-        meta::update(client, &key(self.id), |known: Option<Task>| {
-            self.begun_ms = known.map_or(self.noted_ms, |known| known.begun_ms);
+        meta::update(client, &key(self.id), |existing: Option<BackgroundTask>| {
+            self.begun_ms = existing.map_or(self.noted_ms, |known| known.begun_ms);
             Some(self.clone())
         })
         .await?;
         if self.begun_ms == self.noted_ms {
-            for old in Task::list(client).await?.iter().skip(KEPT) {
-                meta::update(client, &key(old.id), |_| None::<Task>).await?;
+            for old in BackgroundTask::list(client).await?.iter().skip(HISTORY_SIZE_MAX) {
+                meta::update(client, &key(old.id), |_| None::<BackgroundTask>).await?;
             }
         }
         Ok(())
     }
 
-    fn runs(&self) -> bool {
-        self.end.is_none() && now_ms() < self.noted_ms + SILENCE_MS
+    fn is_running(&self) -> bool {
+        self.end.is_none() && now_ms() < self.noted_ms + HEARTBEAT_TIMEOUT_MS
     }
 
     /// Returns the final state, `running` or `interrupted`.
     pub fn state(&self) -> &str {
-        self.end.as_deref().unwrap_or(if self.runs() { "running" } else { "interrupted" })
+        self.end.as_deref().unwrap_or(if self.is_running() { "running" } else { "interrupted" })
     }
 
     /// Returns the progress in percent. Only a successful task reports 100.
     pub fn percent(&self) -> u64 {
-        if self.state() == Task::DONE {
+        if self.state() == BackgroundTask::DONE {
             100
         } else {
             (self.done.saturating_mul(100) / self.total.max(1)).min(99)
@@ -87,7 +87,7 @@ impl Task {
     /// Estimates the remaining time of a running task from its average rate.
     pub fn seconds_left(&self) -> Option<u64> {
         let seconds = self.noted_ms.saturating_sub(self.begun_ms) as f64 / 1e3;
-        (self.runs() && self.done > 0)
+        (self.is_running() && self.done > 0)
             .then(|| (seconds * self.total.saturating_sub(self.done) as f64 / self.done as f64).ceil() as u64)
     }
 }

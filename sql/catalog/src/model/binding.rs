@@ -6,7 +6,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::Digest;
 use rutile_parser::ParseOptions;
 use rutile_parser::digest;
-use rutile_parser::text::rehint::{with_hints_of, without_hints};
+use rutile_parser::text::hint_transfer::{with_hints_of, without_hints};
 
 /// A binding of hints to one statement digest in one database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,10 +71,10 @@ pub fn plain_digest(sql: &str, options: ParseOptions) -> [u8; 32] {
 impl Bindings {
     /// Adds a binding, replacing any existing binding for the same statement.
     pub fn put(&mut self, mut binding: Binding) {
-        match self.all.iter_mut().find(|known| known.is_for(&binding.database, &binding.digest)) {
-            Some(known) => {
-                binding.created_ms = known.created_ms;
-                *known = binding;
+        match self.all.iter_mut().find(|existing| existing.is_for(&binding.database, &binding.digest)) {
+            Some(existing) => {
+                binding.created_ms = existing.created_ms;
+                *existing = binding;
             }
             None => self.all.push(binding),
         }
@@ -83,15 +83,15 @@ impl Bindings {
     /// Enables, disables or (with `None`) removes the bindings of a digest in `database`, or in all databases
     /// if it is `None`. Returns the number of matching bindings.
     pub fn change(&mut self, database: Option<&str>, digest: &[u8; 32], enabled: Option<bool>) -> usize {
-        let is_meant = |known: &Binding| match database {
-            Some(database) => known.is_for(database, digest),
-            None => known.digest == *digest,
+        let matches = |binding: &Binding| match database {
+            Some(database) => binding.is_for(database, digest),
+            None => binding.digest == *digest,
         };
-        let count = self.all.iter().filter(|known| is_meant(known)).count();
+        let count = self.all.iter().filter(|binding| matches(binding)).count();
         match enabled {
-            None => self.all.retain(|known| !is_meant(known)),
+            None => self.all.retain(|binding| !matches(binding)),
             Some(enabled) => {
-                self.all.iter_mut().filter(|known| is_meant(known)).for_each(|known| known.enabled = enabled);
+                self.all.iter_mut().filter(|known| matches(known)).for_each(|known| known.enabled = enabled);
             }
         }
         count
@@ -103,7 +103,7 @@ impl Bindings {
             return None;
         }
         let digest = Digest::of(&without_hints(sql, options), options).hash();
-        let binding = self.all.iter().find(|known| known.enabled && known.is_for(database, &digest))?;
+        let binding = self.all.iter().find(|stored| stored.enabled && stored.is_for(database, &digest))?;
         Some(with_hints_of(binding.hinted.as_bytes(), sql, options))
     }
 }

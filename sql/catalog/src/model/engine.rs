@@ -9,7 +9,7 @@ pub const INNODB: &str = "InnoDB";
 pub const OPTION: &str = "ENGINE";
 
 /// Returns the canonical spelling of an engine name, or `None` if it is unknown.
-pub fn named(name: &str) -> Option<&'static str> {
+pub fn canonical_name(name: &str) -> Option<&'static str> {
     const NAMES: [&str; 8] =
         ["ARCHIVE", "BLACKHOLE", "CSV", INNODB, "MEMORY", "MERGE", "MRG_MYISAM", "MyISAM"];
     let name = if name.eq_ignore_ascii_case("heap") { "MEMORY" } else { name };
@@ -24,7 +24,7 @@ impl TableInfo {
     }
 
     /// Returns whether the engine supports foreign keys. Engines other than InnoDB only create the index.
-    pub fn has_foreign_keys(&self) -> bool {
+    pub fn supports_foreign_keys(&self) -> bool {
         self.engine() == INNODB
     }
 }

@@ -36,7 +36,7 @@ pub enum JobState {
 
 impl JobState {
     /// Returns whether the state is final.
-    pub fn is_over(self) -> bool {
+    pub fn is_finished(self) -> bool {
         matches!(self, JobState::Done | JobState::Cancelled | JobState::RolledBack)
     }
 
@@ -56,7 +56,7 @@ impl JobState {
 
 /// A DDL job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Job {
+pub struct DdlJob {
     pub id: JobId,
     pub statement: String,
     /// Job type, such as `add index`.
@@ -78,29 +78,29 @@ pub struct Job {
     /// The error that made the job fail.
     pub error: Option<JobError>,
     /// The change to perform; `None` once the job has finished.
-    pub work: Option<Arc<Work>>,
+    pub work: Option<Arc<JobWork>>,
 }
 
 /// The progress of a job, for display.
-pub struct Advance {
+pub struct ProgressReport {
     /// Rows processed.
     pub done: u64,
     pub percent: Option<u64>,
     /// Rows per second.
     pub rate: Option<f64>,
     /// Estimated remaining time in seconds.
-    pub left: Option<u64>,
+    pub remaining_s: Option<u64>,
 }
 
-impl Job {
+impl DdlJob {
     /// Returns whether both records have the same owner and are at the same step.
-    pub fn is_level_with(&self, other: &Job) -> bool {
-        let step = |job: &Job| job.work.as_ref().map(|work| (work.since, work.target.physical_ids()));
+    pub fn is_at_same_step(&self, other: &DdlJob) -> bool {
+        let step = |job: &DdlJob| job.work.as_ref().map(|work| (work.since, work.target.physical_ids()));
         self.server == other.server && step(self) == step(other)
     }
 
     /// Computes the progress report from the last recorded progress.
-    pub fn advance(&self, progress: Option<&JobProgress>) -> Advance {
+    pub fn progress_report(&self, progress: Option<&JobProgress>) -> ProgressReport {
         // Progress recorded for another stage does not apply to this one.
         let stage = self.work.as_ref().map(|work| work.stage);
         let progress = progress.filter(|progress| Some(progress.stage) == stage);
@@ -112,8 +112,8 @@ impl Job {
             _ => Some(done * 100 / estimated.max(done)),
         };
         let rate = progress.map(|now| now.rows_per_s).filter(|rate| *rate >= 1.0);
-        let left = rate.map(|rate| (estimated.saturating_sub(done) as f64 / rate).ceil() as u64);
-        Advance { done, percent, rate, left }
+        let remaining_s = rate.map(|rate| (estimated.saturating_sub(done) as f64 / rate).ceil() as u64);
+        ProgressReport { done, percent, rate, remaining_s }
     }
 }
 
@@ -127,14 +127,14 @@ pub struct JobError {
 
 impl JobError {
     /// Captures the code, SQLSTATE and message of an error.
-    pub fn of(error: &Error) -> JobError {
+    pub fn from_error(error: &Error) -> JobError {
         JobError { code: error.code(), state: error.sql_state().to_owned(), message: error.to_string() }
     }
 }
 
 /// The ALTER TABLE algorithm that MySQL would use, cheapest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Way {
+pub enum DdlAlgorithm {
     /// Only metadata changes.
     Instant,
     /// Rows are left in place or rebuilt without being counted as affected.
@@ -145,19 +145,22 @@ pub enum Way {
 
 /// The old and target definitions of a job's table, and the current stage of the change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Work {
+pub struct JobWork {
     pub old: Arc<TableInfo>,
     /// The target definition under its final name. Added foreign keys are in the write-only state.
     pub target: Arc<TableInfo>,
     /// The database of the target.
     pub database: String,
     /// Whether the table is rebuilt under the target's ID.
-    pub anew: bool,
+    #[serde(rename = "anew")]
+    pub rebuild: bool,
     /// Whether the rebuild is online: the table is large, so the old table stays writable meanwhile.
     #[serde(default)]
-    pub in_use: bool,
-    pub way: Way,
-    pub stage: Stage,
+    #[serde(rename = "in_use")]
+    pub online: bool,
+    #[serde(rename = "way")]
+    pub algorithm: DdlAlgorithm,
+    pub stage: JobStage,
     /// The schema version that entered this stage. Older definitions must be out of use before the job
     /// continues.
     pub since: i64,
@@ -166,7 +169,7 @@ pub struct Work {
 
 /// The stages of a DDL job, in order. Stages that do not apply to a change are skipped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Stage {
+pub enum JobStage {
     /// Nothing has changed yet.
     #[default]
     Begun,
@@ -210,7 +213,7 @@ pub struct JobSettings {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JobProgress {
     /// The stage that this progress applies to.
-    pub stage: Stage,
+    pub stage: JobStage,
     pub rows_done: u64,
     /// The part of `rows_done` that belongs to finished ranges.
     pub rows_finished: u64,
@@ -221,19 +224,23 @@ pub struct JobProgress {
     pub finished: Vec<(String, String)>,
     /// The checkpoint, for stages whose ranges must be mutually consistent.
     #[serde(default)]
-    pub anchor: Option<Anchor>,
+    #[serde(rename = "anchor")]
+    pub checkpoint: Option<Checkpoint>,
 }
 
 /// A backfill checkpoint: the timestamp at which all ranges of a stage are read and written, even across
 /// failover, and the totals of the finished ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Anchor {
+pub struct Checkpoint {
     /// The first physical table ID being filled. The checkpoint is invalid for any other target.
-    pub into: TableId,
+    #[serde(rename = "into")]
+    pub target_id: TableId,
     /// The snapshot timestamp that the backfilled data reflects.
-    pub at: u64,
+    #[serde(rename = "at")]
+    pub snapshot_ts: u64,
     /// Changes up to this timestamp are being applied and may be partially present.
-    pub bringing: Option<u64>,
+    #[serde(rename = "bringing")]
+    pub catch_up_ts: Option<u64>,
     /// Number of rows copied.
     pub rows: i64,
     /// Largest AUTO_INCREMENT value among the copied rows.
@@ -259,25 +266,27 @@ impl JobProgress {
 }
 
 /// The subtasks of a distributed backfill, by server ID.
-pub type Shares = BTreeMap<u64, Share>;
+pub type Subtasks = BTreeMap<u64, Subtask>;
 
 /// A row range whose index entries are backfilled by a server other than the job owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Share {
+pub struct Subtask {
     /// The table or partition.
     pub table: TableId,
     pub indexes: Vec<IndexId>,
     /// Start and end key of the rows.
     pub rows: (Vec<u8>, Vec<u8>),
     /// The timestamp at which the rows are read and their entries are committed.
-    pub at: u64,
+    #[serde(rename = "at")]
+    pub snapshot_ts: u64,
     /// The result, once the subtask has finished.
-    pub filled: Option<Filled>,
+    #[serde(rename = "filled")]
+    pub result: Option<BackfillResult>,
 }
 
 /// The result of backfilling a row range.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Filled {
+pub struct BackfillResult {
     pub rows: u64,
     /// Number of unique index entries written.
     pub entries: u64,
@@ -287,7 +296,7 @@ pub struct Filled {
 
 /// A user's request to cancel or pause a job. The job owner polls for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wish {
+pub enum ControlRequest {
     Cancel,
     Pause,
 }

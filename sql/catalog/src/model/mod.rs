@@ -19,9 +19,9 @@ use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, format};
 use serde::{Deserialize, Serialize};
 
 pub use self::partition::{PartitionInfo, Partitioning};
-pub use self::references::{ForeignKeyInfo, ReferenceAction, Referrer};
+pub use self::references::{ForeignKeyInfo, ReferentialAction, Referrer};
 use self::schema::preferred;
-pub use self::schema::{Change, DatabaseEntry, InfoSchema};
+pub use self::schema::{CatalogChange, DatabaseEntry, InfoSchema};
 pub use self::view::{CheckOption, ViewAlgorithm, ViewInfo};
 
 macro_rules! ids {
@@ -171,7 +171,7 @@ pub struct TableInfo {
     pub change: Option<TableChange>,
     /// Locks held through LOCK TABLES.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub locks: Vec<TableLock>,
+    pub locks: Vec<TableLockInfo>,
 }
 
 /// The identity of a session that holds table locks.
@@ -185,10 +185,11 @@ pub struct LockHolder {
 
 /// A table lock held by a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TableLock {
+pub struct TableLockInfo {
     pub holder: LockHolder,
     /// The access that remains for other sessions.
-    pub leaves: Access,
+    #[serde(rename = "leaves")]
+    pub allowed_access: TableAccess,
 }
 
 /// A multi-step change of a table. A table has at most one, run by one server.
@@ -203,7 +204,7 @@ pub struct TableChange {
     #[serde(default)]
     pub recorded: bool,
     /// The access allowed to new statements.
-    pub access: Access,
+    pub access: TableAccess,
     /// Whether the change creates the table.
     #[serde(default)]
     pub creates: bool,
@@ -218,7 +219,7 @@ impl TableChange {
 
 /// The access allowed to a table that is being changed or is locked. Statements that need more access wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Access {
+pub enum TableAccess {
     All,
     /// Read-only, for example while a change depends on whether the table has rows.
     Read,
@@ -228,17 +229,18 @@ pub enum Access {
 
 impl TableInfo {
     /// Returns the access that `session` currently has to the table.
-    pub fn access(&self, session: Option<LockHolder>) -> Access {
-        let of_others = self.locks.iter().filter(|lock| Some(lock.holder) != session).map(|lock| lock.leaves);
-        let of_change = self.change.map(|change| change.access);
-        of_others.chain(of_change).max().unwrap_or(Access::All)
+    pub fn access(&self, session: Option<LockHolder>) -> TableAccess {
+        let from_locks =
+            self.locks.iter().filter(|lock| Some(lock.holder) != session).map(|lock| lock.allowed_access);
+        let from_change = self.change.map(|change| change.access);
+        from_locks.chain(from_change).max().unwrap_or(TableAccess::All)
     }
 
     /// Returns a copy of the table without the locks that match `is_released`.
     #[must_use]
-    pub fn without_locks(&self, gone: impl Fn(&TableLock) -> bool) -> TableInfo {
+    pub fn without_locks(&self, is_released: impl Fn(&TableLockInfo) -> bool) -> TableInfo {
         let mut table = self.clone();
-        table.locks.retain(|lock| !gone(lock));
+        table.locks.retain(|lock| !is_released(lock));
         table
     }
 
@@ -293,10 +295,10 @@ impl TableInfo {
 
     /// Returns the unique index on exactly these columns, in this order.
     pub fn unique_key_of(&self, columns: &[ColumnId]) -> Option<&Arc<IndexInfo>> {
-        let is_it = |index: &&Arc<IndexInfo>| {
+        let is_match = |index: &&Arc<IndexInfo>| {
             index.unique && index.columns.len() == columns.len() && index.begins_with(columns)
         };
-        preferred(self.indexes.iter().filter(is_it), |index| index.state)
+        preferred(self.indexes.iter().filter(is_match), |index| index.state)
     }
 
     /// Whether this index has no entries of its own because its columns are the handle.
@@ -305,10 +307,10 @@ impl TableInfo {
     }
 
     /// Returns the change that rolls back a table change that has not modified the definition.
-    pub fn undo_change(&self, database: DatabaseId) -> Change {
+    pub fn undo_change(&self, database: DatabaseId) -> CatalogChange {
         match self.change.is_some_and(|change| change.creates) {
-            true => Change::DropTable(database, self.id),
-            false => Change::PutTable(database, Arc::new(TableInfo { change: None, ..self.clone() })),
+            true => CatalogChange::DropTable(database, self.id),
+            false => CatalogChange::PutTable(database, Arc::new(TableInfo { change: None, ..self.clone() })),
         }
     }
 

@@ -16,8 +16,8 @@ pub struct ForeignKeyInfo {
     pub parent_database: String,
     pub parent: String,
     pub parent_columns: Vec<String>,
-    pub on_delete: ReferenceAction,
-    pub on_update: ReferenceAction,
+    pub on_delete: ReferentialAction,
+    pub on_update: ReferentialAction,
     /// Write-only while existing rows are being validated.
     pub state: SchemaState,
 }
@@ -31,7 +31,7 @@ impl ForeignKeyInfo {
 
 /// The action on child rows when their parent is deleted or updated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum ReferenceAction {
+pub enum ReferentialAction {
     #[default]
     NoAction,
     Restrict,
@@ -41,15 +41,15 @@ pub enum ReferenceAction {
     SetDefault,
 }
 
-impl ReferenceAction {
+impl ReferentialAction {
     /// Returns the SQL keywords of the action.
     pub fn name(self) -> &'static str {
         match self {
-            ReferenceAction::NoAction => "NO ACTION",
-            ReferenceAction::Restrict => "RESTRICT",
-            ReferenceAction::Cascade => "CASCADE",
-            ReferenceAction::SetNull => "SET NULL",
-            ReferenceAction::SetDefault => "SET DEFAULT",
+            ReferentialAction::NoAction => "NO ACTION",
+            ReferentialAction::Restrict => "RESTRICT",
+            ReferentialAction::Cascade => "CASCADE",
+            ReferentialAction::SetNull => "SET NULL",
+            ReferentialAction::SetDefault => "SET DEFAULT",
         }
     }
 }
@@ -101,7 +101,7 @@ impl InfoSchema {
     }
 
     /// Returns the foreign keys that reference a table by name, for a table that does not exist yet.
-    pub fn waiting_for(&self, database: &str, table: &str) -> Vec<Referrer> {
+    pub fn referrers_by_name(&self, database: &str, table: &str) -> Vec<Referrer> {
         let names = |referrer: &Referrer| {
             let key = referrer.foreign_key();
             key.parent_database.eq_ignore_ascii_case(database) && key.parent.eq_ignore_ascii_case(table)
@@ -120,7 +120,7 @@ impl InfoSchema {
         while let Some(table) = changed.get(next).cloned() {
             next += 1;
             for referrer in self.referrers(table.id) {
-                if changed.iter().all(|known| known.id != referrer.table.id) {
+                if changed.iter().all(|visited| visited.id != referrer.table.id) {
                     changed.push(Arc::clone(&referrer.table));
                 }
             }
@@ -133,14 +133,14 @@ impl InfoSchema {
     }
 }
 
-impl From<Option<ast::ReferenceAction>> for ReferenceAction {
-    fn from(action: Option<ast::ReferenceAction>) -> Self {
+impl From<Option<ast::ReferenceOption>> for ReferentialAction {
+    fn from(action: Option<ast::ReferenceOption>) -> Self {
         match action {
-            None | Some(ast::ReferenceAction::NoAction) => ReferenceAction::NoAction,
-            Some(ast::ReferenceAction::Restrict) => ReferenceAction::Restrict,
-            Some(ast::ReferenceAction::Cascade) => ReferenceAction::Cascade,
-            Some(ast::ReferenceAction::SetNull) => ReferenceAction::SetNull,
-            Some(ast::ReferenceAction::SetDefault) => ReferenceAction::SetDefault,
+            None | Some(ast::ReferenceOption::NoAction) => ReferentialAction::NoAction,
+            Some(ast::ReferenceOption::Restrict) => ReferentialAction::Restrict,
+            Some(ast::ReferenceOption::Cascade) => ReferentialAction::Cascade,
+            Some(ast::ReferenceOption::SetNull) => ReferentialAction::SetNull,
+            Some(ast::ReferenceOption::SetDefault) => ReferentialAction::SetDefault,
         }
     }
 }

@@ -7,12 +7,12 @@ use ahash::AHashMap;
 
 use super::{DatabaseId, DatabaseInfo, IndexId, Referrer, SchemaState, TableId, TableInfo, lower_eq};
 use crate::model::binding::Bindings;
-use crate::model::job::Job;
+use crate::model::job::DdlJob;
 use crate::privilege::{Account, AccountName, AccountSet};
 
 /// One difference between two schema versions.
 #[derive(Debug, Clone)]
-pub enum Change {
+pub enum CatalogChange {
     /// Creates a database, or updates the one with the same ID.
     PutDatabase(DatabaseInfo),
     /// Drops a database and its tables, and schedules their data for deletion.
@@ -22,7 +22,7 @@ pub enum Change {
     /// Drops a table and schedules its data for deletion.
     DropTable(DatabaseId, TableId),
     /// Removes a table from a database but retains its data, as for a RENAME to another database.
-    ForgetTable(DatabaseId, TableId),
+    DetachTable(DatabaseId, TableId),
     /// Schedules the entries of an index for deletion.
     DropIndexData(TableId, IndexId),
     /// Schedules the rows and index entries under a physical table ID for deletion.
@@ -36,13 +36,13 @@ pub enum Change {
     /// Replaces all global plan bindings.
     PutBindings(Arc<Bindings>),
     /// Creates or updates a DDL job record.
-    PutJob(Arc<Job>),
+    PutJob(Arc<DdlJob>),
 }
 
-impl Change {
+impl CatalogChange {
     /// Returns whether the change affects an account.
-    pub fn is_of_account(&self) -> bool {
-        matches!(self, Change::PutAccount(_) | Change::DropAccount(_))
+    pub fn is_account_change(&self) -> bool {
+        matches!(self, CatalogChange::PutAccount(_) | CatalogChange::DropAccount(_))
     }
 }
 
@@ -116,21 +116,21 @@ impl InfoSchema {
     }
 
     /// This snapshot with changes applied.
-    pub fn with_changes(&self, version: i64, changes: &[Change]) -> Self {
+    pub fn with_changes(&self, version: i64, changes: &[CatalogChange]) -> Self {
         let mut schema = Self { version, referrers: OnceLock::new(), ..self.clone() };
         for change in changes {
             schema.apply(change);
         }
-        if changes.iter().any(Change::is_of_account) {
-            Arc::make_mut(&mut schema.accounts).stored_at(version);
+        if changes.iter().any(CatalogChange::is_account_change) {
+            Arc::make_mut(&mut schema.accounts).mark_stored(version);
         }
         schema
     }
 
-    fn apply(&mut self, change: &Change) {
+    fn apply(&mut self, change: &CatalogChange) {
         let (databases, by_id) = (Arc::make_mut(&mut self.databases), Arc::make_mut(&mut self.by_id));
         match change {
-            Change::PutDatabase(info) => {
+            CatalogChange::PutDatabase(info) => {
                 let info = Arc::new(info.clone());
                 let old = remove_database(databases, info.id);
                 let old = old.or_else(|| databases.remove(&info.name.to_lowercase()));
@@ -140,12 +140,12 @@ impl InfoSchema {
                 }
                 databases.insert(info.name.to_lowercase(), DatabaseEntry { info, tables });
             }
-            Change::DropDatabase(id) => {
+            CatalogChange::DropDatabase(id) => {
                 for table in remove_database(databases, *id).iter().flat_map(|entry| entry.tables.values()) {
                     by_id.remove(&table.id);
                 }
             }
-            Change::PutTable(database, table) => {
+            CatalogChange::PutTable(database, table) => {
                 let Some(entry) = databases.values_mut().find(|entry| entry.info.id == *database) else {
                     return;
                 };
@@ -153,20 +153,23 @@ impl InfoSchema {
                 entry.tables.insert(table.name.to_lowercase(), Arc::clone(table));
                 by_id.insert(table.id, (Arc::clone(&entry.info), Arc::clone(table)));
             }
-            Change::DropTable(database, table) | Change::ForgetTable(database, table) => {
+            CatalogChange::DropTable(database, table) | CatalogChange::DetachTable(database, table) => {
                 if let Some(entry) = databases.values_mut().find(|entry| entry.info.id == *database) {
                     entry.tables.retain(|_, old| old.id != *table);
                 }
                 by_id.retain(|id, (info, _)| id != table || info.id != *database);
             }
-            Change::PutAccount(account) => {
+            CatalogChange::PutAccount(account) => {
                 Arc::make_mut(&mut self.accounts).put(Account::clone(account));
             }
-            Change::DropAccount(name) => {
+            CatalogChange::DropAccount(name) => {
                 Arc::make_mut(&mut self.accounts).remove(name);
             }
-            Change::PutBindings(bindings) => self.bindings = Arc::clone(bindings),
-            Change::DropIndexData(..) | Change::DropData(_) | Change::KeepData(_) | Change::PutJob(_) => {}
+            CatalogChange::PutBindings(bindings) => self.bindings = Arc::clone(bindings),
+            CatalogChange::DropIndexData(..)
+            | CatalogChange::DropData(_)
+            | CatalogChange::KeepData(_)
+            | CatalogChange::PutJob(_) => {}
         }
     }
 

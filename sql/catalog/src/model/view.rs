@@ -13,7 +13,8 @@ pub struct ViewInfo {
     /// The referenced tables and views as (database, name), sorted by name.
     pub tables: Vec<(String, String)>,
     /// Whether the view has an explicit column list, which overrides the query's column names.
-    pub names_columns: bool,
+    #[serde(rename = "names_columns")]
+    pub has_column_list: bool,
     pub algorithm: ViewAlgorithm,
     /// User and host of the definer.
     pub definer: (String, String),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::account::{Account, AccountName, Grants, TableGrant, same};
+use super::account::{Account, AccountName, Grants, TableGrant, names_equal};
 use super::account_set::AccountSet;
 use super::pattern;
 use super::privileges::Privileges;
@@ -10,7 +10,7 @@ use rutile_error::{Error, Result};
 
 /// The effective privileges of an account with its active roles.
 #[derive(Debug, Clone)]
-pub struct Access {
+pub struct SecurityContext {
     /// The account.
     pub account: AccountName,
     /// The client's host, used in error messages.
@@ -26,11 +26,11 @@ pub struct Access {
 }
 
 /// Returns whether every account may read the database. Its rows are still filtered by privileges.
-fn is_open(database: &str) -> bool {
+fn is_public_database(database: &str) -> bool {
     database.eq_ignore_ascii_case("information_schema") || database.eq_ignore_ascii_case("performance_schema")
 }
 
-impl Access {
+impl SecurityContext {
     /// Computes the privileges of an account with the given roles. A dropped account or role contributes
     /// none.
     pub fn new(
@@ -38,12 +38,12 @@ impl Access {
         account: &AccountName,
         roles: &BTreeSet<AccountName>,
         client: &str,
-    ) -> Access {
+    ) -> SecurityContext {
         let mut grants = accounts.get(account).map_or_else(Grants::default, |account| account.grants.clone());
         accounts.with_roles(roles).iter().for_each(|role| grants.add(&role.grants));
         let mut databases: Vec<_> = grants.databases.clone().into_iter().collect();
-        databases.sort_by_key(|(pattern, _)| std::cmp::Reverse(pattern::closeness(pattern)));
-        Access {
+        databases.sort_by_key(|(pattern, _)| std::cmp::Reverse(pattern::specificity(pattern)));
+        SecurityContext {
             account: account.clone(),
             client: client.to_owned(),
             roles: roles.clone(),
@@ -54,27 +54,27 @@ impl Access {
     }
 
     /// Returns a context with all privileges, for internal work and `skip_grant_tables`.
-    pub fn everything() -> Access {
+    pub fn unrestricted() -> SecurityContext {
         let root = Account::root();
-        Access {
+        SecurityContext {
             version: i64::MAX,
-            ..Access::new(&AccountSet::default(), &root.name, &BTreeSet::new(), "localhost")
+            ..SecurityContext::new(&AccountSet::default(), &root.name, &BTreeSet::new(), "localhost")
         }
     }
 
     /// Returns whether the privileges are granted globally, in which case no other check is needed.
-    pub fn has_everywhere(&self, wanted: Privileges) -> bool {
-        self.grants.global.has(wanted)
+    pub fn has_global(&self, required: Privileges) -> bool {
+        self.grants.global.has(required)
     }
 
     /// Returns the privileges that apply to a whole database.
     pub fn on_database(&self, database: &str) -> Privileges {
         let mut found = Privileges::NONE;
-        for (known, privileges) in &self.databases {
-            if pattern::matches(known, database) {
+        for (database_pattern, privileges) in &self.databases {
+            if pattern::matches(database_pattern, database) {
                 found = found.or(*privileges);
                 // With active roles all matching patterns apply; otherwise only the most specific one.
-                if self.roles.is_empty() || pattern::closeness(known) == pattern::NO_PATTERN {
+                if self.roles.is_empty() || pattern::specificity(database_pattern) == pattern::NO_PATTERN {
                     break;
                 }
             }
@@ -88,18 +88,19 @@ impl Access {
 
     /// Returns the privileges that apply to a whole table.
     pub fn on_table(&self, database: &str, table: &str) -> Privileges {
-        let own = self.table(database, table).map_or(Privileges::NONE, |grant| grant.privileges);
+        let granted = self.table(database, table).map_or(Privileges::NONE, |grant| grant.privileges);
         // The `events_*` tables expose other users' statements, so they are not public.
-        let is_open = is_open(database) && !table.starts_with("events_");
-        let open = if is_open { Privileges::SELECT } else { Privileges::NONE };
-        own.or(open).or(self.on_database(database))
+        let is_public = is_public_database(database) && !table.starts_with("events_");
+        let public = if is_public { Privileges::SELECT } else { Privileges::NONE };
+        granted.or(public).or(self.on_database(database))
     }
 
     /// Returns the privileges that apply to a column.
     pub fn on_column(&self, database: &str, table: &str, column: &str) -> Privileges {
         let columns = self.table(database, table).into_iter().flat_map(|grant| &grant.columns);
-        let own = columns.filter(|(name, _)| same(name, column)).map(|(_, privileges)| *privileges);
-        own.fold(self.on_table(database, table), Privileges::or)
+        let granted =
+            columns.filter(|(name, _)| names_equal(name, column)).map(|(_, privileges)| *privileges);
+        granted.fold(self.on_table(database, table), Privileges::or)
     }
 
     /// Returns whether any of the privileges is granted on the table or on one of its columns.
@@ -113,11 +114,11 @@ impl Access {
     /// # Errors
     ///
     /// Returns error 1142, or 1044 for `information_schema`.
-    pub fn check_table(&self, wanted: Privileges, database: &str, table: &str) -> Result<()> {
-        if self.has_everywhere(wanted) {
+    pub fn check_table(&self, required: Privileges, database: &str, table: &str) -> Result<()> {
+        if self.has_global(required) {
             return Ok(());
         }
-        let missing = wanted.without(self.on_table(database, table));
+        let missing = required.without(self.on_table(database, table));
         let on_columns = self.table(database, table).map_or(Privileges::NONE, TableGrant::on_columns);
         match missing.without(on_columns) {
             missing if missing.is_none() => Ok(()),
@@ -133,19 +134,20 @@ impl Access {
     /// Returns `ColumnAccessDenied` (1143) for the first column without it.
     pub fn check_columns<'c>(
         &self,
-        wanted: Privileges,
+        required: Privileges,
         database: &str,
         table: &str,
         columns: impl IntoIterator<Item = &'c str>,
     ) -> Result<()> {
-        if self.has_everywhere(wanted) || self.on_table(database, table).has(wanted) {
+        if self.has_global(required) || self.on_table(database, table).has(required) {
             return Ok(());
         }
-        let denied = columns.into_iter().find(|column| !self.on_column(database, table, column).has(wanted));
+        let denied =
+            columns.into_iter().find(|column| !self.on_column(database, table, column).has(required));
         match denied {
             None => Ok(()),
             Some(column) => Err(Error::ColumnAccessDenied {
-                privilege: wanted.to_string(),
+                privilege: required.to_string(),
                 user: self.account.user.clone(),
                 host: self.client.clone(),
                 column: column.to_owned(),
@@ -159,8 +161,8 @@ impl Access {
     /// # Errors
     ///
     /// Returns `DbAccessDenied` (1044) otherwise.
-    pub fn check_database(&self, wanted: Privileges, database: &str) -> Result<()> {
-        match self.on_database(database).has(wanted) {
+    pub fn check_database(&self, required: Privileges, database: &str) -> Result<()> {
+        match self.on_database(database).has(required) {
             true => Ok(()),
             false => Err(self.denied_database(database)),
         }
@@ -174,7 +176,7 @@ impl Access {
     /// Returns `SpecificAccessDenied` (1227) otherwise.
     pub fn check_server(&self, one_of: &str) -> Result<()> {
         let has = |name: &str| match Privileges::named(name) {
-            Some(privilege) => self.has_everywhere(privilege),
+            Some(privilege) => self.has_global(privilege),
             None => self.grants.dynamic.contains_key(name),
         };
         match one_of.split(", ").flat_map(|part| part.split(" or ")).any(has) {
@@ -185,15 +187,15 @@ impl Access {
 
     /// Returns whether the database is visible to this account.
     pub fn sees_database(&self, database: &str) -> bool {
-        let tables = || self.grants.tables.iter().any(|grant| same(&grant.database, database));
+        let tables = || self.grants.tables.iter().any(|grant| names_equal(&grant.database, database));
         let some = Privileges::OF_DATABASE.or(Privileges::SHOW_DATABASES).or(Privileges::GRANT);
-        self.on_database(database).has_any(some) || is_open(database) || tables()
+        self.on_database(database).has_any(some) || is_public_database(database) || tables()
     }
 
     /// Returns whether the account may select the database with USE.
-    pub fn enters_database(&self, database: &str) -> bool {
-        let is_seen_by_all = database.eq_ignore_ascii_case("performance_schema");
-        self.sees_database(database) && !(is_seen_by_all && self.on_database(database).is_none())
+    pub fn can_use_database(&self, database: &str) -> bool {
+        let is_performance_schema = database.eq_ignore_ascii_case("performance_schema");
+        self.sees_database(database) && !(is_performance_schema && self.on_database(database).is_none())
     }
 
     /// Returns whether the account may see a table's columns and indexes. This needs SELECT or any grant on
@@ -237,15 +239,15 @@ impl Access {
 mod tests {
     use super::*;
 
-    fn access(change: impl FnOnce(&mut Grants)) -> Access {
+    fn access(change: impl FnOnce(&mut Grants)) -> SecurityContext {
         let mut account = Account::new(AccountName::new("app", "%"));
         change(&mut account.grants);
         let name = account.name.clone();
-        Access::new(&AccountSet::new(1, vec![account]), &name, &BTreeSet::new(), "localhost")
+        SecurityContext::new(&AccountSet::new(1, vec![account]), &name, &BTreeSet::new(), "localhost")
     }
 
     #[test]
-    fn the_closest_pattern_decides_about_a_database() {
+    fn most_specific_database_pattern_wins() {
         let access = access(|grants| {
             *grants.database_mut("shop%") = Privileges::SELECT.or(Privileges::INSERT);
             *grants.database_mut("shop\\_1%") = Privileges::SELECT;
@@ -259,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_asked_where_the_table_is_not_granted() {
+    fn column_grants_apply_without_table_grant() {
         let access = access(|grants| {
             grants.tables.push(TableGrant {
                 database: "shop".to_owned(),

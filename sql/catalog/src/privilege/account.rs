@@ -6,8 +6,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::dynamic::DYNAMIC;
+use super::options::AccountOptions;
 use super::privileges::Privileges;
-use super::terms::Terms;
 use rutile_error::{Error, Result};
 
 /// The `'user'@'host'` name of an account or role. Names sort as in `mysql.user`.
@@ -97,7 +97,8 @@ pub struct Account {
     pub locked: bool,
     /// TLS, password and resource options.
     #[serde(default)]
-    pub terms: Terms,
+    #[serde(rename = "terms")]
+    pub options: AccountOptions,
     /// The privileges granted directly to the account.
     #[serde(default)]
     pub grants: Grants,
@@ -161,13 +162,13 @@ impl TableGrant {
 
     /// Returns the privileges of a column for modification, adding an entry if necessary.
     pub fn column_mut(&mut self, column: &str) -> &mut Privileges {
-        let known = self.columns.keys().find(|known| same(known, column)).cloned();
-        self.columns.entry(known.unwrap_or_else(|| column.to_owned())).or_default()
+        let existing = self.columns.keys().find(|known| names_equal(known, column)).cloned();
+        self.columns.entry(existing.unwrap_or_else(|| column.to_owned())).or_default()
     }
 
     /// Returns whether the grant applies to this table.
     pub fn is_on(&self, database: &str, table: &str) -> bool {
-        same(&self.table, table) && same(&self.database, database)
+        names_equal(&self.table, table) && names_equal(&self.database, database)
     }
 
     /// Returns the union of all column-level privileges.
@@ -177,7 +178,7 @@ impl TableGrant {
 }
 
 /// Compares database, table or column names case-insensitively.
-pub(super) fn same(a: &str, b: &str) -> bool {
+pub(super) fn names_equal(a: &str, b: &str) -> bool {
     a.eq_ignore_ascii_case(b) || ((!a.is_ascii() || !b.is_ascii()) && a.to_lowercase() == b.to_lowercase())
 }
 
@@ -223,8 +224,8 @@ impl Grants {
     /// Returns the privileges of exactly this database pattern for modification, adding an entry if
     /// necessary.
     pub fn database_mut(&mut self, pattern: &str) -> &mut Privileges {
-        let known = self.databases.keys().find(|known| same(known, pattern)).cloned();
-        self.databases.entry(known.unwrap_or_else(|| pattern.to_owned())).or_default()
+        let existing = self.databases.keys().find(|known| names_equal(known, pattern)).cloned();
+        self.databases.entry(existing.unwrap_or_else(|| pattern.to_owned())).or_default()
     }
 
     /// Merges `other` into these grants.
@@ -234,31 +235,31 @@ impl Grants {
             *self.dynamic.entry(name.clone()).or_default() |= option;
         }
         for (pattern, privileges) in &other.databases {
-            let known = self.database_mut(pattern);
-            *known = known.or(*privileges);
+            let existing = self.database_mut(pattern);
+            *existing = existing.or(*privileges);
         }
         for grant in &other.tables {
-            let known = self.table_mut(&grant.database, &grant.table);
-            known.privileges = known.privileges.or(grant.privileges);
+            let existing = self.table_mut(&grant.database, &grant.table);
+            existing.privileges = existing.privileges.or(grant.privileges);
             for (column, privileges) in &grant.columns {
-                let known = known.column_mut(column);
-                *known = known.or(*privileges);
+                let existing = existing.column_mut(column);
+                *existing = existing.or(*privileges);
             }
         }
     }
 
     /// Returns the grant of a table for modification, adding an entry if necessary.
     pub fn table_mut(&mut self, database: &str, table: &str) -> &mut TableGrant {
-        let place = self.tables.iter().position(|grant| grant.is_on(database, table));
-        let place = place.unwrap_or_else(|| {
+        let position = self.tables.iter().position(|grant| grant.is_on(database, table));
+        let position = position.unwrap_or_else(|| {
             self.tables.push(TableGrant::new(database, table));
             self.tables.len() - 1
         });
-        &mut self.tables[place]
+        &mut self.tables[position]
     }
 
     /// Removes empty entries.
-    pub fn tidy(&mut self) {
+    pub fn remove_empty(&mut self) {
         self.databases.retain(|_, privileges| !privileges.is_none());
         for grant in &mut self.tables {
             grant.columns.retain(|_, privileges| !privileges.is_none());
@@ -276,7 +277,7 @@ impl Account {
             auth: Vec::new(),
             old_auth: Vec::new(),
             locked: false,
-            terms: Terms::default(),
+            options: AccountOptions::default(),
             grants: Grants::default(),
             roles: BTreeMap::new(),
             default_roles: BTreeSet::new(),
@@ -286,8 +287,8 @@ impl Account {
 
     /// Creates a role: a locked account with an expired password.
     pub fn role(name: AccountName) -> Account {
-        let terms = Terms { expired: true, ..Terms::default() };
-        Account { locked: true, terms, ..Account::new(name) }
+        let options = AccountOptions { expired: true, ..AccountOptions::default() };
+        Account { locked: true, options, ..Account::new(name) }
     }
 
     /// Returns the initial account: root with all privileges and no password, which restricts it to logins
@@ -297,7 +298,7 @@ impl Account {
     }
 
     /// Returns the hashes of the primary and secondary passwords that are set.
-    pub fn proofs(&self) -> impl Iterator<Item = &Vec<u8>> {
+    pub fn password_hashes(&self) -> impl Iterator<Item = &Vec<u8>> {
         [&self.auth, &self.old_auth].into_iter().filter(|auth| !auth.is_empty())
     }
 
@@ -314,7 +315,7 @@ impl Account {
             if database == "*" {
                 account.grants.global = Privileges::OF_SERVER.or(option);
                 account.grants.dynamic = Grants::everything().dynamic;
-                account.grants.dynamic.values_mut().for_each(|own| *own = grantable);
+                account.grants.dynamic.values_mut().for_each(|grant_option| *grant_option = grantable);
             } else {
                 // The legacy format stored names, not patterns.
                 let pattern = database.replace('_', "\\_").replace('%', "\\%");
@@ -339,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accounts_survive_their_stored_form() {
+    fn account_round_trips_through_json() {
         let mut account = Account::root();
         account.auth = vec![0, 255, b'$'];
         account.roles.insert(AccountName::new("reader", "%"), true);
@@ -355,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_first_versions_stored_is_still_read() {
+    fn legacy_format_is_decoded() {
         let stored = r#"{"user":"app","host":"%","plugin":"CachingSha2Password","auth":"","locked":false,"all_on":{"my_shop":false}}"#;
         let account = Account::decode(stored.as_bytes()).unwrap();
         assert_eq!(account.grants.databases.get("my\\_shop"), Some(&Privileges::OF_DATABASE));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::access::Access;
+use super::access::SecurityContext;
 use super::account::{Account, AccountName};
 use super::pattern;
 use super::privileges::Privileges;
@@ -81,7 +81,7 @@ impl AccountSet {
             (name.user == user || name.user.is_empty()) && host_matches(&name.host, host)
         };
         let rank = |account: &&Arc<Account>| {
-            (std::cmp::Reverse(pattern::closeness(&account.name.host)), account.name.user.is_empty())
+            (std::cmp::Reverse(pattern::specificity(&account.name.host)), account.name.user.is_empty())
         };
         self.accounts.values().filter(fits).min_by_key(rank)
     }
@@ -89,11 +89,11 @@ impl AccountSet {
     /// Returns these accounts and all roles granted to them, transitively.
     pub fn with_roles<'n>(&self, names: impl IntoIterator<Item = &'n AccountName>) -> Vec<&Arc<Account>> {
         let mut found: Vec<&Arc<Account>> = Vec::new();
-        let mut open: Vec<&Arc<Account>> = names.into_iter().filter_map(|name| self.get(name)).collect();
-        while let Some(account) = open.pop() {
-            if !found.iter().any(|known| Arc::ptr_eq(known, account)) {
+        let mut pending: Vec<&Arc<Account>> = names.into_iter().filter_map(|name| self.get(name)).collect();
+        while let Some(account) = pending.pop() {
+            if !found.iter().any(|visited| Arc::ptr_eq(visited, account)) {
                 found.push(account);
-                open.extend(account.roles.keys().filter_map(|role| self.get(role)));
+                pending.extend(account.roles.keys().filter_map(|role| self.get(role)));
             }
         }
         found
@@ -101,24 +101,27 @@ impl AccountSet {
 
     /// Resolves a definer to the account with this name, or else to the account that such a client would log
     /// in to. Views imported from other servers typically have the definer `root@localhost`.
-    pub fn speaker(&self, name: &AccountName) -> Option<&Arc<Account>> {
+    pub fn resolve_definer(&self, name: &AccountName) -> Option<&Arc<Account>> {
         let found = self.get(name).or_else(|| self.find(&name.user, &name.host));
         found.filter(|account| account.name.user == name.user)
     }
 
     /// Returns the privileges of an account that is not logged in, with its default roles.
-    pub fn access_of(&self, name: &AccountName) -> Access {
+    pub fn access_of(&self, name: &AccountName) -> SecurityContext {
         let roles = self.get(name).map(|account| account.default_roles.clone()).unwrap_or_default();
-        Access::new(self, name, &roles, &name.host)
+        SecurityContext::new(self, name, &roles, &name.host)
     }
 
     /// Returns whether an account may log in from this host. An account that has no password and could grant
     /// itself all privileges is restricted to localhost.
-    pub fn admits(&self, account: &Account, host: &str) -> bool {
-        let powers = Privileges::SUPER.or(Privileges::CREATE_USER).or(Privileges::GRANT);
-        let is_powerful =
-            || self.with_roles([&account.name]).iter().any(|own| own.grants.global.has_any(powers));
-        host == "localhost" || !account.auth.is_empty() || !is_powerful()
+    pub fn allows_login_from(&self, account: &Account, host: &str) -> bool {
+        let admin_privileges = Privileges::SUPER.or(Privileges::CREATE_USER).or(Privileges::GRANT);
+        let is_admin = || {
+            self.with_roles([&account.name])
+                .iter()
+                .any(|holder| holder.grants.global.has_any(admin_privileges))
+        };
+        host == "localhost" || !account.auth.is_empty() || !is_admin()
     }
 
     /// Compares with `new`. Returns the accounts that were added or changed, and the names of those that were
@@ -129,12 +132,12 @@ impl AccountSet {
             self.stored && old.is_some_and(|old| Arc::ptr_eq(old, account) || old == account)
         };
         let put = new.accounts.values().filter(|account| !is_same(account)).cloned().collect();
-        let gone = self.accounts.keys().filter(|name| self.stored && !new.accounts.contains_key(name));
-        (put, gone.cloned().collect())
+        let dropped = self.accounts.keys().filter(|name| self.stored && !new.accounts.contains_key(name));
+        (put, dropped.cloned().collect())
     }
 
     /// Marks the set as stored by schema version `version`.
-    pub fn stored_at(&mut self, version: i64) {
+    pub fn mark_stored(&mut self, version: i64) {
         (self.version, self.stored) = (version, true);
     }
 }
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_closest_host_wins_then_the_name() {
+    fn most_specific_host_wins_then_named_user() {
         let set = set(&[("app", "%"), ("app", "10.0.%"), ("", "10.0.0.1"), ("app", "localhost")]);
         let found = |user, host| set.find(user, host).map(|a| (a.name.user.as_str(), a.name.host.as_str()));
         assert_eq!(found("app", "10.0.0.2"), Some(("app", "10.0.%")));
@@ -168,13 +171,13 @@ mod tests {
     }
 
     #[test]
-    fn root_without_a_password_comes_from_this_machine_only() {
+    fn passwordless_admin_is_restricted_to_localhost() {
         let mut set = set(&[("root", "%"), ("app", "%"), ("admin", "%")]);
         let (root, app, admin) =
             (AccountName::new("root", "%"), AccountName::new("app", "%"), AccountName::new("admin", "%"));
         set.put(Account::root());
         set.get_mut(&admin).unwrap().roles.insert(root.clone(), false);
-        let admits = |set: &AccountSet, name, host| set.admits(set.get(name).unwrap(), host);
+        let admits = |set: &AccountSet, name, host| set.allows_login_from(set.get(name).unwrap(), host);
         assert!(admits(&set, &root, "localhost") && !admits(&set, &root, "10.0.0.1"));
         assert!(admits(&set, &app, "10.0.0.1") && !admits(&set, &admin, "10.0.0.1"));
         set.get_mut(&root).unwrap().auth = vec![1];
@@ -182,12 +185,12 @@ mod tests {
     }
 
     #[test]
-    fn the_first_change_stores_root_too() {
+    fn first_change_also_stores_root() {
         let old = AccountSet::default();
         let mut new = old.clone();
         new.put(Account::new(AccountName::new("app", "%")));
         assert_eq!(old.changes(&new).0.len(), 2);
-        new.stored_at(5);
+        new.mark_stored(5);
         let mut later = new.clone();
         later.remove(&AccountName::new("app", "%"));
         assert_eq!(new.changes(&later), (vec![], vec![AccountName::new("app", "%")]));

@@ -9,15 +9,15 @@ mod access;
 mod account;
 mod account_set;
 mod dynamic;
+mod options;
 pub mod password;
 mod pattern;
 mod privileges;
 mod show;
-mod terms;
 
-pub use access::Access;
+pub use self::options::{AccountOptions, PastPassword, Tls};
+pub use access::SecurityContext;
 pub use account::{Account, AccountName, AuthPlugin, Grants, TableGrant};
 pub use account_set::{AccountSet, host_matches};
 pub use dynamic::{DYNAMIC, dynamic};
 pub use privileges::Privileges;
-pub use terms::{PastPassword, Terms, Tls};

@@ -41,7 +41,7 @@ fn random_salt() -> [u8; CRYPT_SALT_BYTES] {
 }
 
 /// Compares two byte strings in constant time.
-pub fn same(a: &[u8], b: &[u8]) -> bool {
+pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |acc, (x, y)| acc | (x ^ y)) == 0
 }
 
@@ -52,14 +52,18 @@ pub fn verify(stored: &[u8], password: &[u8]) -> bool {
             return false;
         };
         let rounds = std::str::from_utf8(rounds).ok().and_then(|hex| usize::from_str_radix(hex, 16).ok());
-        return rounds.is_some_and(|rounds| same(&caching_sha2_crypt(password, salt, rounds * 1000), stored));
+        return rounds.is_some_and(|rounds| {
+            constant_time_eq(&caching_sha2_crypt(password, salt, rounds * 1000), stored)
+        });
     }
     if let Some(rest) = stored.strip_prefix(b"$5$") {
-        return rest.get(..CRYPT_SALT_BYTES).is_some_and(|salt| same(&sha2_crypt(password, salt), stored));
+        return rest
+            .get(..CRYPT_SALT_BYTES)
+            .is_some_and(|salt| constant_time_eq(&sha2_crypt(password, salt), stored));
     }
     match stored.is_empty() {
         true => password.is_empty(),
-        false => same(native_hash(password).as_bytes(), stored),
+        false => constant_time_eq(native_hash(password).as_bytes(), stored),
     }
 }
 
@@ -164,13 +168,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sha256_crypt_agrees_with_its_authors_vector() {
+    fn sha256_crypt_matches_reference_vector() {
         let digest = sha256_crypt(b"Hello world!", b"saltstring", 5000);
         assert_eq!(digest, b"5B8vYYiY.CVt1RlTTf8KbXBH3hsxY/GNooZaBBGWEc5");
     }
 
     #[test]
-    fn what_is_stored_is_recognized() {
+    fn hashed_password_verifies() {
         for plugin in
             [AuthPlugin::NativePassword, AuthPlugin::CachingSha2Password, AuthPlugin::Sha256Password]
         {

@@ -28,8 +28,10 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
                 let more = rest.iter().take_while(|byte| **byte & 0xc0 == 0x80).count();
                 (t < text.len()).then_some((1, 1 + more))
             }
-            Some(b'\\') if p + 1 < pattern.len() => plain(pattern[p + 1], text, t).then_some((2, 1)),
-            Some(byte) => plain(*byte, text, t).then_some((1, 1)),
+            Some(b'\\') if p + 1 < pattern.len() => {
+                matches_literal(pattern[p + 1], text, t).then_some((2, 1))
+            }
+            Some(byte) => matches_literal(*byte, text, t).then_some((1, 1)),
         };
         match (step, &mut retry) {
             (Some((of_pattern, of_text)), _) => {
@@ -45,7 +47,7 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-fn plain(byte: u8, text: &[u8], at: usize) -> bool {
+fn matches_literal(byte: u8, text: &[u8], at: usize) -> bool {
     text.get(at).is_some_and(|other| other.eq_ignore_ascii_case(&byte))
 }
 
@@ -54,13 +56,13 @@ pub const NO_PATTERN: (usize, bool) = (usize::MAX, true);
 
 /// Returns the specificity of a pattern. A name without wildcards ranks highest, then the longest literal
 /// prefix; after equal prefixes, `_` ranks above `%`.
-pub fn closeness(pattern: &str) -> (usize, bool) {
+pub fn specificity(pattern: &str) -> (usize, bool) {
     let mut escaped = false;
-    for (place, byte) in pattern.bytes().enumerate() {
+    for (position, byte) in pattern.bytes().enumerate() {
         match byte {
             _ if escaped => escaped = false,
             b'\\' => escaped = true,
-            b'%' | b'_' => return (place, byte == b'_'),
+            b'%' | b'_' => return (position, byte == b'_'),
             _ => {}
         }
     }
@@ -78,7 +80,9 @@ mod tests {
         assert!(matches("shop_%", "shop1") && !matches("shop_%", "shop"));
         assert!(matches("%a%b", "xaxbxb") && !matches("%a%b", "xaxbxc"));
         assert!(matches("_ber", "über") && matches("Über", "über"));
-        assert!(closeness("shop") == NO_PATTERN && closeness("shop\\_%") < NO_PATTERN);
-        assert!(closeness("shop\\_%") > closeness("shop_") && closeness("shop_") > closeness("shop%"));
+        assert!(specificity("shop") == NO_PATTERN && specificity("shop\\_%") < NO_PATTERN);
+        assert!(
+            specificity("shop\\_%") > specificity("shop_") && specificity("shop_") > specificity("shop%")
+        );
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::account::{Account, AccountName, Grants, TableGrant, quote};
 use super::account_set::AccountSet;
+use super::options::{AccountOptions, Tls};
 use super::pattern;
 use super::privileges::Privileges;
-use super::terms::{Terms, Tls};
 
 /// Formats a privilege list: `ALL PRIVILEGES`, the individual names, or `USAGE`.
 fn list(privileges: Privileges, all: Privileges) -> String {
@@ -30,14 +30,14 @@ impl Grants {
         let mut lines =
             vec![format!("GRANT {global} ON *.* TO {to}{}", option(self.global.has(Privileges::GRANT)))];
         for grantable in [false, true] {
-            let names = self.dynamic.iter().filter(|(_, own)| **own == grantable);
+            let names = self.dynamic.iter().filter(|(_, grant_option)| **grant_option == grantable);
             let names: Vec<&str> = names.map(|(name, _)| name.as_str()).collect();
             if !names.is_empty() {
                 lines.push(format!("GRANT {} ON *.* TO {to}{}", names.join(","), option(grantable)));
             }
         }
         let mut databases: Vec<_> = self.databases.iter().collect();
-        databases.sort_by_key(|(database, _)| std::cmp::Reverse(pattern::closeness(database)));
+        databases.sort_by_key(|(database, _)| std::cmp::Reverse(pattern::specificity(database)));
         for (database, privileges) in databases {
             let these = list(*privileges, Privileges::OF_DATABASE);
             let option = option(privileges.has(Privileges::GRANT));
@@ -64,7 +64,7 @@ fn on_table(grant: &TableGrant) -> String {
         if grant.privileges.has(privilege) {
             parts.push(privilege.to_string());
         }
-        let columns = grant.columns.iter().filter(|(_, own)| own.has(privilege));
+        let columns = grant.columns.iter().filter(|(_, granted)| granted.has(privilege));
         let columns: Vec<String> = columns.map(|(name, _)| quote(name)).collect();
         if !columns.is_empty() {
             parts.push(format!("{privilege} ({})", columns.join(", ")));
@@ -75,7 +75,8 @@ fn on_table(grant: &TableGrant) -> String {
 
 /// Formats the GRANT line for the roles that have, or do not have, the ADMIN OPTION.
 fn role_line(name: &AccountName, roles: &BTreeMap<AccountName, bool>, admin: bool) -> Option<String> {
-    let mut roles: Vec<_> = roles.iter().filter(|(_, own)| **own == admin).map(|(role, _)| role).collect();
+    let mut roles: Vec<_> =
+        roles.iter().filter(|(_, admin_option)| **admin_option == admin).map(|(role, _)| role).collect();
     roles.sort_by_key(|role| (&role.user, &role.host));
     let roles: Vec<String> = roles.into_iter().map(AccountName::quoted).collect();
     let option = if admin { " WITH ADMIN OPTION" } else { "" };
@@ -124,12 +125,12 @@ impl Account {
         if !defaults.is_empty() {
             text.push_str(&format!(" DEFAULT ROLE {}", defaults.join(",")));
         }
-        self.terms.describe(self.locked, &mut text);
+        self.options.describe(self.locked, &mut text);
         text
     }
 }
 
-impl Terms {
+impl AccountOptions {
     /// Appends the option clauses of CREATE USER.
     fn describe(&self, locked: bool, text: &mut String) {
         let number = |value: Option<u64>, unit: &str| match value {

@@ -12,24 +12,24 @@ use dashmap::DashSet;
 use crate::model::TableChange;
 
 /// Whether the change has a job record, and its ID.
-type Key = (bool, u64);
+type ChangeKey = (bool, u64);
 
-fn key(change: &TableChange) -> Key {
+fn key(change: &TableChange) -> ChangeKey {
     (change.recorded, change.job)
 }
 
 /// The table changes running on this server.
 #[derive(Default)]
-pub struct Underway(Arc<DashSet<Key>>);
+pub struct ActiveChanges(Arc<DashSet<ChangeKey>>);
 
-impl Underway {
+impl ActiveChanges {
     /// Registers a change. Returns `None` if it is already registered.
-    pub fn take(&self, change: TableChange) -> Option<OwnChange> {
-        self.0.insert(key(&change)).then(|| OwnChange { change, all: Arc::clone(&self.0) })
+    pub fn register(&self, change: TableChange) -> Option<ChangeGuard> {
+        self.0.insert(key(&change)).then(|| ChangeGuard { change, registry: Arc::clone(&self.0) })
     }
 
     /// Returns whether a change of this server is registered.
-    pub fn has(&self, change: &TableChange) -> bool {
+    pub fn contains(&self, change: &TableChange) -> bool {
         self.0.contains(&key(change))
     }
 
@@ -40,12 +40,12 @@ impl Underway {
 }
 
 /// Holds a change's registration until dropped.
-pub struct OwnChange {
+pub struct ChangeGuard {
     change: TableChange,
-    all: Arc<DashSet<Key>>,
+    registry: Arc<DashSet<ChangeKey>>,
 }
 
-impl Deref for OwnChange {
+impl Deref for ChangeGuard {
     type Target = TableChange;
 
     fn deref(&self) -> &TableChange {
@@ -53,8 +53,8 @@ impl Deref for OwnChange {
     }
 }
 
-impl Drop for OwnChange {
+impl Drop for ChangeGuard {
     fn drop(&mut self) {
-        self.all.remove(&key(&self.change));
+        self.registry.remove(&key(&self.change));
     }
 }

@@ -1,7 +1,7 @@
 //! Catalog bootstrap: creates the `mysql` and `test` databases in a new cluster.
 
 use super::Catalog;
-use crate::model::{Change, DatabaseId, DatabaseInfo};
+use crate::model::{CatalogChange, DatabaseId, DatabaseInfo};
 use rutile_error::Result;
 use rutile_expr::types::Collation;
 
@@ -23,7 +23,11 @@ pub async fn create(catalog: &Catalog) -> Result<()> {
             }
             ids.skip_to(FIRST_USER_ID);
             let database = |id, name: &str| {
-                Change::PutDatabase(DatabaseInfo { id, name: name.into(), collation: Collation::DEFAULT })
+                CatalogChange::PutDatabase(DatabaseInfo {
+                    id,
+                    name: name.into(),
+                    collation: Collation::DEFAULT,
+                })
             };
             Ok(vec![database(MYSQL_DATABASE, "mysql"), database(TEST_DATABASE, "test")])
         })

@@ -45,11 +45,11 @@ impl SchemaGate {
     pub async fn wait(&self) -> Result<()> {
         match self.catalog.has_lease() {
             true if self.catalog.lease().lapses == self.lapses.load(Ordering::Relaxed) => Ok(()),
-            _ => self.pass(Timestamp::ZERO).await,
+            _ => self.validate(Timestamp::ZERO).await,
         }
     }
 
-    async fn pass(&self, ts: Timestamp) -> Result<()> {
+    async fn validate(&self, ts: Timestamp) -> Result<()> {
         let lease = self.catalog.await_lease(ts, LEASE_WAIT).await?;
         if lease.lapses != self.lapses.load(Ordering::Relaxed) {
             let schema = self.catalog.snapshot();
@@ -64,13 +64,13 @@ impl SchemaGate {
 
 #[async_trait]
 impl CommitGate for SchemaGate {
-    fn open_until(&self) -> Timestamp {
+    fn max_commit_ts(&self) -> Timestamp {
         let lease = self.catalog.lease();
         if lease.lapses == self.lapses.load(Ordering::Relaxed) { lease.until } else { Timestamp::ZERO }
     }
 
-    async fn admits(&self, ts: Timestamp) -> bool {
-        let passed = self.pass(ts).await;
+    async fn allows_commit(&self, ts: Timestamp) -> bool {
+        let passed = self.validate(ts).await;
         if let Err(error) = &passed {
             tracing::info!(%error, "commit rejected by schema validation");
         }

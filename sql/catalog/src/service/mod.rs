@@ -19,52 +19,52 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use rutile_client::{Client, Timestamp, TxnOptions};
-use rutile_expr::Stage;
+use rutile_expr::ExecutionStage;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use self::active_changes::{OwnChange, Underway};
-use self::job_counters::JobTally;
-use self::servers::{LEASE_MS, Lease, Membership};
+use self::active_changes::{ActiveChanges, ChangeGuard};
+use self::job_counters::JobCounters;
+use self::servers::{LEASE_MS, Membership, SchemaLease};
 use self::write::{stamp, write};
 use super::meta::{self, Meta};
-use super::model::{Access, Change, InfoSchema, LockHolder, TableChange, TableId, TableInfo};
+use super::model::{CatalogChange, InfoSchema, LockHolder, TableAccess, TableChange, TableId, TableInfo};
 use super::system_schema;
 use crate::meta::schema_diff;
-use crate::meta::schema_diff::Touched;
-use crate::metadata_lock::{SchemaPin, TransactionSchema, Usage};
+use crate::meta::schema_diff::SchemaDiff;
+use crate::metadata_lock::{MetadataLocks, SchemaPin, TransactionSchema};
 use crate::model::binding::Bindings;
-use crate::model::job::{Job, JobId};
+use crate::model::job::{DdlJob, JobId};
 use crate::privilege::AccountSet;
-use rutile_error::panic::contained;
+use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
 /// Interval at which a server polls the schema version.
 const REFRESH_MS: u64 = 100;
 /// How long a schema change is retried after write conflicts.
-const CONFLICTS_MAX: Duration = Duration::from_secs(20);
+const CONFLICT_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum number of attempts regardless of the timeout, which may have elapsed while this server or the
 /// stores were stalled.
-const TRIES_MIN: u32 = 20;
+const ATTEMPTS_MIN: u32 = 20;
 /// Maximum random backoff between attempts, so that every server gets a turn.
-const CONFLICT_PAUSE_MS: u64 = 8;
+const CONFLICT_BACKOFF_MS_MAX: u64 = 8;
 /// Polling interval during and shortly after a schema change. Schema changes tend to come in bursts.
 const REFRESH_CHANGING_MS: u64 = 10;
 /// How long fast polling continues after a schema change.
-const CHANGES_GO_ON: Duration = Duration::from_secs(3);
+const FAST_REFRESH_PERIOD: Duration = Duration::from_secs(3);
 /// Interval between checks for schema changes and table locks abandoned by dead servers.
 const RECOVER_MS: u64 = 2_000;
 /// How long a statement waits for an expired schema lease to be renewed.
-const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for deregistering the server at shutdown.
-const FAREWELL: Duration = Duration::from_secs(1);
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Allocates database and table IDs during a schema change.
-pub struct Ids {
+pub struct IdAllocator {
     last: i64,
 }
 
-impl Ids {
+impl IdAllocator {
     /// Allocates one ID.
     pub fn next_id(&mut self) -> i64 {
         self.last += 1;
@@ -72,9 +72,9 @@ impl Ids {
     }
 
     /// Allocates consecutive IDs for a table and its partitions, and returns the first.
-    pub fn take(&mut self, table: &TableInfo) -> TableId {
+    pub fn allocate_for(&mut self, table: &TableInfo) -> TableId {
         let first = self.next_id();
-        self.last += table.ids_taken() - 1;
+        self.last += table.id_count() - 1;
         TableId(first)
     }
 
@@ -88,21 +88,21 @@ impl Ids {
 pub struct Catalog {
     client: Client,
     current: RwLock<SchemaPin>,
-    usage: Arc<Usage>,
+    usage: Arc<MetadataLocks>,
     membership: Membership,
     next_job: AtomicU64,
-    underway: Underway,
-    pub tally: JobTally,
+    active_changes: ActiveChanges,
+    pub job_counters: JobCounters,
     /// When the version of `current` was installed.
-    installed: Mutex<Instant>,
+    installed_at: Mutex<Instant>,
     /// Version of the accounts in `current`.
     accounts_version: AtomicI64,
     /// Serializes schema changes within this server. Changes from other servers are serialized by write
     /// conflicts.
-    changing: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<()>,
     stop: CancellationToken,
     /// Cancelled once the server has deregistered or failed to.
-    left: CancellationToken,
+    deregistered: CancellationToken,
 }
 
 impl Catalog {
@@ -116,17 +116,17 @@ impl Catalog {
             membership: Membership::new(client.clone()),
             client,
             current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
-            installed: Mutex::new(Instant::now()),
+            installed_at: Mutex::new(Instant::now()),
             accounts_version: AtomicI64::new(0),
             usage: Arc::default(),
             next_job: AtomicU64::new(1),
-            underway: Underway::default(),
-            tally: JobTally::default(),
-            changing: tokio::sync::Mutex::new(()),
+            active_changes: ActiveChanges::default(),
+            job_counters: JobCounters::default(),
+            change_lock: tokio::sync::Mutex::new(()),
             stop: CancellationToken::new(),
-            left: CancellationToken::new(),
+            deregistered: CancellationToken::new(),
         });
-        catalog.start_keeper().await?;
+        catalog.start_lease_thread().await?;
         if catalog.snapshot().version() == 0 {
             bootstrap::create(&catalog).await?;
         }
@@ -136,12 +136,12 @@ impl Catalog {
 
     /// Starts the thread that renews the lease and reloads the schema. From then on, schema changes wait for
     /// this server.
-    async fn start_keeper(self: &Arc<Self>) -> Result<()> {
+    async fn start_lease_thread(self: &Arc<Self>) -> Result<()> {
         let failed = |error: std::io::Error| Error::internal(format!("cannot start a thread: {error}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let (ready, started) = oneshot::channel();
-        let keeper = Arc::clone(self);
-        let run = move || runtime.block_on(keeper.keep_current(ready));
+        let catalog = Arc::clone(self);
+        let run = move || runtime.block_on(catalog.run_lease_loop(ready));
         std::thread::Builder::new().name("rutile-lease".to_owned()).spawn(run).map_err(failed)?;
         started.await.unwrap_or_else(|_| Err(Error::internal("the schema lease thread has exited")))
     }
@@ -149,7 +149,7 @@ impl Catalog {
     /// Stops the background tasks and deregisters the server.
     pub async fn stop(&self) {
         self.stop.cancel();
-        let _ = tokio::time::timeout(FAREWELL, self.left.cancelled()).await;
+        let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, self.deregistered.cancelled()).await;
     }
 
     /// Returns the latest cached snapshot. Holding it does not block schema changes.
@@ -173,10 +173,10 @@ impl Catalog {
     ///
     /// Fails if the catalog cannot be read or decoded.
     pub async fn refresh(&self) -> Result<()> {
-        self.refresh_through(&self.client).await
+        self.refresh_with(&self.client).await
     }
 
-    async fn refresh_through(&self, client: &Client) -> Result<()> {
+    async fn refresh_with(&self, client: &Client) -> Result<()> {
         let newest = meta::newest_version(&client.snapshot(Timestamp::MAX)).await?;
         if newest != self.snapshot().version() { self.reload(client).await } else { Ok(()) }
     }
@@ -186,10 +186,10 @@ impl Catalog {
     /// # Errors
     ///
     /// Fails if the catalog cannot be read or decoded.
-    pub async fn learn(&self) -> Result<bool> {
-        let known = self.snapshot().version();
+    pub async fn refresh_if_stale(&self) -> Result<bool> {
+        let cached_version = self.snapshot().version();
         self.refresh().await?;
-        Ok(self.snapshot().version() > known)
+        Ok(self.snapshot().version() > cached_version)
     }
 
     /// Returns the schema as of `ts`, limited to tables that still exist, because the data of other tables is
@@ -198,7 +198,7 @@ impl Catalog {
     /// # Errors
     ///
     /// Fails if the catalog cannot be read at `ts` or decoded.
-    pub async fn past(&self, ts: Timestamp) -> Result<Arc<InfoSchema>> {
+    pub async fn snapshot_at(&self, ts: Timestamp) -> Result<Arc<InfoSchema>> {
         let snapshot = self.client.snapshot(ts);
         let current = self.snapshot();
         if meta::newest_version(&snapshot).await? == current.version() {
@@ -216,17 +216,17 @@ impl Catalog {
 
     /// Returns the time since this server installed the current schema version.
     pub fn unchanged_for(&self) -> Duration {
-        self.installed.lock().elapsed()
+        self.installed_at.lock().elapsed()
     }
 
     /// Applies the schema diffs since the cached version, or does a full reload.
     async fn reload(&self, client: &Client) -> Result<()> {
         let snapshot = client.snapshot(client.timestamp().await?);
-        let known = self.snapshot();
-        if let Some((version, changes)) = schema_diff::since(&known, &snapshot).await? {
-            let accounts = meta::accounts(&snapshot, known.accounts()).await?;
+        let cached = self.snapshot();
+        if let Some((version, changes)) = schema_diff::since(&cached, &snapshot).await? {
+            let accounts = meta::accounts(&snapshot, cached.accounts()).await?;
             let bindings = meta::bindings(&snapshot).await?;
-            let schema = known.with_changes(version, &changes).with_accounts(accounts);
+            let schema = cached.with_changes(version, &changes).with_accounts(accounts);
             self.install(schema.with_bindings(bindings));
             return Ok(());
         }
@@ -249,7 +249,7 @@ impl Catalog {
             return;
         }
         if schema.version() > current.schema.version() {
-            *self.installed.lock() = Instant::now();
+            *self.installed_at.lock() = Instant::now();
         }
         self.accounts_version.store(schema.accounts().version(), Ordering::Relaxed);
         let old = std::mem::replace(&mut *current, SchemaPin::new(Arc::new(schema)));
@@ -267,14 +267,14 @@ impl Catalog {
     ///
     /// Returns the error of `change`, or fails if the catalog change cannot be committed.
     pub async fn change_accounts(&self, mut change: impl FnMut(&mut AccountSet) -> Result<()>) -> Result<()> {
-        self.change_everywhere(|schema| {
+        self.change_and_sync(|schema| {
             let mut accounts = AccountSet::clone(schema.accounts());
             change(&mut accounts)?;
-            let (put, gone) = schema.accounts().changes(&accounts);
+            let (put, dropped) = schema.accounts().changes(&accounts);
             Ok(put
                 .into_iter()
-                .map(Change::PutAccount)
-                .chain(gone.into_iter().map(Change::DropAccount))
+                .map(CatalogChange::PutAccount)
+                .chain(dropped.into_iter().map(CatalogChange::DropAccount))
                 .collect())
         })
         .await
@@ -286,19 +286,19 @@ impl Catalog {
     ///
     /// Returns the error of `change`, or fails if the catalog change cannot be committed.
     pub async fn change_bindings(&self, mut change: impl FnMut(&mut Bindings) -> Result<()>) -> Result<()> {
-        self.change_everywhere(|schema| {
+        self.change_and_sync(|schema| {
             let mut bindings = Bindings::clone(schema.bindings());
             change(&mut bindings)?;
             let changed = bindings != **schema.bindings();
-            Ok(changed.then(|| Change::PutBindings(Arc::new(bindings))).into_iter().collect())
+            Ok(changed.then(|| CatalogChange::PutBindings(Arc::new(bindings))).into_iter().collect())
         })
         .await
     }
 
     /// Commits a change that affects no table and waits until all servers have loaded it.
-    async fn change_everywhere(
+    async fn change_and_sync(
         &self,
-        mut decide: impl FnMut(&InfoSchema) -> Result<Vec<Change>>,
+        mut decide: impl FnMut(&InfoSchema) -> Result<Vec<CatalogChange>>,
     ) -> Result<()> {
         let before = self.snapshot().version();
         let version = self.change(|schema, _| decide(schema)).await?.version();
@@ -306,7 +306,7 @@ impl Catalog {
             // A server that is unreachable for longer loses its lease and reloads before it is used again.
             let limit = Duration::from_millis(LEASE_MS);
             if let Err(error) =
-                self.membership.wait_for(&self.usage, &[], version, limit, &Stage::default()).await
+                self.membership.wait_for(&self.usage, &[], version, limit, &ExecutionStage::default()).await
             {
                 tracing::warn!(%error, "not all servers have loaded the account or binding change yet");
             }
@@ -322,9 +322,9 @@ impl Catalog {
     /// Returns the error of `decide`, a storage error, or `SchemaChanged` if write conflicts persist.
     pub async fn change(
         &self,
-        mut decide: impl FnMut(&InfoSchema, &mut Ids) -> Result<Vec<Change>>,
+        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<Vec<CatalogChange>>,
     ) -> Result<Arc<InfoSchema>> {
-        self.change_knowing(None, |schema, ids, _| decide(schema, ids)).await
+        self.change_with_job(None, |schema, ids, _| decide(schema, ids)).await
     }
 
     /// Like [`Catalog::change`], but also passes `decide` the record of `job`, which cannot change before the
@@ -333,17 +333,17 @@ impl Catalog {
     /// # Errors
     ///
     /// Returns the error of `decide`, a storage error, or `SchemaChanged` if write conflicts persist.
-    pub async fn change_knowing(
+    pub async fn change_with_job(
         &self,
         job: Option<JobId>,
-        mut decide: impl FnMut(&InfoSchema, &mut Ids, Option<Job>) -> Result<Vec<Change>>,
+        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator, Option<DdlJob>) -> Result<Vec<CatalogChange>>,
     ) -> Result<Arc<InfoSchema>> {
-        let _changing = self.changing.lock().await;
-        let (begun, mut tries) = (Instant::now(), 0);
-        while begun.elapsed() < CONFLICTS_MAX || tries < TRIES_MIN {
-            tries += 1;
+        let _changing = self.change_lock.lock().await;
+        let (started_at, mut attempts) = (Instant::now(), 0);
+        while started_at.elapsed() < CONFLICT_RETRY_TIMEOUT || attempts < ATTEMPTS_MIN {
+            attempts += 1;
             // Allowed on a full disk: the write is small, and a DROP frees space.
-            let options = TxnOptions { even_on_full_disk: true, ..TxnOptions::default() };
+            let options = TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() };
             let txn = self.client.begin(options).await?;
             let meta = Meta::new(&txn).await?;
             let version = meta.version().await?;
@@ -354,7 +354,7 @@ impl Catalog {
                 continue;
             }
             let first_id = meta.last_id().await?;
-            let mut ids = Ids { last: first_id };
+            let mut ids = IdAllocator { last: first_id };
             let record = match job {
                 Some(id) => meta.job(id).await?,
                 None => None,
@@ -376,15 +376,15 @@ impl Catalog {
             if ids.last != first_id {
                 meta.set_last_id(ids.last)?;
             }
-            if changes.iter().any(Change::is_of_account) {
+            if changes.iter().any(CatalogChange::is_account_change) {
                 meta.set_accounts_version(version)?;
             }
-            meta.put_touched(version, &Touched::by(&changes))?;
+            meta.put_schema_diff(version, &SchemaDiff::from_changes(&changes))?;
             meta.set_version(version)?;
             match txn.commit().await {
                 Ok(_) => {
                     self.install(schema.with_changes(version, &changes));
-                    self.tally.note(&changes);
+                    self.job_counters.record(&changes);
                     return Ok(self.snapshot());
                 }
                 Err(
@@ -392,8 +392,8 @@ impl Catalog {
                     | rutile_client::Error::KeyIsLocked { .. }
                     | rutile_client::Error::Aborted { .. },
                 ) => {
-                    let pause_ms = rand::random_range(0..=CONFLICT_PAUSE_MS);
-                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                    let backoff_ms = rand::random_range(0..=CONFLICT_BACKOFF_MS_MAX);
+                    tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
                     self.refresh().await?;
                 }
                 Err(error) => return Err(error.into()),
@@ -408,7 +408,7 @@ impl Catalog {
     }
 
     /// Returns this server's schema lease.
-    pub fn lease(&self) -> Lease {
+    pub fn lease(&self) -> SchemaLease {
         self.membership.lease()
     }
 
@@ -422,8 +422,8 @@ impl Catalog {
     /// # Errors
     ///
     /// Returns `SchemaOutOfDate` if the lease is not renewed within the timeout.
-    pub async fn await_lease(&self, ts: Timestamp, limit: Duration) -> Result<Lease> {
-        self.membership.await_lease(ts, limit).await
+    pub async fn await_lease(&self, ts: Timestamp, timeout: Duration) -> Result<SchemaLease> {
+        self.membership.await_lease(ts, timeout).await
     }
 
     /// Returns whether this server is the leader that runs cluster-wide background tasks.
@@ -431,8 +431,8 @@ impl Catalog {
     /// # Errors
     ///
     /// Fails if the server registry cannot be read.
-    pub async fn leads(&self) -> Result<bool> {
-        self.membership.leads().await
+    pub async fn is_leader(&self) -> Result<bool> {
+        self.membership.is_leader().await
     }
 
     /// Returns this server's ID as used in catalog records.
@@ -444,7 +444,7 @@ impl Catalog {
     /// schema.
     pub async fn catch_up(&self) {
         if !self.has_lease() {
-            let _ = self.await_lease(Timestamp::ZERO, CATCH_UP_MAX).await;
+            let _ = self.await_lease(Timestamp::ZERO, CATCH_UP_TIMEOUT).await;
         }
     }
 
@@ -467,19 +467,25 @@ impl Catalog {
     }
 
     /// Registers a job as running on this server. Returns `None` if it already is.
-    pub fn take_job(&self, job: JobId) -> Option<OwnChange> {
+    pub fn take_job(&self, job: JobId) -> Option<ChangeGuard> {
         let (server, job) = (self.server_id(), job.0 as u64);
-        self.underway.take(TableChange { server, job, recorded: true, access: Access::All, creates: false })
+        self.active_changes.register(TableChange {
+            server,
+            job,
+            recorded: true,
+            access: TableAccess::All,
+            creates: false,
+        })
     }
 
     /// Returns whether a change belongs to this server but no task is running it.
-    pub fn has_left(&self, change: &TableChange) -> bool {
-        change.server == self.server_id() && !self.underway.has(change)
+    pub fn is_abandoned(&self, change: &TableChange) -> bool {
+        change.server == self.server_id() && !self.active_changes.contains(change)
     }
 
     /// Returns the number of jobs running on this server.
     pub fn job_count(&self) -> usize {
-        self.underway.jobs()
+        self.active_changes.jobs()
     }
 
     /// Waits until the server stops.
@@ -494,10 +500,10 @@ impl Catalog {
 
     /// Starts a table change that has no job record. Whatever remains of it when the guard is dropped is
     /// rolled back.
-    pub fn new_change(&self, access: Access) -> OwnChange {
+    pub fn new_change(&self, access: TableAccess) -> ChangeGuard {
         let (server, job) = (self.server_id(), self.next_job.fetch_add(1, Ordering::Relaxed));
         let change = TableChange { server, job, access, recorded: false, creates: false };
-        self.underway.take(change).expect("change IDs are unique")
+        self.active_changes.register(change).expect("change IDs are unique")
     }
 
     /// Ends a change that blocked access to tables without modifying them.
@@ -511,7 +517,7 @@ impl Catalog {
             let closed = schema.all_tables().filter(|(_, table)| is_closed(table));
             let reopened = closed.map(|(database, table)| {
                 let table = TableInfo { change: None, ..TableInfo::clone(table) };
-                Change::PutTable(database.id, Arc::new(table))
+                CatalogChange::PutTable(database.id, Arc::new(table))
             });
             Ok(reopened.collect())
         })
@@ -525,7 +531,12 @@ impl Catalog {
     /// # Errors
     ///
     /// Returns `LockWaitTimeout` after `timeout`, or `SchemaChanged` if none of the tables exists.
-    pub async fn wait_for_users(&self, tables: &[TableId], timeout: Duration, stage: &Stage) -> Result<()> {
+    pub async fn wait_for_users(
+        &self,
+        tables: &[TableId],
+        timeout: Duration,
+        stage: &ExecutionStage,
+    ) -> Result<()> {
         let schema = self.snapshot();
         let versions = tables.iter().filter_map(|id| Some(schema.table_by_id(*id)?.1.version));
         let version = versions.max().ok_or(Error::SchemaChanged)?;
@@ -542,7 +553,7 @@ impl Catalog {
         version: i64,
         tables: &[TableId],
         timeout: Duration,
-        stage: &Stage,
+        stage: &ExecutionStage,
     ) -> Result<()> {
         self.membership.wait_for(&self.usage, tables, version, timeout, stage).await
     }
@@ -554,15 +565,15 @@ impl Catalog {
         if renewal.lapsed {
             self.reload(client).await?;
         }
-        self.membership.hold(renewal);
+        self.membership.activate(renewal);
         Ok(())
     }
 
     /// Runs one iteration of the lease loop. The lease is renewed first because a reload can be slow; the
     /// second announcement publishes the new version.
-    async fn keep(&self, client: &Client) -> Result<()> {
+    async fn tick(&self, client: &Client) -> Result<()> {
         self.announce(client).await?;
-        self.refresh_through(client).await?;
+        self.refresh_with(client).await?;
         self.announce(client).await
     }
 
@@ -571,28 +582,28 @@ impl Catalog {
     }
 
     /// The lease loop. It has its own thread and connections, so that statements cannot delay it.
-    async fn keep_current(self: Arc<Self>, ready: oneshot::Sender<Result<()>>) {
-        let client = self.client.apart();
+    async fn run_lease_loop(self: Arc<Self>, ready: oneshot::Sender<Result<()>>) {
+        let client = self.client.with_dedicated_connections();
         let first = self.announce(&client).await;
         let failed = first.is_err();
         if ready.send(first).is_err() || failed {
             return;
         }
         loop {
-            let is_changing = self.unchanged_for() < CHANGES_GO_ON || self.is_changing();
-            let pause_ms = if is_changing { REFRESH_CHANGING_MS } else { REFRESH_MS };
+            let is_changing = self.unchanged_for() < FAST_REFRESH_PERIOD || self.is_changing();
+            let interval_ms = if is_changing { REFRESH_CHANGING_MS } else { REFRESH_MS };
             tokio::select! {
                 () = self.stop.cancelled() => break,
-                () = tokio::time::sleep(Duration::from_millis(pause_ms)) => {}
+                () = tokio::time::sleep(Duration::from_millis(interval_ms)) => {}
             }
-            if let Err(error) = contained("lease", self.keep(&client)).await {
+            if let Err(error) = catch_panic("lease", self.tick(&client)).await {
                 tracing::warn!(%error, "failed to renew the schema lease or reload the schema");
             }
         }
         if let Err(error) = self.membership.leave(&client).await {
             tracing::debug!(%error, "failed to deregister; the server entry will expire with its lease");
         }
-        self.left.cancel();
+        self.deregistered.cancel();
     }
 
     /// Periodically rolls back the unfinished changes of dead servers.
@@ -604,7 +615,7 @@ impl Catalog {
             }
             let is_locked = || self.snapshot().all_tables().any(|(_, table)| !table.locks.is_empty());
             if (self.is_changing() || is_locked())
-                && let Err(error) = contained("recovery", self.undo_abandoned()).await
+                && let Err(error) = catch_panic("recovery", self.undo_abandoned()).await
             {
                 tracing::warn!(%error, "failed to roll back an abandoned schema change");
             }
@@ -613,26 +624,27 @@ impl Catalog {
 
     /// Rolls back the table changes and locks of dead servers, and changes abandoned on this server.
     async fn undo_abandoned(&self) -> Result<()> {
-        let known = self.snapshot();
+        let checked = self.snapshot();
         let live = self.membership.live().await?;
-        let gone = |server: u64| live.iter().all(|(id, _)| *id != server);
-        let is_left =
-            |change: TableChange| !change.recorded && (gone(change.server) || self.has_left(&change));
-        let is_undone = |table: &TableInfo| table.change.is_some_and(is_left);
-        let abandoned =
-            |table: &TableInfo| is_undone(table) || table.locks.iter().any(|lock| gone(lock.holder.server));
+        let is_dead = |server: u64| live.iter().all(|(id, _)| *id != server);
+        let is_orphaned =
+            |change: TableChange| !change.recorded && (is_dead(change.server) || self.is_abandoned(&change));
+        let needs_rollback = |table: &TableInfo| table.change.is_some_and(is_orphaned);
+        let abandoned = |table: &TableInfo| {
+            needs_rollback(table) || table.locks.iter().any(|lock| is_dead(lock.holder.server))
+        };
         // A later change may belong to a server that joined after `live` was read.
-        let abandoned = |table: &TableInfo| table.version <= known.version() && abandoned(table);
-        if !known.all_tables().any(|(_, table)| abandoned(table)) {
+        let abandoned = |table: &TableInfo| table.version <= checked.version() && abandoned(table);
+        if !checked.all_tables().any(|(_, table)| abandoned(table)) {
             return Ok(());
         }
         self.change(|schema, _| {
             let mut changes = Vec::new();
             for (database, table) in schema.all_tables().filter(|(_, table)| abandoned(table)) {
-                let unlocked = table.without_locks(|lock| gone(lock.holder.server));
-                changes.push(match is_undone(table) {
+                let unlocked = table.without_locks(|lock| is_dead(lock.holder.server));
+                changes.push(match needs_rollback(table) {
                     true => unlocked.undo_change(database.id),
-                    false => Change::PutTable(database.id, Arc::new(unlocked)),
+                    false => CatalogChange::PutTable(database.id, Arc::new(unlocked)),
                 });
             }
             Ok(changes)

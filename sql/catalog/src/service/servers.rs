@@ -17,12 +17,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rutile_client::{Client, Timestamp, TxnMode, TxnOptions};
-use rutile_expr::{Stage, StageGuard};
+use rutile_expr::{ExecutionStage, StageGuard};
 use tokio::sync::watch;
 
 use crate::meta;
 use crate::meta::{Meta, ServerEntry};
-use crate::metadata_lock::{InUse, Usage};
+use crate::metadata_lock::{MetadataLocks, VersionsInUse};
 use crate::model::TableId;
 use rutile_error::{Error, Result};
 
@@ -31,27 +31,27 @@ pub const LEASE_MS: u64 = 6_000;
 /// Interval between lease renewals.
 const RENEW_MS: u64 = 1_000;
 /// Age of an entry at which its server counts as unresponsive.
-const SILENT_MS: u64 = 2_000;
+const UNRESPONSIVE_MS: u64 = 2_000;
 /// Polling interval while a schema change waits for other servers.
 const WAIT_REMOTE_MS: u64 = 10;
 /// Polling interval while a schema change waits for local statements and transactions.
 const WAIT_LOCAL_MS: u64 = 2;
 /// Interval between updates of the wait state shown in the process list.
-const SHOW_PAUSE: Duration = Duration::from_millis(100);
+const WAIT_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// This server's membership in the registry.
 pub struct Membership {
     client: Client,
     id: u64,
     started: Instant,
-    lease: watch::Sender<Lease>,
+    lease: watch::Sender<SchemaLease>,
     /// The last entry written.
-    written: parking_lot::Mutex<Option<Written>>,
+    written: parking_lot::Mutex<Option<PublishedEntry>>,
 }
 
 /// This server's view of its schema lease.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Lease {
+pub struct SchemaLease {
     /// Expiration in milliseconds since server start, for checks that have no timestamp.
     ends_ms: u64,
     /// The last timestamp at which this server may commit.
@@ -62,7 +62,7 @@ pub struct Lease {
 
 /// An entry that has been written to the registry.
 #[derive(Debug, Clone)]
-struct Written {
+struct PublishedEntry {
     /// Time of the write, in milliseconds since server start.
     at_ms: u64,
     entry: ServerEntry,
@@ -71,7 +71,7 @@ struct Written {
 /// A lease renewal that has just been written.
 #[derive(Debug)]
 pub struct Renewal {
-    written: Written,
+    written: PublishedEntry,
     /// Whether the previous lease was missing or expired, in which case the cached schema may be outdated.
     pub lapsed: bool,
 }
@@ -84,7 +84,7 @@ impl Membership {
             client,
             id,
             started: Instant::now(),
-            lease: watch::Sender::new(Lease::default()),
+            lease: watch::Sender::new(SchemaLease::default()),
             written: parking_lot::Mutex::new(None),
         }
     }
@@ -99,7 +99,7 @@ impl Membership {
     }
 
     /// Returns the current lease.
-    pub fn lease(&self) -> Lease {
+    pub fn lease(&self) -> SchemaLease {
         *self.lease.borrow()
     }
 
@@ -113,7 +113,7 @@ impl Membership {
     /// # Errors
     ///
     /// Returns `SchemaOutOfDate` if the lease is not renewed within `limit`.
-    pub async fn await_lease(&self, ts: Timestamp, limit: Duration) -> Result<Lease> {
+    pub async fn await_lease(&self, ts: Timestamp, limit: Duration) -> Result<SchemaLease> {
         let mut lease = self.lease.subscribe();
         let renewed = lease.wait_for(|lease| ts <= lease.until && self.elapsed_ms() < lease.ends_ms);
         match tokio::time::timeout(limit, renewed).await {
@@ -128,11 +128,11 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if a timestamp cannot be obtained or the entry cannot be committed.
-    pub async fn announce(&self, client: &Client, in_use: InUse) -> Result<Option<Renewal>> {
+    pub async fn announce(&self, client: &Client, in_use: VersionsInUse) -> Result<Option<Renewal>> {
         let now_ms = self.elapsed_ms();
         let before = self.written.lock().clone();
         if let Some(written) = &before
-            && written.entry.in_use.as_ref().is_some_and(|told| told.is_as_old_as(&in_use))
+            && written.entry.in_use.as_ref().is_some_and(|published| published.has_same_versions(&in_use))
             && now_ms < written.at_ms + RENEW_MS
         {
             return Ok(None);
@@ -142,15 +142,15 @@ impl Membership {
         let txn = client.begin(optimistic()).await?;
         Meta::new(&txn).await?.put_server(self.id, &entry)?;
         let committed = txn.commit().await?;
-        let still_ran = |before: Written| {
+        let was_valid = |before: PublishedEntry| {
             committed.is_some_and(|committed| committed.physical_ms() <= before.entry.until_ms)
         };
-        let lapsed = !before.is_some_and(still_ran);
-        Ok(Some(Renewal { written: Written { at_ms: now_ms, entry }, lapsed }))
+        let lapsed = !before.is_some_and(was_valid);
+        Ok(Some(Renewal { written: PublishedEntry { at_ms: now_ms, entry }, lapsed }))
     }
 
     /// Activates a renewed lease. After an expiration, the caller must have reloaded the schema first.
-    pub fn hold(&self, renewal: Renewal) {
+    pub fn activate(&self, renewal: Renewal) {
         *self.written.lock() = Some(renewal.written.clone());
         self.lease.send_modify(|lease| {
             lease.ends_ms = renewal.written.at_ms + LEASE_MS;
@@ -181,8 +181,8 @@ impl Membership {
     pub async fn live(&self) -> Result<Vec<(u64, ServerEntry)>> {
         let ts = self.client.timestamp().await?;
         let mut servers = meta::servers(&self.client.snapshot(ts)).await?;
-        let over = |id: u64, entry: &ServerEntry| id != self.id && entry.until_ms < ts.physical_ms();
-        for (id, _) in servers.iter().filter(|(id, entry)| over(*id, entry)) {
+        let is_expired = |id: u64, entry: &ServerEntry| id != self.id && entry.until_ms < ts.physical_ms();
+        for (id, _) in servers.iter().filter(|(id, entry)| is_expired(*id, entry)) {
             // Use the same timestamp as the read, so that a concurrent renewal conflicts and the entry
             // survives.
             let txn = self.client.begin(TxnOptions { start_ts: Some(ts), ..optimistic() }).await?;
@@ -192,7 +192,7 @@ impl Membership {
                 Err(error) => return Err(error),
             }
         }
-        servers.retain(|(id, entry)| !over(*id, entry));
+        servers.retain(|(id, entry)| !is_expired(*id, entry));
         Ok(servers)
     }
 
@@ -204,9 +204,9 @@ impl Membership {
     pub async fn responding(&self) -> Result<Vec<u64>> {
         let live = self.live().await?;
         let now_ms = self.client.timestamp().await?.physical_ms();
-        let is_silent = |entry: &ServerEntry| entry.until_ms + SILENT_MS < now_ms + LEASE_MS;
+        let is_unresponsive = |entry: &ServerEntry| entry.until_ms + UNRESPONSIVE_MS < now_ms + LEASE_MS;
         let mut ids: Vec<u64> =
-            live.iter().filter(|(_, entry)| !is_silent(entry)).map(|(id, _)| *id).collect();
+            live.iter().filter(|(_, entry)| !is_unresponsive(entry)).map(|(id, _)| *id).collect();
         ids.sort_unstable();
         Ok(ids)
     }
@@ -217,7 +217,7 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if the registry cannot be read or updated.
-    pub async fn leads(&self) -> Result<bool> {
+    pub async fn is_leader(&self) -> Result<bool> {
         Ok(self.has_lease() && self.responding().await?.first() == Some(&self.id))
     }
 
@@ -229,16 +229,16 @@ impl Membership {
     /// Returns `LockWaitTimeout` after `timeout`, or fails if the registry cannot be read.
     pub async fn wait_for(
         &self,
-        usage: &Arc<Usage>,
+        usage: &Arc<MetadataLocks>,
         tables: &[TableId],
         version: i64,
         timeout: Duration,
-        stage: &Stage,
+        stage: &ExecutionStage,
     ) -> Result<()> {
         let waiting = async {
-            let mut shown = Shown::new(stage);
+            let mut reporter = WaitReporter::new(stage);
             while usage.uses_older(tables, version) {
-                shown.show(|| match usage.users_of_older(tables, version).as_slice() {
+                reporter.show(|| match usage.users_of_older(tables, version).as_slice() {
                     [] => "waiting for a statement that is being planned".to_owned(),
                     [one] => format!("waiting for the transaction of connection {one}"),
                     [one, others @ ..] => {
@@ -253,10 +253,10 @@ impl Membership {
             loop {
                 let servers = self.live().await?;
                 let mut others = servers.iter().filter(|(id, _)| *id != self.id);
-                let Some(whom) = others.find_map(|(_, entry)| holds_up(entry, tables, version)) else {
+                let Some(holder) = others.find_map(|(_, entry)| blocker(entry, tables, version)) else {
                     return Ok(());
                 };
-                shown.show(|| format!("waiting for {whom}"));
+                reporter.show(|| format!("waiting for {holder}"));
                 tokio::time::sleep(Duration::from_millis(WAIT_REMOTE_MS)).await;
             }
         };
@@ -265,7 +265,7 @@ impl Membership {
 }
 
 /// Describes who on another server may still use a definition of `tables` older than `version`.
-fn holds_up(entry: &ServerEntry, tables: &[TableId], version: i64) -> Option<String> {
+fn blocker(entry: &ServerEntry, tables: &[TableId], version: i64) -> Option<String> {
     let in_use = entry.in_use.as_ref();
     if let Some(connection) = in_use.and_then(|in_use| in_use.user_of_older(tables, version)) {
         return Some(format!("the transaction of connection {connection} of another SQL server"));
@@ -275,26 +275,26 @@ fn holds_up(entry: &ServerEntry, tables: &[TableId], version: i64) -> Option<Str
 }
 
 /// Shows the blocker in the process list once the wait is long enough to be noticed.
-struct Shown<'a> {
-    stage: &'a Stage,
+struct WaitReporter<'a> {
+    stage: &'a ExecutionStage,
     guard: Option<StageGuard<'a>>,
     next: Instant,
 }
 
-impl<'a> Shown<'a> {
-    fn new(stage: &'a Stage) -> Shown<'a> {
-        Shown { stage, guard: None, next: Instant::now() + SHOW_PAUSE }
+impl<'a> WaitReporter<'a> {
+    fn new(stage: &'a ExecutionStage) -> WaitReporter<'a> {
+        WaitReporter { stage, guard: None, next: Instant::now() + WAIT_REPORT_INTERVAL }
     }
 
     fn show(&mut self, text: impl FnOnce() -> String) {
         if Instant::now() >= self.next {
             drop(self.guard.take());
             self.guard = Some(self.stage.enter(text()));
-            self.next = Instant::now() + SHOW_PAUSE;
+            self.next = Instant::now() + WAIT_REPORT_INTERVAL;
         }
     }
 }
 
 fn optimistic() -> TxnOptions {
-    TxnOptions { mode: TxnMode::Optimistic, even_on_full_disk: true, ..TxnOptions::default() }
+    TxnOptions { mode: TxnMode::Optimistic, allow_on_almost_full: true, ..TxnOptions::default() }
 }

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use crate::meta::{Definition, DroppedTable, Meta};
-use crate::model::{Change, InfoSchema, TableId, TableInfo, TableKind};
+use crate::meta::{DroppedDefinition, DroppedTable, Meta};
+use crate::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_error::Result;
 
 /// Sets the version of every changed table to `version`.
-pub fn stamp(changes: Vec<Change>, version: i64) -> Vec<Change> {
+pub fn stamp(changes: Vec<CatalogChange>, version: i64) -> Vec<CatalogChange> {
     changes
         .into_iter()
         .map(|change| match change {
-            Change::PutTable(database, table) => {
+            CatalogChange::PutTable(database, table) => {
                 let mut table = Arc::unwrap_or_clone(table);
                 table.version = version;
-                Change::PutTable(database, Arc::new(table))
+                CatalogChange::PutTable(database, Arc::new(table))
             }
             other => other,
         })
@@ -28,18 +28,18 @@ fn physical_ids(schema: &InfoSchema, id: TableId) -> Vec<TableId> {
 
 /// Returns the deletion records for a dropped table and its partitions.
 fn dropped_table(schema: &InfoSchema, id: TableId) -> Vec<DroppedTable> {
-    let is_whole = |table: &TableInfo| {
+    let is_recoverable = |table: &TableInfo| {
         table.kind == TableKind::Base && !table.change.is_some_and(|change| change.creates)
     };
-    let known = schema.table_by_id(id).filter(|(_, table)| is_whole(table));
-    let definition = known.map(|(database, table)| Definition {
+    let recoverable = schema.table_by_id(id).filter(|(_, table)| is_recoverable(table));
+    let definition = recoverable.map(|(database, table)| DroppedDefinition {
         database: database.name.clone(),
         table: Arc::new(TableInfo { change: None, locks: Vec::new(), ..TableInfo::clone(table) }),
         version: schema.version() + 1,
     });
     let parts = physical_ids(schema, id).into_iter().filter(|part| *part != id);
-    let whole = DroppedTable { definition, ..DroppedTable::garbage(id, None) };
-    std::iter::once(whole).chain(parts.map(|part| DroppedTable::garbage(part, None))).collect()
+    let record = DroppedTable { definition, ..DroppedTable::garbage(id, None) };
+    std::iter::once(record).chain(parts.map(|part| DroppedTable::garbage(part, None))).collect()
 }
 
 /// Writes changes into a transaction, with what data is to be removed later ([`crate::gc`]).
@@ -47,12 +47,12 @@ fn dropped_table(schema: &InfoSchema, id: TableId) -> Vec<DroppedTable> {
 /// # Errors
 ///
 /// Fails if a record cannot be serialized or the transaction rejects a write.
-pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[Change]) -> Result<()> {
+pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) -> Result<()> {
     let mut dropped = Vec::new();
     for change in changes {
         match change {
-            Change::PutDatabase(info) => meta.put_database(info)?,
-            Change::DropDatabase(id) => {
+            CatalogChange::PutDatabase(info) => meta.put_database(info)?,
+            CatalogChange::DropDatabase(id) => {
                 meta.delete_database(*id)?;
                 if let Some(entry) = schema.databases().find(|entry| entry.info.id == *id) {
                     for table in entry.tables.values() {
@@ -61,19 +61,19 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[Change]) -> Result
                     }
                 }
             }
-            Change::PutTable(database, table) => meta.put_table(*database, table)?,
-            Change::DropTable(database, table) => {
+            CatalogChange::PutTable(database, table) => meta.put_table(*database, table)?,
+            CatalogChange::DropTable(database, table) => {
                 meta.delete_table(*database, *table)?;
                 dropped.extend(dropped_table(schema, *table));
             }
-            Change::ForgetTable(database, table) => meta.delete_table(*database, *table)?,
-            Change::PutAccount(account) => meta.put_account(account)?,
-            Change::DropAccount(name) => meta.delete_account(name)?,
-            Change::PutBindings(bindings) => meta.put_bindings(bindings)?,
-            Change::PutJob(job) => meta.put_job(job)?,
-            Change::KeepData(table) => meta.delete_dropped(&DroppedTable::garbage(*table, None))?,
-            Change::DropData(table) => dropped.push(DroppedTable::garbage(*table, None)),
-            Change::DropIndexData(table, index) => {
+            CatalogChange::DetachTable(database, table) => meta.delete_table(*database, *table)?,
+            CatalogChange::PutAccount(account) => meta.put_account(account)?,
+            CatalogChange::DropAccount(name) => meta.delete_account(name)?,
+            CatalogChange::PutBindings(bindings) => meta.put_bindings(bindings)?,
+            CatalogChange::PutJob(job) => meta.put_job(job)?,
+            CatalogChange::KeepData(table) => meta.delete_dropped(&DroppedTable::garbage(*table, None))?,
+            CatalogChange::DropData(table) => dropped.push(DroppedTable::garbage(*table, None)),
+            CatalogChange::DropIndexData(table, index) => {
                 let garbage = |id| DroppedTable::garbage(id, Some(index.0));
                 dropped.extend(physical_ids(schema, *table).into_iter().map(garbage));
             }

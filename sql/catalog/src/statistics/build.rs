@@ -9,10 +9,10 @@ use rutile_expr::row::{Cell, RowView};
 use rutile_expr::types::Datum;
 use rutile_expr::types::field_type::Family;
 
-use super::distinct::Seen;
-use super::model::{Bucket, ColumnStats, Histogram, ShownHistogram, TableStats, TopValue, key_of};
-use super::sample::Sample;
-use super::shown;
+use super::distinct::NdvEstimator;
+use super::model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue, key_of};
+use super::mysql_histogram;
+use super::sample::RowSample;
 use crate::model::{ColumnId, ColumnInfo, HandleKind, IndexInfo, TableInfo};
 use crate::table::constraint::origin_default;
 use crate::table::row;
@@ -23,13 +23,13 @@ const TOP_MAX: usize = 64;
 /// A value is frequent if it occurs this many times as often as the average value.
 const TOP_TIMES_AVERAGE: f64 = 1.5;
 /// Minimum number of occurrences of a frequent value in a partial sample.
-const TOP_SEEN_MIN: u32 = 8;
+const TOP_OCCURRENCES_MIN: u32 = 8;
 const BUCKETS: usize = 256;
 /// Maximum size of a frequent value. Longer values may not be distinguishable by their truncated keys.
 const VALUE_BYTES_MAX: usize = 96;
 
 /// The bucket count of each column that has a MySQL histogram (`UPDATE HISTOGRAM`).
-pub type ShownBuckets = HashMap<ColumnId, u32>;
+pub type HistogramRequests = HashMap<ColumnId, u32>;
 
 /// Computes a table's statistics from a sample. `histograms` lists the columns that also get a MySQL
 /// histogram.
@@ -37,24 +37,24 @@ pub type ShownBuckets = HashMap<ColumnId, u32>;
 /// # Errors
 ///
 /// Fails if a sampled row cannot be decoded.
-pub fn table(table: &TableInfo, sample: &Sample, shown: &ShownBuckets) -> Result<TableStats> {
+pub fn table(table: &TableInfo, sample: &RowSample, histograms: &HistogramRequests) -> Result<TableStats> {
     let eval = EvalContext::default();
-    let reader = Reader::new(table, sample, &eval);
+    let reader = SampleReader::new(table, sample, &eval);
     let hashed = |offset: usize| {
         table.indexes.iter().any(|index| index.columns.iter().any(|column| column.offset == offset))
     };
     let mut columns = HashMap::new();
     let mut hashes: HashMap<usize, Vec<u64>> = HashMap::new();
     for (offset, column) in table.read_columns() {
-        let values = Values::read(&reader, offset)?;
+        let values = ColumnSample::read(&reader, offset)?;
         if hashed(offset) {
             hashes.insert(offset, values.hashes(sample.len()));
         }
-        let buckets = shown.get(&column.id).copied();
+        let buckets = histograms.get(&column.id).copied();
         columns.insert(column.id, values.summary(&reader, column, buckets)?);
     }
     let public = table.indexes.iter().filter(|index| index.state.is_public());
-    let indexes = public.map(|index| (index.id, prefixes(index, &hashes, &reader))).collect();
+    let indexes = public.map(|index| (index.id, prefix_ndvs(index, &hashes, &reader))).collect();
     Ok(TableStats {
         rows: sample.rows,
         version: sample.ts.0,
@@ -70,45 +70,49 @@ fn hasher() -> RandomState {
 }
 
 /// Estimates the NDV of each prefix of an index's columns. NULLs count as equal.
-fn prefixes(index: &IndexInfo, hashes: &HashMap<usize, Vec<u64>>, reader: &Reader<'_>) -> Vec<f64> {
-    let (rows, share) = (reader.sample.len(), reader.sample.share());
-    let mut together = vec![0u64; rows];
+fn prefix_ndvs(index: &IndexInfo, hashes: &HashMap<usize, Vec<u64>>, reader: &SampleReader<'_>) -> Vec<f64> {
+    let (rows, sample_rate) = (reader.sample.len(), reader.sample.sample_rate());
+    let mut prefix_hashes = vec![0u64; rows];
     let mut found = Vec::with_capacity(index.columns.len());
     let state = hasher();
-    for (place, column) in index.columns.iter().enumerate() {
+    for (position, column) in index.columns.iter().enumerate() {
         let Some(own) = hashes.get(&column.offset) else { break };
-        together.iter_mut().zip(own).for_each(|(all, own)| *all = state.hash_one((*all, *own)));
-        let mut places: Vec<(u64, u32)> =
-            together.iter().copied().zip(reader.blocks.iter().copied()).collect();
-        places.sort_unstable();
-        places.dedup();
-        let mut seen = Seen::default();
-        places.chunk_by(|a, b| a.0 == b.0).for_each(|one| seen.add(one.len()));
-        let whole = index.unique && place + 1 == index.columns.len();
-        let ndv = if whole { reader.sample.rows } else { seen.estimate(share, reader.sample.rows) };
+        prefix_hashes.iter_mut().zip(own).for_each(|(all, own)| *all = state.hash_one((*all, *own)));
+        let mut occurrences: Vec<(u64, u32)> =
+            prefix_hashes.iter().copied().zip(reader.blocks.iter().copied()).collect();
+        occurrences.sort_unstable();
+        occurrences.dedup();
+        let mut estimator = NdvEstimator::default();
+        occurrences.chunk_by(|a, b| a.0 == b.0).for_each(|one| estimator.add(one.len()));
+        let is_unique_key = index.unique && position + 1 == index.columns.len();
+        let ndv = if is_unique_key {
+            reader.sample.rows
+        } else {
+            estimator.estimate(sample_rate, reader.sample.rows)
+        };
         found.push(ndv.max(1.0));
     }
     found
 }
 
 /// Row-by-row access to a sample.
-struct Reader<'a> {
+struct SampleReader<'a> {
     table: &'a TableInfo,
-    sample: &'a Sample,
+    sample: &'a RowSample,
     eval: &'a EvalContext,
     /// The block index of each row.
     blocks: Vec<u32>,
     rows: Vec<&'a rutile_client::KvPair>,
 }
 
-impl<'a> Reader<'a> {
-    fn new(table: &'a TableInfo, sample: &'a Sample, eval: &'a EvalContext) -> Reader<'a> {
+impl<'a> SampleReader<'a> {
+    fn new(table: &'a TableInfo, sample: &'a RowSample, eval: &'a EvalContext) -> SampleReader<'a> {
         let (mut blocks, mut rows) = (Vec::with_capacity(sample.len()), Vec::with_capacity(sample.len()));
         for (number, block) in sample.blocks.iter().enumerate() {
             blocks.extend(std::iter::repeat_n(number as u32, block.pairs.len()));
             rows.extend(&block.pairs);
         }
-        Reader { table, sample, eval, blocks, rows }
+        SampleReader { table, sample, eval, blocks, rows }
     }
 
     fn weight(&self, row: usize) -> f64 {
@@ -132,7 +136,7 @@ impl<'a> Reader<'a> {
 }
 
 /// The sampled values of one column.
-struct Values {
+struct ColumnSample {
     offset: usize,
     /// The keys of the non-NULL values with their row indexes, sorted.
     keys: Vec<(Vec<u8>, u32)>,
@@ -143,7 +147,7 @@ struct Values {
 }
 
 /// A run of equal values in the sorted keys.
-struct Run {
+struct ValueRun {
     start: usize,
     len: usize,
     /// Estimated number of table rows with the value.
@@ -152,10 +156,10 @@ struct Run {
     blocks: usize,
 }
 
-impl Values {
-    fn read(reader: &Reader<'_>, offset: usize) -> Result<Values> {
+impl ColumnSample {
+    fn read(reader: &SampleReader<'_>, offset: usize) -> Result<ColumnSample> {
         let ty = &reader.table.columns[offset].ty;
-        let mut values = Values {
+        let mut values = ColumnSample {
             offset,
             keys: Vec::with_capacity(reader.rows.len()),
             nulls: 0.0,
@@ -183,26 +187,31 @@ impl Values {
         hashes
     }
 
-    fn runs(&self, reader: &Reader<'_>) -> Vec<Run> {
+    fn runs(&self, reader: &SampleReader<'_>) -> Vec<ValueRun> {
         let (mut runs, mut start) = (Vec::new(), 0);
         for equal in self.keys.chunk_by(|a, b| a.0 == b.0) {
             // The rows of a run are sorted, and so are their blocks.
             let blocks = equal.chunk_by(|a, b| reader.blocks[a.1 as usize] == reader.blocks[b.1 as usize]);
             let weight = equal.iter().map(|(_, row)| reader.weight(*row as usize)).sum();
-            runs.push(Run { start, len: equal.len(), weight, blocks: blocks.count() });
+            runs.push(ValueRun { start, len: equal.len(), weight, blocks: blocks.count() });
             start += equal.len();
         }
         runs
     }
 
-    fn summary(&self, reader: &Reader<'_>, column: &ColumnInfo, buckets: Option<u32>) -> Result<ColumnStats> {
+    fn summary(
+        &self,
+        reader: &SampleReader<'_>,
+        column: &ColumnInfo,
+        buckets: Option<u32>,
+    ) -> Result<ColumnStats> {
         let (runs, total) = (self.runs(reader), self.weight.max(1.0));
-        let mut seen = Seen::default();
-        runs.iter().for_each(|run| seen.add(run.blocks));
+        let mut estimator = NdvEstimator::default();
+        runs.iter().for_each(|run| estimator.add(run.blocks));
         let not_null = (self.weight - self.nulls).max(0.0);
         let ndv = match is_unique(reader.table, self.offset) {
             true => not_null,
-            false => seen.estimate(reader.sample.share(), not_null),
+            false => estimator.estimate(reader.sample.sample_rate(), not_null),
         };
         let mut stats = ColumnStats {
             ndv,
@@ -215,16 +224,16 @@ impl Values {
             return Ok(stats);
         }
         let top = self.frequent(&runs, reader)?;
-        for &place in &top {
-            let (run, (value, _)) = (&runs[place], reader.value(self.offset, self.row(runs[place].start))?);
+        for &index in &top {
+            let (run, (value, _)) = (&runs[index], reader.value(self.offset, self.row(runs[index].start))?);
             let key = self.keys[run.start].0.clone();
             stats.top_n.push(TopValue { value, key, fraction: run.weight / total });
         }
         stats.top_n.sort_by(|a, b| b.fraction.total_cmp(&a.fraction));
-        let others: Vec<&Run> = runs
+        let others: Vec<&ValueRun> = runs
             .iter()
             .enumerate()
-            .filter(|(place, _)| top.binary_search(place).is_err())
+            .filter(|(index, _)| top.binary_search(index).is_err())
             .map(|(_, run)| run)
             .collect();
         stats.histogram = self.histogram(&others, ndv - top.len() as f64, total, reader)?;
@@ -233,36 +242,37 @@ impl Values {
             for run in &runs {
                 all.push((reader.value(self.offset, self.row(run.start))?.0, run.weight / total));
             }
-            let json = shown::document(&column.ty, &all, stats.null_fraction, reader.sample, buckets);
-            stats.shown = Some(ShownHistogram { buckets, json });
+            let json =
+                mysql_histogram::document(&column.ty, &all, stats.null_fraction, reader.sample, buckets);
+            stats.mysql_histogram = Some(MysqlHistogram { buckets, json });
         }
         Ok(stats)
     }
 
-    fn row(&self, place: usize) -> usize {
-        self.keys[place].1 as usize
+    fn row(&self, index: usize) -> usize {
+        self.keys[index].1 as usize
     }
 
     /// Returns the indexes of the runs of frequent values, in ascending order.
-    fn frequent(&self, runs: &[Run], reader: &Reader<'_>) -> Result<Vec<usize>> {
+    fn frequent(&self, runs: &[ValueRun], reader: &SampleReader<'_>) -> Result<Vec<usize>> {
         let average = self.keys.len() as f64 / runs.len().max(1) as f64;
         let complete = reader.sample.complete;
         // With few distinct values, every value that was sampled often enough is tracked individually.
         let few = runs.len() <= TOP_MAX;
         let mut found: Vec<usize> = (0..runs.len())
-            .filter(|place| {
-                let run = &runs[*place];
-                let often = if complete { run.len > 1 || few } else { run.len as u32 >= TOP_SEEN_MIN };
+            .filter(|index| {
+                let run = &runs[*index];
+                let often = if complete { run.len > 1 || few } else { run.len as u32 >= TOP_OCCURRENCES_MIN };
                 often && (few || run.len as f64 > average * TOP_TIMES_AVERAGE)
             })
             .collect();
         found.sort_by(|a, b| runs[*b].weight.total_cmp(&runs[*a].weight));
         found.truncate(TOP_MAX);
         let mut short = Vec::with_capacity(found.len());
-        for place in found {
-            let (value, _) = reader.value(self.offset, self.row(runs[place].start))?;
+        for index in found {
+            let (value, _) = reader.value(self.offset, self.row(runs[index].start))?;
             if value.as_bytes().is_none_or(|bytes| bytes.len() <= VALUE_BYTES_MAX) {
-                short.push(place);
+                short.push(index);
             }
         }
         short.sort_unstable();
@@ -271,20 +281,26 @@ impl Values {
 
     /// Builds an equi-depth histogram of `runs`. `ndv` is the estimated number of such values in the whole
     /// table.
-    fn histogram(&self, runs: &[&Run], ndv: f64, total: f64, reader: &Reader<'_>) -> Result<Histogram> {
+    fn histogram(
+        &self,
+        runs: &[&ValueRun],
+        ndv: f64,
+        total: f64,
+        reader: &SampleReader<'_>,
+    ) -> Result<Histogram> {
         let weight: f64 = runs.iter().map(|run| run.weight).sum();
         let depth = weight / BUCKETS as f64;
-        let per_seen = (ndv / runs.len().max(1) as f64).max(1.0);
+        let ndv_per_run = (ndv / runs.len().max(1) as f64).max(1.0);
         let mut buckets = Vec::new();
         let (mut first, mut filled) = (0, 0.0);
-        for (place, run) in runs.iter().enumerate() {
+        for (index, run) in runs.iter().enumerate() {
             filled += run.weight;
-            if filled < depth && place + 1 < runs.len() {
+            if filled < depth && index + 1 < runs.len() {
                 continue;
             }
-            let end = |run: &Run| -> Result<(Datum, Vec<u8>)> {
+            let end = |run: &ValueRun| -> Result<(Datum, Vec<u8>)> {
                 let (value, _) = reader.value(self.offset, self.row(run.start))?;
-                Ok((cut(value), self.keys[run.start].0.clone()))
+                Ok((truncate_value(value), self.keys[run.start].0.clone()))
             };
             let ((low, low_key), (high, high_key)) = (end(runs[first])?, end(run)?);
             buckets.push(Bucket {
@@ -293,16 +309,16 @@ impl Values {
                 low_key,
                 high_key,
                 fraction: filled / total,
-                high_fraction: (run.weight / per_seen).min(filled) / total,
-                ndv: (place + 1 - first) as f64 * per_seen,
+                high_fraction: (run.weight / ndv_per_run).min(filled) / total,
+                ndv: (index + 1 - first) as f64 * ndv_per_run,
             });
-            (first, filled) = (place + 1, 0.0);
+            (first, filled) = (index + 1, 0.0);
         }
         Ok(Histogram { buckets })
     }
 
     /// Returns the correlation between the values' ranks and the rows' positions.
-    fn correlation(&self, runs: &[Run]) -> f64 {
+    fn correlation(&self, runs: &[ValueRun]) -> f64 {
         let n = self.keys.len() as f64;
         if self.keys.len() < 2 || runs.len() < 2 {
             return 0.0;
@@ -311,12 +327,12 @@ impl Values {
         for run in runs {
             let rank = (run.start as f64 + run.len as f64 / 2.0) / n;
             for (_, row) in &self.keys[run.start..run.start + run.len] {
-                let place = f64::from(*row) / n;
+                let position = f64::from(*row) / n;
                 x += rank;
-                y += place;
+                y += position;
                 xx += rank * rank;
-                yy += place * place;
-                xy += rank * place;
+                yy += position * position;
+                xy += rank * position;
             }
         }
         let spread = ((n * xx - x * x) * (n * yy - y * y)).sqrt();
@@ -334,7 +350,7 @@ fn is_unique(table: &TableInfo, offset: usize) -> bool {
 }
 
 /// Truncates a long value to `VALUE_BYTES_MAX`.
-fn cut(value: Datum) -> Datum {
+fn truncate_value(value: Datum) -> Datum {
     match value {
         Datum::String(text) if text.len() > VALUE_BYTES_MAX => {
             let end = (0..=VALUE_BYTES_MAX).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
@@ -351,10 +367,10 @@ fn cut(value: Datum) -> Datum {
 #[cfg(test)]
 mod tests {
     use rutile_client::{KvPair, Timestamp};
-    use rutile_expr::Memory;
+    use rutile_expr::MemoryTracker;
     use rutile_expr::types::FieldType;
 
-    use super::super::sample::Block;
+    use super::super::sample::SampleBlock;
     use super::super::store::StoredStats;
     use super::*;
     use crate::model::TableId;
@@ -385,7 +401,7 @@ mod tests {
             table.columns[1..].iter().map(|column| column.id.0).zip(&values).collect();
         let mut value = Vec::new();
         rutile_expr::row::encode(&cells, &mut value);
-        KvPair { key: row::row_key(table.id, &Handle::of_i64(id)), value: value.into() }
+        KvPair { key: row::row_key(table.id, &Handle::from_i64(id)), value: value.into() }
     }
 
     fn column(stats: &TableStats, table: &TableInfo, offset: usize) -> ColumnStats {
@@ -393,19 +409,19 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_was_read_whole_is_known_exactly() {
+    fn complete_sample_gives_exact_statistics() {
         let table = table();
         let pairs = (0..10_000).map(|id| pair(&table, id)).collect();
-        let blocks = vec![Block { pairs, weight: 1.0 }];
-        let sample = Sample {
+        let blocks = vec![SampleBlock { pairs, weight: 1.0 }];
+        let sample = RowSample {
             blocks,
             rows: 10_000.0,
             complete: true,
             ts: Timestamp(5),
-            held: Arc::<Memory>::default().reserve(),
+            reservation: Arc::<MemoryTracker>::default().reserve(),
         };
-        let shown = ShownBuckets::from([(table.columns[3].id, 8)]);
-        let stats = super::table(&table, &sample, &shown).expect("the sample decodes");
+        let histograms = HistogramRequests::from([(table.columns[3].id, 8)]);
+        let stats = super::table(&table, &sample, &histograms).expect("the sample decodes");
         assert_eq!((stats.rows, stats.version), (10_000.0, 5));
         let ndvs: Vec<f64> = (0..4).map(|offset| column(&stats, &table, offset).ndv).collect();
         assert_eq!(ndvs, [10_000.0, 1_000.0, 100.0, 2.0]);
@@ -415,7 +431,7 @@ mod tests {
         assert_eq!(top.len(), 2);
         assert!(top[0].0 == Datum::Int(0) && (top[0].1 - 0.89).abs() < 1e-9);
         assert!(top[1].0 == Datum::Int(1) && (top[1].1 - 0.01).abs() < 1e-9);
-        let json = flag.shown.clone().expect("the histogram was requested").json;
+        let json = flag.mysql_histogram.clone().expect("the histogram was requested").json;
         assert!(json.contains("\"singleton\"") && json.contains("[[0,0.89],[1,0.9]]"), "{json}");
         assert!(column(&stats, &table, 1).correlation > 0.99);
         assert!(column(&stats, &table, 2).correlation.abs() < 0.1);
@@ -423,28 +439,28 @@ mod tests {
             column(&stats, &table, 1).histogram.buckets.iter().map(|bucket| bucket.fraction).sum();
         assert!((spread - 1.0).abs() < 1e-9, "{spread}");
         // The stored form round-trips.
-        assert_eq!(StoredStats::of(&stats).stats(&table), stats);
+        assert_eq!(StoredStats::from_stats(&stats).stats(&table), stats);
     }
 
     #[test]
-    fn blocks_of_neighbours_tell_how_many_values_there_are() {
+    fn block_sample_estimates_ndv() {
         let table = table();
-        let block = |start: i64| Block {
+        let block = |start: i64| SampleBlock {
             pairs: (start..start + 100).map(|id| pair(&table, id)).collect(),
             weight: 100.0,
         };
         let blocks = (0..50).map(|i| block(i * 10_000)).collect();
-        let sample = Sample {
+        let sample = RowSample {
             blocks,
             rows: 500_000.0,
             complete: false,
             ts: Timestamp(5),
-            held: Arc::<Memory>::default().reserve(),
+            reservation: Arc::<MemoryTracker>::default().reserve(),
         };
-        let stats = super::table(&table, &sample, &ShownBuckets::new()).expect("the sample decodes");
-        let near = |offset: usize, wanted: f64| {
+        let stats = super::table(&table, &sample, &HistogramRequests::new()).expect("the sample decodes");
+        let near = |offset: usize, expected: f64| {
             let found = column(&stats, &table, offset).ndv;
-            assert!((found - wanted).abs() < wanted * 0.1, "{found} is not {wanted}");
+            assert!((found - expected).abs() < expected * 0.1, "{found} is not {expected}");
         };
         near(0, 500_000.0);
         near(1, 50_000.0);

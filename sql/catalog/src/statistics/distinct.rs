@@ -7,31 +7,31 @@
 
 /// The counts from a sample that the NDV estimate needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Seen {
+pub struct NdvEstimator {
     /// Number of distinct values in the sample.
     pub values: usize,
     /// Sum, over all values, of the number of blocks that contain the value.
-    pub places: usize,
+    pub occurrences: usize,
     /// Number of values that occur in exactly one block.
-    pub lone: usize,
+    pub singletons: usize,
 }
 
-impl Seen {
+impl NdvEstimator {
     /// Records a value that occurs in `blocks` blocks.
     pub fn add(&mut self, blocks: usize) {
         self.values += 1;
-        self.places += blocks;
-        self.lone += usize::from(blocks == 1);
+        self.occurrences += blocks;
+        self.singletons += usize::from(blocks == 1);
     }
 
     /// Estimates the NDV of the whole table, capped at `rows_max`. `sample_rate` is in `(0, 1]`.
-    pub fn estimate(&self, sampled: f64, rows_max: f64) -> f64 {
-        let seen = self.values as f64;
-        if sampled >= 1.0 || self.places == 0 {
-            return seen;
+    pub fn estimate(&self, sample_rate: f64, rows_max: f64) -> f64 {
+        let observed = self.values as f64;
+        if sample_rate >= 1.0 || self.occurrences == 0 {
+            return observed;
         }
-        let rest = 1.0 - (1.0 - sampled) * self.lone as f64 / self.places as f64;
-        (seen / rest.max(sampled)).clamp(seen, rows_max.max(seen))
+        let rest = 1.0 - (1.0 - sample_rate) * self.singletons as f64 / self.occurrences as f64;
+        (observed / rest.max(sample_rate)).clamp(observed, rows_max.max(observed))
     }
 }
 
@@ -40,18 +40,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_seen_everywhere_are_all_there_are() {
-        let mut seen = Seen::default();
-        (0..10).for_each(|_| seen.add(100));
-        assert_eq!(seen.estimate(0.01, 1e6), 10.0);
+    fn frequent_values_are_not_extrapolated() {
+        let mut estimator = NdvEstimator::default();
+        (0..10).for_each(|_| estimator.add(100));
+        assert_eq!(estimator.estimate(0.01, 1e6), 10.0);
     }
 
     #[test]
-    fn values_seen_once_each_are_as_many_as_rows() {
-        let mut seen = Seen::default();
-        (0..1000).for_each(|_| seen.add(1));
-        assert!((seen.estimate(0.01, 1e6) - 100_000.0).abs() < 1e-6);
-        assert_eq!(seen.estimate(0.01, 50_000.0), 50_000.0);
-        assert_eq!(seen.estimate(1.0, 1e6), 1000.0);
+    fn singleton_values_scale_with_row_count() {
+        let mut estimator = NdvEstimator::default();
+        (0..1000).for_each(|_| estimator.add(1));
+        assert!((estimator.estimate(0.01, 1e6) - 100_000.0).abs() < 1e-6);
+        assert_eq!(estimator.estimate(0.01, 50_000.0), 50_000.0);
+        assert_eq!(estimator.estimate(1.0, 1e6), 1000.0);
     }
 }

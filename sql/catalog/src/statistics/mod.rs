@@ -13,15 +13,15 @@
 //! in use, scaled to the current row count, until the table is analyzed again.
 
 pub mod build;
+mod cache;
 mod distinct;
+mod histogram;
 pub mod model;
+mod mysql_histogram;
 pub mod sample;
 pub mod selectivity;
-mod server;
-mod shares;
-mod shown;
 pub mod store;
 pub mod worker;
 
-pub use model::{Bucket, ColumnStats, Histogram, ShownHistogram, TableStats, TopValue};
-pub use server::{Basis, Change, Statistics};
+pub use self::cache::{Statistics, StatsSnapshot, TableDelta};
+pub use model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue};

@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 use crate::model::{ColumnId, IndexId, TableInfo};
 
 /// Row count assumed for a table without statistics.
-pub const ROWS_GUESS: f64 = 10_000.0;
+pub const PSEUDO_ROWS: f64 = 10_000.0;
 /// Minimum row count assumed for a table that was never analyzed, however few rows were counted.
-pub const ROWS_GUESS_MIN: f64 = 1_000.0;
+pub const PSEUDO_ROWS_MIN: f64 = 1_000.0;
 /// Rows per distinct value assumed for a column without statistics.
-pub const ROWS_PER_VALUE_GUESS: f64 = 10.0;
+pub const PSEUDO_ROWS_PER_VALUE: f64 = 10.0;
 /// Ratio of NDV to rows above which new rows are assumed to bring new values.
 const NEARLY_UNIQUE: f64 = 0.2;
 /// Maximum key length. Longer values are distinguished only by their prefix.
@@ -57,12 +57,12 @@ pub struct ColumnStats {
     /// none.
     pub correlation: f64,
     /// The histogram requested by `ANALYZE TABLE … UPDATE HISTOGRAM`.
-    pub shown: Option<ShownHistogram>,
+    pub mysql_histogram: Option<MysqlHistogram>,
 }
 
 /// A histogram as information_schema.COLUMN_STATISTICS shows it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ShownHistogram {
+pub struct MysqlHistogram {
     /// The requested number of buckets.
     pub buckets: u32,
     /// MySQL's JSON document.
@@ -102,8 +102,8 @@ pub struct Bucket {
 impl TableStats {
     /// Returns pseudo statistics for a table that was never analyzed. `rows` is its approximate row count, if
     /// known.
-    pub fn guess(rows: Option<f64>) -> TableStats {
-        let rows = rows.map_or(ROWS_GUESS, |rows| rows.max(ROWS_GUESS_MIN));
+    pub fn pseudo(rows: Option<f64>) -> TableStats {
+        let rows = rows.map_or(PSEUDO_ROWS, |rows| rows.max(PSEUDO_ROWS_MIN));
         TableStats {
             rows,
             version: 0,
@@ -115,7 +115,7 @@ impl TableStats {
     }
 
     /// Returns whether these are pseudo statistics.
-    pub fn is_guess(&self) -> bool {
+    pub fn is_pseudo(&self) -> bool {
         self.version == 0
     }
 
@@ -127,7 +127,7 @@ impl TableStats {
 
     /// Returns the percentage of rows that have not been modified since the analysis.
     pub fn healthy_percent(&self) -> f64 {
-        match self.is_guess() {
+        match self.is_pseudo() {
             true => 0.0,
             false if self.analyzed_rows < 1.0 => {
                 if self.modified > 0.0 {
@@ -158,13 +158,13 @@ impl TableStats {
         if let Some(column) = self.column(table, offset) {
             return (column.ndv * self.growth(column)).clamp(1.0, rows);
         }
-        let alone = |index: &&Arc<crate::model::IndexInfo>| {
+        let is_unique_on_column = |index: &&Arc<crate::model::IndexInfo>| {
             index.unique && index.columns.len() == 1 && index.columns[0].offset == offset
         };
-        if table.indexes.iter().any(|index| alone(&index)) {
+        if table.indexes.iter().any(|index| is_unique_on_column(&index)) {
             return rows;
         }
-        (rows / ROWS_PER_VALUE_GUESS).max(1.0)
+        (rows / PSEUDO_ROWS_PER_VALUE).max(1.0)
     }
 
     /// Estimates the size in bytes of a row with these columns.

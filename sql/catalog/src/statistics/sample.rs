@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp};
-use rutile_expr::{Memory, Reservation};
+use rutile_expr::{MemoryTracker, Reservation};
 use rutile_proto::codec;
 
 use crate::model::{HandleKind, TableInfo};
@@ -27,14 +27,14 @@ const PARALLEL: usize = 4;
 
 /// A block of adjacent sampled rows.
 #[derive(Debug, Clone)]
-pub struct Block {
+pub struct SampleBlock {
     pub pairs: Vec<KvPair>,
     /// Number of table rows that each sampled row represents.
     pub weight: f64,
 }
 
-impl Block {
-    fn bytes(blocks: &[Block]) -> usize {
+impl SampleBlock {
+    fn bytes(blocks: &[SampleBlock]) -> usize {
         let bytes = |pair: &KvPair| size_of::<KvPair>() + pair.key.len() + pair.value.len();
         blocks.iter().flat_map(|block| &block.pairs).map(bytes).sum()
     }
@@ -42,9 +42,9 @@ impl Block {
 
 /// A sample of a table's rows.
 #[derive(Debug)]
-pub struct Sample {
+pub struct RowSample {
     /// The blocks, in key order.
-    pub blocks: Vec<Block>,
+    pub blocks: Vec<SampleBlock>,
     /// Estimated row count of the table.
     pub rows: f64,
     /// Whether the sample contains all rows, so that all counts are exact.
@@ -52,10 +52,10 @@ pub struct Sample {
     /// Timestamp of the snapshot that was sampled.
     pub ts: Timestamp,
     /// The memory reserved for the sample.
-    pub held: Reservation,
+    pub reservation: Reservation,
 }
 
-impl Sample {
+impl RowSample {
     /// Returns the number of sampled rows.
     pub fn len(&self) -> usize {
         self.blocks.iter().map(|block| block.pairs.len()).sum()
@@ -67,7 +67,7 @@ impl Sample {
     }
 
     /// Returns the fraction of the table's rows that were sampled, in `(0, 1]`.
-    pub fn share(&self) -> f64 {
+    pub fn sample_rate(&self) -> f64 {
         if self.complete { 1.0 } else { (self.len() as f64 / self.rows.max(1.0)).clamp(1e-9, 1.0) }
     }
 }
@@ -82,29 +82,29 @@ pub async fn read(
     client: &Client,
     table: &TableInfo,
     counted: Option<f64>,
-    memory: &Arc<Memory>,
-) -> Result<Sample> {
+    memory: &Arc<MemoryTracker>,
+) -> Result<RowSample> {
     let bytes_max = BYTES_MAX.min(memory.quota_bytes() / 8);
-    let mut held = memory.reserve();
-    held.grow(bytes_max)?;
+    let mut reservation = memory.reserve();
+    reservation.grow(bytes_max)?;
     let ts = client.timestamp().await?;
     let snapshot = client.snapshot(ts);
     let ranges: Vec<KeyRange> = table.physical_ids().into_iter().map(row::row_range).collect();
     if counted.is_none_or(|rows| rows <= ROWS_MAX as f64) {
-        let (mut pairs, mut stopped) = (Vec::new(), false);
+        let (mut pairs, mut truncated) = (Vec::new(), false);
         for range in &ranges {
             let found = read_block(&snapshot, range.clone(), ROWS_MAX + 1 - pairs.len(), bytes_max).await?;
-            stopped = found.stopped;
+            truncated = found.truncated;
             pairs.extend(found.pairs);
-            if stopped {
+            if truncated {
                 break;
             }
         }
-        if !stopped {
+        if !truncated {
             let rows = pairs.len() as f64;
-            let blocks = vec![Block { pairs, weight: 1.0 }];
-            held.set(Block::bytes(&blocks));
-            return Ok(Sample { blocks, rows, complete: true, ts, held });
+            let blocks = vec![SampleBlock { pairs, weight: 1.0 }];
+            reservation.force_resize(SampleBlock::bytes(&blocks));
+            return Ok(RowSample { blocks, rows, complete: true, ts, reservation });
         }
     }
     let parts = ranges.len();
@@ -112,19 +112,20 @@ pub async fn read(
     for range in ranges {
         let counted = counted.map(|rows| rows / parts as f64);
         let found =
-            spread(&snapshot, table, range, counted, (BLOCKS / parts).max(1), bytes_max / parts).await?;
+            sample_range(&snapshot, table, range, counted, (BLOCKS / parts).max(1), bytes_max / parts)
+                .await?;
         blocks.extend(found.0);
         rows += found.1;
         complete &= found.2;
     }
-    held.set(Block::bytes(&blocks));
-    Ok(Sample { blocks, rows, complete, ts, held })
+    reservation.force_resize(SampleBlock::bytes(&blocks));
+    Ok(RowSample { blocks, rows, complete, ts, reservation })
 }
 
-struct Pairs {
+struct ScannedPairs {
     pairs: Vec<KvPair>,
     /// Whether the scan stopped at a limit, so that the range may have more rows.
-    stopped: bool,
+    truncated: bool,
 }
 
 async fn read_block(
@@ -132,7 +133,7 @@ async fn read_block(
     range: KeyRange,
     rows_max: usize,
     bytes_max: usize,
-) -> Result<Pairs> {
+) -> Result<ScannedPairs> {
     let options = ScanOptions { limit: Some(rows_max), ..ScanOptions::default() };
     let mut scanner = snapshot.scan(range, options);
     let (mut pairs, mut bytes) = (Vec::new(), 0);
@@ -140,10 +141,10 @@ async fn read_block(
         bytes += page.iter().map(|pair| pair.key.len() + pair.value.len()).sum::<usize>();
         pairs.extend(page);
         if pairs.len() >= rows_max || bytes >= bytes_max {
-            return Ok(Pairs { pairs, stopped: true });
+            return Ok(ScannedPairs { pairs, truncated: true });
         }
     }
-    Ok(Pairs { pairs, stopped: false })
+    Ok(ScannedPairs { pairs, truncated: false })
 }
 
 async fn end_key(snapshot: &Snapshot, range: &KeyRange, reverse: bool) -> Result<Option<Bytes>> {
@@ -151,36 +152,36 @@ async fn end_key(snapshot: &Snapshot, range: &KeyRange, reverse: bool) -> Result
     Ok(snapshot.scan(range.clone(), options).collect().await?.into_iter().next().map(|pair| pair.key))
 }
 
-async fn spread(
+async fn sample_range(
     snapshot: &Snapshot,
     table: &TableInfo,
     range: KeyRange,
     counted: Option<f64>,
     blocks: usize,
     bytes_max: usize,
-) -> Result<(Vec<Block>, f64, bool)> {
+) -> Result<(Vec<SampleBlock>, f64, bool)> {
     let (first, last) = (end_key(snapshot, &range, false).await?, end_key(snapshot, &range, true).await?);
     let (Some(first), Some(last)) = (first, last) else {
         return Ok((Vec::new(), 0.0, true));
     };
-    let space = Space::between(&first, &last);
-    let places = space.places(blocks);
-    let rows_max = ROWS_MAX * blocks / BLOCKS / places.len().max(1);
-    let bytes_max = bytes_max / places.len().max(1);
-    let ranges = places.iter().enumerate().map(|(i, from)| {
+    let space = KeySpace::between(&first, &last);
+    let split_points = space.split_points(blocks);
+    let rows_max = ROWS_MAX * blocks / BLOCKS / split_points.len().max(1);
+    let bytes_max = bytes_max / split_points.len().max(1);
+    let ranges = split_points.iter().enumerate().map(|(i, from)| {
         let start = if i == 0 { first.clone() } else { space.key(*from) };
-        let end = places.get(i + 1).map_or_else(|| codec::prefix_next(&last), |to| space.key(*to));
+        let end = split_points.get(i + 1).map_or_else(|| codec::prefix_next(&last), |to| space.key(*to));
         KeyRange::new(start, end)
     });
     let reads = ranges.map(|range| read_block(snapshot, range, rows_max.max(1), bytes_max));
-    let read: Vec<Pairs> =
+    let read: Vec<ScannedPairs> =
         futures::stream::iter(reads.collect::<Vec<_>>()).buffered(PARALLEL).try_collect().await?;
-    let complete = read.iter().all(|block| !block.stopped);
+    let complete = read.iter().all(|block| !block.truncated);
     let mut blocks = Vec::with_capacity(read.len());
-    for (i, Pairs { pairs, stopped }) in read.into_iter().enumerate() {
-        let to = places.get(i + 1).copied().unwrap_or(space.high);
-        let weight = if stopped { space.rows_of_each(&pairs, places[i], to) } else { 1.0 };
-        blocks.push(Block { pairs, weight });
+    for (i, ScannedPairs { pairs, truncated }) in read.into_iter().enumerate() {
+        let to = split_points.get(i + 1).copied().unwrap_or(space.high);
+        let weight = if truncated { space.row_weight(&pairs, split_points[i], to) } else { 1.0 };
+        blocks.push(SampleBlock { pairs, weight });
     }
     blocks.retain(|block| !block.pairs.is_empty());
     let estimated: f64 = blocks.iter().map(|block| block.pairs.len() as f64 * block.weight).sum();
@@ -199,14 +200,14 @@ async fn spread(
 /// # Errors
 ///
 /// Fails if the first or last key of the range cannot be read.
-pub async fn cut(snapshot: &Snapshot, range: KeyRange, count: usize) -> Result<Vec<KeyRange>> {
+pub async fn split_range(snapshot: &Snapshot, range: KeyRange, count: usize) -> Result<Vec<KeyRange>> {
     let ends = (end_key(snapshot, &range, false).await?, end_key(snapshot, &range, true).await?);
     let (Some(first), Some(last)) = ends else { return Ok(Vec::new()) };
-    let space = Space::between(&first, &last);
+    let space = KeySpace::between(&first, &last);
     let mut parts = Vec::with_capacity(count);
     let mut start = first;
-    for place in space.places(count).into_iter().skip(1) {
-        let end = space.key(place);
+    for point in space.split_points(count).into_iter().skip(1) {
+        let end = space.key(point);
         parts.push(KeyRange::new(std::mem::replace(&mut start, end.clone()), end));
     }
     parts.push(KeyRange::new(start, range.end));
@@ -214,16 +215,16 @@ pub async fn cut(snapshot: &Snapshot, range: KeyRange, count: usize) -> Result<V
 }
 
 /// Maps the keys between two bounds to numbers, using the 8 bytes after their common prefix.
-struct Space {
+struct KeySpace {
     prefix: Vec<u8>,
     low: u64,
     high: u64,
 }
 
-impl Space {
-    fn between(first: &[u8], last: &[u8]) -> Space {
+impl KeySpace {
+    fn between(first: &[u8], last: &[u8]) -> KeySpace {
         let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-        let mut space = Space { prefix: first[..common].to_vec(), low: 0, high: 0 };
+        let mut space = KeySpace { prefix: first[..common].to_vec(), low: 0, high: 0 };
         (space.low, space.high) = (space.number(first), space.number(last));
         space
     }
@@ -241,7 +242,7 @@ impl Space {
     }
 
     /// Returns up to `count` evenly spaced numbers, starting at the low end.
-    fn places(&self, count: usize) -> Vec<u64> {
+    fn split_points(&self, count: usize) -> Vec<u64> {
         let width = u128::from(self.high - self.low) + 1;
         let count = (count as u128).min(width);
         (0..count).map(|i| self.low + (width * i / count) as u64).collect()
@@ -249,11 +250,11 @@ impl Space {
 
     /// Estimates how many rows each of `pairs` represents, given that they are the first rows between `from`
     /// and `to`.
-    fn rows_of_each(&self, pairs: &[KvPair], from: u64, to: u64) -> f64 {
+    fn row_weight(&self, pairs: &[KvPair], from: u64, to: u64) -> f64 {
         let (Some(first), Some(last)) = (pairs.first(), pairs.last()) else { return 1.0 };
         let covered = self.number(&last.key).saturating_sub(self.number(&first.key)) as f64;
-        let whole = to.saturating_sub(from.min(self.number(&first.key))) as f64;
-        if covered <= 0.0 { 1.0 } else { (whole / covered).max(1.0) }
+        let width = to.saturating_sub(from.min(self.number(&first.key))) as f64;
+        if covered <= 0.0 { 1.0 } else { (width / covered).max(1.0) }
     }
 }
 
@@ -266,21 +267,21 @@ mod tests {
     }
 
     #[test]
-    fn places_divide_the_space_between_two_keys() {
-        let space = Space::between(&pair(100).key, &pair(1099).key);
-        let places = space.places(4);
-        let keys: Vec<Bytes> = places.iter().map(|place| space.key(*place)).collect();
+    fn split_points_divide_key_space() {
+        let space = KeySpace::between(&pair(100).key, &pair(1099).key);
+        let points = space.split_points(4);
+        let keys: Vec<Bytes> = points.iter().map(|point| space.key(*point)).collect();
         assert_eq!(keys.len(), 4);
         assert!(keys[0].starts_with(&pair(100).key));
         assert!(keys.windows(2).all(|two| two[0] < two[1]) && keys[3] < pair(1099).key);
         // There are no more split points than keys.
-        assert_eq!(Space::between(&pair(5).key, &pair(5).key).places(4).len(), 1);
+        assert_eq!(KeySpace::between(&pair(5).key, &pair(5).key).split_points(4).len(), 1);
     }
 
     #[test]
-    fn a_block_stands_for_the_space_up_to_the_next() {
-        let space = Space { prefix: b"t".to_vec(), low: 0, high: 10_000 };
+    fn block_weight_covers_space_up_to_next_block() {
+        let space = KeySpace { prefix: b"t".to_vec(), low: 0, high: 10_000 };
         let pairs: Vec<KvPair> = (0..101).map(pair).collect();
-        assert!((space.rows_of_each(&pairs, 0, 1000) - 10.0).abs() < 0.01);
+        assert!((space.row_weight(&pairs, 0, 1000) - 10.0).abs() < 0.01);
     }
 }

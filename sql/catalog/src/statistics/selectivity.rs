@@ -11,20 +11,20 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{Call, EvalContext, Expr};
 
+use super::histogram::RangeBound;
 use super::model::{ColumnStats, TableStats, key_of};
-use super::shares::End;
 use crate::model::TableInfo;
 
 /// Selectivity of a condition that cannot be estimated.
-const UNKNOWN_PART: f64 = 0.8;
+const UNKNOWN_SELECTIVITY: f64 = 0.8;
 /// Selectivity of a comparison with an unknown value.
-const RANGE_PART: f64 = 1.0 / 3.0;
+const RANGE_SELECTIVITY: f64 = 1.0 / 3.0;
 /// Selectivity of a range with two unknown bounds.
-const CLOSED_RANGE_PART: f64 = 1.0 / 40.0;
+const CLOSED_RANGE_SELECTIVITY: f64 = 1.0 / 40.0;
 /// Selectivity of a JSON array membership test.
-const ELEMENT_PART: f64 = 0.01;
+const ELEMENT_SELECTIVITY: f64 = 0.01;
 /// Selectivity of `LIKE '%x%'`.
-const INNER_LIKE_PART: f64 = 0.1;
+const INNER_LIKE_SELECTIVITY: f64 = 0.1;
 /// Minimum estimated row count, because statistics can never prove that no row matches.
 const ROWS_MIN: f64 = 0.5;
 /// Maximum number of factors that are multiplied. Further conditions are assumed to be implied by these.
@@ -32,19 +32,19 @@ const FACTORS_MAX: usize = 4;
 
 /// Estimates the fraction of rows that pass all `filters`. `offset_of` maps a column id to its offset in the
 /// table.
-pub fn of(
+pub fn estimate(
     stats: &TableStats,
     table: &TableInfo,
     offset_of: &dyn Fn(usize) -> Option<usize>,
     filters: &[Expr],
 ) -> f64 {
-    let all = Conjunction::new(Known { stats, table, offset_of }, filters);
-    all.part().max((ROWS_MIN / stats.rows.max(1.0)).min(1.0)).min(1.0)
+    let all = Conjunction::new(Estimator { stats, table, offset_of }, filters);
+    all.selectivity().max((ROWS_MIN / stats.rows.max(1.0)).min(1.0)).min(1.0)
 }
 
 /// The statistics and table definition that estimates are based on.
 #[derive(Clone, Copy)]
-struct Known<'a> {
+struct Estimator<'a> {
     stats: &'a TableStats,
     table: &'a TableInfo,
     offset_of: &'a dyn Fn(usize) -> Option<usize>,
@@ -52,40 +52,40 @@ struct Known<'a> {
 
 /// The conditions on one column.
 #[derive(Default)]
-struct OnColumn {
+struct ColumnConditions {
     offset: usize,
-    low: Option<End>,
-    high: Option<End>,
+    low: Option<RangeBound>,
+    high: Option<RangeBound>,
     /// The lowest selectivity among the column's equalities, lists, NULL tests and patterns.
-    part: Option<f64>,
+    selectivity: Option<f64>,
     /// Whether one of the conditions is an equality.
     point: bool,
 }
 
 struct Conjunction<'a> {
-    known: Known<'a>,
-    columns: Vec<OnColumn>,
+    estimator: Estimator<'a>,
+    columns: Vec<ColumnConditions>,
     others: Vec<f64>,
     /// Number of conditions that cannot be estimated.
     unknown: i32,
 }
 
 impl<'a> Conjunction<'a> {
-    fn new(known: Known<'a>, filters: &[Expr]) -> Self {
-        let mut all = Conjunction { known, columns: Vec::new(), others: Vec::new(), unknown: 0 };
+    fn new(estimator: Estimator<'a>, filters: &[Expr]) -> Self {
+        let mut all = Conjunction { estimator, columns: Vec::new(), others: Vec::new(), unknown: 0 };
         filters.iter().for_each(|filter| all.add(filter));
         all
     }
 
-    fn column(&mut self, offset: usize) -> &mut OnColumn {
-        let place = match self.columns.iter().position(|column| column.offset == offset) {
-            Some(place) => place,
+    fn column(&mut self, offset: usize) -> &mut ColumnConditions {
+        let index = match self.columns.iter().position(|column| column.offset == offset) {
+            Some(position) => position,
             None => {
-                self.columns.push(OnColumn { offset, ..OnColumn::default() });
+                self.columns.push(ColumnConditions { offset, ..ColumnConditions::default() });
                 self.columns.len() - 1
             }
         };
-        &mut self.columns[place]
+        &mut self.columns[index]
     }
 
     fn add(&mut self, filter: &Expr) {
@@ -100,14 +100,15 @@ impl<'a> Conjunction<'a> {
         if call.func.name == "and" {
             call.args.iter().for_each(|part| self.add(part));
         } else if !self.add_range(call) {
-            match self.known.column_part(call) {
-                Some((offset, part, point)) => {
+            match self.estimator.column_selectivity(call) {
+                Some((offset, selectivity, point)) => {
                     let column = self.column(offset);
-                    column.part = Some(column.part.map_or(part, |known: f64| known.min(part)));
+                    column.selectivity =
+                        Some(column.selectivity.map_or(selectivity, |current: f64| current.min(selectivity)));
                     column.point |= point;
                 }
-                None => match self.known.other_part(call) {
-                    Some(part) => self.others.push(part),
+                None => match self.estimator.other_selectivity(call) {
+                    Some(selectivity) => self.others.push(selectivity),
                     None => self.unknown += 1,
                 },
             }
@@ -116,17 +117,17 @@ impl<'a> Conjunction<'a> {
 
     /// Adds a range comparison or BETWEEN. Returns false if `call` is neither.
     fn add_range(&mut self, call: &Call) -> bool {
-        let known = self.known;
+        let estimator = self.estimator;
         match (call.func.name, call.args.as_slice()) {
             ("<" | "<=" | ">" | ">=", [left, right]) => {
-                let (offset, value, turned) = match (known.offset(left), known.offset(right)) {
+                let (offset, value, swapped) = match (estimator.offset(left), estimator.offset(right)) {
                     (Some(offset), None) if right.is_constant() => (offset, right, false),
                     (None, Some(offset)) if left.is_constant() => (offset, left, true),
                     _ => return false,
                 };
                 let inclusive = call.func.name.len() == 2;
-                let is_low = call.func.name.starts_with('>') != turned;
-                let end = End { key: known.key(value, offset), inclusive };
+                let is_low = call.func.name.starts_with('>') != swapped;
+                let end = RangeBound { key: estimator.key(value, offset), inclusive };
                 let column = self.column(offset);
                 match is_low {
                     true => keep_tighter(&mut column.low, end, true),
@@ -135,9 +136,9 @@ impl<'a> Conjunction<'a> {
                 true
             }
             ("between", [value, low, high]) if low.is_constant() && high.is_constant() => {
-                let Some(offset) = known.offset(value) else { return false };
-                let low = End { key: known.key(low, offset), inclusive: true };
-                let high = End { key: known.key(high, offset), inclusive: true };
+                let Some(offset) = estimator.offset(value) else { return false };
+                let low = RangeBound { key: estimator.key(low, offset), inclusive: true };
+                let high = RangeBound { key: estimator.key(high, offset), inclusive: true };
                 let column = self.column(offset);
                 keep_tighter(&mut column.low, low, true);
                 keep_tighter(&mut column.high, high, false);
@@ -147,48 +148,50 @@ impl<'a> Conjunction<'a> {
         }
     }
 
-    fn part(mut self) -> f64 {
-        let index = self.index_part();
-        let known = self.known;
+    fn selectivity(mut self) -> f64 {
+        let index = self.index_selectivity();
+        let estimator = self.estimator;
         let mut factors = std::mem::take(&mut self.others);
-        factors.extend(self.columns.iter().map(|column| column.part(known)));
+        factors.extend(self.columns.iter().map(|column| column.estimate(estimator)));
         factors.extend(index);
         factors.sort_by(f64::total_cmp);
-        let mut part = 1.0;
-        for (place, factor) in factors.iter().take(FACTORS_MAX).enumerate() {
-            part *= factor.max(0.0).powf(0.5f64.powi(place as i32));
+        let mut selectivity = 1.0;
+        for (rank, factor) in factors.iter().take(FACTORS_MAX).enumerate() {
+            selectivity *= factor.max(0.0).powf(0.5f64.powi(rank as i32));
         }
-        part * UNKNOWN_PART.powi(self.unknown)
+        selectivity * UNKNOWN_SELECTIVITY.powi(self.unknown)
     }
 
     /// If an index prefix of several columns is fixed by equalities, removes those columns and returns their
     /// joint selectivity from the index's NDV.
-    fn index_part(&mut self) -> Option<f64> {
+    fn index_selectivity(&mut self) -> Option<f64> {
         let mut best: Option<(Vec<usize>, f64)> = None;
-        for index in &self.known.table.indexes {
-            let Some(ndvs) = self.known.stats.indexes.get(&index.id) else { continue };
+        for index in &self.estimator.table.indexes {
+            let Some(ndvs) = self.estimator.stats.indexes.get(&index.id) else { continue };
             let equated = |offset: usize| self.columns.iter().any(|c| c.offset == offset && c.point);
             let offsets: Vec<usize> =
                 index.columns.iter().map(|column| column.offset).take_while(|o| equated(*o)).collect();
             let Some(ndv) = offsets.len().checked_sub(1).and_then(|last| ndvs.get(last)) else { continue };
-            if offsets.len() > 1 && best.as_ref().is_none_or(|(known, _)| known.len() < offsets.len()) {
+            if offsets.len() > 1
+                && best.as_ref().is_none_or(|(best_offsets, _)| best_offsets.len() < offsets.len())
+            {
                 best = Some((offsets, 1.0 / ndv.max(1.0)));
             }
         }
         let (offsets, average) = best?;
-        let known = self.known;
+        let estimator = self.estimator;
         // The result is capped by the most selective single column.
-        let (of_index, rest): (Vec<OnColumn>, Vec<OnColumn>) =
+        let (of_index, rest): (Vec<ColumnConditions>, Vec<ColumnConditions>) =
             self.columns.drain(..).partition(|column| offsets.contains(&column.offset));
         self.columns = rest;
-        let parts = of_index.iter().map(|column| column.part(known));
+        let selectivities = of_index.iter().map(|column| column.estimate(estimator));
         // A value that is more frequent than average is also more frequent in combinations.
         let mut scale = 1.0;
         for column in &of_index {
-            let usual = 1.0 / known.stats.ndv(known.table, column.offset);
-            scale *= (column.part(known) / usual).max(0.0);
+            let usual = 1.0 / estimator.stats.ndv(estimator.table, column.offset);
+            scale *= (column.estimate(estimator) / usual).max(0.0);
         }
-        Some((average * scale).min(parts.fold(1.0, f64::min)))
+        Some((average * scale).min(selectivities.fold(1.0, f64::min)))
     }
 }
 
@@ -197,10 +200,10 @@ fn is_false(value: &Datum) -> bool {
 }
 
 /// Replaces `current` by `end` if that is the tighter bound.
-fn keep_tighter(kept: &mut Option<End>, end: End, is_low: bool) {
-    let tighter = match kept {
+fn keep_tighter(current: &mut Option<RangeBound>, end: RangeBound, is_low: bool) {
+    let tighter = match current {
         None => true,
-        Some(known) => match (&known.key, &end.key) {
+        Some(bound) => match (&bound.key, &end.key) {
             (Some(a), Some(b)) if is_low => b > a || (a == b && !end.inclusive),
             (Some(a), Some(b)) => b < a || (a == b && !end.inclusive),
             (None, Some(_)) => true,
@@ -208,21 +211,21 @@ fn keep_tighter(kept: &mut Option<End>, end: End, is_low: bool) {
         },
     };
     if tighter {
-        *kept = Some(end);
+        *current = Some(end);
     }
 }
 
-impl OnColumn {
-    fn part(&self, known: Known<'_>) -> f64 {
+impl ColumnConditions {
+    fn estimate(&self, estimator: Estimator<'_>) -> f64 {
         let range = match (&self.low, &self.high) {
             (None, None) => 1.0,
-            (low, high) => known.range_part(self.offset, low.as_ref(), high.as_ref()),
+            (low, high) => estimator.range_selectivity(self.offset, low.as_ref(), high.as_ref()),
         };
-        self.part.map_or(range, |part| part.min(range))
+        self.selectivity.map_or(range, |selectivity| selectivity.min(range))
     }
 }
 
-impl Known<'_> {
+impl Estimator<'_> {
     fn offset(&self, expr: &Expr) -> Option<usize> {
         match expr {
             Expr::Column { index, .. } => {
@@ -239,13 +242,13 @@ impl Known<'_> {
     /// Encodes a constant as a key of the column, or returns `None` if its value is not known yet.
     fn key(&self, value: &Expr, offset: usize) -> Option<Vec<u8>> {
         self.column(offset)?;
-        let datum = known_value(value)?;
-        key_among(&datum, value.field_type(), &self.table.columns[offset].ty)
+        let datum = constant_value(value)?;
+        column_key(&datum, value.field_type(), &self.table.columns[offset].ty)
     }
 
     /// Estimates a non-range condition on one column. Returns the column's offset, the selectivity, and
     /// whether it is an equality.
-    fn column_part(&self, call: &Call) -> Option<(usize, f64, bool)> {
+    fn column_selectivity(&self, call: &Call) -> Option<(usize, f64, bool)> {
         match (call.func.name, call.args.as_slice()) {
             ("=" | "<=>", [left, right]) => {
                 let (offset, value) = match (self.offset(left), self.offset(right)) {
@@ -253,10 +256,10 @@ impl Known<'_> {
                     (None, Some(offset)) => (offset, left),
                     _ => return None,
                 };
-                if call.func.name == "<=>" && known_value(value) == Some(Datum::Null) {
-                    return Some((offset, self.null_part(offset), true));
+                if call.func.name == "<=>" && constant_value(value) == Some(Datum::Null) {
+                    return Some((offset, self.null_selectivity(offset), true));
                 }
-                Some((offset, self.equal_part(offset, value), true))
+                Some((offset, self.equal_selectivity(offset, value), true))
             }
             ("<>" | "!=", [left, right]) => {
                 let (offset, value) = match (self.offset(left), self.offset(right)) {
@@ -264,55 +267,61 @@ impl Known<'_> {
                     (None, Some(offset)) if left.is_constant() => (offset, left),
                     _ => return None,
                 };
-                Some((offset, self.not_null_part(offset) - self.equal_part(offset, value), false))
+                Some((
+                    offset,
+                    self.not_null_selectivity(offset) - self.equal_selectivity(offset, value),
+                    false,
+                ))
             }
             ("in", [value, list @ ..]) => {
                 let offset = self.offset(value)?;
                 if !list.iter().all(Expr::is_constant) {
                     return None;
                 }
-                let sum: f64 = list.iter().map(|item| self.equal_part(offset, item)).sum();
-                Some((offset, sum.min(self.not_null_part(offset)), list.len() == 1))
+                let sum: f64 = list.iter().map(|item| self.equal_selectivity(offset, item)).sum();
+                Some((offset, sum.min(self.not_null_selectivity(offset)), list.len() == 1))
             }
             ("is_null", [value]) => {
                 let offset = self.offset(value)?;
-                Some((offset, self.null_part(offset), true))
+                Some((offset, self.null_selectivity(offset), true))
             }
             ("like", [value, pattern, ..]) => {
                 let offset = self.offset(value)?;
-                Some((offset, self.like_part(offset, pattern), false))
+                Some((offset, self.like_selectivity(offset, pattern), false))
             }
             ("not", [inner]) => {
                 let Expr::Call(inner) = inner else { return None };
-                let (offset, part, _) = self.column_part(inner)?;
-                let whole = if inner.func.name == "is_null" { 1.0 } else { self.not_null_part(offset) };
-                Some((offset, (whole - part).max(0.0), false))
+                let (offset, selectivity, _) = self.column_selectivity(inner)?;
+                let total =
+                    if inner.func.name == "is_null" { 1.0 } else { self.not_null_selectivity(offset) };
+                Some((offset, (total - selectivity).max(0.0), false))
             }
             _ => None,
         }
     }
 
-    fn other_part(&self, call: &Call) -> Option<f64> {
+    fn other_selectivity(&self, call: &Call) -> Option<f64> {
         match (call.func.name, call.args.as_slice()) {
-            ("member_of" | "json_contains" | "json_overlaps", _) => Some(ELEMENT_PART),
+            ("member_of" | "json_contains" | "json_overlaps", _) => Some(ELEMENT_SELECTIVITY),
             ("or", alternatives) => {
                 let mut neither = 1.0;
                 for alternative in alternatives {
-                    let part = Conjunction::new(*self, std::slice::from_ref(alternative)).part();
-                    neither *= 1.0 - part.clamp(0.0, 1.0);
+                    let selectivity =
+                        Conjunction::new(*self, std::slice::from_ref(alternative)).selectivity();
+                    neither *= 1.0 - selectivity.clamp(0.0, 1.0);
                 }
                 // Disjuncts on one column are usually mutually exclusive, so their selectivities add up.
-                let sum = |one: &Expr| Conjunction::new(*self, std::slice::from_ref(one)).part();
+                let sum = |one: &Expr| Conjunction::new(*self, std::slice::from_ref(one)).selectivity();
                 let one_column = self.same_column(alternatives);
-                let part = if one_column { alternatives.iter().map(sum).sum() } else { 1.0 - neither };
-                Some(part.min(1.0))
+                let selectivity = if one_column { alternatives.iter().map(sum).sum() } else { 1.0 - neither };
+                Some(selectivity.min(1.0))
             }
             ("not", [inner]) if !matches!(inner.function_name(), Some("exists")) => {
-                let part = Conjunction::new(*self, std::slice::from_ref(inner)).part();
+                let selectivity = Conjunction::new(*self, std::slice::from_ref(inner)).selectivity();
                 inner
                     .function_name()
                     .is_some_and(|name| matches!(name, "or" | "and" | "between"))
-                    .then_some(1.0 - part)
+                    .then_some(1.0 - selectivity)
             }
             ("=", [left, right]) => {
                 let (left, right) = (self.offset(left)?, self.offset(right)?);
@@ -320,7 +329,7 @@ impl Known<'_> {
                 Some(1.0 / ndv)
             }
             ("<" | "<=" | ">" | ">=", [left, right]) => {
-                self.offset(left).and(self.offset(right)).map(|_| RANGE_PART)
+                self.offset(left).and(self.offset(right)).map(|_| RANGE_SELECTIVITY)
             }
             _ => None,
         }
@@ -333,66 +342,70 @@ impl Known<'_> {
         first.len() == 1 && columns.all(|other| other.iter().all(|id| first.contains(id)))
     }
 
-    fn null_part(&self, offset: usize) -> f64 {
+    fn null_selectivity(&self, offset: usize) -> f64 {
         match self.column(offset) {
             Some(column) => column.null_fraction,
             None if self.table.columns[offset].ty.not_null => 0.0,
-            None => (super::model::ROWS_PER_VALUE_GUESS / self.stats.rows.max(1.0)).min(1.0),
+            None => (super::model::PSEUDO_ROWS_PER_VALUE / self.stats.rows.max(1.0)).min(1.0),
         }
     }
 
-    fn not_null_part(&self, offset: usize) -> f64 {
+    fn not_null_selectivity(&self, offset: usize) -> f64 {
         self.column(offset).map_or(1.0, |column| 1.0 - column.null_fraction)
     }
 
-    fn equal_part(&self, offset: usize, value: &Expr) -> f64 {
+    fn equal_selectivity(&self, offset: usize, value: &Expr) -> f64 {
         let Some(column) = self.column(offset) else { return 1.0 / self.stats.ndv(self.table, offset) };
-        let part = match self.key(value, offset) {
-            Some(key) => column.equal_part(&key),
-            None if known_value(value) == Some(Datum::Null) => 0.0,
+        let selectivity = match self.key(value, offset) {
+            Some(key) => column.equal_fraction(&key),
+            None if constant_value(value) == Some(Datum::Null) => 0.0,
             None => column.average_fraction(),
         };
-        part / self.stats.growth(column)
+        selectivity / self.stats.growth(column)
     }
 
-    fn range_part(&self, offset: usize, low: Option<&End>, high: Option<&End>) -> f64 {
-        let unknown = |end: Option<&End>| end.is_some_and(|end| end.key.is_none());
-        let not_null = self.not_null_part(offset);
+    fn range_selectivity(&self, offset: usize, low: Option<&RangeBound>, high: Option<&RangeBound>) -> f64 {
+        let unknown = |end: Option<&RangeBound>| end.is_some_and(|end| end.key.is_none());
+        let not_null = self.not_null_selectivity(offset);
         match (self.column(offset), unknown(low), unknown(high)) {
-            (Some(column), false, false) => column.range_part(low, high),
-            (Some(column), true, false) if high.is_some() => column.range_part(None, high) * RANGE_PART,
-            (Some(column), false, true) if low.is_some() => column.range_part(low, None) * RANGE_PART,
-            _ if low.is_some() && high.is_some() => CLOSED_RANGE_PART * not_null,
-            _ => RANGE_PART * not_null,
+            (Some(column), false, false) => column.range_fraction(low, high),
+            (Some(column), true, false) if high.is_some() => {
+                column.range_fraction(None, high) * RANGE_SELECTIVITY
+            }
+            (Some(column), false, true) if low.is_some() => {
+                column.range_fraction(low, None) * RANGE_SELECTIVITY
+            }
+            _ if low.is_some() && high.is_some() => CLOSED_RANGE_SELECTIVITY * not_null,
+            _ => RANGE_SELECTIVITY * not_null,
         }
     }
 
-    fn like_part(&self, offset: usize, pattern: &Expr) -> f64 {
-        let not_null = self.not_null_part(offset);
-        let Some(text) = known_value(pattern) else { return CLOSED_RANGE_PART * not_null };
+    fn like_selectivity(&self, offset: usize, pattern: &Expr) -> f64 {
+        let not_null = self.not_null_selectivity(offset);
+        let Some(text) = constant_value(pattern) else { return CLOSED_RANGE_SELECTIVITY * not_null };
         let Some(text) = text.as_str() else { return 0.0 };
         let literal: String = text.chars().take_while(|c| !matches!(c, '%' | '_' | '\\')).collect();
         if literal.is_empty() {
-            return if text.chars().all(|c| c == '%') { not_null } else { INNER_LIKE_PART * not_null };
+            return if text.chars().all(|c| c == '%') { not_null } else { INNER_LIKE_SELECTIVITY * not_null };
         }
         let ty = &self.table.columns[offset].ty;
         let Some(column) = self.column(offset).filter(|_| ty.is_string()) else {
-            return CLOSED_RANGE_PART * not_null;
+            return CLOSED_RANGE_SELECTIVITY * not_null;
         };
         if literal.len() == text.len() {
             let key = key_of(&Datum::String(literal), ty);
-            return key.map_or(CLOSED_RANGE_PART, |key| column.equal_part(&key));
+            return key.map_or(CLOSED_RANGE_SELECTIVITY, |key| column.equal_fraction(&key));
         }
         let low = key_of(&Datum::String(literal.clone()), ty);
         let high = key_of(&Datum::String(literal + "\u{10FFFF}\u{10FFFF}"), ty);
-        let end = |key| Some(End { key, inclusive: true });
+        let end = |key| Some(RangeBound { key, inclusive: true });
         let (low, high) = (end(low), end(high));
-        column.range_part(low.as_ref(), high.as_ref())
+        column.range_fraction(low.as_ref(), high.as_ref())
     }
 }
 
 /// Evaluates a constant expression that contains no parameter.
-fn known_value(expr: &Expr) -> Option<Datum> {
+fn constant_value(expr: &Expr) -> Option<Datum> {
     if let Expr::Literal { value, .. } = expr {
         return Some(value.clone());
     }
@@ -408,7 +421,7 @@ fn known_value(expr: &Expr) -> Option<Datum> {
 }
 
 /// Converts a value to the column's type and encodes it as a key. Rounding is harmless for estimates.
-fn key_among(value: &Datum, from: &FieldType, to: &FieldType) -> Option<Vec<u8>> {
+fn column_key(value: &Datum, from: &FieldType, to: &FieldType) -> Option<Vec<u8>> {
     if value.is_null() || to.family() == Family::Json {
         return None;
     }
@@ -444,7 +457,8 @@ mod tests {
     /// Returns a table whose first two columns are integers.
     fn table() -> TableInfo {
         let mut databases = system_schema::databases();
-        let (_, tables) = databases.find(|(info, _)| info.name == "information_schema").expect("information_schema exists");
+        let (_, tables) =
+            databases.find(|(info, _)| info.name == "information_schema").expect("information_schema exists");
         let mut table = TableInfo::clone(&tables[0]);
         table.columns[0].ty = FieldType::bigint();
         table.columns[1].ty = FieldType::bigint();
@@ -453,7 +467,7 @@ mod tests {
 
     /// Returns statistics for 1,000,000 rows. The first column is 10% NULL, 50% the value 7, and otherwise
     /// 200 values from 0 to 1,000.
-    fn known(table: &TableInfo) -> TableStats {
+    fn sample_stats(table: &TableInfo) -> TableStats {
         let ty = FieldType::bigint();
         let key = |value: i64| key_of(&Datum::Int(value), &ty).expect("an integer has a key");
         let bucket = |low: i64, high: i64| Bucket {
@@ -485,61 +499,66 @@ mod tests {
         Expr::column(id, "c", FieldType::bigint())
     }
 
-    fn part(stats: &TableStats, table: &TableInfo, filters: &[Expr]) -> f64 {
-        of(stats, table, &|id| Some(id), filters)
+    fn selectivity(stats: &TableStats, table: &TableInfo, filters: &[Expr]) -> f64 {
+        estimate(stats, table, &|id| Some(id), filters)
     }
 
-    fn near(found: f64, wanted: f64) {
-        assert!((found - wanted).abs() <= wanted * 0.1 + 1e-9, "{found} is not {wanted}");
+    fn assert_near(found: f64, expected: f64) {
+        assert!((found - expected).abs() <= expected * 0.1 + 1e-9, "{found} is not {expected}");
     }
 
     #[test]
-    fn values_count_as_often_as_they_were_seen() {
+    fn equality_uses_value_frequencies() {
         let table = table();
-        let stats = known(&table);
+        let stats = sample_stats(&table);
         let equal = |value: i64| call("=", vec![column(0), Expr::int(value)]);
-        near(part(&stats, &table, &[equal(7)]), 0.5);
-        near(part(&stats, &table, &[equal(500)]), 0.002);
-        near(part(&stats, &table, &[equal(3)]), 0.002);
-        near(part(&stats, &table, &[call("or", vec![equal(7), equal(500)])]), 0.502);
-        near(part(&stats, &table, &[call("in", vec![column(0), Expr::int(7), Expr::int(8)])]), 0.502);
-        near(part(&stats, &table, &[call("is_null", vec![column(0)])]), 0.1);
+        assert_near(selectivity(&stats, &table, &[equal(7)]), 0.5);
+        assert_near(selectivity(&stats, &table, &[equal(500)]), 0.002);
+        assert_near(selectivity(&stats, &table, &[equal(3)]), 0.002);
+        assert_near(selectivity(&stats, &table, &[call("or", vec![equal(7), equal(500)])]), 0.502);
+        assert_near(
+            selectivity(&stats, &table, &[call("in", vec![column(0), Expr::int(7), Expr::int(8)])]),
+            0.502,
+        );
+        assert_near(selectivity(&stats, &table, &[call("is_null", vec![column(0)])]), 0.1);
         // A parameter is treated as an average value.
         let param = Expr::Param { index: 0, field_type: FieldType::bigint() };
-        near(part(&stats, &table, &[call("=", vec![column(0), param])]), 0.9 / 201.0);
+        assert_near(selectivity(&stats, &table, &[call("=", vec![column(0), param])]), 0.9 / 201.0);
     }
 
     #[test]
-    fn both_ends_of_a_range_count() {
+    fn range_uses_both_bounds() {
         let table = table();
-        let stats = known(&table);
+        let stats = sample_stats(&table);
         let compare = |op: &str, value: i64| call(op, vec![column(0), Expr::int(value)]);
-        near(part(&stats, &table, &[compare(">", 500)]), 0.2);
-        near(part(&stats, &table, &[compare(">=", 0), compare("<=", 1000)]), 0.9);
-        near(part(&stats, &table, &[compare(">", 600), compare("<", 700)]), 0.04);
+        assert_near(selectivity(&stats, &table, &[compare(">", 500)]), 0.2);
+        assert_near(selectivity(&stats, &table, &[compare(">=", 0), compare("<=", 1000)]), 0.9);
+        assert_near(selectivity(&stats, &table, &[compare(">", 600), compare("<", 700)]), 0.04);
         let between = call("between", vec![column(0), Expr::int(600), Expr::int(700)]);
-        near(part(&stats, &table, &[between]), 0.041);
+        assert_near(selectivity(&stats, &table, &[between]), 0.041);
         // A range beyond all values is estimated at no more than one row.
-        assert!(part(&stats, &table, &[compare(">", 5000)]) <= 1e-6);
+        assert!(selectivity(&stats, &table, &[compare(">", 5000)]) <= 1e-6);
     }
 
     #[test]
-    fn columns_together_keep_less_than_each_alone() {
+    fn conjunction_is_more_selective_than_each_column() {
         let table = table();
-        let stats = known(&table);
+        let stats = sample_stats(&table);
         let first = call("=", vec![column(0), Expr::int(500)]);
         let second = call("=", vec![column(1), Expr::int(1)]);
-        let (one, both) =
-            (part(&stats, &table, std::slice::from_ref(&second)), part(&stats, &table, &[first, second]));
+        let (one, both) = (
+            selectivity(&stats, &table, std::slice::from_ref(&second)),
+            selectivity(&stats, &table, &[first, second]),
+        );
         assert!(both < one && both < 0.002 && both > one * 0.002, "{both} of {one}");
     }
 
     #[test]
-    fn guesses_need_no_statistics() {
+    fn pseudo_statistics_use_default_selectivities() {
         let table = table();
-        let stats = TableStats::guess(None);
-        near(part(&stats, &table, &[call("=", vec![column(0), Expr::int(1)])]), 0.001);
-        near(part(&stats, &table, &[call(">", vec![column(0), Expr::int(1)])]), 1.0 / 3.0);
-        near(part(&stats, &table, &[Expr::int(0)]), 0.5 / 10_000.0);
+        let stats = TableStats::pseudo(None);
+        assert_near(selectivity(&stats, &table, &[call("=", vec![column(0), Expr::int(1)])]), 0.001);
+        assert_near(selectivity(&stats, &table, &[call(">", vec![column(0), Expr::int(1)])]), 1.0 / 3.0);
+        assert_near(selectivity(&stats, &table, &[Expr::int(0)]), 0.5 / 10_000.0);
     }
 }

@@ -15,7 +15,7 @@ use rutile_proto::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::model::{Bucket, ColumnStats, Histogram, ShownHistogram, TableStats, TopValue, key_of};
+use super::model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue, key_of};
 use crate::model::{ColumnId, IndexId, TableId, TableInfo};
 use rutile_error::{Error, Result};
 
@@ -27,7 +27,7 @@ const ATTEMPTS_MAX: usize = 20;
 
 /// A table's row count and modification count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
+pub struct TableCounts {
     /// Row count, maintained from counted inserts and deletes.
     pub rows: i64,
     /// Rows inserted, updated and deleted since the table was last analyzed.
@@ -41,7 +41,8 @@ pub struct StoredStats {
     pub version: u64,
     /// Number of changes made to this result without re-analyzing the table.
     #[serde(default)]
-    pub edition: u32,
+    #[serde(rename = "edition")]
+    pub revision: u32,
     pub rows: f64,
     columns: Vec<StoredColumn>,
     indexes: Vec<(IndexId, Vec<f64>)>,
@@ -57,7 +58,8 @@ struct StoredColumn {
     top: Vec<(StoredValue, f64)>,
     buckets: Vec<StoredBucket>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    shown: Option<ShownHistogram>,
+    #[serde(rename = "shown")]
+    mysql_histogram: Option<MysqlHistogram>,
 }
 
 /// A bucket as (low, high, row fraction, fraction equal to high, NDV).
@@ -121,27 +123,27 @@ impl StoredValue {
 
 impl StoredStats {
     /// Converts statistics to their stored form.
-    pub fn of(stats: &TableStats) -> StoredStats {
+    pub fn from_stats(stats: &TableStats) -> StoredStats {
         let mut columns: Vec<StoredColumn> = stats.columns.iter().map(|(id, c)| column(*id, c)).collect();
         columns.sort_by_key(|column| column.id);
         let mut indexes: Vec<(IndexId, Vec<f64>)> =
             stats.indexes.iter().map(|(id, ndvs)| (*id, ndvs.clone())).collect();
         indexes.sort_by_key(|(id, _)| *id);
-        StoredStats { version: stats.version, edition: 0, rows: stats.analyzed_rows, columns, indexes }
+        StoredStats { version: stats.version, revision: 0, rows: stats.analyzed_rows, columns, indexes }
     }
 
     /// Drops a column's MySQL histogram and returns whether there was one. The optimizer's statistics are
     /// unaffected.
     pub fn drop_histogram(&mut self, column: ColumnId) -> bool {
         let Some(found) = self.columns.iter_mut().find(|stored| stored.id == column) else { return false };
-        let had = found.shown.take().is_some();
-        self.edition += u32::from(had);
+        let had = found.mysql_histogram.take().is_some();
+        self.revision += u32::from(had);
         had
     }
 
     /// Returns whether both are the same analysis at the same revision.
-    pub fn same(&self, other: &StoredStats) -> bool {
-        self.version == other.version && self.edition == other.edition
+    pub fn is_same_revision(&self, other: &StoredStats) -> bool {
+        self.version == other.version && self.revision == other.revision
     }
 
     /// Builds the statistics for the table's current definition, omitting columns that were dropped or whose
@@ -178,7 +180,7 @@ fn column(id: ColumnId, stats: &ColumnStats) -> StoredColumn {
         correlation: stats.correlation,
         top: stats.top_n.iter().map(|top| ((&top.value).into(), top.fraction)).collect(),
         buckets: stats.histogram.buckets.iter().map(bucket).collect(),
-        shown: stats.shown.clone(),
+        mysql_histogram: stats.mysql_histogram.clone(),
     }
 }
 
@@ -207,7 +209,7 @@ impl StoredColumn {
             top_n,
             histogram: Histogram { buckets },
             correlation: self.correlation,
-            shown: self.shown.clone(),
+            mysql_histogram: self.mysql_histogram.clone(),
         })
     }
 }
@@ -228,7 +230,7 @@ fn decode<T: DeserializeOwned>(value: &[u8]) -> Result<T> {
         .map_err(|error| Error::internal(format!("stored statistics are corrupt: {error}")))
 }
 
-async fn all<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8]) -> Result<Vec<(TableId, T)>> {
+async fn scan_all<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8]) -> Result<Vec<(TableId, T)>> {
     let pairs = snapshot.scan(KeyRange::prefix(prefix), ScanOptions::default()).collect().await?;
     let mut found = Vec::with_capacity(pairs.len());
     for pair in &pairs {
@@ -256,7 +258,7 @@ pub async fn version(client: &Client) -> Result<u64> {
 ///
 /// Fails if the scan fails or a stored entry is corrupt.
 pub async fn tables(snapshot: &Snapshot) -> Result<Vec<(TableId, StoredStats)>> {
-    all(snapshot, TABLE_PREFIX).await
+    scan_all(snapshot, TABLE_PREFIX).await
 }
 
 /// Returns the counts of all tables.
@@ -264,41 +266,42 @@ pub async fn tables(snapshot: &Snapshot) -> Result<Vec<(TableId, StoredStats)>> 
 /// # Errors
 ///
 /// Fails if the scan fails or a stored entry is corrupt.
-pub async fn counts(snapshot: &Snapshot) -> Result<Vec<(TableId, Counts)>> {
-    all(snapshot, COUNTS_PREFIX).await
+pub async fn counts(snapshot: &Snapshot) -> Result<Vec<(TableId, TableCounts)>> {
+    scan_all(snapshot, COUNTS_PREFIX).await
 }
 
 /// A statistics update that is written in one transaction.
-enum Write<'a> {
-    Finding { table: TableId, stats: &'a StoredStats, recount: bool },
-    Counted(&'a [(TableId, Counts)]),
-    Gone(&'a [TableId]),
+enum StatsWrite<'a> {
+    Analysis { table: TableId, stats: &'a StoredStats, recount: bool },
+    AddCounts(&'a [(TableId, TableCounts)]),
+    Remove(&'a [TableId]),
 }
 
-impl Write<'_> {
+impl StatsWrite<'_> {
     async fn apply(&self, txn: &Transaction) -> Result<()> {
         match self {
-            Write::Finding { table, stats, recount } => {
-                let known = txn.get(VERSION_KEY).await?;
-                let next = known.map_or(Ok(0), |value| decode::<u64>(&value))? + 1;
+            StatsWrite::Analysis { table, stats, recount } => {
+                let current = txn.get(VERSION_KEY).await?;
+                let next = current.map_or(Ok(0), |value| decode::<u64>(&value))? + 1;
                 txn.put(id_key(TABLE_PREFIX, *table), encode(stats)?)?;
                 if *recount {
-                    let counts = Counts { rows: stats.rows.round() as i64, modified: 0 };
+                    let counts = TableCounts { rows: stats.rows.round() as i64, modified: 0 };
                     txn.put(id_key(COUNTS_PREFIX, *table), encode(&counts)?)?;
                 }
                 txn.put(VERSION_KEY, encode(&next)?)?;
             }
-            Write::Counted(changes) => {
+            StatsWrite::AddCounts(changes) => {
                 for (table, change) in *changes {
                     let key = id_key(COUNTS_PREFIX, *table);
-                    let known = txn.get(&key).await?;
-                    let mut counts: Counts = known.map_or(Ok(Counts::default()), |value| decode(&value))?;
+                    let current = txn.get(&key).await?;
+                    let mut counts: TableCounts =
+                        current.map_or(Ok(TableCounts::default()), |value| decode(&value))?;
                     counts.rows = (counts.rows + change.rows).max(0);
                     counts.modified += change.modified;
                     txn.put(key, encode(&counts)?)?;
                 }
             }
-            Write::Gone(tables) => {
+            StatsWrite::Remove(tables) => {
                 for table in *tables {
                     txn.delete(id_key(TABLE_PREFIX, *table))?;
                     txn.delete(id_key(COUNTS_PREFIX, *table))?;
@@ -312,14 +315,14 @@ impl Write<'_> {
     async fn commit(&self, client: &Client) -> Result<()> {
         for _ in 0..ATTEMPTS_MAX {
             let txn = client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
-            let done = match self.apply(&txn).await {
+            let result = match self.apply(&txn).await {
                 Ok(()) => txn.commit().await.map(drop).map_err(Error::from),
                 Err(error) => {
                     txn.rollback().await?;
                     Err(error)
                 }
             };
-            match done {
+            match result {
                 Err(Error::WriteConflict { .. }) => {}
                 other => return other,
             }
@@ -335,7 +338,7 @@ impl Write<'_> {
 ///
 /// Fails if the transaction fails, or conflicts on every attempt.
 pub async fn put(client: &Client, table: TableId, stats: &StoredStats, recount: bool) -> Result<()> {
-    Write::Finding { table, stats, recount }.commit(client).await
+    StatsWrite::Analysis { table, stats, recount }.commit(client).await
 }
 
 /// Adds changes to the counts of tables.
@@ -343,8 +346,8 @@ pub async fn put(client: &Client, table: TableId, stats: &StoredStats, recount: 
 /// # Errors
 ///
 /// Fails if the transaction fails, or conflicts on every attempt.
-pub async fn add(client: &Client, changes: &[(TableId, Counts)]) -> Result<()> {
-    Write::Counted(changes).commit(client).await
+pub async fn add(client: &Client, changes: &[(TableId, TableCounts)]) -> Result<()> {
+    StatsWrite::AddCounts(changes).commit(client).await
 }
 
 /// Deletes the statistics and counts of dropped tables.
@@ -352,6 +355,6 @@ pub async fn add(client: &Client, changes: &[(TableId, Counts)]) -> Result<()> {
 /// # Errors
 ///
 /// Fails if the transaction fails, or conflicts on every attempt.
-pub async fn forget(client: &Client, tables: &[TableId]) -> Result<()> {
-    Write::Gone(tables).commit(client).await
+pub async fn remove_tables(client: &Client, tables: &[TableId]) -> Result<()> {
+    StatsWrite::Remove(tables).commit(client).await
 }

@@ -23,7 +23,7 @@ pub const KEY_PREFIX: &[u8] = b"mauto";
 const RANGE_MIN: u64 = 16;
 const RANGE_MAX: u64 = 8192;
 /// Maximum number of attempts to reserve a range when other servers conflict.
-const ATTEMPTS: usize = 50;
+const ATTEMPTS_MAX: usize = 50;
 
 /// One of a table's id sequences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -36,13 +36,13 @@ pub enum Sequence {
 
 /// The numbers that this process may allocate: `next..=last`.
 #[derive(Default)]
-struct Range {
+struct IdRange {
     next: u64,
     last: u64,
     size: u64,
 }
 
-type Ranges = DashMap<(ClusterId, TableId, Sequence), Arc<Mutex<Range>>>;
+type Ranges = DashMap<(ClusterId, TableId, Sequence), Arc<Mutex<IdRange>>>;
 
 /// The reserved ranges, shared by all sessions of the process. The key includes the cluster, as a process may
 /// connect to several.
@@ -59,12 +59,12 @@ pub fn key(table: TableId, sequence: Sequence) -> Vec<u8> {
     key
 }
 
-fn range_of(client: &Client, table: TableId, sequence: Sequence) -> Arc<Mutex<Range>> {
+fn range_of(client: &Client, table: TableId, sequence: Sequence) -> Arc<Mutex<IdRange>> {
     RANGES.entry((client.cluster_id(), table, sequence)).or_default().clone()
 }
 
 /// Discards the cached ranges of a dropped table.
-pub fn forget(cluster: ClusterId, table: TableId) {
+pub fn remove_table(cluster: ClusterId, table: TableId) {
     for sequence in [Sequence::Increment, Sequence::RowId] {
         RANGES.remove(&(cluster, table, sequence));
     }
@@ -150,7 +150,7 @@ pub async fn rebase(client: &Client, table: TableId, value: u64) -> Result<()> {
 }
 
 /// Returns the largest value that an AUTO_INCREMENT column of this type can generate.
-pub fn top_of(ty: &FieldType) -> u64 {
+pub fn max_value(ty: &FieldType) -> u64 {
     match ty {
         ty if !ty.is_integer() => u64::MAX - 1,
         ty if ty.unsigned => ty.unsigned_max(),
@@ -165,8 +165,8 @@ pub fn top_of(ty: &FieldType) -> u64 {
 ///
 /// Fails if the stored value cannot be read or is corrupt.
 pub async fn peek(client: &Client, table: &TableInfo) -> Result<u64> {
-    let top = table.auto_column().map_or(u64::MAX, |(_, column)| top_of(&column.ty));
-    Ok(peek_uncapped(client, table).await?.min(top.max(table.auto_increment)))
+    let type_max = table.auto_column().map_or(u64::MAX, |(_, column)| max_value(&column.ty));
+    Ok(peek_uncapped(client, table).await?.min(type_max.max(table.auto_increment)))
 }
 
 async fn peek_uncapped(client: &Client, table: &TableInfo) -> Result<u64> {
@@ -186,18 +186,18 @@ fn refill<'a>(
     client: &'a Client,
     table: TableId,
     sequence: Sequence,
-    range: &'a mut Range,
+    range: &'a mut IdRange,
     floor: u64,
     increment: u64,
 ) -> BoxFuture<'a, Result<()>> {
-    Box::pin(take_range(client, table, sequence, range, floor, increment))
+    Box::pin(reserve_range(client, table, sequence, range, floor, increment))
 }
 
-async fn take_range(
+async fn reserve_range(
     client: &Client,
     table: TableId,
     sequence: Sequence,
-    range: &mut Range,
+    range: &mut IdRange,
     floor: u64,
     increment: u64,
 ) -> Result<()> {
@@ -205,16 +205,16 @@ async fn take_range(
         // No other session allocates from a temporary table.
         let next =
             floor.max(range.next.saturating_sub(1)).checked_add(1).ok_or(Error::AutoIncrementFailed)?;
-        *range = Range { next, last: u64::MAX - 1, size: 0 };
+        *range = IdRange { next, last: u64::MAX - 1, size: 0 };
         return Ok(());
     }
     let size = (range.size * 2).clamp(RANGE_MIN, RANGE_MAX).saturating_mul(increment);
     let key = key(table, sequence);
-    for _ in 0..ATTEMPTS {
+    for _ in 0..ATTEMPTS_MAX {
         let txn = client.begin(TxnOptions { autocommit: true, ..TxnOptions::default() }).await?;
         let stored = txn.get(&key).await?;
-        let taken = stored.map_or(Ok(0), |v| codec::decode_u64(&mut &v[..])).map_err(corrupt)?;
-        let base = taken.max(floor);
+        let reserved = stored.map_or(Ok(0), |v| codec::decode_u64(&mut &v[..])).map_err(corrupt)?;
+        let base = reserved.max(floor);
         if base == u64::MAX {
             return Err(Error::AutoIncrementFailed);
         }
@@ -224,7 +224,7 @@ async fn take_range(
         txn.put(key.clone(), value)?;
         match txn.commit().await {
             Ok(_) => {
-                *range = Range { next: base + 1, last, size: size / increment };
+                *range = IdRange { next: base + 1, last, size: size / increment };
                 return Ok(());
             }
             Err(error) if error.is_retryable_transaction() => {}

@@ -7,23 +7,23 @@
 use std::sync::Arc;
 
 use rutile_expr::convert::assignment;
-use rutile_expr::convert::assignment::Target;
+use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
-use rutile_expr::{EvalContext, Expr, Input, OnBadValue};
+use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue};
 
-use super::array_key;
+use super::multi_valued;
 use crate::model::{ColumnDefault, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
 
 /// Returns the evaluation context for INSERT, UPDATE and DELETE. Invalid values are errors in strict mode; in
 /// non-strict mode or with IGNORE they are adjusted with a warning.
 pub fn dml_context(eval: &Arc<EvalContext>, ignore: bool) -> Arc<EvalContext> {
-    let wanted = if eval.sql_mode.is_strict() && !ignore { OnBadValue::Fail } else { OnBadValue::Warn };
-    if eval.on_bad_value == wanted {
+    let on_bad_value = if eval.sql_mode.is_strict() && !ignore { OnBadValue::Fail } else { OnBadValue::Warn };
+    if eval.on_bad_value == on_bad_value {
         return eval.clone();
     }
     let mut context = eval.for_folding();
-    context.on_bad_value = wanted;
+    context.on_bad_value = on_bad_value;
     context.params.clone_from(&eval.params);
     context.warnings = eval.warnings.clone();
     Arc::new(context)
@@ -31,7 +31,7 @@ pub fn dml_context(eval: &Arc<EvalContext>, ignore: bool) -> Arc<EvalContext> {
 
 /// The destination of a value: its column, and the 1-based row number used in error messages.
 #[derive(Clone, Copy)]
-pub struct Slot<'a> {
+pub struct ColumnSlot<'a> {
     /// Table name.
     pub table: &'a str,
     /// Destination column.
@@ -40,10 +40,10 @@ pub struct Slot<'a> {
     pub row: usize,
 }
 
-impl<'a> Slot<'a> {
+impl<'a> ColumnSlot<'a> {
     /// Returns the conversion target. `name` is the column name used in error messages.
-    fn target(&self, name: &'a str) -> Target<'a> {
-        Target { column: name, row: self.row as u64, field_type: &self.column.ty }
+    fn target(&self, name: &'a str) -> AssignTarget<'a> {
+        AssignTarget { column: name, row: self.row as u64, field_type: &self.column.ty }
     }
 }
 
@@ -52,7 +52,7 @@ impl<'a> Slot<'a> {
 /// # Errors
 ///
 /// Fails in strict mode if the value is invalid, too long or out of range for the column.
-pub fn convert(eval: &EvalContext, value: Datum, from: &FieldType, slot: Slot<'_>) -> Result<Datum> {
+pub fn convert(eval: &EvalContext, value: Datum, from: &FieldType, slot: ColumnSlot<'_>) -> Result<Datum> {
     if is_exact(&value, from, &slot.column.ty) {
         return Ok(value);
     }
@@ -83,15 +83,15 @@ fn is_exact(value: &Datum, from: &FieldType, to: &FieldType) -> bool {
 pub fn check_null(
     eval: &EvalContext,
     value: Datum,
-    slot: Slot<'_>,
-    single: bool,
+    slot: ColumnSlot<'_>,
+    single_row: bool,
     ignore: bool,
 ) -> Result<Datum> {
     if !value.is_null() || !slot.column.ty.not_null {
         return Ok(value);
     }
     let error = rutile_expr::Error::BadNull { column: slot.column.name.clone() };
-    if eval.on_bad_value == OnBadValue::Fail || (single && !ignore) {
+    if eval.on_bad_value == OnBadValue::Fail || (single_row && !ignore) {
         return Err(error.into());
     }
     eval.warn(&error);
@@ -110,7 +110,7 @@ pub fn default_value(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
         ColumnDefault::Value(bytes) => constant(eval, bytes, column),
         ColumnDefault::CurrentTimestamp => now(eval, &column.ty),
         ColumnDefault::Expr(_) => Err(Error::not_supported("DEFAULT (expression)")),
-        ColumnDefault::None => missing(eval, column),
+        ColumnDefault::None => missing_default(eval, column),
     }
 }
 
@@ -128,7 +128,7 @@ pub fn origin_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> 
 
 /// Handles a column without a default: error 1364 in strict mode, otherwise a warning and the type's implicit
 /// default.
-fn missing(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
+fn missing_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     if column.ty.tp == MysqlType::Enum {
         // The first member serves as the default of a NOT NULL ENUM.
         return Ok(assignment::implicit_default(&column.ty));
@@ -137,7 +137,7 @@ fn missing(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     if eval.on_bad_value == OnBadValue::Fail {
         return Err(error);
     }
-    eval.warnings.push(rutile_expr::context::Level::Warning, error.code(), error.to_string());
+    eval.warnings.push(rutile_expr::context::WarningLevel::Warning, error.code(), error.to_string());
     Ok(assignment::implicit_default(&column.ty))
 }
 
@@ -152,7 +152,7 @@ fn constant(eval: &EvalContext, bytes: &[u8], column: &ColumnInfo) -> Result<Dat
             (Datum::Bytes(bytes.to_vec()), ty)
         }
     };
-    let target = Target { column: &column.name, row: 1, field_type: &column.ty };
+    let target = AssignTarget { column: &column.name, row: 1, field_type: &column.ty };
     Ok(assignment::assign(eval, value, &from, &target)?)
 }
 
@@ -175,7 +175,7 @@ pub fn now(eval: &EvalContext, ty: &FieldType) -> Result<Datum> {
 /// Returns `CheckViolated` if a condition is false, or the error from evaluating it.
 pub fn check_conditions(eval: &EvalContext, checks: &[(String, Expr)], row: &[Datum]) -> Result<()> {
     for (name, condition) in checks {
-        let value = condition.eval_value(eval, &Input::Row(row))?.get(condition.field_type(), 0);
+        let value = condition.eval_value(eval, &EvalInput::Row(row))?.get(condition.field_type(), 0);
         if rutile_expr::convert::truth(eval, &value, condition.field_type())? == Some(false) {
             return Err(Error::CheckViolated { name: name.clone() });
         }
@@ -186,19 +186,19 @@ pub fn check_conditions(eval: &EvalContext, checks: &[(String, Expr)], row: &[Da
 /// The position of a row within its statement, and the options that decide how NOT NULL violations are
 /// handled.
 #[derive(Debug, Clone, Copy)]
-pub struct RowAt {
+pub struct RowContext {
     /// 1-based row number.
     pub number: usize,
     /// Whether the statement inserts only this row.
-    pub single: bool,
+    pub single_row: bool,
     /// Whether the statement has the IGNORE modifier.
     pub ignore: bool,
 }
 
-impl RowAt {
+impl RowContext {
     /// Returns the context of an updated row.
-    pub fn changed(number: usize, ignore: bool) -> RowAt {
-        RowAt { number, single: false, ignore }
+    pub fn for_update(number: usize, ignore: bool) -> RowContext {
+        RowContext { number, single_row: false, ignore }
     }
 }
 
@@ -213,16 +213,16 @@ pub fn generate(
     table: &TableInfo,
     generated: &[(usize, Expr)],
     row: &mut [Datum],
-    at: RowAt,
+    at: RowContext,
 ) -> Result<()> {
     for (offset, expr) in generated {
-        let slot = Slot { table: &table.name, column: &table.columns[*offset], row: at.number };
-        let value = expr.eval_value(eval, &Input::Row(row))?.get(expr.field_type(), 0);
+        let slot = ColumnSlot { table: &table.name, column: &table.columns[*offset], row: at.number };
+        let value = expr.eval_value(eval, &EvalInput::Row(row))?.get(expr.field_type(), 0);
         let value = match &slot.column.elements {
-            Some(elements) => array_key::converted(eval, &value, slot.column, elements, at.number)?,
+            Some(elements) => multi_valued::convert_array(eval, &value, slot.column, elements, at.number)?,
             None => convert(eval, value, expr.field_type(), slot)?,
         };
-        row[*offset] = check_null(eval, value, slot, at.single, at.ignore)?;
+        row[*offset] = check_null(eval, value, slot, at.single_row, at.ignore)?;
     }
     Ok(())
 }

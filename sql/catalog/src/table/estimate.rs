@@ -17,14 +17,14 @@ pub const SAMPLE_ROWS: usize = 1000;
 pub async fn rows(client: &Client, table: &TableInfo) -> Result<u64> {
     let mut rows = 0;
     for table in table.physical_tables() {
-        rows += rows_of(client, table).await?;
+        rows += physical_table_rows(client, table).await?;
     }
     Ok(rows)
 }
 
 /// Counts the rows of a small table exactly. For a larger table, extrapolates the density of the first
 /// handles up to the last handle, or uses the region count if handles are not integers.
-async fn rows_of(client: &Client, table: &TableInfo) -> Result<u64> {
+async fn physical_table_rows(client: &Client, table: &TableInfo) -> Result<u64> {
     let range = row::row_range(table.id);
     let snapshot = client.snapshot(client.timestamp().await?);
     let options = |limit, reverse| ScanOptions {
@@ -42,7 +42,7 @@ async fn rows_of(client: &Client, table: &TableInfo) -> Result<u64> {
         Ok(row::handle_of_row_key(table, key)?.as_i64().map_or(0, i128::from))
     };
     if table.handle == HandleKind::Common {
-        return by_regions(client, &range).await;
+        return estimate_from_regions(client, &range).await;
     }
     let end = snapshot.scan(range.clone(), options(1, true)).collect().await?;
     let Some(end) = end.first() else { return Ok(SAMPLE_ROWS as u64) };
@@ -51,7 +51,7 @@ async fn rows_of(client: &Client, table: &TableInfo) -> Result<u64> {
     Ok(u64::try_from(estimate).unwrap_or(u64::MAX))
 }
 
-async fn by_regions(client: &Client, range: &KeyRange) -> Result<u64> {
+async fn estimate_from_regions(client: &Client, range: &KeyRange) -> Result<u64> {
     let regions = client.regions(range).await?.len() as u64;
     Ok(regions.max(1) * SAMPLE_ROWS as u64)
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rutile_client::KeyRange;
 use rutile_expr::convert::assignment;
-use rutile_expr::convert::assignment::Target;
+use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, OnBadValue};
 
@@ -19,7 +19,7 @@ use super::index::{encode_value, handle_of_values, index_prefix, unique_key};
 use super::row::{row_key, row_prefix};
 use crate::model::timestamp::to_storage;
 use crate::model::{
-    ColumnId, ForeignKeyInfo, HandleKind, IndexInfo, InfoSchema, ReferenceAction, Referrer, TableInfo,
+    ColumnId, ForeignKeyInfo, HandleKind, IndexInfo, InfoSchema, ReferentialAction, Referrer, TableInfo,
 };
 use rutile_error::{Error, Result};
 
@@ -62,16 +62,19 @@ impl<'a> ParentKey<'a> {
     /// # Errors
     ///
     /// Fails if the parent key cannot be encoded.
-    pub fn of(&self, eval: &EvalContext, row: &[Datum]) -> Result<Parent> {
+    pub fn parent_of(&self, eval: &EvalContext, row: &[Datum]) -> Result<Parent> {
         if self.offsets.iter().any(|offset| row[*offset].is_null()) {
             return Ok(Parent::None);
         }
         let Some((parent, index)) = self.parent else { return Ok(Parent::Missing) };
         let mut values = Vec::with_capacity(self.offsets.len());
         for (offset, part) in self.offsets.iter().zip(&index.columns) {
-            let (own, theirs) = (&self.child.columns[*offset].ty, &parent.columns[part.offset].ty);
-            let Some(value) = converted(eval, &row[*offset], own, theirs) else { return Ok(Parent::Missing) };
-            values.push(to_storage(eval, &value, theirs));
+            let (child_type, parent_type) =
+                (&self.child.columns[*offset].ty, &parent.columns[part.offset].ty);
+            let Some(value) = convert_lossless(eval, &row[*offset], child_type, parent_type) else {
+                return Ok(Parent::Missing);
+            };
+            values.push(to_storage(eval, &value, parent_type));
         }
         let key = match parent.is_clustered(index) {
             true => handle_of_values(parent, &values)?.map(|handle| row_key(parent.id, &handle)),
@@ -92,7 +95,7 @@ pub struct ChildKey<'a> {
 }
 
 /// An update or deletion of a parent row.
-pub struct Gone {
+pub struct ParentChange {
     pub old: Vec<Datum>,
     /// The updated row, or the row that replaced it.
     pub new: Option<Vec<Datum>>,
@@ -107,29 +110,30 @@ impl<'a> ChildKey<'a> {
     /// Returns an internal error if the child table has no index on the foreign key columns.
     pub fn new(parent: &'a TableInfo, referrer: &'a Referrer) -> Result<ChildKey<'a>> {
         let (child, key) = (&referrer.table, referrer.foreign_key());
-        let theirs = key.parent_columns.iter().filter_map(|name| parent.column_offset(name));
-        let offsets = theirs.zip(offsets_of(child, &key.columns)).collect();
+        let parent_offsets = key.parent_columns.iter().filter_map(|name| parent.column_offset(name));
+        let offsets = parent_offsets.zip(offsets_of(child, &key.columns)).collect();
         // Indexes newer than the transaction are unreadable to it, so prefer the oldest, which has existed
         // since the foreign key was created.
-        let serves = child.indexes.iter().filter(|index| index.begins_with(&key.columns));
-        let index = serves.min_by_key(|index| (!index.state.is_public(), index.id));
+        let candidates = child.indexes.iter().filter(|index| index.begins_with(&key.columns));
+        let index = candidates.min_by_key(|index| (!index.state.is_public(), index.id));
         let index = index.ok_or_else(|| Error::internal(format!("{} has no index", name_of(referrer))))?;
         Ok(ChildKey { referrer, index, parent, offsets })
     }
 
     /// Returns the referential action for the children of this row, or `None` if the referenced key is
     /// unchanged.
-    pub fn action(&self, gone: &Gone) -> Option<ReferenceAction> {
-        let kept =
-            |new: &Vec<Datum>| self.offsets.iter().all(|(theirs, _)| gone.old[*theirs] == new[*theirs]);
-        if gone.new.as_ref().is_some_and(kept) {
+    pub fn action(&self, change: &ParentChange) -> Option<ReferentialAction> {
+        let key_unchanged = |new: &Vec<Datum>| {
+            self.offsets.iter().all(|(parent_offset, _)| change.old[*parent_offset] == new[*parent_offset])
+        };
+        if change.new.as_ref().is_some_and(key_unchanged) {
             return None;
         }
         let key = self.referrer.foreign_key();
-        let action = if gone.deleted { key.on_delete } else { key.on_update };
+        let action = if change.deleted { key.on_delete } else { key.on_update };
         // Updates do not cascade within a self-referencing table.
-        let is_own = !gone.deleted && self.referrer.table.id == self.parent.id;
-        Some(if is_own { ReferenceAction::Restrict } else { action })
+        let is_self_update = !change.deleted && self.referrer.table.id == self.parent.id;
+        Some(if is_self_update { ReferentialAction::Restrict } else { action })
     }
 
     /// Returns the key range of the index entries (or rows) of a parent's children, or `None` if it cannot
@@ -141,9 +145,9 @@ impl<'a> ChildKey<'a> {
     pub fn range(&self, eval: &EvalContext, parent: &[Datum]) -> Result<Option<KeyRange>> {
         let child = &*self.referrer.table;
         let mut values = Vec::with_capacity(self.offsets.len());
-        for (theirs, own) in &self.offsets {
-            let (from, to) = (&self.parent.columns[*theirs].ty, &child.columns[*own].ty);
-            match converted(eval, &parent[*theirs], from, to) {
+        for (parent_offset, child_offset) in &self.offsets {
+            let (from, to) = (&self.parent.columns[*parent_offset].ty, &child.columns[*child_offset].ty);
+            match convert_lossless(eval, &parent[*parent_offset], from, to) {
                 None | Some(Datum::Null) => return Ok(None),
                 Some(value) => values.push(to_storage(eval, &value, to)),
             }
@@ -156,7 +160,8 @@ impl<'a> ChildKey<'a> {
         let clustered = child.is_clustered(self.index);
         if clustered && matches!(child.handle, HandleKind::Int { .. }) {
             let handle = handle_of_values(child, values)?;
-            let handle = handle.ok_or_else(|| Error::internal("foreign key value of an integer handle is not an integer"))?;
+            let handle = handle
+                .ok_or_else(|| Error::internal("foreign key value of an integer handle is not an integer"))?;
             return Ok(KeyRange::prefix(&row_key(child.id, &handle)));
         }
         let mut prefix = if clustered { row_prefix(child.id) } else { index_prefix(child, self.index) };
@@ -173,18 +178,27 @@ impl<'a> ChildKey<'a> {
     /// Fails if the row's foreign key values cannot be encoded.
     pub fn refers(&self, eval: &EvalContext, row: &[Datum], range: &KeyRange) -> Result<bool> {
         let child = &self.referrer.table;
-        let stored = |(_, own): &(usize, usize)| to_storage(eval, &row[*own], &child.columns[*own].ty);
+        let stored = |(_, child_offset): &(usize, usize)| {
+            to_storage(eval, &row[*child_offset], &child.columns[*child_offset].ty)
+        };
         let values: Vec<Datum> = self.offsets.iter().map(stored).collect();
         Ok(!values.iter().any(Datum::is_null) && self.range_of_values(&values)? == *range)
     }
 
     /// Returns the child row after SET NULL (`parent` is `None`) or after CASCADE to the parent's new values.
-    pub fn changed(&self, eval: &EvalContext, row: &[Datum], parent: Option<&Vec<Datum>>) -> Vec<Datum> {
+    pub fn updated_child(
+        &self,
+        eval: &EvalContext,
+        row: &[Datum],
+        parent: Option<&Vec<Datum>>,
+    ) -> Vec<Datum> {
         let mut row = row.to_vec();
-        for (theirs, own) in &self.offsets {
-            let (from, to) = (&self.parent.columns[*theirs].ty, &self.referrer.table.columns[*own].ty);
-            row[*own] =
-                parent.and_then(|parent| converted(eval, &parent[*theirs], from, to)).unwrap_or_default();
+        for (parent_offset, child_offset) in &self.offsets {
+            let (from, to) =
+                (&self.parent.columns[*parent_offset].ty, &self.referrer.table.columns[*child_offset].ty);
+            row[*child_offset] = parent
+                .and_then(|parent| convert_lossless(eval, &parent[*parent_offset], from, to))
+                .unwrap_or_default();
         }
         row
     }
@@ -199,17 +213,17 @@ fn offsets_of(table: &TableInfo, columns: &[ColumnId]) -> Vec<usize> {
 }
 
 /// Converts a value to another column type. Returns `None` if the conversion is lossy.
-fn converted(eval: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Option<Datum> {
+fn convert_lossless(eval: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Option<Datum> {
     let same = from.tp == to.tp && from.decimals == to.decimals && from.elems == to.elems;
     if same || from.is_string() || value.is_null() {
         return Some(value.clone());
     }
     let eval = EvalContext { on_bad_value: OnBadValue::Fail, ..eval.for_folding() };
     let assign = |value: Datum, from: &FieldType, to: &FieldType| {
-        assignment::assign(&eval, value, from, &Target { column: "", row: 1, field_type: to }).ok()
+        assignment::assign(&eval, value, from, &AssignTarget { column: "", row: 1, field_type: to }).ok()
     };
-    let there = assign(value.clone(), from, to)?;
-    (assign(there.clone(), to, from)? == *value).then_some(there)
+    let converted = assign(value.clone(), from, to)?;
+    (assign(converted.clone(), to, from)? == *value).then_some(converted)
 }
 
 /// Formats the constraint name as `` `db`.`child`, CONSTRAINT `name` ``.
@@ -236,18 +250,20 @@ pub fn definition(
     in_error: bool,
     quoted: impl Fn(&str) -> String,
 ) -> String {
-    let own = offsets_of(child, &key.columns).into_iter().map(|offset| quoted(&child.columns[offset].name));
-    let own = own.collect::<Vec<_>>().join(", ");
-    let theirs = key.parent_columns.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ");
-    let elsewhere = !key.parent_database.eq_ignore_ascii_case(database);
+    let child_columns =
+        offsets_of(child, &key.columns).into_iter().map(|offset| quoted(&child.columns[offset].name));
+    let child_columns = child_columns.collect::<Vec<_>>().join(", ");
+    let parent_columns = key.parent_columns.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ");
+    let is_cross_database = !key.parent_database.eq_ignore_ascii_case(database);
     let parent_database =
-        if elsewhere { format!("{}.", quoted(&key.parent_database)) } else { String::new() };
+        if is_cross_database { format!("{}.", quoted(&key.parent_database)) } else { String::new() };
     let parent = quoted(&key.parent);
-    let mut text = format!("FOREIGN KEY ({own}) REFERENCES {parent_database}{parent} ({theirs})");
+    let mut text =
+        format!("FOREIGN KEY ({child_columns}) REFERENCES {parent_database}{parent} ({parent_columns})");
     for (event, action) in [("DELETE", key.on_delete), ("UPDATE", key.on_update)] {
-        let silent =
-            action == ReferenceAction::NoAction || (in_error && action == ReferenceAction::SetDefault);
-        if !silent {
+        let omitted =
+            action == ReferentialAction::NoAction || (in_error && action == ReferentialAction::SetDefault);
+        if !omitted {
             text.push_str(&format!(" ON {event} {}", action.name()));
         }
     }

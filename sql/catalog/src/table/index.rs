@@ -25,7 +25,7 @@ use rutile_error::{Error, Result};
 
 /// An encoded index entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct IndexEntry {
     /// Encoded key.
     pub key: Bytes,
     /// Encoded value.
@@ -86,7 +86,7 @@ pub fn handle_of_values(table: &TableInfo, values: &[Datum]) -> Result<Option<Ha
         return Ok(None);
     }
     match &table.handle {
-        HandleKind::Int { .. } => Ok(values.first().and_then(Handle::of_datum)),
+        HandleKind::Int { .. } => Ok(values.first().and_then(Handle::from_datum)),
         HandleKind::Hidden => Ok(None),
         HandleKind::Common => {
             let primary =
@@ -107,7 +107,7 @@ pub fn handle_of_values(table: &TableInfo, values: &[Datum]) -> Result<Option<Ha
 /// Fails if a value cannot be encoded or a clustered table has no primary key.
 pub fn handle_of_row(eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Result<Option<Handle>> {
     match &table.handle {
-        HandleKind::Int { offset } => Ok(Handle::of_datum(&row[*offset])),
+        HandleKind::Int { offset } => Ok(Handle::from_datum(&row[*offset])),
         HandleKind::Hidden => Ok(None),
         HandleKind::Common => {
             let primary =
@@ -180,11 +180,11 @@ pub fn entry(
     index: &IndexInfo,
     row: &[Datum],
     handle: &Handle,
-) -> Result<Entry> {
+) -> Result<IndexEntry> {
     let (key, distinct) = entry_key(eval, table, index, row, handle)?;
     let mut value = Vec::new();
     write_value(&mut value, table, index, row, distinct.then_some(handle))?;
-    Ok(Entry { key, value: value.into(), distinct })
+    Ok(IndexEntry { key, value: value.into(), distinct })
 }
 
 /// Appends the value of a row's index entry. Pass `handle` if the key does not contain it.

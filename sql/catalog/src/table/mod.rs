@@ -1,11 +1,11 @@
 //! The table layer: encodes and modifies rows and index entries.
 
-pub mod array_key;
 pub mod auto_id;
 pub mod constraint;
 pub mod estimate;
 pub mod foreign_key;
 pub mod index;
+pub mod multi_valued;
 pub mod row;
 
 pub use row::{Handle, Row};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rutile_client::KeyRange;
 use rutile_expr::EvalContext;
 use rutile_expr::row::{Cell, RowView};
-pub use rutile_expr::store_plan::scan::{PREFIX_LEN, ROW_MARK};
+pub use rutile_expr::store_plan::scan::{PREFIX_LEN, RECORD_PREFIX_SEP};
 use rutile_expr::types::{Datum, MysqlType};
 use rutile_proto::codec;
 
@@ -36,14 +36,14 @@ pub enum Handle {
 
 impl Handle {
     /// Creates a handle from a hidden row ID or a signed integer primary key.
-    pub fn of_i64(value: i64) -> Handle {
+    pub fn from_i64(value: i64) -> Handle {
         Handle::Int(value as u64 ^ SIGN)
     }
 
     /// Creates a handle from an integer primary key. Returns `None` for a non-integer value.
-    pub fn of_datum(value: &Datum) -> Option<Handle> {
+    pub fn from_datum(value: &Datum) -> Option<Handle> {
         match value {
-            Datum::Int(v) => Some(Handle::of_i64(*v)),
+            Datum::Int(v) => Some(Handle::from_i64(*v)),
             Datum::UInt(v) => Some(Handle::Int(*v)),
             _ => None,
         }
@@ -102,7 +102,7 @@ fn prefix(table: TableId, mark: &[u8; 2], capacity: usize) -> Vec<u8> {
 
 /// Returns the key prefix of a table's rows.
 pub fn row_prefix(table: TableId) -> Vec<u8> {
-    prefix(table, ROW_MARK, 8)
+    prefix(table, RECORD_PREFIX_SEP, 8)
 }
 
 /// Returns the key prefix shared by all indexes of a table.
@@ -124,13 +124,13 @@ pub fn row_range(table: TableId) -> KeyRange {
 
 /// Returns the key range of a whole table: rows and indexes.
 pub fn table_range(table: TableId) -> KeyRange {
-    KeyRange::prefix(&prefix(table, ROW_MARK, 0)[..PREFIX_LEN - 2])
+    KeyRange::prefix(&prefix(table, RECORD_PREFIX_SEP, 0)[..PREFIX_LEN - 2])
 }
 
 /// Rewrites a key for another table or partition with the same definition.
-pub fn key_in(table: TableId, key: &[u8]) -> Bytes {
-    let mut moved = prefix(table, ROW_MARK, key.len());
-    moved.truncate(PREFIX_LEN - ROW_MARK.len());
+pub fn with_table_id(table: TableId, key: &[u8]) -> Bytes {
+    let mut moved = prefix(table, RECORD_PREFIX_SEP, key.len());
+    moved.truncate(PREFIX_LEN - RECORD_PREFIX_SEP.len());
     moved.extend_from_slice(key.get(moved.len()..).unwrap_or_default());
     moved.into()
 }
@@ -224,21 +224,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_order_as_handles_do() {
+    fn row_keys_sort_in_handle_order() {
         let table = TableId(7);
-        let keys: Vec<Bytes> =
-            [i64::MIN, -1, 0, 1, i64::MAX].into_iter().map(|v| row_key(table, &Handle::of_i64(v))).collect();
+        let keys: Vec<Bytes> = [i64::MIN, -1, 0, 1, i64::MAX]
+            .into_iter()
+            .map(|v| row_key(table, &Handle::from_i64(v)))
+            .collect();
         assert!(keys.windows(2).all(|w| w[0] < w[1]));
         assert!(keys.iter().all(|k| k.len() == 19 && row_range(table).contains(k)));
         assert!(table_range(table).contains(&keys[0]));
         assert!(!row_range(TableId(8)).contains(&keys[0]));
-        let unsigned = |v| row_key(table, &Handle::of_datum(&Datum::UInt(v)).unwrap());
+        let unsigned = |v| row_key(table, &Handle::from_datum(&Datum::UInt(v)).unwrap());
         assert!(unsigned(1) < unsigned(u64::MAX));
     }
 
     #[test]
-    fn a_handle_comes_back_out_of_its_key() {
-        let handle = Handle::of_i64(-5);
+    fn handle_round_trips_through_row_key() {
+        let handle = Handle::from_i64(-5);
         let key = row_key(TableId(7), &handle);
         let back = Handle::decode(&HandleKind::Hidden, &key[PREFIX_LEN..]).unwrap();
         assert_eq!((back.as_i64(), back.to_datum(false)), (Some(-5), Some(Datum::Int(-5))));

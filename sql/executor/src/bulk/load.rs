@@ -12,18 +12,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rutile_client::{KvPair, ScanOptions, Scanner, Snapshot, Transaction};
-use rutile_expr::context::Level;
+use rutile_client::{KvPair, ScanOptions, Snapshot, Transaction, TxnScanner};
+use rutile_expr::context::WarningLevel;
 use rutile_expr::{EvalContext, Reservation};
 use rutile_proto::codec;
 use tokio::task::JoinHandle;
 
-use super::files::{FILE_BYTES, Taken, take_in_all};
-use super::sort::{Chunk, ChunkBuilder, Merge, Sorted};
-use super::{MEMORY_BYTES_MAX, Pace, publish, spill, twins};
+use super::ingest::{FILE_BYTES, IngestOutcome, ingest_all};
+use super::sort::{Chunk, ChunkBuilder, MergeIterator, SortedSource};
+use super::{MEMORY_BYTES_MAX, Priority, duplicates, publish, spill};
 use rutile_catalog::Catalog;
 use rutile_catalog::model::{IndexInfo, TableId, TableInfo, TableKind};
-use rutile_catalog::table::array_key::Seen;
+use rutile_catalog::table::multi_valued::IndexRows;
 use rutile_catalog::table::row;
 use rutile_catalog::table::row::PREFIX_LEN;
 use rutile_catalog::table::{Handle, Row, index};
@@ -34,70 +34,70 @@ use rutile_planner::context::StatementContext;
 const BATCH_ROWS: usize = 4096;
 /// Minimum time to wait for the table's metadata lock holders. Other statements queue behind the load during
 /// this wait.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PUBLISH_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Length of the row number suffix of a value.
-pub(super) const NUMBER_LEN: usize = 8;
+pub(super) const ROW_NUMBER_LEN: usize = 8;
 
 /// A row with its 1-based number within the statement.
-type Numbered = (u64, Row, Handle);
+type NumberedRow = (u64, Row, Handle);
 
 /// The action for a row with a duplicate unique key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum OnTwin {
+pub enum OnDuplicate {
     Fail,
     /// Keep the first row and skip the others with a warning.
     Skip,
 }
 
 /// A bulk load of one statement's rows into an empty table.
-pub struct Load {
+pub struct BulkLoad {
     ctx: Arc<StatementContext>,
     catalog: Arc<Catalog>,
     encoder: Arc<Encoder>,
     table: Arc<TableInfo>,
     /// A snapshot taken before the staging table has data. It holds back the GC safe point.
-    _since: Snapshot,
+    _gc_guard: Snapshot,
     /// The key space of the rows, followed by one per index.
-    spaces: Vec<Space>,
-    batch: Vec<Numbered>,
+    key_spaces: Vec<KeySpace>,
+    batch: Vec<NumberedRow>,
     encoding: VecDeque<JoinHandle<Result<Vec<Chunk>>>>,
-    held: Reservation,
+    reservation: Reservation,
     rows: u64,
-    begun: Instant,
+    started_at: Instant,
 }
 
 /// The pairs that are sorted together: the rows, or the entries of one index.
-pub(super) struct Space {
+pub(super) struct KeySpace {
     /// The index, or `None` for the rows.
     pub index: Option<Arc<IndexInfo>>,
     /// Length of the prefix shared by all keys.
-    pub common: usize,
-    pub sorted: Vec<Sorted>,
+    pub prefix_len: usize,
+    pub sorted: Vec<SortedSource>,
     /// The last key so far, or `None` once keys are no longer strictly ascending.
     last: Option<Bytes>,
 }
 
 /// The result of a bulk load.
-pub enum Loaded {
+pub enum LoadOutcome {
     /// All rows were loaded except `skipped` duplicates.
     Done { skipped: u64 },
     /// The table came into use concurrently. The staged rows must be inserted transactionally instead.
-    Refused(Aside),
+    Fallback(StagedRows),
 }
 
 /// Reads back the rows of a staging table that could not be published.
-pub struct Aside {
+pub struct StagedRows {
     table: Arc<TableInfo>,
     eval: Arc<EvalContext>,
-    at: Snapshot,
-    left: Vec<TableId>,
-    pages: Option<Scanner>,
+    snapshot: Snapshot,
+    remaining: Vec<TableId>,
+    scanner: Option<TxnScanner>,
 }
 
-impl Aside {
-    fn new(table: &Arc<TableInfo>, eval: &Arc<EvalContext>, at: Snapshot) -> Aside {
-        let (table, eval, left) = (Arc::clone(table), Arc::clone(eval), table.physical_ids());
-        Aside { table, eval, at, left, pages: None }
+impl StagedRows {
+    fn new(table: &Arc<TableInfo>, eval: &Arc<EvalContext>, snapshot: Snapshot) -> StagedRows {
+        let (table, eval, remaining) = (Arc::clone(table), Arc::clone(eval), table.physical_ids());
+        StagedRows { table, eval, snapshot, remaining, scanner: None }
     }
 
     /// Returns the next page of rows, or an empty vector at the end.
@@ -107,8 +107,8 @@ impl Aside {
     /// Fails if the scan fails or a row cannot be decoded.
     pub async fn next(&mut self) -> Result<Vec<(Row, Handle)>> {
         loop {
-            let page = match &mut self.pages {
-                Some(pages) => pages.next_page().await?,
+            let page = match &mut self.scanner {
+                Some(scanner) => scanner.next_page().await?,
                 None => None,
             };
             if let Some(page) = page {
@@ -118,13 +118,13 @@ impl Aside {
                 };
                 return page.into_iter().map(row).collect();
             }
-            let Some(next) = self.left.pop() else { return Ok(Vec::new()) };
-            self.pages = Some(self.at.scan(row::row_range(next), ScanOptions::default()));
+            let Some(next) = self.remaining.pop() else { return Ok(Vec::new()) };
+            self.scanner = Some(self.snapshot.scan(row::row_range(next), ScanOptions::default()));
         }
     }
 }
 
-impl Load {
+impl BulkLoad {
     /// Starts a bulk load, taking over the rows that the statement's transaction has already written. Returns
     /// `None` if the table or transaction is not eligible.
     ///
@@ -136,33 +136,33 @@ impl Load {
         table: &Arc<TableInfo>,
         eval: &EvalContext,
         ctx: &Arc<StatementContext>,
-    ) -> Result<Option<Load>> {
-        let Some(catalog) = ctx.catalog.clone().filter(|_| is_possible(table, ctx)) else { return Ok(None) };
-        let is_own = catalog.snapshot().table_by_id(table.id).is_some_and(|(_, known)| {
-            known.change.is_some_and(|change| change.creates && change.server == catalog.server_id())
+    ) -> Result<Option<BulkLoad>> {
+        let Some(catalog) = ctx.catalog.clone().filter(|_| is_eligible(table, ctx)) else { return Ok(None) };
+        let is_being_created = catalog.snapshot().table_by_id(table.id).is_some_and(|(_, current)| {
+            current.change.is_some_and(|change| change.creates && change.server == catalog.server_id())
         });
-        let since = ctx.client.snapshot(ctx.client.timestamp().await?);
-        if !is_own && !publish::is_empty(table, ctx).await? {
+        let gc_guard = ctx.client.snapshot(ctx.client.timestamp().await?);
+        if !is_being_created && !publish::is_empty(table, ctx).await? {
             return Ok(None);
         }
-        let target = match is_own {
+        let target = match is_being_created {
             true => Arc::clone(table),
-            false => Arc::new(publish::aside(table, &catalog).await?),
+            false => Arc::new(publish::create_staging_table(table, &catalog).await?),
         };
         let (target, eval) = (Arc::clone(&target), Arc::new(eval.for_folding()));
         let encoder = Arc::new(Encoder { target, eval, ctx: Arc::clone(ctx), table: Arc::clone(table) });
-        let mut load = Load {
+        let mut load = BulkLoad {
             ctx: Arc::clone(ctx),
             catalog,
-            spaces: encoder.spaces(),
+            key_spaces: encoder.spaces(),
             encoder,
             table: Arc::clone(table),
-            _since: since,
+            _gc_guard: gc_guard,
             batch: Vec::new(),
             encoding: VecDeque::new(),
-            held: ctx.memory.reserve(),
+            reservation: ctx.memory.reserve(),
             rows: 0,
-            begun: Instant::now(),
+            started_at: Instant::now(),
         };
         if let Some(txn) = ctx.txn.begun_transaction() {
             load.take_over(txn).await?;
@@ -177,13 +177,13 @@ impl Load {
         for (old, new) in old.into_iter().zip(new) {
             let written = txn.scan(row::table_range(old), ScanOptions::default()).await?.collect().await?;
             for KvPair { key, value } in written {
-                let place = self.encoder.place_of(&key)?;
-                self.rows += u64::from(place == 0);
-                chunks[place].push(&row::key_in(new, &key), &numbered(&value, 0))?;
+                let position = self.encoder.key_space_of(&key)?;
+                self.rows += u64::from(position == 0);
+                chunks[position].push(&row::with_table_id(new, &key), &with_row_number(&value, 0))?;
             }
         }
         txn.undo_writes();
-        self.ctx.effects.forget_changes(self.table.id);
+        self.ctx.effects.discard_changes(self.table.id);
         self.ctx.charge_writes()?;
         self.add(chunks.into_iter().map(ChunkBuilder::sorted).collect()).await
     }
@@ -221,13 +221,13 @@ impl Load {
     }
 
     async fn add(&mut self, chunks: Vec<Chunk>) -> Result<()> {
-        self.held.grow(chunks.iter().map(Chunk::bytes).sum())?;
-        self.spaces.iter_mut().zip(chunks).for_each(|(space, chunk)| space.add(chunk));
-        if self.held.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.quota_bytes() / 3) {
-            for space in &mut self.spaces {
-                spill(&mut space.sorted, space.common, Pace::Straight).await?;
+        self.reservation.grow(chunks.iter().map(Chunk::bytes).sum())?;
+        self.key_spaces.iter_mut().zip(chunks).for_each(|(space, chunk)| space.add(chunk));
+        if self.reservation.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.quota_bytes() / 3) {
+            for space in &mut self.key_spaces {
+                spill(&mut space.sorted, space.prefix_len, Priority::Foreground).await?;
             }
-            self.held.set(0);
+            self.reservation.force_resize(0);
         }
         Ok(())
     }
@@ -238,75 +238,77 @@ impl Load {
     ///
     /// Returns `DupEntry` for a duplicate key with `OnDuplicate::Fail`. Also fails if ingestion or publishing
     /// fails.
-    pub async fn finish(mut self, on_twin: OnTwin) -> Result<Loaded> {
+    pub async fn finish(mut self, on_duplicate: OnDuplicate) -> Result<LoadOutcome> {
         self.encode().await?;
         while !self.encoding.is_empty() {
             self.next_encoded().await?;
         }
-        let skipped = self.twins(on_twin).await?;
+        let skipped = self.resolve_duplicates(on_duplicate).await?;
         let count = skipped.len() as u64;
         let ts = self.ctx.client.ingest_timestamp().await?;
-        let at = self.ctx.client.snapshot(ts);
+        let snapshot = self.ctx.client.snapshot(ts);
         let skipped = Arc::new(skipped);
-        for space in std::mem::take(&mut self.spaces) {
-            let (common, skipped) = (space.common, Arc::clone(&skipped));
-            let mut merge = Merge::new(space.sorted, common)?;
+        for space in std::mem::take(&mut self.key_spaces) {
+            let (prefix_len, skipped) = (space.prefix_len, Arc::clone(&skipped));
+            let mut merge = MergeIterator::new(space.sorted, prefix_len)?;
             let next = move || {
                 while let Some(pair) = merge.next()? {
-                    let (pair, number) = split_number(pair)?;
+                    let (pair, number) = split_row_number(pair)?;
                     if skipped.is_empty() || !skipped.contains(&number) {
                         return Ok(Some(pair));
                     }
                 }
                 Ok(None)
             };
-            if let Taken::Twice(_) = take_in_all(next, FILE_BYTES, ts, Pace::Straight, &self.ctx).await? {
+            if let IngestOutcome::Duplicate(_) =
+                ingest_all(next, FILE_BYTES, ts, Priority::Foreground, &self.ctx).await?
+            {
                 return Err(Error::internal("duplicate key in bulk load"));
             }
         }
-        self.held.set(0);
+        self.reservation.force_resize(0);
         let target = &self.encoder.target;
         if target.id != self.table.id {
-            let patience = PATIENCE.max(self.begun.elapsed() / 10);
-            if !publish::replace(&self.table, target, patience, &self.ctx, &self.catalog).await? {
-                return Ok(Loaded::Refused(Aside::new(target, &self.encoder.eval, at)));
+            let timeout = PUBLISH_TIMEOUT_MIN.max(self.started_at.elapsed() / 10);
+            if !publish::replace(&self.table, target, timeout, &self.ctx, &self.catalog).await? {
+                return Ok(LoadOutcome::Fallback(StagedRows::new(target, &self.encoder.eval, snapshot)));
             }
         }
-        self.ctx.effects.filled(target.id, self.rows - count);
-        Ok(Loaded::Done { skipped: count })
+        self.ctx.effects.record_bulk_load(target.id, self.rows - count);
+        Ok(LoadOutcome::Done { skipped: count })
     }
 
     /// Finds duplicate rows and returns the numbers of the rows to skip.
-    async fn twins(&mut self, on_twin: OnTwin) -> Result<HashSet<u64>> {
-        let spaces = self.spaces.iter().filter(|space| space.may_have_twins(&self.table));
+    async fn resolve_duplicates(&mut self, on_duplicate: OnDuplicate) -> Result<HashSet<u64>> {
+        let spaces = self.key_spaces.iter().filter(|space| space.may_have_duplicates(&self.table));
         let spaces: Vec<_> = spaces.map(|space| (space.index.clone(), space.open())).collect();
         if spaces.is_empty() {
             return Ok(HashSet::new());
         }
-        let twins = Pace::Straight.run(move || twins::find(spaces)).await?;
-        if twins.is_empty() {
+        let duplicate_rows = Priority::Foreground.run(move || duplicates::find(spaces)).await?;
+        if duplicate_rows.is_empty() {
             return Ok(HashSet::new());
         }
-        let named_max = if on_twin == OnTwin::Fail { 1 } else { twins::NAMED_MAX };
-        let (encoder, rows) = (Arc::clone(&self.encoder), self.spaces[0].open());
-        let named: Vec<_> = twins.iter().take(named_max).cloned().collect();
-        let errors = move || twins::errors(&named, rows, &encoder.target, &encoder.eval);
-        let errors = Pace::Straight.run(errors).await?;
+        let reported_max = if on_duplicate == OnDuplicate::Fail { 1 } else { duplicates::REPORTED_MAX };
+        let (encoder, rows) = (Arc::clone(&self.encoder), self.key_spaces[0].open());
+        let reported: Vec<_> = duplicate_rows.iter().take(reported_max).cloned().collect();
+        let errors = move || duplicates::errors(&reported, rows, &encoder.target, &encoder.eval);
+        let errors = Priority::Foreground.run(errors).await?;
         let warnings = &self.ctx.eval.warnings;
         for error in errors {
-            if on_twin == OnTwin::Fail {
+            if on_duplicate == OnDuplicate::Fail {
                 return Err(error);
             }
-            warnings.push(Level::Warning, error.code(), error.to_string());
+            warnings.push(WarningLevel::Warning, error.code(), error.to_string());
         }
-        warnings.add_unkept(twins.len().saturating_sub(named_max) as u64);
-        Ok(twins.into_iter().map(|twin| twin.number).collect())
+        warnings.add_count(duplicate_rows.len().saturating_sub(reported_max) as u64);
+        Ok(duplicate_rows.into_iter().map(|duplicate| duplicate.number).collect())
     }
 }
 
-fn is_possible(table: &TableInfo, ctx: &StatementContext) -> bool {
+fn is_eligible(table: &TableInfo, ctx: &StatementContext) -> bool {
     let txn = &ctx.txn;
-    ctx.client.has(rutile_client::Feature::Files)
+    ctx.client.supports(rutile_client::Feature::Files)
         && !txn.is_explicit()
         && !txn.is_pessimistic()
         && !txn.is_serializable()
@@ -320,30 +322,30 @@ fn is_possible(table: &TableInfo, ctx: &StatementContext) -> bool {
 }
 
 /// Appends the row number to a value.
-fn numbered(value: &[u8], number: u64) -> Vec<u8> {
-    let mut numbered = Vec::with_capacity(value.len() + NUMBER_LEN);
+fn with_row_number(value: &[u8], number: u64) -> Vec<u8> {
+    let mut numbered = Vec::with_capacity(value.len() + ROW_NUMBER_LEN);
     numbered.extend_from_slice(value);
     numbered.extend_from_slice(&number.to_be_bytes());
     numbered
 }
 
 /// Splits a pair into its stored form and its row number.
-pub(super) fn split_number(mut pair: KvPair) -> Result<(KvPair, u64)> {
-    let at = pair.value.len().checked_sub(NUMBER_LEN);
+pub(super) fn split_row_number(mut pair: KvPair) -> Result<(KvPair, u64)> {
+    let at = pair.value.len().checked_sub(ROW_NUMBER_LEN);
     let at = at.ok_or_else(|| Error::internal("bulk load pair has no row number"))?;
     let number = codec::decode_u64(&mut &pair.value[at..]);
     pair.value.truncate(at);
     Ok((pair, number.map_err(|error| Error::internal(error.to_string()))?))
 }
 
-impl Space {
-    fn new(index: Option<Arc<IndexInfo>>, table: &TableInfo) -> Space {
-        let common = match (&table.partitioning, &index) {
+impl KeySpace {
+    fn new(index: Option<Arc<IndexInfo>>, table: &TableInfo) -> KeySpace {
+        let prefix_len = match (&table.partitioning, &index) {
             (Some(_), _) => 1,
             (None, None) => PREFIX_LEN,
             (None, Some(_)) => PREFIX_LEN + 8,
         };
-        Space { index, common, sorted: Vec::new(), last: Some(Bytes::new()) }
+        KeySpace { index, prefix_len, sorted: Vec::new(), last: Some(Bytes::new()) }
     }
 
     fn add(&mut self, chunk: Chunk) {
@@ -354,11 +356,11 @@ impl Space {
             (Some(before), Some((first, last))) if before < first => Some(last),
             _ => None,
         };
-        self.sorted.push(Sorted::Here(chunk));
+        self.sorted.push(SortedSource::InMemory(chunk));
     }
 
     /// Returns whether duplicates are possible. Keys that arrived in strictly ascending order are distinct.
-    fn may_have_twins(&self, table: &TableInfo) -> bool {
+    fn may_have_duplicates(&self, table: &TableInfo) -> bool {
         let is_unique = match &self.index {
             Some(index) => index.unique,
             None => table.primary().is_some_and(|primary| table.is_clustered(primary)),
@@ -367,8 +369,8 @@ impl Space {
     }
 
     /// Returns the sorted sources and prefix length for another pass over all pairs.
-    fn open(&self) -> (Vec<Sorted>, usize) {
-        (self.sorted.clone(), self.common)
+    fn open(&self) -> (Vec<SortedSource>, usize) {
+        (self.sorted.clone(), self.prefix_len)
     }
 }
 
@@ -382,13 +384,13 @@ struct Encoder {
 }
 
 impl Encoder {
-    fn spaces(&self) -> Vec<Space> {
-        let entries = self.entry_indexes().map(|index| Space::new(Some(Arc::clone(index)), &self.target));
-        std::iter::once(Space::new(None, &self.target)).chain(entries).collect()
+    fn spaces(&self) -> Vec<KeySpace> {
+        let entries = self.entry_indexes().map(|index| KeySpace::new(Some(Arc::clone(index)), &self.target));
+        std::iter::once(KeySpace::new(None, &self.target)).chain(entries).collect()
     }
 
     fn builders(&self) -> Vec<ChunkBuilder> {
-        self.spaces().iter().map(|space| ChunkBuilder::new(space.common)).collect()
+        self.spaces().iter().map(|space| ChunkBuilder::new(space.prefix_len)).collect()
     }
 
     fn entry_indexes(&self) -> impl Iterator<Item = &Arc<IndexInfo>> {
@@ -396,16 +398,16 @@ impl Encoder {
     }
 
     /// Returns the position of the key space that contains `key`.
-    fn place_of(&self, key: &Bytes) -> Result<usize> {
+    fn key_space_of(&self, key: &Bytes) -> Result<usize> {
         let table = TableInfo { id: row::table_of_key(key), ..TableInfo::clone(&self.target) };
         if row::row_range(table.id).contains(key) {
             return Ok(0);
         }
-        let place = self.entry_indexes().position(|info| index::index_range(&table, info).contains(key));
-        place.map(|place| place + 1).ok_or_else(|| Error::internal("key belongs to no index of the table"))
+        let position = self.entry_indexes().position(|info| index::index_range(&table, info).contains(key));
+        position.map(|place| place + 1).ok_or_else(|| Error::internal("key belongs to no index of the table"))
     }
 
-    fn encode(&self, rows: &[Numbered]) -> Result<Vec<Chunk>> {
+    fn encode(&self, rows: &[NumberedRow]) -> Result<Vec<Chunk>> {
         let mut chunks = self.builders();
         let router = self.ctx.rules_of(self.table.id).and_then(|rules| rules.router.as_deref());
         let (eval, target) = (&*self.eval, &*self.target);
@@ -415,11 +417,11 @@ impl Encoder {
                 None => target,
             };
             let value = row::encode_row(eval, target, row)?;
-            chunks[0].push(&row::row_key(table.id, handle), &numbered(&value, *number))?;
+            chunks[0].push(&row::row_key(table.id, handle), &with_row_number(&value, *number))?;
             for (chunk, index) in chunks[1..].iter_mut().zip(self.entry_indexes()) {
-                for seen in Seen::of(table, index, row).rows() {
-                    let entry = index::entry(eval, table, index, seen, handle)?;
-                    chunk.push(&entry.key, &numbered(&entry.value, *number))?;
+                for index_row in IndexRows::of(table, index, row).rows() {
+                    let entry = index::entry(eval, table, index, index_row, handle)?;
+                    chunk.push(&entry.key, &with_row_number(&entry.value, *number))?;
                 }
             }
         }

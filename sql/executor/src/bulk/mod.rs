@@ -1,15 +1,15 @@
 //! Bulk load: key-value pairs are sorted, spilling to disk if needed, and ingested into the stores as SST
 //! files, bypassing transactions.
 
-pub mod files;
+mod duplicates;
+pub mod ingest;
 pub mod load;
 mod publish;
 pub mod sort;
-mod twins;
 
 use rutile_expr::background;
 
-use self::sort::{Merge, Run, Sorted};
+use self::sort::{MergeIterator, Run, SortedSource};
 use rutile_error::{Error, Result};
 
 /// Maximum size of the pairs buffered in memory, regardless of the statement's memory quota.
@@ -17,14 +17,14 @@ pub const MEMORY_BYTES_MAX: usize = 512 << 20;
 
 /// Scheduling priority of long-running work.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Pace {
+pub enum Priority {
     /// Yields to foreground requests.
-    MakesWay,
+    Background,
     /// Runs at full speed because a client is waiting.
-    Straight,
+    Foreground,
 }
 
-impl Pace {
+impl Priority {
     /// Runs CPU-bound work off the async runtime at this priority.
     ///
     /// # Errors
@@ -36,8 +36,10 @@ impl Pace {
     ) -> Result<T> {
         let failed = |error: &dyn std::fmt::Display| Error::internal(error.to_string());
         match self {
-            Pace::MakesWay => background::run(work).await.map_err(|error| failed(&error))?,
-            Pace::Straight => tokio::task::spawn_blocking(work).await.map_err(|error| failed(&error))?,
+            Priority::Background => background::run(work).await.map_err(|error| failed(&error))?,
+            Priority::Foreground => {
+                tokio::task::spawn_blocking(work).await.map_err(|error| failed(&error))?
+            }
         }
     }
 }
@@ -47,10 +49,11 @@ impl Pace {
 /// # Errors
 ///
 /// Fails if the temporary file cannot be written.
-pub async fn spill(sorted: &mut Vec<Sorted>, common: usize, pace: Pace) -> Result<()> {
-    let here: Vec<Sorted> = sorted.extract_if(.., |sorted| matches!(sorted, Sorted::Here(_))).collect();
-    let run = pace.run(move || Run::write(&mut Merge::new(here, common)?)).await?;
-    sorted.push(Sorted::OnDisk(run));
+pub async fn spill(sorted: &mut Vec<SortedSource>, prefix_len: usize, priority: Priority) -> Result<()> {
+    let in_memory: Vec<SortedSource> =
+        sorted.extract_if(.., |sorted| matches!(sorted, SortedSource::InMemory(_))).collect();
+    let run = priority.run(move || Run::write(&mut MergeIterator::new(in_memory, prefix_len)?)).await?;
+    sorted.push(SortedSource::OnDisk(run));
     Ok(())
 }
 
@@ -60,5 +63,5 @@ pub async fn spill(sorted: &mut Vec<Sorted>, common: usize, pace: Pace) -> Resul
 ///
 /// Returns the error of `work`, or an internal error if it panics.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    Pace::MakesWay.run(work).await
+    Priority::Background.run(work).await
 }

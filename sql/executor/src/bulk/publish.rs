@@ -10,7 +10,7 @@ use std::time::Duration;
 use rutile_client::ScanOptions;
 
 use rutile_catalog::Catalog;
-use rutile_catalog::model::{Access, Change, TableChange, TableInfo};
+use rutile_catalog::model::{CatalogChange, TableAccess, TableChange, TableInfo};
 use rutile_catalog::table::{auto_id, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
@@ -20,15 +20,15 @@ use rutile_planner::context::StatementContext;
 /// # Errors
 ///
 /// Fails if the catalog change cannot be committed.
-pub async fn aside(table: &TableInfo, catalog: &Catalog) -> Result<TableInfo> {
-    let mut aside = table.clone();
+pub async fn create_staging_table(table: &TableInfo, catalog: &Catalog) -> Result<TableInfo> {
+    let mut staging = table.clone();
     catalog
         .change(|_, ids| {
-            aside.renumber(ids.take(&aside));
-            Ok(aside.physical_ids().into_iter().map(Change::DropData).collect())
+            staging.renumber(ids.allocate_for(&staging));
+            Ok(staging.physical_ids().into_iter().map(CatalogChange::DropData).collect())
         })
         .await?;
-    Ok(aside)
+    Ok(staging)
 }
 
 /// Returns whether a table has no committed rows.
@@ -56,19 +56,19 @@ pub async fn is_empty(table: &TableInfo, ctx: &StatementContext) -> Result<bool>
 /// error.
 pub async fn replace(
     table: &Arc<TableInfo>,
-    full: &TableInfo,
-    patience: Duration,
+    staging: &TableInfo,
+    timeout: Duration,
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<bool> {
-    let own = catalog.new_change(Access::None);
-    if !close(table, *own, catalog).await? {
+    let own = catalog.new_change(TableAccess::None);
+    if !block_access(table, *own, catalog).await? {
         return Ok(false);
     }
-    let replaced = replace_closed(table, full, *own, patience, ctx, catalog).await;
+    let replaced = replace_blocked(table, staging, *own, timeout, ctx, catalog).await;
     if !matches!(replaced, Ok(true)) {
         // The table is unchanged. Reacquire its metadata lock before other sessions can alter it.
-        if let Some(used) = ctx.used.get() {
+        if let Some(used) = ctx.metadata_locks.get() {
             used.touch([table]);
         }
         catalog.reopen(*own).await?;
@@ -76,37 +76,37 @@ pub async fn replace(
     replaced
 }
 
-async fn close(table: &TableInfo, own: TableChange, catalog: &Catalog) -> Result<bool> {
+async fn block_access(table: &TableInfo, own: TableChange, catalog: &Catalog) -> Result<bool> {
     let mut is_closed = false;
     catalog
         .change(|schema, _| {
             is_closed = false;
-            let Some((database, present)) = schema.table_by_id(table.id) else { return Ok(Vec::new()) };
-            if present.version != table.version || present.change.is_some() || !present.locks.is_empty() {
+            let Some((database, current)) = schema.table_by_id(table.id) else { return Ok(Vec::new()) };
+            if current.version != table.version || current.change.is_some() || !current.locks.is_empty() {
                 return Ok(Vec::new());
             }
             is_closed = true;
-            let closed = TableInfo { change: Some(own), ..TableInfo::clone(present) };
-            Ok(vec![Change::PutTable(database.id, Arc::new(closed))])
+            let closed = TableInfo { change: Some(own), ..TableInfo::clone(current) };
+            Ok(vec![CatalogChange::PutTable(database.id, Arc::new(closed))])
         })
         .await?;
     Ok(is_closed)
 }
 
-async fn replace_closed(
+async fn replace_blocked(
     table: &TableInfo,
-    full: &TableInfo,
+    staging: &TableInfo,
     own: TableChange,
-    patience: Duration,
+    timeout: Duration,
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<bool> {
-    if let Some(used) = ctx.used.get() {
-        used.leave(table.id);
+    if let Some(used) = ctx.metadata_locks.get() {
+        used.release(table.id);
     }
     let tables = [table.id];
     let waited = tokio::select! {
-        waited = catalog.wait_for_users(&tables, patience, &ctx.eval.stage) => waited,
+        waited = catalog.wait_for_users(&tables, timeout, &ctx.eval.stage) => waited,
         () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
     };
     match waited {
@@ -116,18 +116,18 @@ async fn replace_closed(
     if !is_empty(table, ctx).await? {
         return Ok(false);
     }
-    go_on_numbering(table, full, ctx).await?;
+    rebase_auto_ids(table, staging, ctx).await?;
     catalog
         .change(|schema, _| {
-            let (database, present) = schema.table_by_id(table.id).ok_or(Error::SchemaChanged)?;
-            if !present.change.is_some_and(|change| change.is(own)) {
+            let (database, current) = schema.table_by_id(table.id).ok_or(Error::SchemaChanged)?;
+            if !current.change.is_some_and(|change| change.is(own)) {
                 return Err(Error::SchemaChanged);
             }
-            let mut changes = vec![Change::ForgetTable(database.id, table.id)];
-            changes.extend(table.physical_ids().into_iter().map(Change::DropData));
-            changes.extend(full.physical_ids().into_iter().map(Change::KeepData));
-            let full = TableInfo { change: None, ..full.clone() };
-            changes.push(Change::PutTable(database.id, Arc::new(full)));
+            let mut changes = vec![CatalogChange::DetachTable(database.id, table.id)];
+            changes.extend(table.physical_ids().into_iter().map(CatalogChange::DropData));
+            changes.extend(staging.physical_ids().into_iter().map(CatalogChange::KeepData));
+            let staging = TableInfo { change: None, ..staging.clone() };
+            changes.push(CatalogChange::PutTable(database.id, Arc::new(staging)));
             Ok(changes)
         })
         .await?;
@@ -136,14 +136,14 @@ async fn replace_closed(
 
 /// Carries the AUTO_INCREMENT and row ID counters over to the staging table, so that values in use are not
 /// allocated again.
-async fn go_on_numbering(table: &TableInfo, full: &TableInfo, ctx: &StatementContext) -> Result<()> {
+async fn rebase_auto_ids(table: &TableInfo, staging: &TableInfo, ctx: &StatementContext) -> Result<()> {
     let next = auto_id::peek(&ctx.client, table).await?;
     if table.auto_column().is_some() && next > 1 {
-        auto_id::rebase(&ctx.client, full.id, next - 1).await?;
+        auto_id::rebase(&ctx.client, staging.id, next - 1).await?;
     }
     let last = auto_id::last_row_id(&ctx.client, table.id).await?;
     if last > 0 {
-        auto_id::begin_row_ids_above(&ctx.client, full.id, last).await?;
+        auto_id::begin_row_ids_above(&ctx.client, staging.id, last).await?;
     }
     Ok(())
 }

@@ -20,40 +20,40 @@ use rutile_error::{Error, Result};
 const FRAME_BYTES: usize = 256 << 10;
 
 /// Typical size of an entry in an index on one integer column.
-const PAIR_BYTES_USUAL: usize = 48;
+const PAIR_BYTES_TYPICAL: usize = 48;
 
 /// The location of a pair in a chunk's buffer. The value directly follows the key.
-struct Slot {
+struct PairSlot {
     /// Abbreviated key, which decides most comparisons.
     head: u128,
-    at: u32,
-    key: u32,
-    value: u32,
+    offset: u32,
+    key_len: u32,
+    value_len: u32,
 }
 
 /// Collects pairs for one sorted chunk.
 pub struct ChunkBuilder {
     /// Length of the prefix shared by all keys.
-    common: usize,
+    prefix_len: usize,
     data: Vec<u8>,
-    slots: Vec<Slot>,
+    slots: Vec<PairSlot>,
 }
 
 /// Sorted pairs in memory. A clone continues from the same read position.
 #[derive(Clone)]
 pub struct Chunk {
     data: Bytes,
-    slots: Arc<Vec<Slot>>,
+    slots: Arc<Vec<PairSlot>>,
     next: usize,
 }
 
-fn on_disk(error: std::io::Error) -> Error {
+fn io_error(error: std::io::Error) -> Error {
     Error::internal(format!("sorting on disk: {error}"))
 }
 
 /// Returns the abbreviated key: the 16 bytes after the common prefix, zero-padded.
-fn head_of(key: &[u8], common: usize) -> u128 {
-    let rest = key.get(common..).unwrap_or_default();
+fn head_of(key: &[u8], prefix_len: usize) -> u128 {
+    let rest = key.get(prefix_len..).unwrap_or_default();
     match rest.first_chunk::<16>() {
         Some(head) => u128::from_be_bytes(*head),
         None => {
@@ -66,15 +66,15 @@ fn head_of(key: &[u8], common: usize) -> u128 {
 
 impl ChunkBuilder {
     /// Creates a builder for keys that share their first `prefix_len` bytes.
-    pub fn new(common: usize) -> Self {
-        ChunkBuilder { common, data: Vec::new(), slots: Vec::new() }
+    pub fn new(prefix_len: usize) -> Self {
+        ChunkBuilder { prefix_len, data: Vec::new(), slots: Vec::new() }
     }
 
     /// Like [`ChunkBuilder::new`], with capacity for `pairs` pairs.
-    pub fn with_capacity(common: usize, pairs: usize) -> Self {
+    pub fn with_capacity(prefix_len: usize, pairs: usize) -> Self {
         ChunkBuilder {
-            common,
-            data: Vec::with_capacity(pairs * PAIR_BYTES_USUAL),
+            prefix_len,
+            data: Vec::with_capacity(pairs * PAIR_BYTES_TYPICAL),
             slots: Vec::with_capacity(pairs),
         }
     }
@@ -85,12 +85,12 @@ impl ChunkBuilder {
     ///
     /// Fails if the chunk exceeds 4 GiB.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        let at = u32::try_from(self.data.len()).map_err(|_| Error::internal("a chunk is too large"))?;
-        self.slots.push(Slot {
-            head: head_of(key, self.common),
-            at,
-            key: key.len() as u32,
-            value: value.len() as u32,
+        let offset = u32::try_from(self.data.len()).map_err(|_| Error::internal("a chunk is too large"))?;
+        self.slots.push(PairSlot {
+            head: head_of(key, self.prefix_len),
+            offset,
+            key_len: key.len() as u32,
+            value_len: value.len() as u32,
         });
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(value);
@@ -99,19 +99,19 @@ impl ChunkBuilder {
 
     /// Returns the memory usage in bytes.
     pub fn bytes(&self) -> usize {
-        self.data.len() + self.slots.len() * size_of::<Slot>()
+        self.data.len() + self.slots.len() * size_of::<PairSlot>()
     }
 
     /// Sorts the pairs by key.
     pub fn sorted(mut self) -> Chunk {
         let data = self.data;
-        let key = |slot: &Slot| &data[slot.at as usize..(slot.at + slot.key) as usize];
+        let key = |slot: &PairSlot| &data[slot.offset as usize..(slot.offset + slot.key_len) as usize];
         self.slots.sort_unstable_by(|a, b| a.head.cmp(&b.head).then_with(|| key(a).cmp(key(b))));
         // Reorder the data while it is in the CPU cache, so that merging and writing read it sequentially.
         let mut in_order = Vec::with_capacity(data.len());
         for slot in &mut self.slots {
-            let at = std::mem::replace(&mut slot.at, in_order.len() as u32) as usize;
-            in_order.extend_from_slice(&data[at..][..slot.key as usize + slot.value as usize]);
+            let at = std::mem::replace(&mut slot.offset, in_order.len() as u32) as usize;
+            in_order.extend_from_slice(&data[at..][..slot.key_len as usize + slot.value_len as usize]);
         }
         Chunk { data: in_order.into(), slots: Arc::new(self.slots), next: 0 }
     }
@@ -120,7 +120,7 @@ impl ChunkBuilder {
 impl Chunk {
     /// Returns the memory usage in bytes.
     pub fn bytes(&self) -> usize {
-        self.data.len() + self.slots.len() * size_of::<Slot>()
+        self.data.len() + self.slots.len() * size_of::<PairSlot>()
     }
 
     /// Whether there are no pairs.
@@ -128,22 +128,23 @@ impl Chunk {
         self.slots.is_empty()
     }
 
-    fn key(&self, slot: &Slot) -> Bytes {
-        self.data.slice(slot.at as usize..(slot.at + slot.key) as usize)
+    fn key(&self, slot: &PairSlot) -> Bytes {
+        self.data.slice(slot.offset as usize..(slot.offset + slot.key_len) as usize)
     }
 
     /// Returns the first and last key, or `None` if the chunk is empty or contains a duplicate key.
     pub fn distinct_bounds(&self) -> Option<(Bytes, Bytes)> {
-        let is_twin = |two: &[Slot]| two[0].head == two[1].head && self.key(&two[0]) == self.key(&two[1]);
+        let is_duplicate =
+            |two: &[PairSlot]| two[0].head == two[1].head && self.key(&two[0]) == self.key(&two[1]);
         let (first, last) = (self.slots.first()?, self.slots.last()?);
-        (!self.slots.windows(2).any(is_twin)).then(|| (self.key(first), self.key(last)))
+        (!self.slots.windows(2).any(is_duplicate)).then(|| (self.key(first), self.key(last)))
     }
 
     fn next(&mut self) -> Option<KvPair> {
         let slot = self.slots.get(self.next)?;
         self.next += 1;
-        let middle = (slot.at + slot.key) as usize;
-        Some(KvPair { key: self.key(slot), value: self.data.slice(middle..middle + slot.value as usize) })
+        let middle = (slot.offset + slot.key_len) as usize;
+        Some(KvPair { key: self.key(slot), value: self.data.slice(middle..middle + slot.value_len as usize) })
     }
 }
 
@@ -153,7 +154,7 @@ impl Chunk {
 pub struct Run {
     file: Arc<File>,
     /// File offset of the next frame.
-    at: u64,
+    offset: u64,
     frame: Bytes,
 }
 
@@ -172,16 +173,16 @@ impl Run {
     /// # Errors
     ///
     /// Fails if the merge fails or the temporary file cannot be written.
-    pub fn write(merge: &mut Merge) -> Result<Run> {
-        let mut file = BufWriter::with_capacity(FRAME_BYTES, Run::create().map_err(on_disk)?);
+    pub fn write(merge: &mut MergeIterator) -> Result<Run> {
+        let mut file = BufWriter::with_capacity(FRAME_BYTES, Run::create().map_err(io_error)?);
         let mut frame = BytesMut::with_capacity(FRAME_BYTES + (4 << 10));
         loop {
             let pair = merge.next()?;
             if frame.len() >= FRAME_BYTES || (pair.is_none() && !frame.is_empty()) {
                 let len = (frame.len() as u64).to_le_bytes();
-                file.write_all(&len).and_then(|()| file.write_all(&frame)).map_err(on_disk)?;
+                file.write_all(&len).and_then(|()| file.write_all(&frame)).map_err(io_error)?;
                 frame.clear();
-                background::rest();
+                background::throttle();
             }
             let Some(pair) = pair else { break };
             for bytes in [&pair.key, &pair.value] {
@@ -189,20 +190,20 @@ impl Run {
                 frame.put_slice(bytes);
             }
         }
-        let file = file.into_inner().map_err(|e| on_disk(e.into_error()))?;
-        Ok(Run { file: Arc::new(file), at: 0, frame: Bytes::new() })
+        let file = file.into_inner().map_err(|e| io_error(e.into_error()))?;
+        Ok(Run { file: Arc::new(file), offset: 0, frame: Bytes::new() })
     }
 
     fn next(&mut self) -> Result<Option<KvPair>> {
         if self.frame.is_empty() {
             let mut len = [0; 8];
-            match self.file.read_exact_at(&mut len, self.at) {
+            match self.file.read_exact_at(&mut len, self.offset) {
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
-                result => result.map_err(on_disk)?,
+                result => result.map_err(io_error)?,
             }
             let mut frame = vec![0; u64::from_le_bytes(len) as usize];
-            self.file.read_exact_at(&mut frame, self.at + len.len() as u64).map_err(on_disk)?;
-            self.at += (len.len() + frame.len()) as u64;
+            self.file.read_exact_at(&mut frame, self.offset + len.len() as u64).map_err(io_error)?;
+            self.offset += (len.len() + frame.len()) as u64;
             self.frame = frame.into();
         }
         let mut take = || {
@@ -215,75 +216,75 @@ impl Run {
 
 /// A source of sorted pairs, in memory or on disk.
 #[derive(Clone)]
-pub enum Sorted {
-    Here(Chunk),
+pub enum SortedSource {
+    InMemory(Chunk),
     OnDisk(Run),
 }
 
-impl Sorted {
+impl SortedSource {
     fn next(&mut self) -> Result<Option<KvPair>> {
         match self {
-            Sorted::Here(chunk) => Ok(chunk.next()),
-            Sorted::OnDisk(run) => run.next(),
+            SortedSource::InMemory(chunk) => Ok(chunk.next()),
+            SortedSource::OnDisk(run) => run.next(),
         }
     }
 }
 
-struct First {
+struct HeapEntry {
     head: u128,
     pair: KvPair,
     source: usize,
 }
 
-impl Ord for First {
+impl Ord for HeapEntry {
     /// Reversed, so that the max-heap yields the smallest key.
     fn cmp(&self, other: &Self) -> Ordering {
         other.head.cmp(&self.head).then_with(|| other.pair.key.cmp(&self.pair.key))
     }
 }
 
-impl PartialOrd for First {
+impl PartialOrd for HeapEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for First {
+impl PartialEq for HeapEntry {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for First {}
+impl Eq for HeapEntry {}
 
 /// A k-way merge of sorted sources.
-pub struct Merge {
-    common: usize,
-    sources: Vec<Sorted>,
-    firsts: BinaryHeap<First>,
+pub struct MergeIterator {
+    prefix_len: usize,
+    sources: Vec<SortedSource>,
+    heap: BinaryHeap<HeapEntry>,
 }
 
-impl Merge {
+impl MergeIterator {
     /// Creates a merge of sources whose keys share their first `prefix_len` bytes.
     ///
     /// # Errors
     ///
     /// Fails if a run cannot be read.
-    pub fn new(mut sources: Vec<Sorted>, common: usize) -> Result<Merge> {
-        let mut firsts = BinaryHeap::with_capacity(sources.len());
+    pub fn new(mut sources: Vec<SortedSource>, prefix_len: usize) -> Result<MergeIterator> {
+        let mut heap = BinaryHeap::with_capacity(sources.len());
         for (source, sorted) in sources.iter_mut().enumerate() {
             if let Some(pair) = sorted.next()? {
-                firsts.push(First { head: head_of(&pair.key, common), pair, source });
+                heap.push(HeapEntry { head: head_of(&pair.key, prefix_len), pair, source });
             }
         }
-        Ok(Merge { common, sources, firsts })
+        Ok(MergeIterator { prefix_len, sources, heap })
     }
 
     /// Returns the total size of all keys and values, or `None` if any source is on disk.
     pub fn bytes(&self) -> Option<usize> {
-        let bytes = |sorted: &Sorted| match sorted {
-            Sorted::Here(chunk) => Some(chunk.data.len()),
-            Sorted::OnDisk(_) => None,
+        let bytes = |sorted: &SortedSource| match sorted {
+            SortedSource::InMemory(chunk) => Some(chunk.data.len()),
+            SortedSource::OnDisk(_) => None,
         };
         self.sources.iter().map(bytes).sum()
     }
@@ -294,10 +295,10 @@ impl Merge {
     ///
     /// Fails if a run cannot be read.
     pub fn next(&mut self) -> Result<Option<KvPair>> {
-        let Some(mut first) = self.firsts.peek_mut() else { return Ok(None) };
+        let Some(mut first) = self.heap.peek_mut() else { return Ok(None) };
         match self.sources[first.source].next()? {
             Some(pair) => {
-                first.head = head_of(&pair.key, self.common);
+                first.head = head_of(&pair.key, self.prefix_len);
                 Ok(Some(std::mem::replace(&mut first.pair, pair)))
             }
             None => Ok(Some(PeekMut::pop(first).pair)),
@@ -316,10 +317,10 @@ mod tests {
             for i in (0..40_000usize).rev().filter(|i| i % 3 == step) {
                 builder.push(format!("k{i:07}").as_bytes(), i.to_string().as_bytes()).unwrap();
             }
-            Sorted::Here(builder.sorted())
+            SortedSource::InMemory(builder.sorted())
         };
-        let run = Run::write(&mut Merge::new(vec![chunk(0), chunk(1)], 1).unwrap()).unwrap();
-        let mut all = Merge::new(vec![Sorted::OnDisk(run), chunk(2)], 1).unwrap();
+        let run = Run::write(&mut MergeIterator::new(vec![chunk(0), chunk(1)], 1).unwrap()).unwrap();
+        let mut all = MergeIterator::new(vec![SortedSource::OnDisk(run), chunk(2)], 1).unwrap();
         for i in 0..40_000 {
             let pair = all.next().unwrap().unwrap();
             assert_eq!(
@@ -335,7 +336,7 @@ mod tests {
         let keys: [&[u8]; 6] = [b"p", b"p\0", b"pa", b"paaaaaaaaaaaaaaaaa", b"paaaaaaaaaaaaaaaaab", b"pb"];
         let mut builder = ChunkBuilder::new(1);
         keys.iter().rev().for_each(|key| builder.push(key, b"").unwrap());
-        let mut all = Merge::new(vec![Sorted::Here(builder.sorted())], 1).unwrap();
+        let mut all = MergeIterator::new(vec![SortedSource::InMemory(builder.sorted())], 1).unwrap();
         for key in keys {
             assert_eq!(all.next().unwrap().unwrap().key, key);
         }

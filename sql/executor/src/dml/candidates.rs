@@ -14,7 +14,7 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
 use rutile_expr::Reservation;
-use rutile_expr::array::Reader;
+use rutile_expr::array::DatumReader;
 use rutile_expr::types::{Datum, FieldType};
 
 use crate::operator;
@@ -22,7 +22,7 @@ use crate::operator::lock;
 use crate::operator::{ExecContext, RowStream};
 use rutile_catalog::table::{Handle, Row, row};
 use rutile_error::Result;
-use rutile_planner::plan::logical::{LockClause, LockWait};
+use rutile_planner::plan::logical::{LockClause, LockWaitPolicy};
 use rutile_planner::plan::{DmlTarget, PhysicalPlan};
 
 /// Maximum number of rows in a chunk.
@@ -30,31 +30,31 @@ pub const CHUNK_ROWS: usize = 1024;
 /// A chunk is cut short once its rows take this many bytes.
 const CHUNK_BYTES: usize = 16 << 20;
 /// Estimated overhead per key in a hash set.
-const KEPT_KEY_BYTES: usize = 48;
+const KEY_OVERHEAD_BYTES: usize = 48;
 
 /// Reads the rows of a plan in chunks.
-pub struct Chunks {
+pub struct RowChunks {
     batches: RowStream,
     types: Vec<FieldType>,
     ctx: ExecContext,
     /// Rows that were read but not returned yet.
     rows: VecDeque<Row>,
     /// Memory reserved for `rows`, approximately.
-    held: Reservation,
+    reservation: Reservation,
     ended: bool,
 }
 
-impl Chunks {
+impl RowChunks {
     /// # Errors
     ///
     /// Fails if the plan cannot be opened.
-    pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<Chunks> {
-        Ok(Chunks {
+    pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowChunks> {
+        Ok(RowChunks {
             batches: operator::open(plan, ctx)?,
             types: plan.schema.columns.iter().map(|column| column.ty.clone()).collect(),
             ctx: ctx.clone(),
             rows: VecDeque::new(),
-            held: ctx.statement.memory.reserve(),
+            reservation: ctx.statement.memory.reserve(),
             ended: false,
         })
     }
@@ -65,12 +65,12 @@ impl Chunks {
     ///
     /// Fails if the plan fails, the statement is cancelled or the memory quota is exceeded.
     pub async fn next(&mut self) -> Result<Vec<Row>> {
-        while self.rows.len() < CHUNK_ROWS && self.held.bytes() < CHUNK_BYTES && !self.ended {
+        while self.rows.len() < CHUNK_ROWS && self.reservation.bytes() < CHUNK_BYTES && !self.ended {
             self.ctx.statement.check_cancelled()?;
             match self.batches.next().await {
                 Some(batch) => {
                     let batch = batch?;
-                    self.held.grow(batch.get_array_memory_size())?;
+                    self.reservation.grow(batch.get_array_memory_size())?;
                     self.push(&batch);
                 }
                 None => self.ended = true,
@@ -78,20 +78,21 @@ impl Chunks {
         }
         let rows: Vec<Row> = self.rows.drain(..self.rows.len().min(CHUNK_ROWS)).collect();
         if self.rows.is_empty() {
-            self.held.resize(0)?;
+            self.reservation.resize(0)?;
         }
         Ok(rows)
     }
 
     /// Returns whether all rows have been returned.
-    pub fn is_over(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.ended && self.rows.is_empty()
     }
 
     fn push(&mut self, batch: &RecordBatch) {
         let columns = batch.columns().iter().zip(&self.types);
-        let readers: Vec<Reader<'_>> = columns.map(|(array, ty)| Reader::new(array.as_ref(), ty)).collect();
-        let row = |at| readers.iter().map(|reader| reader.get(at)).collect();
+        let readers: Vec<DatumReader<'_>> =
+            columns.map(|(array, ty)| DatumReader::new(array.as_ref(), ty)).collect();
+        let row = |index| readers.iter().map(|reader| reader.get(index)).collect();
         self.rows.extend((0..batch.num_rows()).map(row));
     }
 }
@@ -105,12 +106,12 @@ pub struct Candidate {
 
 /// The rows that UPDATE and DELETE modify.
 pub struct Candidates<'p> {
-    chunks: Chunks,
+    chunks: RowChunks,
     targets: &'p [DmlTarget],
     /// The row keys already returned, per target. `None` if the reader cannot repeat rows.
-    taken: Option<Vec<HashSet<Vec<u8>>>>,
+    seen: Option<Vec<HashSet<Vec<u8>>>>,
     /// Memory reserved for `seen`, approximately.
-    taken_held: Reservation,
+    seen_reservation: Reservation,
     locks: bool,
 }
 
@@ -120,10 +121,10 @@ impl<'p> Candidates<'p> {
     /// Fails if the reader cannot be opened.
     pub fn open(reader: &PhysicalPlan, targets: &'p [DmlTarget], ctx: &ExecContext) -> Result<Self> {
         Ok(Candidates {
-            chunks: Chunks::open(reader, ctx)?,
+            chunks: RowChunks::open(reader, ctx)?,
             targets,
-            taken_held: ctx.statement.memory.reserve(),
-            taken: reader.repeats_rows().then(|| vec![HashSet::new(); targets.len()]),
+            seen_reservation: ctx.statement.memory.reserve(),
+            seen: reader.repeats_rows().then(|| vec![HashSet::new(); targets.len()]),
             locks: lock::takes_locks(ctx) && !reader.locks_first(),
         })
     }
@@ -141,18 +142,18 @@ impl<'p> Candidates<'p> {
         if self.locks {
             let keys = rows.iter().flat_map(|row| self.targets.iter().filter_map(|target| key(target, row)));
             let keys = keys.map(Bytes::copy_from_slice).collect();
-            let clause = LockClause { exclusive: true, wait: LockWait::Default };
+            let clause = LockClause { exclusive: true, wait: LockWaitPolicy::Default };
             lock::lock_rows(keys, clause, &self.chunks.ctx).await?;
         }
         let mut candidates = Vec::with_capacity(rows.len());
-        let mut kept_bytes = 0;
+        let mut seen_bytes = 0;
         for row in rows {
             let mut handles = Vec::with_capacity(self.targets.len());
-            for (at, target) in self.targets.iter().enumerate() {
-                let key = key(target, &row).filter(|key| match &mut self.taken {
-                    Some(taken) => {
-                        kept_bytes += KEPT_KEY_BYTES + key.len();
-                        taken[at].insert(key.to_vec())
+            for (index, target) in self.targets.iter().enumerate() {
+                let key = key(target, &row).filter(|key| match &mut self.seen {
+                    Some(seen) => {
+                        seen_bytes += KEY_OVERHEAD_BYTES + key.len();
+                        seen[index].insert(key.to_vec())
                     }
                     None => true,
                 });
@@ -160,13 +161,13 @@ impl<'p> Candidates<'p> {
             }
             candidates.push(Candidate { row, handles });
         }
-        self.taken_held.grow(kept_bytes)?;
+        self.seen_reservation.grow(seen_bytes)?;
         Ok(Some(candidates))
     }
 
     /// Returns whether all rows have been returned.
-    pub fn is_over(&self) -> bool {
-        self.chunks.is_over()
+    pub fn is_exhausted(&self) -> bool {
+        self.chunks.is_exhausted()
     }
 }
 

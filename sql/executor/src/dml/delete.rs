@@ -18,15 +18,15 @@ pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
     let mut candidates = Candidates::open(&plan.reader, &plan.targets, ctx)?;
     while let Some(chunk) = candidates.next().await? {
         ctx.statement.charge_writes()?;
-        for (at, target) in plan.targets.iter().enumerate() {
+        for (index, target) in plan.targets.iter().enumerate() {
             let rows = chunk.iter().filter_map(|candidate| {
-                let handle = candidate.handles[at].as_ref()?;
+                let handle = candidate.handles[index].as_ref()?;
                 Some((dml::target_row(target, &candidate.row).to_vec(), handle.clone()))
             });
             let mut rows: Vec<(Row, Handle)> = rows.collect();
             let mut writer = TableWriter::new(&ctx.statement, &eval, &target.table).await?;
-            if dml::may_have_followed(plan.targets.len(), &target.table, ctx) {
-                rows = writer.as_they_are(rows).await?;
+            if dml::may_have_cascaded(plan.targets.len(), &target.table, ctx) {
+                rows = writer.reread_rows(rows).await?;
             }
             delete(&rows, &mut writer, plan.ignore, ctx).await?;
         }
@@ -40,32 +40,32 @@ async fn delete(
     ignore: bool,
     ctx: &ExecContext,
 ) -> Result<()> {
-    let mut given_up = Vec::new();
+    let mut released_keys = Vec::new();
     for (row, handle) in rows {
-        given_up.extend(writer.unique_entries(row, handle)?);
+        released_keys.extend(writer.unique_entries(row, handle)?);
     }
-    writer.lock_given_up(given_up).await?;
-    if !ignore && !writer.refers_to_itself() {
+    writer.lock_released_keys(released_keys).await?;
+    if !ignore && !writer.is_self_referencing() {
         for (row, handle) in rows {
             writer.delete(row, handle)?;
         }
         ctx.statement.effects.add_affected(rows.len() as u64);
-        return writer.settle().await;
+        return writer.apply_referential_actions().await;
     }
     let txn = ctx.statement.txn.transaction_for(writer.table().id).await?;
     for (row, handle) in rows {
         // A cascade from an earlier row may have deleted or changed this one.
-        let row = match writer.refers_to_itself() {
+        let row = match writer.is_self_referencing() {
             true => writer.row_of(handle, row).await?,
             false => Some(row.clone()),
         };
         let Some(row) = row else { continue };
         let savepoint = txn.savepoint();
         writer.delete(&row, handle)?;
-        let settled = writer.settle().await;
+        let result = writer.apply_referential_actions().await;
         if !ignore {
-            settled?;
-        } else if !dml::ignore_violation(writer.eval(), settled)? {
+            result?;
+        } else if !dml::ignore_violation(writer.eval(), result)? {
             txn.rollback_to(savepoint);
             continue;
         }

@@ -11,13 +11,13 @@ use tokio::sync::mpsc;
 
 use super::candidates::CHUNK_ROWS;
 use super::insert::{Inserter, NewRow};
-use super::load_lines::{Field, Line, LineReader, Wanted};
+use super::load_lines::{Field, FieldLayout, LineReader, ParsedLine};
 use crate::dml;
-use crate::into_file::{allowed, reason};
+use crate::into_file::{check_secure_path, os_error_text};
 use crate::operator::ExecContext;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo};
 use rutile_catalog::table::constraint;
-use rutile_catalog::table::constraint::Slot;
+use rutile_catalog::table::constraint::ColumnSlot;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{LoadConflict, LoadData, LoadTarget};
 use rutile_planner::context::StatementContext;
@@ -49,7 +49,7 @@ pub async fn execute(
         db: target.db,
         columns: targets
             .iter()
-            .filter_map(Target::column)
+            .filter_map(FieldTarget::column)
             .chain(set.iter().map(|(column, _)| *column))
             .collect(),
         source: InsertSource::Values(Vec::new()),
@@ -61,7 +61,7 @@ pub async fn execute(
         table: target.table,
         view: target.view,
     };
-    let mut source = Source::open(load, ctx).await?;
+    let mut source = FileSource::open(load, ctx).await?;
     let eval = constraint::dml_context(&ctx.eval, ignore);
     let ty = text_type(load)?;
     let exec = ExecContext::new(Arc::clone(ctx));
@@ -72,18 +72,18 @@ pub async fn execute(
         targets,
         set: &set,
         variables: vec![Datum::Null; variables_of(load).count()],
-        number: 0,
+        row_number: 0,
     };
     loader.inserter.supply_defaults();
-    let wanted = wanted(load, &loader.targets, &plan.table.columns)?;
-    let mut lines = LineReader::new(&load.format, wanted, loader.ty.collation.charset());
+    let layout = field_layout(load, &loader.targets, &plan.table.columns)?;
+    let mut lines = LineReader::new(&load.format, layout, loader.ty.collation.charset());
     let mut skip_left = load.skip_lines;
     let mut pending = Vec::with_capacity(CHUNK_ROWS);
     loop {
         ctx.check_cancelled()?;
-        let piece = source.next().await?;
-        let at_end = piece.is_none();
-        lines.push(piece.as_deref().unwrap_or_default());
+        let chunk = source.next().await?;
+        let at_end = chunk.is_none();
+        lines.push(chunk.as_deref().unwrap_or_default());
         while skip_left > 0 && lines.skip_line(at_end) {
             skip_left -= 1;
         }
@@ -101,7 +101,7 @@ pub async fn execute(
     }
     loader.inserter.write(pending).await?;
     loader.inserter.finish_load().await?;
-    for (name, value) in variables_of(load).zip(&loader.variables).filter(|_| loader.number > 0) {
+    for (name, value) in variables_of(load).zip(&loader.variables).filter(|_| loader.row_number > 0) {
         ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone());
     }
     let counts = &loader.inserter.counts;
@@ -116,31 +116,31 @@ pub async fn execute(
 
 /// Determines how lines are split into fields. Without terminators and enclosure, each field has its column's
 /// display width.
-fn wanted(load: &LoadData, targets: &[Target], columns: &[ColumnInfo]) -> Result<Wanted> {
+fn field_layout(load: &LoadData, targets: &[FieldTarget], columns: &[ColumnInfo]) -> Result<FieldLayout> {
     if !load.format.fields_terminated.is_empty() || !load.format.enclosed.is_empty() {
-        return Ok(Wanted::Fields(targets.len()));
+        return Ok(FieldLayout::Fields(targets.len()));
     }
-    let width = |target: &Target| match target.column() {
+    let width = |target: &FieldTarget| match target.column() {
         Some(offset) => Ok(columns[offset].ty.display_bytes() as usize),
         None => Err(Error::LoadFromFixedSizeRowsToVar),
     };
-    Ok(Wanted::Widths(targets.iter().map(width).collect::<Result<_>>()?))
+    Ok(FieldLayout::Widths(targets.iter().map(width).collect::<Result<_>>()?))
 }
 
 /// The destination of a field.
 #[derive(Clone, Copy)]
-enum Target {
+enum FieldTarget {
     /// The column at this offset.
     Column(usize),
     /// The next variable.
     Variable,
 }
 
-impl Target {
+impl FieldTarget {
     fn column(&self) -> Option<usize> {
         match self {
-            Target::Column(offset) => Some(*offset),
-            Target::Variable => None,
+            FieldTarget::Column(offset) => Some(*offset),
+            FieldTarget::Variable => None,
         }
     }
 }
@@ -153,14 +153,14 @@ pub fn variables_of(load: &LoadData) -> impl Iterator<Item = &str> {
     })
 }
 
-fn targets_of(load: &LoadData, table: &InsertTarget) -> Result<Vec<Target>> {
+fn targets_of(load: &LoadData, table: &InsertTarget) -> Result<Vec<FieldTarget>> {
     if load.columns.is_empty() {
-        return Ok(table.listed().map(Target::Column).collect());
+        return Ok(table.default_columns().map(FieldTarget::Column).collect());
     }
     let target = |target: &LoadTarget| match target {
-        LoadTarget::UserVar(_) => Ok(Target::Variable),
+        LoadTarget::UserVar(_) => Ok(FieldTarget::Variable),
         LoadTarget::Column(name) => {
-            let found = table.offset(name).map(Target::Column);
+            let found = table.offset(name).map(FieldTarget::Column);
             found.ok_or_else(|| Error::bad_field(name.clone(), "field list"))
         }
     };
@@ -186,24 +186,24 @@ struct Loader<'a> {
     inserter: Inserter<'a>,
     eval: &'a EvalContext,
     ty: FieldType,
-    targets: Vec<Target>,
+    targets: Vec<FieldTarget>,
     set: &'a [(usize, Expr)],
     /// The values of the user variables for the current line.
     variables: Vec<Datum>,
-    number: usize,
+    row_number: usize,
 }
 
 impl Loader<'_> {
-    async fn row(&mut self, line: Line) -> Result<NewRow> {
-        self.number += 1;
+    async fn row(&mut self, line: ParsedLine) -> Result<NewRow> {
+        self.row_number += 1;
         let mut fields = line.fields.into_iter();
         let mut values = Vec::with_capacity(self.targets.len() + self.set.len());
         let mut variable = 0;
         for target in self.targets.clone() {
             let field = fields.next();
             match target {
-                Target::Column(offset) => values.push(self.column_value(offset, field)?),
-                Target::Variable => {
+                FieldTarget::Column(offset) => values.push(self.column_value(offset, field)?),
+                FieldTarget::Variable => {
                     self.variables[variable] = match field {
                         Some(Field::Value(bytes)) => self.text(bytes)?,
                         Some(Field::Null) | None => Datum::Null,
@@ -212,8 +212,8 @@ impl Loader<'_> {
                 }
             }
         }
-        if line.cut {
-            self.complain(Error::TooManyRecords { row: self.number })?;
+        if line.truncated {
+            self.warn_or_fail(Error::TooManyRecords { row: self.row_number })?;
         }
         if !self.set.is_empty() {
             self.assign(&mut values)?;
@@ -232,16 +232,16 @@ impl Loader<'_> {
             Some(Field::Null) if !column.ty.not_null || column.auto_increment => Ok(Datum::Null),
             Some(Field::Null) => {
                 if column.ty.tp != MysqlType::Timestamp {
-                    let (column, row) = (column.name.clone(), self.number);
-                    self.complain(Error::NullToNotNull { column, row })?;
+                    let (column, row) = (column.name.clone(), self.row_number);
+                    self.warn_or_fail(Error::NullToNotNull { column, row })?;
                 }
-                self.nothing(column)
+                self.implicit_value(column)
             }
             None => {
-                self.complain(Error::TooFewRecords { row: self.number })?;
+                self.warn_or_fail(Error::TooFewRecords { row: self.row_number })?;
                 match column.default == ColumnDefault::Null || column.auto_increment {
                     true => Ok(Datum::Null),
-                    false => self.nothing(column),
+                    false => self.implicit_value(column),
                 }
             }
         }
@@ -249,7 +249,7 @@ impl Loader<'_> {
 
     /// Returns the value of a column whose field is missing or an invalid NULL. For an ENUM it is the error
     /// value 0.
-    fn nothing(&self, column: &ColumnInfo) -> Result<Datum> {
+    fn implicit_value(&self, column: &ColumnInfo) -> Result<Datum> {
         match column.ty.tp {
             MysqlType::Timestamp if column.ty.not_null => constraint::now(self.eval, &column.ty),
             MysqlType::Enum => Ok(Datum::UInt(0)),
@@ -257,21 +257,21 @@ impl Loader<'_> {
         }
     }
 
-    fn slot(&self, offset: usize) -> Slot<'_> {
+    fn slot(&self, offset: usize) -> ColumnSlot<'_> {
         let table = self.inserter.table();
-        Slot { table: &table.name, column: &table.columns[offset], row: self.number }
+        ColumnSlot { table: &table.name, column: &table.columns[offset], row: self.row_number }
     }
 
     /// Appends the values of the SET clause; each sees those before it.
     fn assign(&mut self, values: &mut Vec<Datum>) -> Result<()> {
         let mut row = vec![Datum::Null; self.inserter.table().columns.len()];
-        for (offset, value) in self.targets.iter().filter_map(Target::column).zip(values.iter()) {
+        for (offset, value) in self.targets.iter().filter_map(FieldTarget::column).zip(values.iter()) {
             row[offset] = value.clone();
         }
         row.extend(self.variables.iter().cloned());
         for (offset, expr) in self.set {
             let value = dml::value_of(self.eval, expr, &row)?;
-            let value = self.inserter.accept(value, expr.field_type(), self.slot(*offset), false)?;
+            let value = self.inserter.convert_value(value, expr.field_type(), self.slot(*offset), false)?;
             row[*offset] = value.clone();
             values.push(value);
         }
@@ -298,11 +298,11 @@ impl Loader<'_> {
         }
     }
 
-    fn complain(&self, error: Error) -> Result<()> {
+    fn warn_or_fail(&self, error: Error) -> Result<()> {
         if self.eval.on_bad_value == OnBadValue::Fail {
             return Err(error);
         }
-        self.eval.warnings.push(rutile_expr::context::Level::Warning, error.code(), error.to_string());
+        self.eval.warnings.push(rutile_expr::context::WarningLevel::Warning, error.code(), error.to_string());
         Ok(())
     }
 }
@@ -324,39 +324,41 @@ fn valid_start(bytes: &[u8]) -> String {
 }
 
 /// The input file, read in chunks.
-enum Source {
+enum FileSource {
     Client(mpsc::Receiver<Bytes>),
     Server(tokio::fs::File),
 }
 
-impl Source {
+impl FileSource {
     async fn open(load: &LoadData, ctx: &StatementContext) -> Result<Self> {
         if load.local {
             let files = ctx.local_files.as_ref().filter(|_| ctx.settings.local_infile);
             let files = files.ok_or(Error::LocalInfileDisabled)?;
-            return Ok(Source::Client(files.open(&load.path).await?));
+            return Ok(FileSource::Client(files.open(&load.path).await?));
         }
-        let file = tokio::fs::File::open(allowed(&load.path, ctx)?).await;
-        let missing =
-            |error: std::io::Error| Error::FileNotFound { path: load.path.clone(), reason: reason(&error) };
+        let file = tokio::fs::File::open(check_secure_path(&load.path, ctx)?).await;
+        let missing = |error: std::io::Error| Error::FileNotFound {
+            path: load.path.clone(),
+            reason: os_error_text(&error),
+        };
         let file = file.map_err(missing)?;
         if file.metadata().await.is_ok_and(|found| found.is_dir()) {
             let path = &load.path;
             return Err(Error::TextfileNotReadable { path: path.to_string() });
         }
-        Ok(Source::Server(file))
+        Ok(FileSource::Server(file))
     }
 
     /// Returns the next chunk, or `None` at the end of the file.
     async fn next(&mut self) -> Result<Option<Bytes>> {
         match self {
-            Source::Client(pieces) => Ok(pieces.recv().await),
-            Source::Server(file) => {
-                let mut piece = vec![0; READ_SIZE_BYTES];
-                let read = file.read(&mut piece).await;
+            FileSource::Client(chunks) => Ok(chunks.recv().await),
+            FileSource::Server(file) => {
+                let mut chunk = vec![0; READ_SIZE_BYTES];
+                let read = file.read(&mut chunk).await;
                 let read = read.map_err(|e| Error::internal(format!("reading the file: {e}")))?;
-                piece.truncate(read);
-                Ok((read > 0).then(|| piece.into()))
+                chunk.truncate(read);
+                Ok((read > 0).then(|| chunk.into()))
             }
         }
     }

@@ -19,15 +19,15 @@ pub enum Field {
 
 /// A line of the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Line {
+pub struct ParsedLine {
     /// The fields, up to the number requested.
     pub fields: Vec<Field>,
     /// Whether the line had extra data, which was discarded.
-    pub cut: bool,
+    pub truncated: bool,
 }
 
 /// The fields to read from each line.
-pub enum Wanted {
+pub enum FieldLayout {
     /// This number of fields, separated by terminators.
     Fields(usize),
     /// Fixed-size fields with these widths in bytes.
@@ -37,7 +37,7 @@ pub enum Wanted {
 /// Splits a stream of bytes into lines of fields.
 pub struct LineReader<'a> {
     format: &'a LoadFormat,
-    wanted: Wanted,
+    layout: FieldLayout,
     /// The file's character set, if a byte of a multi-byte character can look like a terminator.
     charset: Option<Charset>,
     lines_terminated: &'a [u8],
@@ -45,7 +45,7 @@ pub struct LineReader<'a> {
     plain: [bool; 256],
     buffer: Vec<u8>,
     /// Offset of the next line in the buffer.
-    at: usize,
+    position: usize,
     /// The buffer length at which an incomplete line is parsed again.
     retry_bytes: usize,
 }
@@ -53,22 +53,22 @@ pub struct LineReader<'a> {
 /// The field or line continues beyond the buffer.
 struct Incomplete;
 
-type Step<T> = Result<T, Incomplete>;
+type ScanResult<T> = Result<T, Incomplete>;
 
 /// A position in the buffer that only moves forwards.
 struct Cursor<'a> {
     bytes: &'a [u8],
-    at: usize,
+    position: usize,
     /// Whether `bytes` extends to the end of the file.
     at_end: bool,
 }
 
 impl Cursor<'_> {
     /// Returns the next byte, or `None` at the end of the file.
-    fn next(&mut self) -> Step<Option<u8>> {
-        match self.bytes.get(self.at) {
+    fn next(&mut self) -> ScanResult<Option<u8>> {
+        match self.bytes.get(self.position) {
             Some(byte) => {
-                self.at += 1;
+                self.position += 1;
                 Ok(Some(*byte))
             }
             None if self.at_end => Ok(None),
@@ -77,8 +77,8 @@ impl Cursor<'_> {
     }
 
     /// Consumes `text` if it comes next.
-    fn eat(&mut self, text: &[u8]) -> Step<bool> {
-        let rest = &self.bytes[self.at..];
+    fn eat(&mut self, text: &[u8]) -> ScanResult<bool> {
+        let rest = &self.bytes[self.position..];
         let begins = rest.first().is_none_or(|byte| Some(byte) == text.first());
         if text.is_empty() || !begins || !rest.starts_with(&text[..text.len().min(rest.len())]) {
             return Ok(false);
@@ -87,15 +87,15 @@ impl Cursor<'_> {
             true if self.at_end => Ok(false),
             true => Err(Incomplete),
             false => {
-                self.at += text.len();
+                self.position += text.len();
                 Ok(true)
             }
         }
     }
 
     /// Returns whether `byte` comes next, without consuming it.
-    fn sees(&self, byte: u8) -> Step<bool> {
-        match self.bytes.get(self.at) {
+    fn peek_is(&self, byte: u8) -> ScanResult<bool> {
+        match self.bytes.get(self.position) {
             Some(next) => Ok(*next == byte),
             None if self.at_end => Ok(false),
             None => Err(Incomplete),
@@ -105,7 +105,7 @@ impl Cursor<'_> {
 
 impl<'a> LineReader<'a> {
     /// Creates a reader for this format.
-    pub fn new(format: &'a LoadFormat, wanted: Wanted, charset: Charset) -> Self {
+    pub fn new(format: &'a LoadFormat, layout: FieldLayout, charset: Charset) -> Self {
         // If both terminators are equal, a line ends with the last requested field.
         let same = format.lines_terminated == format.fields_terminated;
         let hides_ascii = charset.char_bytes_max() > 1 && charset.char_bytes_min() == 1 && !charset.is_utf8();
@@ -118,25 +118,25 @@ impl<'a> LineReader<'a> {
         }
         LineReader {
             format,
-            wanted,
+            layout,
             charset,
             lines_terminated: if same { &[] } else { &format.lines_terminated },
             plain,
             buffer: Vec::new(),
-            at: 0,
+            position: 0,
             retry_bytes: 0,
         }
     }
 
     /// Appends more of the file.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.buffer.drain(..self.at);
-        self.at = 0;
+        self.buffer.drain(..self.position);
+        self.position = 0;
         self.buffer.extend_from_slice(bytes);
     }
 
     /// Returns the next line, or `None` if more input is needed or the file has ended.
-    pub fn next_line(&mut self, at_end: bool) -> Option<Line> {
+    pub fn next_line(&mut self, at_end: bool) -> Option<ParsedLine> {
         self.step(at_end, |reader, cursor| reader.line(cursor))
     }
 
@@ -152,59 +152,59 @@ impl<'a> LineReader<'a> {
     fn step<T>(
         &mut self,
         at_end: bool,
-        read: impl FnOnce(&Self, &mut Cursor<'_>) -> Step<Option<T>>,
+        read: impl FnOnce(&Self, &mut Cursor<'_>) -> ScanResult<Option<T>>,
     ) -> Option<T> {
         if !at_end && self.buffer.len() < self.retry_bytes {
             return None;
         }
-        let mut cursor = Cursor { bytes: &self.buffer, at: self.at, at_end };
+        let mut cursor = Cursor { bytes: &self.buffer, position: self.position, at_end };
         match read(self, &mut cursor) {
             Ok(found) => {
-                (self.at, self.retry_bytes) = (cursor.at, 0);
+                (self.position, self.retry_bytes) = (cursor.position, 0);
                 found
             }
             Err(Incomplete) => {
-                self.retry_bytes = (self.buffer.len() - self.at) * 2;
+                self.retry_bytes = (self.buffer.len() - self.position) * 2;
                 None
             }
         }
     }
 
-    fn line(&self, cursor: &mut Cursor<'_>) -> Step<Option<Line>> {
+    fn line(&self, cursor: &mut Cursor<'_>) -> ScanResult<Option<ParsedLine>> {
         let prefix = &self.format.lines_starting;
         while !prefix.is_empty() && !cursor.eat(prefix)? {
             if cursor.next()?.is_none() {
                 return Ok(None);
             }
         }
-        let (fields, mut cut, ended) = match &self.wanted {
-            Wanted::Fields(count) => self.separated(*count, cursor)?,
-            Wanted::Widths(widths) => self.fixed(widths, cursor)?,
+        let (fields, mut truncated, ended) = match &self.layout {
+            FieldLayout::Fields(count) => self.separated(*count, cursor)?,
+            FieldLayout::Widths(widths) => self.fixed(widths, cursor)?,
         };
         if fields.is_empty() {
             return Ok(None);
         }
         if !ended && !self.lines_terminated.is_empty() {
-            cut |= self.rest_of_line(cursor)? == Some(true);
+            truncated |= self.rest_of_line(cursor)? == Some(true);
         }
-        Ok(Some(Line { fields, cut }))
+        Ok(Some(ParsedLine { fields, truncated }))
     }
 
     /// Skips past the next line terminator. Returns whether any data preceded it, or `None` if there is no
     /// terminator.
-    fn rest_of_line(&self, cursor: &mut Cursor<'_>) -> Step<Option<bool>> {
-        let mut cut = false;
+    fn rest_of_line(&self, cursor: &mut Cursor<'_>) -> ScanResult<Option<bool>> {
+        let mut truncated = false;
         while !cursor.eat(self.lines_terminated)? {
             match cursor.next()? {
                 None => return Ok(None),
                 Some(byte) if self.escape() == Some(byte) => {
                     cursor.next()?;
                 }
-                Some(byte) => cursor.at += self.char_rest(byte, cursor)?,
+                Some(byte) => cursor.position += self.char_rest(byte, cursor)?,
             }
-            cut = true;
+            truncated = true;
         }
-        Ok(Some(cut))
+        Ok(Some(truncated))
     }
 
     fn escape(&self) -> Option<u8> {
@@ -212,21 +212,21 @@ impl<'a> LineReader<'a> {
     }
 
     /// Returns the number of remaining bytes in the character that starts with `byte`, the last byte read.
-    fn char_rest(&self, byte: u8, cursor: &Cursor<'_>) -> Step<usize> {
+    fn char_rest(&self, byte: u8, cursor: &Cursor<'_>) -> ScanResult<usize> {
         let Some(charset) = self.charset.filter(|_| !byte.is_ascii()) else { return Ok(0) };
-        match cursor.bytes.get(cursor.at) {
+        match cursor.bytes.get(cursor.position) {
             None if !cursor.at_end => Err(Incomplete),
-            _ => Ok(charset.bound_bytes(&cursor.bytes[cursor.at - 1..]) - 1),
+            _ => Ok(charset.scan_unit_len(&cursor.bytes[cursor.position - 1..]) - 1),
         }
     }
 
     /// Reads terminator-separated fields. Returns the fields, whether extra data was seen (always false), and
     /// whether the line has ended.
-    fn separated(&self, count: usize, cursor: &mut Cursor<'_>) -> Step<(Vec<Field>, bool, bool)> {
+    fn separated(&self, count: usize, cursor: &mut Cursor<'_>) -> ScanResult<(Vec<Field>, bool, bool)> {
         let mut fields = Vec::with_capacity(count);
         let mut ended = false;
         while fields.len() < count && !ended {
-            if cursor.at_end && cursor.at == cursor.bytes.len() {
+            if cursor.at_end && cursor.position == cursor.bytes.len() {
                 return Ok((fields, false, true));
             }
             let (field, ends_line) = self.field(cursor)?;
@@ -237,16 +237,16 @@ impl<'a> LineReader<'a> {
     }
 
     /// Reads one field. Also returns whether it ended the line.
-    fn field(&self, cursor: &mut Cursor<'_>) -> Step<(Field, bool)> {
+    fn field(&self, cursor: &mut Cursor<'_>) -> ScanResult<(Field, bool)> {
         let quote = self.format.enclosed.first().copied();
         let escape = self.escape();
         let mut value = Vec::new();
         let mut has_null = false;
         let mut quoted = false;
         if let Some(quote) = quote
-            && cursor.sees(quote)?
+            && cursor.peek_is(quote)?
         {
-            cursor.at += 1;
+            cursor.position += 1;
             quoted = true;
         }
         let finish = |value: Vec<u8>, quoted: bool, has_null: bool| {
@@ -254,10 +254,10 @@ impl<'a> LineReader<'a> {
             if word || has_null && value.len() == 1 { Field::Null } else { Field::Value(value) }
         };
         loop {
-            let rest = &cursor.bytes[cursor.at..];
+            let rest = &cursor.bytes[cursor.position..];
             let run = rest.iter().position(|byte| !self.plain[usize::from(*byte)]).unwrap_or(rest.len());
             value.extend_from_slice(&rest[..run]);
-            cursor.at += run;
+            cursor.position += run;
             if !quoted {
                 if cursor.eat(self.lines_terminated)? {
                     return Ok((finish(value, false, has_null), true));
@@ -274,7 +274,7 @@ impl<'a> LineReader<'a> {
                 return Ok((finish(value, false, has_null), true));
             };
             // If the escape character is also the quote, it escapes only itself.
-            if Some(byte) == escape && (escape != quote || cursor.sees(byte)?) {
+            if Some(byte) == escape && (escape != quote || cursor.peek_is(byte)?) {
                 match cursor.next()? {
                     None => value.push(byte),
                     Some(escaped) => {
@@ -286,9 +286,9 @@ impl<'a> LineReader<'a> {
                 continue;
             }
             if quoted && Some(byte) == quote {
-                if cursor.sees(byte)? {
-                    cursor.at += 1;
-                } else if cursor.at_end && cursor.at == cursor.bytes.len()
+                if cursor.peek_is(byte)? {
+                    cursor.position += 1;
+                } else if cursor.at_end && cursor.position == cursor.bytes.len()
                     || cursor.eat(self.lines_terminated)?
                 {
                     return Ok((finish(value, true, has_null), true));
@@ -301,16 +301,16 @@ impl<'a> LineReader<'a> {
         }
     }
 
-    fn put_rest(&self, byte: u8, cursor: &mut Cursor<'_>, value: &mut Vec<u8>) -> Step<()> {
+    fn put_rest(&self, byte: u8, cursor: &mut Cursor<'_>, value: &mut Vec<u8>) -> ScanResult<()> {
         let rest = self.char_rest(byte, cursor)?;
-        value.extend_from_slice(&cursor.bytes[cursor.at..cursor.at + rest]);
-        cursor.at += rest;
+        value.extend_from_slice(&cursor.bytes[cursor.position..cursor.position + rest]);
+        cursor.position += rest;
         Ok(())
     }
 
     /// Reads fixed-size fields; a short line has fewer. Returns the fields, whether there was extra data, and
     /// whether the line has ended.
-    fn fixed(&self, widths: &[usize], cursor: &mut Cursor<'_>) -> Step<(Vec<Field>, bool, bool)> {
+    fn fixed(&self, widths: &[usize], cursor: &mut Cursor<'_>) -> ScanResult<(Vec<Field>, bool, bool)> {
         let total: usize = widths.iter().sum();
         let mut row = Vec::with_capacity(total);
         let mut ended = false;
@@ -364,15 +364,15 @@ mod tests {
 
     /// Parses all lines, checking that the result does not depend on the chunk size.
     fn lines(format: &LoadFormat, text: &[u8]) -> Vec<Vec<Field>> {
-        cut_lines(format, 9, text).into_iter().map(|line| line.fields).collect()
+        parse_lines(format, 9, text).into_iter().map(|line| line.fields).collect()
     }
 
-    fn cut_lines(format: &LoadFormat, wanted: usize, text: &[u8]) -> Vec<Line> {
-        let mut results: Vec<Vec<Line>> = Vec::new();
-        for piece in [1, 2, 3, text.len().max(1)] {
-            let mut reader = LineReader::new(format, Wanted::Fields(wanted), Charset::Utf8mb4);
+    fn parse_lines(format: &LoadFormat, field_count: usize, text: &[u8]) -> Vec<ParsedLine> {
+        let mut results: Vec<Vec<ParsedLine>> = Vec::new();
+        for chunk_size in [1, 2, 3, text.len().max(1)] {
+            let mut reader = LineReader::new(format, FieldLayout::Fields(field_count), Charset::Utf8mb4);
             let mut all = Vec::new();
-            for bytes in text.chunks(piece) {
+            for bytes in text.chunks(chunk_size) {
                 reader.push(bytes);
                 while let Some(line) = reader.next_line(false) {
                     all.push(line);
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_format() {
+    fn default_format() {
         let got = lines(&LoadFormat::default(), b"1\ta\\tb\t\\N\n2\t\tc\\\nd");
         assert_eq!(
             got,
@@ -414,16 +414,16 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_start_with_a_mark() {
+    fn lines_starting_by_prefix() {
         let format = LoadFormat { lines_starting: b"xx".to_vec(), ..LoadFormat::default() };
         assert_eq!(lines(&format, b"junk xx1\t2\nnone\nxx3\t4\n")[0], [value("1"), value("2")]);
     }
 
     #[test]
-    fn what_is_not_wanted_is_skipped_without_regard_to_quotes() {
+    fn extra_fields_are_skipped_ignoring_quotes() {
         let format = LoadFormat { enclosed: b"\"".to_vec(), ..LoadFormat::default() };
-        let got = cut_lines(&format, 1, b"1\t\"a\nb\"\n2\t\n3");
-        let fields: Vec<_> = got.iter().map(|line| (line.fields.clone(), line.cut)).collect();
+        let got = parse_lines(&format, 1, b"1\t\"a\nb\"\n2\t\n3");
+        let fields: Vec<_> = got.iter().map(|line| (line.fields.clone(), line.truncated)).collect();
         let expected = [
             (vec![value("1")], true),
             (vec![value("b\"")], false),
@@ -434,10 +434,10 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_characters_are_no_terminators() {
+    fn multibyte_characters_do_not_end_fields() {
         // 表 is 0x95 0x5C in Shift JIS.
         let format = LoadFormat::default();
-        let mut reader = LineReader::new(&format, Wanted::Fields(2), Charset::Sjis);
+        let mut reader = LineReader::new(&format, FieldLayout::Fields(2), Charset::Sjis);
         reader.push(b"\x95\x5c\t\x95\x5c\n");
         let field = Field::Value(b"\x95\x5c".to_vec());
         assert_eq!(reader.next_line(true).unwrap().fields, [field.clone(), field]);
@@ -446,10 +446,10 @@ mod tests {
     #[test]
     fn fields_of_fixed_size() {
         let format = LoadFormat { fields_terminated: vec![], ..LoadFormat::default() };
-        let mut reader = LineReader::new(&format, Wanted::Widths(vec![2, 3]), Charset::Utf8mb4);
+        let mut reader = LineReader::new(&format, FieldLayout::Widths(vec![2, 3]), Charset::Utf8mb4);
         reader.push(b"1 abcd\n2 a\n\n3");
         let lines: Vec<_> =
-            std::iter::from_fn(|| reader.next_line(true)).map(|line| (line.fields, line.cut)).collect();
+            std::iter::from_fn(|| reader.next_line(true)).map(|line| (line.fields, line.truncated)).collect();
         let expected = [
             (vec![value("1 "), value("abc")], true),
             (vec![value("2 "), value("a")], false),

@@ -8,12 +8,12 @@ pub(crate) mod load_lines;
 pub mod update;
 
 use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr, FieldType, Input};
+use rutile_expr::{EvalContext, EvalInput, Expr, FieldType};
 
 use crate::operator::{ExecContext, subquery_value};
 use rutile_catalog::model::{ForeignKeyInfo, TableInfo};
 use rutile_catalog::table::constraint;
-use rutile_catalog::table::constraint::{RowAt, Slot};
+use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::DmlTarget;
@@ -28,7 +28,7 @@ pub fn value_of(eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum>
     if let Expr::Literal { value, .. } = expr {
         return Ok(value.clone());
     }
-    let value = expr.eval_value(eval, &Input::Row(row))?;
+    let value = expr.eval_value(eval, &EvalInput::Row(row))?;
     Ok(value.get(expr.field_type(), 0))
 }
 
@@ -43,13 +43,13 @@ pub fn target_row<'r>(target: &DmlTarget, row: &'r [Datum]) -> &'r [Datum] {
 /// # Errors
 ///
 /// Fails if a generated column cannot be evaluated or its value does not fit the column.
-pub fn complete(
+pub fn fill_automatic_columns(
     ctx: &StatementContext,
     eval: &EvalContext,
     table: &TableInfo,
     row: &mut [Datum],
     assigned: impl Fn(usize) -> bool,
-    at: RowAt,
+    at: RowContext,
 ) -> Result<()> {
     for (offset, column) in table.columns.iter().enumerate() {
         if column.on_update_now && !assigned(offset) {
@@ -64,11 +64,11 @@ pub fn complete(
 /// # Errors
 ///
 /// Fails in strict mode if the value does not fit the column or is NULL for a NOT NULL column.
-pub fn assigned(
+pub fn convert_assigned(
     eval: &EvalContext,
     value: Datum,
     from: &FieldType,
-    slot: Slot<'_>,
+    slot: ColumnSlot<'_>,
     ignore: bool,
 ) -> Result<Datum> {
     let value = constraint::convert(eval, value, from, slot)?;
@@ -81,7 +81,7 @@ pub fn assigned(
 /// # Errors
 ///
 /// Fails with `CheckOptionFailed` on a violation without IGNORE, or if a condition cannot be evaluated.
-pub async fn meets(
+pub async fn check_view_conditions(
     ctx: &ExecContext,
     eval: &EvalContext,
     checks: impl IntoIterator<Item = &RowCheck>,
@@ -92,7 +92,7 @@ pub async fn meets(
     for RowCheck { condition, subqueries } in checks {
         let mut values = Vec::with_capacity(subqueries.len());
         for subquery in subqueries {
-            let bound = subquery.bindings.iter().map(|(place, slot)| (*slot, row[*place].clone()));
+            let bound = subquery.bindings.iter().map(|(position, slot)| (*slot, row[*position].clone()));
             let inner = ctx.with_params(bound);
             let value = Box::pin(subquery_value(&subquery.plan, subquery.kind, &inner)).await?;
             values.push((subquery.slot, value));
@@ -108,7 +108,7 @@ pub async fn meets(
         if !ignore {
             return Err(error);
         }
-        eval.warnings.push(rutile_expr::context::Level::Warning, error.code(), error.to_string());
+        eval.warnings.push(rutile_expr::context::WarningLevel::Warning, error.code(), error.to_string());
         return Ok(false);
     }
     Ok(true)
@@ -116,12 +116,12 @@ pub async fn meets(
 
 /// Returns whether foreign key cascades may have changed a table's rows since the statement read them: the
 /// statement has several targets, or the table references itself.
-pub fn may_have_followed(targets: usize, table: &TableInfo, ctx: &ExecContext) -> bool {
-    let follows = |key: &ForeignKeyInfo| {
+pub fn may_have_cascaded(targets: usize, table: &TableInfo, ctx: &ExecContext) -> bool {
+    let may_cascade = |key: &ForeignKeyInfo| {
         let parent = ctx.statement.schema.permanent(&key.parent_database, &key.parent);
         targets > 1 || parent.is_some_and(|parent| parent.id == table.id)
     };
-    ctx.statement.settings.foreign_key_checks && table.foreign_keys.iter().any(follows)
+    ctx.statement.settings.foreign_key_checks && table.foreign_keys.iter().any(may_cascade)
 }
 
 /// Implements IGNORE: turns a constraint violation into a warning. Returns whether `result` was a success.
@@ -140,7 +140,7 @@ pub fn ignore_violation(eval: &EvalContext, result: Result<()>) -> Result<bool> 
             | Error::NoPartitionForValue { .. }
             | Error::RowOutsidePartitions),
         ) => {
-            eval.warnings.push(rutile_expr::context::Level::Warning, error.code(), error.to_string());
+            eval.warnings.push(rutile_expr::context::WarningLevel::Warning, error.code(), error.to_string());
             Ok(false)
         }
         Err(error) => Err(error),

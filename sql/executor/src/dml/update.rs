@@ -10,7 +10,7 @@ use crate::writer::TableWriter;
 use crate::writer::cascade::RowChange;
 use rutile_catalog::model::HandleKind;
 use rutile_catalog::table::constraint;
-use rutile_catalog::table::constraint::{RowAt, Slot};
+use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_catalog::table::{Handle, Row, index};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
@@ -24,28 +24,28 @@ use rutile_planner::plan::{InsertValue, UpdatePlan};
 pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
     let mut candidates = Candidates::open(&plan.reader, &plan.targets, ctx)?;
-    let (mut matched, mut done, mut number) = (0, 0, 0);
+    let (mut matched, mut changed_rows, mut row_number) = (0, 0, 0);
     while let Some(chunk) = candidates.next().await? {
         let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
         // Uniqueness checks can be deferred to commit only for a single row, as several rows may swap keys.
-        let alone = number == 0 && chunk.len() == 1 && candidates.is_over();
+        let is_single_row = row_number == 0 && chunk.len() == 1 && candidates.is_exhausted();
         for Candidate { row, handles } in chunk {
-            number += 1;
+            row_number += 1;
             if handles.iter().all(Option::is_none) {
                 continue;
             }
             let mut changed = row.clone();
-            assign(plan, &eval, &mut changed, number)?;
+            assign(plan, &eval, &mut changed, row_number)?;
             for (t, handle) in handles.into_iter().enumerate() {
                 let Some(handle) = handle.filter(|_| is_assigned(plan, t)) else { continue };
                 matched += 1;
-                let at = RowAt::changed(number, plan.ignore);
+                let at = RowContext::for_update(row_number, plan.ignore);
                 let change = change_of(plan, &ctx.statement, &eval, t, (&row, &changed), handle, at)?;
                 if let Some(change) = &change {
                     // Include the generated and auto-updated columns.
                     let first = plan.targets[t].first_column;
                     changed[first..first + change.new.len()].clone_from_slice(&change.new);
-                    if !meets_views(plan, ctx, &eval, t, &changed).await? {
+                    if !check_views(plan, ctx, &eval, t, &changed).await? {
                         continue;
                     }
                 }
@@ -54,12 +54,18 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
         }
         ctx.statement.charge_writes()?;
         for (t, changes) in changes.into_iter().enumerate() {
-            done += apply(plan, ctx, &eval, t, changes, alone).await?;
+            changed_rows += apply(plan, ctx, &eval, t, changes, is_single_row).await?;
         }
     }
-    ctx.statement.effects.add_affected(if ctx.statement.settings.found_rows { matched } else { done });
+    ctx.statement.effects.add_affected(if ctx.statement.settings.found_rows {
+        matched
+    } else {
+        changed_rows
+    });
     let warnings = eval.warnings.count();
-    ctx.statement.effects.set_info(format!("Rows matched: {matched}  Changed: {done}  Warnings: {warnings}"));
+    ctx.statement
+        .effects
+        .set_info(format!("Rows matched: {matched}  Changed: {changed_rows}  Warnings: {warnings}"));
     Ok(())
 }
 
@@ -68,7 +74,7 @@ fn is_assigned(plan: &UpdatePlan, target: usize) -> bool {
 }
 
 /// Evaluates the assignments from left to right over the reader's row.
-fn assign(plan: &UpdatePlan, eval: &EvalContext, row: &mut Row, number: usize) -> Result<()> {
+fn assign(plan: &UpdatePlan, eval: &EvalContext, row: &mut Row, row_number: usize) -> Result<()> {
     for assignment in &plan.assignments {
         let target = &plan.targets[assignment.target];
         let column = &target.table.columns[assignment.column];
@@ -76,12 +82,12 @@ fn assign(plan: &UpdatePlan, eval: &EvalContext, row: &mut Row, number: usize) -
             // `= DEFAULT`: the column is computed after all assignments.
             continue;
         }
-        let slot = Slot { table: &target.table.name, column, row: number };
+        let slot = ColumnSlot { table: &target.table.name, column, row: row_number };
         row[target.first_column + assignment.column] = match &assignment.value {
             InsertValue::Default => constraint::default_value(eval, column)?,
             InsertValue::Expr(expr) => {
                 let value = dml::value_of(eval, expr, row)?;
-                dml::assigned(eval, value, expr.field_type(), slot, plan.ignore)?
+                dml::convert_assigned(eval, value, expr.field_type(), slot, plan.ignore)?
             }
         };
     }
@@ -89,7 +95,7 @@ fn assign(plan: &UpdatePlan, eval: &EvalContext, row: &mut Row, number: usize) -
 }
 
 /// Returns whether a target's updated row satisfies the check options of its views.
-async fn meets_views(
+async fn check_views(
     plan: &UpdatePlan,
     ctx: &ExecContext,
     eval: &EvalContext,
@@ -97,7 +103,7 @@ async fn meets_views(
     changed: &[Datum],
 ) -> Result<bool> {
     for check in plan.checks.iter().filter(|check| check.targets.contains(&t)) {
-        if !dml::meets(ctx, eval, [&check.check], &check.view, changed, plan.ignore).await? {
+        if !dml::check_view_conditions(ctx, eval, [&check.check], &check.view, changed, plan.ignore).await? {
             return Ok(false);
         }
     }
@@ -112,7 +118,7 @@ fn change_of(
     t: usize,
     (row, changed): (&[Datum], &[Datum]),
     old_handle: Handle,
-    at: RowAt,
+    at: RowContext,
 ) -> Result<Option<RowChange>> {
     let target = &plan.targets[t];
     let old = dml::target_row(target, row);
@@ -122,7 +128,7 @@ fn change_of(
     }
     let mut new = new.to_vec();
     let assigned = |offset| plan.assignments.iter().any(|a| a.target == t && a.column == offset);
-    dml::complete(ctx, eval, &target.table, &mut new, assigned, at)?;
+    dml::fill_automatic_columns(ctx, eval, &target.table, &mut new, assigned, at)?;
     let new_handle = match target.table.handle {
         HandleKind::Hidden => old_handle.clone(),
         HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(eval, &target.table, &new)?
@@ -151,7 +157,13 @@ async fn rebase(
     change.old = current;
     let table = &plan.targets[t].table;
     let generated = ctx.generated_of(table.id);
-    constraint::generate(writer.eval(), table, generated, &mut change.new, RowAt::changed(1, plan.ignore))?;
+    constraint::generate(
+        writer.eval(),
+        table,
+        generated,
+        &mut change.new,
+        RowContext::for_update(1, plan.ignore),
+    )?;
     Ok(())
 }
 
@@ -162,16 +174,16 @@ async fn apply(
     eval: &EvalContext,
     t: usize,
     mut changes: Vec<RowChange>,
-    alone: bool,
+    is_single_row: bool,
 ) -> Result<u64> {
     if changes.is_empty() {
         return Ok(0);
     }
     let target = &plan.targets[t];
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
-    let mut writer = writer.within(target.partitions.as_deref());
+    let mut writer = writer.with_partitions(target.partitions.as_deref());
     let repeated = plan.targets[..t].iter().any(|other| other.table.id == target.table.id);
-    if repeated || dml::may_have_followed(plan.targets.len(), &target.table, ctx) {
+    if repeated || dml::may_have_cascaded(plan.targets.len(), &target.table, ctx) {
         for change in &mut changes {
             rebase(plan, &ctx.statement, t, &mut writer, change).await?;
         }
@@ -186,18 +198,18 @@ async fn apply(
     for change in &mut changes {
         change.new_handle = writer.handle_after(change).await?;
     }
-    if !alone || plan.ignore {
-        writer.check_now();
+    if !is_single_row || plan.ignore {
+        writer.disable_lazy_check();
     }
     writer.prepare_changes(&changes).await?;
     let txn = ctx.statement.txn.transaction_for(target.table.id).await?;
-    let mut done = 0;
-    let one_by_one = plan.ignore || writer.refers_to_itself();
+    let mut changed_rows = 0;
+    let one_by_one = plan.ignore || writer.is_self_referencing();
     for c in changes {
         let savepoint = txn.savepoint();
         let mut result = writer.update(&c.old, &c.old_handle, &c.new, &c.new_handle);
         if one_by_one && result.is_ok() {
-            result = writer.settle().await;
+            result = writer.apply_referential_actions().await;
         }
         if !plan.ignore {
             result?;
@@ -205,8 +217,8 @@ async fn apply(
             txn.rollback_to(savepoint);
             continue;
         }
-        done += 1;
+        changed_rows += 1;
     }
-    writer.settle().await?;
-    Ok(done)
+    writer.apply_referential_actions().await?;
+    Ok(changed_rows)
 }

@@ -11,41 +11,41 @@ use futures::StreamExt;
 use super::{ExecContext, RowStream};
 
 /// Time that a statement may compute before it yields.
-const TURN: Duration = Duration::from_millis(5);
+const TIME_SLICE: Duration = Duration::from_millis(5);
 
 /// Tracks a statement's current time slice.
 #[derive(Debug)]
-pub struct Turn {
-    statement: Instant,
+pub struct TimeSlice {
+    statement_start: Instant,
     /// Start of the slice in microseconds since `statement_start`, plus one; 0 if no slice has begun.
-    begun: AtomicU64,
+    slice_start: AtomicU64,
 }
 
-impl Default for Turn {
-    fn default() -> Turn {
-        Turn { statement: Instant::now(), begun: AtomicU64::new(0) }
+impl Default for TimeSlice {
+    fn default() -> TimeSlice {
+        TimeSlice { statement_start: Instant::now(), slice_start: AtomicU64::new(0) }
     }
 }
 
-impl Turn {
+impl TimeSlice {
     /// Returns whether the slice is used up. The next call then starts a new one.
-    fn is_over(&self) -> bool {
-        let now = self.statement.elapsed().as_micros() as u64 + 1;
-        let begun = self.begun.load(Ordering::Relaxed);
-        let over = begun != 0 && now - begun.min(now) > TURN.as_micros() as u64;
-        if over || begun == 0 {
-            self.begun.store(if over { 0 } else { now }, Ordering::Relaxed);
+    fn is_expired(&self) -> bool {
+        let now = self.statement_start.elapsed().as_micros() as u64 + 1;
+        let slice_start = self.slice_start.load(Ordering::Relaxed);
+        let expired = slice_start != 0 && now - slice_start.min(now) > TIME_SLICE.as_micros() as u64;
+        if expired || slice_start == 0 {
+            self.slice_start.store(if expired { 0 } else { now }, Ordering::Relaxed);
         }
-        over
+        expired
     }
 }
 
 /// Wraps a stream so that it can yield and be cancelled between any two batches.
-pub(crate) fn by_turns(mut rows: RowStream, ctx: &ExecContext) -> RowStream {
+pub(crate) fn with_yielding(mut rows: RowStream, ctx: &ExecContext) -> RowStream {
     let statement = Arc::clone(&ctx.statement);
-    let turn = Arc::clone(&ctx.turn);
+    let slice = Arc::clone(&ctx.yielder);
     futures::stream::poll_fn(move |cx| {
-        if turn.is_over() {
+        if slice.is_expired() {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -66,13 +66,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_ends_once() {
-        let turn = Turn::default();
-        assert!(!turn.is_over());
-        std::thread::sleep(TURN * 2);
-        assert!(turn.is_over());
+    fn time_slice_expires_once() {
+        let slice = TimeSlice::default();
+        assert!(!slice.is_expired());
+        std::thread::sleep(TIME_SLICE * 2);
+        assert!(slice.is_expired());
         // Time spent in other tasks does not count.
-        std::thread::sleep(TURN * 2);
-        assert!(!turn.is_over());
+        std::thread::sleep(TIME_SLICE * 2);
+        assert!(!slice.is_expired());
     }
 }

@@ -36,7 +36,7 @@ pub fn first_rows(
     fetch: Option<usize>,
     task: &Arc<TaskContext>,
 ) -> Result<RowStream> {
-    let sorted = rutile_expr::operator::first_rows(batches(rows), &schema, ordering, fetch, task)?;
+    let sorted = rutile_expr::operator::stable_top_n(batches(rows), &schema, ordering, fetch, task)?;
     Ok(sorted.map(|batch| batch.map_err(Error::from)).boxed())
 }
 

@@ -13,22 +13,22 @@ use super::scan::partitions;
 use super::{ExecContext, RowStream, prepare};
 use crate::operator;
 use rutile_error::Result;
-use rutile_planner::context::{Output, Rows};
-use rutile_planner::plan::explain::Measured;
+use rutile_planner::context::{Output, ResultRows};
+use rutile_planner::plan::explain::RuntimeStats;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::{ExplainPlan, PhysicalPlan, Plan, PlanBody};
 
 /// The runtime statistics of one execution, keyed by plan node address.
 #[derive(Debug, Default)]
 pub struct Profile {
-    nodes: Mutex<HashMap<usize, Measure>>,
+    nodes: Mutex<HashMap<usize, NodeStats>>,
     /// Maps the nodes that were cloned for execution to their originals.
     copies: Mutex<HashMap<usize, usize>>,
 }
 
 /// The row count, batch count and time of one node. The time includes that of its inputs.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct Measure {
+pub struct NodeStats {
     pub rows: usize,
     pub batches: usize,
     /// Number of times the node was executed.
@@ -37,24 +37,24 @@ pub struct Measure {
     pub first: Duration,
     pub time: Duration,
     /// Coprocessor statistics, if the node's input ran in the stores.
-    pub stores: Option<StoreWork>,
+    pub stores: Option<CoprocessorStats>,
 }
 
 /// Coprocessor statistics of one node.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct StoreWork {
+pub struct CoprocessorStats {
     pub regions: u64,
     pub requests: u64,
     pub retries: u64,
     pub scanned_keys: u64,
     /// Number of scanned keys that were served from the column cache.
-    pub kept_keys: u64,
+    pub cached_keys: u64,
     /// Number of those keys that were read from files. `skipped_keys` counts those in blocks in which no row
     /// could match.
-    pub filed_keys: u64,
+    pub file_keys: u64,
     pub skipped_keys: u64,
     /// Number of requests served from the coprocessor cache.
-    pub kept_answers: u64,
+    pub cache_hits: u64,
     pub returned_rows: u64,
     /// Total size of the responses.
     pub bytes: u64,
@@ -105,13 +105,13 @@ impl Profile {
     }
 
     /// Updates a node's coprocessor statistics.
-    pub fn add_store_work(&self, node: usize, add: impl FnOnce(&mut StoreWork)) {
+    pub fn add_coprocessor_stats(&self, node: usize, add: impl FnOnce(&mut CoprocessorStats)) {
         let mut nodes = self.nodes.lock();
         add(nodes.entry(node).or_default().stores.get_or_insert_default());
     }
 }
 
-impl Measure {
+impl NodeStats {
     fn text(&self) -> String {
         let own = format!("time:{:?}, loops:{}", self.time, self.batches);
         let Some(work) = self.stores else { return own };
@@ -120,10 +120,10 @@ impl Measure {
             work.regions,
             work.requests,
             work.retries,
-            work.kept_answers,
+            work.cache_hits,
             work.scanned_keys,
-            work.kept_keys,
-            work.filed_keys,
+            work.cached_keys,
+            work.file_keys,
             work.skipped_keys,
             work.returned_rows,
             work.bytes,
@@ -133,7 +133,7 @@ impl Measure {
 }
 
 /// Wraps a node's stream to record its runtime statistics.
-pub(crate) fn measured(stream: RowStream, plan: &PhysicalPlan, profile: Arc<Profile>) -> RowStream {
+pub(crate) fn instrumented(stream: RowStream, plan: &PhysicalPlan, profile: Arc<Profile>) -> RowStream {
     let node = profile.key(plan);
     profile.nodes.lock().entry(node).or_default().loops += 1;
     let state = (stream, profile, true);
@@ -166,7 +166,7 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
     let measure = |plan: &PhysicalPlan| {
         let profile = profile.as_ref()?;
         let measure = profile.nodes.lock().get(&profile.key(plan)).copied().unwrap_or_default();
-        Some(Measured {
+        Some(RuntimeStats {
             rows: measure.rows,
             loops: measure.loops,
             first_ms: measure.first.as_secs_f64() * 1e3,
@@ -189,7 +189,7 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
     }
     let arrays = builders.iter_mut().map(rutile_expr::array::ColumnBuilder::finish).collect();
     let batch = filter::batch(&schema.arrow(), arrays, lines.len())?;
-    Ok(Output::Rows { schema, rows: Rows::Batches(vec![batch]) })
+    Ok(Output::Rows { schema, rows: ResultRows::Batches(vec![batch]) })
 }
 
 /// Runs a query, discarding its rows, and returns its runtime statistics.

@@ -4,7 +4,7 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use rutile_expr::array::ColumnBuilder;
-use rutile_expr::{EvalContext, Expr, Input};
+use rutile_expr::{EvalContext, EvalInput, Expr};
 
 use super::datafusion::BATCH_ROWS_MAX;
 use rutile_error::{Error, Result};
@@ -68,7 +68,7 @@ pub fn in_parts(
 }
 
 /// Returns whether an expression assigns a user variable.
-pub fn assigns(expr: &Expr) -> bool {
+pub fn has_assignment(expr: &Expr) -> bool {
     let mut found = false;
     expr.visit(&mut |part| {
         found |= matches!(part, Expr::Call(call) if call.func.name == "setvar");
@@ -90,10 +90,10 @@ pub fn project_by_row(
 ) -> Result<RecordBatch> {
     let rows = input.num_rows();
     let mut columns: Vec<_> = exprs.iter().map(|expr| ColumnBuilder::new(expr.field_type(), rows)).collect();
-    for at in 0..rows {
-        let row = input.slice(at, 1);
+    for index in 0..rows {
+        let row = input.slice(index, 1);
         for (expr, column) in exprs.iter().zip(&mut columns) {
-            let value = expr.eval_value(eval, &Input::Batch(&row))?;
+            let value = expr.eval_value(eval, &EvalInput::Batch(&row))?;
             column.push(&value.get(expr.field_type(), 0))?;
         }
     }
@@ -106,7 +106,7 @@ pub fn project_by_row(
 ///
 /// Fails if the arrays do not match the schema or the row count.
 pub fn batch(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
-    Ok(rutile_expr::array::of_arrays(schema, arrays, rows)?)
+    Ok(rutile_expr::array::from_arrays(schema, arrays, rows)?)
 }
 
 #[cfg(test)]
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_whose_results_are_too_large_is_computed_in_parts() {
+    fn batch_is_split_when_result_exceeds_quota() {
         let schema = Arc::new(Schema::new(vec![Field::new("a", DataType::Int64, false)]));
         let input = batch(&schema, vec![Arc::new(Int64Array::from_iter_values(0..100))], 100).unwrap();
         let compute = |limit: usize| {

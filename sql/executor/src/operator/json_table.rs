@@ -8,7 +8,7 @@ use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
 use rutile_expr::array::{ColumnBuilder, datum_at};
 use rutile_expr::types::Datum;
-use rutile_expr::types::json::View;
+use rutile_expr::types::json::JsonView;
 use rutile_expr::{EvalContext, OnBadValue};
 
 use super::datafusion::BATCH_ROWS_MAX;
@@ -17,12 +17,12 @@ use super::{ExecContext, RowStream};
 use crate::operator;
 use rutile_error::Result;
 use rutile_planner::plan::SchemaRef;
-use rutile_planner::plan::physical::JsonTable;
+use rutile_planner::plan::physical::PhysicalJsonTable;
 
 /// Number of rows between checks for cancellation.
-const ROWS_PER_LOOK: usize = 1024;
+const KILL_CHECK_ROWS: usize = 1024;
 
-pub(crate) fn open(table: &JsonTable, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+pub(crate) fn open(table: &PhysicalJsonTable, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let input = operator::open(&table.input, ctx)?;
     let (table, schema) = (Arc::new(table.clone()), Arc::clone(schema));
     // Conversion errors are handled by each column's ON ERROR clause, not by the statement's SQL mode.
@@ -33,7 +33,7 @@ pub(crate) fn open(table: &JsonTable, schema: &SchemaRef, ctx: &ExecContext) -> 
         let (strict, eval) = (Arc::clone(&strict), Arc::clone(&eval));
         let mut parts = batch.and_then(|batch| {
             let documents = table.document.eval(&eval, &batch)?;
-            Ok(Parts { table, schema, strict, batch, documents, next: 0 })
+            Ok(JsonTableBatch { table, schema, strict, batch, documents, next: 0 })
         });
         let mut failed = false;
         futures::stream::iter(std::iter::from_fn(move || match &mut parts {
@@ -53,8 +53,8 @@ pub(crate) fn open(table: &JsonTable, schema: &SchemaRef, ctx: &ExecContext) -> 
 }
 
 /// An input batch that is partially processed.
-struct Parts {
-    table: Arc<JsonTable>,
+struct JsonTableBatch {
+    table: Arc<PhysicalJsonTable>,
     schema: SchemaRef,
     strict: Arc<EvalContext>,
     batch: RecordBatch,
@@ -62,7 +62,7 @@ struct Parts {
     next: usize,
 }
 
-impl Parts {
+impl JsonTableBatch {
     /// Returns the rows of the next documents: about one batch, but always whole documents.
     fn next(&mut self) -> Result<Option<RecordBatch>> {
         if self.next >= self.batch.num_rows() {
@@ -71,35 +71,35 @@ impl Parts {
         let own = &self.schema.columns[self.schema.len() - self.table.table.width()..];
         let mut columns: Vec<ColumnBuilder> =
             own.iter().map(|column| ColumnBuilder::new(&column.ty, 0)).collect();
-        let mut places: Vec<u32> = Vec::new();
-        let mut held = self.strict.memory.reserve();
-        while self.next < self.batch.num_rows() && places.len() < BATCH_ROWS_MAX {
-            let (row, before) = (self.next, places.len());
+        let mut input_indices: Vec<u32> = Vec::new();
+        let mut reservation = self.strict.memory.reserve();
+        while self.next < self.batch.num_rows() && input_indices.len() < BATCH_ROWS_MAX {
+            let (row, before) = (self.next, input_indices.len());
             self.next += 1;
             let document = match self.documents.is_null(row) {
                 true => Datum::Null,
                 false => datum_at(&*self.documents, self.table.document.field_type(), row),
             };
             let mut add = |values: &[Datum]| {
-                if places.len().is_multiple_of(ROWS_PER_LOOK) {
+                if input_indices.len().is_multiple_of(KILL_CHECK_ROWS) {
                     self.strict.check_killed()?;
                 }
                 let bytes = |value: &Datum| 8 + value.as_bytes().map_or(0, <[u8]>::len);
-                held.grow(values.iter().map(bytes).sum())?;
-                places.push(row as u32);
+                reservation.grow(values.iter().map(bytes).sum())?;
+                input_indices.push(row as u32);
                 columns.iter_mut().zip(values).try_for_each(|(column, value)| column.push(value))
             };
             if let Datum::Bytes(document) = &document {
-                self.table.table.rows(&self.strict, View::new(document), &mut add)?;
+                self.table.table.rows(&self.strict, JsonView::new(document), &mut add)?;
             }
-            if self.table.optional && places.len() == before {
-                places.push(row as u32);
+            if self.table.optional && input_indices.len() == before {
+                input_indices.push(row as u32);
                 columns.iter_mut().for_each(ColumnBuilder::push_null);
             }
         }
-        let rows = places.len();
-        let places = UInt32Array::from(places);
-        let copies = self.batch.columns().iter().map(|column| Ok(take(column, &places, None)?));
+        let rows = input_indices.len();
+        let input_indices = UInt32Array::from(input_indices);
+        let copies = self.batch.columns().iter().map(|column| Ok(take(column, &input_indices, None)?));
         let mut arrays = copies.collect::<Result<Vec<_>>>()?;
         arrays.extend(columns.iter_mut().map(ColumnBuilder::finish));
         Ok(Some(filter::batch(&self.schema.arrow(), arrays, rows)?))

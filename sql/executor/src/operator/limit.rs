@@ -52,8 +52,8 @@ fn rows(value: &Datum) -> Result<usize> {
 /// Returns the rows within `bounds`, and drops the input once there are enough.
 pub fn limited(input: RowStream, bounds: Bounds) -> RowStream {
     let state = (input, bounds.skip, bounds.count);
-    futures::stream::try_unfold(state, |(mut input, mut skip, mut left)| async move {
-        while left > 0 {
+    futures::stream::try_unfold(state, |(mut input, mut skip, mut remaining)| async move {
+        while remaining > 0 {
             let Some(batch) = input.next().await else { break };
             let batch: RecordBatch = batch?;
             let rows = batch.num_rows();
@@ -61,11 +61,11 @@ pub fn limited(input: RowStream, bounds: Bounds) -> RowStream {
                 skip -= rows;
                 continue;
             }
-            let taken = (rows - skip).min(left);
+            let taken = (rows - skip).min(remaining);
             let part = batch.slice(skip, taken);
-            left -= taken;
+            remaining -= taken;
             skip = 0;
-            return Ok(Some((part, (input, skip, left))));
+            return Ok(Some((part, (input, skip, remaining))));
         }
         Ok(None)
     })
@@ -75,7 +75,7 @@ pub fn limited(input: RowStream, bounds: Bounds) -> RowStream {
 /// Returns the rows within `bounds`, then counts the remaining rows for SQL_CALC_FOUND_ROWS.
 pub fn counted(input: RowStream, bounds: Bounds, statement: Arc<StatementContext>) -> RowStream {
     let state = (input, bounds.skip, bounds.count, 0);
-    futures::stream::try_unfold(state, move |(mut input, mut skip, mut left, mut found)| {
+    futures::stream::try_unfold(state, move |(mut input, mut skip, mut remaining, mut found)| {
         let statement = Arc::clone(&statement);
         async move {
             while let Some(batch) = input.next().await {
@@ -83,11 +83,11 @@ pub fn counted(input: RowStream, bounds: Bounds, statement: Arc<StatementContext
                 let rows = batch.num_rows();
                 found += rows as u64;
                 let from = skip.min(rows);
-                let taken = (rows - from).min(left);
+                let taken = (rows - from).min(remaining);
                 skip -= from;
-                left -= taken;
+                remaining -= taken;
                 if taken > 0 {
-                    return Ok(Some((batch.slice(from, taken), (input, skip, left, found))));
+                    return Ok(Some((batch.slice(from, taken), (input, skip, remaining, found))));
                 }
             }
             statement.effects.set_found_rows(found);
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn rows_are_skipped_and_cut_across_batches() {
+    async fn offset_and_count_span_batches() {
         let schema = Arc::new(Schema::new(vec![Field::new("a", DataType::Int64, true)]));
         let batch = |values: Vec<i64>| {
             RecordBatch::try_new(schema.clone(), vec![Arc::new(Int64Array::from(values))])

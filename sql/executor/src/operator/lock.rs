@@ -16,11 +16,11 @@ use super::{ExecContext, RowStream};
 use crate::operator;
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
-use rutile_planner::plan::logical::{LockClause, LockWait, LockedTable};
-use rutile_planner::plan::physical::Lock;
+use rutile_planner::plan::logical::{LockClause, LockWaitPolicy, LockedTable};
+use rutile_planner::plan::physical::PhysicalLock;
 
 /// Number of rows that are locked in one batch.
-const ROWS_TOGETHER: usize = 1024;
+const LOCK_BATCH_ROWS: usize = 1024;
 
 /// Returns whether the statement locks rows. An optimistic autocommit statement does not; it checks its
 /// writes at commit.
@@ -30,9 +30,9 @@ pub fn takes_locks(ctx: &ExecContext) -> bool {
 
 fn options(clause: LockClause, ctx: &ExecContext) -> LockOptions {
     let wait = match clause.wait {
-        LockWait::NoWait => ClientWait::NoWait,
-        LockWait::SkipLocked => ClientWait::SkipLocked,
-        LockWait::Default => ClientWait::TimeoutMs(ctx.statement.settings.lock_wait_timeout_ms),
+        LockWaitPolicy::NoWait => ClientWait::NoWait,
+        LockWaitPolicy::SkipLocked => ClientWait::SkipLocked,
+        LockWaitPolicy::Default => ClientWait::TimeoutMs(ctx.statement.settings.lock_wait_timeout_ms),
     };
     LockOptions { wait, shared: !clause.exclusive, ..LockOptions::default() }
 }
@@ -70,35 +70,35 @@ pub async fn lock_rows(keys: Vec<Bytes>, clause: LockClause, ctx: &ExecContext) 
 }
 
 /// Opens the Lock operator.
-pub(crate) fn open(lock: &Lock, ctx: &ExecContext) -> Result<RowStream> {
+pub(crate) fn open(lock: &PhysicalLock, ctx: &ExecContext) -> Result<RowStream> {
     let input = operator::open(&lock.input, ctx)?;
     if !takes_locks(ctx) {
         return Ok(input);
     }
     let bounds = lock.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
-    let left = bounds.map_or(usize::MAX, limit::Bounds::fetch);
-    let state = Locking { input, tables: lock.tables.clone(), left, ctx: ctx.clone() };
+    let remaining = bounds.map_or(usize::MAX, limit::Bounds::fetch);
+    let state = LockState { input, tables: lock.tables.clone(), remaining, ctx: ctx.clone() };
     Ok(futures::stream::try_unfold(state, |mut state| async move {
         Ok(state.next().await?.map(|batch| (batch, state)))
     })
     .boxed())
 }
 
-struct Locking {
+struct LockState {
     input: RowStream,
     tables: Vec<LockedTable>,
     /// Number of rows still needed.
-    left: usize,
+    remaining: usize,
     ctx: ExecContext,
 }
 
-impl Locking {
+impl LockState {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        while self.left > 0 {
+        while self.remaining > 0 {
             self.ctx.statement.check_cancelled()?;
-            let Some(batch) = self.together().await? else { return Ok(None) };
-            let batch = lock(batch, self.left, &self.tables, &self.ctx).await?;
-            self.left -= batch.num_rows().min(self.left);
+            let Some(batch) = self.next_coalesced().await? else { return Ok(None) };
+            let batch = lock(batch, self.remaining, &self.tables, &self.ctx).await?;
+            self.remaining -= batch.num_rows().min(self.remaining);
             if batch.num_rows() > 0 {
                 return Ok(Some(batch));
             }
@@ -107,10 +107,10 @@ impl Locking {
     }
 
     /// Coalesces small batches, because each batch costs a lock request.
-    async fn together(&mut self) -> Result<Option<RecordBatch>> {
+    async fn next_coalesced(&mut self) -> Result<Option<RecordBatch>> {
         let mut batches: Vec<RecordBatch> = Vec::new();
         let mut rows = 0;
-        while rows < ROWS_TOGETHER.min(self.left) {
+        while rows < LOCK_BATCH_ROWS.min(self.remaining) {
             let Some(batch) = self.input.next().await else { break };
             let batch = batch?;
             rows += batch.num_rows();
@@ -127,35 +127,35 @@ impl Locking {
 /// Locks up to `needed` rows of a batch, and removes the rows that are skipped or not needed.
 async fn lock(
     batch: RecordBatch,
-    wanted: usize,
+    needed: usize,
     tables: &[LockedTable],
     ctx: &ExecContext,
 ) -> Result<RecordBatch> {
-    let mut free = vec![false; batch.num_rows()];
+    let mut acquired = vec![false; batch.num_rows()];
     let (mut next, mut found) = (0, 0);
-    while next < free.len() && found < wanted {
-        let end = free.len().min(next.saturating_add(wanted - found));
-        free[next..end].fill(true);
+    while next < acquired.len() && found < needed {
+        let end = acquired.len().min(next.saturating_add(needed - found));
+        acquired[next..end].fill(true);
         for table in tables {
-            let (mut places, mut row_keys) = (Vec::new(), Vec::new());
+            let (mut indices, mut row_keys) = (Vec::new(), Vec::new());
             {
                 let keys = keys(&batch, table)?;
-                for row in (next..end).filter(|row| free[*row] && keys.is_valid(*row)) {
-                    places.push(row);
+                for row in (next..end).filter(|row| acquired[*row] && keys.is_valid(*row)) {
+                    indices.push(row);
                     row_keys.push(Bytes::copy_from_slice(keys.value(row)));
                 }
             }
             let locked = lock_rows(row_keys, table.clause, ctx).await?;
-            for (row, locked) in places.into_iter().zip(locked) {
-                free[row] = locked;
+            for (row, locked) in indices.into_iter().zip(locked) {
+                acquired[row] = locked;
             }
         }
-        found += free[next..end].iter().filter(|free| **free).count();
+        found += acquired[next..end].iter().filter(|free| **free).count();
         next = end;
     }
-    match free.iter().all(|free| *free) {
+    match acquired.iter().all(|free| *free) {
         true => Ok(batch),
-        false => Ok(arrow::compute::filter_record_batch(&batch, &BooleanArray::from(free))?),
+        false => Ok(arrow::compute::filter_record_batch(&batch, &BooleanArray::from(acquired))?),
     }
 }
 

@@ -41,9 +41,9 @@ use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 ///
 /// Fails if a node's constants, limits or key ranges cannot be evaluated, or its operator cannot be built.
 pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    let stream = cooperative::by_turns(open_node(plan, ctx)?, ctx);
+    let stream = cooperative::with_yielding(open_node(plan, ctx)?, ctx);
     Ok(match &ctx.profile {
-        Some(profile) => explain::measured(stream, plan, Arc::clone(profile)),
+        Some(profile) => explain::instrumented(stream, plan, Arc::clone(profile)),
         None => stream,
     })
 }
@@ -65,7 +65,7 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         PhysicalNode::Project { input, exprs } => {
             let (exprs, eval, schema) = (exprs.clone(), Arc::clone(&ctx.eval), plan.schema.arrow());
             let input = open(input, ctx)?;
-            let by_row = exprs.iter().any(filter::assigns);
+            let by_row = exprs.iter().any(filter::has_assignment);
             let exprs: Arc<[Expr]> = exprs.into();
             let project = if by_row { filter::project_by_row } else { filter::project };
             let parts = move |batch: Result<RecordBatch>| {
@@ -97,10 +97,10 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
 fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let eval = &ctx.eval;
     let mut arrays = Vec::with_capacity(schema.len());
-    for (place, column) in schema.columns.iter().enumerate() {
+    for (position, column) in schema.columns.iter().enumerate() {
         let mut builder = rutile_expr::array::ColumnBuilder::new(&column.ty, rows.len());
         for row in rows {
-            builder.push(&row[place].eval_scalar(eval)?)?;
+            builder.push(&row[position].eval_scalar(eval)?)?;
         }
         arrays.push(builder.finish());
     }
@@ -130,10 +130,10 @@ pub struct ExecContext {
     pub eval: Arc<EvalContext>,
     task: Arc<OnceLock<Arc<TaskContext>>>,
     /// The statement's common table expressions.
-    pub(crate) ctes: Arc<[cte::Cte]>,
+    pub(crate) ctes: Arc<[cte::MaterializedCte]>,
     /// The current new rows of each enclosing recursive CTE, by its number.
     new_rows: Arc<[(usize, Arc<[RecordBatch]>)]>,
-    turn: Arc<cooperative::Turn>,
+    yielder: Arc<cooperative::TimeSlice>,
     /// Runtime statistics, collected for EXPLAIN ANALYZE.
     pub(crate) profile: Option<Arc<explain::Profile>>,
 }
@@ -148,7 +148,7 @@ impl ExecContext {
             task: Arc::default(),
             ctes: Arc::default(),
             new_rows: Arc::default(),
-            turn: Arc::default(),
+            yielder: Arc::default(),
             profile: None,
         }
     }
@@ -202,7 +202,7 @@ fn with_params(eval: &EvalContext, params: Vec<Datum>) -> Arc<EvalContext> {
 /// Runs a plan's uncorrelated subqueries and returns a context that holds their values.
 pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecContext> {
     if !plan.ctes.is_empty() {
-        ctx.ctes = plan.ctes.iter().map(cte::Cte::new).collect();
+        ctx.ctes = plan.ctes.iter().map(cte::MaterializedCte::new).collect();
     }
     for subquery in &plan.subqueries {
         let value = subquery_value(&subquery.plan, subquery.kind, &ctx).await?;

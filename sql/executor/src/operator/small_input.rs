@@ -13,7 +13,7 @@ const ROWS_MAX: usize = 1024;
 const BYTES_MAX: usize = 4 << 20;
 
 /// The result of buffering an input.
-pub enum Read {
+pub enum Buffered {
     /// The complete input, which is small.
     All(Vec<RecordBatch>),
     /// A large input, as a stream that starts again at the first row.
@@ -25,7 +25,7 @@ pub enum Read {
 /// # Errors
 ///
 /// Returns the input's error.
-pub async fn read(input: RowStream) -> Result<Read> {
+pub async fn read(input: RowStream) -> Result<Buffered> {
     read_up_to(ROWS_MAX, input).await
 }
 
@@ -34,7 +34,7 @@ pub async fn read(input: RowStream) -> Result<Read> {
 /// # Errors
 ///
 /// Returns the input's error.
-pub async fn read_up_to(rows_max: usize, mut input: RowStream) -> Result<Read> {
+pub async fn read_up_to(rows_max: usize, mut input: RowStream) -> Result<Buffered> {
     let (mut batches, mut rows, mut bytes) = (Vec::new(), 0, 0);
     // Batches from one page share their buffers, which must be counted only once.
     let mut memory = RecordBatchMemoryCounter::new();
@@ -45,8 +45,8 @@ pub async fn read_up_to(rows_max: usize, mut input: RowStream) -> Result<Read> {
         batches.push(batch);
         if rows > rows_max || bytes > BYTES_MAX {
             let read = futures::stream::iter(batches.into_iter().map(Ok));
-            return Ok(Read::Many(read.chain(input).boxed()));
+            return Ok(Buffered::Many(read.chain(input).boxed()));
         }
     }
-    Ok(Read::All(batches))
+    Ok(Buffered::All(batches))
 }

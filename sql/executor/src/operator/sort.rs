@@ -13,7 +13,7 @@ use rutile_expr::physical::PhysicalExpression;
 use rutile_expr::registry;
 
 use super::small_input;
-use super::small_input::Read;
+use super::small_input::Buffered;
 use super::{ExecContext, RowStream};
 use super::{datafusion, limit};
 use crate::operator;
@@ -39,22 +39,22 @@ pub(crate) fn open(
     let fetch = bounds.map(|bounds| bounds.fetch()).filter(|fetch| *fetch != usize::MAX);
     let sorted = async move {
         match small_input::read(stream).await? {
-            Read::All(batches) => {
+            Buffered::All(batches) => {
                 let batch = concat_batches(&schema, &batches)?;
                 let sorted = sort_batch(&batch, &keys, fetch, &ctx)?;
                 Ok(futures::stream::once(async move { Ok(sorted) }).boxed())
             }
-            Read::Many(rows) => {
+            Buffered::Many(rows) => {
                 let memory = &ctx.statement.memory;
-                let (pieces, task) =
-                    (in_pieces(rows, memory.quota_bytes() / 16), datafusion::sort_context(memory));
+                let (batches, task) =
+                    (split_batches(rows, memory.quota_bytes() / 16), datafusion::sort_context(memory));
                 if bounds.is_some() {
                     // A TopN heap cannot spill to disk.
                     let fetch = fetch.filter(|fetch| *fetch <= HEAP_ROWS_MAX);
-                    return datafusion::first_rows(pieces, schema, ordering(&keys, &ctx), fetch, &task);
+                    return datafusion::first_rows(batches, schema, ordering(&keys, &ctx), fetch, &task);
                 }
-                let Some(ordering) = LexOrdering::new(ordering(&keys, &ctx)) else { return Ok(pieces) };
-                datafusion::run(Arc::new(SortExec::new(ordering, datafusion::input(pieces, schema))), task)
+                let Some(ordering) = LexOrdering::new(ordering(&keys, &ctx)) else { return Ok(batches) };
+                datafusion::run(Arc::new(SortExec::new(ordering, datafusion::input(batches, schema))), task)
             }
         }
     };
@@ -67,7 +67,7 @@ pub(crate) fn open(
 
 /// Splits batches to at most `bytes_max` bytes each where the row size allows, because a sort must hold
 /// several at once.
-fn in_pieces(rows: RowStream, bytes_max: usize) -> RowStream {
+fn split_batches(rows: RowStream, bytes_max: usize) -> RowStream {
     let cut = move |batch: RecordBatch| {
         let pieces =
             batch.get_array_memory_size().div_ceil(bytes_max.max(1)).clamp(1, batch.num_rows().max(1));

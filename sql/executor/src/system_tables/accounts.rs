@@ -37,25 +37,25 @@ pub fn mysql(table: &str, ctx: &StatementContext) -> Vec<Row> {
 
 /// Returns an account's row of `mysql.user`.
 fn user(account: &Account, ctx: &StatementContext) -> Row {
-    let (name, terms, global) = (&account.name, &account.terms, account.grants.global);
+    let (name, options, global) = (&account.name, &account.options, account.grants.global);
     let roles = Privileges::CREATE_ROLE.or(Privileges::DROP_ROLE);
     let mut row = vec![s(&name.host), s(&name.user)];
     let columns = Privileges::columns().filter(|(privilege, _)| !roles.has(*privilege));
     row.extend(columns.map(|(privilege, _)| y_n(global.has(privilege))));
-    row.push(s(if terms.tls == Tls::Ssl { "ANY" } else { "" }));
+    row.push(s(if options.tls == Tls::Ssl { "ANY" } else { "" }));
     row.extend([s(""), s(""), s("")]);
-    row.extend([u(terms.queries_per_hour), u(terms.updates_per_hour)]);
-    row.extend([u(terms.connections_per_hour), u(terms.connections_max)]);
+    row.extend([u(options.queries_per_hour), u(options.updates_per_hour)]);
+    row.extend([u(options.connections_per_hour), u(options.connections_max)]);
     row.push(s(account.plugin.name()));
     row.push(s(String::from_utf8_lossy(&account.auth)));
-    row.push(y_n(terms.expired));
-    row.push(if terms.changed_ms > 0 { time_of(terms.changed_ms, ctx) } else { Datum::Null });
-    row.push(ou(terms.lifetime_days));
+    row.push(y_n(options.expired));
+    row.push(if options.changed_ms > 0 { time_of(options.changed_ms, ctx) } else { Datum::Null });
+    row.push(ou(options.lifetime_days));
     row.push(y_n(account.locked));
     row.extend([y_n(global.has(Privileges::CREATE_ROLE)), y_n(global.has(Privileges::DROP_ROLE))]);
-    row.extend([ou(terms.history), ou(terms.reuse_days)]);
-    row.push(terms.require_current.map_or(Datum::Null, y_n));
-    row.push(os(terms.user_attributes(&account.old_auth)));
+    row.extend([ou(options.history), ou(options.reuse_days)]);
+    row.push(options.require_current.map_or(Datum::Null, y_n));
+    row.push(os(options.user_attributes(&account.old_auth)));
     row
 }
 
@@ -127,7 +127,7 @@ fn columns(account: &Account, ctx: &StatementContext) -> Vec<Row> {
 fn dynamic(account: &Account) -> Vec<Row> {
     let name = &account.name;
     let grants = account.grants.dynamic.iter();
-    grants.map(|(own, option)| vec![s(&name.user), s(&name.host), s(own), y_n(*option)]).collect()
+    grants.map(|(privilege, option)| vec![s(&name.user), s(&name.host), s(privilege), y_n(*option)]).collect()
 }
 
 /// Returns an account's rows of `mysql.password_history`.
@@ -137,7 +137,7 @@ fn past_passwords(account: &Account, ctx: &StatementContext) -> Vec<Row> {
         let hash = s(String::from_utf8_lossy(&past.auth));
         vec![s(&name.host), s(&name.user), time_of(past.at_ms, ctx), hash]
     };
-    account.terms.past.iter().map(row).collect()
+    account.options.past.iter().map(row).collect()
 }
 
 /// Returns an account's rows of `mysql.role_edges`.
@@ -158,17 +158,17 @@ fn default_roles(account: &Account) -> Vec<Row> {
 
 /// Returns rows for a `*_PRIVILEGES` table: grantee, catalog, the parts of `object`, privilege and
 /// `IS_GRANTABLE`.
-fn rows_of(name: &AccountName, privileges: Privileges, of: &[&str]) -> Vec<Row> {
+fn privilege_rows(name: &AccountName, privileges: Privileges, object: &[&str]) -> Vec<Row> {
     let option = privileges.has(Privileges::GRANT);
     let names = privileges.without(Privileges::GRANT).names();
-    let names: Vec<&str> = if of.is_empty() && privileges.without(Privileges::GRANT).is_none() {
+    let names: Vec<&str> = if object.is_empty() && privileges.without(Privileges::GRANT).is_none() {
         vec!["USAGE"]
     } else {
         names.collect()
     };
     let row = |privilege: &str| {
         let mut row = vec![s(name.to_string()), s(CATALOG)];
-        row.extend(of.iter().map(|part| s(*part)));
+        row.extend(object.iter().map(|part| s(*part)));
         row.extend([s(privilege), yes_no(option)]);
         row
     };
@@ -178,7 +178,7 @@ fn rows_of(name: &AccountName, privileges: Privileges, of: &[&str]) -> Vec<Row> 
 pub fn user_privileges(ctx: &StatementContext) -> Vec<Row> {
     let mut rows = Vec::new();
     for account in visible(ctx) {
-        rows.extend(rows_of(&account.name, account.grants.global, &[]));
+        rows.extend(privilege_rows(&account.name, account.grants.global, &[]));
         for (privilege, option) in &account.grants.dynamic {
             rows.push(vec![s(account.name.to_string()), s(CATALOG), s(privilege), yes_no(*option)]);
         }
@@ -187,20 +187,23 @@ pub fn user_privileges(ctx: &StatementContext) -> Vec<Row> {
 }
 
 pub fn schema_privileges(ctx: &StatementContext) -> Vec<Row> {
-    let of = |account: &Account| {
+    let account_rows = |account: &Account| {
         let grants = account.grants.databases.iter();
-        grants.flat_map(|(pattern, own)| rows_of(&account.name, *own, &[pattern])).collect::<Vec<_>>()
+        grants
+            .flat_map(|(pattern, granted)| privilege_rows(&account.name, *granted, &[pattern]))
+            .collect::<Vec<_>>()
     };
-    visible(ctx).flat_map(|account| of(account)).collect()
+    visible(ctx).flat_map(|account| account_rows(account)).collect()
 }
 
 pub fn table_privileges(ctx: &StatementContext) -> Vec<Row> {
-    let of = |account: &Account| {
-        let row =
-            |grant: &TableGrant| rows_of(&account.name, grant.privileges, &[&grant.database, &grant.table]);
+    let account_rows = |account: &Account| {
+        let row = |grant: &TableGrant| {
+            privilege_rows(&account.name, grant.privileges, &[&grant.database, &grant.table])
+        };
         account.grants.tables.iter().flat_map(row).collect::<Vec<_>>()
     };
-    visible(ctx).flat_map(|account| of(account)).collect()
+    visible(ctx).flat_map(|account| account_rows(account)).collect()
 }
 
 pub fn column_privileges(ctx: &StatementContext) -> Vec<Row> {
@@ -208,9 +211,9 @@ pub fn column_privileges(ctx: &StatementContext) -> Vec<Row> {
     for account in visible(ctx) {
         for grant in &account.grants.tables {
             let option = grant.privileges.and(Privileges::GRANT);
-            for (column, own) in &grant.columns {
-                let of = [grant.database.as_str(), grant.table.as_str(), column.as_str()];
-                rows.extend(rows_of(&account.name, own.or(option), &of));
+            for (column, granted) in &grant.columns {
+                let object = [grant.database.as_str(), grant.table.as_str(), column.as_str()];
+                rows.extend(privilege_rows(&account.name, granted.or(option), &object));
             }
         }
     }
@@ -219,7 +222,7 @@ pub fn column_privileges(ctx: &StatementContext) -> Vec<Row> {
 
 pub fn user_attributes(ctx: &StatementContext) -> Vec<Row> {
     let row = |account: &Arc<Account>| {
-        vec![s(&account.name.user), s(&account.name.host), os(account.terms.attribute_text())]
+        vec![s(&account.name.user), s(&account.name.host), os(account.options.attribute_text())]
     };
     visible(ctx).map(row).collect()
 }
@@ -227,10 +230,10 @@ pub fn user_attributes(ctx: &StatementContext) -> Vec<Row> {
 /// Returns the rows of `ENABLED_ROLES`: the session's active roles.
 pub fn enabled_roles(ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.access();
-    let own = ctx.schema.accounts().get(&access.account);
+    let account = ctx.schema.accounts().get(&access.account);
     let mandatory = ctx.environment.mandatory_roles();
     let row = |role: &AccountName| {
-        let is_default = own.is_some_and(|own| own.default_roles.contains(role));
+        let is_default = account.is_some_and(|own| own.default_roles.contains(role));
         vec![s(&role.user), s(&role.host), yes_no(is_default), yes_no(mandatory.contains(role))]
     };
     access.roles.iter().map(row).collect()
@@ -242,13 +245,13 @@ pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row
     let access = ctx.environment.access();
     let accounts = ctx.schema.accounts();
     let mandatory = ctx.environment.mandatory_roles();
-    let own = &access.account;
+    let current = &access.account;
     let mut rows = Vec::new();
     let mut add = |grantee: &Account, role: &AccountName, admin: bool, is_mandatory: bool| {
         if admin || !only_grantable {
             rows.push(vec![
-                s(&own.user),
-                s(&own.host),
+                s(&current.user),
+                s(&current.host),
                 s(&grantee.name.user),
                 s(&grantee.name.host),
                 s(&role.user),
@@ -259,13 +262,13 @@ pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row
             ]);
         }
     };
-    for grantee in accounts.with_roles([own]) {
-        if grantee.name == *own {
-            let unnamed = mandatory.iter().filter(|role| !grantee.roles.contains_key(role));
-            unnamed.for_each(|role| add(grantee, role, false, true));
+    for grantee in accounts.with_roles([current]) {
+        if grantee.name == *current {
+            let implicit = mandatory.iter().filter(|role| !grantee.roles.contains_key(role));
+            implicit.for_each(|role| add(grantee, role, false, true));
         }
         for (role, admin) in &grantee.roles {
-            add(grantee, role, *admin, grantee.name == *own && mandatory.contains(role));
+            add(grantee, role, *admin, grantee.name == *current && mandatory.contains(role));
         }
     }
     rows
@@ -281,15 +284,15 @@ pub fn role_grants(of_columns: bool, ctx: &StatementContext) -> Vec<Row> {
         for grant in tables {
             let (grantor, grantor_host) = grant.grantor.rsplit_once('@').unwrap_or_default();
             let option = grant.privileges.has(Privileges::GRANT);
-            let mut add = |column: Option<&String>, own: Privileges| {
+            let mut add = |column: Option<&String>, granted: Privileges| {
                 let mut row = vec![s(grantor), s(grantor_host), s(&role.name.user), s(&role.name.host)];
                 row.extend([s(CATALOG), s(&grant.database), s(&grant.table)]);
                 row.extend(column.map(s));
-                row.extend([set(own.without(Privileges::GRANT)), yes_no(option)]);
+                row.extend([set(granted.without(Privileges::GRANT)), yes_no(option)]);
                 rows.push(row);
             };
             if of_columns {
-                grant.columns.iter().for_each(|(column, own)| add(Some(column), *own));
+                grant.columns.iter().for_each(|(column, granted)| add(Some(column), *granted));
             } else if !grant.privileges.is_none() {
                 add(None, grant.privileges);
             }

@@ -27,6 +27,6 @@ pub fn schemata(ctx: &StatementContext) -> Vec<Row> {
 /// `SCHEMATA_EXTENSIONS`: databases have no options.
 pub fn extensions(ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.access();
-    let seen = ctx.schema.databases().filter(|entry| access.sees_database(&entry.info.name));
-    seen.map(|entry| vec![s(CATALOG), s(&entry.info.name), s("")]).collect()
+    let visible = ctx.schema.databases().filter(|entry| access.sees_database(&entry.info.name));
+    visible.map(|entry| vec![s(CATALOG), s(&entry.info.name), s("")]).collect()
 }

@@ -7,10 +7,10 @@
 //! (routines, triggers, events).
 
 mod accounts;
-mod asked;
 mod databases;
 mod partitions;
 mod processes;
+mod request;
 pub mod server;
 mod statements;
 mod tables;
@@ -24,11 +24,11 @@ use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use rutile_expr::array::array_of;
 use rutile_expr::types::{Datum, FieldType};
 
-use asked::Asked;
+use self::request::TableRequest;
 use rutile_expr::Expr;
 
 use rutile_catalog::model::{ColumnInfo, DatabaseInfo, TableInfo, TableKind};
-use rutile_catalog::privilege::{Access, Privileges};
+use rutile_catalog::privilege::{Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
@@ -59,7 +59,7 @@ pub async fn read(
         .table(database, table)
         .filter(|info| info.kind == TableKind::System)
         .ok_or_else(missing)?;
-    let asked = &Asked::new(info, offsets, conditions, ctx)?;
+    let request = &TableRequest::new(info, offsets, conditions, ctx)?;
     let rows = match info.name.as_str() {
         "SCHEMATA" => databases::schemata(ctx),
         "CHARACTER_SETS" => server::character_sets(),
@@ -67,19 +67,19 @@ pub async fn read(
         "COLLATION_CHARACTER_SET_APPLICABILITY" => server::collation_applicability(),
         "ENGINES" => server::engines(),
         "PLUGINS" => server::plugins(),
-        "TABLES" => tables::tables(asked).await?,
-        "COLUMNS" => tables::columns(asked),
-        "VIEWS" => views::views(asked),
-        "VIEW_TABLE_USAGE" => views::table_usage(asked),
-        "STATISTICS" => tables::statistics(asked),
-        "COLUMN_STATISTICS" => tables::column_statistics(asked),
-        "KEY_COLUMN_USAGE" => tables::key_column_usage(asked),
-        "REFERENTIAL_CONSTRAINTS" => tables::referential_constraints(asked),
-        "CHECK_CONSTRAINTS" => tables::check_constraints(asked),
-        "TABLE_CONSTRAINTS" => tables::table_constraints(asked),
-        "PARTITIONS" => partitions::partitions(asked).await?,
+        "TABLES" => tables::tables(request).await?,
+        "COLUMNS" => tables::columns(request),
+        "VIEWS" => views::views(request),
+        "VIEW_TABLE_USAGE" => views::table_usage(request),
+        "STATISTICS" => tables::statistics(request),
+        "COLUMN_STATISTICS" => tables::column_statistics(request),
+        "KEY_COLUMN_USAGE" => tables::key_column_usage(request),
+        "REFERENTIAL_CONSTRAINTS" => tables::referential_constraints(request),
+        "CHECK_CONSTRAINTS" => tables::check_constraints(request),
+        "TABLE_CONSTRAINTS" => tables::table_constraints(request),
+        "PARTITIONS" => partitions::partitions(request).await?,
         name @ ("TABLES_EXTENSIONS" | "COLUMNS_EXTENSIONS" | "TABLE_CONSTRAINTS_EXTENSIONS") => {
-            tables::extensions(name, asked)
+            tables::extensions(name, request)
         }
         "SCHEMATA_EXTENSIONS" => databases::extensions(ctx),
         "KEYWORDS" => server::keywords(),
@@ -155,11 +155,11 @@ fn yes_no(yes: bool) -> Datum {
 
 /// Converts Unix milliseconds to a datetime in the session time zone, truncated to seconds.
 pub fn time_of(ms: i64, ctx: &StatementContext) -> Datum {
-    moment(ms / 1000 * 1_000_000, ctx)
+    time_of_micros(ms / 1000 * 1_000_000, ctx)
 }
 
 /// Converts Unix microseconds to a datetime in the session time zone.
-fn moment(micros: i64, ctx: &StatementContext) -> Datum {
+fn time_of_micros(micros: i64, ctx: &StatementContext) -> Datum {
     ctx.eval.time_zone.from_unix_micros(micros).map_or(Datum::Null, Datum::Time)
 }
 
@@ -189,15 +189,15 @@ fn all_tables(ctx: &StatementContext) -> impl Iterator<Item = (&DatabaseInfo, &T
 /// Returns the session's privileges on a column as listed by SHOW FULL COLUMNS, or `None` if the column is
 /// not visible to it.
 pub fn column_privileges(
-    access: &Access,
+    access: &SecurityContext,
     database: &str,
     table: &TableInfo,
     column: &ColumnInfo,
 ) -> Option<String> {
-    let mut own = access.on_column(database, &table.name, &column.name).and(Privileges::OF_COLUMN);
+    let mut granted = access.on_column(database, &table.name, &column.name).and(Privileges::OF_COLUMN);
     if table.kind == TableKind::System {
-        own = own.and(Privileges::SELECT);
+        granted = granted.and(Privileges::SELECT);
     }
-    let names: Vec<String> = own.names().map(str::to_lowercase).collect();
-    (!own.is_none()).then(|| names.join(","))
+    let names: Vec<String> = granted.names().map(str::to_lowercase).collect();
+    (!granted.is_none()).then(|| names.join(","))
 }

@@ -2,10 +2,12 @@
 
 use rutile_expr::types::Datum;
 
-use super::{Asked, CATALOG, Row, ou, s, time_of, u};
+use super::{CATALOG, Row, TableRequest, ou, s, time_of, u};
 use rutile_catalog::display::describe::quote_name;
 use rutile_catalog::display::show_partitions::{description, is_by_columns};
-use rutile_catalog::model::partition::{PartitionBy, PartitionFunction, PartitionMethod, PartitionValues};
+use rutile_catalog::model::partition::{
+    PartitionFunctionInfo, PartitionInput, PartitionMethod, PartitionValues,
+};
 use rutile_catalog::model::{DatabaseInfo, PartitionInfo, Partitioning, TableInfo};
 use rutile_catalog::table::estimate;
 use rutile_error::Result;
@@ -13,23 +15,25 @@ use rutile_error::Result;
 /// # Errors
 ///
 /// Fails if a row count cannot be estimated.
-pub async fn partitions(asked: &Asked<'_>) -> Result<Vec<Row>> {
+pub async fn partitions(request: &TableRequest<'_>) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    for (database, table) in asked.tables() {
+    for (database, table) in request.tables() {
         let Some(partitioning) = &table.partitioning else {
-            rows.push(row(database, table, vec![Datum::Null; 10], None, ["", ""], asked).await?);
+            rows.push(row(database, table, vec![Datum::Null; 10], None, ["", ""], request).await?);
             continue;
         };
-        for (place, partition) in partitioning.partitions.iter().enumerate() {
+        for (position, partition) in partitioning.partitions.iter().enumerate() {
             if partition.subpartitions.is_empty() {
-                let facts = facts(partitioning, place, None);
+                let columns = partition_columns(partitioning, position, None);
                 let comment = comment_of(partition).unwrap_or_default();
-                rows.push(row(database, table, facts, Some(partition), [comment, "default"], asked).await?);
+                rows.push(
+                    row(database, table, columns, Some(partition), [comment, "default"], request).await?,
+                );
             }
             for (number, sub) in partition.subpartitions.iter().enumerate() {
-                let facts = facts(partitioning, place, Some((number, sub)));
+                let columns = partition_columns(partitioning, position, Some((number, sub)));
                 let comment = comment_of(sub).or_else(|| comment_of(partition)).unwrap_or_default();
-                rows.push(row(database, table, facts, Some(sub), [comment, "default"], asked).await?);
+                rows.push(row(database, table, columns, Some(sub), [comment, "default"], request).await?);
             }
         }
     }
@@ -41,20 +45,24 @@ fn comment_of(partition: &PartitionInfo) -> Option<&str> {
 }
 
 /// The columns from PARTITION_NAME to PARTITION_DESCRIPTION.
-fn facts(partitioning: &Partitioning, place: usize, sub: Option<(usize, &PartitionInfo)>) -> Vec<Datum> {
-    let partition = &partitioning.partitions[place];
+fn partition_columns(
+    partitioning: &Partitioning,
+    position: usize,
+    sub: Option<(usize, &PartitionInfo)>,
+) -> Vec<Datum> {
+    let partition = &partitioning.partitions[position];
     let or_null = |value: Option<Datum>| value.unwrap_or(Datum::Null);
-    let expression = |function: &PartitionFunction| match &function.by {
-        PartitionBy::Expr(text) => s(text),
-        PartitionBy::Columns(names) if names.is_empty() => Datum::Null,
-        PartitionBy::Columns(names) => {
+    let expression = |function: &PartitionFunctionInfo| match &function.by {
+        PartitionInput::Expr(text) => s(text),
+        PartitionInput::Columns(names) if names.is_empty() => Datum::Null,
+        PartitionInput::Columns(names) => {
             s(names.iter().map(|name| quote_name(name)).collect::<Vec<_>>().join(","))
         }
     };
     vec![
         s(&partition.name),
         or_null(sub.map(|(_, sub)| s(&sub.name))),
-        u(place as u64 + 1),
+        u(position as u64 + 1),
         ou(sub.map(|(number, _)| number as u64 + 1)),
         s("0"),
         s(method(&partitioning.function)),
@@ -68,7 +76,7 @@ fn facts(partitioning: &Partitioning, place: usize, sub: Option<(usize, &Partiti
     ]
 }
 
-fn method(function: &PartitionFunction) -> &'static str {
+fn method(function: &PartitionFunctionInfo) -> &'static str {
     match function.method {
         PartitionMethod::Range if is_by_columns(function) => "RANGE COLUMNS",
         PartitionMethod::Range => "RANGE",
@@ -84,19 +92,19 @@ fn method(function: &PartitionFunction) -> &'static str {
 async fn row(
     database: &DatabaseInfo,
     table: &TableInfo,
-    facts: Vec<Datum>,
+    columns: Vec<Datum>,
     partition: Option<&PartitionInfo>,
     [comment, group]: [&str; 2],
-    asked: &Asked<'_>,
+    request: &TableRequest<'_>,
 ) -> Result<Row> {
-    let ctx = asked.ctx;
+    let ctx = request.ctx;
     let stored = partition.map_or(table, |partition| table.physical(partition));
-    let rows = match asked.reads("TABLE_ROWS") && table.view.is_none() {
+    let rows = match request.reads("TABLE_ROWS") && table.view.is_none() {
         true => estimate::rows(&ctx.client, stored).await?,
         false => 0,
     };
     let mut row = vec![s(CATALOG), s(&database.name), s(&table.name)];
-    row.extend(facts);
+    row.extend(columns);
     row.extend([u(rows), u(0), u(16_384), u(0), u(0), u(0)]);
     row.extend([time_of(table.create_time_ms, ctx), Datum::Null, Datum::Null, Datum::Null]);
     row.extend([s(comment), s(group), Datum::Null]);

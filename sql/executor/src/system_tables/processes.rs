@@ -6,7 +6,7 @@ use super::{Row, os, s, u};
 use rutile_planner::context::{StatementContext, VariableScope};
 
 pub fn process_list(ctx: &StatementContext) -> Vec<Row> {
-    let row = |process: rutile_planner::context::Process| {
+    let row = |process: rutile_planner::context::ProcessInfo| {
         vec![
             u(process.id),
             s(process.user),

@@ -2,8 +2,8 @@
 
 use rutile_expr::types::{Datum, Duration};
 
-use super::{Row, moment, os, s, u};
-use rutile_monitor::slow_log::Entry;
+use super::{Row, os, s, time_of_micros, u};
+use rutile_monitor::slow_log::SlowLogEntry;
 use rutile_monitor::statements::{BUCKET_ENDS, Summary, Totals, unix_micros};
 use rutile_planner::context::StatementContext;
 
@@ -39,11 +39,11 @@ pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
         row.push(u(totals.scans));
         // CPU time, memory and secondary engine counters.
         row.extend(std::iter::repeat_n(none, 5));
-        row.extend([totals.first_seen, totals.last_seen].map(|seen| moment(unix_micros(seen), ctx)));
+        row.extend([totals.first_seen, totals.last_seen].map(|seen| time_of_micros(unix_micros(seen), ctx)));
         row.extend([0.95, 0.99, 0.999].map(|part| u(totals.quantile(part))));
         let sample = totals.sample.as_ref();
         row.push(os(sample.map(|sample| String::from_utf8_lossy(&sample.text).into_owned())));
-        row.push(sample.map_or(Datum::Null, |sample| moment(unix_micros(sample.seen), ctx)));
+        row.push(sample.map_or(Datum::Null, |sample| time_of_micros(unix_micros(sample.seen), ctx)));
         row.push(u(sample.map_or(0, |sample| sample.time)));
         row
     };
@@ -54,12 +54,12 @@ pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
 pub fn histograms(ctx: &StatementContext) -> Vec<Row> {
     let mut rows = Vec::new();
     for (summary, totals) in ctx.environment.statements().list() {
-        let (mut low, mut seen) = (0, 0);
+        let (mut low, mut cumulative) = (0, 0);
         for (number, (count, end)) in totals.buckets().zip(BUCKET_ENDS.iter()).enumerate() {
-            seen += count;
+            cumulative += count;
             let mut row = Row::from(names(&summary));
-            row.extend([number as u64, low, *end, count, seen].map(u));
-            row.push(Datum::Double(seen as f64 / totals.count as f64));
+            row.extend([number as u64, low, *end, count, cumulative].map(u));
+            row.push(Datum::Double(cumulative as f64 / totals.count as f64));
             rows.push(row);
             low = *end;
         }
@@ -69,10 +69,10 @@ pub fn histograms(ctx: &StatementContext) -> Vec<Row> {
 
 /// `mysql.slow_log`
 pub fn slow_log(ctx: &StatementContext) -> Vec<Row> {
-    let row = |entry: Entry| {
+    let row = |entry: SlowLogEntry| {
         let seconds = Duration(entry.execution.elapsed.as_micros() as i64);
         vec![
-            moment(entry.began, ctx),
+            time_of_micros(entry.started, ctx),
             s(entry.user_host),
             Datum::Duration(seconds),
             Datum::Duration(Duration(0)),

@@ -2,7 +2,7 @@
 
 use rutile_expr::types::{Datum, FieldType};
 
-use super::asked::Asked;
+use super::request::TableRequest;
 use super::{CATALOG, Row, oi, os, ou, s, time_of, u, yes_no};
 use rutile_catalog::display::describe;
 use rutile_catalog::model::{
@@ -14,16 +14,16 @@ use rutile_planner::context::StatementContext;
 /// # Errors
 ///
 /// Fails if a row count or AUTO_INCREMENT value cannot be read.
-pub async fn tables(asked: &Asked<'_>) -> Result<Vec<Row>> {
+pub async fn tables(request: &TableRequest<'_>) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    for (database, table) in asked.tables() {
-        rows.push(table_row(database, table, asked).await?);
+    for (database, table) in request.tables() {
+        rows.push(table_row(database, table, request).await?);
     }
     Ok(rows)
 }
 
-async fn table_row(database: &DatabaseInfo, table: &TableInfo, asked: &Asked<'_>) -> Result<Row> {
-    let ctx = asked.ctx;
+async fn table_row(database: &DatabaseInfo, table: &TableInfo, request: &TableRequest<'_>) -> Result<Row> {
+    let ctx = request.ctx;
     if table.kind == TableKind::System {
         let mut row = vec![
             s(CATALOG),
@@ -48,10 +48,10 @@ async fn table_row(database: &DatabaseInfo, table: &TableInfo, asked: &Asked<'_>
         return Ok(row);
     }
     let next_auto_id = match table.auto_column() {
-        Some(_) if asked.reads("AUTO_INCREMENT") => Some(next_auto_id(table, ctx).await?.max(1)),
+        Some(_) if request.reads("AUTO_INCREMENT") => Some(next_auto_id(table, ctx).await?.max(1)),
         _ => None,
     };
-    let rows = if asked.reads("TABLE_ROWS") { row_count(table, ctx).await? } else { 0 };
+    let rows = if request.reads("TABLE_ROWS") { row_count(table, ctx).await? } else { 0 };
     Ok(vec![
         s(CATALOG),
         s(&database.name),
@@ -86,10 +86,10 @@ pub async fn next_auto_id(table: &TableInfo, ctx: &StatementContext) -> Result<u
     rutile_catalog::table::auto_id::peek(&ctx.client, table).await
 }
 
-pub fn columns(asked: &Asked<'_>) -> Vec<Row> {
+pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    let access = asked.ctx.environment.access();
-    for (database, table) in asked.tables() {
+    let access = request.ctx.environment.access();
+    for (database, table) in request.tables() {
         for (position, (offset, column)) in table.public_columns().enumerate() {
             let Some(privileges) = super::column_privileges(&access, &database.name, table, column) else {
                 continue;
@@ -104,7 +104,7 @@ pub fn columns(asked: &Asked<'_>) -> Vec<Row> {
                 s(&table.name),
                 s(&column.name),
                 u(position as u64 + 1),
-                os(describe::shown_default(column)),
+                os(describe::display_default(column)),
                 yes_no(!ty.not_null),
                 s(describe::data_type(ty)),
                 oi(chars),
@@ -122,7 +122,7 @@ pub fn columns(asked: &Asked<'_>) -> Vec<Row> {
                 s(column
                     .generated
                     .as_ref()
-                    .map_or_else(String::new, |g| describe::shown_expression(&g.expr))),
+                    .map_or_else(String::new, |g| describe::escape_expression(&g.expr))),
                 Datum::Null,
             ]);
         }
@@ -148,13 +148,15 @@ fn parts(index: &IndexInfo) -> impl Iterator<Item = (u64, &IndexColumnInfo)> {
 }
 
 /// Returns the rows of `COLUMN_STATISTICS`: the explicitly requested histograms.
-pub fn column_statistics(asked: &Asked<'_>) -> Vec<Row> {
+pub fn column_statistics(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (database, table) in asked.tables().filter(|(_, table)| table.kind == TableKind::Base) {
-        let stats = asked.ctx.statistics.of(table);
+    for (database, table) in request.tables().filter(|(_, table)| table.kind == TableKind::Base) {
+        let stats = request.ctx.statistics.table_stats(table);
         for (_, column) in table.public_columns() {
-            if let Some(shown) = stats.columns.get(&column.id).and_then(|known| known.shown.as_ref()) {
-                rows.push(vec![s(&database.name), s(&table.name), s(&column.name), s(&shown.json)]);
+            if let Some(histogram) =
+                stats.columns.get(&column.id).and_then(|column_stats| column_stats.mysql_histogram.as_ref())
+            {
+                rows.push(vec![s(&database.name), s(&table.name), s(&column.name), s(&histogram.json)]);
             }
         }
     }
@@ -168,18 +170,18 @@ pub fn column_statistics(asked: &Asked<'_>) -> Vec<Row> {
 ///
 /// Fails if the table cannot be sampled.
 pub async fn row_count(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
-    let seen = rutile_catalog::table::estimate::rows(&ctx.client, table).await?;
-    let stats = ctx.statistics.of(table);
-    Ok(if seen < rutile_catalog::table::estimate::SAMPLE_ROWS as u64 || stats.is_guess() {
-        seen
+    let sampled = rutile_catalog::table::estimate::rows(&ctx.client, table).await?;
+    let stats = ctx.statistics.table_stats(table);
+    Ok(if sampled < rutile_catalog::table::estimate::SAMPLE_ROWS as u64 || stats.is_pseudo() {
+        sampled
     } else {
         stats.rows as u64
     })
 }
 
-pub fn statistics(asked: &Asked<'_>) -> Vec<Row> {
+pub fn statistics(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (database, table) in asked.tables() {
+    for (database, table) in request.tables() {
         for index in public_indexes(table) {
             for (position, part) in parts(index) {
                 let column = &table.columns[part.offset];
@@ -194,7 +196,7 @@ pub fn statistics(asked: &Asked<'_>) -> Vec<Row> {
                     u(position),
                     os(name),
                     s(if part.desc { "D" } else { "A" }),
-                    Datum::Int(asked.ctx.statistics.cardinality(table, index, position as usize - 1) as i64),
+                    Datum::Int(request.ctx.statistics.cardinality(table, index, position as usize - 1) as i64),
                     oi(part.prefix.map(i64::from)),
                     Datum::Null,
                     s(if column.ty.not_null { "" } else { "YES" }),
@@ -210,9 +212,9 @@ pub fn statistics(asked: &Asked<'_>) -> Vec<Row> {
     rows
 }
 
-pub fn key_column_usage(asked: &Asked<'_>) -> Vec<Row> {
+pub fn key_column_usage(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (database, table) in asked.tables() {
+    for (database, table) in request.tables() {
         for index in public_indexes(table).filter(|index| index.unique) {
             for (position, part) in parts(index).filter(|(_, part)| !table.columns[part.offset].hidden) {
                 rows.push(vec![
@@ -232,8 +234,13 @@ pub fn key_column_usage(asked: &Asked<'_>) -> Vec<Row> {
             }
         }
         for key in public_keys(table) {
-            for (position, (column, theirs)) in key.columns.iter().zip(&key.parent_columns).enumerate() {
-                let name = table.columns.iter().find(|own| own.id == *column).map(|own| own.name.as_str());
+            for (position, (column, parent_column)) in key.columns.iter().zip(&key.parent_columns).enumerate()
+            {
+                let name = table
+                    .columns
+                    .iter()
+                    .find(|candidate| candidate.id == *column)
+                    .map(|own| own.name.as_str());
                 rows.push(vec![
                     s(CATALOG),
                     s(&database.name),
@@ -246,7 +253,7 @@ pub fn key_column_usage(asked: &Asked<'_>) -> Vec<Row> {
                     u(position as u64 + 1),
                     s(&key.parent_database),
                     s(&key.parent),
-                    s(theirs),
+                    s(parent_column),
                 ]);
             }
         }
@@ -258,11 +265,11 @@ fn public_keys(table: &TableInfo) -> impl Iterator<Item = &ForeignKeyInfo> {
     table.foreign_keys.iter().filter(|key| key.state.is_public())
 }
 
-pub fn referential_constraints(asked: &Asked<'_>) -> Vec<Row> {
+pub fn referential_constraints(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (database, table) in asked.tables() {
+    for (database, table) in request.tables() {
         for key in public_keys(table) {
-            let parent = asked.ctx.schema.permanent(&key.parent_database, &key.parent);
+            let parent = request.ctx.schema.permanent(&key.parent_database, &key.parent);
             let unique = parent.and_then(|parent| {
                 let id = |name: &String| Some(parent.columns[parent.column_offset(name)?].id);
                 parent.unique_key_of(&key.parent_columns.iter().map(id).collect::<Option<Vec<_>>>()?)
@@ -285,9 +292,9 @@ pub fn referential_constraints(asked: &Asked<'_>) -> Vec<Row> {
     rows
 }
 
-pub fn table_constraints(asked: &Asked<'_>) -> Vec<Row> {
+pub fn table_constraints(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (database, table) in asked.tables() {
+    for (database, table) in request.tables() {
         for index in public_indexes(table).filter(|index| index.unique) {
             rows.push(vec![
                 s(CATALOG),
@@ -325,11 +332,11 @@ pub fn table_constraints(asked: &Asked<'_>) -> Vec<Row> {
     rows
 }
 
-pub fn check_constraints(asked: &Asked<'_>) -> Vec<Row> {
+pub fn check_constraints(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (database, table) in asked.tables() {
+    for (database, table) in request.tables() {
         let row = |check: &CheckInfo| {
-            vec![s(CATALOG), s(&database.name), s(&check.name), s(describe::shown_expression(&check.expr))]
+            vec![s(CATALOG), s(&database.name), s(&check.name), s(describe::escape_expression(&check.expr))]
         };
         rows.extend(table.checks.iter().map(row));
     }
@@ -337,9 +344,9 @@ pub fn check_constraints(asked: &Asked<'_>) -> Vec<Row> {
 }
 
 /// Returns the rows of the `*_EXTENSIONS` tables. Engine attributes are always NULL.
-pub fn extensions(name: &str, asked: &Asked<'_>) -> Vec<Row> {
+pub fn extensions(name: &str, request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (database, table) in asked.tables() {
+    for (database, table) in request.tables() {
         let mut add = |names: Vec<Datum>| {
             let mut row = vec![s(CATALOG), s(&database.name)];
             row.extend(names);

@@ -1,13 +1,13 @@
 //! `information_schema.VIEWS` and `VIEW_TABLE_USAGE`.
 
-use super::asked::Asked;
+use super::request::TableRequest;
 use super::{CATALOG, Row, s, yes_no};
 use rutile_catalog::privilege::Privileges;
 
-pub fn views(asked: &Asked<'_>) -> Vec<Row> {
-    let access = asked.ctx.environment.access();
+pub fn views(request: &TableRequest<'_>) -> Vec<Row> {
+    let access = request.ctx.environment.access();
     let mut rows = Vec::new();
-    for (database, table) in asked.tables() {
+    for (database, table) in request.tables() {
         let Some(view) = &table.view else { continue };
         let shows_text = access.on_table(&database.name, &table.name).has(Privileges::SHOW_VIEW);
         rows.push(vec![
@@ -26,12 +26,12 @@ pub fn views(asked: &Asked<'_>) -> Vec<Row> {
     rows
 }
 
-pub fn table_usage(asked: &Asked<'_>) -> Vec<Row> {
+pub fn table_usage(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (database, table) in asked.tables() {
+    for (database, table) in request.tables() {
         for (schema, name) in table.view.iter().flat_map(|view| &view.tables) {
-            let own = [s(CATALOG), s(&database.name), s(&table.name)];
-            rows.push(own.into_iter().chain([s(CATALOG), s(schema), s(name)]).collect());
+            let view_name = [s(CATALOG), s(&database.name), s(&table.name)];
+            rows.push(view_name.into_iter().chain([s(CATALOG), s(schema), s(name)]).collect());
         }
     }
     rows

@@ -10,10 +10,10 @@ use rutile_client::{KeyRange, KvPair, LockOptions, LockWait, ReadView, ScanOptio
 use rutile_expr::types::Datum;
 
 use super::TableWriter;
-use rutile_catalog::model::{HandleKind, ReferenceAction, TableInfo};
-use rutile_catalog::table::constraint::{RowAt, generate};
+use rutile_catalog::model::{HandleKind, ReferentialAction, TableInfo};
+use rutile_catalog::table::constraint::{RowContext, generate};
 use rutile_catalog::table::foreign_key::{
-    ChildKey, Gone, Parent, ParentKey, database_of, has_children, no_parent,
+    ChildKey, Parent, ParentChange, ParentKey, database_of, has_children, no_parent,
 };
 use rutile_catalog::table::row::Row;
 use rutile_catalog::table::{Handle, index, row};
@@ -23,16 +23,16 @@ use rutile_planner::context::StatementContext;
 /// Maximum depth of cascading changes.
 const DEPTH_MAX: usize = 15;
 /// Number of parent rows whose children are looked up concurrently.
-const LOOKUPS_TOGETHER: usize = 16;
+const LOOKUP_CONCURRENCY: usize = 16;
 
 /// The foreign key state of a table that is being written.
 #[derive(Default)]
-pub(crate) struct References<'a> {
+pub(crate) struct ForeignKeyState<'a> {
     parents: Vec<ParentKey<'a>>,
     children: Vec<ChildKey<'a>>,
     /// Whether each looked-up parent key exists, for keys that this transaction has not written.
-    found: HashMap<Bytes, bool>,
-    gone: Vec<Gone>,
+    parent_exists: HashMap<Bytes, bool>,
+    parent_changes: Vec<ParentChange>,
     /// The number of cascade levels that led to this writer.
     depth: usize,
 }
@@ -45,28 +45,29 @@ pub struct RowChange {
     pub new_handle: Handle,
 }
 
-impl<'a> References<'a> {
-    pub(crate) fn of(table: &'a TableInfo, ctx: &'a StatementContext) -> Result<References<'a>> {
+impl<'a> ForeignKeyState<'a> {
+    pub(crate) fn of(table: &'a TableInfo, ctx: &'a StatementContext) -> Result<ForeignKeyState<'a>> {
         if !ctx.settings.foreign_key_checks {
-            return Ok(References::default());
+            return Ok(ForeignKeyState::default());
         }
         let parents = table.foreign_keys.iter().map(|key| ParentKey::new(table, key, &ctx.schema));
         let children = ctx.schema.referrers(table.id).iter().map(|referrer| ChildKey::new(table, referrer));
-        Ok(References {
+        Ok(ForeignKeyState {
             parents: parents.collect(),
             children: children.collect::<Result<_>>()?,
-            ..References::default()
+            ..ForeignKeyState::default()
         })
     }
 
     /// Records that a row was updated or deleted, if that triggers a referential action.
-    pub(crate) fn note(&mut self, old: &[Datum], new: Option<&[Datum]>) {
+    pub(crate) fn record_change(&mut self, old: &[Datum], new: Option<&[Datum]>) {
         if self.children.is_empty() {
             return;
         }
-        let gone = Gone { old: old.to_vec(), new: new.map(<[Datum]>::to_vec), deleted: new.is_none() };
-        if self.children.iter().any(|child| child.action(&gone).is_some()) {
-            self.gone.push(gone);
+        let change =
+            ParentChange { old: old.to_vec(), new: new.map(<[Datum]>::to_vec), deleted: new.is_none() };
+        if self.children.iter().any(|child| child.action(&change).is_some()) {
+            self.parent_changes.push(change);
         }
     }
 }
@@ -77,16 +78,16 @@ impl TableWriter<'_> {
     /// # Errors
     ///
     /// Fails if a parent key cannot be encoded or its lock cannot be acquired.
-    pub async fn find_parents<'r>(&mut self, rows: impl IntoIterator<Item = &'r Row>) -> Result<()> {
-        let References { parents, found, .. } = &mut self.references;
+    pub async fn lock_parents<'r>(&mut self, rows: impl IntoIterator<Item = &'r Row>) -> Result<()> {
+        let ForeignKeyState { parents, parent_exists, .. } = &mut self.references;
         if parents.is_empty() {
             return Ok(());
         }
         let mut keys = Vec::new();
         for row in rows {
             for parent in &*parents {
-                if let Parent::Key(key) = parent.of(self.eval, row)?
-                    && !found.contains_key(&key)
+                if let Parent::Key(key) = parent.parent_of(self.eval, row)?
+                    && !parent_exists.contains_key(&key)
                     && self.txn.own_write(&key).is_none()
                 {
                     keys.push(key);
@@ -105,7 +106,7 @@ impl TableWriter<'_> {
             ..LockOptions::default()
         };
         let locked = self.txn.lock_keys(keys.clone(), options).await?;
-        found.extend(keys.into_iter().zip(locked).map(|(key, locked)| (key, locked.exists)));
+        parent_exists.extend(keys.into_iter().zip(locked).map(|(key, locked)| (key, locked.exists)));
         Ok(())
     }
 
@@ -116,15 +117,15 @@ impl TableWriter<'_> {
             if old.is_some_and(|old| parent.is_same(old, row)) {
                 continue;
             }
-            let is_there = match parent.of(self.eval, row)? {
+            let exists = match parent.parent_of(self.eval, row)? {
                 Parent::None => true,
                 Parent::Missing => false,
                 Parent::Key(key) => match self.txn.own_write(&key) {
                     Some(own) => own.is_some(),
-                    None => self.references.found.get(&key) == Some(&true),
+                    None => self.references.parent_exists.get(&key) == Some(&true),
                 },
             };
-            if !is_there {
+            if !exists {
                 return Err(no_parent(&database_of(&self.ctx.schema, self.table), self.table, parent.key));
             }
         }
@@ -133,7 +134,7 @@ impl TableWriter<'_> {
 
     /// Returns whether the table references itself. If so, referential actions must be applied after each
     /// row.
-    pub fn refers_to_itself(&self) -> bool {
+    pub fn is_self_referencing(&self) -> bool {
         self.references.children.iter().any(|child| child.referrer.table.id == self.table.id)
     }
 
@@ -147,10 +148,10 @@ impl TableWriter<'_> {
     /// # Errors
     ///
     /// Fails if the rows cannot be locked, read or decoded.
-    pub async fn as_they_are(&mut self, rows: Vec<(Row, Handle)>) -> Result<Vec<(Row, Handle)>> {
+    pub async fn reread_rows(&mut self, rows: Vec<(Row, Handle)>) -> Result<Vec<(Row, Handle)>> {
         let key = |(row, handle): &(Row, Handle)| Ok(row::row_key(self.physical(row)?.id, handle));
         let keys = rows.iter().map(key).collect::<Result<_>>()?;
-        self.learn(keys, true).await?;
+        self.lock_or_read(keys, true).await?;
         let mut current = Vec::with_capacity(rows.len());
         for (row, handle) in rows {
             if let Some(row) = self.row_of(&handle, &row).await? {
@@ -163,7 +164,7 @@ impl TableWriter<'_> {
     /// Records that `row` replaces the rows deleted since the last
     /// [`TableWriter::apply_referential_actions`].
     pub fn replaced_by(&mut self, row: &[Datum]) {
-        self.references.gone.iter_mut().for_each(|gone| gone.new = Some(row.to_vec()));
+        self.references.parent_changes.iter_mut().for_each(|change| change.new = Some(row.to_vec()));
     }
 
     /// Applies the foreign keys' referential actions to the children of updated and deleted rows.
@@ -172,9 +173,9 @@ impl TableWriter<'_> {
     ///
     /// Fails with `ParentRowIsReferenced` if a foreign key restricts the change, with `ForeignKeyTooDeep` if
     /// cascades nest too deeply, or if a child write fails.
-    pub async fn settle(&mut self) -> Result<()> {
-        let gone = std::mem::take(&mut self.references.gone);
-        if gone.is_empty() {
+    pub async fn apply_referential_actions(&mut self) -> Result<()> {
+        let changes = std::mem::take(&mut self.references.parent_changes);
+        if changes.is_empty() {
             return Ok(());
         }
         let ts = match self.txn.mode() {
@@ -185,11 +186,11 @@ impl TableWriter<'_> {
         };
         let view = self.txn.view(ts);
         for child in &self.references.children {
-            self.refuse(child, &gone, &view).await?;
-            for gone in &gone {
-                match child.action(gone) {
-                    Some(ReferenceAction::Cascade | ReferenceAction::SetNull) => {
-                        self.follow(child, gone, &view).await?
+            self.check_restrict(child, &changes, &view).await?;
+            for change in &changes {
+                match child.action(change) {
+                    Some(ReferentialAction::Cascade | ReferentialAction::SetNull) => {
+                        self.cascade(child, change, &view).await?
                     }
                     _ => continue,
                 }
@@ -198,21 +199,26 @@ impl TableWriter<'_> {
         Ok(())
     }
 
-    fn settle_deeper(&mut self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.settle())
+    fn apply_nested_actions(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.apply_referential_actions())
     }
 
     /// Fails if a restricting foreign key has child rows for any of the changed parents.
-    async fn refuse(&self, child: &ChildKey<'_>, gone: &[Gone], view: &ReadView) -> Result<()> {
-        let refuses = |action| !matches!(action, ReferenceAction::Cascade | ReferenceAction::SetNull);
+    async fn check_restrict(
+        &self,
+        child: &ChildKey<'_>,
+        changes: &[ParentChange],
+        view: &ReadView,
+    ) -> Result<()> {
+        let restricts = |action| !matches!(action, ReferentialAction::Cascade | ReferentialAction::SetNull);
         let mut ranges = Vec::new();
-        for gone in gone.iter().filter(|gone| child.action(gone).is_some_and(refuses)) {
-            ranges.extend(child.range(self.eval, &gone.old)?);
+        for change in changes.iter().filter(|gone| child.action(gone).is_some_and(restricts)) {
+            ranges.extend(child.range(self.eval, &change.old)?);
         }
         let options = ScanOptions { limit: Some(1), key_only: true, ..ScanOptions::default() };
         let first =
             |range: KeyRange| async move { Ok::<_, Error>(view.scan(range, options).next_page().await?) };
-        let mut pages = futures::stream::iter(ranges).map(first).buffer_unordered(LOOKUPS_TOGETHER);
+        let mut pages = futures::stream::iter(ranges).map(first).buffer_unordered(LOOKUP_CONCURRENCY);
         while let Some(page) = pages.try_next().await? {
             if page.is_some_and(|page| !page.is_empty()) {
                 return Err(has_children(child.referrer));
@@ -222,8 +228,8 @@ impl TableWriter<'_> {
     }
 
     /// Deletes or updates the children of one parent row.
-    async fn follow(&self, child: &ChildKey<'_>, gone: &Gone, view: &ReadView) -> Result<()> {
-        let Some(range) = child.range(self.eval, &gone.old)? else { return Ok(()) };
+    async fn cascade(&self, child: &ChildKey<'_>, change: &ParentChange, view: &ReadView) -> Result<()> {
+        let Some(range) = child.range(self.eval, &change.old)? else { return Ok(()) };
         let mut scanner = view.scan(range.clone(), ScanOptions::default());
         while let Some(page) = scanner.next_page().await? {
             if page.is_empty() {
@@ -237,12 +243,14 @@ impl TableWriter<'_> {
             let mut writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
             writer.references.depth = self.references.depth + 1;
             let children = writer.children(child, &range, page).await?;
-            match (child.action(gone), &gone.new) {
-                (Some(ReferenceAction::Cascade), _) if gone.deleted => writer.delete_all(&children).await?,
-                (Some(ReferenceAction::Cascade), parent) => {
-                    writer.change_all(child, children, parent.as_ref()).await?;
+            match (child.action(change), &change.new) {
+                (Some(ReferentialAction::Cascade), _) if change.deleted => {
+                    writer.delete_all(&children).await?
                 }
-                _ => writer.change_all(child, children, None).await?,
+                (Some(ReferentialAction::Cascade), parent) => {
+                    writer.update_all(child, children, parent.as_ref()).await?;
+                }
+                _ => writer.update_all(child, children, None).await?,
             }
         }
         Ok(())
@@ -262,7 +270,8 @@ impl TableWriter<'_> {
             false => index::handle_of_entry(table, key.index, &pair.key, &pair.value),
         };
         let handles = page.iter().map(handle).collect::<Result<Vec<_>>>()?;
-        self.learn(handles.iter().map(|handle| row::row_key(table.id, handle)).collect(), true).await?;
+        self.lock_or_read(handles.iter().map(|handle| row::row_key(table.id, handle)).collect(), true)
+            .await?;
         let mut children = Vec::with_capacity(handles.len());
         for handle in handles {
             // Tables with foreign keys are never partitioned.
@@ -276,18 +285,18 @@ impl TableWriter<'_> {
     }
 
     async fn delete_all(&mut self, rows: &[(Row, Handle)]) -> Result<()> {
-        let mut given_up = Vec::new();
+        let mut released_keys = Vec::new();
         for (row, handle) in rows {
-            given_up.extend(self.unique_entries(row, handle)?);
+            released_keys.extend(self.unique_entries(row, handle)?);
         }
-        self.lock_given_up(given_up).await?;
+        self.lock_released_keys(released_keys).await?;
         for (row, handle) in rows {
             self.delete(row, handle)?;
         }
-        self.settle_deeper().await
+        self.apply_nested_actions().await
     }
 
-    async fn change_all(
+    async fn update_all(
         &mut self,
         key: &ChildKey<'_>,
         rows: Vec<(Row, Handle)>,
@@ -295,18 +304,18 @@ impl TableWriter<'_> {
     ) -> Result<()> {
         let mut changes = Vec::with_capacity(rows.len());
         for (old, old_handle) in rows {
-            let mut new = key.changed(self.eval, &old, parent);
+            let mut new = key.updated_child(self.eval, &old, parent);
             let generated = self.ctx.generated_of(self.table.id);
-            generate(self.eval, self.table, generated, &mut new, RowAt::changed(1, false))?;
+            generate(self.eval, self.table, generated, &mut new, RowContext::for_update(1, false))?;
             let new_handle = self.handle_of(&new, &old_handle)?;
             changes.push(RowChange { old, old_handle, new, new_handle });
         }
-        self.check_now();
+        self.disable_lazy_check();
         self.prepare_changes(&changes).await?;
         for change in &changes {
             self.update(&change.old, &change.old_handle, &change.new, &change.new_handle)?;
         }
-        self.settle_deeper().await
+        self.apply_nested_actions().await
     }
 
     /// Returns the handle of an updated row whose previous handle was `old`.
@@ -328,21 +337,22 @@ impl TableWriter<'_> {
     ///
     /// Fails if a key cannot be encoded, locked or read.
     pub async fn prepare_changes(&mut self, changes: &[RowChange]) -> Result<()> {
-        let (mut moving, mut given_up) = (Vec::new(), Vec::new());
+        let (mut moving, mut released_keys) = (Vec::new(), Vec::new());
         for c in changes {
-            let (takes, gives_up) = self.unique_keys_moved(&c.old, &c.old_handle, &c.new, &c.new_handle)?;
-            if takes {
+            let (acquires, releases) =
+                self.unique_keys_moved(&c.old, &c.old_handle, &c.new, &c.new_handle)?;
+            if acquires {
                 moving.push((c.new.clone(), c.new_handle.clone()));
             }
-            given_up.extend(gives_up);
+            released_keys.extend(releases);
         }
         if !moving.is_empty() {
             self.prepare(&moving, false).await?;
         }
         let has_new_parents =
             |c: &&RowChange| self.references.parents.iter().any(|parent| !parent.is_same(&c.old, &c.new));
-        let refers_anew: Vec<&Row> = changes.iter().filter(has_new_parents).map(|c| &c.new).collect();
-        self.find_parents(refers_anew).await?;
-        self.lock_given_up(given_up).await
+        let with_new_parents: Vec<&Row> = changes.iter().filter(has_new_parents).map(|c| &c.new).collect();
+        self.lock_parents(with_new_parents).await?;
+        self.lock_released_keys(released_keys).await
     }
 }

@@ -21,16 +21,16 @@ use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
 use rutile_proto::codec;
 
-use self::cascade::{References, RowChange};
+use self::cascade::{ForeignKeyState, RowChange};
 use rutile_catalog::model::partition::router::Router;
-use rutile_catalog::model::{Access, HandleKind, IndexInfo, InfoSchema, TableId, TableInfo};
-use rutile_catalog::table::array_key::Seen;
+use rutile_catalog::model::{HandleKind, IndexInfo, InfoSchema, TableAccess, TableId, TableInfo};
 use rutile_catalog::table::auto_id;
 use rutile_catalog::table::index;
-use rutile_catalog::table::index::Entry;
+use rutile_catalog::table::index::IndexEntry;
+use rutile_catalog::table::multi_valued::IndexRows;
 use rutile_catalog::table::row;
 use rutile_catalog::table::row::Row;
-use rutile_catalog::table::row::{Handle, INDEX_MARK, PREFIX_LEN, ROW_MARK, TABLE_PREFIX};
+use rutile_catalog::table::row::{Handle, INDEX_MARK, PREFIX_LEN, RECORD_PREFIX_SEP, TABLE_PREFIX};
 use rutile_error::{Error, Result};
 use rutile_planner::context::{Effects, StatementContext, StatementTxn};
 
@@ -41,13 +41,13 @@ pub struct TableWriter<'a> {
     pub(crate) eval: &'a EvalContext,
     pub(crate) txn: &'a Transaction,
     effects: &'a Effects,
-    found: Found,
+    key_cache: KeyCache,
     /// Foreign keys to enforce, and their pending referential actions.
-    pub(crate) references: References<'a>,
+    pub(crate) references: ForeignKeyState<'a>,
     /// Routes rows to partitions; `None` for a non-partitioned table.
     router: Option<&'a Router>,
     /// Partitions listed in the statement's PARTITION clause.
-    named: Option<&'a [usize]>,
+    named_partitions: Option<&'a [usize]>,
     lock_wait_ms: u64,
     /// Whether duplicate detection is left to the store at commit.
     checked_at_commit: bool,
@@ -55,7 +55,7 @@ pub struct TableWriter<'a> {
 
 /// A unique key violation: the index and the existing row.
 #[derive(Debug, Clone)]
-pub struct Conflict<'a> {
+pub struct UniqueConflict<'a> {
     /// The violated index; the primary key if the row key itself exists.
     pub index: &'a IndexInfo,
     /// Handle of the existing row.
@@ -64,7 +64,7 @@ pub struct Conflict<'a> {
 
 /// Cached values of keys that were locked or read. `None` means that the key does not exist.
 #[derive(Default)]
-struct Found {
+struct KeyCache {
     values: HashMap<Bytes, Option<Bytes>>,
 }
 
@@ -75,7 +75,7 @@ impl<'a> TableWriter<'a> {
     ///
     /// Returns `TableChanging` if the table is not writable, or fails if the transaction cannot be started.
     pub async fn new(ctx: &'a StatementContext, eval: &'a EvalContext, table: &'a TableInfo) -> Result<Self> {
-        if table.access(ctx.locks) != Access::All {
+        if table.access(ctx.locks) != TableAccess::All {
             return Err(Error::TableChanging);
         }
         let txn = ctx.txn.transaction_for(table.id).await?;
@@ -85,10 +85,10 @@ impl<'a> TableWriter<'a> {
             eval,
             txn,
             effects: &ctx.effects,
-            found: Found::default(),
-            references: References::of(table, ctx)?,
+            key_cache: KeyCache::default(),
+            references: ForeignKeyState::of(table, ctx)?,
             router: ctx.rules_of(table.id).and_then(|rules| rules.router.as_deref()),
-            named: None,
+            named_partitions: None,
             lock_wait_ms: ctx.settings.lock_wait_timeout_ms,
             checked_at_commit: is_checked_at_commit(&ctx.txn),
         })
@@ -96,8 +96,8 @@ impl<'a> TableWriter<'a> {
 
     /// Restricts writes to the given partitions.
     #[must_use]
-    pub fn within(self, named: Option<&'a [usize]>) -> Self {
-        TableWriter { named, ..self }
+    pub fn with_partitions(self, named_partitions: Option<&'a [usize]>) -> Self {
+        TableWriter { named_partitions, ..self }
     }
 
     /// Returns the physical table of a row: its partition, or the table itself.
@@ -105,11 +105,11 @@ impl<'a> TableWriter<'a> {
         let (Some(router), Some(partitioning)) = (self.router, &self.table.partitioning) else {
             return Ok(self.table);
         };
-        let place = router.place_of(self.eval, self.table, row)?;
-        if self.named.is_some_and(|named| !named.contains(&place)) {
+        let position = router.locate(self.eval, self.table, row)?;
+        if self.named_partitions.is_some_and(|named| !named.contains(&position)) {
             return Err(Error::RowOutsidePartitions);
         }
-        Ok(self.table.physical(partitioning.at(place)))
+        Ok(self.table.physical(partitioning.at(position)))
     }
 
     /// Checks that the row belongs to a partition that the statement may write.
@@ -127,7 +127,7 @@ impl<'a> TableWriter<'a> {
     /// # Errors
     ///
     /// Fails if either version of the row has no writable partition.
-    pub fn moves(&self, old: &[Datum], new: &[Datum]) -> Result<bool> {
+    pub fn changes_partition(&self, old: &[Datum], new: &[Datum]) -> Result<bool> {
         Ok(self.router.is_some() && self.physical(old)?.id != self.physical(new)?.id)
     }
 
@@ -139,8 +139,8 @@ impl<'a> TableWriter<'a> {
     /// Fails if the row has no writable partition or a row ID cannot be allocated.
     pub async fn handle_after(&self, change: &RowChange) -> Result<Handle> {
         match self.table.handle {
-            HandleKind::Hidden if self.moves(&change.old, &change.new)? => {
-                Ok(Handle::of_i64(auto_id::next_row_id(&self.ctx.client, self.table.id).await?))
+            HandleKind::Hidden if self.changes_partition(&change.old, &change.new)? => {
+                Ok(Handle::from_i64(auto_id::next_row_id(&self.ctx.client, self.table.id).await?))
             }
             _ => Ok(change.new_handle.clone()),
         }
@@ -159,7 +159,7 @@ impl<'a> TableWriter<'a> {
     /// Returns the unique keys of a row, starting with the row key.
     fn unique_keys(&self, row: &[Datum], handle: &Handle) -> Result<Vec<Bytes>> {
         let mut keys = self.unique_entries(row, handle)?;
-        if self.has_row_key() {
+        if self.has_clustered_key() {
             keys.insert(0, row::row_key(self.physical(row)?.id, handle));
         }
         Ok(keys)
@@ -173,7 +173,7 @@ impl<'a> TableWriter<'a> {
     pub fn unique_entries(&self, row: &[Datum], handle: &Handle) -> Result<Vec<Bytes>> {
         let (table, mut keys) = (self.physical(row)?, Vec::new());
         for index in self.entry_indexes().filter(|i| i.unique && i.state.is_writable()) {
-            for row in Seen::of(table, index, row).rows() {
+            for row in IndexRows::of(table, index, row).rows() {
                 let (key, distinct) = index::entry_key(self.eval, table, index, row, handle)?;
                 if distinct {
                     keys.push(key);
@@ -184,7 +184,7 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Returns whether the row key is a user-defined primary key.
-    fn has_row_key(&self) -> bool {
+    fn has_clustered_key(&self) -> bool {
         self.table.primary().is_some_and(|p| self.table.is_clustered(p))
     }
 
@@ -201,39 +201,39 @@ impl<'a> TableWriter<'a> {
     /// # Errors
     ///
     /// Fails if a key cannot be encoded, locked or read, for example on a lock wait timeout or deadlock.
-    pub async fn prepare(&mut self, rows: &[(Row, Handle)], values: bool) -> Result<()> {
-        self.prepare_keys(rows, values).await?;
-        self.find_parents(rows.iter().map(|(row, _)| row)).await
+    pub async fn prepare(&mut self, rows: &[(Row, Handle)], fetch_values: bool) -> Result<()> {
+        self.prepare_keys(rows, fetch_values).await?;
+        self.lock_parents(rows.iter().map(|(row, _)| row)).await
     }
 
-    async fn prepare_keys(&mut self, rows: &[(Row, Handle)], values: bool) -> Result<()> {
-        if self.checked_at_commit && !values {
+    async fn prepare_keys(&mut self, rows: &[(Row, Handle)], fetch_values: bool) -> Result<()> {
+        if self.checked_at_commit && !fetch_values {
             return Ok(());
         }
         let mut keys = Vec::with_capacity(rows.len());
         for (row, handle) in rows {
             keys.extend(self.unique_keys(row, handle)?);
         }
-        self.learn(keys.clone(), values).await?;
-        if !values {
+        self.lock_or_read(keys.clone(), fetch_values).await?;
+        if !fetch_values {
             return Ok(());
         }
         // The rows that own the conflicting index entries will be read or updated.
-        let mut behind = Vec::new();
+        let mut row_keys = Vec::new();
         for key in &keys {
             if is_index_key(key)
                 && let Some(value) = self.current(key)
-                && let Some(handle) = self.handle_behind(key, &value)?
+                && let Some(handle) = self.handle_of_entry(key, &value)?
             {
-                behind.push(row::row_key(row::table_of_key(key), &handle));
+                row_keys.push(row::row_key(row::table_of_key(key), &handle));
             }
         }
-        self.learn(behind, true).await
+        self.lock_or_read(row_keys, true).await
     }
 
     /// Locks (in a pessimistic transaction) or reads the keys that are not cached yet.
-    pub(crate) async fn learn(&mut self, mut keys: Vec<Bytes>, values: bool) -> Result<()> {
-        keys.retain(|key| !self.found.values.contains_key(key));
+    pub(crate) async fn lock_or_read(&mut self, mut keys: Vec<Bytes>, fetch_values: bool) -> Result<()> {
+        keys.retain(|key| !self.key_cache.values.contains_key(key));
         keys.sort_unstable();
         keys.dedup();
         if keys.is_empty() {
@@ -242,21 +242,21 @@ impl<'a> TableWriter<'a> {
         if self.txn.mode() == TxnMode::Pessimistic {
             let options = LockOptions {
                 wait: LockWait::TimeoutMs(self.lock_wait_ms),
-                return_values: values,
+                return_values: fetch_values,
                 check_existence: true,
                 refresh_on_conflict: true,
                 shared: false,
                 only_existing: false,
             };
             let locked = self.txn.lock_keys(keys.clone(), options).await?;
-            if values {
+            if fetch_values {
                 let stored = |(key, locked): (Bytes, rutile_client::LockedValue)| (key, locked.value);
-                self.found.values.extend(keys.into_iter().zip(locked).map(stored));
+                self.key_cache.values.extend(keys.into_iter().zip(locked).map(stored));
             }
             return Ok(());
         }
         let mut stored = self.txn.batch_get(keys.clone()).await?;
-        self.found.values.extend(keys.into_iter().map(|key| {
+        self.key_cache.values.extend(keys.into_iter().map(|key| {
             let value = stored.remove(&key);
             (key, value)
         }));
@@ -268,11 +268,11 @@ impl<'a> TableWriter<'a> {
     fn current(&self, key: &Bytes) -> Option<Bytes> {
         match self.txn.own_write(key) {
             Some(own) => own,
-            None => self.found.values.get(key).cloned().flatten(),
+            None => self.key_cache.values.get(key).cloned().flatten(),
         }
     }
 
-    fn handle_behind(&self, key: &Bytes, value: &[u8]) -> Result<Option<Handle>> {
+    fn handle_of_entry(&self, key: &Bytes, value: &[u8]) -> Result<Option<Handle>> {
         let id = index_id_of(key);
         let Some(index) = self.table.indexes.iter().find(|i| Some(i.id.0) == id) else { return Ok(None) };
         index::handle_of_entry(self.table, index, key, value).map(Some)
@@ -284,24 +284,24 @@ impl<'a> TableWriter<'a> {
     /// # Errors
     ///
     /// Fails if the row has no writable partition or an index entry cannot be encoded or decoded.
-    pub fn conflict(&self, row: &[Datum], handle: &Handle) -> Result<Option<Conflict<'a>>> {
+    pub fn conflict(&self, row: &[Datum], handle: &Handle) -> Result<Option<UniqueConflict<'a>>> {
         let table = self.physical(row)?;
-        if self.has_row_key() && self.current(&row::row_key(table.id, handle)).is_some() {
-            return Ok(self.table.primary().map(|index| Conflict { index, handle: handle.clone() }));
+        if self.has_clustered_key() && self.current(&row::row_key(table.id, handle)).is_some() {
+            return Ok(self.table.primary().map(|index| UniqueConflict { index, handle: handle.clone() }));
         }
         self.index_conflict(row, handle)
     }
 
     /// Like [`TableWriter::conflict`], but ignores the row key and entries that already belong to `handle`.
-    fn index_conflict(&self, row: &[Datum], handle: &Handle) -> Result<Option<Conflict<'a>>> {
+    fn index_conflict(&self, row: &[Datum], handle: &Handle) -> Result<Option<UniqueConflict<'a>>> {
         let table = self.physical(row)?;
         for index in self.entry_indexes().filter(|i| i.unique && i.state.is_writable()) {
-            for row in Seen::of(table, index, row).rows() {
+            for row in IndexRows::of(table, index, row).rows() {
                 let (key, distinct) = index::entry_key(self.eval, table, index, row, handle)?;
                 let Some(value) = self.current(&key).filter(|_| distinct) else { continue };
                 let owner = index::handle_of_entry(self.table, index, &key, &value)?;
                 if owner != *handle {
-                    return Ok(Some(Conflict { index, handle: owner }));
+                    return Ok(Some(UniqueConflict { index, handle: owner }));
                 }
             }
         }
@@ -314,10 +314,10 @@ impl<'a> TableWriter<'a> {
     /// # Errors
     ///
     /// Fails if the row cannot be locked, read or decoded.
-    pub async fn row_of(&mut self, handle: &Handle, beside: &[Datum]) -> Result<Option<Row>> {
-        let key = row::row_key(self.physical(beside)?.id, handle);
+    pub async fn row_of(&mut self, handle: &Handle, sibling: &[Datum]) -> Result<Option<Row>> {
+        let key = row::row_key(self.physical(sibling)?.id, handle);
         if self.txn.own_write(&key).is_none() {
-            self.learn(vec![key.clone()], true).await?;
+            self.lock_or_read(vec![key.clone()], true).await?;
         }
         match self.current(&key) {
             Some(value) => row::decode_row(self.eval, self.table, handle, &value).map(Some),
@@ -332,7 +332,7 @@ impl<'a> TableWriter<'a> {
     /// Returns `DupEntry` if a unique key is already known to exist, `NoReferencedRow` if a parent row is
     /// missing, or `CheckViolated`.
     pub fn insert(&self, row: &[Datum], handle: &Handle) -> Result<()> {
-        self.place(row, handle)?;
+        self.add_record(row, handle)?;
         self.check_parents(row, None)
     }
 
@@ -349,12 +349,12 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Writes a new row and its index entries.
-    fn place(&self, row: &[Datum], handle: &Handle) -> Result<()> {
+    fn add_record(&self, row: &[Datum], handle: &Handle) -> Result<()> {
         self.check_conditions(row)?;
         let table = self.physical(row)?;
         let key = row::row_key(table.id, handle);
         let value = row::encode_row(self.eval, self.table, row)?;
-        if self.has_row_key() {
+        if self.has_clustered_key() {
             let primary = self.table.primary();
             self.put_unique(key, value, || match primary {
                 Some(index) => index::duplicate(self.table, index, row),
@@ -364,16 +364,16 @@ impl<'a> TableWriter<'a> {
             self.txn.put(key, value)?;
         }
         for index in self.entry_indexes().filter(|i| i.state.is_writable()) {
-            for seen in Seen::of(table, index, row).rows() {
-                let entry = index::entry(self.eval, table, index, seen, handle)?;
+            for index_row in IndexRows::of(table, index, row).rows() {
+                let entry = index::entry(self.eval, table, index, index_row, handle)?;
                 self.put_entry(index, entry, row)?;
             }
         }
-        self.effects.changed_row(self.table.id, 1);
+        self.effects.record_row_change(self.table.id, 1);
         Ok(())
     }
 
-    fn put_entry(&self, index: &IndexInfo, entry: Entry, row: &[Datum]) -> Result<()> {
+    fn put_entry(&self, index: &IndexInfo, entry: IndexEntry, row: &[Datum]) -> Result<()> {
         match entry.distinct {
             true => self.put_unique(entry.key, entry.value, || index::duplicate(self.table, index, row)),
             false => Ok(self.txn.put(entry.key, entry.value)?),
@@ -382,7 +382,7 @@ impl<'a> TableWriter<'a> {
 
     /// Writes a key that must be unique.
     fn put_unique(&self, key: Bytes, value: Bytes, duplicate: impl FnOnce() -> Error) -> Result<()> {
-        if self.found.values.get(&key).is_some_and(Option::is_some) {
+        if self.key_cache.values.get(&key).is_some_and(Option::is_some) {
             // The key exists in the store, so it is a duplicate unless this transaction has deleted it.
             if self.txn.own_write(&key) != Some(None) {
                 return Err(duplicate());
@@ -400,20 +400,20 @@ impl<'a> TableWriter<'a> {
     ///
     /// Fails if the row has no writable partition or the transaction rejects the write.
     pub fn delete(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
-        self.remove(row, handle)?;
-        self.references.note(row, None);
+        self.remove_record(row, handle)?;
+        self.references.record_change(row, None);
         Ok(())
     }
 
-    fn remove(&self, row: &[Datum], handle: &Handle) -> Result<()> {
+    fn remove_record(&self, row: &[Datum], handle: &Handle) -> Result<()> {
         let table = self.physical(row)?;
         for index in self.entry_indexes() {
-            for row in Seen::of(table, index, row).rows() {
+            for row in IndexRows::of(table, index, row).rows() {
                 let (key, _) = index::entry_key(self.eval, table, index, row, handle)?;
                 self.txn.delete(key)?;
             }
         }
-        self.effects.changed_row(self.table.id, -1);
+        self.effects.record_row_change(self.table.id, -1);
         Ok(self.txn.delete(row::row_key(table.id, handle))?)
     }
 
@@ -432,22 +432,22 @@ impl<'a> TableWriter<'a> {
     ) -> Result<()> {
         // Check before writing, so that the updated row does not count as its own parent.
         self.check_parents(new, Some(old))?;
-        if old_handle == new_handle && !self.moves(old, new)? {
-            self.rewrite(old, new, new_handle)?;
+        if old_handle == new_handle && !self.changes_partition(old, new)? {
+            self.update_in_place(old, new, new_handle)?;
         } else {
-            self.remove(old, old_handle)?;
-            self.place(new, new_handle)?;
+            self.remove_record(old, old_handle)?;
+            self.add_record(new, new_handle)?;
         }
-        self.references.note(old, Some(new));
+        self.references.record_change(old, Some(new));
         Ok(())
     }
 
-    fn rewrite(&self, old: &[Datum], new: &[Datum], handle: &Handle) -> Result<()> {
+    fn update_in_place(&self, old: &[Datum], new: &[Datum], handle: &Handle) -> Result<()> {
         self.check_conditions(new)?;
         let table = self.physical(new)?;
         for index in self.entry_indexes() {
             if index.is_multi_valued() {
-                self.rewrite_elements(index, old, new, handle)?;
+                self.update_multi_valued(index, old, new, handle)?;
                 continue;
             }
             let (old_key, _) = index::entry_key(self.eval, table, index, old, handle)?;
@@ -468,31 +468,31 @@ impl<'a> TableWriter<'a> {
                 self.txn.put(entry.key, entry.value)?;
             }
         }
-        self.effects.changed_row(self.table.id, 0);
+        self.effects.record_row_change(self.table.id, 0);
         Ok(self.txn.put(row::row_key(table.id, handle), row::encode_row(self.eval, self.table, new)?)?)
     }
 
     /// Updates a row's entries in a multi-valued index, which has one entry per array element.
-    fn rewrite_elements(
+    fn update_multi_valued(
         &self,
         index: &IndexInfo,
         old: &[Datum],
         new: &[Datum],
         handle: &Handle,
     ) -> Result<()> {
-        let (table, mut left) = (self.physical(new)?, Vec::new());
-        for row in Seen::of(table, index, old).rows() {
-            left.push(index::entry_key(self.eval, table, index, row, handle)?.0);
+        let (table, mut stale) = (self.physical(new)?, Vec::new());
+        for row in IndexRows::of(table, index, old).rows() {
+            stale.push(index::entry_key(self.eval, table, index, row, handle)?.0);
         }
         let mut added = Vec::new();
-        for row in Seen::of(table, index, new).rows() {
+        for row in IndexRows::of(table, index, new).rows() {
             let entry = index::entry(self.eval, table, index, row, handle)?;
-            match left.iter().position(|key| *key == entry.key) {
-                Some(place) => drop(left.swap_remove(place)),
+            match stale.iter().position(|key| *key == entry.key) {
+                Some(position) => drop(stale.swap_remove(position)),
                 None => added.push(entry),
             }
         }
-        for key in left {
+        for key in stale {
             self.txn.delete(key)?;
         }
         if index.state.is_writable() {
@@ -523,9 +523,9 @@ impl<'a> TableWriter<'a> {
     ) -> Result<(bool, Vec<Bytes>)> {
         let mut before = self.unique_keys(old, old_handle)?;
         let after = self.unique_keys(new, new_handle)?;
-        let takes = after.iter().any(|key| !before.contains(key));
+        let acquires = after.iter().any(|key| !before.contains(key));
         before.retain(|key| !after.contains(key));
-        Ok((takes, before))
+        Ok((acquires, before))
     }
 
     /// Locks the unique keys that rows release. A lock on such a key counts as a lock on its row, so the wait
@@ -534,16 +534,16 @@ impl<'a> TableWriter<'a> {
     /// # Errors
     ///
     /// Fails on a lock wait timeout, a deadlock or a storage error.
-    pub async fn lock_given_up(&mut self, keys: Vec<Bytes>) -> Result<()> {
+    pub async fn lock_released_keys(&mut self, keys: Vec<Bytes>) -> Result<()> {
         match self.txn.mode() {
-            TxnMode::Pessimistic => self.learn(keys, false).await,
+            TxnMode::Pessimistic => self.lock_or_read(keys, false).await,
             TxnMode::Optimistic => Ok(()),
         }
     }
 
     /// Makes [`TableWriter::prepare`] check for duplicates from now on. The check cannot be deferred to
     /// commit when rows swap keys.
-    pub fn check_now(&mut self) {
+    pub fn disable_lazy_check(&mut self) {
         self.checked_at_commit = false;
     }
 }
@@ -592,7 +592,7 @@ async fn duplicate_in(
             None => return Ok(None),
         },
     };
-    let (index, row) = if key.get(PREFIX_LEN - 2..PREFIX_LEN) == Some(&ROW_MARK[..]) {
+    let (index, row) = if key.get(PREFIX_LEN - 2..PREFIX_LEN) == Some(&RECORD_PREFIX_SEP[..]) {
         let handle = row::handle_of_row_key(table, key)?;
         (table.primary(), row::decode_row(eval, table, &handle, &value)?)
     } else {

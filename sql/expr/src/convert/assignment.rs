@@ -13,9 +13,9 @@ use crate::types::decimal::Decimal;
 use crate::types::field_type::{Family, FieldType, LENGTH_UNSPECIFIED, MysqlType, NOT_FIXED_DECIMALS};
 use crate::types::format::{to_bytes, to_text};
 use crate::types::json;
-use crate::types::json::BadText;
+use crate::types::json::JsonParseError;
 use crate::types::number;
-use crate::types::number::Used;
+use crate::types::number::Consumed;
 use crate::types::time::Time;
 use crate::types::time::duration::{DURATION_MICROS_MAX, Duration};
 use crate::types::time::parse;
@@ -23,13 +23,13 @@ use crate::types::time::parse::DateRules;
 
 /// The column being assigned, and the 1-based row number within the statement.
 #[derive(Debug, Clone, Copy)]
-pub struct Target<'a> {
+pub struct AssignTarget<'a> {
     pub column: &'a str,
     pub row: u64,
     pub field_type: &'a FieldType,
 }
 
-impl Target<'_> {
+impl AssignTarget<'_> {
     fn out_of_range(&self) -> Error {
         Error::OutOfRangeColumn { column: self.column.to_string(), row: self.row }
     }
@@ -47,7 +47,7 @@ impl Target<'_> {
     }
 
     /// Fails with `strict` in a strict statement, else warns with `lenient`.
-    fn bad(&self, ctx: &EvalContext, strict: Error, lenient: Error) -> Result<()> {
+    fn report(&self, ctx: &EvalContext, strict: Error, lenient: Error) -> Result<()> {
         match ctx.on_bad_value {
             OnBadValue::Fail => Err(strict),
             OnBadValue::Warn => {
@@ -73,7 +73,7 @@ impl Target<'_> {
 ///
 /// In strict mode, fails if the value is out of range, truncated or invalid. Invalid JSON and VECTOR values
 /// fail in any mode.
-pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &AssignTarget<'_>) -> Result<Datum> {
     let to = target.field_type;
     match (&value, to.family()) {
         (Datum::Null, _) => Ok(Datum::Null),
@@ -96,7 +96,7 @@ pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Target
 /// # Errors
 ///
 /// Returns `BadNull` (1048) for NULL in a NOT NULL column.
-pub fn not_null(value: &Datum, target: &Target<'_>) -> Result<()> {
+pub fn not_null(value: &Datum, target: &AssignTarget<'_>) -> Result<()> {
     if value.is_null() && target.field_type.not_null {
         return Err(Error::BadNull { column: target.column.to_string() });
     }
@@ -120,7 +120,7 @@ fn exact_number(
     ctx: &EvalContext,
     value: &Datum,
     from: &FieldType,
-    target: &Target<'_>,
+    target: &AssignTarget<'_>,
     kind: &'static str,
 ) -> Result<Decimal> {
     if let (Datum::Bytes(bytes), false) = (value, is_text(value, from))
@@ -134,17 +134,22 @@ fn exact_number(
     let text = text_of(value, from);
     let (number, used) = number::parse_decimal(&text);
     match used {
-        Used::All => {}
-        Used::Nothing => ctx.bad_value(target.incorrect(kind, text.into_owned()))?,
-        Used::Prefix if kind == "decimal" => {
-            target.bad(ctx, target.incorrect(kind, text.into_owned()), target.truncated())?
+        Consumed::All => {}
+        Consumed::Nothing => ctx.bad_value(target.incorrect(kind, text.into_owned()))?,
+        Consumed::Prefix if kind == "decimal" => {
+            target.report(ctx, target.incorrect(kind, text.into_owned()), target.truncated())?
         }
-        Used::Prefix => ctx.bad_value(target.truncated())?,
+        Consumed::Prefix => ctx.bad_value(target.truncated())?,
     }
     Ok(number)
 }
 
-fn assign_int(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+fn assign_int(
+    ctx: &EvalContext,
+    value: &Datum,
+    from: &FieldType,
+    target: &AssignTarget<'_>,
+) -> Result<Datum> {
     let to = target.field_type;
     let (low, high) = to.signed_range();
     match value {
@@ -209,7 +214,12 @@ pub fn year_of_number(number: i64, zero_is_2000: bool) -> Option<u64> {
     }
 }
 
-fn assign_year(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+fn assign_year(
+    ctx: &EvalContext,
+    value: &Datum,
+    from: &FieldType,
+    target: &AssignTarget<'_>,
+) -> Result<Datum> {
     let text = is_text(value, from).then(|| to_text(value, from));
     let number = match value {
         Datum::Time(v) => i64::from(v.year()),
@@ -226,7 +236,12 @@ fn assign_year(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targ
     }
 }
 
-fn assign_bit(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+fn assign_bit(
+    ctx: &EvalContext,
+    value: &Datum,
+    from: &FieldType,
+    target: &AssignTarget<'_>,
+) -> Result<Datum> {
     let max = target.field_type.unsigned_max();
     let (number, fits) = match value {
         Datum::String(s) => bits_of_bytes(s.as_bytes()),
@@ -236,7 +251,7 @@ fn assign_bit(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targe
         other => (convert::to_u64(ctx, other, from)?, true),
     };
     if !fits || number > max {
-        target.bad(ctx, target.too_long(), target.out_of_range())?;
+        target.report(ctx, target.too_long(), target.out_of_range())?;
         return Ok(Datum::UInt(max));
     }
     Ok(Datum::UInt(number))
@@ -247,14 +262,19 @@ fn bits_of_bytes(bytes: &[u8]) -> (u64, bool) {
     (convert::bytes_to_u64(&bytes[first..]), bytes.len() - first <= 8)
 }
 
-fn assign_double(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+fn assign_double(
+    ctx: &EvalContext,
+    value: &Datum,
+    from: &FieldType,
+    target: &AssignTarget<'_>,
+) -> Result<Datum> {
     let to = target.field_type;
     let mut number = if is_text(value, from) {
         let text = to_text(value, from);
         let (number, used) = number::parse_f64(&text);
-        if used == Used::Prefix && number.abs() == f64::MAX {
+        if used == Consumed::Prefix && number.abs() == f64::MAX {
             ctx.bad_value(target.out_of_range())?;
-        } else if used != Used::All {
+        } else if used != Consumed::All {
             let kind = if to.tp == MysqlType::Float { "FLOAT" } else { "DOUBLE" };
             ctx.bad_value(target.incorrect(kind, text))?;
         }
@@ -287,7 +307,12 @@ fn assign_double(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Ta
     Ok(Datum::Double(number))
 }
 
-fn assign_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+fn assign_decimal(
+    ctx: &EvalContext,
+    value: &Datum,
+    from: &FieldType,
+    target: &AssignTarget<'_>,
+) -> Result<Datum> {
     let to = target.field_type;
     let number = exact_number(ctx, value, from, target, "decimal")?;
     let fitted = number.rescale(to.decimals);
@@ -306,31 +331,36 @@ fn assign_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &T
     Ok(Datum::Decimal(fitted))
 }
 
-fn assign_time(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+fn assign_time(
+    ctx: &EvalContext,
+    value: &Datum,
+    from: &FieldType,
+    target: &AssignTarget<'_>,
+) -> Result<Datum> {
     let to = target.field_type;
     let kind = if to.tp == MysqlType::Date { "date" } else { "datetime" };
-    let mut rules = DateRules::of(ctx.sql_mode);
+    let mut rules = DateRules::from_sql_mode(ctx.sql_mode);
     // A TIMESTAMP must be a real date, even with ALLOW_INVALID_DATES.
     rules.allow_invalid &= to.tp != MysqlType::Timestamp;
     let incorrect = || target.incorrect_temporal(kind, to_text(value, from));
-    let refuse = |lenient: Error| -> Result<Datum> {
-        target.bad(ctx, incorrect(), lenient)?;
+    let reject = |lenient: Error| -> Result<Datum> {
+        target.report(ctx, incorrect(), lenient)?;
         Ok(Datum::Time(Time::ZERO))
     };
     match value {
-        Datum::Time(v) if !rules.accept(&v.parts()) => return refuse(target.truncated()),
+        Datum::Time(v) if !rules.accept(&v.parts()) => return reject(target.truncated()),
         text if is_text(text, from) => match parse::parse_datetime(&text_of(text, from), rules) {
             // An impossible day is reported as out of range, and a malformed string as truncated.
-            None if is_date_shaped(&to_text(text, from)) => return refuse(target.out_of_range()),
-            None => return refuse(target.truncated()),
+            None if is_date_shaped(&to_text(text, from)) => return reject(target.out_of_range()),
+            None => return reject(target.truncated()),
             Some(parsed) => {
-                if let Some(odd) = parsed.odd {
-                    let (code, message) = odd.warning(&to_text(value, from), target.row);
-                    ctx.warn(&Error::refused(code, message));
+                if let Some(delimiter) = parsed.deprecated_delimiter {
+                    let (code, message) = delimiter.warning(&to_text(value, from), target.row);
+                    ctx.warn(&Error::function(code, message));
                 }
                 if parsed.truncated {
-                    target.bad(ctx, incorrect(), target.truncated())?;
-                } else if parsed.odd.is_none()
+                    target.report(ctx, incorrect(), target.truncated())?;
+                } else if parsed.deprecated_delimiter.is_none()
                     && parsed.offset.is_none()
                     && !parsed.has_time
                     && to.tp != MysqlType::Timestamp
@@ -345,7 +375,7 @@ fn assign_time(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targ
     let quiet = EvalContext { on_bad_value: OnBadValue::Warn, ..ctx.for_folding() };
     let fsp = if to.tp == MysqlType::Date { 6 } else { to.fsp() };
     let Some(time) = convert::to_time(&quiet, value, from, fsp, rules)? else {
-        return refuse(target.truncated());
+        return reject(target.truncated());
     };
     if to.tp == MysqlType::Date {
         if time.to_date() != time {
@@ -354,7 +384,7 @@ fn assign_time(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targ
         return Ok(Datum::Time(time.to_date()));
     }
     if to.tp == MysqlType::Timestamp && !time.is_zero_date() && !timestamp_in_range(ctx, time) {
-        return refuse(target.out_of_range());
+        return reject(target.out_of_range());
     }
     Ok(Datum::Time(time))
 }
@@ -371,20 +401,29 @@ fn timestamp_in_range(ctx: &EvalContext, time: Time) -> bool {
     (1..=i64::from(i32::MAX)).contains(&seconds) && !time.has_zero_in_date()
 }
 
-fn assign_duration(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+fn assign_duration(
+    ctx: &EvalContext,
+    value: &Datum,
+    from: &FieldType,
+    target: &AssignTarget<'_>,
+) -> Result<Datum> {
     let incorrect = || target.incorrect_temporal("time", to_text(value, from));
     let fsp = target.field_type.fsp();
     if is_text(value, from) {
         let text = to_text(value, from);
         let Some(parsed) = parse::parse_duration(&text) else {
             let shaped = text.trim_start().starts_with(|c: char| c.is_ascii_digit());
-            target.bad(ctx, incorrect(), if shaped { target.out_of_range() } else { target.truncated() })?;
+            target.report(
+                ctx,
+                incorrect(),
+                if shaped { target.out_of_range() } else { target.truncated() },
+            )?;
             return Ok(Datum::Duration(Duration::default()));
         };
         if parsed.out_of_range {
-            target.bad(ctx, incorrect(), target.out_of_range())?;
+            target.report(ctx, incorrect(), target.out_of_range())?;
         } else if parsed.truncated {
-            target.bad(ctx, incorrect(), target.truncated())?;
+            target.report(ctx, incorrect(), target.truncated())?;
         }
         let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
         return Ok(Datum::Duration(parsed.round(fsp, cut)));
@@ -393,13 +432,18 @@ fn assign_duration(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &
     if let Some(converted) = convert::to_duration(&quiet, value, from, fsp)? {
         return Ok(Datum::Duration(converted));
     }
-    target.bad(ctx, incorrect(), target.out_of_range())?;
+    target.report(ctx, incorrect(), target.out_of_range())?;
     let number = convert::to_f64(&quiet, value, from)?;
     let nearest = if number.abs() > 8_385_959.0 { DURATION_MICROS_MAX } else { 0 };
     Ok(Datum::Duration(Duration(if number < 0.0 { -nearest } else { nearest })))
 }
 
-fn assign_string(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+fn assign_string(
+    ctx: &EvalContext,
+    value: Datum,
+    from: &FieldType,
+    target: &AssignTarget<'_>,
+) -> Result<Datum> {
     let to = target.field_type;
     if to.tp == MysqlType::Vector && !(from.is_binary_string() && is_vector(&value)) {
         let (kind, size) = match value.as_bytes() {
@@ -407,7 +451,7 @@ fn assign_string(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Tar
             None => ("numeric", 8),
         };
         let message = format!("Value of type '{kind}, size: {size}' cannot be converted to 'vector' type.");
-        return Err(Error::refused(6136, message));
+        return Err(Error::function(6136, message));
     }
     if to.is_binary_string() {
         let mut bytes = match value {
@@ -417,7 +461,7 @@ fn assign_string(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Tar
         };
         let length = to.flen as usize;
         if to.flen != LENGTH_UNSPECIFIED && bytes.len() > length {
-            target.bad(ctx, target.too_long(), target.truncated())?;
+            target.report(ctx, target.too_long(), target.truncated())?;
             bytes.truncate(length);
         }
         if to.tp == MysqlType::Char {
@@ -436,18 +480,18 @@ fn assign_string(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Tar
             }
         },
         Datum::Double(number) if !to.is_blob() && from.decimals == NOT_FIXED_DECIMALS => {
-            short_number(number, to_text(&value, from), to.flen as usize)
+            fit_double_text(number, to_text(&value, from), to.flen as usize)
         }
         other => to_text(&other, from),
     };
     if !text.is_ascii()
-        && let Some((at, _)) = text.char_indices().find(|(_, c)| !charset.can_hold(*c))
+        && let Some((at, _)) = text.char_indices().find(|(_, c)| !charset.can_encode(*c))
     {
         ctx.bad_value(target.incorrect("string", printable(&text.as_bytes()[at..])))?;
         text = convert::convert_charset(text, to.collation);
     }
     if to.flen != LENGTH_UNSPECIFIED && text.len() > to.flen as usize {
-        text = cut_text(ctx, text, target)?;
+        text = truncate_text(ctx, text, target)?;
     }
     if to.tp == MysqlType::Char {
         // CHAR values are stored and returned without trailing spaces.
@@ -457,9 +501,9 @@ fn assign_string(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Tar
 }
 
 /// Formats a double to fit in `length` characters, using an exponent and fewer digits if necessary.
-fn short_number(number: f64, whole: String, length: usize) -> String {
-    if whole.len() <= length {
-        return whole;
+fn fit_double_text(number: f64, full_text: String, length: usize) -> String {
+    if full_text.len() <= length {
+        return full_text;
     }
     let fitting = (0..17).rev().map(|digits| {
         let text = format!("{number:.digits$e}");
@@ -469,7 +513,7 @@ fn short_number(number: f64, whole: String, length: usize) -> String {
             false => format!("{mantissa}e{exponent}"),
         }
     });
-    fitting.into_iter().find(|text| text.len() <= length).unwrap_or(whole)
+    fitting.into_iter().find(|text| text.len() <= length).unwrap_or(full_text)
 }
 
 fn is_vector(value: &Datum) -> bool {
@@ -478,7 +522,7 @@ fn is_vector(value: &Datum) -> bool {
 
 /// Truncates a string to the column length, in bytes for TEXT and in characters for CHAR and VARCHAR. Losing
 /// only spaces raises at most a note.
-fn cut_text(ctx: &EvalContext, mut text: String, target: &Target<'_>) -> Result<String> {
+fn truncate_text(ctx: &EvalContext, mut text: String, target: &AssignTarget<'_>) -> Result<String> {
     let to = target.field_type;
     let length = to.flen as usize;
     let end = if to.is_blob() {
@@ -494,7 +538,7 @@ fn cut_text(ctx: &EvalContext, mut text: String, target: &Target<'_>) -> Result<
             ctx.note(&target.truncated());
         }
     } else {
-        target.bad(ctx, target.too_long(), target.truncated())?;
+        target.report(ctx, target.too_long(), target.truncated())?;
     }
     text.truncate(end);
     Ok(text)
@@ -534,27 +578,32 @@ pub fn to_enum(value: &Datum, from: &FieldType, to: &FieldType) -> Option<u64> {
     by_name.or_else(|| text.parse::<u64>().ok().filter(|n| elems.len() >= 64 || *n < 1 << elems.len()))
 }
 
-fn assign_enum(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+fn assign_enum(
+    ctx: &EvalContext,
+    value: &Datum,
+    from: &FieldType,
+    target: &AssignTarget<'_>,
+) -> Result<Datum> {
     match to_enum(value, from, target.field_type) {
         Some(number) => Ok(Datum::UInt(number)),
         None => {
             ctx.bad_value(target.truncated())?;
-            let known = |word: &str| {
+            let member_bits = |word: &str| {
                 to_enum(&Datum::from(word), &FieldType::varchar(0, from.collation), target.field_type)
             };
-            let kept = match target.field_type.tp {
+            let valid_bits = match target.field_type.tp {
                 MysqlType::Set => {
-                    to_text(value, from).split(',').filter_map(known).fold(0, |bits, b| bits | b)
+                    to_text(value, from).split(',').filter_map(member_bits).fold(0, |bits, b| bits | b)
                 }
                 _ => 0,
             };
-            Ok(Datum::UInt(kept))
+            Ok(Datum::UInt(valid_bits))
         }
     }
 }
 
 /// Assigns a JSON value. Invalid text is an error even in non-strict mode.
-fn assign_json(value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
+fn assign_json(value: &Datum, from: &FieldType, target: &AssignTarget<'_>) -> Result<Datum> {
     let text = match value {
         Datum::String(text) if from.is_string() => text,
         Datum::Bytes(_) if from.is_string() => {
@@ -566,18 +615,18 @@ fn assign_json(value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<D
     };
     let parsed = match from.is_string() {
         true => json::parse(text),
-        false => Err(BadText::At("not a JSON text, may need CAST", 0)),
+        false => Err(JsonParseError::Syntax("not a JSON text, may need CAST", 0)),
     };
     match parsed {
         Ok(document) => Ok(Datum::Bytes(document.to_bytes())),
-        Err(BadText::At(what, position)) => Err(Error::Json {
+        Err(JsonParseError::Syntax(reason, position)) => Err(Error::Json {
             code: 3140,
             message: format!(
-                "Invalid JSON text: \"{what}\" at position {position} in value for column '{}'.",
+                "Invalid JSON text: \"{reason}\" at position {position} in value for column '{}'.",
                 target.column
             ),
         }),
-        Err(bad) => Err(json::bad_text(bad, 1, "cast_as_json")),
+        Err(error) => Err(json::invalid_json_error(error, 1, "cast_as_json")),
     }
 }
 

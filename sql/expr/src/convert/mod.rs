@@ -11,9 +11,9 @@ use crate::types::datum::Datum;
 use crate::types::decimal::Decimal;
 use crate::types::field_type::{Family, FieldType, LENGTH_UNSPECIFIED, MysqlType, NOT_FIXED_DECIMALS};
 use crate::types::format::{to_bytes, to_text};
-use crate::types::json::{Json, View};
+use crate::types::json::{Json, JsonView};
 use crate::types::number;
-use crate::types::number::Used;
+use crate::types::number::Consumed;
 use crate::types::time::duration::Duration;
 use crate::types::time::parse;
 use crate::types::time::parse::{DateRules, ParsedTime};
@@ -35,7 +35,7 @@ fn number_of_json(value: &Datum, from: &FieldType) -> Option<Datum> {
     if from.tp != MysqlType::Json {
         return None;
     }
-    match View::new(stored).to_tree() {
+    match JsonView::new(stored).to_tree() {
         Json::Bool(value) => Some(Datum::Int(i64::from(value))),
         Json::Int(value) => Some(Datum::Int(value)),
         Json::UInt(value) => Some(Datum::UInt(value)),
@@ -48,7 +48,7 @@ fn number_of_json(value: &Datum, from: &FieldType) -> Option<Datum> {
 /// Returns the text to parse as a number. A JSON string is unquoted.
 fn number_text(value: &Datum, from: &FieldType) -> String {
     match value {
-        Datum::Bytes(stored) if from.tp == MysqlType::Json => View::new(stored).to_tree().to_unquoted(),
+        Datum::Bytes(stored) if from.tp == MysqlType::Json => JsonView::new(stored).to_tree().to_unquoted(),
         other => to_text(other, from),
     }
 }
@@ -61,14 +61,14 @@ fn time_number(value: Time, from: &FieldType) -> Decimal {
     if from.tp == MysqlType::Date {
         return Decimal::from(value.date_number());
     }
-    let whole = i128::from(value.datetime_number()) * 1_000_000 + i128::from(value.micros());
-    Decimal::from_i128(whole, 6).rescale(from.fsp())
+    let micros = i128::from(value.datetime_number()) * 1_000_000 + i128::from(value.micros());
+    Decimal::from_i128(micros, 6).rescale(from.fsp())
 }
 
 fn duration_number(value: Duration, from: &FieldType) -> Decimal {
     let sign = if value.is_negative() { -1 } else { 1 };
-    let whole = i128::from(value.to_number()) * 1_000_000 + sign * i128::from(value.micros());
-    Decimal::from_i128(whole, 6).rescale(from.fsp())
+    let micros = i128::from(value.to_number()) * 1_000_000 + sign * i128::from(value.micros());
+    Decimal::from_i128(micros, 6).rescale(from.fsp())
 }
 
 /// Converts to DOUBLE. The caller must handle NULL first.
@@ -90,7 +90,7 @@ pub fn to_f64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<f64>
             let text = number_text(value, from);
             let (number, used) = number::parse_f64(&text);
             // An empty string is zero, without a warning.
-            if used != Used::All && !text.trim_start().is_empty() {
+            if used != Consumed::All && !text.trim_start().is_empty() {
                 truncated(ctx, "DOUBLE", text)?;
             }
             number
@@ -120,7 +120,7 @@ pub fn to_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<
         Datum::String(_) | Datum::Bytes(_) => {
             let text = number_text(value, from);
             let (number, used) = number::parse_decimal(&text);
-            if used != Used::All {
+            if used != Consumed::All {
                 truncated(ctx, "DECIMAL", text)?;
             }
             number
@@ -131,11 +131,11 @@ pub fn to_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<
 /// Rounds a temporal value to whole seconds, or truncates it under TIME_TRUNCATE_FRACTIONAL.
 #[must_use]
 pub fn whole_seconds(ctx: &EvalContext, value: &Datum) -> Datum {
-    let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
+    let truncates = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
     match value {
-        Datum::Time(time) if cut => Datum::Time(time.truncate(0)),
+        Datum::Time(time) if truncates => Datum::Time(time.truncate(0)),
         Datum::Time(time) => Datum::Time(time.round(0).unwrap_or(*time)),
-        Datum::Duration(time) if cut => Datum::Duration(time.truncate(0)),
+        Datum::Duration(time) if truncates => Datum::Duration(time.truncate(0)),
         Datum::Duration(time) => Datum::Duration(time.round(0)),
         other => other.clone(),
     }
@@ -171,7 +171,7 @@ pub fn to_i64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<i64>
             let text = number_text(value, from);
             let parsed = number::parse_int(&text);
             let limit = if parsed.negative { 1u64 << 63 } else { u64::MAX };
-            if parsed.used != Used::All || parsed.overflow || parsed.magnitude > limit {
+            if parsed.used != Consumed::All || parsed.overflow || parsed.magnitude > limit {
                 truncated(ctx, "INTEGER", text)?;
             }
             let magnitude = parsed.magnitude.min(limit);
@@ -228,8 +228,8 @@ pub fn truth(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Optio
 
 /// Rounds according to `sql_mode` and applies a time zone offset given in the string.
 fn finish_time(ctx: &EvalContext, parsed: &ParsedTime, fsp: u8) -> Option<Time> {
-    let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
-    let time = parsed.round(fsp, cut)?;
+    let truncates = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
+    let time = parsed.round(fsp, truncates)?;
     match parsed.offset {
         None => Some(time),
         Some(offset) => ctx.time_zone.utc_to_local(time.add_micros(-i64::from(offset) * 1_000_000)?).into(),
@@ -237,10 +237,10 @@ fn finish_time(ctx: &EvalContext, parsed: &ParsedTime, fsp: u8) -> Option<Time> 
 }
 
 /// Raises a warning if a date string uses deprecated delimiters.
-pub fn note_delimiter(ctx: &EvalContext, text: &str, parsed: Option<&ParsedTime>) {
-    if let Some(odd) = parsed.and_then(|parsed| parsed.odd) {
-        let (code, message) = odd.warning(text, 1);
-        ctx.warn(&Error::refused(code, message));
+pub fn warn_deprecated_delimiter(ctx: &EvalContext, text: &str, parsed: Option<&ParsedTime>) {
+    if let Some(deprecated) = parsed.and_then(|parsed| parsed.deprecated_delimiter) {
+        let (code, message) = deprecated.warning(text, 1);
+        ctx.warn(&Error::function(code, message));
     }
 }
 
@@ -253,7 +253,7 @@ pub fn to_date(ctx: &EvalContext, value: &Datum, from: &FieldType, rules: DateRu
     if matches!(value, Datum::String(_) | Datum::Bytes(_)) && !is_number_literal(value, from) {
         let text = to_text(value, from);
         let parsed = parse::parse_datetime(&text, rules);
-        note_delimiter(ctx, &text, parsed.as_ref());
+        warn_deprecated_delimiter(ctx, &text, parsed.as_ref());
         let time = parsed.and_then(|parsed| finish_time(ctx, &parsed, 6));
         if time.is_none() || parsed.is_some_and(|parsed| parsed.truncated) {
             truncated(ctx, "date", text)?;
@@ -276,7 +276,7 @@ pub fn to_time(
     fsp: u8,
     rules: DateRules,
 ) -> Result<Option<Time>> {
-    let refuse = || -> Result<Option<Time>> {
+    let invalid = || -> Result<Option<Time>> {
         let value = to_text(value, from);
         ctx.bad_value(Error::IncorrectValue { kind: "datetime", value })?;
         Ok(None)
@@ -286,12 +286,12 @@ pub fn to_time(
         Datum::Time(v) => {
             let parts = v.parts();
             if !rules.accept(&parts) && !rules.allow_invalid {
-                return refuse();
+                return invalid();
             }
             match ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL) {
                 _ if from.fsp() <= fsp => Ok(Some(*v)),
                 true => Ok(Some(v.truncate(fsp))),
-                false => v.round(fsp).map_or_else(refuse, |t| Ok(Some(t))),
+                false => v.round(fsp).map_or_else(invalid, |t| Ok(Some(t))),
             }
         }
         Datum::Duration(v) => {
@@ -300,18 +300,18 @@ pub fn to_time(
         }
         Datum::String(_) | Datum::Bytes(_) if !is_number_literal(value, from) => {
             let text = to_text(value, from);
-            let Some(parsed) = parse::parse_datetime(&text, rules) else { return refuse() };
-            note_delimiter(ctx, &text, Some(&parsed));
+            let Some(parsed) = parse::parse_datetime(&text, rules) else { return invalid() };
+            warn_deprecated_delimiter(ctx, &text, Some(&parsed));
             if parsed.truncated {
                 truncated(ctx, "datetime", text)?;
             }
-            finish_time(ctx, &parsed, fsp).map_or_else(refuse, |t| Ok(Some(t)))
+            finish_time(ctx, &parsed, fsp).map_or_else(invalid, |t| Ok(Some(t)))
         }
-        _ if from.tp == MysqlType::Year => refuse(),
+        _ if from.tp == MysqlType::Year => invalid(),
         _ => {
             let number = to_decimal(ctx, value, from)?;
             let Some(mut parsed) = parse::datetime_of_number(number.truncate(0).to_i64().0, rules) else {
-                return refuse();
+                return invalid();
             };
             match fraction(&number) {
                 (0, 0) => {}
@@ -320,7 +320,7 @@ pub fn to_time(
                 }
                 _ => truncated(ctx, "date", to_text(value, from))?,
             }
-            finish_time(ctx, &parsed, fsp).map_or_else(refuse, |t| Ok(Some(t)))
+            finish_time(ctx, &parsed, fsp).map_or_else(invalid, |t| Ok(Some(t)))
         }
     }
 }
@@ -344,14 +344,14 @@ pub fn today(ctx: &EvalContext) -> Time {
 ///
 /// In strict DML, fails if the value is invalid, truncated or out of range.
 pub fn to_duration(ctx: &EvalContext, value: &Datum, from: &FieldType, fsp: u8) -> Result<Option<Duration>> {
-    let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
+    let truncates = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
     let parsed = match value {
         Datum::Null => return Ok(None),
         Datum::Duration(v) if from.fsp() <= fsp => return Ok(Some(*v)),
-        Datum::Duration(v) => return Ok(Some(if cut { v.truncate(fsp) } else { v.round(fsp) })),
+        Datum::Duration(v) => return Ok(Some(if truncates { v.truncate(fsp) } else { v.round(fsp) })),
         Datum::Time(v) => {
             let v = v.time_of_day();
-            return Ok(Some(if cut { v.truncate(fsp) } else { v.round(fsp) }));
+            return Ok(Some(if truncates { v.truncate(fsp) } else { v.round(fsp) }));
         }
         Datum::String(_) | Datum::Bytes(_) if !is_number_literal(value, from) => {
             parse::parse_duration(&to_text(value, from))
@@ -375,7 +375,7 @@ pub fn to_duration(ctx: &EvalContext, value: &Datum, from: &FieldType, fsp: u8) 
     if parsed.truncated || parsed.out_of_range {
         truncated(ctx, "time", to_text(value, from))?;
     }
-    Ok(Some(parsed.round(fsp, cut)))
+    Ok(Some(parsed.round(fsp, truncates)))
 }
 
 /// CAST: converts a value to type `to`. The result is NULL wherever MySQL returns NULL.
@@ -438,12 +438,12 @@ fn cast_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldTy
 }
 
 fn cast_time(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Result<Datum> {
-    let rules = DateRules::of(ctx.sql_mode);
+    let rules = DateRules::from_sql_mode(ctx.sql_mode);
     if let (MysqlType::Date, Datum::Duration(time)) = (to.tp, value) {
         // A TIME outside the range of a day is added to the current time.
         let now = ctx.time_zone.from_unix_micros(ctx.now_micros).unwrap_or(Time::ZERO);
-        let is_clock = (0..86_400_000_000).contains(&time.0);
-        return Ok(now.add_micros(if is_clock { 0 } else { time.0 }).map(Time::to_date).into());
+        let is_time_of_day = (0..86_400_000_000).contains(&time.0);
+        return Ok(now.add_micros(if is_time_of_day { 0 } else { time.0 }).map(Time::to_date).into());
     }
     if to.tp == MysqlType::Date {
         // The time of day is truncated, not rounded.
@@ -457,10 +457,10 @@ fn cast_year(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Datum
         Datum::Time(v) => i64::from(v.year()),
         Datum::Duration(_) => i64::from(today(ctx).year()),
         text @ (Datum::String(_) | Datum::Bytes(_)) if !is_number_literal(text, from) => {
-            let shown = to_text(text, from);
-            let parsed = number::parse_int(&shown);
-            if parsed.used == Used::Prefix {
-                truncated(ctx, "YEAR", shown)?;
+            let input = to_text(text, from);
+            let parsed = number::parse_int(&input);
+            if parsed.used == Consumed::Prefix {
+                truncated(ctx, "YEAR", input)?;
             }
             parsed.magnitude.min(99_999) as i64 * if parsed.negative { -1 } else { 1 }
         }
@@ -503,9 +503,9 @@ fn cast_string(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldTyp
         Datum::Bytes(v) => match to.collation.charset().decode(v) {
             Some(text) => text.into_owned(),
             None => {
-                let shown = v.iter().take(6).map(|b| format!("{b:02X}")).collect::<String>();
+                let hex_prefix = v.iter().take(6).map(|b| format!("{b:02X}")).collect::<String>();
                 let charset = to.collation.charset().name();
-                ctx.bad_value(Error::InvalidCharacterString { charset, value: shown })?;
+                ctx.bad_value(Error::InvalidCharacterString { charset, value: hex_prefix })?;
                 return Ok(Datum::Null);
             }
         },
@@ -517,9 +517,9 @@ fn cast_string(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldTyp
         if text.len() > length
             && let Some((end, _)) = text.char_indices().nth(length)
         {
-            let cut = text[..end].to_string();
+            let prefix = text[..end].to_string();
             ctx.bad_value(Error::TruncatedText { kind: "CHAR", length: to.flen, value: text })?;
-            return Ok(Datum::String(cut));
+            return Ok(Datum::String(prefix));
         }
     }
     Ok(Datum::String(text))
@@ -529,10 +529,10 @@ fn cast_string(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldTyp
 #[must_use]
 pub fn convert_charset(text: String, collation: Collation) -> String {
     let charset = collation.charset();
-    if text.is_ascii() || text.chars().all(|c| charset.can_hold(c)) {
+    if text.is_ascii() || text.chars().all(|c| charset.can_encode(c)) {
         return text;
     }
-    text.chars().map(|c| if charset.can_hold(c) { c } else { '?' }).collect()
+    text.chars().map(|c| if charset.can_encode(c) { c } else { '?' }).collect()
 }
 
 /// Builds the `Parts` of a date.

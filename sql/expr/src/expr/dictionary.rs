@@ -22,16 +22,16 @@ use arrow::datatypes::{
 use crate::context::EvalContext;
 use crate::error::Result;
 use crate::expr::Expr;
-use crate::expr::is_total;
+use crate::expr::is_infallible;
 
 /// Minimum average number of rows per distinct value for a column to be encoded.
 const ROWS_PER_VALUE_MIN: usize = 4;
 /// While more than one row in this many is still selected, evaluating all rows is cheaper than filtering them
 /// first.
-const DENSE: usize = 4;
+const DENSE_SELECTION_RATIO: usize = 4;
 
 /// A dictionary-encoded column.
-pub type Coded = DictionaryArray<UInt8Type>;
+pub type DictColumn = DictionaryArray<UInt8Type>;
 
 /// Dictionary-encodes a column, or returns it unchanged if it has too many distinct values.
 #[must_use]
@@ -44,28 +44,28 @@ pub fn encode(array: ArrayRef) -> ArrayRef {
         DataType::Decimal128(..) => codes(array.as_primitive::<Decimal128Type>().iter()),
         _ => None,
     };
-    let coded = found.and_then(|(codes, firsts)| {
-        let values = take(&array, &UInt32Array::from(firsts), None).ok()?;
-        Coded::try_new(codes.into(), values).ok()
+    let encoded = found.and_then(|(codes, first_rows)| {
+        let values = take(&array, &UInt32Array::from(first_rows), None).ok()?;
+        DictColumn::try_new(codes.into(), values).ok()
     });
-    coded.map_or(array, |coded| Arc::new(coded))
+    encoded.map_or(array, |coded| Arc::new(coded))
 }
 
 /// Returns the code of each row and the first row of each code.
 fn codes<T: Hash + Eq>(values: impl ExactSizeIterator<Item = T>) -> Option<(Vec<u8>, Vec<u32>)> {
     let values_max = (values.len() / ROWS_PER_VALUE_MIN).min(usize::from(u8::MAX));
-    let mut known = AHashMap::with_capacity(values_max + 1);
-    let (mut codes, mut firsts) = (Vec::with_capacity(values.len()), Vec::new());
+    let mut code_by_value = AHashMap::with_capacity(values_max + 1);
+    let (mut codes, mut first_rows) = (Vec::with_capacity(values.len()), Vec::new());
     for (row, value) in values.enumerate() {
-        codes.push(*known.entry(value).or_insert_with(|| {
-            firsts.push(row as u32);
-            (firsts.len() - 1) as u8
+        codes.push(*code_by_value.entry(value).or_insert_with(|| {
+            first_rows.push(row as u32);
+            (first_rows.len() - 1) as u8
         }));
-        if firsts.len() > values_max {
+        if first_rows.len() > values_max {
             return None;
         }
     }
-    (!codes.is_empty()).then_some((codes, firsts))
+    (!codes.is_empty()).then_some((codes, first_rows))
 }
 
 /// Decodes a dictionary-encoded column. A plain column is returned unchanged.
@@ -75,22 +75,23 @@ fn codes<T: Hash + Eq>(values: impl ExactSizeIterator<Item = T>) -> Option<(Vec<
 /// Returns `Internal` if Arrow fails to build the array.
 pub fn decode(array: &ArrayRef) -> Result<ArrayRef> {
     match array.as_dictionary_opt::<UInt8Type>() {
-        Some(coded) => Ok(take(coded.values(), coded.keys(), None)?),
+        Some(dict) => Ok(take(dict.values(), dict.keys(), None)?),
         None => Ok(Arc::clone(array)),
     }
 }
 
 /// Returns the approximate size of a column in bytes after decoding.
 #[must_use]
-pub fn plain_size(array: &ArrayRef) -> usize {
-    let texts = |offsets: &[i32]| size_of_val(offsets) + (offsets[offsets.len() - 1] - offsets[0]) as usize;
+pub fn decoded_size(array: &ArrayRef) -> usize {
+    let string_bytes =
+        |offsets: &[i32]| size_of_val(offsets) + (offsets[offsets.len() - 1] - offsets[0]) as usize;
     match array.data_type() {
         DataType::Dictionary(..) => {
             let values = array.as_any_dictionary().values();
-            plain_size(values) * array.len() / values.len().max(1)
+            decoded_size(values) * array.len() / values.len().max(1)
         }
-        DataType::Utf8 => texts(array.as_string::<i32>().value_offsets()),
-        DataType::Binary => texts(array.as_binary::<i32>().value_offsets()),
+        DataType::Utf8 => string_bytes(array.as_string::<i32>().value_offsets()),
+        DataType::Binary => string_bytes(array.as_binary::<i32>().value_offsets()),
         other => other.primitive_width().unwrap_or(0) * array.len(),
     }
 }
@@ -102,7 +103,7 @@ pub fn plain_size(array: &ArrayRef) -> usize {
 /// Returns `Internal` if a column does not have `rows` rows.
 pub fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let fields = columns.iter().map(|array| Field::new("", array.data_type().clone(), true));
-    crate::array::of_arrays(&Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns, rows)
+    crate::array::from_arrays(&Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns, rows)
 }
 
 /// Returns the batch with all columns decoded.
@@ -110,8 +111,8 @@ pub fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
 /// # Errors
 ///
 /// Returns `Internal` if the decoded columns do not match `schema`.
-pub fn plain(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
-    crate::array::of_arrays(
+pub fn decode_batch(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+    crate::array::from_arrays(
         schema,
         rows.columns().iter().map(decode).collect::<Result<_>>()?,
         rows.num_rows(),
@@ -120,7 +121,7 @@ pub fn plain(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
 
 /// Returns the dictionary-encoded column that `expr` refers to, if any.
 #[must_use]
-pub fn column<'b>(expr: &Expr, rows: &'b RecordBatch) -> Option<&'b Coded> {
+pub fn column<'b>(expr: &Expr, rows: &'b RecordBatch) -> Option<&'b DictColumn> {
     let Expr::Column { index, .. } = expr else { return None };
     rows.columns().get(*index)?.as_dictionary_opt()
 }
@@ -131,31 +132,35 @@ pub fn column<'b>(expr: &Expr, rows: &'b RecordBatch) -> Option<&'b Coded> {
 /// # Errors
 ///
 /// Fails if evaluating a predicate fails.
-pub fn passing(rows: &RecordBatch, predicates: &[&Expr], ctx: &EvalContext) -> Result<BooleanBuffer> {
-    let all = rows.num_rows();
-    let mut passing = BooleanBuffer::new_set(all);
+pub fn filter_mask(rows: &RecordBatch, predicates: &[&Expr], ctx: &EvalContext) -> Result<BooleanBuffer> {
+    let row_count = rows.num_rows();
+    let mut mask = BooleanBuffer::new_set(row_count);
     for predicate in predicates {
-        let left = passing.count_set_bits();
-        if left == 0 {
+        let selected = mask.count_set_bits();
+        if selected == 0 {
             break;
         }
-        let read = predicate.columns();
+        let used_columns = predicate.columns();
         let is_text = |at: &usize| matches!(rows.column(*at).data_type(), DataType::Utf8 | DataType::Binary);
-        if left == all || (left * DENSE > all && is_total(predicate) && !read.iter().any(is_text)) {
-            passing = &passing & &trues(&predicate.eval_predicate(ctx, rows)?);
+        if selected == row_count
+            || (selected * DENSE_SELECTION_RATIO > row_count
+                && is_infallible(predicate)
+                && !used_columns.iter().any(is_text))
+        {
+            mask = &mask & &true_mask(&predicate.eval_predicate(ctx, rows)?);
             continue;
         }
-        let truths = trues(&predicate.eval_predicate(ctx, &select(rows, &passing, &read)?)?);
-        let places: Vec<usize> = passing.set_indices().collect();
-        let mut fewer = BooleanBufferBuilder::new(all);
-        fewer.append_n(all, false);
-        truths.set_indices().for_each(|at| fewer.set_bit(places[at], true));
-        passing = fewer.finish();
+        let truths = true_mask(&predicate.eval_predicate(ctx, &select(rows, &mask, &used_columns)?)?);
+        let positions: Vec<usize> = mask.set_indices().collect();
+        let mut narrowed = BooleanBufferBuilder::new(row_count);
+        narrowed.append_n(row_count, false);
+        truths.set_indices().for_each(|at| narrowed.set_bit(positions[at], true));
+        mask = narrowed.finish();
     }
-    Ok(passing)
+    Ok(mask)
 }
 
-fn trues(truths: &BooleanArray) -> BooleanBuffer {
+fn true_mask(truths: &BooleanArray) -> BooleanBuffer {
     truths.nulls().map_or_else(|| truths.values().clone(), |nulls| truths.values() & nulls.inner())
 }
 
@@ -165,14 +170,14 @@ fn trues(truths: &BooleanArray) -> BooleanBuffer {
 /// # Errors
 ///
 /// Returns `Internal` if the selection does not match the batch.
-pub fn select(rows: &RecordBatch, chosen: &BooleanBuffer, columns: &[usize]) -> Result<RecordBatch> {
-    if chosen.count_set_bits() == rows.num_rows() {
+pub fn select(rows: &RecordBatch, selection: &BooleanBuffer, columns: &[usize]) -> Result<RecordBatch> {
+    if selection.count_set_bits() == rows.num_rows() {
         return Ok(rows.clone());
     }
-    let filter = FilterBuilder::new(&BooleanArray::new(chosen.clone(), None));
+    let filter = FilterBuilder::new(&BooleanArray::new(selection.clone(), None));
     let filter = if columns.len() > 1 { filter.optimize() } else { filter }.build();
-    let unread: ArrayRef = Arc::new(NullArray::new(filter.count()));
-    let mut arrays = vec![unread; rows.num_columns()];
+    let placeholder: ArrayRef = Arc::new(NullArray::new(filter.count()));
+    let mut arrays = vec![placeholder; rows.num_columns()];
     for at in columns {
         arrays[*at] = filter.filter(rows.column(*at))?;
     }

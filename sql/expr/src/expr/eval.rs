@@ -4,49 +4,49 @@ use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, UInt
 use arrow::buffer::BooleanBuffer;
 use arrow::record_batch::RecordBatch;
 
-use crate::array::{ColumnBuilder, Reader, repeat};
+use crate::array::{ColumnBuilder, DatumReader, repeat};
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::{Error, Result};
 use crate::expr::dictionary;
-use crate::expr::dictionary::Coded;
-use crate::expr::is_total;
-use crate::expr::{Call, Expr, Scope, Volatility};
+use crate::expr::dictionary::DictColumn;
+use crate::expr::is_infallible;
+use crate::expr::{Call, CallContext, Expr, Volatility};
 use crate::types::{Datum, FieldType};
 
 /// Results larger than this are charged to the statement individually. A batch of smaller results has a
 /// bounded size.
-const LARGE_BYTES: usize = 4096;
+const LARGE_VALUE_BYTES: usize = 4096;
 /// Number of rows between checks of the kill flag.
-const ROWS_BETWEEN_CHECKS: usize = 64;
+const KILL_CHECK_INTERVAL_ROWS: usize = 64;
 
 /// The input that column references are evaluated against.
 #[derive(Clone, Copy)]
-pub enum Input<'a> {
+pub enum EvalInput<'a> {
     Batch(&'a RecordBatch),
     /// One row; empty when there are no columns.
     Row(&'a [Datum]),
 }
 
-impl Input<'_> {
+impl EvalInput<'_> {
     /// Number of rows.
     #[must_use]
     pub fn rows(&self) -> usize {
         match self {
-            Input::Batch(batch) => batch.num_rows(),
-            Input::Row(_) => 1,
+            EvalInput::Batch(batch) => batch.num_rows(),
+            EvalInput::Row(_) => 1,
         }
     }
 }
 
 /// An evaluation result: a scalar shared by all rows, or an array with one value per row.
 #[derive(Debug, Clone)]
-pub enum Value {
+pub enum EvalValue {
     Scalar(Datum),
     Array(ArrayRef),
 }
 
-impl Value {
+impl EvalValue {
     /// Converts the result to an array, repeating a scalar `rows` times.
     ///
     /// # Errors
@@ -54,8 +54,8 @@ impl Value {
     /// Fails if a scalar does not match `field_type` or the array would exceed 2 GiB.
     pub fn into_array(self, field_type: &FieldType, rows: usize) -> Result<ArrayRef> {
         match self {
-            Value::Array(array) => Ok(array),
-            Value::Scalar(value) => repeat(field_type, &value, rows),
+            EvalValue::Array(array) => Ok(array),
+            EvalValue::Scalar(value) => repeat(field_type, &value, rows),
         }
     }
 
@@ -63,8 +63,8 @@ impl Value {
     #[must_use]
     pub fn as_scalar(&self) -> Option<&Datum> {
         match self {
-            Value::Scalar(value) => Some(value),
-            Value::Array(_) => None,
+            EvalValue::Scalar(value) => Some(value),
+            EvalValue::Array(_) => None,
         }
     }
 
@@ -72,16 +72,16 @@ impl Value {
     #[must_use]
     pub fn get(&self, field_type: &FieldType, row: usize) -> Datum {
         match self {
-            Value::Scalar(value) => value.clone(),
-            Value::Array(array) => crate::array::datum_at(array, field_type, row),
+            EvalValue::Scalar(value) => value.clone(),
+            EvalValue::Array(array) => crate::array::datum_at(array, field_type, row),
         }
     }
 }
 
 /// Row-wise access to an evaluated argument.
-enum Rows<'a> {
+enum ArgReader<'a> {
     Scalar(&'a Datum),
-    Array(Reader<'a>),
+    Array(DatumReader<'a>),
 }
 
 impl Expr {
@@ -91,9 +91,9 @@ impl Expr {
     ///
     /// Fails if a function fails, the memory quota is exceeded or the statement is killed.
     pub fn eval(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<ArrayRef> {
-        let (value, rows) = (self.eval_value(ctx, &Input::Batch(batch))?, batch.num_rows());
-        if let Value::Scalar(value) = &value {
-            ctx.memory.has_room(size_of(value).saturating_mul(rows))?;
+        let (value, rows) = (self.eval_value(ctx, &EvalInput::Batch(batch))?, batch.num_rows());
+        if let EvalValue::Scalar(value) = &value {
+            ctx.memory.check_available(heap_size(value).saturating_mul(rows))?;
         }
         value.into_array(self.field_type(), rows)
     }
@@ -104,18 +104,18 @@ impl Expr {
     ///
     /// Fails if evaluation or the conversion to a truth value fails.
     pub fn eval_predicate(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<BooleanArray> {
-        if let Some((coded, results)) = self.by_values(ctx, &Input::Batch(batch))?
+        if let Some((dict, results)) = self.eval_on_dictionary(ctx, &EvalInput::Batch(batch))?
             && results.null_count() == 0
         {
-            let truths = truth_of(ctx, &Value::Array(results), self.field_type(), coded.values().len())?;
+            let truths = truth_of(ctx, &EvalValue::Array(results), self.field_type(), dict.values().len())?;
             let mut passes = [false; 1 << u8::BITS];
             truths.values().set_indices().for_each(|code| passes[code] = true);
             return Ok(BooleanArray::new(
-                bits_of(coded.keys().values(), |code| passes[usize::from(code)]),
+                collect_bits(dict.keys().values(), |code| passes[usize::from(code)]),
                 None,
             ));
         }
-        let value = self.eval_value(ctx, &Input::Batch(batch))?;
+        let value = self.eval_value(ctx, &EvalInput::Batch(batch))?;
         truth_of(ctx, &value, self.field_type(), batch.num_rows())
     }
 
@@ -124,31 +124,31 @@ impl Expr {
     /// # Errors
     ///
     /// Fails if a function fails, or with `Internal` if a column or parameter is missing.
-    pub fn eval_value(&self, ctx: &EvalContext, input: &Input<'_>) -> Result<Value> {
+    pub fn eval_value(&self, ctx: &EvalContext, input: &EvalInput<'_>) -> Result<EvalValue> {
         match self {
             Expr::Column { index, field_type, .. } => match input {
-                Input::Batch(batch) => {
+                EvalInput::Batch(batch) => {
                     let column = batch.columns().get(*index);
                     let column = column.ok_or_else(|| {
                         Error::Internal(format!("no column {index} ({field_type:?}) in the input"))
                     })?;
-                    dictionary::decode(column).map(Value::Array)
+                    dictionary::decode(column).map(EvalValue::Array)
                 }
-                Input::Row(row) => {
-                    let value = row.get(*index).cloned().map(Value::Scalar);
+                EvalInput::Row(row) => {
+                    let value = row.get(*index).cloned().map(EvalValue::Scalar);
                     value.ok_or_else(|| Error::Internal(format!("no column {index} in the input")))
                 }
             },
-            Expr::Literal { value, .. } => Ok(Value::Scalar(value.clone())),
+            Expr::Literal { value, .. } => Ok(EvalValue::Scalar(value.clone())),
             Expr::Param { index, field_type } => {
                 let value = ctx.params.get(*index);
                 let value =
                     value.ok_or_else(|| Error::Internal(format!("parameter {index} has no value")))?;
-                adapt_param(ctx, value, field_type).map(Value::Scalar)
+                adapt_param(ctx, value, field_type).map(EvalValue::Scalar)
             }
-            Expr::Call(call) => match self.by_values(ctx, input)? {
-                Some((coded, results)) => {
-                    Ok(Value::Array(arrow::compute::take(&results, coded.keys(), None)?))
+            Expr::Call(call) => match self.eval_on_dictionary(ctx, input)? {
+                Some((dict, results)) => {
+                    Ok(EvalValue::Array(arrow::compute::take(&results, dict.keys(), None)?))
                 }
                 None => call.eval_value(ctx, input),
             },
@@ -157,16 +157,20 @@ impl Expr {
 
     /// If the expression compares a dictionary-encoded column with constants, returns the column and the
     /// result for each dictionary value.
-    fn by_values<'b>(&self, ctx: &EvalContext, input: &Input<'b>) -> Result<Option<(&'b Coded, ArrayRef)>> {
-        let (Expr::Call(call), Input::Batch(batch)) = (self, *input) else { return Ok(None) };
+    fn eval_on_dictionary<'b>(
+        &self,
+        ctx: &EvalContext,
+        input: &EvalInput<'b>,
+    ) -> Result<Option<(&'b DictColumn, ArrayRef)>> {
+        let (Expr::Call(call), EvalInput::Batch(batch)) = (self, *input) else { return Ok(None) };
         let Some(coded) = call.args.first().and_then(|arg| dictionary::column(arg, batch)) else {
             return Ok(None);
         };
         let is_value = |arg: &Expr| matches!(arg, Expr::Literal { .. } | Expr::Param { .. });
-        if call.func.lazy.is_some() || !call.args[1..].iter().all(is_value) || !is_total(self) {
+        if call.func.lazy.is_some() || !call.args[1..].iter().all(is_value) || !is_infallible(self) {
             return Ok(None);
         }
-        let mut args = vec![Value::Array(coded.values().clone())];
+        let mut args = vec![EvalValue::Array(coded.values().clone())];
         for arg in &call.args[1..] {
             args.push(arg.eval_value(ctx, input)?);
         }
@@ -200,7 +204,7 @@ fn adapt_param(ctx: &EvalContext, value: &Datum, to: &FieldType) -> Result<Datum
 }
 
 /// Returns the heap size of a value in bytes.
-fn size_of(value: &Datum) -> usize {
+fn heap_size(value: &Datum) -> usize {
     value.as_bytes().map_or(0, <[u8]>::len)
 }
 
@@ -222,12 +226,13 @@ pub fn type_of(value: &Datum) -> FieldType {
 }
 
 impl Call {
-    fn eval_value(&self, ctx: &EvalContext, input: &Input<'_>) -> Result<Value> {
-        let scope = Scope { ctx, call: self };
+    fn eval_value(&self, ctx: &EvalContext, input: &EvalInput<'_>) -> Result<EvalValue> {
+        let scope = CallContext { ctx, call: self };
         if let Some(lazy) = self.func.lazy {
             return lazy(&scope, input);
         }
-        let args = self.args.iter().map(|arg| arg.eval_value(ctx, input)).collect::<Result<Vec<Value>>>()?;
+        let args =
+            self.args.iter().map(|arg| arg.eval_value(ctx, input)).collect::<Result<Vec<EvalValue>>>()?;
         self.apply(ctx, &args, input.rows())
     }
 
@@ -236,66 +241,71 @@ impl Call {
     /// # Errors
     ///
     /// Fails if the function fails, the memory quota is exceeded or the statement is killed.
-    pub fn apply(&self, ctx: &EvalContext, args: &[Value], rows: usize) -> Result<Value> {
-        let scope = Scope { ctx, call: self };
-        let all_scalar = args.iter().all(|arg| matches!(arg, Value::Scalar(_)));
+    pub fn apply(&self, ctx: &EvalContext, args: &[EvalValue], rows: usize) -> Result<EvalValue> {
+        let scope = CallContext { ctx, call: self };
+        let all_scalar = args.iter().all(|arg| matches!(arg, EvalValue::Scalar(_)));
         if all_scalar && (rows == 1 || self.func.volatility < Volatility::Volatile) {
             let values: Vec<Datum> = args.iter().filter_map(|arg| arg.as_scalar().cloned()).collect();
-            return self.call_scalar(&scope, &values).map(Value::Scalar);
+            return self.call_scalar(&scope, &values).map(EvalValue::Scalar);
         }
         if let Some(vector) = self.func.vector
             && let Some(result) = vector(&scope, args, rows)
         {
             return result;
         }
-        self.lift(&scope, args, rows)
+        self.apply_row_by_row(&scope, args, rows)
     }
 
-    fn call_scalar(&self, scope: &Scope<'_>, values: &[Datum]) -> Result<Datum> {
+    fn call_scalar(&self, scope: &CallContext<'_>, values: &[Datum]) -> Result<Datum> {
         if self.func.null_in_null_out && values.iter().any(Datum::is_null) {
             return Ok(Datum::Null);
         }
         let value = (self.func.scalar)(scope, values)?;
-        if size_of(&value) > LARGE_BYTES {
+        if heap_size(&value) > LARGE_VALUE_BYTES {
             // Functions whose result is at most twice the size of their arguments do not check the quota in
             // advance.
-            scope.ctx.memory.has_room(size_of(&value))?;
+            scope.ctx.memory.check_available(heap_size(&value))?;
         }
         Ok(value)
     }
 
     /// Calls the scalar function for every row.
-    fn lift(&self, scope: &Scope<'_>, args: &[Value], rows: usize) -> Result<Value> {
-        let readers: Vec<Rows<'_>> = args
+    fn apply_row_by_row(
+        &self,
+        scope: &CallContext<'_>,
+        args: &[EvalValue],
+        rows: usize,
+    ) -> Result<EvalValue> {
+        let readers: Vec<ArgReader<'_>> = args
             .iter()
             .zip(&self.args)
             .map(|(value, arg)| match value {
-                Value::Scalar(value) => Rows::Scalar(value),
-                Value::Array(array) => Rows::Array(Reader::new(array, arg.field_type())),
+                EvalValue::Scalar(value) => ArgReader::Scalar(value),
+                EvalValue::Array(array) => ArgReader::Array(DatumReader::new(array, arg.field_type())),
             })
             .collect();
         let mut values: Vec<Datum> = readers
             .iter()
-            .map(|reader| if let Rows::Scalar(value) = reader { (*value).clone() } else { Datum::Null })
+            .map(|reader| if let ArgReader::Scalar(value) = reader { (*value).clone() } else { Datum::Null })
             .collect();
         let mut builder = ColumnBuilder::new(&self.field_type, rows);
-        let mut large = scope.ctx.memory.reserve();
+        let mut reservation = scope.ctx.memory.reserve();
         for row in 0..rows {
-            if row % ROWS_BETWEEN_CHECKS == 0 {
+            if row % KILL_CHECK_INTERVAL_ROWS == 0 {
                 scope.ctx.check_killed()?;
             }
             for (value, reader) in values.iter_mut().zip(&readers) {
-                if let Rows::Array(reader) = reader {
+                if let ArgReader::Array(reader) = reader {
                     *value = reader.get(row);
                 }
             }
             let value = self.call_scalar(scope, &values)?;
-            if size_of(&value) > LARGE_BYTES {
-                large.grow(size_of(&value))?;
+            if heap_size(&value) > LARGE_VALUE_BYTES {
+                reservation.grow(heap_size(&value))?;
             }
             builder.push(&value)?;
         }
-        Ok(Value::Array(builder.finish()))
+        Ok(EvalValue::Array(builder.finish()))
     }
 }
 
@@ -306,40 +316,40 @@ impl Call {
 /// Fails in strict DML if a value cannot be converted to a number without loss.
 pub fn truth_of(
     ctx: &EvalContext,
-    value: &Value,
+    value: &EvalValue,
     field_type: &FieldType,
     rows: usize,
 ) -> Result<BooleanArray> {
     let array = match value {
-        Value::Scalar(value) => {
+        EvalValue::Scalar(value) => {
             let truth = convert::truth(ctx, value, field_type)?;
             return Ok(match truth {
                 Some(truth) => BooleanArray::from(vec![truth; rows]),
                 None => BooleanArray::new_null(rows),
             });
         }
-        Value::Array(array) => array,
+        EvalValue::Array(array) => array,
     };
     let nulls = array.nulls().cloned();
     if let Some(ints) = array.as_any().downcast_ref::<Int64Array>() {
-        let bits = bits_of(ints.values(), |v| v != 0);
+        let bits = collect_bits(ints.values(), |v| v != 0);
         return Ok(BooleanArray::new(bits, nulls));
     }
     if let Some(ints) = array.as_any().downcast_ref::<UInt64Array>() {
-        let bits = bits_of(ints.values(), |v| v != 0);
+        let bits = collect_bits(ints.values(), |v| v != 0);
         return Ok(BooleanArray::new(bits, nulls));
     }
     if let Some(doubles) = array.as_any().downcast_ref::<Float64Array>() {
-        let bits = bits_of(doubles.values(), |v| v != 0.0);
+        let bits = collect_bits(doubles.values(), |v| v != 0.0);
         return Ok(BooleanArray::new(bits, nulls));
     }
-    let reader = Reader::new(array, field_type);
+    let reader = DatumReader::new(array, field_type);
     (0..rows).map(|row| convert::truth(ctx, &reader.get(row), field_type)).collect()
 }
 
 /// Builds a bitmap with one bit per value. The test results are written as bytes first so that the loop
 /// vectorizes; a multiplication then packs eight bytes into one.
-fn bits_of<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffer {
+fn collect_bits<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffer {
     let mut bytes = Vec::with_capacity(values.len().next_multiple_of(8));
     bytes.extend(values.iter().map(|value| u8::from(test(*value))));
     bytes.resize(values.len().next_multiple_of(8), 0);
@@ -351,7 +361,7 @@ fn bits_of<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffer {
 
 /// Converts truth values to an integer array of 1, 0 and NULL.
 #[must_use]
-pub fn ints_of(truths: &BooleanArray) -> ArrayRef {
+pub fn bools_to_ints(truths: &BooleanArray) -> ArrayRef {
     let mut values = vec![0; truths.len()];
     truths.values().set_indices().for_each(|row| values[row] = 1);
     std::sync::Arc::new(Int64Array::new(values.into(), truths.nulls().cloned()))

@@ -7,7 +7,7 @@ pub mod eval;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use self::eval::{Input, Value};
+use self::eval::{EvalInput, EvalValue};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::types::{Collation, Datum, Decimal, FieldType};
@@ -28,7 +28,7 @@ pub enum Expr {
 /// A function applied to arguments.
 #[derive(Clone)]
 pub struct Call {
-    pub func: &'static Function,
+    pub func: &'static ScalarFunction,
     pub args: Vec<Expr>,
     pub field_type: FieldType,
     /// The collation in which string arguments are compared.
@@ -56,12 +56,12 @@ pub enum Volatility {
 }
 
 /// The context passed to a scalar function along with its argument values.
-pub struct Scope<'a> {
+pub struct CallContext<'a> {
     pub ctx: &'a EvalContext,
     pub call: &'a Call,
 }
 
-impl Scope<'_> {
+impl CallContext<'_> {
     /// Returns the type of the argument at `index`.
     #[must_use]
     pub fn arg_type(&self, index: usize) -> &FieldType {
@@ -70,7 +70,7 @@ impl Scope<'_> {
 
     /// Returns the result type.
     #[must_use]
-    pub fn ret(&self) -> &FieldType {
+    pub fn return_type(&self) -> &FieldType {
         &self.call.field_type
     }
 
@@ -82,14 +82,14 @@ impl Scope<'_> {
 }
 
 /// Evaluates a function for one row.
-pub type ScalarFn = fn(&Scope<'_>, &[Datum]) -> Result<Datum>;
+pub type ScalarFn = fn(&CallContext<'_>, &[Datum]) -> Result<Datum>;
 /// Evaluates a function for a whole batch. Returns `None` to fall back to row-by-row evaluation.
-pub type VectorFn = fn(&Scope<'_>, &[Value], usize) -> Option<Result<Value>>;
+pub type VectorFn = fn(&CallContext<'_>, &[EvalValue], usize) -> Option<Result<EvalValue>>;
 /// Evaluates a short-circuiting function, which decides which arguments to evaluate for which rows.
-pub type LazyFn = fn(&Scope<'_>, &Input<'_>) -> Result<Value>;
+pub type LazyFn = fn(&CallContext<'_>, &EvalInput<'_>) -> Result<EvalValue>;
 
 /// A built-in scalar function.
-pub struct Function {
+pub struct ScalarFunction {
     /// Unique name, which identifies the function in serialized expressions.
     pub name: &'static str,
     /// If set, a NULL argument yields NULL without calling the function.
@@ -100,11 +100,11 @@ pub struct Function {
     pub lazy: Option<LazyFn>,
 }
 
-impl Function {
+impl ScalarFunction {
     /// Defines an immutable function that returns NULL if any argument is NULL.
     #[must_use]
-    pub const fn strict(name: &'static str, scalar: ScalarFn) -> Function {
-        Function {
+    pub const fn strict(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
+        ScalarFunction {
             name,
             null_in_null_out: true,
             volatility: Volatility::Immutable,
@@ -116,29 +116,29 @@ impl Function {
 
     /// Defines an immutable function that handles NULL arguments itself.
     #[must_use]
-    pub const fn with_nulls(name: &'static str, scalar: ScalarFn) -> Function {
-        Function { null_in_null_out: false, ..Function::strict(name, scalar) }
+    pub const fn with_nulls(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
+        ScalarFunction { null_in_null_out: false, ..ScalarFunction::strict(name, scalar) }
     }
 
     /// Adds a vectorized implementation.
     #[must_use]
-    pub const fn vectorized(self, vector: VectorFn) -> Function {
-        Function { vector: Some(vector), ..self }
+    pub const fn vectorized(self, vector: VectorFn) -> ScalarFunction {
+        ScalarFunction { vector: Some(vector), ..self }
     }
 
     /// Adds a short-circuiting implementation.
     #[must_use]
-    pub const fn lazily(self, lazy: LazyFn) -> Function {
-        Function { lazy: Some(lazy), ..self }
+    pub const fn lazily(self, lazy: LazyFn) -> ScalarFunction {
+        ScalarFunction { lazy: Some(lazy), ..self }
     }
 
     #[must_use]
-    pub const fn volatility(self, volatility: Volatility) -> Function {
-        Function { volatility, ..self }
+    pub const fn volatility(self, volatility: Volatility) -> ScalarFunction {
+        ScalarFunction { volatility, ..self }
     }
 }
 
-impl std::fmt::Debug for Function {
+impl std::fmt::Debug for ScalarFunction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.name)
     }
@@ -314,15 +314,15 @@ impl Expr {
 
     /// Rewrites the tree bottom-up.
     #[must_use]
-    pub fn transform(self, change: &mut dyn FnMut(Expr) -> Expr) -> Expr {
+    pub fn transform(self, rewrite: &mut dyn FnMut(Expr) -> Expr) -> Expr {
         let rebuilt = match self {
             Expr::Call(mut call) => {
-                call.args = call.args.into_iter().map(|arg| arg.transform(change)).collect();
+                call.args = call.args.into_iter().map(|arg| arg.transform(rewrite)).collect();
                 Expr::Call(call)
             }
             leaf => leaf,
         };
-        change(rebuilt)
+        rewrite(rebuilt)
     }
 
     /// Remaps column indexes.
@@ -352,17 +352,17 @@ impl Expr {
     /// Returns the highest volatility of any node in the tree. Parameters are stable.
     #[must_use]
     pub fn volatility(&self) -> Volatility {
-        let mut strongest = Volatility::Immutable;
+        let mut highest = Volatility::Immutable;
         self.visit(&mut |expr| {
             let own = match expr {
                 Expr::Call(call) => call.func.volatility,
                 Expr::Param { .. } => Volatility::Stable,
                 _ => Volatility::Immutable,
             };
-            strongest = strongest.max(own);
+            highest = highest.max(own);
             true
         });
-        strongest
+        highest
     }
 
     /// Returns true if the value is the same for every row of one execution, i.e. the tree has no columns and
@@ -393,9 +393,9 @@ impl Expr {
             // Warnings must be raised on every execution, so use a separate context and do not fold
             // expressions that warn.
             let warnings = Arc::new(crate::context::Warnings::new(1, true));
-            let aside =
+            let fold_ctx =
                 EvalContext { warnings: warnings.clone(), params: ctx.params.clone(), ..ctx.for_folding() };
-            match expr.eval_scalar(&aside) {
+            match expr.eval_scalar(&fold_ctx) {
                 Ok(value) if warnings.count() == 0 => {
                     let field_type = expr.field_type().clone();
                     Expr::Literal { value, field_type }
@@ -420,9 +420,9 @@ impl Expr {
     ///
     /// Fails if a function fails, or with `Internal` if a column or parameter is missing.
     pub fn eval_row(&self, ctx: &EvalContext, row: &[Datum]) -> Result<Datum> {
-        match self.eval_value(ctx, &Input::Row(row))? {
-            Value::Scalar(value) => Ok(value),
-            Value::Array(array) => Ok(crate::array::datum_at(&array, self.field_type(), 0)),
+        match self.eval_value(ctx, &EvalInput::Row(row))? {
+            EvalValue::Scalar(value) => Ok(value),
+            EvalValue::Array(array) => Ok(crate::array::datum_at(&array, self.field_type(), 0)),
         }
     }
 }
@@ -506,9 +506,9 @@ impl std::fmt::Display for Expr {
 
 /// Returns true if evaluation can raise neither an error nor a warning, so it may also run on rows that do
 /// not need it.
-pub(crate) fn is_total(expr: &Expr) -> bool {
+pub(crate) fn is_infallible(expr: &Expr) -> bool {
     let Expr::Call(call) = expr else { return true };
-    let harmless = matches!(
+    let is_safe_function = matches!(
         call.func.name,
         "=" | "<=>"
             | "<>"
@@ -526,5 +526,5 @@ pub(crate) fn is_total(expr: &Expr) -> bool {
     );
     let numbers = |e: &Expr| e.field_type().is_numeric() || e.field_type().is_temporal();
     let tests_truth = matches!(call.func.name, "not" | "and" | "or");
-    harmless && call.args.iter().all(|arg| is_total(arg) && (!tests_truth || numbers(arg)))
+    is_safe_function && call.args.iter().all(|arg| is_infallible(arg) && (!tests_truth || numbers(arg)))
 }

@@ -10,25 +10,25 @@ use arrow::buffer::NullBuffer;
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type, i256};
 
 use super::coercion::precision_of;
-use super::registry::{self, Entry};
+use super::registry::{self, FunctionEntry};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::eval::Value;
-use crate::expr::{Expr, Function, Scope};
+use crate::expr::eval::EvalValue;
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::sql_mode::SqlMode;
 use crate::types::decimal::POW10;
 use crate::types::field_type::{DECIMAL_DIGITS_MAX, DECIMAL_SCALE_MAX, Family};
 use crate::types::{Collation, Datum, Decimal, FieldType};
 
 /// Registry entries for the arithmetic operators.
-pub static ENTRIES: &[Entry] = &[
-    Entry::custom(Function::strict("+", add).vectorized(vector), 2, 2, resolve_additive),
-    Entry::custom(Function::strict("-", sub).vectorized(vector), 2, 2, resolve_additive),
-    Entry::custom(Function::strict("*", mul).vectorized(vector), 2, 2, resolve_additive),
-    Entry::custom(Function::strict("/", div).vectorized(vector), 2, 2, resolve_div),
-    Entry::custom(Function::strict("div", int_div), 2, 2, resolve_int_div),
-    Entry::custom(Function::strict("%", rem), 2, 2, resolve_additive),
-    Entry::custom(Function::strict("neg", neg), 1, 1, resolve_neg),
+pub static ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::custom(ScalarFunction::strict("+", add).vectorized(vector), 2, 2, resolve_additive),
+    FunctionEntry::custom(ScalarFunction::strict("-", sub).vectorized(vector), 2, 2, resolve_additive),
+    FunctionEntry::custom(ScalarFunction::strict("*", mul).vectorized(vector), 2, 2, resolve_additive),
+    FunctionEntry::custom(ScalarFunction::strict("/", div).vectorized(vector), 2, 2, resolve_div),
+    FunctionEntry::custom(ScalarFunction::strict("div", int_div), 2, 2, resolve_int_div),
+    FunctionEntry::custom(ScalarFunction::strict("%", rem), 2, 2, resolve_additive),
+    FunctionEntry::custom(ScalarFunction::strict("neg", neg), 1, 1, resolve_neg),
 ];
 
 fn operands(args: Vec<Expr>) -> (Expr, Expr) {
@@ -52,7 +52,7 @@ fn as_decimal(expr: Expr) -> Expr {
     registry::cast(expr, FieldType::decimal(precision, 0))
 }
 
-fn resolve_additive(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_additive(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let (a, b) = operands(args);
     if is_double(&a) || is_double(&b) {
         let digits = a.field_type().decimal_digits().max(b.field_type().decimal_digits());
@@ -83,13 +83,13 @@ fn decimal_result(name: &str, a: &FieldType, b: &FieldType) -> FieldType {
         "*" => FieldType::decimal(pa + pb, (sa + sb).min(u32::from(DECIMAL_SCALE_MAX)) as u8),
         "%" => FieldType::decimal(pa.max(pb), sa.max(sb) as u8),
         _ => {
-            let whole = (pa - sa).max(pb - sb);
-            FieldType::decimal(whole + 1 + sa.max(sb), sa.max(sb) as u8)
+            let int_digits = (pa - sa).max(pb - sb);
+            FieldType::decimal(int_digits + 1 + sa.max(sb), sa.max(sb) as u8)
         }
     }
 }
 
-fn resolve_div(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_div(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let (a, b) = operands(args);
     if is_double(&a) || is_double(&b) {
         let args = vec![registry::to_double(a), registry::to_double(b)];
@@ -104,13 +104,13 @@ fn resolve_div(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Res
     Ok(entry.call(vec![a, b], field_type, Collation::Binary))
 }
 
-fn resolve_int_div(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_int_div(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let (a, b) = operands(args);
     let unsigned = a.field_type().unsigned || b.field_type().unsigned;
     Ok(entry.call(vec![a, b], FieldType::bigint().with_unsigned(unsigned), Collation::Binary))
 }
 
-fn resolve_neg(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_neg(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let Some(arg) = args.into_iter().next().map(registry::to_number) else {
         return Err(Error::WrongParamCount { function: "neg".into() });
     };
@@ -136,11 +136,11 @@ fn resolve_neg(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Resul
     Ok(entry.call(vec![arg], field_type, Collation::Binary))
 }
 
-fn out_of_range(scope: &Scope<'_>) -> Error {
-    let kind = match scope.ret().family() {
+fn out_of_range(scope: &CallContext<'_>) -> Error {
+    let kind = match scope.return_type().family() {
         Family::Double => "DOUBLE",
         Family::Decimal => "DECIMAL",
-        _ if scope.ret().unsigned => "BIGINT UNSIGNED",
+        _ if scope.return_type().unsigned => "BIGINT UNSIGNED",
         _ => "BIGINT",
     };
     Error::DataOutOfRange { kind, expr: Expr::Call(Box::new(scope.call.clone())).to_string() }
@@ -174,8 +174,8 @@ fn as_decimal_value(value: &Datum) -> Decimal {
     }
 }
 
-fn int_result(scope: &Scope<'_>, value: i128) -> Result<Datum> {
-    let fitted = if scope.ret().unsigned {
+fn int_result(scope: &CallContext<'_>, value: i128) -> Result<Datum> {
+    let fitted = if scope.return_type().unsigned {
         u64::try_from(value).map(Datum::UInt).ok()
     } else {
         i64::try_from(value).map(Datum::Int).ok()
@@ -183,13 +183,13 @@ fn int_result(scope: &Scope<'_>, value: i128) -> Result<Datum> {
     fitted.ok_or_else(|| out_of_range(scope))
 }
 
-fn double_result(scope: &Scope<'_>, value: f64) -> Result<Datum> {
+fn double_result(scope: &CallContext<'_>, value: f64) -> Result<Datum> {
     if value.is_finite() { Ok(Datum::Double(value)) } else { Err(out_of_range(scope)) }
 }
 
-fn decimal_value(scope: &Scope<'_>, value: Option<Decimal>) -> Result<Datum> {
+fn decimal_value(scope: &CallContext<'_>, value: Option<Decimal>) -> Result<Datum> {
     let value = value.ok_or_else(|| out_of_range(scope))?;
-    let scale = scope.ret().decimals;
+    let scale = scope.return_type().decimals;
     if value.int_digits() + u32::from(scale) > DECIMAL_DIGITS_MAX {
         return Err(out_of_range(scope));
     }
@@ -197,34 +197,34 @@ fn decimal_value(scope: &Scope<'_>, value: Option<Decimal>) -> Result<Datum> {
 }
 
 fn binary(
-    scope: &Scope<'_>,
+    scope: &CallContext<'_>,
     args: &[Datum],
     ints: fn(i128, i128) -> i128,
     doubles: fn(f64, f64) -> f64,
     decimals: fn(&Decimal, &Decimal) -> Option<Decimal>,
 ) -> Result<Datum> {
     let (a, b) = (&args[0], &args[1]);
-    match scope.ret().family() {
+    match scope.return_type().family() {
         Family::Double => double_result(scope, doubles(as_f64(a), as_f64(b))),
         Family::Decimal => decimal_value(scope, decimals(&as_decimal_value(a), &as_decimal_value(b))),
         _ => int_result(scope, ints(as_i128(a), as_i128(b))),
     }
 }
 
-fn add(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn add(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     binary(scope, args, |a, b| a + b, |a, b| a + b, Decimal::add)
 }
 
-fn sub(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn sub(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     binary(scope, args, |a, b| a - b, |a, b| a - b, Decimal::sub)
 }
 
-fn mul(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn mul(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     binary(scope, args, |a, b| a.saturating_mul(b), |a, b| a * b, Decimal::mul)
 }
 
-fn div(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    if scope.ret().family() == Family::Double {
+fn div(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    if scope.return_type().family() == Family::Double {
         let divisor = as_f64(&args[1]);
         if divisor == 0.0 {
             scope.ctx.division_by_zero()?;
@@ -237,10 +237,10 @@ fn div(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         scope.ctx.division_by_zero()?;
         return Ok(Datum::Null);
     }
-    decimal_value(scope, as_decimal_value(&args[0]).div(&divisor, scope.ret().decimals))
+    decimal_value(scope, as_decimal_value(&args[0]).div(&divisor, scope.return_type().decimals))
 }
 
-fn int_div(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn int_div(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (a, b) = (&args[0], &args[1]);
     let exact = |v: &Datum| matches!(v, Datum::Int(_) | Datum::UInt(_));
     if exact(a) && exact(b) {
@@ -256,13 +256,13 @@ fn int_div(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         return Ok(Datum::Null);
     }
     let quotient = a.div(&b, 30).or_else(|| a.div(&b, 0)).ok_or_else(|| out_of_range(scope))?;
-    let whole = quotient.truncate(0).unscaled();
-    int_result(scope, i128::try_from(whole).unwrap_or(i128::MAX))
+    let truncated = quotient.truncate(0).unscaled();
+    int_result(scope, i128::try_from(truncated).unwrap_or(i128::MAX))
 }
 
-fn rem(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn rem(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let b = &args[1];
-    let zero = match scope.ret().family() {
+    let zero = match scope.return_type().family() {
         Family::Double => as_f64(b) == 0.0,
         Family::Decimal => as_decimal_value(b).is_zero(),
         _ => as_i128(b) == 0,
@@ -274,7 +274,7 @@ fn rem(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     binary(scope, args, |a, b| a % b, |a, b| a % b, Decimal::rem)
 }
 
-fn neg(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn neg(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     match &args[0] {
         Datum::Double(v) => Ok(Datum::Double(-v)),
         Datum::Decimal(v) => Ok(Datum::Decimal(v.neg())),
@@ -283,35 +283,35 @@ fn neg(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// One operand of a vectorized operation.
-enum Side<'a, T: ArrowPrimitiveType> {
+enum Operand<'a, T: ArrowPrimitiveType> {
     Array(&'a PrimitiveArray<T>),
     Scalar(T::Native),
 }
 
-impl<T: ArrowPrimitiveType> Side<'_, T> {
+impl<T: ArrowPrimitiveType> Operand<'_, T> {
     fn nulls(&self) -> Option<&NullBuffer> {
         match self {
-            Side::Array(array) => array.nulls(),
-            Side::Scalar(_) => None,
+            Operand::Array(array) => array.nulls(),
+            Operand::Scalar(_) => None,
         }
     }
 }
 
-fn sides<'a, T: ArrowPrimitiveType>(
-    args: &'a [Value],
+fn typed_operands<'a, T: ArrowPrimitiveType>(
+    args: &'a [EvalValue],
     scalar: impl Fn(&Datum) -> Option<T::Native>,
-) -> Option<(Side<'a, T>, Side<'a, T>)> {
-    let side = |value: &'a Value| match value {
-        Value::Array(array) => array.as_any().downcast_ref::<PrimitiveArray<T>>().map(Side::Array),
-        Value::Scalar(value) => scalar(value).map(Side::Scalar),
+) -> Option<(Operand<'a, T>, Operand<'a, T>)> {
+    let side = |value: &'a EvalValue| match value {
+        EvalValue::Array(array) => array.as_any().downcast_ref::<PrimitiveArray<T>>().map(Operand::Array),
+        EvalValue::Scalar(value) => scalar(value).map(Operand::Scalar),
     };
     Some((side(&args[0])?, side(&args[1])?))
 }
 
 /// Applies `op` element-wise. Returns `None` if `op` fails for any pair of non-NULL values.
 fn zip<T: ArrowPrimitiveType>(
-    a: &Side<'_, T>,
-    b: &Side<'_, T>,
+    a: &Operand<'_, T>,
+    b: &Operand<'_, T>,
     op: impl Fn(T::Native, T::Native) -> Option<T::Native>,
 ) -> Option<(Vec<T::Native>, Option<NullBuffer>)> {
     fn run<V: Default + Copy>(
@@ -331,12 +331,16 @@ fn zip<T: ArrowPrimitiveType>(
     }
     let nulls = NullBuffer::union(a.nulls(), b.nulls());
     let out = match (a, b) {
-        (Side::Array(x), Side::Array(y)) => {
+        (Operand::Array(x), Operand::Array(y)) => {
             run(x.values().iter().copied().zip(y.values().iter().copied()), nulls.as_ref(), op)
         }
-        (Side::Array(x), Side::Scalar(y)) => run(x.values().iter().map(|x| (*x, *y)), nulls.as_ref(), op),
-        (Side::Scalar(x), Side::Array(y)) => run(y.values().iter().map(|y| (*x, *y)), nulls.as_ref(), op),
-        (Side::Scalar(_), Side::Scalar(_)) => None,
+        (Operand::Array(x), Operand::Scalar(y)) => {
+            run(x.values().iter().map(|x| (*x, *y)), nulls.as_ref(), op)
+        }
+        (Operand::Scalar(x), Operand::Array(y)) => {
+            run(y.values().iter().map(|y| (*x, *y)), nulls.as_ref(), op)
+        }
+        (Operand::Scalar(_), Operand::Scalar(_)) => None,
     }?;
     Some((out, nulls))
 }
@@ -353,15 +357,18 @@ fn product(x: i128, y: i128) -> Option<i128> {
 
 /// Vectorized arithmetic on same-type BIGINT, DOUBLE and DECIMAL (up to 38 digits) operands. On overflow it
 /// falls back to row-by-row evaluation, which reports the error.
-fn vector(scope: &Scope<'_>, args: &[Value], _: usize) -> Option<Result<Value>> {
-    if args.iter().any(|a| matches!(a, Value::Scalar(Datum::Null))) {
-        return Some(Ok(Value::Scalar(Datum::Null)));
+fn vector(scope: &CallContext<'_>, args: &[EvalValue], _: usize) -> Option<Result<EvalValue>> {
+    if args.iter().any(|a| matches!(a, EvalValue::Scalar(Datum::Null))) {
+        return Some(Ok(EvalValue::Scalar(Datum::Null)));
     }
     let name = scope.call.func.name;
-    let array: ArrayRef = match scope.ret().family() {
+    let array: ArrayRef = match scope.return_type().family() {
         Family::Double => {
             let (a, b) =
-                sides::<Float64Type>(args, |v| if let Datum::Double(v) = v { Some(*v) } else { None })?;
+                typed_operands::<Float64Type>(
+                    args,
+                    |v| if let Datum::Double(v) = v { Some(*v) } else { None },
+                )?;
             let finite = |v: f64| v.is_finite().then_some(v);
             let (values, nulls) = match name {
                 "+" => zip(&a, &b, |x: f64, y| finite(x + y)),
@@ -372,8 +379,9 @@ fn vector(scope: &Scope<'_>, args: &[Value], _: usize) -> Option<Result<Value>> 
             }?;
             Arc::new(Float64Array::new(values.into(), nulls))
         }
-        Family::Int if !scope.ret().unsigned => {
-            let (a, b) = sides::<Int64Type>(args, |v| if let Datum::Int(v) = v { Some(*v) } else { None })?;
+        Family::Int if !scope.return_type().unsigned => {
+            let (a, b) =
+                typed_operands::<Int64Type>(args, |v| if let Datum::Int(v) = v { Some(*v) } else { None })?;
             let (values, nulls) = match name {
                 "+" => zip(&a, &b, i64::checked_add),
                 "-" => zip(&a, &b, i64::checked_sub),
@@ -385,14 +393,14 @@ fn vector(scope: &Scope<'_>, args: &[Value], _: usize) -> Option<Result<Value>> 
         Family::Decimal => return decimal_vector(scope, args),
         _ => return None,
     };
-    Some(Ok(Value::Array(array)))
+    Some(Ok(EvalValue::Array(array)))
 }
 
-fn decimal_vector(scope: &Scope<'_>, args: &[Value]) -> Option<Result<Value>> {
-    let ret = scope.ret();
+fn decimal_vector(scope: &CallContext<'_>, args: &[EvalValue]) -> Option<Result<EvalValue>> {
+    let ret = scope.return_type();
     let scales = [scope.arg_type(0).decimals, scope.arg_type(1).decimals];
     let (wide0, wide1) = (narrowed(&args[0], scales[0])?, narrowed(&args[1], scales[1])?);
-    let (a, b) = (wide0.side(), wide1.side());
+    let (a, b) = (wide0.operand(), wide1.operand());
     let limit = POW10.get(ret.flen as usize).map_or(u128::MAX, |limit| limit.unsigned_abs());
     let within = move |v: i128| (v.unsigned_abs() < limit).then_some(v);
     let target = ret.decimals;
@@ -414,39 +422,41 @@ fn decimal_vector(scope: &Scope<'_>, args: &[Value]) -> Option<Result<Value>> {
             Decimal256Array::new(values.into(), nulls).with_precision_and_scale(ret.flen as u8, target as i8);
         array.map(|a| Arc::new(a) as ArrayRef).map_err(Error::from)
     };
-    Some(array.map(Value::Array))
+    Some(array.map(EvalValue::Array))
 }
 
 /// A decimal operand narrowed to 128 bits. Most values of wider types fit.
-enum Narrow<'a> {
+enum NarrowDecimal<'a> {
     Borrowed(&'a Decimal128Array),
     Owned(Decimal128Array),
     Scalar(i128),
 }
 
-impl Narrow<'_> {
-    fn side(&self) -> Side<'_, Decimal128Type> {
+impl NarrowDecimal<'_> {
+    fn operand(&self) -> Operand<'_, Decimal128Type> {
         match self {
-            Narrow::Borrowed(array) => Side::Array(array),
-            Narrow::Owned(array) => Side::Array(array),
-            Narrow::Scalar(value) => Side::Scalar(*value),
+            NarrowDecimal::Borrowed(array) => Operand::Array(array),
+            NarrowDecimal::Owned(array) => Operand::Array(array),
+            NarrowDecimal::Scalar(value) => Operand::Scalar(*value),
         }
     }
 }
 
-fn narrowed(value: &Value, scale: u8) -> Option<Narrow<'_>> {
+fn narrowed(value: &EvalValue, scale: u8) -> Option<NarrowDecimal<'_>> {
     let array = match value {
-        Value::Scalar(Datum::Decimal(v)) => return v.rescale(scale).unscaled_i128().map(Narrow::Scalar),
-        Value::Scalar(_) => return None,
-        Value::Array(array) => array,
+        EvalValue::Scalar(Datum::Decimal(v)) => {
+            return v.rescale(scale).unscaled_i128().map(NarrowDecimal::Scalar);
+        }
+        EvalValue::Scalar(_) => return None,
+        EvalValue::Array(array) => array,
     };
     if let Some(array) = array.as_any().downcast_ref::<Decimal128Array>() {
-        return Some(Narrow::Borrowed(array));
+        return Some(NarrowDecimal::Borrowed(array));
     }
     let wide = array.as_any().downcast_ref::<Decimal256Array>()?;
     // The value under a NULL slot is arbitrary and need not fit.
     let values: Option<Vec<i128>> = (0..wide.len())
         .map(|row| if wide.is_null(row) { Some(0) } else { wide.value(row).to_i128() })
         .collect();
-    Some(Narrow::Owned(Decimal128Array::new(values?.into(), wide.nulls().cloned())))
+    Some(NarrowDecimal::Owned(Decimal128Array::new(values?.into(), wide.nulls().cloned())))
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, Decimal128Array, Float64Array, Int64Array, UInt64Array};
 
-use super::registry::{Arg, Entry, ret};
+use super::registry::{Arg, FunctionEntry, ret};
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::{Error, Result};
-use crate::expr::eval::Value;
-use crate::expr::{Expr, Function, Scope};
+use crate::expr::eval::EvalValue;
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::sql_mode::SqlMode;
 use crate::types::decimal::POW10;
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
@@ -17,59 +17,80 @@ use crate::types::time::parse::DateRules;
 use crate::types::{Charset, Collation, Datum, FieldType, MysqlType, Time};
 
 /// CAST to the call's type.
-pub static CAST: Function = Function::strict("cast", cast_whole).vectorized(cast_vector);
+pub static CAST: ScalarFunction = ScalarFunction::strict("cast", cast_untruncated).vectorized(cast_vector);
 /// An explicit CAST to a string type. The result has the coercibility of a column.
-pub static CONVERT: Function = Function::strict("convert", cast).vectorized(cast_vector);
+pub static CONVERT: ScalarFunction = ScalarFunction::strict("convert", cast).vectorized(cast_vector);
 /// Converts to DATETIME, allowing zero parts. Used by functions that extract date parts.
-pub static FUZZY_TIME: Function = Function::strict("fuzzy_time", fuzzy_time);
+pub static FUZZY_TIME: ScalarFunction = ScalarFunction::strict("fuzzy_time", fuzzy_time);
 /// Converts to DATE, allowing zero parts.
-pub static FUZZY_DATE: Function = Function::strict("fuzzy_date", fuzzy_date);
+pub static FUZZY_DATE: ScalarFunction = ScalarFunction::strict("fuzzy_date", fuzzy_date);
 /// Converts to DATETIME, rejecting zero parts. Used by functions that count days.
-pub static WHOLE_TIME: Function = Function::strict("whole_time", whole_time);
+pub static COMPLETE_TIME: ScalarFunction = ScalarFunction::strict("whole_time", complete_time);
 /// Converts to DATE, rejecting zero parts.
-pub static WHOLE_DATE: Function = Function::strict("whole_date", whole_date);
+pub static COMPLETE_DATE: ScalarFunction = ScalarFunction::strict("whole_date", complete_date);
 /// Converts a string column that is compared with a date. An invalid value becomes the zero date, whereas an
 /// invalid constant or parameter matches nothing.
-pub static STORED_TEXT_TIME: Function = Function::strict("stored_text_time", stored_text_time);
+pub static STORED_TEXT_TIME: ScalarFunction = ScalarFunction::strict("stored_text_time", stored_text_time);
 /// COLLATE: changes the collation of a string.
-pub static COLLATE: Function = Function::strict("collate", cast).vectorized(cast_vector);
+pub static COLLATE: ScalarFunction = ScalarFunction::strict("collate", cast).vectorized(cast_vector);
 
 /// Registry entries for the cast functions. `cast` and `collate` need more than an argument list; see the
 /// functions of those names in the registry.
-pub static ENTRIES: &[Entry] = &[
-    Entry::custom(Function::strict("cast", cast_whole).vectorized(cast_vector), 1, 1, unresolvable),
-    Entry::custom(Function::strict("collate", cast).vectorized(cast_vector), 1, 1, unresolvable),
-    Entry::custom(Function::strict("fuzzy_time", fuzzy_time), 1, 1, unresolvable),
-    Entry::custom(Function::strict("stored_text_time", stored_text_time), 1, 1, unresolvable),
-    Entry::custom(Function::strict("fuzzy_date", fuzzy_date), 1, 1, unresolvable),
-    Entry::custom(Function::strict("whole_time", whole_time), 1, 1, unresolvable),
-    Entry::custom(Function::strict("whole_date", whole_date), 1, 1, unresolvable),
-    Entry::custom(Function::strict("binary", cast).vectorized(cast_vector), 1, 1, resolve_binary),
-    Entry::custom(Function::strict("convert_using", cast), 2, 2, resolve_using),
-    Entry::fixed(
-        Function::strict("system_value", |_, args| Ok(args[0].clone())),
+pub static ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::custom(
+        ScalarFunction::strict("cast", cast_untruncated).vectorized(cast_vector),
+        1,
+        1,
+        unresolvable,
+    ),
+    FunctionEntry::custom(
+        ScalarFunction::strict("collate", cast).vectorized(cast_vector),
+        1,
+        1,
+        unresolvable,
+    ),
+    FunctionEntry::custom(ScalarFunction::strict("fuzzy_time", fuzzy_time), 1, 1, unresolvable),
+    FunctionEntry::custom(ScalarFunction::strict("stored_text_time", stored_text_time), 1, 1, unresolvable),
+    FunctionEntry::custom(ScalarFunction::strict("fuzzy_date", fuzzy_date), 1, 1, unresolvable),
+    FunctionEntry::custom(ScalarFunction::strict("whole_time", complete_time), 1, 1, unresolvable),
+    FunctionEntry::custom(ScalarFunction::strict("whole_date", complete_date), 1, 1, unresolvable),
+    FunctionEntry::custom(
+        ScalarFunction::strict("binary", cast).vectorized(cast_vector),
+        1,
+        1,
+        resolve_binary,
+    ),
+    FunctionEntry::custom(ScalarFunction::strict("convert_using", cast), 2, 2, resolve_using),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("system_value", |_, args| Ok(args[0].clone())),
         1,
         1,
         &[Arg::Any],
         ret::first,
     ),
-    Entry::fixed(Function::with_nulls("charset", charset), 1, 1, &[Arg::Any], ret::text),
-    Entry::fixed(Function::with_nulls("collation", collation), 1, 1, &[Arg::Any], ret::text),
-    Entry::fixed(Function::with_nulls("coercibility", coercibility), 1, 1, &[Arg::Any], ret::int),
+    FunctionEntry::fixed(ScalarFunction::with_nulls("charset", charset), 1, 1, &[Arg::Any], ret::text),
+    FunctionEntry::fixed(ScalarFunction::with_nulls("collation", collation), 1, 1, &[Arg::Any], ret::text),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("coercibility", coercibility),
+        1,
+        1,
+        &[Arg::Any],
+        ret::int,
+    ),
 ];
 
-fn unresolvable(_: &EvalContext, entry: &'static Entry, _: Vec<Expr>) -> Result<Expr> {
+fn unresolvable(_: &EvalContext, entry: &'static FunctionEntry, _: Vec<Expr>) -> Result<Expr> {
     Err(Error::FunctionDoesNotExist { function: entry.function.name.to_string() })
 }
 
-fn resolve_binary(_: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_binary(_: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let to = FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary);
     let arg = args.into_iter().next().unwrap_or_else(Expr::null);
     Ok(super::registry::explicit_cast(arg, to))
 }
 
 /// `CONVERT(x USING charset)`; the character set's name is a string literal.
-fn resolve_using(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_using(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let mut args = args.into_iter();
     let arg = args.next().unwrap_or_else(Expr::null);
     let name = args.next().unwrap_or_else(Expr::null).eval_scalar(ctx)?;
@@ -79,59 +100,67 @@ fn resolve_using(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Resul
 }
 
 /// Casts without truncating an integer to its display width.
-fn cast_whole(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    if scope.arg_type(0).family() != Family::Int || scope.ret().tp != MysqlType::Varchar {
+fn cast_untruncated(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    if scope.arg_type(0).family() != Family::Int || scope.return_type().tp != MysqlType::Varchar {
         return cast(scope, args);
     }
-    let to = FieldType::varchar(LENGTH_UNSPECIFIED, scope.ret().collation);
+    let to = FieldType::varchar(LENGTH_UNSPECIFIED, scope.return_type().collation);
     convert::cast(scope.ctx, &args[0], scope.arg_type(0), &to)
 }
 
-fn cast(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let (to, limit) = (scope.ret(), scope.ctx.max_allowed_packet);
+fn cast(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let (to, limit) = (scope.return_type(), scope.ctx.max_allowed_packet);
     if to.tp == MysqlType::Char && to.is_binary_string() && u64::from(to.flen) > limit {
         // BINARY(n) is padded with zero bytes.
         scope.ctx.bad_value(Error::ResultTooLarge { function: "cast_as_binary", limit })?;
         return Ok(Datum::Null);
     }
-    convert::cast(scope.ctx, &args[0], scope.arg_type(0), scope.ret())
+    convert::cast(scope.ctx, &args[0], scope.arg_type(0), scope.return_type())
 }
 
 /// Returns lenient date rules. A zero date given as a string is still rejected under NO_ZERO_DATE.
-fn fuzzy_rules(scope: &Scope<'_>, value: &Datum) -> DateRules {
+fn fuzzy_rules(scope: &CallContext<'_>, value: &Datum) -> DateRules {
     let no_zero_date = value.as_bytes().is_some() && scope.ctx.sql_mode.contains(SqlMode::NO_ZERO_DATE);
     DateRules { no_zero_date, ..DateRules::fuzzy() }
 }
 
-fn fuzzy_time(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let (fsp, rules) = (scope.ret().fsp(), fuzzy_rules(scope, &args[0]));
+fn fuzzy_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let (fsp, rules) = (scope.return_type().fsp(), fuzzy_rules(scope, &args[0]));
     Ok(convert::to_time(scope.ctx, &args[0], scope.arg_type(0), fsp, rules)?.into())
 }
 
-fn fuzzy_date(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn fuzzy_date(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(convert::to_date(scope.ctx, &args[0], scope.arg_type(0), fuzzy_rules(scope, &args[0]))?.into())
 }
 
-const WHOLE: DateRules = DateRules { no_zero_date: true, no_zero_in_date: true, allow_invalid: false };
+const COMPLETE_DATE_RULES: DateRules =
+    DateRules { no_zero_date: true, no_zero_in_date: true, allow_invalid: false };
 
-fn whole_time(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(convert::to_time(scope.ctx, &args[0], scope.arg_type(0), scope.ret().fsp(), WHOLE)?.into())
+fn complete_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(convert::to_time(
+        scope.ctx,
+        &args[0],
+        scope.arg_type(0),
+        scope.return_type().fsp(),
+        COMPLETE_DATE_RULES,
+    )?
+    .into())
 }
 
-fn whole_date(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(convert::to_date(scope.ctx, &args[0], scope.arg_type(0), WHOLE)?.into())
+fn complete_date(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(convert::to_date(scope.ctx, &args[0], scope.arg_type(0), COMPLETE_DATE_RULES)?.into())
 }
 
-fn stored_text_time(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let (fsp, rules) = (scope.ret().fsp(), DateRules::fuzzy());
+fn stored_text_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let (fsp, rules) = (scope.return_type().fsp(), DateRules::fuzzy());
     let time: Datum = convert::to_time(scope.ctx, &args[0], scope.arg_type(0), fsp, rules)?.into();
     Ok(if time.is_null() { Datum::Time(Time::ZERO) } else { time })
 }
 
 /// Vectorized casts: exact numeric conversions, and conversions that leave the array unchanged.
-fn cast_vector(scope: &Scope<'_>, args: &[Value], _: usize) -> Option<Result<Value>> {
-    let Value::Array(array) = &args[0] else { return None };
-    let (from, to) = (scope.arg_type(0), scope.ret());
+fn cast_vector(scope: &CallContext<'_>, args: &[EvalValue], _: usize) -> Option<Result<EvalValue>> {
+    let EvalValue::Array(array) = &args[0] else { return None };
+    let (from, to) = (scope.arg_type(0), scope.return_type());
     let nulls = array.nulls().cloned();
     let result: ArrayRef = match (from.family(), to.family()) {
         (Family::Int, Family::Double) if to.tp == MysqlType::Double => {
@@ -153,35 +182,37 @@ fn cast_vector(scope: &Scope<'_>, args: &[Value], _: usize) -> Option<Result<Val
             Arc::new(Float64Array::new(values.into(), nulls))
         }
         (Family::Time, Family::Time)
-            if from.fsp() <= to.fsp() && to.tp != MysqlType::Date && plain_dates(array) =>
+            if from.fsp() <= to.fsp() && to.tp != MysqlType::Date && has_no_zero_dates(array) =>
         {
             array.clone()
         }
         (Family::String, Family::String)
-            if from.arrow() == to.arrow() && to.flen == LENGTH_UNSPECIFIED && same_text(from, to) =>
+            if from.arrow() == to.arrow()
+                && to.flen == LENGTH_UNSPECIFIED
+                && is_charset_compatible(from, to) =>
         {
             array.clone()
         }
         _ => return None,
     };
-    Some(Ok(Value::Array(result)))
+    Some(Ok(EvalValue::Array(result)))
 }
 
-fn same_text(from: &FieldType, to: &FieldType) -> bool {
+fn is_charset_compatible(from: &FieldType, to: &FieldType) -> bool {
     from.collation.charset() == to.collation.charset() || to.collation.charset() == Charset::Utf8mb4
 }
 
 /// Checks for dates with zero parts, which `sql_mode` may reject. Returns true if there are none, or if the
 /// array contains NULLs.
-fn plain_dates(array: &ArrayRef) -> bool {
+fn has_no_zero_dates(array: &ArrayRef) -> bool {
     let times = array.as_any().downcast_ref::<UInt64Array>();
     times.is_some_and(|times| {
-        let refused = |v: &u64| crate::types::Time(*v).has_zero_in_date();
-        times.null_count() > 0 || !times.values().iter().any(refused)
+        let has_zero_part = |v: &u64| crate::types::Time(*v).has_zero_in_date();
+        times.null_count() > 0 || !times.values().iter().any(has_zero_part)
     })
 }
 
-fn to_decimal_vector(array: &ArrayRef, from: &FieldType, to: &FieldType) -> Option<Result<Value>> {
+fn to_decimal_vector(array: &ArrayRef, from: &FieldType, to: &FieldType) -> Option<Result<EvalValue>> {
     let from_scale = if from.family() == Family::Decimal { from.decimals } else { 0 };
     if to.decimals < from_scale {
         return None;
@@ -199,10 +230,10 @@ fn to_decimal_vector(array: &ArrayRef, from: &FieldType, to: &FieldType) -> Opti
     };
     let decimals = Decimal128Array::new(values?.into(), array.nulls().cloned());
     let decimals = decimals.with_precision_and_scale(to.flen as u8, to.decimals as i8);
-    Some(decimals.map(|a| Value::Array(Arc::new(a) as ArrayRef)).map_err(Error::from))
+    Some(decimals.map(|a| EvalValue::Array(Arc::new(a) as ArrayRef)).map_err(Error::from))
 }
 
-fn collation_of(scope: &Scope<'_>) -> Collation {
+fn collation_of(scope: &CallContext<'_>) -> Collation {
     let arg = scope.arg_type(0);
     match arg.family() {
         Family::String | Family::Enum => arg.collation,
@@ -210,14 +241,14 @@ fn collation_of(scope: &Scope<'_>) -> Collation {
     }
 }
 
-fn charset(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn charset(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::from(collation_of(scope).charset().name()))
 }
 
-fn collation(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn collation(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::from(collation_of(scope).name()))
 }
 
-fn coercibility(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn coercibility(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(super::coercion::derivation(&scope.call.args[0]).coercibility as i64))
 }

@@ -24,7 +24,7 @@ const NUMERIC: Derivation =
     Derivation { collation: Collation::Latin1SwedishCi, coercibility: Coercibility::Numeric, ascii: true };
 
 /// Functions whose result derives its collation from their string arguments.
-const MADE_OF_ARGUMENTS: &[&str] = &[
+const INHERITS_COLLATION: &[&str] = &[
     "case",
     "coalesce",
     "concat",
@@ -87,13 +87,13 @@ pub fn derivation(expr: &Expr) -> Derivation {
                 with(Coercibility::SysConst, false)
             }
             "getvar" | "getvar_now" | "setvar" | "convert" => with(Coercibility::Implicit, false),
-            name if MADE_OF_ARGUMENTS.contains(&name) => of_arguments(call),
+            name if INHERITS_COLLATION.contains(&name) => derive_from_args(call),
             _ => with(Coercibility::Coercible, call.args.iter().all(|arg| derivation(arg).ascii)),
         },
     }
 }
 
-fn of_arguments(call: &Call) -> Derivation {
+fn derive_from_args(call: &Call) -> Derivation {
     let count = call.args.len();
     let is_value = |i: usize| match call.func.name {
         "case" | "if" | "nullif" => i % 2 == 1 || (i == count - 1 && count % 2 == 1),
@@ -113,7 +113,7 @@ fn of_arguments(call: &Call) -> Derivation {
 }
 
 /// Returns true if strings of `right` may be converted to the character set of `left`.
-fn takes(left: &Derivation, right: &Derivation) -> bool {
+fn is_superset(left: &Derivation, right: &Derivation) -> bool {
     let (l, r) = (left.collation.charset(), right.collation.charset());
     let equal = left.coercibility == right.coercibility;
     let larger = !r.is_unicode() || (l != r && matches!(l, Charset::Utf8mb4 | Charset::Utf32));
@@ -132,9 +132,9 @@ fn merge(a: Derivation, b: Derivation) -> Option<Derivation> {
             if a.coercibility <= b.coercibility { a } else { b }
         } else if b.collation == Collation::Binary {
             if b.coercibility <= a.coercibility { b } else { a }
-        } else if takes(&a, &b) {
+        } else if is_superset(&a, &b) {
             a
-        } else if takes(&b, &a) {
+        } else if is_superset(&b, &a) {
             b
         } else {
             let weaker = a.coercibility.max(b.coercibility);
@@ -167,7 +167,7 @@ pub fn aggregate(ctx: &EvalContext, args: &[&Expr], operation: &str) -> Result<D
 
 /// Aggregates all arguments. If `for_comparison` is set, a common character set is not enough; a common
 /// collation is required.
-fn merge_all(ctx: &EvalContext, args: &[&Expr], operation: &str, compares: bool) -> Result<Derivation> {
+fn merge_all(ctx: &EvalContext, args: &[&Expr], operation: &str, for_comparison: bool) -> Result<Derivation> {
     let connection = Derivation {
         collation: ctx.connection_collation,
         coercibility: Coercibility::Coercible,
@@ -178,21 +178,21 @@ fn merge_all(ctx: &EvalContext, args: &[&Expr], operation: &str, compares: bool)
     let mut merged = *first;
     // After a conflict of character sets, or of collations in a comparison, only a later explicit COLLATE can
     // resolve the result.
-    let mut undecided = false;
+    let mut has_conflict = false;
     for next in rest {
         merged = match merge(merged, *next) {
             Some(both) => {
-                undecided |= compares && both.coercibility == Coercibility::None;
+                has_conflict |= for_comparison && both.coercibility == Coercibility::None;
                 both
             }
             None if merged.collation.charset() != next.collation.charset() => {
-                undecided = true;
+                has_conflict = true;
                 Derivation { collation: Collation::Binary, coercibility: Coercibility::None, ascii: false }
             }
             None => return Err(mix_error(&all, operation)),
         };
     }
-    if undecided && merged.coercibility != Coercibility::Explicit {
+    if has_conflict && merged.coercibility != Coercibility::Explicit {
         return Err(mix_error(&all, operation));
     }
     if merged.coercibility == Coercibility::Numeric {
@@ -234,10 +234,10 @@ pub fn aggregate_to_match(ctx: &EvalContext, args: &[&Expr], operation: &str) ->
 }
 
 /// Returns error 3854 if a string literal cannot be represented in the target character set.
-fn check_convertible(arg: &Expr, own: &Derivation, to: Collation) -> Result<()> {
+fn check_convertible(arg: &Expr, source: &Derivation, to: Collation) -> Result<()> {
     let Expr::Literal { value: Datum::String(text), .. } = arg else { return Ok(()) };
-    let (from, to) = (own.collation.charset(), to.charset());
-    if own.ascii || from == to || text.chars().all(|c| to.can_hold(c)) {
+    let (from, to) = (source.collation.charset(), to.charset());
+    if source.ascii || from == to || text.chars().all(|c| to.can_encode(c)) {
         return Ok(());
     }
     let value = printable(&from.encode(text));
@@ -267,41 +267,45 @@ fn mix_error(all: &[Derivation], operation: &str) -> Error {
 ///
 /// Fails if the collations of string values cannot be aggregated.
 pub fn common_type(ctx: &EvalContext, exprs: &[&Expr], operation: &str) -> Result<FieldType> {
-    let real: Vec<&Expr> =
+    let non_null: Vec<&Expr> =
         exprs.iter().copied().filter(|e| e.field_type().family() != Family::Null).collect();
     let not_null = exprs.iter().all(|e| e.field_type().not_null);
-    let Some(first) = real.first() else { return Ok(FieldType::null()) };
-    let all = |test: &dyn Fn(&FieldType) -> bool| real.iter().all(|e| test(e.field_type()));
+    let Some(first) = non_null.first() else { return Ok(FieldType::null()) };
+    let all = |test: &dyn Fn(&FieldType) -> bool| non_null.iter().all(|e| test(e.field_type()));
     let max_by =
-        |get: &dyn Fn(&FieldType) -> u32| real.iter().map(|e| get(e.field_type())).max().unwrap_or(0);
+        |get: &dyn Fn(&FieldType) -> u32| non_null.iter().map(|e| get(e.field_type())).max().unwrap_or(0);
     let found = if all(&|t| t == first.field_type()) {
         let same = first.field_type().clone();
-        if same.has_charset() { same.with_collation(text_collation(ctx, &real, operation)?) } else { same }
+        if same.has_charset() {
+            same.with_collation(text_collation(ctx, &non_null, operation)?)
+        } else {
+            same
+        }
     } else if all(&FieldType::is_numeric) {
-        common_number(&real)
+        common_number(&non_null)
     } else if all(&|t| t.family() == Family::Duration) {
         FieldType::time(max_by(&|t| u32::from(t.decimals)) as u8)
     } else if all(&FieldType::is_temporal) {
         FieldType::datetime(max_by(&|t| u32::from(t.decimals)) as u8)
     } else {
-        common_string(ctx, &real, operation)?
+        common_string(ctx, &non_null, operation)?
     };
     Ok(found.with_not_null(not_null))
 }
 
 /// Returns the result collation. UNION compares its rows, so it needs a common collation; CASE and similar
 /// functions do not.
-fn text_collation(ctx: &EvalContext, real: &[&Expr], operation: &str) -> Result<Collation> {
+fn text_collation(ctx: &EvalContext, non_null: &[&Expr], operation: &str) -> Result<Collation> {
     match operation {
-        "UNION" => aggregate_to_compare(ctx, real, operation),
-        _ => Ok(aggregate(ctx, real, operation)?.collation),
+        "UNION" => aggregate_to_compare(ctx, non_null, operation),
+        _ => Ok(aggregate(ctx, non_null, operation)?.collation),
     }
 }
 
-fn common_string(ctx: &EvalContext, real: &[&Expr], operation: &str) -> Result<FieldType> {
-    let collation = text_collation(ctx, real, operation)?;
-    let texts = real.iter().map(|e| crate::types::format::text_type(e.field_type(), collation).flen);
-    let is_blob = real.iter().any(|e| e.field_type().is_blob());
+fn common_string(ctx: &EvalContext, non_null: &[&Expr], operation: &str) -> Result<FieldType> {
+    let collation = text_collation(ctx, non_null, operation)?;
+    let texts = non_null.iter().map(|e| crate::types::format::text_type(e.field_type(), collation).flen);
+    let is_blob = non_null.iter().any(|e| e.field_type().is_blob());
     let flen = texts.max().unwrap_or(LENGTH_UNSPECIFIED);
     let mut field_type = FieldType::varchar(flen, collation);
     if is_blob {
@@ -311,8 +315,8 @@ fn common_string(ctx: &EvalContext, real: &[&Expr], operation: &str) -> Result<F
     Ok(field_type)
 }
 
-fn common_number(real: &[&Expr]) -> FieldType {
-    let types: Vec<&FieldType> = real.iter().map(|e| e.field_type()).collect();
+fn common_number(non_null: &[&Expr]) -> FieldType {
+    let types: Vec<&FieldType> = non_null.iter().map(|e| e.field_type()).collect();
     if types.iter().any(|t| t.family() == Family::Double) {
         let mut found = FieldType::double();
         if types.iter().all(|t| t.tp == MysqlType::Float && t.decimals == NOT_FIXED_DECIMALS) {
@@ -334,10 +338,12 @@ fn common_number(real: &[&Expr]) -> FieldType {
     {
         return FieldType::bigint();
     }
-    let scale = real.iter().map(|e| e.field_type().decimal_scale()).max().unwrap_or(0);
-    let whole =
-        real.iter().map(|e| precision_of(e).saturating_sub(u32::from(e.field_type().decimal_scale()))).max();
-    FieldType::decimal(whole.unwrap_or(10) + u32::from(scale), scale)
+    let scale = non_null.iter().map(|e| e.field_type().decimal_scale()).max().unwrap_or(0);
+    let int_digits = non_null
+        .iter()
+        .map(|e| precision_of(e).saturating_sub(u32::from(e.field_type().decimal_scale())))
+        .max();
+    FieldType::decimal(int_digits.unwrap_or(10) + u32::from(scale), scale)
 }
 
 /// Returns the precision of an exact numeric expression. For an integer literal this is its number of digits.

@@ -6,34 +6,49 @@ use arrow::compute;
 use arrow::record_batch::RecordBatch;
 
 use super::coercion::common_type;
-use super::registry::{self, Entry, MANY};
+use super::registry::{self, FunctionEntry, VARIADIC};
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::{Error, Result};
-use crate::expr::eval::{Input, Value, truth_of};
-use crate::expr::{Expr, Function, Scope};
+use crate::expr::eval::{EvalInput, EvalValue, truth_of};
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::types::{Datum, FieldType};
 
 /// Registry entries for the flow control functions.
-pub static ENTRIES: &[Entry] = &[
-    Entry::custom(Function::with_nulls("case", unreachable_scalar).lazily(case), 2, MANY, resolve_case),
-    Entry::custom(Function::with_nulls("if", unreachable_scalar).lazily(case), 3, 3, resolve_case),
-    Entry::custom(
-        Function::with_nulls("coalesce", unreachable_scalar).lazily(coalesce),
+pub static ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("case", unreachable_scalar).lazily(case),
+        2,
+        VARIADIC,
+        resolve_case,
+    ),
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("if", unreachable_scalar).lazily(case),
+        3,
+        3,
+        resolve_case,
+    ),
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("coalesce", unreachable_scalar).lazily(coalesce),
         1,
-        MANY,
+        VARIADIC,
         resolve_coalesce,
     ),
-    Entry::custom(
-        Function::with_nulls("ifnull", unreachable_scalar).lazily(coalesce),
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("ifnull", unreachable_scalar).lazily(coalesce),
         2,
         2,
         resolve_coalesce,
     ),
-    Entry::custom(Function::with_nulls("nullif", unreachable_scalar).lazily(case), 2, 2, resolve_nullif),
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("nullif", unreachable_scalar).lazily(case),
+        2,
+        2,
+        resolve_nullif,
+    ),
 ];
 
-fn unreachable_scalar(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn unreachable_scalar(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Err(Error::Internal(format!("{} must be evaluated lazily", scope.call.func.name)))
 }
 
@@ -66,7 +81,7 @@ fn branch_type(common: &FieldType) -> FieldType {
     common.clone()
 }
 
-fn resolve_case(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Result<Expr> {
+fn resolve_case(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<Expr>) -> Result<Expr> {
     let count = args.len();
     let is_value = move |i: usize| i % 2 == 1 || (i == count - 1 && count % 2 == 1);
     let field_type = unify(ctx, &mut args, is_value, entry.function.name)?;
@@ -75,7 +90,7 @@ fn resolve_case(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -
     Ok(entry.call(args, field_type.with_not_null(not_null), collation))
 }
 
-fn resolve_coalesce(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Result<Expr> {
+fn resolve_coalesce(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<Expr>) -> Result<Expr> {
     let any_not_null = args.iter().any(|a| a.field_type().not_null);
     let field_type = unify(ctx, &mut args, |_| true, entry.function.name)?.with_not_null(any_not_null);
     let collation = field_type.collation;
@@ -83,7 +98,7 @@ fn resolve_coalesce(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr
 }
 
 /// NULLIF(a, b) is CASE WHEN a = b THEN NULL ELSE a END.
-fn resolve_nullif(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_nullif(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let [a, b] =
         <[Expr; 2]>::try_from(args).map_err(|_| Error::WrongParamCount { function: "nullif".into() })?;
     let field_type = FieldType { boolean: false, ..a.field_type().clone() }.with_not_null(false);
@@ -93,10 +108,10 @@ fn resolve_nullif(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> 
 }
 
 /// Returns the selected rows of the input batch.
-pub(super) fn filter_input(input: &Input<'_>, selected: &BooleanArray) -> Result<RecordBatch> {
+pub(super) fn filter_input(input: &EvalInput<'_>, selected: &BooleanArray) -> Result<RecordBatch> {
     match input {
-        Input::Batch(batch) => Ok(compute::filter_record_batch(batch, selected)?),
-        Input::Row(_) => Err(Error::Internal("cannot filter a single-row input".into())),
+        EvalInput::Batch(batch) => Ok(compute::filter_record_batch(batch, selected)?),
+        EvalInput::Row(_) => Err(Error::Internal("cannot filter a single-row input".into())),
     }
 }
 
@@ -106,14 +121,14 @@ pub(super) fn scatter(part: &BooleanArray, selected: &BooleanArray, filler: bool
     selected.iter().map(|s| if s == Some(true) { values.next().flatten() } else { Some(filler) }).collect()
 }
 
-fn case(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
+fn case(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
     match input {
-        Input::Row(_) => case_row(scope, input),
-        Input::Batch(batch) => case_batch(scope, batch),
+        EvalInput::Row(_) => case_row(scope, input),
+        EvalInput::Batch(batch) => case_batch(scope, batch),
     }
 }
 
-fn case_row(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
+fn case_row(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
     let args = &scope.call.args;
     for pair in args.chunks(2) {
         let [condition, then] = pair else { return pair[0].eval_value(scope.ctx, input) };
@@ -122,7 +137,7 @@ fn case_row(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
             return then.eval_value(scope.ctx, input);
         }
     }
-    Ok(Value::Scalar(Datum::Null))
+    Ok(EvalValue::Scalar(Datum::Null))
 }
 
 /// The rows of the batch that select one branch, and the branch's values for them.
@@ -131,54 +146,56 @@ struct Branch {
     values: ArrayRef,
 }
 
-fn case_batch(scope: &Scope<'_>, batch: &RecordBatch) -> Result<Value> {
+fn case_batch(scope: &CallContext<'_>, batch: &RecordBatch) -> Result<EvalValue> {
     let args = &scope.call.args;
-    let mut open: Vec<usize> = (0..batch.num_rows()).collect();
+    let mut pending: Vec<usize> = (0..batch.num_rows()).collect();
     let mut rest = batch.clone();
     let mut branches: Vec<Branch> = Vec::new();
     for pair in args.chunks(2) {
-        if open.is_empty() {
+        if pending.is_empty() {
             break;
         }
         let [condition, then] = pair else {
             let values = branch_values(scope, &pair[0], &rest)?;
-            branches.push(Branch { rows: std::mem::take(&mut open), values });
+            branches.push(Branch { rows: std::mem::take(&mut pending), values });
             break;
         };
-        let value = condition.eval_value(scope.ctx, &Input::Batch(&rest))?;
-        let truths = truth_of(scope.ctx, &value, condition.field_type(), open.len())?;
+        let value = condition.eval_value(scope.ctx, &EvalInput::Batch(&rest))?;
+        let truths = truth_of(scope.ctx, &value, condition.field_type(), pending.len())?;
         let taken: BooleanArray = truths.iter().map(|t| Some(t == Some(true))).collect();
         if taken.true_count() == 0 {
             continue;
         }
         let part = compute::filter_record_batch(&rest, &taken)?;
         let values = branch_values(scope, then, &part)?;
-        let rows = open.iter().zip(taken.values()).filter(|(_, t)| *t).map(|(row, _)| *row).collect();
+        let rows = pending.iter().zip(taken.values()).filter(|(_, t)| *t).map(|(row, _)| *row).collect();
         branches.push(Branch { rows, values });
         rest = compute::filter_record_batch(&rest, &compute::not(&taken)?)?;
-        open = open.iter().zip(taken.values()).filter(|(_, t)| !*t).map(|(row, _)| *row).collect();
+        pending = pending.iter().zip(taken.values()).filter(|(_, t)| !*t).map(|(row, _)| *row).collect();
     }
-    gather(scope.ret(), branches, batch.num_rows())
+    gather(scope.return_type(), branches, batch.num_rows())
 }
 
-fn branch_values(scope: &Scope<'_>, expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
-    let value = expr.eval_value(scope.ctx, &Input::Batch(batch))?;
+fn branch_values(scope: &CallContext<'_>, expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
+    let value = expr.eval_value(scope.ctx, &EvalInput::Batch(batch))?;
     let rows = batch.num_rows();
     // A NULL branch has no type of its own.
-    if matches!(value, Value::Scalar(Datum::Null)) || expr.field_type().tp == crate::types::MysqlType::Null {
-        return Value::Scalar(Datum::Null).into_array(scope.ret(), rows);
+    if matches!(value, EvalValue::Scalar(Datum::Null))
+        || expr.field_type().tp == crate::types::MysqlType::Null
+    {
+        return EvalValue::Scalar(Datum::Null).into_array(scope.return_type(), rows);
     }
-    value.into_array(scope.ret(), rows)
+    value.into_array(scope.return_type(), rows)
 }
 
 /// Interleaves the branch values in row order. Rows that select no branch are NULL.
-fn gather(field_type: &FieldType, branches: Vec<Branch>, rows: usize) -> Result<Value> {
+fn gather(field_type: &FieldType, branches: Vec<Branch>, rows: usize) -> Result<EvalValue> {
     if let [only] = branches.as_slice()
         && only.rows.len() == rows
     {
-        return Ok(Value::Array(only.values.clone()));
+        return Ok(EvalValue::Array(only.values.clone()));
     }
-    let null = Value::Scalar(Datum::Null).into_array(field_type, 1)?;
+    let null = EvalValue::Scalar(Datum::Null).into_array(field_type, 1)?;
     let mut indices = vec![(branches.len(), 0); rows];
     for (number, branch) in branches.iter().enumerate() {
         for (at, row) in branch.rows.iter().enumerate() {
@@ -187,40 +204,40 @@ fn gather(field_type: &FieldType, branches: Vec<Branch>, rows: usize) -> Result<
     }
     let mut arrays: Vec<&dyn Array> = branches.iter().map(|b| b.values.as_ref()).collect();
     arrays.push(null.as_ref());
-    Ok(Value::Array(compute::interleave(&arrays, &indices)?))
+    Ok(EvalValue::Array(compute::interleave(&arrays, &indices)?))
 }
 
-fn coalesce(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
+fn coalesce(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
     let args = &scope.call.args;
     let batch = match input {
-        Input::Batch(batch) => batch,
-        Input::Row(_) => {
+        EvalInput::Batch(batch) => batch,
+        EvalInput::Row(_) => {
             for arg in args {
                 let value = arg.eval_value(scope.ctx, input)?.get(arg.field_type(), 0);
                 if !value.is_null() {
-                    return Ok(Value::Scalar(value));
+                    return Ok(EvalValue::Scalar(value));
                 }
             }
-            return Ok(Value::Scalar(Datum::Null));
+            return Ok(EvalValue::Scalar(Datum::Null));
         }
     };
-    let mut open: Vec<usize> = (0..batch.num_rows()).collect();
+    let mut pending: Vec<usize> = (0..batch.num_rows()).collect();
     let mut rest = (*batch).clone();
     let mut branches: Vec<Branch> = Vec::new();
     for arg in args {
-        if open.is_empty() {
+        if pending.is_empty() {
             break;
         }
         let values = branch_values(scope, arg, &rest)?;
-        let filled = compute::is_not_null(&values)?;
-        if filled.true_count() == open.len() {
-            branches.push(Branch { rows: std::mem::take(&mut open), values });
+        let non_null = compute::is_not_null(&values)?;
+        if non_null.true_count() == pending.len() {
+            branches.push(Branch { rows: std::mem::take(&mut pending), values });
             break;
         }
-        let rows = open.iter().zip(filled.values()).filter(|(_, f)| *f).map(|(row, _)| *row).collect();
-        branches.push(Branch { rows, values: compute::filter(&values, &filled)? });
-        rest = compute::filter_record_batch(&rest, &compute::not(&filled)?)?;
-        open = open.iter().zip(filled.values()).filter(|(_, f)| !*f).map(|(row, _)| *row).collect();
+        let rows = pending.iter().zip(non_null.values()).filter(|(_, f)| *f).map(|(row, _)| *row).collect();
+        branches.push(Branch { rows, values: compute::filter(&values, &non_null)? });
+        rest = compute::filter_record_batch(&rest, &compute::not(&non_null)?)?;
+        pending = pending.iter().zip(non_null.values()).filter(|(_, f)| !*f).map(|(row, _)| *row).collect();
     }
-    gather(scope.ret(), branches, batch.num_rows())
+    gather(scope.return_type(), branches, batch.num_rows())
 }

@@ -6,48 +6,66 @@ use arrow::array::{Array, BooleanArray, Int64Array};
 use arrow::compute;
 
 use super::control::{filter_input, scatter};
-use super::registry::{Arg, Entry, ret};
+use super::registry::{Arg, FunctionEntry, ret};
 use crate::convert;
 use crate::error::Result;
-use crate::expr::eval::{Input, Value, ints_of, truth_of};
-use crate::expr::is_total;
-use crate::expr::{Function, Scope};
+use crate::expr::eval::{EvalInput, EvalValue, bools_to_ints, truth_of};
+use crate::expr::is_infallible;
+use crate::expr::{CallContext, ScalarFunction};
 use crate::types::Datum;
 
 /// Registry entries for the logical operators.
-pub static ENTRIES: &[Entry] = &[
-    Entry::fixed(
-        Function::with_nulls("and", and).lazily(lazy_and),
+pub static ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("and", and).lazily(lazy_and),
         2,
-        super::registry::MANY,
+        super::registry::VARIADIC,
         &[Arg::Any],
         ret::boolean,
     ),
-    Entry::fixed(
-        Function::with_nulls("or", or).lazily(lazy_or),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("or", or).lazily(lazy_or),
         2,
-        super::registry::MANY,
+        super::registry::VARIADIC,
         &[Arg::Any],
         ret::boolean,
     ),
-    Entry::fixed(Function::strict("xor", xor), 2, 2, &[Arg::Any], ret::boolean),
-    Entry::fixed(Function::strict("not", not).vectorized(not_vector), 1, 1, &[Arg::Any], ret::boolean),
-    Entry::fixed(
-        Function::with_nulls("is_null", is_null).vectorized(is_null_vector),
+    FunctionEntry::fixed(ScalarFunction::strict("xor", xor), 2, 2, &[Arg::Any], ret::boolean),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("not", not).vectorized(not_vector),
         1,
         1,
         &[Arg::Any],
-        always,
+        ret::boolean,
     ),
-    Entry::fixed(Function::with_nulls("is_true", is_true), 1, 1, &[Arg::Any], always),
-    Entry::fixed(Function::with_nulls("is_false", is_false), 1, 1, &[Arg::Any], always),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("is_null", is_null).vectorized(is_null_vector),
+        1,
+        1,
+        &[Arg::Any],
+        ret_not_null_boolean,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("is_true", is_true),
+        1,
+        1,
+        &[Arg::Any],
+        ret_not_null_boolean,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("is_false", is_false),
+        1,
+        1,
+        &[Arg::Any],
+        ret_not_null_boolean,
+    ),
 ];
 
-fn always(t: &super::registry::Typing<'_>) -> crate::types::FieldType {
+fn ret_not_null_boolean(t: &super::registry::TypeContext<'_>) -> crate::types::FieldType {
     ret::boolean(t).with_not_null(true)
 }
 
-fn truth(scope: &Scope<'_>, args: &[Datum], index: usize) -> Result<Option<bool>> {
+fn truth(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<Option<bool>> {
     convert::truth(scope.ctx, &args[index], scope.arg_type(index))
 }
 
@@ -56,7 +74,7 @@ fn datum(truth: Option<bool>) -> Datum {
 }
 
 /// Computes the AND of all arguments if `stop` is false, or their OR if it is true.
-fn combine(scope: &Scope<'_>, args: &[Datum], stop: bool) -> Result<Datum> {
+fn combine(scope: &CallContext<'_>, args: &[Datum], stop: bool) -> Result<Datum> {
     let mut result = Some(!stop);
     for index in 0..args.len() {
         match truth(scope, args, index)? {
@@ -68,48 +86,48 @@ fn combine(scope: &Scope<'_>, args: &[Datum], stop: bool) -> Result<Datum> {
     Ok(datum(result))
 }
 
-fn and(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn and(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     combine(scope, args, false)
 }
 
-fn or(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn or(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     combine(scope, args, true)
 }
 
-fn lazy_and(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
+fn lazy_and(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
     lazy(scope, input, false)
 }
 
-fn lazy_or(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
+fn lazy_or(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
     lazy(scope, input, true)
 }
 
 /// Evaluates the arguments from left to right. An argument that may fail or warn is evaluated only for rows
 /// that are still undecided.
-fn lazy(scope: &Scope<'_>, input: &Input<'_>, stop: bool) -> Result<Value> {
+fn lazy(scope: &CallContext<'_>, input: &EvalInput<'_>, stop: bool) -> Result<EvalValue> {
     let rows = input.rows();
     let mut result: Option<BooleanArray> = None;
     for arg in &scope.call.args {
-        let open = match &result {
+        let undecided = match &result {
             None => None,
             Some(so_far) => {
-                let closed = if stop { so_far.true_count() } else { so_far.false_count() };
-                if closed == rows && rows > 0 {
+                let decided = if stop { so_far.true_count() } else { so_far.false_count() };
+                if decided == rows && rows > 0 {
                     break;
                 }
-                (closed > 0 && !is_total(arg))
+                (decided > 0 && !is_infallible(arg))
                     .then(|| so_far.iter().map(|t| Some(t != Some(stop))).collect::<BooleanArray>())
             }
         };
-        let truths = match &open {
+        let truths = match &undecided {
             None => truth_of(scope.ctx, &arg.eval_value(scope.ctx, input)?, arg.field_type(), rows)?,
-            Some(open) => {
-                let part = filter_input(input, open)?;
-                let count = open.true_count();
-                let value = arg.eval_value(scope.ctx, &Input::Batch(&part))?;
+            Some(undecided) => {
+                let part = filter_input(input, undecided)?;
+                let count = undecided.true_count();
+                let value = arg.eval_value(scope.ctx, &EvalInput::Batch(&part))?;
                 let truths = truth_of(scope.ctx, &value, arg.field_type(), count)?;
                 // Decided rows get the identity value, which leaves their result unchanged.
-                scatter(&truths, open, !stop)
+                scatter(&truths, undecided, !stop)
             }
         };
         result = Some(match result {
@@ -119,45 +137,45 @@ fn lazy(scope: &Scope<'_>, input: &Input<'_>, stop: bool) -> Result<Value> {
         });
     }
     let result = result.unwrap_or_else(|| BooleanArray::from(vec![!stop; rows]));
-    if let Input::Row(_) = input {
+    if let EvalInput::Row(_) = input {
         let value = if result.is_null(0) { Datum::Null } else { Datum::bool(result.value(0)) };
-        return Ok(Value::Scalar(value));
+        return Ok(EvalValue::Scalar(value));
     }
-    Ok(Value::Array(ints_of(&result)))
+    Ok(EvalValue::Array(bools_to_ints(&result)))
 }
 
-fn xor(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn xor(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (a, b) = (truth(scope, args, 0)?, truth(scope, args, 1)?);
     Ok(datum(a.zip(b).map(|(a, b)| a != b)))
 }
 
-fn not(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn not(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(datum(truth(scope, args, 0)?.map(|t| !t)))
 }
 
-fn not_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
+fn not_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
     let truths = truth_of(scope.ctx, &args[0], scope.arg_type(0), rows);
-    Some(truths.and_then(|t| Ok(Value::Array(ints_of(&compute::not(&t)?)))))
+    Some(truths.and_then(|t| Ok(EvalValue::Array(bools_to_ints(&compute::not(&t)?)))))
 }
 
-fn is_null(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn is_null(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(args[0].is_null()))
 }
 
-fn is_null_vector(_: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
-    let Value::Array(array) = &args[0] else { return None };
+fn is_null_vector(_: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
+    let EvalValue::Array(array) = &args[0] else { return None };
     let nulls = array.logical_nulls();
     let values: Vec<i64> = match nulls {
         None => vec![0; rows],
         Some(nulls) => nulls.iter().map(|valid| i64::from(!valid)).collect(),
     };
-    Some(Ok(Value::Array(Arc::new(Int64Array::from(values)))))
+    Some(Ok(EvalValue::Array(Arc::new(Int64Array::from(values)))))
 }
 
-fn is_true(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn is_true(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(truth(scope, args, 0)? == Some(true)))
 }
 
-fn is_false(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn is_false(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(truth(scope, args, 0)? == Some(false)))
 }

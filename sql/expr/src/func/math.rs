@@ -3,19 +3,19 @@
 
 use std::sync::atomic::Ordering;
 
-use super::registry::{self, Arg, Entry, ret};
+use super::registry::{self, Arg, FunctionEntry, ret};
 use super::string::int;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::eval::{Input, Value};
-use crate::expr::{Expr, Function, Scope, Volatility};
+use crate::expr::eval::{EvalInput, EvalValue};
+use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
 use crate::types::field_type::Family;
 use crate::types::{Collation, Datum, Decimal, FieldType, number};
 
 macro_rules! real {
     ($name:literal, $function:expr) => {
-        Entry::fixed(
-            Function::strict($name, |scope, args| {
+        FunctionEntry::fixed(
+            ScalarFunction::strict($name, |scope, args| {
                 let f: fn(f64) -> f64 = $function;
                 finite(scope, $name, f(double(&args[0])))
             }),
@@ -27,24 +27,30 @@ macro_rules! real {
     };
 }
 
-pub(super) const ENTRIES: &[Entry] = &[
-    Entry::fixed(Function::strict("abs", abs), 1, 1, &[Arg::Number], ret::first_number),
-    Entry::fixed(Function::strict("sign", sign), 1, 1, &[Arg::Number], ret::int),
-    Entry::fixed(Function::strict("ceil", ceil), 1, 1, &[Arg::Number], whole),
-    Entry::fixed(Function::strict("floor", floor), 1, 1, &[Arg::Number], whole),
-    Entry::custom(Function::strict("round", round), 1, 2, resolve_round),
-    Entry::custom(Function::strict("truncate", truncate), 2, 2, resolve_round),
-    Entry::fixed(Function::strict("pow", pow), 2, 2, &[Arg::Real], ret::double),
-    Entry::fixed(Function::strict("sqrt", sqrt), 1, 1, &[Arg::Real], ret::double),
-    Entry::fixed(Function::strict("ln", ln), 1, 1, &[Arg::Real], ret::double),
-    Entry::fixed(Function::strict("log", log), 1, 2, &[Arg::Real], ret::double),
-    Entry::fixed(Function::strict("log2", log2), 1, 1, &[Arg::Real], ret::double),
-    Entry::fixed(Function::strict("log10", log10), 1, 1, &[Arg::Real], ret::double),
-    Entry::fixed(Function::strict("asin", asin), 1, 1, &[Arg::Real], ret::double),
-    Entry::fixed(Function::strict("acos", acos), 1, 1, &[Arg::Real], ret::double),
-    Entry::fixed(Function::strict("atan", atan), 1, 2, &[Arg::Real], ret::double),
-    Entry::fixed(Function::strict("atan2", atan), 1, 2, &[Arg::Real], ret::double),
-    Entry::fixed(Function::strict("pi", |_, _| Ok(Datum::Double(std::f64::consts::PI))), 0, 0, &[], pi_type),
+pub(super) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(ScalarFunction::strict("abs", abs), 1, 1, &[Arg::Number], ret::first_number),
+    FunctionEntry::fixed(ScalarFunction::strict("sign", sign), 1, 1, &[Arg::Number], ret::int),
+    FunctionEntry::fixed(ScalarFunction::strict("ceil", ceil), 1, 1, &[Arg::Number], ret_ceil_floor),
+    FunctionEntry::fixed(ScalarFunction::strict("floor", floor), 1, 1, &[Arg::Number], ret_ceil_floor),
+    FunctionEntry::custom(ScalarFunction::strict("round", round), 1, 2, resolve_round),
+    FunctionEntry::custom(ScalarFunction::strict("truncate", truncate), 2, 2, resolve_round),
+    FunctionEntry::fixed(ScalarFunction::strict("pow", pow), 2, 2, &[Arg::Real], ret::double),
+    FunctionEntry::fixed(ScalarFunction::strict("sqrt", sqrt), 1, 1, &[Arg::Real], ret::double),
+    FunctionEntry::fixed(ScalarFunction::strict("ln", ln), 1, 1, &[Arg::Real], ret::double),
+    FunctionEntry::fixed(ScalarFunction::strict("log", log), 1, 2, &[Arg::Real], ret::double),
+    FunctionEntry::fixed(ScalarFunction::strict("log2", log2), 1, 1, &[Arg::Real], ret::double),
+    FunctionEntry::fixed(ScalarFunction::strict("log10", log10), 1, 1, &[Arg::Real], ret::double),
+    FunctionEntry::fixed(ScalarFunction::strict("asin", asin), 1, 1, &[Arg::Real], ret::double),
+    FunctionEntry::fixed(ScalarFunction::strict("acos", acos), 1, 1, &[Arg::Real], ret::double),
+    FunctionEntry::fixed(ScalarFunction::strict("atan", atan), 1, 2, &[Arg::Real], ret::double),
+    FunctionEntry::fixed(ScalarFunction::strict("atan2", atan), 1, 2, &[Arg::Real], ret::double),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("pi", |_, _| Ok(Datum::Double(std::f64::consts::PI))),
+        0,
+        0,
+        &[],
+        pi_type,
+    ),
     real!("exp", f64::exp),
     real!("sin", f64::sin),
     real!("cos", f64::cos),
@@ -52,8 +58,8 @@ pub(super) const ENTRIES: &[Entry] = &[
     real!("cot", |x| 1.0 / x.tan()),
     real!("degrees", f64::to_degrees),
     real!("radians", f64::to_radians),
-    Entry::fixed(
-        Function::strict("rand", rand_scalar).lazily(rand_lazy).volatility(Volatility::Volatile),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("rand", rand_scalar).lazily(rand_lazy).volatility(Volatility::Volatile),
         0,
         1,
         &[Arg::Int],
@@ -71,23 +77,23 @@ fn double(value: &Datum) -> f64 {
     }
 }
 
-fn expression(scope: &Scope<'_>) -> String {
+fn expression(scope: &CallContext<'_>) -> String {
     Expr::Call(Box::new(scope.call.clone())).to_string()
 }
 
-fn finite(scope: &Scope<'_>, _name: &'static str, value: f64) -> Result<Datum> {
+fn finite(scope: &CallContext<'_>, _name: &'static str, value: f64) -> Result<Datum> {
     if value.is_finite() {
         return Ok(Datum::Double(value));
     }
     Err(Error::DataOutOfRange { kind: "DOUBLE", expr: expression(scope) })
 }
 
-fn pi_type(_: &super::registry::Typing<'_>) -> FieldType {
+fn pi_type(_: &super::registry::TypeContext<'_>) -> FieldType {
     FieldType::double().with_decimals(6)
 }
 
 /// Result type of CEIL and FLOOR. A decimal argument yields BIGINT if the result fits.
-fn whole(t: &super::registry::Typing<'_>) -> FieldType {
+fn ret_ceil_floor(t: &super::registry::TypeContext<'_>) -> FieldType {
     let ft = t.args[0].field_type();
     match ft.family() {
         Family::Int => FieldType::bigint().with_unsigned(ft.unsigned),
@@ -99,7 +105,7 @@ fn whole(t: &super::registry::Typing<'_>) -> FieldType {
     }
 }
 
-fn abs(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn abs(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(match &args[0] {
         Datum::Int(v) => match v.checked_abs() {
             Some(v) => Datum::Int(v),
@@ -111,7 +117,7 @@ fn abs(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-fn sign(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn sign(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(match &args[0] {
         Datum::Int(v) => v.signum(),
         Datum::UInt(v) => i64::from(*v > 0),
@@ -124,21 +130,25 @@ fn sign(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }))
 }
 
-fn whole_decimal(scope: &Scope<'_>, value: Decimal) -> Datum {
-    if scope.ret().family() == Family::Int { Datum::Int(value.to_i64().0) } else { Datum::Decimal(value) }
+fn integral_result(scope: &CallContext<'_>, value: Decimal) -> Datum {
+    if scope.return_type().family() == Family::Int {
+        Datum::Int(value.to_i64().0)
+    } else {
+        Datum::Decimal(value)
+    }
 }
 
-fn ceil(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn ceil(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(match &args[0] {
-        Datum::Decimal(v) => whole_decimal(scope, v.ceil()),
+        Datum::Decimal(v) => integral_result(scope, v.ceil()),
         Datum::Double(v) => Datum::Double(v.ceil()),
         other => other.clone(),
     })
 }
 
-fn floor(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn floor(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(match &args[0] {
-        Datum::Decimal(v) => whole_decimal(scope, v.floor()),
+        Datum::Decimal(v) => integral_result(scope, v.floor()),
         Datum::Double(v) => Datum::Double(v.floor()),
         other => other.clone(),
     })
@@ -146,7 +156,7 @@ fn floor(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// Resolves ROUND and TRUNCATE, which keep the argument's type family. A constant digit count reduces the
 /// scale of a decimal.
-fn resolve_round(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_round(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let mut args = args.into_iter();
     let value = registry::to_number(args.next().unwrap_or_else(Expr::null));
     let digits = args.next().map(registry::to_int);
@@ -161,8 +171,8 @@ fn resolve_round(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> R
                 }
                 Some(_) => from.decimals,
             };
-            let whole = from.flen.saturating_sub(u32::from(from.decimals)) + 1;
-            FieldType::decimal((whole + u32::from(scale)).min(65), scale)
+            let int_digits = from.flen.saturating_sub(u32::from(from.decimals)) + 1;
+            FieldType::decimal((int_digits + u32::from(scale)).min(65), scale)
         }
         _ => FieldType::double(),
     };
@@ -170,7 +180,7 @@ fn resolve_round(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> R
     Ok(entry.call(args, field_type, Collation::Binary))
 }
 
-fn round_int(scope: &Scope<'_>, value: i128, digits: i64, cut: bool) -> Result<Datum> {
+fn round_int(scope: &CallContext<'_>, value: i128, digits: i64, truncates: bool) -> Result<Datum> {
     if digits >= 0 {
         return int_result(scope, value);
     }
@@ -179,64 +189,64 @@ fn round_int(scope: &Scope<'_>, value: i128, digits: i64, cut: bool) -> Result<D
     };
     let down = value / unit * unit;
     let rest = (value - down).abs();
-    let up = !cut && rest * 2 >= unit;
+    let up = !truncates && rest * 2 >= unit;
     int_result(scope, if up { down + unit * value.signum() } else { down })
 }
 
-fn int_result(scope: &Scope<'_>, value: i128) -> Result<Datum> {
+fn int_result(scope: &CallContext<'_>, value: i128) -> Result<Datum> {
     let out_of_range = |kind| Error::DataOutOfRange { kind, expr: expression(scope) };
-    if scope.ret().unsigned {
+    if scope.return_type().unsigned {
         u64::try_from(value).map(Datum::UInt).map_err(|_| out_of_range("BIGINT UNSIGNED"))
     } else {
         i64::try_from(value).map(Datum::Int).map_err(|_| out_of_range("BIGINT"))
     }
 }
 
-fn round_double(value: f64, digits: i64, cut: bool) -> f64 {
-    let whole = if cut { f64::trunc } else { number::round_half_even };
+fn round_double(value: f64, digits: i64, truncates: bool) -> f64 {
+    let to_integral = if truncates { f64::trunc } else { number::round_half_even };
     let digits = digits.clamp(-400, 400) as i32;
     if digits == 0 {
-        return whole(value);
+        return to_integral(value);
     }
     let unit = 10f64.powi(digits.abs());
     let result = if digits > 0 {
         let scaled = value * unit;
-        if scaled.is_finite() { whole(scaled) / unit } else { value }
+        if scaled.is_finite() { to_integral(scaled) / unit } else { value }
     } else if unit.is_finite() {
-        whole(value / unit) * unit
+        to_integral(value / unit) * unit
     } else {
         0.0
     };
     if result.is_finite() { result } else { value }
 }
 
-fn round_with(scope: &Scope<'_>, args: &[Datum], cut: bool) -> Result<Datum> {
+fn round_with(scope: &CallContext<'_>, args: &[Datum], truncates: bool) -> Result<Datum> {
     let digits = match args.get(1) {
         Some(Datum::UInt(v)) => i64::try_from(*v).unwrap_or(i64::MAX),
         Some(d) => int(d),
         None => 0,
     };
     match &args[0] {
-        Datum::Int(v) => round_int(scope, i128::from(*v), digits, cut),
-        Datum::UInt(v) => round_int(scope, i128::from(*v), digits, cut),
+        Datum::Int(v) => round_int(scope, i128::from(*v), digits, truncates),
+        Datum::UInt(v) => round_int(scope, i128::from(*v), digits, truncates),
         Datum::Decimal(v) => {
             let digits = digits.min(i64::from(v.scale()));
-            let value = if cut { v.truncate(digits) } else { v.round(digits) };
-            Ok(Datum::Decimal(value.rescale(scope.ret().decimals)))
+            let value = if truncates { v.truncate(digits) } else { v.round(digits) };
+            Ok(Datum::Decimal(value.rescale(scope.return_type().decimals)))
         }
-        other => Ok(Datum::Double(round_double(double(other), digits, cut))),
+        other => Ok(Datum::Double(round_double(double(other), digits, truncates))),
     }
 }
 
-fn round(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn round(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     round_with(scope, args, false)
 }
 
-fn truncate(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn truncate(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     round_with(scope, args, true)
 }
 
-fn pow(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn pow(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     finite(scope, "pow", double(&args[0]).powf(double(&args[1])))
 }
 
@@ -244,25 +254,25 @@ fn or_null(value: f64) -> Result<Datum> {
     Ok(if value.is_finite() { Datum::Double(value) } else { Datum::Null })
 }
 
-fn sqrt(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn sqrt(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     or_null(double(&args[0]).sqrt())
 }
 
-fn asin(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn asin(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     or_null(double(&args[0]).asin())
 }
 
-fn acos(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn acos(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     or_null(double(&args[0]).acos())
 }
 
-fn atan(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn atan(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let y = double(&args[0]);
     or_null(args.get(1).map_or(y.atan(), |x| y.atan2(double(x))))
 }
 
 /// Applies a logarithm. A non-positive argument yields NULL with warning 3020.
-fn logarithm(scope: &Scope<'_>, value: f64, f: fn(f64) -> f64) -> Result<Datum> {
+fn logarithm(scope: &CallContext<'_>, value: f64, f: fn(f64) -> f64) -> Result<Datum> {
     if value <= 0.0 {
         scope.ctx.bad_value(Error::InvalidLogarithm)?;
         return Ok(Datum::Null);
@@ -270,19 +280,19 @@ fn logarithm(scope: &Scope<'_>, value: f64, f: fn(f64) -> f64) -> Result<Datum> 
     or_null(f(value))
 }
 
-fn ln(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn ln(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     logarithm(scope, double(&args[0]), f64::ln)
 }
 
-fn log2(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn log2(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     logarithm(scope, double(&args[0]), f64::log2)
 }
 
-fn log10(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn log10(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     logarithm(scope, double(&args[0]), f64::log10)
 }
 
-fn log(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn log(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let Some(value) = args.get(1) else { return ln(scope, args) };
     let base = double(&args[0]);
     if base <= 0.0 || base == 1.0 {
@@ -319,7 +329,7 @@ impl SeededRand {
     }
 }
 
-fn rand_scalar(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn rand_scalar(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Double(match args.first() {
         None => rand::random(),
         Some(seed) => SeededRand::new(int(seed) as u64).next(),
@@ -327,27 +337,27 @@ fn rand_scalar(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// Generates one number per row. A constant seed yields a single sequence for the whole statement.
-fn rand_lazy(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
+fn rand_lazy(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
     let rows = input.rows();
     let values: Vec<f64> = match scope.call.args.first() {
         None => (0..rows).map(|_| rand::random()).collect(),
         Some(seed) => match seed.eval_value(scope.ctx, input)? {
-            Value::Scalar(seed) => {
+            EvalValue::Scalar(seed) => {
                 let mut generator = SeededRand::new(int(&seed) as u64);
-                let done = scope.ctx.sequence.fetch_add(rows as u64, Ordering::Relaxed);
-                for _ in 0..done {
+                let already_generated = scope.ctx.sequence.fetch_add(rows as u64, Ordering::Relaxed);
+                for _ in 0..already_generated {
                     generator.next();
                 }
                 (0..rows).map(|_| generator.next()).collect()
             }
-            Value::Array(seeds) => {
-                let reader = crate::array::Reader::new(&seeds, seed.field_type());
+            EvalValue::Array(seeds) => {
+                let reader = crate::array::DatumReader::new(&seeds, seed.field_type());
                 (0..rows).map(|row| SeededRand::new(int(&reader.get(row)) as u64).next()).collect()
             }
         },
     };
-    if let (Input::Row(_), [value]) = (input, values.as_slice()) {
-        return Ok(Value::Scalar(Datum::Double(*value)));
+    if let (EvalInput::Row(_), [value]) = (input, values.as_slice()) {
+        return Ok(EvalValue::Scalar(Datum::Double(*value)));
     }
-    Ok(Value::Array(std::sync::Arc::new(arrow::array::Float64Array::from(values))))
+    Ok(EvalValue::Array(std::sync::Arc::new(arrow::array::Float64Array::from(values))))
 }

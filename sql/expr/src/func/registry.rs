@@ -21,7 +21,7 @@ use super::coercion;
 pub(super) use super::vector::check_args as check_vector_args;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::{Call, Expr, Function};
+use crate::expr::{Call, Expr, ScalarFunction};
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
 use crate::types::{Collation, FieldType, MysqlType};
 
@@ -43,15 +43,15 @@ pub enum Arg {
     /// DATE, with zero parts allowed.
     Date,
     /// DATETIME; a zero month or day is invalid.
-    WholeTime,
+    CompleteTime,
     /// DATE; a zero month or day is invalid.
-    WholeDate,
+    CompleteDate,
     /// TIME.
     Duration,
 }
 
 /// The inputs of result type inference.
-pub struct Typing<'a> {
+pub struct TypeContext<'a> {
     pub ctx: &'a EvalContext,
     /// The arguments, already converted.
     pub args: &'a [Expr],
@@ -60,9 +60,9 @@ pub struct Typing<'a> {
 }
 
 /// Computes the result type.
-pub type RetFn = fn(&Typing<'_>) -> FieldType;
+pub type RetFn = fn(&TypeContext<'_>) -> FieldType;
 /// Builds the call for a function whose argument conversions are not fixed.
-pub type ResolveFn = fn(&EvalContext, &'static Entry, Vec<Expr>) -> Result<Expr>;
+pub type ResolveFn = fn(&EvalContext, &'static FunctionEntry, Vec<Expr>) -> Result<Expr>;
 
 /// The strategy for resolving a call.
 #[derive(Clone, Copy)]
@@ -74,33 +74,38 @@ pub enum Resolver {
 }
 
 /// The registry entry of a built-in function.
-pub struct Entry {
-    pub function: Function,
+pub struct FunctionEntry {
+    pub function: ScalarFunction,
     pub min_args: usize,
     pub max_args: usize,
     pub resolver: Resolver,
 }
 
 /// No upper bound on the number of arguments.
-pub const MANY: usize = usize::MAX;
+pub const VARIADIC: usize = usize::MAX;
 
-impl Entry {
+impl FunctionEntry {
     /// A function with a fixed kind for each argument.
     #[must_use]
     pub const fn fixed(
-        function: Function,
+        function: ScalarFunction,
         min: usize,
         max: usize,
         args: &'static [Arg],
         ret: RetFn,
-    ) -> Entry {
-        Entry { function, min_args: min, max_args: max, resolver: Resolver::Fixed(args, ret) }
+    ) -> FunctionEntry {
+        FunctionEntry { function, min_args: min, max_args: max, resolver: Resolver::Fixed(args, ret) }
     }
 
     /// A function that converts its arguments itself.
     #[must_use]
-    pub const fn custom(function: Function, min: usize, max: usize, resolve: ResolveFn) -> Entry {
-        Entry { function, min_args: min, max_args: max, resolver: Resolver::Custom(resolve) }
+    pub const fn custom(
+        function: ScalarFunction,
+        min: usize,
+        max: usize,
+        resolve: ResolveFn,
+    ) -> FunctionEntry {
+        FunctionEntry { function, min_args: min, max_args: max, resolver: Resolver::Custom(resolve) }
     }
 
     /// Builds a call of this function from already converted arguments.
@@ -111,7 +116,7 @@ impl Entry {
 }
 
 /// Returns the entry tables of all function families.
-fn tables() -> Vec<&'static [Entry]> {
+fn tables() -> Vec<&'static [FunctionEntry]> {
     vec![
         super::crypto::aes::ENTRIES,
         super::arith::ENTRIES,
@@ -183,8 +188,8 @@ const ALIASES: &[(&str, &str)] = &[
     ("from_vector", "vector_to_string"),
 ];
 
-fn index() -> &'static HashMap<&'static str, &'static Entry> {
-    static INDEX: OnceLock<HashMap<&'static str, &'static Entry>> = OnceLock::new();
+fn index() -> &'static HashMap<&'static str, &'static FunctionEntry> {
+    static INDEX: OnceLock<HashMap<&'static str, &'static FunctionEntry>> = OnceLock::new();
     INDEX.get_or_init(|| {
         let entries = tables().into_iter().flatten();
         let mut index: HashMap<_, _> = entries.map(|e| (e.function.name, e)).collect();
@@ -199,17 +204,17 @@ fn index() -> &'static HashMap<&'static str, &'static Entry> {
 
 /// Finds an entry by name.
 #[must_use]
-pub fn lookup(name: &str) -> Option<&'static Entry> {
+pub fn lookup(name: &str) -> Option<&'static FunctionEntry> {
     index().get(name).copied().or_else(|| index().get(name.to_ascii_lowercase().as_str()).copied())
 }
 
 /// Finds a function by its exact canonical name, as used in serialized expressions.
 #[must_use]
-pub fn function(name: &str) -> Option<&'static Function> {
+pub fn function(name: &str) -> Option<&'static ScalarFunction> {
     use super::cast::{CAST, COLLATE, CONVERT, FUZZY_TIME};
     let unlisted = [
         &super::compare::SORT_KEY,
-        &super::compare::runtime_filter::IN_KEY_SET,
+        &super::compare::runtime_filter::IN_RUNTIME_FILTER,
         &CAST,
         &CONVERT,
         &FUZZY_TIME,
@@ -236,7 +241,7 @@ pub fn resolve(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<Expr> {
         return Err(Error::WrongParamCount { function: name.to_string() });
     }
     check_vector_args(entry.function.name, &args)?;
-    super::time::check_digits(entry.function.name, &args)?;
+    super::time::check_fsp(entry.function.name, &args)?;
     match entry.resolver {
         Resolver::Custom(resolve) => resolve(ctx, entry, args),
         Resolver::Fixed(kinds, ret) => resolve_fixed(ctx, entry, kinds, ret, args),
@@ -245,7 +250,7 @@ pub fn resolve(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<Expr> {
 
 fn resolve_fixed(
     ctx: &EvalContext,
-    entry: &'static Entry,
+    entry: &'static FunctionEntry,
     kinds: &[Arg],
     ret: RetFn,
     args: Vec<Expr>,
@@ -263,7 +268,7 @@ fn resolve_fixed(
     };
     let args: Vec<Expr> =
         args.into_iter().enumerate().map(|(i, arg)| convert_arg(ctx, arg, kind_of(i), collation)).collect();
-    let field_type = ret(&Typing { ctx, args: &args, collation });
+    let field_type = ret(&TypeContext { ctx, args: &args, collation });
     Ok(entry.call(args, field_type, collation))
 }
 
@@ -277,11 +282,11 @@ pub fn convert_arg(ctx: &EvalContext, arg: Expr, kind: Arg, collation: Collation
         Arg::Number => to_number(arg),
         Arg::Str => to_string(ctx, arg, Some(collation)),
         Arg::Date if arg.field_type().family() == Family::Duration => cast(arg, FieldType::date()),
-        Arg::WholeDate if arg.field_type().family() == Family::Duration => cast(arg, FieldType::date()),
+        Arg::CompleteDate if arg.field_type().family() == Family::Duration => cast(arg, FieldType::date()),
         Arg::Time => to_fuzzy_time(arg),
-        Arg::Date => to_moment(arg, &super::cast::FUZZY_DATE),
-        Arg::WholeTime => to_moment(arg, &super::cast::WHOLE_TIME),
-        Arg::WholeDate => to_moment(arg, &super::cast::WHOLE_DATE),
+        Arg::Date => to_datetime_with(arg, &super::cast::FUZZY_DATE),
+        Arg::CompleteTime => to_datetime_with(arg, &super::cast::COMPLETE_TIME),
+        Arg::CompleteDate => to_datetime_with(arg, &super::cast::COMPLETE_DATE),
         Arg::Duration => {
             let fsp = fsp_of(&arg);
             cast(arg, FieldType::time(fsp))
@@ -317,7 +322,7 @@ pub fn explicit_cast(expr: Expr, to: FieldType) -> Expr {
     conversion(func, expr, to)
 }
 
-pub(super) fn conversion(func: &'static Function, expr: Expr, to: FieldType) -> Expr {
+pub(super) fn conversion(func: &'static ScalarFunction, expr: Expr, to: FieldType) -> Expr {
     let to = to.with_not_null(false);
     let collation = to.collation;
     Expr::Call(Box::new(Call { func, args: vec![expr], field_type: to, collation }))
@@ -401,10 +406,10 @@ pub fn fsp_of(expr: &Expr) -> u8 {
 /// Converts to DATETIME, allowing zero parts in the date.
 #[must_use]
 pub fn to_fuzzy_time(expr: Expr) -> Expr {
-    to_moment(expr, &super::cast::FUZZY_TIME)
+    to_datetime_with(expr, &super::cast::FUZZY_TIME)
 }
 
-fn to_moment(expr: Expr, func: &'static Function) -> Expr {
+fn to_datetime_with(expr: Expr, func: &'static ScalarFunction) -> Expr {
     if expr.field_type().family() == Family::Time {
         return expr;
     }
@@ -474,75 +479,75 @@ pub fn case(
 
 /// Result types that many functions share.
 pub mod ret {
-    use super::{Family, FieldType, LENGTH_UNSPECIFIED, Typing};
+    use super::{Family, FieldType, LENGTH_UNSPECIFIED, TypeContext};
 
     /// BIGINT.
-    pub fn int(_: &Typing<'_>) -> FieldType {
+    pub fn int(_: &TypeContext<'_>) -> FieldType {
         FieldType::bigint()
     }
 
     /// BIGINT UNSIGNED.
-    pub fn uint(_: &Typing<'_>) -> FieldType {
+    pub fn uint(_: &TypeContext<'_>) -> FieldType {
         FieldType::bigint_unsigned()
     }
 
     /// 0, 1 or NULL.
-    pub fn boolean(_: &Typing<'_>) -> FieldType {
+    pub fn boolean(_: &TypeContext<'_>) -> FieldType {
         FieldType::boolean()
     }
 
     /// DOUBLE.
-    pub fn double(_: &Typing<'_>) -> FieldType {
+    pub fn double(_: &TypeContext<'_>) -> FieldType {
         FieldType::double()
     }
 
     /// A string of the arguments' collation.
-    pub fn string(t: &Typing<'_>) -> FieldType {
+    pub fn string(t: &TypeContext<'_>) -> FieldType {
         FieldType::varchar(LENGTH_UNSPECIFIED, t.collation)
     }
 
     /// A string in the arguments' collation, no longer than the first argument.
-    pub fn first_string(t: &Typing<'_>) -> FieldType {
+    pub fn first_string(t: &TypeContext<'_>) -> FieldType {
         FieldType::varchar(t.args[0].field_type().flen, t.collation)
     }
 
     /// ASCII text in the connection's collation.
-    pub fn text(t: &Typing<'_>) -> FieldType {
+    pub fn text(t: &TypeContext<'_>) -> FieldType {
         FieldType::varchar(LENGTH_UNSPECIFIED, t.ctx.connection_collation)
     }
 
     /// A string in the system character set (utf8mb3).
-    pub fn system_text(_: &Typing<'_>) -> FieldType {
+    pub fn system_text(_: &TypeContext<'_>) -> FieldType {
         FieldType::varchar(LENGTH_UNSPECIFIED, crate::types::Collation::Utf8mb3GeneralCi)
     }
 
     /// A binary string.
-    pub fn binary(_: &Typing<'_>) -> FieldType {
+    pub fn binary(_: &TypeContext<'_>) -> FieldType {
         FieldType::varchar(LENGTH_UNSPECIFIED, crate::types::Collation::Binary)
     }
 
     /// The first argument's type.
-    pub fn first(t: &Typing<'_>) -> FieldType {
+    pub fn first(t: &TypeContext<'_>) -> FieldType {
         t.args[0].field_type().clone().with_not_null(false)
     }
 
     /// DATE.
-    pub fn date(_: &Typing<'_>) -> FieldType {
+    pub fn date(_: &TypeContext<'_>) -> FieldType {
         FieldType::date()
     }
 
     /// TIME with the first argument's fractional seconds precision.
-    pub fn time(t: &Typing<'_>) -> FieldType {
+    pub fn time(t: &TypeContext<'_>) -> FieldType {
         FieldType::time(t.args.first().map_or(0, |a| a.field_type().fsp()))
     }
 
     /// DATETIME with the first argument's fractional seconds precision.
-    pub fn datetime(t: &Typing<'_>) -> FieldType {
+    pub fn datetime(t: &TypeContext<'_>) -> FieldType {
         FieldType::datetime(t.args.first().map_or(0, |a| a.field_type().fsp()))
     }
 
     /// The first argument's numeric type, or DOUBLE if it is not numeric.
-    pub fn first_number(t: &Typing<'_>) -> FieldType {
+    pub fn first_number(t: &TypeContext<'_>) -> FieldType {
         let ft = t.args[0].field_type();
         match ft.family() {
             Family::Int => FieldType::bigint().with_unsigned(ft.unsigned),

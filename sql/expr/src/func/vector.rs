@@ -1,20 +1,26 @@
 //! VECTOR functions. A vector is a sequence of 4-byte floats, and only a few functions accept one.
 
-use super::registry::{Arg, Entry, Typing, ret};
+use super::registry::{Arg, FunctionEntry, TypeContext, ret};
 use super::string::{bytes, text};
 use crate::error::{Error, Result};
-use crate::expr::{Expr, Function, Scope};
-use crate::types::field_type::VECTOR_NUMBERS_MAX;
+use crate::expr::{CallContext, Expr, ScalarFunction};
+use crate::types::field_type::VECTOR_DIMENSIONS_MAX;
 use crate::types::{Datum, FieldType, MysqlType};
 
-pub(super) const ENTRIES: &[Entry] = &[
-    Entry::fixed(Function::strict("string_to_vector", from_text), 1, 1, &[Arg::Any], ret_vector),
-    Entry::fixed(Function::strict("vector_to_string", to_text), 1, 1, &[Arg::Any], ret::text),
-    Entry::fixed(Function::strict("vector_dim", dimensions), 1, 1, &[Arg::Any], ret::int),
+pub(super) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(
+        ScalarFunction::strict("string_to_vector", from_text),
+        1,
+        1,
+        &[Arg::Any],
+        ret_vector,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("vector_to_string", to_text), 1, 1, &[Arg::Any], ret::text),
+    FunctionEntry::fixed(ScalarFunction::strict("vector_dim", dimensions), 1, 1, &[Arg::Any], ret::int),
 ];
 
 /// Functions that accept a VECTOR argument.
-const TAKES_VECTORS: &[&str] = &[
+const ACCEPTS_VECTORS: &[&str] = &[
     "<=>",
     "<>",
     "=",
@@ -63,8 +69,8 @@ const TAKES_VECTORS: &[&str] = &[
     "xor",
 ];
 
-fn ret_vector(_: &Typing<'_>) -> FieldType {
-    FieldType::new(MysqlType::Vector).with_flen(VECTOR_NUMBERS_MAX * 4)
+fn ret_vector(_: &TypeContext<'_>) -> FieldType {
+    FieldType::new(MysqlType::Vector).with_flen(VECTOR_DIMENSIONS_MAX * 4)
 }
 
 /// Checks that `function` accepts any VECTOR values among `args`.
@@ -74,14 +80,14 @@ fn ret_vector(_: &Typing<'_>) -> FieldType {
 /// Returns `WrongArguments` if it does not.
 pub fn check_args(function: &str, args: &[Expr]) -> Result<()> {
     let has_vector = args.iter().any(|arg| arg.field_type().tp == MysqlType::Vector);
-    match has_vector && !TAKES_VECTORS.contains(&function) {
+    match has_vector && !ACCEPTS_VECTORS.contains(&function) {
         true => Err(Error::WrongArguments { function: function.to_owned() }),
         false => Ok(()),
     }
 }
 
-fn invalid(shown: &str) -> Error {
-    Error::refused(6138, format!("Data cannot be converted to a valid vector: '{shown}'"))
+fn invalid(input: &str) -> Error {
+    Error::function(6138, format!("Data cannot be converted to a valid vector: '{input}'"))
 }
 
 /// Parses the text form, such as `[1, 2.5, -3e2]`.
@@ -89,9 +95,9 @@ fn parse(text: &str) -> Option<Vec<u8>> {
     let numbers = text.trim().strip_prefix('[')?.strip_suffix(']')?;
     let mut out = Vec::new();
     for number in numbers.split(',') {
-        let written = number.trim().bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
-        let number: f32 = number.trim().parse().ok().filter(|_| written)?;
-        if !(number == 0.0 || number.is_normal()) || out.len() >= VECTOR_NUMBERS_MAX as usize * 4 {
+        let is_numeric = number.trim().bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
+        let number: f32 = number.trim().parse().ok().filter(|_| is_numeric)?;
+        if !(number == 0.0 || number.is_normal()) || out.len() >= VECTOR_DIMENSIONS_MAX as usize * 4 {
             return None;
         }
         out.extend_from_slice(&number.to_le_bytes());
@@ -99,7 +105,7 @@ fn parse(text: &str) -> Option<Vec<u8>> {
     Some(out)
 }
 
-fn from_text(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn from_text(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].as_bytes().is_none() {
         return Err(Error::WrongArguments { function: "to_vector".to_owned() });
     }
@@ -107,7 +113,7 @@ fn from_text(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     parse(text).map(Datum::Bytes).ok_or_else(|| invalid(text))
 }
 
-fn numbers(scope: &Scope<'_>, args: &[Datum], function: &str) -> Result<Vec<f32>> {
+fn numbers(scope: &CallContext<'_>, args: &[Datum], function: &str) -> Result<Vec<f32>> {
     let bytes = bytes(&args[0]);
     if !scope.arg_type(0).is_binary_string() {
         return Err(Error::WrongArguments { function: function.to_owned() });
@@ -129,12 +135,12 @@ fn scientific(number: f32) -> String {
     format!("{digits}e{sign}{exponent:0>2}")
 }
 
-fn to_text(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn to_text(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let numbers = numbers(scope, args, "from_vector")?;
-    let shown: Vec<String> = numbers.into_iter().map(scientific).collect();
-    Ok(Datum::String(format!("[{}]", shown.join(","))))
+    let formatted: Vec<String> = numbers.into_iter().map(scientific).collect();
+    Ok(Datum::String(format!("[{}]", formatted.join(","))))
 }
 
-fn dimensions(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn dimensions(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(numbers(scope, args, "vector_dim")?.len() as i64))
 }

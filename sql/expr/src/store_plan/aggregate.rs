@@ -18,9 +18,9 @@ use crate::physical::PhysicalExpression;
 
 /// The aggregation phase that an operator performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum AggregatePhase {
     /// Aggregates rows to final results.
-    Whole,
+    Complete,
     /// Aggregates rows to partial results: the keys followed by the aggregate states.
     Partial,
     /// Merges the output of any number of partial phases into final results.
@@ -32,7 +32,7 @@ pub struct Grouping {
     groups: PhysicalGroupBy,
     /// Sort keys of the GROUP BY expressions.
     pub(super) keys: Vec<Expr>,
-    pub(super) calls: Vec<Computed>,
+    pub(super) calls: Vec<GroupAggregate>,
     pub(super) ctx: Arc<EvalContext>,
     /// Position in the operator's output of each result column: first the keys, then the calls.
     order: Vec<usize>,
@@ -40,7 +40,7 @@ pub struct Grouping {
 }
 
 /// An aggregate computed for each group.
-pub(super) struct Computed {
+pub(super) struct GroupAggregate {
     pub function: Arc<AggregateFunctionExpr>,
     pub args: Vec<Expr>,
     /// True if only the first row of each group is used.
@@ -59,26 +59,30 @@ impl Grouping {
         input: &SchemaRef,
         ctx: &Arc<EvalContext>,
     ) -> Result<Grouping> {
-        let build = |call: agg::AggregateCall, place: usize| -> Result<Computed> {
+        let build = |call: agg::AggregateCall, index: usize| -> Result<GroupAggregate> {
             let is_first = !group.is_empty() && call.name.eq_ignore_ascii_case("any_value");
             let resolved = agg::resolve(ctx, call)?;
-            let args =
-                resolved.args.iter().cloned().map(|arg| PhysicalExpression::over(arg, input, ctx)).collect();
+            let args = resolved
+                .args
+                .iter()
+                .cloned()
+                .map(|arg| PhysicalExpression::with_schema(arg, input, ctx))
+                .collect();
             let udaf = if is_first { agg::first::udaf(resolved.field_type.arrow()) } else { resolved.udaf };
             let builder = AggregateExprBuilder::new(udaf, args)
                 .schema(Arc::clone(input))
-                .alias(format!("a{place}"))
+                .alias(format!("a{index}"))
                 .with_distinct(resolved.distinct);
-            Ok(Computed { function: Arc::new(builder.build()?), args: resolved.args, is_first })
+            Ok(GroupAggregate { function: Arc::new(builder.build()?), args: resolved.args, is_first })
         };
         let mut built = Vec::with_capacity(calls.len());
         let mut order = Vec::with_capacity(group.len() + calls.len());
         let mut keys = Vec::with_capacity(group.len());
         let mut originals = Vec::new();
-        for (place, expr) in group.iter().enumerate() {
+        for (index, expr) in group.iter().enumerate() {
             let key = registry::sort_key(expr.clone());
             if key == *expr {
-                order.push(place);
+                order.push(index);
             } else {
                 // A group reports the original value of one of its rows, not the sort key.
                 order.push(group.len() + calls.len() + originals.len());
@@ -86,16 +90,16 @@ impl Grouping {
             }
             keys.push(key);
         }
-        for (place, call) in calls.iter().enumerate() {
-            order.push(group.len() + place);
-            built.push(build(call.clone(), place)?);
+        for (index, call) in calls.iter().enumerate() {
+            order.push(group.len() + index);
+            built.push(build(call.clone(), index)?);
         }
         for expr in originals {
             let name = "any_value".to_owned();
             let call = agg::AggregateCall { name, args: vec![expr], ..agg::AggregateCall::default() };
             built.push(build(call, built.len())?);
         }
-        let named = |(place, key)| (PhysicalExpression::over(key, input, ctx), format!("g{place}"));
+        let named = |(index, key)| (PhysicalExpression::with_schema(key, input, ctx), format!("g{index}"));
         let groups = PhysicalGroupBy::new_single(keys.iter().cloned().enumerate().map(named).collect());
         Ok(Grouping { groups, keys, calls: built, ctx: Arc::clone(ctx), order, input: Arc::clone(input) })
     }
@@ -105,11 +109,15 @@ impl Grouping {
     /// # Errors
     ///
     /// Returns `Internal` if DataFusion rejects the operator.
-    pub fn operator(&self, stage: Stage, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-        let (mode, groups) = match stage {
-            Stage::Whole => (AggregateMode::Single, self.groups.clone()),
-            Stage::Partial => (AggregateMode::Partial, self.groups.clone()),
-            Stage::Final => (AggregateMode::Final, self.groups.as_final()),
+    pub fn operator(
+        &self,
+        phase: AggregatePhase,
+        input: Arc<dyn ExecutionPlan>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let (mode, groups) = match phase {
+            AggregatePhase::Complete => (AggregateMode::Single, self.groups.clone()),
+            AggregatePhase::Partial => (AggregateMode::Partial, self.groups.clone()),
+            AggregatePhase::Final => (AggregateMode::Final, self.groups.as_final()),
         };
         let filters = vec![None; self.calls.len()];
         let calls = self.calls.iter().map(|call| Arc::clone(&call.function)).collect();
@@ -130,13 +138,13 @@ impl Grouping {
     ///
     /// Returns `Internal` if DataFusion rejects the operator.
     pub fn partial_schema(&self) -> Result<SchemaRef> {
-        self.schema(Stage::Partial)
+        self.schema(AggregatePhase::Partial)
     }
 
     /// Returns the output schema of a phase.
-    pub(super) fn schema(&self, stage: Stage) -> Result<SchemaRef> {
-        let stage = if stage == Stage::Final { Stage::Whole } else { stage };
-        let nothing = operator::input(futures::stream::empty().boxed(), Arc::clone(&self.input));
-        Ok(self.operator(stage, nothing)?.schema())
+    pub(super) fn schema(&self, phase: AggregatePhase) -> Result<SchemaRef> {
+        let phase = if phase == AggregatePhase::Final { AggregatePhase::Complete } else { phase };
+        let empty_input = operator::input(futures::stream::empty().boxed(), Arc::clone(&self.input));
+        Ok(self.operator(phase, empty_input)?.schema())
     }
 }

@@ -18,7 +18,7 @@ use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_
 use datafusion_physical_plan::aggregates::order::GroupOrdering;
 use futures::{StreamExt, TryStreamExt};
 
-use super::aggregate::{Computed, Grouping, Stage};
+use super::aggregate::{AggregatePhase, GroupAggregate, Grouping};
 use crate::error::Result;
 use crate::expr::Expr;
 use crate::expr::dictionary;
@@ -36,8 +36,8 @@ impl Grouping {
     /// # Errors
     ///
     /// Fails if an accumulator or the output schema cannot be created.
-    pub fn streamed(self, stage: Stage, rows: Batches) -> Result<Batches> {
-        Ok(run(Streamed { groups: Groups::new(self, stage)?, open: None }, rows))
+    pub fn stream_aggregate(self, phase: AggregatePhase, rows: Batches) -> Result<Batches> {
+        Ok(run(StreamGrouper { groups: GroupStates::new(self, phase)?, open_key: None }, rows))
     }
 
     /// Runs the partial phase as hash aggregation over batches that may be dictionary-encoded. Requires at
@@ -47,10 +47,14 @@ impl Grouping {
     ///
     /// Fails if an accumulator or the output schema cannot be created.
     pub fn partial(self, rows: Batches) -> Result<Batches> {
-        let firsts = self.calls.iter().filter(|call| call.is_first).flat_map(|call| &call.args);
-        let (of_keys, of_firsts) = (columns_of(&self.keys), columns_of(self.keys.iter().chain(firsts)));
-        let groups = Groups::new(self, Stage::Partial)?;
-        Ok(run(Hashed { known: groups.no_keys()?, groups, of_keys, of_firsts }, rows))
+        let first_row_args = self.calls.iter().filter(|call| call.is_first).flat_map(|call| &call.args);
+        let (key_columns, first_row_columns) =
+            (columns_of(&self.keys), columns_of(self.keys.iter().chain(first_row_args)));
+        let groups = GroupStates::new(self, AggregatePhase::Partial)?;
+        Ok(run(
+            HashGrouper { key_table: groups.new_key_table()?, groups, key_columns, first_row_columns },
+            rows,
+        ))
     }
 }
 
@@ -87,15 +91,15 @@ fn run(mut grouper: impl Grouper, rows: Batches) -> Batches {
 }
 
 /// The accumulators of all groups, indexed by group number.
-struct Groups {
+struct GroupStates {
     grouping: Grouping,
-    stage: Stage,
+    phase: AggregatePhase,
     schema: SchemaRef,
     accumulators: Vec<Box<dyn GroupsAccumulator>>,
     memory: Reservation,
 }
 
-fn accumulator(call: &Computed) -> Result<Box<dyn GroupsAccumulator>> {
+fn accumulator(call: &GroupAggregate) -> Result<Box<dyn GroupsAccumulator>> {
     let function = Arc::clone(&call.function);
     Ok(match function.groups_accumulator_supported() {
         true => function.create_groups_accumulator()?,
@@ -103,33 +107,35 @@ fn accumulator(call: &Computed) -> Result<Box<dyn GroupsAccumulator>> {
     })
 }
 
-impl Groups {
-    fn new(grouping: Grouping, stage: Stage) -> Result<Groups> {
+impl GroupStates {
+    fn new(grouping: Grouping, phase: AggregatePhase) -> Result<GroupStates> {
         let accumulators = grouping.calls.iter().map(accumulator).collect::<Result<_>>()?;
-        let (schema, memory) = (grouping.schema(stage)?, grouping.ctx.memory.reserve());
-        Ok(Groups { grouping, stage, schema, accumulators, memory })
+        let (schema, memory) = (grouping.schema(phase)?, grouping.ctx.memory.reserve());
+        Ok(GroupStates { grouping, phase, schema, accumulators, memory })
     }
 
-    fn no_keys(&self) -> Result<Box<dyn GroupValues>> {
+    fn new_key_table(&self) -> Result<Box<dyn GroupValues>> {
         let keys: Vec<usize> = (0..self.grouping.keys.len()).collect();
         Ok(new_group_values(Arc::new(self.schema.project(&keys)?), &GroupOrdering::None)?)
     }
 
     fn keys(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
         let Grouping { keys, ctx, .. } = &self.grouping;
-        match self.stage {
-            Stage::Final => Ok(rows.columns()[..keys.len()].to_vec()),
-            Stage::Whole | Stage::Partial => keys.iter().map(|key| key.eval(ctx, rows)).collect(),
+        match self.phase {
+            AggregatePhase::Final => Ok(rows.columns()[..keys.len()].to_vec()),
+            AggregatePhase::Complete | AggregatePhase::Partial => {
+                keys.iter().map(|key| key.eval(ctx, rows)).collect()
+            }
         }
     }
 
     /// Adds rows to their groups, of which there are now `total`. `firsts` is a subset of the rows that
     /// includes the first row of each group.
-    fn add(&mut self, all: Numbered<'_>, firsts: Numbered<'_>, total: usize) -> Result<()> {
+    fn add(&mut self, all: GroupedRows<'_>, firsts: GroupedRows<'_>, total: usize) -> Result<()> {
         let mut state = self.grouping.keys.len();
         for (call, accumulator) in self.grouping.calls.iter().zip(&mut self.accumulators) {
             let (rows, groups) = if call.is_first { firsts } else { all };
-            if self.stage == Stage::Final {
+            if self.phase == AggregatePhase::Final {
                 let end = state + call.function.state_fields()?.len();
                 accumulator.merge_batch(&rows.columns()[state..end], groups, total)?;
                 state = end;
@@ -148,30 +154,32 @@ impl Groups {
     /// Emits the groups selected by `which`. `columns` holds their keys.
     fn emit(&mut self, mut columns: Vec<ArrayRef>, which: EmitTo) -> Result<RecordBatch> {
         for accumulator in &mut self.accumulators {
-            match self.stage {
-                Stage::Partial => columns.extend(accumulator.state(which)?),
-                Stage::Whole | Stage::Final => columns.push(accumulator.evaluate(which)?),
+            match self.phase {
+                AggregatePhase::Partial => columns.extend(accumulator.state(which)?),
+                AggregatePhase::Complete | AggregatePhase::Final => {
+                    columns.push(accumulator.evaluate(which)?)
+                }
             }
         }
         let rows = columns[0].len();
-        crate::array::of_arrays(&self.schema, columns, rows)
+        crate::array::from_arrays(&self.schema, columns, rows)
     }
 }
 
 /// A batch and the group number of each row.
-type Numbered<'a> = (&'a RecordBatch, &'a [usize]);
+type GroupedRows<'a> = (&'a RecordBatch, &'a [usize]);
 
-struct Streamed {
-    groups: Groups,
+struct StreamGrouper {
+    groups: GroupStates,
     /// Key of the last group, which the next batch may continue.
-    open: Option<Vec<ArrayRef>>,
+    open_key: Option<Vec<ArrayRef>>,
 }
 
-impl Grouper for Streamed {
+impl Grouper for StreamGrouper {
     fn add(&mut self, rows: &RecordBatch) -> Result<Option<RecordBatch>> {
         let mut keys = self.groups.keys(rows)?;
-        let before = usize::from(self.open.is_some());
-        for (key, open) in keys.iter_mut().zip(self.open.iter().flatten()) {
+        let before = usize::from(self.open_key.is_some());
+        for (key, open) in keys.iter_mut().zip(self.open_key.iter().flatten()) {
             *key = concat(&[open.as_ref(), key.as_ref()])?;
         }
         let runs = partition(&keys)?.ranges();
@@ -186,7 +194,7 @@ impl Grouper for Streamed {
         self.groups.add(numbered, numbered, runs.len())?;
         self.groups.memory.resize(self.groups.bytes())?;
         let complete = runs.len() - 1;
-        self.open = Some(keys.iter().map(|key| key.slice(runs[complete].start, 1)).collect());
+        self.open_key = Some(keys.iter().map(|key| key.slice(runs[complete].start, 1)).collect());
         if complete == 0 {
             return Ok(None);
         }
@@ -196,24 +204,24 @@ impl Grouper for Streamed {
     }
 
     fn finish(&mut self) -> Result<Option<RecordBatch>> {
-        self.open.take().map(|keys| self.groups.emit(keys, EmitTo::All)).transpose()
+        self.open_key.take().map(|keys| self.groups.emit(keys, EmitTo::All)).transpose()
     }
 }
 
-struct Hashed {
-    groups: Groups,
-    known: Box<dyn GroupValues>,
+struct HashGrouper {
+    groups: GroupStates,
+    key_table: Box<dyn GroupValues>,
     /// Columns read by the keys. `first_row_columns` adds those read only from the first row of a group.
-    of_keys: Vec<usize>,
-    of_firsts: Vec<usize>,
+    key_columns: Vec<usize>,
+    first_row_columns: Vec<usize>,
 }
 
-impl Hashed {
+impl HashGrouper {
     /// If all key columns are dictionary-encoded, returns the first row of each code combination and the
     /// combination number of every row.
     fn combinations(&self, rows: &RecordBatch) -> Option<(BooleanBuffer, Vec<usize>)> {
         let (mut combined, mut count) = (vec![0u16; rows.num_rows()], 1);
-        for at in &self.of_keys {
+        for at in &self.key_columns {
             let column = rows.column(*at).as_dictionary_opt::<UInt8Type>()?;
             let values = column.values().len();
             count = Some(count * values).filter(|count| *count <= COMBINATIONS_MAX)?;
@@ -223,46 +231,46 @@ impl Hashed {
         }
         let mut firsts = BooleanBufferBuilder::new(combined.len());
         firsts.append_n(combined.len(), false);
-        let (mut places, mut seen) = (vec![usize::MAX; count], 0);
-        let like = combined.iter().enumerate().map(|(row, combined)| {
-            let place = &mut places[usize::from(*combined)];
-            if *place == usize::MAX {
+        let (mut slots, mut seen) = (vec![usize::MAX; count], 0);
+        let combination_ids = combined.iter().enumerate().map(|(row, combined)| {
+            let slot = &mut slots[usize::from(*combined)];
+            if *slot == usize::MAX {
                 firsts.set_bit(row, true);
-                *place = seen;
+                *slot = seen;
                 seen += 1;
             }
-            *place
+            *slot
         });
-        let like = like.collect();
-        Some((firsts.finish(), like))
+        let combination_ids = combination_ids.collect();
+        Some((firsts.finish(), combination_ids))
     }
 }
 
-impl Grouper for Hashed {
+impl Grouper for HashGrouper {
     fn add(&mut self, rows: &RecordBatch) -> Result<Option<RecordBatch>> {
         let mut numbers = Vec::new();
-        if let Some((firsts, mut like)) = self.combinations(rows) {
-            let firsts = dictionary::select(rows, &firsts, &self.of_firsts)?;
-            self.known.intern(&self.groups.keys(&firsts)?, &mut numbers)?;
-            like.iter_mut().for_each(|first| *first = numbers[*first]);
-            self.groups.add((rows, &like), (&firsts, &numbers), self.known.len())?;
+        if let Some((firsts, mut combination_ids)) = self.combinations(rows) {
+            let firsts = dictionary::select(rows, &firsts, &self.first_row_columns)?;
+            self.key_table.intern(&self.groups.keys(&firsts)?, &mut numbers)?;
+            combination_ids.iter_mut().for_each(|first| *first = numbers[*first]);
+            self.groups.add((rows, &combination_ids), (&firsts, &numbers), self.key_table.len())?;
         } else {
-            self.known.intern(&self.groups.keys(rows)?, &mut numbers)?;
-            self.groups.add((rows, &numbers), (rows, &numbers), self.known.len())?;
+            self.key_table.intern(&self.groups.keys(rows)?, &mut numbers)?;
+            self.groups.add((rows, &numbers), (rows, &numbers), self.key_table.len())?;
         }
         // A group may be emitted more than once in the partial phase, so flush early and leave half of the
         // quota for expressions.
-        let bytes = self.groups.bytes() + self.known.size();
+        let bytes = self.groups.bytes() + self.key_table.size();
         let fits = bytes <= self.groups.grouping.ctx.memory.quota_bytes() / 2;
         if fits && self.groups.memory.resize(bytes).is_ok() { Ok(None) } else { self.finish() }
     }
 
     fn finish(&mut self) -> Result<Option<RecordBatch>> {
-        if self.known.is_empty() {
+        if self.key_table.is_empty() {
             return Ok(None);
         }
-        let keys = std::mem::replace(&mut self.known, self.groups.no_keys()?).emit(EmitTo::All)?;
-        self.groups.memory.set(0);
+        let keys = std::mem::replace(&mut self.key_table, self.groups.new_key_table()?).emit(EmitTo::All)?;
+        self.groups.memory.force_resize(0);
         self.groups.emit(keys, EmitTo::All).map(Some)
     }
 }

@@ -27,12 +27,12 @@ pub struct StorePlan {
     pub scan: Arc<ScanSpec>,
     /// Scan in descending key order.
     pub desc: bool,
-    pub steps: Vec<Step>,
+    pub steps: Vec<StoreStep>,
 }
 
 /// One operator of a coprocessor plan. Column references are positions in the output of the previous step.
 #[derive(Debug, Clone)]
-pub enum Step {
+pub enum StoreStep {
     /// Keeps the rows for which all conditions are true.
     Filter(Vec<Expr>),
     Project(Vec<Expr>),
@@ -41,7 +41,7 @@ pub enum Step {
         group: Vec<Expr>,
         calls: Vec<AggregateCall>,
         /// The input is ordered by the keys, so stream aggregation can be used.
-        streams: bool,
+        streaming: bool,
     },
     /// The first `limit` rows in sort order. Each key has a descending flag.
     TopN {
@@ -53,50 +53,52 @@ pub enum Step {
     Sample(f64),
 }
 
-impl Step {
+impl StoreStep {
     /// Returns true if the step buffers rows until its input ends.
     #[must_use]
-    pub fn collects(&self) -> bool {
-        matches!(self, Step::Aggregate { streams: false, .. } | Step::TopN { .. })
+    pub fn is_blocking(&self) -> bool {
+        matches!(self, StoreStep::Aggregate { streaming: false, .. } | StoreStep::TopN { .. })
     }
 
     /// Returns all expressions that the step evaluates.
     #[must_use]
     pub fn exprs(&self) -> Vec<&Expr> {
         match self {
-            Step::Filter(exprs) | Step::Project(exprs) => exprs.iter().collect(),
-            Step::Aggregate { group, calls, .. } => {
+            StoreStep::Filter(exprs) | StoreStep::Project(exprs) => exprs.iter().collect(),
+            StoreStep::Aggregate { group, calls, .. } => {
                 group.iter().chain(calls.iter().flat_map(|call| &call.args)).collect()
             }
-            Step::TopN { keys, .. } => keys.iter().map(|(key, _)| key).collect(),
-            Step::Limit(_) | Step::Sample(_) => Vec::new(),
+            StoreStep::TopN { keys, .. } => keys.iter().map(|(key, _)| key).collect(),
+            StoreStep::Limit(_) | StoreStep::Sample(_) => Vec::new(),
         }
     }
 
     /// Returns the input columns that the step reads, or `None` if it passes all columns through.
     #[must_use]
-    pub fn needs(&self) -> Option<Vec<usize>> {
-        matches!(self, Step::Project(_) | Step::Aggregate { .. }).then(|| groups::columns_of(self.exprs()))
+    pub fn required_columns(&self) -> Option<Vec<usize>> {
+        matches!(self, StoreStep::Project(_) | StoreStep::Aggregate { .. })
+            .then(|| groups::columns_of(self.exprs()))
     }
 }
 
 impl StorePlan {
     /// Returns true if the plan always produces the same result for the same rows.
     #[must_use]
-    pub fn is_repeatable(&self) -> bool {
-        let mut is = !self.steps.iter().any(|step| matches!(step, Step::Sample(_)));
-        for expr in self.steps.iter().flat_map(Step::exprs) {
+    pub fn is_deterministic(&self) -> bool {
+        let mut deterministic = !self.steps.iter().any(|step| matches!(step, StoreStep::Sample(_)));
+        for expr in self.steps.iter().flat_map(StoreStep::exprs) {
             expr.visit(&mut |part| {
-                is &= !matches!(part, Expr::Call(call) if call.func.volatility != Volatility::Immutable);
-                is
+                deterministic &=
+                    !matches!(part, Expr::Call(call) if call.func.volatility != Volatility::Immutable);
+                deterministic
             });
         }
-        is
+        deterministic
     }
 }
 
 /// Stable functions that read session state, which only the SQL server has.
-const OF_THE_SESSION: [&str; 12] = [
+const SESSION_FUNCTIONS: [&str; 12] = [
     "aes_decrypt",
     "aes_encrypt",
     "database",
@@ -117,21 +119,21 @@ pub const DEPTH_MAX: usize = 100;
 /// Returns true if the expression can be pushed down: it is not too deep, is not volatile and reads no
 /// session state other than that sent with the plan.
 #[must_use]
-pub fn can_run_in_store(expr: &Expr) -> bool {
-    let mut can = true;
+pub fn can_push_down(expr: &Expr) -> bool {
+    let mut pushable = true;
     expr.visit(&mut |part| {
         if let Expr::Call(call) = part {
             let name = call.func.name;
-            can &= call.func.volatility != Volatility::Volatile && !OF_THE_SESSION.contains(&name);
+            pushable &= call.func.volatility != Volatility::Volatile && !SESSION_FUNCTIONS.contains(&name);
         }
-        can
+        pushable
     });
-    can && expr.depth() <= DEPTH_MAX
+    pushable && expr.depth() <= DEPTH_MAX
 }
 
 /// Returns true if the partial phase of the aggregate can be pushed down.
 #[must_use]
-pub fn can_group_in_store(call: &AggregateCall) -> bool {
+pub fn can_push_down_aggregate(call: &AggregateCall) -> bool {
     // The states of DISTINCT, GROUP_CONCAT and the JSON aggregates hold all values, so pushdown would save
     // nothing.
     !call.distinct
@@ -139,5 +141,5 @@ pub fn can_group_in_store(call: &AggregateCall) -> bool {
             .iter()
             .any(|name| call.name.eq_ignore_ascii_case(name))
         && call.order_by.is_empty()
-        && call.args.iter().all(can_run_in_store)
+        && call.args.iter().all(can_push_down)
 }

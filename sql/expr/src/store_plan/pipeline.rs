@@ -12,8 +12,8 @@ use datafusion_physical_expr_common::sort_expr::PhysicalSortExpr;
 use futures::StreamExt;
 use rand::Rng as _;
 
-use super::Step;
-use super::aggregate::{Grouping, Stage};
+use super::StoreStep;
+use super::aggregate::{AggregatePhase, Grouping};
 use crate::batch;
 use crate::context::EvalContext;
 use crate::error::Result;
@@ -39,24 +39,24 @@ pub fn project_schema(exprs: &[Expr]) -> SchemaRef {
 ///
 /// Fails if an aggregate cannot be resolved or an operator cannot be built.
 pub fn run(
-    steps: &[Step],
+    steps: &[StoreStep],
     mut rows: Batches,
     mut schema: SchemaRef,
     ctx: &Arc<EvalContext>,
     task: &Arc<TaskContext>,
 ) -> Result<(Batches, SchemaRef)> {
-    if steps.first().and_then(Step::needs).is_none() {
+    if steps.first().and_then(StoreStep::required_columns).is_none() {
         let schema = Arc::clone(&schema);
-        rows = rows.map(move |rows| Ok(dictionary::plain(&rows?, &schema)?)).boxed();
+        rows = rows.map(move |rows| Ok(dictionary::decode_batch(&rows?, &schema)?)).boxed();
     }
     for step in steps {
-        (rows, schema) = add(step, rows, schema, ctx, task)?;
+        (rows, schema) = apply_step(step, rows, schema, ctx, task)?;
     }
     Ok((rows, schema))
 }
 
-fn add(
-    step: &Step,
+fn apply_step(
+    step: &StoreStep,
     rows: Batches,
     schema: SchemaRef,
     ctx: &Arc<EvalContext>,
@@ -64,46 +64,54 @@ fn add(
 ) -> Result<(Batches, SchemaRef)> {
     let ctx = Arc::clone(ctx);
     Ok(match step {
-        Step::Filter(predicates) => {
+        StoreStep::Filter(predicates) => {
             let predicates = predicates.clone();
             (rows.map(move |rows| Ok(batch::filter(rows?, &predicates, &ctx)?)).boxed(), schema)
         }
-        Step::Project(exprs) => {
+        StoreStep::Project(exprs) => {
             let (exprs, output) = (exprs.clone(), project_schema(exprs));
             let schema = Arc::clone(&output);
             (rows.map(move |rows| Ok(batch::project(&rows?, &exprs, &schema, &ctx)?)).boxed(), output)
         }
-        Step::Aggregate { group, calls, streams } if !group.is_empty() => {
+        StoreStep::Aggregate { group, calls, streaming: streams } if !group.is_empty() => {
             let grouping = Grouping::new(group, calls, &schema, &ctx)?;
             let schema = grouping.partial_schema()?;
-            (if *streams { grouping.streamed(Stage::Partial, rows) } else { grouping.partial(rows) }?, schema)
+            (
+                if *streams {
+                    grouping.stream_aggregate(AggregatePhase::Partial, rows)
+                } else {
+                    grouping.partial(rows)
+                }?,
+                schema,
+            )
         }
-        Step::Aggregate { calls, .. } => {
+        StoreStep::Aggregate { calls, .. } => {
             // DataFusion's operator needs decoded columns.
-            let needed = step.needs().unwrap_or_default();
-            let place = |at| needed.binary_search(&at).unwrap_or(at);
+            let needed = step.required_columns().unwrap_or_default();
+            let remap = |at| needed.binary_search(&at).unwrap_or(at);
             let mut calls = calls.clone();
             calls
                 .iter_mut()
                 .flat_map(|call| &mut call.args)
-                .for_each(|arg| *arg = arg.clone().map_columns(&place));
+                .for_each(|arg| *arg = arg.clone().map_columns(&remap));
             let schema = Arc::new(schema.project(&needed)?);
             let grouping = Grouping::new(&[], &calls, &schema, &ctx)?;
             let plain = Arc::clone(&schema);
-            let rows = rows.map(move |rows| Ok(dictionary::plain(&rows?.project(&needed)?, &plain)?)).boxed();
-            let operator = grouping.operator(Stage::Partial, operator::input(rows, schema))?;
+            let rows =
+                rows.map(move |rows| Ok(dictionary::decode_batch(&rows?.project(&needed)?, &plain)?)).boxed();
+            let operator = grouping.operator(AggregatePhase::Partial, operator::input(rows, schema))?;
             let schema = operator.schema();
             (operator.execute(0, Arc::clone(task))?.boxed(), schema)
         }
-        Step::TopN { keys, limit } => {
+        StoreStep::TopN { keys, limit } => {
             let ordering = keys.iter().map(|(expr, desc)| PhysicalSortExpr {
-                expr: PhysicalExpression::over(registry::sort_key(expr.clone()), &schema, &ctx),
+                expr: PhysicalExpression::with_schema(registry::sort_key(expr.clone()), &schema, &ctx),
                 options: SortOptions { descending: *desc, nulls_first: !*desc },
             });
-            (operator::first_rows(rows, &schema, ordering.collect(), Some(*limit), task)?, schema)
+            (operator::stable_top_n(rows, &schema, ordering.collect(), Some(*limit), task)?, schema)
         }
-        Step::Limit(limit) => (limited(rows, *limit), schema),
-        Step::Sample(rate) => {
+        StoreStep::Limit(limit) => (limited(rows, *limit), schema),
+        StoreStep::Sample(rate) => {
             let rate = *rate;
             (rows.map(move |rows| sampled(&rows?, rate)).boxed(), schema)
         }
@@ -112,14 +120,14 @@ fn add(
 
 fn limited(rows: Batches, limit: usize) -> Batches {
     let state = (rows, limit);
-    futures::stream::try_unfold(state, |(mut rows, left)| async move {
-        if left == 0 {
+    futures::stream::try_unfold(state, |(mut rows, remaining)| async move {
+        if remaining == 0 {
             return Ok(None);
         }
         let Some(batch) = rows.next().await.transpose()? else { return Ok(None) };
-        let batch = batch.slice(0, batch.num_rows().min(left));
-        let left = left - batch.num_rows();
-        Ok(Some((batch, (rows, left))))
+        let batch = batch.slice(0, batch.num_rows().min(remaining));
+        let remaining = remaining - batch.num_rows();
+        Ok(Some((batch, (rows, remaining))))
     })
     .boxed()
 }

@@ -26,7 +26,7 @@ use crate::types::{Datum, FieldType, MysqlType, Time};
 /// Length of the key prefix: `t`, the table id, and `_r` or `_i`.
 pub const PREFIX_LEN: usize = 1 + 8 + 2;
 /// Separator between the table id and the handle in a row key.
-pub const ROW_MARK: &[u8; 2] = b"_r";
+pub const RECORD_PREFIX_SEP: &[u8; 2] = b"_r";
 /// Length of the index id that follows the prefix.
 pub const INDEX_ID_LEN: usize = 8;
 /// Index value flag: the value contains the handle.
@@ -47,12 +47,12 @@ pub struct ScanSpec {
 pub enum ScanSource {
     Rows,
     /// Index entries with these key parts.
-    Entries(Vec<IndexPart>),
+    Entries(Vec<ScanIndexPart>),
 }
 
 /// One key part of the scanned index.
 #[derive(Debug, Clone, PartialEq)]
-pub struct IndexPart {
+pub struct ScanIndexPart {
     pub column_id: i64,
     pub field_type: FieldType,
     /// Length of the indexed prefix in characters.
@@ -60,7 +60,7 @@ pub struct IndexPart {
     pub descending: bool,
 }
 
-impl IndexPart {
+impl ScanIndexPart {
     fn key_part(&self) -> KeyPart<'_> {
         KeyPart { field_type: &self.field_type, prefix_len: self.prefix_len, descending: self.descending }
     }
@@ -70,13 +70,13 @@ impl IndexPart {
 #[derive(Debug, Clone, PartialEq)]
 pub struct ScanColumn {
     pub field_type: FieldType,
-    pub from: ColumnFrom,
+    pub from: ScanColumnSource,
 }
 
 impl ScanColumn {
     /// Converts stored values to their session representation: TIMESTAMPs move to the session time zone.
     #[must_use]
-    pub fn in_session(&self, array: ArrayRef, ctx: &EvalContext) -> ArrayRef {
+    pub fn to_session_values(&self, array: ArrayRef, ctx: &EvalContext) -> ArrayRef {
         match self.field_type.tp {
             MysqlType::Timestamp => to_session_zone(&array, ctx),
             _ => array,
@@ -86,7 +86,7 @@ impl ScanColumn {
 
 /// The source of a scan column's values.
 #[derive(Debug, Clone, PartialEq)]
-pub enum ColumnFrom {
+pub enum ScanColumnSource {
     /// A column of the row value. `missing` is the default for rows written before the column was added.
     Stored { id: i64, missing: Datum },
     /// The integer handle.
@@ -119,10 +119,10 @@ impl ScanSpec {
         let is_int = |ty: &FieldType| matches!(ty.arrow(), DataType::Int64 | DataType::UInt64);
         for column in &self.columns {
             let fits = match (&column.from, &self.source) {
-                (ColumnFrom::Stored { id, .. }, ScanSource::Rows) => u32::try_from(*id).is_ok(),
-                (ColumnFrom::Part(part), ScanSource::Entries(_)) => *part < parts,
-                (ColumnFrom::Handle, _) => is_int(&column.field_type),
-                (ColumnFrom::RowKey, _) => column.field_type.arrow() == DataType::Binary,
+                (ScanColumnSource::Stored { id, .. }, ScanSource::Rows) => u32::try_from(*id).is_ok(),
+                (ScanColumnSource::Part(part), ScanSource::Entries(_)) => *part < parts,
+                (ScanColumnSource::Handle, _) => is_int(&column.field_type),
+                (ScanColumnSource::RowKey, _) => column.field_type.arrow() == DataType::Binary,
                 _ => false,
             };
             if !fits {
@@ -143,7 +143,7 @@ pub struct ScanDecoder {
     /// Position of each column in the previous row.
     hints: Vec<usize>,
     /// For each index key part, the builders that it fills.
-    part_places: Vec<SmallVec<[usize; 2]>>,
+    part_builders: Vec<SmallVec<[usize; 2]>>,
     /// Number of leading key parts that must be parsed.
     parts_read: usize,
     /// Builders filled from the handle or the row key.
@@ -151,7 +151,7 @@ pub struct ScanDecoder {
     rows: usize,
     capacity: usize,
     /// The builders' buffers were taken by `finish` and must be reallocated.
-    emptied: bool,
+    needs_alloc: bool,
     /// Total string bytes of each column in the previous batch.
     value_bytes: Vec<usize>,
 }
@@ -161,12 +161,12 @@ impl ScanDecoder {
     #[must_use]
     pub fn new(spec: Arc<ScanSpec>, ctx: Arc<EvalContext>, capacity: usize) -> ScanDecoder {
         let selected = (0..spec.columns.len()).collect();
-        ScanDecoder::of_columns(spec, selected, ctx, capacity)
+        ScanDecoder::with_columns(spec, selected, ctx, capacity)
     }
 
     /// Creates a decoder for the `selected` columns.
     #[must_use]
-    pub fn of_columns(
+    pub fn with_columns(
         spec: Arc<ScanSpec>,
         selected: Vec<usize>,
         ctx: Arc<EvalContext>,
@@ -180,23 +180,23 @@ impl ScanDecoder {
             ScanSource::Rows => 0,
             ScanSource::Entries(parts) => parts.len(),
         };
-        let mut part_places = vec![SmallVec::new(); parts];
+        let mut part_builders = vec![SmallVec::new(); parts];
         let mut handles = SmallVec::new();
-        for (place, at) in selected.iter().enumerate() {
+        for (builder_index, at) in selected.iter().enumerate() {
             match spec.columns[*at].from {
-                ColumnFrom::Part(part) => part_places[part].push(place),
-                ColumnFrom::Handle | ColumnFrom::RowKey => handles.push(place),
-                ColumnFrom::Stored { .. } => {}
+                ScanColumnSource::Part(part) => part_builders[part].push(builder_index),
+                ScanColumnSource::Handle | ScanColumnSource::RowKey => handles.push(builder_index),
+                ScanColumnSource::Stored { .. } => {}
             }
         }
-        let parts_read = part_places
+        let parts_read = part_builders
             .iter()
-            .rposition(|places: &SmallVec<[usize; 2]>| !places.is_empty())
+            .rposition(|targets: &SmallVec<[usize; 2]>| !targets.is_empty())
             .map_or(0, |at| at + 1);
         ScanDecoder {
             builders,
             hints,
-            part_places,
+            part_builders,
             parts_read,
             handles,
             spec,
@@ -204,7 +204,7 @@ impl ScanDecoder {
             selected,
             rows: 0,
             capacity,
-            emptied: false,
+            needs_alloc: false,
             value_bytes,
         }
     }
@@ -221,7 +221,7 @@ impl ScanDecoder {
     /// Returns true if decoding reads the values.
     #[must_use]
     pub fn needs_value(&self) -> bool {
-        let is_stored = |at: &usize| matches!(self.spec.columns[*at].from, ColumnFrom::Stored { .. });
+        let is_stored = |at: &usize| matches!(self.spec.columns[*at].from, ScanColumnSource::Stored { .. });
         match self.spec.source {
             ScanSource::Rows => self.selected.iter().any(is_stored),
             ScanSource::Entries(_) => !self.selected.is_empty(),
@@ -235,8 +235,8 @@ impl ScanDecoder {
     /// Returns `Corrupt` if the key or value is malformed.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.rows += 1;
-        if self.emptied {
-            self.emptied = false;
+        if self.needs_alloc {
+            self.needs_alloc = false;
             let builders = self.builders.iter_mut().zip(&self.value_bytes);
             for ((builder, bytes), at) in builders.zip(&self.selected) {
                 *builder =
@@ -254,23 +254,23 @@ impl ScanDecoder {
         for ((at, builder), hint) in self.selected.iter().zip(&mut self.builders).zip(&mut self.hints) {
             let column = &self.spec.columns[*at];
             match &column.from {
-                ColumnFrom::Stored { id, missing } => {
+                ScanColumnSource::Stored { id, missing } => {
                     let view = match &row {
                         Some(view) => view,
                         None => row.insert(RowView::new(value)?),
                     };
-                    match view.cell_near(*id, hint)? {
+                    match view.cell_with_hint(*id, hint)? {
                         Cell::Value(bytes) => push_bytes(builder, bytes, &column.field_type)?,
                         Cell::Null => builder.push_null(),
                         Cell::Missing => builder.push(missing)?,
                     }
                 }
-                ColumnFrom::Handle => push_handle(builder, key.get(PREFIX_LEN..).unwrap_or_default())?,
-                ColumnFrom::RowKey => match builder {
+                ScanColumnSource::Handle => push_handle(builder, key.get(PREFIX_LEN..).unwrap_or_default())?,
+                ScanColumnSource::RowKey => match builder {
                     ColumnBuilder::Bytes(b) => b.append_value(key),
                     other => other.push(&Datum::Bytes(key.to_vec()))?,
                 },
-                ColumnFrom::Part(_) => return Err(corrupt("index column requested from a table row")),
+                ScanColumnSource::Part(_) => return Err(corrupt("index column requested from a table row")),
             }
         }
         Ok(())
@@ -288,9 +288,9 @@ impl ScanDecoder {
             None if !self.handles.is_empty() => parts.len(),
             _ => self.parts_read,
         };
-        for (part, places) in parts.iter().zip(&self.part_places).take(parts_read) {
+        for (part, targets) in parts.iter().zip(&self.part_builders).take(parts_read) {
             let key_part = part.key_part();
-            if places.is_empty() {
+            if targets.is_empty() {
                 let len = index_key::encoded_len(rest, &key_part)?;
                 rest = rest.get(len..).ok_or_else(|| corrupt("index key length"))?;
                 continue;
@@ -300,17 +300,17 @@ impl ScanDecoder {
                 None if restore.is_empty() => Datum::Null,
                 None => RowView::new(restore)?.datum(part.column_id, &part.field_type, &Datum::Null)?,
             };
-            for place in places {
-                self.builders[*place].push(&value)?;
+            for target in targets {
+                self.builders[*target].push(&value)?;
             }
         }
         let handle = stored_handle.unwrap_or(rest);
-        for place in &self.handles {
-            let builder = &mut self.builders[*place];
-            match (&self.spec.columns[self.selected[*place]].from, &mut *builder) {
-                (ColumnFrom::RowKey, ColumnBuilder::Bytes(b)) => {
-                    let table = key.get(..PREFIX_LEN - ROW_MARK.len()).unwrap_or_default();
-                    b.append_value([table, ROW_MARK, handle].concat());
+        for target in &self.handles {
+            let builder = &mut self.builders[*target];
+            match (&self.spec.columns[self.selected[*target]].from, &mut *builder) {
+                (ScanColumnSource::RowKey, ColumnBuilder::Bytes(b)) => {
+                    let table = key.get(..PREFIX_LEN - RECORD_PREFIX_SEP.len()).unwrap_or_default();
+                    b.append_value([table, RECORD_PREFIX_SEP, handle].concat());
                 }
                 _ => push_handle(builder, handle)?,
             }
@@ -328,7 +328,7 @@ impl ScanDecoder {
     pub fn finish_stored(&mut self) -> Vec<ArrayRef> {
         self.capacity = self.capacity.max(self.rows);
         self.rows = 0;
-        self.emptied = true;
+        self.needs_alloc = true;
         for (builder, bytes) in self.builders.iter().zip(&mut self.value_bytes) {
             *bytes = builder.value_bytes();
         }
@@ -339,7 +339,7 @@ impl ScanDecoder {
     pub fn finish(&mut self) -> Vec<ArrayRef> {
         let arrays = self.finish_stored();
         let columns = self.selected.iter().map(|at| &self.spec.columns[*at]);
-        columns.zip(arrays).map(|(column, array)| column.in_session(array, &self.ctx)).collect()
+        columns.zip(arrays).map(|(column, array)| column.to_session_values(array, &self.ctx)).collect()
     }
 }
 
@@ -380,8 +380,8 @@ fn push_handle(builder: &mut ColumnBuilder, bytes: &[u8]) -> Result<()> {
 
 /// Converts TIMESTAMPs from UTC to the session time zone.
 fn to_session_zone(array: &ArrayRef, ctx: &EvalContext) -> ArrayRef {
-    if let Some(coded) = array.as_any_dictionary_opt() {
-        return coded.with_values(to_session_zone(coded.values(), ctx));
+    if let Some(dict) = array.as_any_dictionary_opt() {
+        return dict.with_values(to_session_zone(dict.values(), ctx));
     }
     let Some(stored) = array.as_primitive_opt::<UInt64Type>() else { return Arc::clone(array) };
     let local = |value: u64| if value == 0 { 0 } else { ctx.time_zone.utc_to_local(Time(value)).0 };

@@ -13,13 +13,13 @@ use rutile_proto::copr;
 use rutile_proto::copr::scan_column::Source as WireSource;
 use rutile_proto::copr::step::Step as WireStep;
 
-use super::scan::{ColumnFrom, IndexPart, ScanColumn, ScanSource, ScanSpec};
+use super::scan::{ScanColumn, ScanColumnSource, ScanIndexPart, ScanSource, ScanSpec};
 use super::wire_expr::{
     decode_context, decode_datum, decode_expr, decode_type, encode_context, encode_datum, encode_expr,
     encode_type, malformed,
 };
-use super::{Step, StorePlan, aggregate, can_run_in_store};
-use crate::context::{EvalContext, Level, Warnings};
+use super::{StorePlan, StoreStep, aggregate, can_push_down};
+use crate::context::{EvalContext, WarningLevel, Warnings};
 use crate::error::{Error, Result};
 use crate::expr::Expr;
 use crate::func::agg::AggregateCall;
@@ -35,7 +35,7 @@ const NOON_MICROS: i64 = 12 * 3600 * 1_000_000;
 #[must_use]
 pub fn encode_plan(plan: &StorePlan, ctx: &EvalContext, memory_max_bytes: u64) -> Bytes {
     let mut context = encode_context(ctx);
-    if let Some(now) = ctx.time_zone.from_unix_micros(ctx.now_micros).filter(|_| plan.is_repeatable()) {
+    if let Some(now) = ctx.time_zone.from_unix_micros(ctx.now_micros).filter(|_| plan.is_deterministic()) {
         // A deterministic plan needs only the current date (for TIME conversions). Normalizing the time to
         // noon makes equal plans serialize identically, which the coprocessor cache relies on.
         context.now_micros += NOON_MICROS - now.time_of_day().0;
@@ -66,11 +66,11 @@ pub fn decode_plan(bytes: &[u8]) -> Result<(StorePlan, EvalContext, u64)> {
     let mut types: Vec<FieldType> = scan.columns.iter().map(|column| column.field_type.clone()).collect();
     let mut steps = Vec::with_capacity(plan.steps.len());
     for step in plan.steps {
-        if matches!(steps.last(), Some(Step::Aggregate { .. })) {
+        if matches!(steps.last(), Some(StoreStep::Aggregate { .. })) {
             return Err(malformed("step after partial aggregation"));
         }
         let step = decode_step(step, &types)?;
-        if let Step::Project(exprs) = &step {
+        if let StoreStep::Project(exprs) = &step {
             types = exprs.iter().map(|expr| expr.field_type().clone()).collect();
         }
         check_step(&step, &ctx)?;
@@ -79,20 +79,22 @@ pub fn decode_plan(bytes: &[u8]) -> Result<(StorePlan, EvalContext, u64)> {
     Ok((StorePlan { scan: Arc::new(scan), desc, steps }, ctx, plan.memory_max_bytes))
 }
 
-fn check_step(step: &Step, ctx: &EvalContext) -> Result<()> {
+fn check_step(step: &StoreStep, ctx: &EvalContext) -> Result<()> {
     let check = |expr: &Expr| {
         let mut params_known = true;
         expr.visit(&mut |part| {
             params_known &= !matches!(part, Expr::Param { index, .. } if *index >= ctx.params.len());
             params_known
         });
-        match can_run_in_store(expr) && params_known {
+        match can_push_down(expr) && params_known {
             true => Ok(()),
             false => Err(malformed(format!("{expr} cannot be evaluated in a store"))),
         }
     };
     match step {
-        Step::Sample(rate) if !(0.0..=1.0).contains(rate) => Err(malformed(format!("sample rate {rate}"))),
+        StoreStep::Sample(rate) if !(0.0..=1.0).contains(rate) => {
+            Err(malformed(format!("sample rate {rate}")))
+        }
         _ => step.exprs().into_iter().try_for_each(check),
     }
 }
@@ -101,15 +103,15 @@ fn encode_scan(scan: &ScanSpec, desc: bool) -> copr::Scan {
     let column = |column: &ScanColumn| copr::ScanColumn {
         r#type: Some(encode_type(&column.field_type)),
         source: Some(match &column.from {
-            ColumnFrom::Stored { id, missing } => {
+            ScanColumnSource::Stored { id, missing } => {
                 WireSource::Stored(copr::StoredColumn { id: *id, missing: Some(encode_datum(missing)) })
             }
-            ColumnFrom::Handle => WireSource::Handle(true),
-            ColumnFrom::Part(part) => WireSource::IndexPart(*part as u32),
-            ColumnFrom::RowKey => WireSource::RowKey(true),
+            ScanColumnSource::Handle => WireSource::Handle(true),
+            ScanColumnSource::Part(part) => WireSource::IndexPart(*part as u32),
+            ScanColumnSource::RowKey => WireSource::RowKey(true),
         }),
     };
-    let part = |part: &IndexPart| copr::IndexPart {
+    let part = |part: &ScanIndexPart| copr::IndexPart {
         column_id: part.column_id,
         r#type: Some(encode_type(&part.field_type)),
         prefix_len: part.prefix_len,
@@ -126,18 +128,18 @@ fn decode_scan(scan: copr::Scan) -> Result<(ScanSpec, bool)> {
     let column = |column: copr::ScanColumn| -> Result<ScanColumn> {
         let from = match column.source.ok_or_else(|| malformed("column has no source"))? {
             WireSource::Stored(stored) => {
-                ColumnFrom::Stored { id: stored.id, missing: decode_datum(stored.missing)? }
+                ScanColumnSource::Stored { id: stored.id, missing: decode_datum(stored.missing)? }
             }
-            WireSource::IndexPart(part) => ColumnFrom::Part(part as usize),
-            WireSource::Handle(_) => ColumnFrom::Handle,
-            WireSource::RowKey(_) => ColumnFrom::RowKey,
+            WireSource::IndexPart(part) => ScanColumnSource::Part(part as usize),
+            WireSource::Handle(_) => ScanColumnSource::Handle,
+            WireSource::RowKey(_) => ScanColumnSource::RowKey,
         };
         Ok(ScanColumn { field_type: decode_type(column.r#type)?, from })
     };
-    let part = |part: copr::IndexPart| -> Result<IndexPart> {
+    let part = |part: copr::IndexPart| -> Result<ScanIndexPart> {
         let field_type = decode_type(part.r#type)?;
         let (column_id, prefix_len) = (part.column_id, part.prefix_len);
-        Ok(IndexPart { column_id, field_type, prefix_len, descending: part.descending })
+        Ok(ScanIndexPart { column_id, field_type, prefix_len, descending: part.descending })
     };
     let source = match scan.is_index {
         false => ScanSource::Rows,
@@ -156,11 +158,13 @@ fn encode_keys(keys: &[(Expr, bool)]) -> Vec<copr::SortKey> {
     keys.iter().map(|(expr, desc)| copr::SortKey { expr: Some(encode_expr(expr)), desc: *desc }).collect()
 }
 
-fn encode_step(step: &Step) -> copr::Step {
+fn encode_step(step: &StoreStep) -> copr::Step {
     let step = match step {
-        Step::Filter(predicates) => WireStep::Filter(copr::Filter { predicates: encode_all(predicates) }),
-        Step::Project(exprs) => WireStep::Project(copr::Project { exprs: encode_all(exprs) }),
-        Step::Aggregate { group, calls, streams } => {
+        StoreStep::Filter(predicates) => {
+            WireStep::Filter(copr::Filter { predicates: encode_all(predicates) })
+        }
+        StoreStep::Project(exprs) => WireStep::Project(copr::Project { exprs: encode_all(exprs) }),
+        StoreStep::Aggregate { group, calls, streaming: streams } => {
             let call = |call: &AggregateCall| copr::AggregateCall {
                 name: call.name.clone(),
                 args: encode_all(&call.args),
@@ -171,11 +175,11 @@ fn encode_step(step: &Step) -> copr::Step {
             let calls = calls.iter().map(call).collect();
             WireStep::Aggregate(copr::Aggregate { group: encode_all(group), calls, streams: *streams })
         }
-        Step::TopN { keys, limit } => {
+        StoreStep::TopN { keys, limit } => {
             WireStep::TopN(copr::TopN { keys: encode_keys(keys), limit: *limit as u64 })
         }
-        Step::Limit(limit) => WireStep::Limit(*limit as u64),
-        Step::Sample(rate) => WireStep::Sample(copr::Sample { rate: *rate }),
+        StoreStep::Limit(limit) => WireStep::Limit(*limit as u64),
+        StoreStep::Sample(rate) => WireStep::Sample(copr::Sample { rate: *rate }),
     };
     copr::Step { step: Some(step) }
 }
@@ -192,11 +196,11 @@ fn decode_keys(keys: Vec<copr::SortKey>, input: &[FieldType]) -> Result<Vec<(Exp
     keys.into_iter().map(key).collect()
 }
 
-fn decode_step(step: copr::Step, input: &[FieldType]) -> Result<Step> {
+fn decode_step(step: copr::Step, input: &[FieldType]) -> Result<StoreStep> {
     let limit = |limit: u64| usize::try_from(limit).unwrap_or(usize::MAX);
     Ok(match step.step.ok_or_else(|| malformed("unknown step"))? {
-        WireStep::Filter(filter) => Step::Filter(decode_all(filter.predicates, input)?),
-        WireStep::Project(project) => Step::Project(decode_all(project.exprs, input)?),
+        WireStep::Filter(filter) => StoreStep::Filter(decode_all(filter.predicates, input)?),
+        WireStep::Project(project) => StoreStep::Project(decode_all(project.exprs, input)?),
         WireStep::Aggregate(aggregate) => {
             let call = |call: copr::AggregateCall| -> Result<AggregateCall> {
                 Ok(AggregateCall {
@@ -212,17 +216,17 @@ fn decode_step(step: copr::Step, input: &[FieldType]) -> Result<Step> {
             if group.is_empty() && calls.is_empty() {
                 return Err(malformed("aggregation has no keys and no calls"));
             }
-            Step::Aggregate { group, calls, streams: aggregate.streams }
+            StoreStep::Aggregate { group, calls, streaming: aggregate.streams }
         }
         WireStep::TopN(top) => {
             let keys = decode_keys(top.keys, input)?;
             if keys.is_empty() {
                 return Err(malformed("TopN has no sort keys"));
             }
-            Step::TopN { keys, limit: limit(top.limit) }
+            StoreStep::TopN { keys, limit: limit(top.limit) }
         }
-        WireStep::Limit(count) => Step::Limit(limit(count)),
-        WireStep::Sample(sample) => Step::Sample(sample.rate),
+        WireStep::Limit(count) => StoreStep::Limit(limit(count)),
+        WireStep::Sample(sample) => StoreStep::Sample(sample.rate),
     })
 }
 
@@ -235,8 +239,8 @@ pub fn output_schema(plan: &StorePlan, ctx: &Arc<EvalContext>) -> Result<SchemaR
     let mut schema = plan.scan.arrow();
     for step in &plan.steps {
         schema = match step {
-            Step::Project(exprs) => super::pipeline::project_schema(exprs),
-            Step::Aggregate { group, calls, .. } => {
+            StoreStep::Project(exprs) => super::pipeline::project_schema(exprs),
+            StoreStep::Aggregate { group, calls, .. } => {
                 aggregate::Grouping::new(group, calls, &schema, ctx)?.partial_schema()?
             }
             _ => schema,
@@ -283,32 +287,32 @@ pub fn decode_batches(bytes: Bytes) -> Result<Vec<RecordBatch>> {
 /// Serializes the stored warnings, and returns them with the total count.
 #[must_use]
 pub fn encode_warnings(warnings: &Warnings) -> (Vec<copr::Warning>, u64) {
-    let level = |level: Level| match level {
-        Level::Note => 0,
-        Level::Warning => 1,
-        Level::Error => 2,
+    let level = |level: WarningLevel| match level {
+        WarningLevel::Note => 0,
+        WarningLevel::Warning => 1,
+        WarningLevel::Error => 2,
     };
-    let kept = warnings.list().into_iter().map(|warning| copr::Warning {
+    let stored = warnings.list().into_iter().map(|warning| copr::Warning {
         level: level(warning.level),
         code: u32::from(warning.code),
         message: warning.message,
     });
-    (kept.collect(), warnings.count())
+    (stored.collect(), warnings.count())
 }
 
 /// Adds the warnings returned by a store. `count` includes those that it did not store.
 pub fn add_warnings(warnings: &Warnings, from_store: Vec<copr::Warning>, count: u64) {
-    let mut left = count;
+    let mut remaining = count;
     for warning in from_store {
         let level = match warning.level {
-            0 => Level::Note,
-            1 => Level::Warning,
-            _ => Level::Error,
+            0 => WarningLevel::Note,
+            1 => WarningLevel::Warning,
+            _ => WarningLevel::Error,
         };
         warnings.push(level, u16::try_from(warning.code).unwrap_or(1105), warning.message);
-        left = left.saturating_sub(1);
+        remaining = remaining.saturating_sub(1);
     }
-    warnings.add_unkept(left);
+    warnings.add_count(remaining);
 }
 
 /// Serializes an error.
@@ -325,5 +329,5 @@ pub fn encode_error(error: &Error) -> copr::Error {
 #[must_use]
 pub fn decode_error(error: copr::Error) -> Error {
     let code = u16::try_from(error.code).unwrap_or(1105);
-    Error::InStore { code, sqlstate: error.sqlstate, message: error.message }
+    Error::Coprocessor { code, sqlstate: error.sqlstate, message: error.message }
 }

@@ -100,8 +100,8 @@ pub fn decode_type(ty: Option<copr::FieldType>) -> Result<FieldType> {
 }
 
 fn decode_collation(id: u32) -> Result<Collation> {
-    let known = u16::try_from(id).ok().and_then(Collation::from_id);
-    known.ok_or_else(|| malformed(format!("collation number {id}")))
+    let collation = u16::try_from(id).ok().and_then(Collation::from_id);
+    collation.ok_or_else(|| malformed(format!("collation number {id}")))
 }
 
 /// Serializes a datum.

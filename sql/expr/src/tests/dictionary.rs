@@ -10,27 +10,27 @@ use crate::{Collation, EvalContext, Expr, FieldType, batch, registry};
 
 proptest! {
     #[test]
-    fn coded_rows_pass_as_plain_ones_do(
+    fn encoded_filter_matches_plain_filter(
         rows in prop::collection::vec((prop::option::of(0..9i64), prop::option::of("[aAb]{0,2}")), 100..300),
         bound in 0..9i64,
     ) {
         let (numbers, texts): (Vec<_>, Vec<_>) = rows.iter().cloned().unzip();
         let columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(numbers)), Arc::new(StringArray::from(texts))];
-        let coded = batch_of(columns.iter().cloned().map(encode).collect(), rows.len()).unwrap();
-        let whole = batch_of(columns, rows.len()).unwrap();
+        let encoded = batch_of(columns.iter().cloned().map(encode).collect(), rows.len()).unwrap();
+        let unencoded = batch_of(columns, rows.len()).unwrap();
         let ctx = EvalContext::default();
         let call = |name, args| registry::resolve(&ctx, name, args).unwrap();
         let number = Expr::column(0, "n", FieldType::bigint());
         let text = Expr::column(1, "t", FieldType::varchar(9, Collation::DEFAULT));
-        prop_assert!(column(&number, &coded).is_some() && column(&text, &coded).is_some());
+        prop_assert!(column(&number, &encoded).is_some() && column(&text, &encoded).is_some());
         let like = call("like", vec![text.clone(), Expr::string("a%", Collation::DEFAULT)]);
         let predicates = [
             call("<=", vec![number.clone(), Expr::int(bound)]),
             call("or", vec![like, call("is_null", vec![text])]),
             call("-", vec![number, Expr::int(2)]),
         ];
-        let passing = passing(&coded, &predicates.each_ref(), &ctx).unwrap();
-        let got = plain(&select(&coded, &passing, &[0, 1]).unwrap(), &whole.schema()).unwrap();
-        prop_assert_eq!(got, batch::filter(whole, &predicates, &ctx).unwrap());
+        let passing = filter_mask(&encoded, &predicates.each_ref(), &ctx).unwrap();
+        let got = decode_batch(&select(&encoded, &passing, &[0, 1]).unwrap(), &unencoded.schema()).unwrap();
+        prop_assert_eq!(got, batch::filter(unencoded, &predicates, &ctx).unwrap());
     }
 }

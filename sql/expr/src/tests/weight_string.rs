@@ -5,7 +5,7 @@ use crate::convert::convert_charset;
 
 /// `weights/check.txt` holds MySQL's checksums of the weights of sampled characters and letter-mark pairs.
 #[test]
-fn every_collation_weighs_as_in_mysql() {
+fn weights_match_mysql_for_all_collations() {
     let ranges = [0x41..=0x5A, 0x61..=0x7A, 0x300..=0x30F, 0x3040..=0x30FF];
     let letters: Vec<char> = ranges.into_iter().flatten().filter_map(char::from_u32).collect();
     let marks = ['\u{309D}', '\u{309E}', '\u{30FC}', '\u{30FD}', '\u{30FE}'];

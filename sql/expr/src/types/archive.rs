@@ -4,34 +4,34 @@
 use super::collation::uca::varint;
 
 /// A sequential reader of one table.
-pub struct Reader {
+pub struct ArchiveReader {
     data: &'static [u8],
-    at: usize,
+    pos: usize,
 }
 
-impl Reader {
+impl ArchiveReader {
     /// Returns a reader positioned at the named table. Panics if the table does not exist.
-    pub fn find(archive: &'static [u8], name: &str) -> Reader {
-        let mut reader = Reader { data: archive, at: 0 };
+    pub fn find(archive: &'static [u8], name: &str) -> ArchiveReader {
+        let mut reader = ArchiveReader { data: archive, pos: 0 };
         loop {
-            let length = usize::from(reader.data[reader.at]);
-            let found = &reader.data[reader.at + 1..][..length];
-            reader.at += 1 + length;
+            let length = usize::from(reader.data[reader.pos]);
+            let found = &reader.data[reader.pos + 1..][..length];
+            reader.pos += 1 + length;
             let size = u32::from(reader.u16()) | u32::from(reader.u16()) << 16;
             if found == name.as_bytes() {
                 return reader;
             }
-            reader.at += size as usize;
+            reader.pos += size as usize;
         }
     }
 
     pub fn varint(&mut self) -> u32 {
-        varint(self.data, &mut self.at)
+        varint(self.data, &mut self.pos)
     }
 
     /// Reads a little-endian `u16`.
     pub fn u16(&mut self) -> u16 {
-        self.at += 2;
-        u16::from_le_bytes([self.data[self.at - 2], self.data[self.at - 1]])
+        self.pos += 2;
+        u16::from_le_bytes([self.data[self.pos - 2], self.data[self.pos - 1]])
     }
 }

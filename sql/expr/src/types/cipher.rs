@@ -114,12 +114,12 @@ pub fn encrypt(mode: CipherMode, key: &[u8], iv: Block, text: &[u8]) -> Vec<u8> 
     }
     let fill = BLOCK_BYTES - text.len() % BLOCK_BYTES;
     let padded: Vec<u8> = text.iter().copied().chain(std::iter::repeat_n(fill as u8, fill)).collect();
-    let mut before = iv;
+    let mut previous = iv;
     let mut out = Vec::with_capacity(padded.len());
     for chunk in padded.chunks_exact(BLOCK_BYTES) {
-        let chained = if mode.chaining == Chaining::Cbc { before } else { [0; BLOCK_BYTES] };
-        before = aes.encrypt(xor(chained, chunk));
-        out.extend_from_slice(&before);
+        let chained = if mode.chaining == Chaining::Cbc { previous } else { [0; BLOCK_BYTES] };
+        previous = aes.encrypt(xor(chained, chunk));
+        out.extend_from_slice(&previous);
     }
     out
 }
@@ -134,19 +134,19 @@ pub fn decrypt(mode: CipherMode, key: &[u8], iv: Block, text: &[u8]) -> Option<V
     if text.is_empty() || !text.len().is_multiple_of(BLOCK_BYTES) {
         return None;
     }
-    let mut before = iv;
+    let mut previous = iv;
     let mut out = Vec::with_capacity(text.len());
     for chunk in text.chunks_exact(BLOCK_BYTES) {
         let block: Block = std::array::from_fn(|i| chunk[i]);
-        let chained = if mode.chaining == Chaining::Cbc { before } else { [0; BLOCK_BYTES] };
+        let chained = if mode.chaining == Chaining::Cbc { previous } else { [0; BLOCK_BYTES] };
         out.extend_from_slice(&xor(aes.decrypt(block), &chained));
-        before = block;
+        previous = block;
     }
     let fill = usize::from(*out.last()?);
     let length = out.len().checked_sub(fill).filter(|_| (1..=BLOCK_BYTES).contains(&fill))?;
-    let is_filled = out[length..].iter().all(|byte| usize::from(*byte) == fill);
+    let is_padding_valid = out[length..].iter().all(|byte| usize::from(*byte) == fill);
     out.truncate(length);
-    is_filled.then_some(out)
+    is_padding_valid.then_some(out)
 }
 
 /// Encrypts or decrypts in the stream modes, CFB and OFB.
@@ -156,33 +156,33 @@ fn stream(chaining: Chaining, aes: &Aes, iv: Block, text: &[u8], encrypts: bool)
     match chaining {
         Chaining::Cfb8 => {
             for byte in text {
-                let hidden = byte ^ aes.encrypt(register)[0];
-                out.push(hidden);
+                let output = byte ^ aes.encrypt(register)[0];
+                out.push(output);
                 register.rotate_left(1);
-                register[BLOCK_BYTES - 1] = if encrypts { hidden } else { *byte };
+                register[BLOCK_BYTES - 1] = if encrypts { output } else { *byte };
             }
         }
         Chaining::Cfb1 => {
             for byte in text {
-                let mut whole = 0;
-                for place in (0..8).rev() {
-                    let bit = byte >> place & 1;
-                    let hidden = bit ^ aes.encrypt(register)[0] >> 7;
-                    whole |= hidden << place;
-                    let feedback = if encrypts { hidden } else { bit };
+                let mut output_byte = 0;
+                for shift in (0..8).rev() {
+                    let bit = byte >> shift & 1;
+                    let output_bit = bit ^ aes.encrypt(register)[0] >> 7;
+                    output_byte |= output_bit << shift;
+                    let feedback = if encrypts { output_bit } else { bit };
                     register = (u128::from_be_bytes(register) << 1 | u128::from(feedback)).to_be_bytes();
                 }
-                out.push(whole);
+                out.push(output_byte);
             }
         }
         _ => {
             for chunk in text.chunks(BLOCK_BYTES) {
                 let key = aes.encrypt(register);
-                let hidden = xor(key, chunk);
-                out.extend_from_slice(&hidden[..chunk.len()]);
+                let output = xor(key, chunk);
+                out.extend_from_slice(&output[..chunk.len()]);
                 register = match (chaining, encrypts) {
                     (Chaining::Ofb, _) => key,
-                    (_, true) => hidden,
+                    (_, true) => output,
                     // Only the last block can be partial.
                     (_, false) => std::array::from_fn(|i| chunk.get(i).copied().unwrap_or(0)),
                 };
@@ -204,7 +204,9 @@ pub fn folded_key(key: &[u8], length: usize) -> Vec<u8> {
 #[must_use]
 pub fn hkdf(key: &[u8], salt: &[u8], info: &[u8], length: usize) -> Vec<u8> {
     let mut derived = vec![0; length];
-    Hkdf::<Sha512>::new(Some(salt), key).expand(info, &mut derived).expect("key length is within the HKDF output limit");
+    Hkdf::<Sha512>::new(Some(salt), key)
+        .expand(info, &mut derived)
+        .expect("key length is within the HKDF output limit");
     derived
 }
 
@@ -221,13 +223,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_mode_can_be_undone() {
+    fn all_modes_round_trip() {
         for name in ["ecb", "cbc", "cfb1", "cfb8", "cfb128", "ofb"] {
             let mode = CipherMode::parse(&format!("aes-192-{name}")).unwrap();
             for length in [0, 1, 15, 16, 17, 50] {
                 let text = vec![7; length];
-                let hidden = encrypt(mode, &[3; 24], [9; 16], &text);
-                assert_eq!(decrypt(mode, &[3; 24], [9; 16], &hidden), Some(text), "{name} {length}");
+                let ciphertext = encrypt(mode, &[3; 24], [9; 16], &text);
+                assert_eq!(decrypt(mode, &[3; 24], [9; 16], &ciphertext), Some(text), "{name} {length}");
             }
         }
     }

@@ -487,8 +487,8 @@ impl fmt::Display for Decimal {
             return f.write_str(&digits);
         }
         if digits.len() > scale {
-            let (whole, fraction) = digits.split_at(digits.len() - scale);
-            write!(f, "{whole}.{fraction}")
+            let (int_part, fraction) = digits.split_at(digits.len() - scale);
+            write!(f, "{int_part}.{fraction}")
         } else {
             write!(f, "0.{digits:0>scale$}")
         }

@@ -16,9 +16,9 @@ pub const DECIMAL_SCALE_MAX: u8 = 30;
 /// `decimals` of a FLOAT or DOUBLE without a fixed number of fractional digits.
 pub const NOT_FIXED_DECIMALS: u8 = 31;
 /// Default number of dimensions of a VECTOR.
-pub const VECTOR_NUMBERS_DEFAULT: u32 = 2048;
+pub const VECTOR_DIMENSIONS_DEFAULT: u32 = 2048;
 /// Maximum number of dimensions of a VECTOR.
-pub const VECTOR_NUMBERS_MAX: u32 = 16_383;
+pub const VECTOR_DIMENSIONS_MAX: u32 = 16_383;
 /// Length of a column whose length is not bounded by its declaration.
 pub const LENGTH_UNSPECIFIED: u32 = u32::MAX;
 
@@ -122,7 +122,7 @@ impl FieldType {
             T::Blob => (65_535, 0),
             T::MediumBlob => (16_777_215, 0),
             T::LongBlob | T::Json | T::Geometry => (LENGTH_UNSPECIFIED, 0),
-            T::Vector => (VECTOR_NUMBERS_DEFAULT * 4, 0),
+            T::Vector => (VECTOR_DIMENSIONS_DEFAULT * 4, 0),
             T::Enum | T::Set => (LENGTH_UNSPECIFIED, 0),
         };
         FieldType {

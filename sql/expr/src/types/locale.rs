@@ -22,20 +22,23 @@ pub struct Locale {
 }
 
 static LOCALES: LazyLock<Vec<Locale>> = LazyLock::new(|| {
-    let (locales, names) = include_str!("locales.txt").split_once("\n\n").expect("locales.txt has two sections");
+    let (locales, names) =
+        include_str!("locales.txt").split_once("\n\n").expect("locales.txt has two sections");
     let names: Vec<Vec<&str>> = names.lines().map(|line| line.split('|').collect()).collect();
     let locale = |line: &'static str| {
         let words: Vec<&str> = line.split(' ').collect();
-        let [name, point, separator, groups, own] = words[..] else { panic!("expected five fields: {line}") };
+        let [name, point, separator, groups, names_index] = words[..] else {
+            panic!("expected five fields: {line}")
+        };
         let separator = match separator {
             "-" => None,
             "_" => Some(' '),
             "0" => Some('\0'),
             other => other.chars().next(),
         };
-        let own: usize = own.parse().expect("name list index is a number");
+        let names_index: usize = names_index.parse().expect("name list index is a number");
         let point = point.chars().next().expect("decimal point is not empty");
-        Locale { name, point, separator, small_groups: groups == "32", names: names[own].clone() }
+        Locale { name, point, separator, small_groups: groups == "32", names: names[names_index].clone() }
     };
     locales.lines().map(locale).collect()
 });
@@ -55,7 +58,7 @@ impl Locale {
 
     /// Finds a locale by its MySQL id.
     #[must_use]
-    pub fn of_number(number: usize) -> Option<&'static Locale> {
+    pub fn from_id(number: usize) -> Option<&'static Locale> {
         LOCALES.get(number)
     }
 
@@ -86,14 +89,14 @@ impl Locale {
     pub fn grouped(&self, digits: &str) -> String {
         let Some(separator) = self.separator else { return digits.to_owned() };
         let mut out = String::with_capacity(digits.len() * 4 / 3 + 1);
-        for (place, digit) in digits.chars().enumerate() {
-            let left = digits.len() - place;
+        for (index, digit) in digits.chars().enumerate() {
+            let remaining = digits.len() - index;
             let begins_group = if self.small_groups {
-                left == 3 || left > 3 && left % 2 == 1
+                remaining == 3 || remaining > 3 && remaining % 2 == 1
             } else {
-                left.is_multiple_of(3)
+                remaining.is_multiple_of(3)
             };
-            if place > 0 && begins_group {
+            if index > 0 && begins_group {
                 out.push(separator);
             }
             out.push(digit);

@@ -4,7 +4,7 @@ use super::decimal::Decimal;
 
 /// The portion of a string that was parsed as a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Used {
+pub enum Consumed {
     /// The entire string, apart from surrounding whitespace.
     All,
     /// Only a prefix.
@@ -17,22 +17,22 @@ fn trim_start(text: &str) -> &str {
     text.trim_start_matches([' ', '\t', '\n', '\r', '\x0B', '\x0C'])
 }
 
-fn used(rest: &str) -> Used {
-    if trim_start(rest).is_empty() { Used::All } else { Used::Prefix }
+fn used(rest: &str) -> Consumed {
+    if trim_start(rest).is_empty() { Consumed::All } else { Consumed::Prefix }
 }
 
 /// Returns the length of the longest prefix that is a floating-point number.
 fn float_prefix_len(bytes: &[u8]) -> usize {
     let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
     let mut at = usize::from(matches!(bytes.first(), Some(b'+' | b'-')));
-    let whole = digits(at);
-    at += whole;
+    let int_digits = digits(at);
+    at += int_digits;
     let mut fraction = 0;
     if bytes.get(at) == Some(&b'.') {
         fraction = digits(at + 1);
         at += 1 + fraction;
     }
-    if whole + fraction == 0 {
+    if int_digits + fraction == 0 {
         return 0;
     }
     if matches!(bytes.get(at), Some(b'e' | b'E')) {
@@ -47,25 +47,25 @@ fn float_prefix_len(bytes: &[u8]) -> usize {
 
 /// Parses a DOUBLE. Out-of-range values saturate.
 #[must_use]
-pub fn parse_f64(text: &str) -> (f64, Used) {
+pub fn parse_f64(text: &str) -> (f64, Consumed) {
     let text = trim_start(text);
     let len = float_prefix_len(text.as_bytes());
     if len == 0 {
-        return (0.0, Used::Nothing);
+        return (0.0, Consumed::Nothing);
     }
     let value: f64 = text[..len].parse().unwrap_or(0.0);
     if value.is_infinite() {
-        return (if value > 0.0 { f64::MAX } else { f64::MIN }, Used::Prefix);
+        return (if value > 0.0 { f64::MAX } else { f64::MIN }, Consumed::Prefix);
     }
     (value, used(&text[len..]))
 }
 
 /// Parses a DECIMAL.
 #[must_use]
-pub fn parse_decimal(text: &str) -> (Decimal, Used) {
+pub fn parse_decimal(text: &str) -> (Decimal, Consumed) {
     let text = trim_start(text);
     match Decimal::parse_prefix(text) {
-        None => (Decimal::ZERO, Used::Nothing),
+        None => (Decimal::ZERO, Consumed::Nothing),
         Some((value, len)) => (value, used(&text[len..])),
     }
 }
@@ -78,7 +78,7 @@ pub struct ParsedInt {
     pub magnitude: u64,
     /// The digits did not fit u64.
     pub overflow: bool,
-    pub used: Used,
+    pub used: Consumed,
 }
 
 /// Parses an integer prefix, as CAST(… AS SIGNED) does. `1.9` and `1e3` both yield 1.
@@ -90,7 +90,7 @@ pub fn parse_int(text: &str) -> ParsedInt {
     let digits = bytes[sign..].iter().take_while(|b| b.is_ascii_digit()).count();
     let negative = bytes.first() == Some(&b'-');
     if digits == 0 {
-        return ParsedInt { negative: false, magnitude: 0, overflow: false, used: Used::Nothing };
+        return ParsedInt { negative: false, magnitude: 0, overflow: false, used: Consumed::Nothing };
     }
     let parsed = text[sign..sign + digits].parse::<u64>();
     ParsedInt {
@@ -134,8 +134,8 @@ fn format_digits(digits: &str, exponent: i32, negative: bool) -> String {
         out.push_str(digits);
         out.extend(std::iter::repeat_n('0', (exponent + 1 - count) as usize));
     } else {
-        let (whole, fraction) = digits.split_at((exponent + 1) as usize);
-        out.push_str(whole);
+        let (int_part, fraction) = digits.split_at((exponent + 1) as usize);
+        out.push_str(int_part);
         out.push('.');
         out.push_str(fraction);
     }

@@ -8,7 +8,7 @@ mod parse;
 
 use std::cmp::Ordering;
 
-pub use document::{BadXml, Document, Kind, Node};
+pub use document::{Document, XmlError, XmlNode, XmlNodeKind};
 pub use parse::parse;
 
 /// The axis of an XPath location step.
@@ -20,28 +20,28 @@ pub enum Axis {
     Parent,
     Ancestor,
     AncestorOrSelf,
-    Itself,
+    SelfNode,
     Attribute,
 }
 
 /// An XPath expression that evaluates to a node set.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Nodes {
+pub enum NodeSetExpr {
     /// The document root.
     Root,
     /// The context node of a predicate.
     Context,
     /// A location step. The name `*` matches any name.
     Step {
-        from: Box<Nodes>,
+        from: Box<NodeSetExpr>,
         axis: Axis,
         name: String,
     },
     /// The nodes for which a predicate is true.
-    Where(Box<Nodes>, Box<Expr>),
+    Where(Box<NodeSetExpr>, Box<XPathExpr>),
     /// The nodes at the position given by an expression, counted per parent.
-    At(Box<Nodes>, Box<Expr>),
-    Union(Box<Nodes>, Box<Nodes>),
+    At(Box<NodeSetExpr>, Box<XPathExpr>),
+    Union(Box<NodeSetExpr>, Box<NodeSetExpr>),
 }
 
 /// An XPath arithmetic operator.
@@ -102,27 +102,27 @@ const FUNCTIONS: &[(&str, usize, usize)] = &[
 
 /// An XPath expression.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Expr {
-    Nodes(Nodes),
+pub enum XPathExpr {
+    Nodes(NodeSetExpr),
     Number(f64),
     Text(String),
     /// `$@name`
     Variable(String),
-    Or(Box<Expr>, Box<Expr>),
-    And(Box<Expr>, Box<Expr>),
-    Compare(Comparison, Box<Expr>, Box<Expr>),
-    Calculate(Arithmetic, Box<Expr>, Box<Expr>),
-    Negate(Box<Expr>),
-    Call(&'static str, Vec<Expr>),
+    Or(Box<XPathExpr>, Box<XPathExpr>),
+    And(Box<XPathExpr>, Box<XPathExpr>),
+    Compare(Comparison, Box<XPathExpr>, Box<XPathExpr>),
+    Calculate(Arithmetic, Box<XPathExpr>, Box<XPathExpr>),
+    Negate(Box<XPathExpr>),
+    Call(&'static str, Vec<XPathExpr>),
 }
 
-impl Expr {
+impl XPathExpr {
     /// Returns true if the expression has a boolean result.
     #[must_use]
-    pub fn is_truth(&self) -> bool {
+    pub fn is_boolean(&self) -> bool {
         match self {
-            Expr::Or(..) | Expr::And(..) | Expr::Compare(..) => true,
-            Expr::Call(name, _) => matches!(*name, "boolean" | "contains" | "false" | "not" | "true"),
+            XPathExpr::Or(..) | XPathExpr::And(..) | XPathExpr::Compare(..) => true,
+            XPathExpr::Call(name, _) => matches!(*name, "boolean" | "contains" | "false" | "not" | "true"),
             _ => false,
         }
     }

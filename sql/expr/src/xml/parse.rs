@@ -1,11 +1,11 @@
 //! Recursive-descent XPath parser. Error messages match MySQL's, which quote the text from the offending
 //! token.
 
-use super::{Arithmetic, Axis, Comparison, Expr, FUNCTIONS, Nodes};
+use super::{Arithmetic, Axis, Comparison, FUNCTIONS, NodeSetExpr, XPathExpr};
 
 /// Maximum nesting depth of parentheses, unary minus and predicates.
 const DEPTH_MAX: usize = 100;
-const SHOWN_MAX: usize = 128;
+const ERROR_CONTEXT_CHARS_MAX: usize = 128;
 
 const AXES: &[(&str, Axis)] = &[
     ("ancestor", Axis::Ancestor),
@@ -20,16 +20,16 @@ const AXES: &[(&str, Axis)] = &[
     ("parent", Axis::Parent),
     ("preceding", Axis::Child),
     ("preceding-sibling", Axis::Child),
-    ("self", Axis::Itself),
+    ("self", Axis::SelfNode),
 ];
 const KINDS: &[&str] = &["comment", "node", "processing-instruction", "text"];
 
-struct Parser<'a> {
+struct XPathParser<'a> {
     text: &'a str,
     /// Offset of the next token.
-    at: usize,
+    pos: usize,
     /// The node set that `.` and relative paths start from.
-    context: Nodes,
+    context: NodeSetExpr,
     in_predicate: bool,
     depth: usize,
 }
@@ -41,41 +41,41 @@ type Result<T> = std::result::Result<T, String>;
 /// # Errors
 ///
 /// Returns MySQL's error message for invalid or unsupported syntax.
-pub fn parse(text: &str) -> Result<Expr> {
-    let mut parser = Parser { text, at: 0, context: Nodes::Root, in_predicate: false, depth: 0 };
-    parser.skip_blanks();
+pub fn parse(text: &str) -> Result<XPathExpr> {
+    let mut parser = XPathParser { text, pos: 0, context: NodeSetExpr::Root, in_predicate: false, depth: 0 };
+    parser.skip_whitespace();
     let expr = parser.or()?;
     match parser.rest() {
         "" => Ok(expr),
-        _ => parser.wrong(),
+        _ => parser.syntax_error(),
     }
 }
 
-fn step(from: Nodes, axis: Axis, name: &str) -> Nodes {
-    Nodes::Step { from: Box::new(from), axis, name: name.to_owned() }
+fn step(from: NodeSetExpr, axis: Axis, name: &str) -> NodeSetExpr {
+    NodeSetExpr::Step { from: Box::new(from), axis, name: name.to_owned() }
 }
 
-fn shown(text: &str) -> &str {
-    text.char_indices().nth(SHOWN_MAX).map_or(text, |(end, _)| &text[..end])
+fn error_context(text: &str) -> &str {
+    text.char_indices().nth(ERROR_CONTEXT_CHARS_MAX).map_or(text, |(end, _)| &text[..end])
 }
 
-impl<'a> Parser<'a> {
+impl<'a> XPathParser<'a> {
     fn rest(&self) -> &'a str {
-        &self.text[self.at..]
+        &self.text[self.pos..]
     }
 
-    fn skip_blanks(&mut self) {
-        self.at += self.rest().len() - self.rest().trim_start().len();
+    fn skip_whitespace(&mut self) {
+        self.pos += self.rest().len() - self.rest().trim_start().len();
     }
 
-    fn wrong<T>(&self) -> Result<T> {
-        Err(format!("XPATH syntax error: '{}'", shown(self.rest())))
+    fn syntax_error<T>(&self) -> Result<T> {
+        Err(format!("XPATH syntax error: '{}'", error_context(self.rest())))
     }
 
     fn take(&mut self, length: usize) -> &'a str {
         let taken = &self.rest()[..length];
-        self.at += length;
-        self.skip_blanks();
+        self.pos += length;
+        self.skip_whitespace();
         taken
     }
 
@@ -88,13 +88,13 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, sign: &str) -> Result<()> {
-        if self.eat(sign) { Ok(()) } else { self.wrong() }
+        if self.eat(sign) { Ok(()) } else { self.syntax_error() }
     }
 
     /// Returns the length in bytes of the next name.
     fn name_length(&self) -> usize {
-        let is_part = |(place, c): &(usize, char)| {
-            c.is_alphabetic() || *c == '_' || (*place > 0 && (c.is_ascii_digit() || "-.".contains(*c)))
+        let is_part = |(offset, c): &(usize, char)| {
+            c.is_alphabetic() || *c == '_' || (*offset > 0 && (c.is_ascii_digit() || "-.".contains(*c)))
         };
         self.rest().char_indices().take_while(is_part).map(|(_, c)| c.len_utf8()).sum()
     }
@@ -108,27 +108,27 @@ impl<'a> Parser<'a> {
         found
     }
 
-    fn or(&mut self) -> Result<Expr> {
+    fn or(&mut self) -> Result<XPathExpr> {
         let mut left = self.and()?;
         while self.eat_word("or") {
-            left = Expr::Or(Box::new(left), Box::new(self.and()?));
+            left = XPathExpr::Or(Box::new(left), Box::new(self.and()?));
         }
         Ok(left)
     }
 
-    fn and(&mut self) -> Result<Expr> {
+    fn and(&mut self) -> Result<XPathExpr> {
         let mut left = self.equality()?;
         while self.eat_word("and") {
-            left = Expr::And(Box::new(left), Box::new(self.equality()?));
+            left = XPathExpr::And(Box::new(left), Box::new(self.equality()?));
         }
         Ok(left)
     }
 
-    fn equality(&mut self) -> Result<Expr> {
+    fn equality(&mut self) -> Result<XPathExpr> {
         self.compared(Self::relation, &[("!=", Comparison::Unequal), ("=", Comparison::Equal)])
     }
 
-    fn relation(&mut self) -> Result<Expr> {
+    fn relation(&mut self) -> Result<XPathExpr> {
         let operators = [
             ("<=", Comparison::LessOrEqual),
             (">=", Comparison::GreaterOrEqual),
@@ -140,9 +140,9 @@ impl<'a> Parser<'a> {
 
     fn compared(
         &mut self,
-        side: fn(&mut Self) -> Result<Expr>,
+        side: fn(&mut Self) -> Result<XPathExpr>,
         operators: &[(&str, Comparison)],
-    ) -> Result<Expr> {
+    ) -> Result<XPathExpr> {
         let mut left = side(self)?;
         loop {
             let operator = self.rest();
@@ -150,15 +150,15 @@ impl<'a> Parser<'a> {
                 return Ok(left);
             };
             let right = side(self)?;
-            if matches!((&left, &right), (Expr::Nodes(_), Expr::Nodes(_))) {
-                let shown = shown(operator);
+            if matches!((&left, &right), (XPathExpr::Nodes(_), XPathExpr::Nodes(_))) {
+                let shown = error_context(operator);
                 return Err(format!("XPATH error: comparison of two nodesets is not supported: '{shown}'"));
             }
-            left = Expr::Compare(*comparison, Box::new(left), Box::new(right));
+            left = XPathExpr::Compare(*comparison, Box::new(left), Box::new(right));
         }
     }
 
-    fn sum(&mut self) -> Result<Expr> {
+    fn sum(&mut self) -> Result<XPathExpr> {
         let mut left = self.product()?;
         loop {
             let operator = match self.rest().as_bytes().first() {
@@ -167,11 +167,11 @@ impl<'a> Parser<'a> {
                 _ => return Ok(left),
             };
             self.take(1);
-            left = Expr::Calculate(operator, Box::new(left), Box::new(self.product()?));
+            left = XPathExpr::Calculate(operator, Box::new(left), Box::new(self.product()?));
         }
     }
 
-    fn product(&mut self) -> Result<Expr> {
+    fn product(&mut self) -> Result<XPathExpr> {
         let mut left = self.signed()?;
         loop {
             let operator = if self.eat("*") {
@@ -183,51 +183,53 @@ impl<'a> Parser<'a> {
             } else {
                 return Ok(left);
             };
-            left = Expr::Calculate(operator, Box::new(left), Box::new(self.signed()?));
+            left = XPathExpr::Calculate(operator, Box::new(left), Box::new(self.signed()?));
         }
     }
 
-    fn signed(&mut self) -> Result<Expr> {
+    fn signed(&mut self) -> Result<XPathExpr> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return self.wrong();
+            return self.syntax_error();
         }
         let expr = match self.eat("-") {
-            true => Expr::Negate(Box::new(self.signed()?)),
+            true => XPathExpr::Negate(Box::new(self.signed()?)),
             false => self.union()?,
         };
         self.depth -= 1;
         Ok(expr)
     }
 
-    fn union(&mut self) -> Result<Expr> {
+    fn union(&mut self) -> Result<XPathExpr> {
         let mut left = self.path()?;
         while self.rest().starts_with('|') {
-            let Expr::Nodes(first) = left else { return self.wrong() };
+            let XPathExpr::Nodes(first) = left else { return self.syntax_error() };
             self.take(1);
             match self.path()? {
-                Expr::Nodes(second) => left = Expr::Nodes(Nodes::Union(Box::new(first), Box::new(second))),
-                _ => return self.wrong(),
+                XPathExpr::Nodes(second) => {
+                    left = XPathExpr::Nodes(NodeSetExpr::Union(Box::new(first), Box::new(second)))
+                }
+                _ => return self.syntax_error(),
             }
         }
         Ok(left)
     }
 
-    fn path(&mut self) -> Result<Expr> {
-        let Some(primary) = self.primary()? else { return self.location().map(Expr::Nodes) };
+    fn path(&mut self) -> Result<XPathExpr> {
+        let Some(primary) = self.primary()? else { return self.location().map(XPathExpr::Nodes) };
         if !self.rest().starts_with('/') {
             return Ok(primary);
         }
-        let Expr::Nodes(from) = primary else { return self.wrong() };
+        let XPathExpr::Nodes(from) = primary else { return self.syntax_error() };
         self.take(1);
         let from = if self.eat("/") { step(from, Axis::DescendantOrSelf, "*") } else { from };
-        self.steps(from).map(Expr::Nodes)
+        self.steps(from).map(XPathExpr::Nodes)
     }
 
     /// Parses a primary expression: a literal, variable, function call or parenthesized expression. Returns
     /// `None` for a location path.
-    fn primary(&mut self) -> Result<Option<Expr>> {
-        let Some(first) = self.rest().bytes().next() else { return self.wrong() };
+    fn primary(&mut self) -> Result<Option<XPathExpr>> {
+        let Some(first) = self.rest().bytes().next() else { return self.syntax_error() };
         Ok(Some(match first {
             b'(' => {
                 self.take(1);
@@ -237,9 +239,11 @@ impl<'a> Parser<'a> {
             }
             b'$' => self.variable()?,
             quote @ (b'"' | b'\'') => {
-                let Some(length) = self.rest()[1..].find(char::from(quote)) else { return self.wrong() };
+                let Some(length) = self.rest()[1..].find(char::from(quote)) else {
+                    return self.syntax_error();
+                };
                 let quoted = self.take(length + 2);
-                Expr::Text(quoted[1..=length].to_owned())
+                XPathExpr::Text(quoted[1..=length].to_owned())
             }
             b'0'..=b'9' => {
                 let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
@@ -247,62 +251,62 @@ impl<'a> Parser<'a> {
                 if self.rest()[length..].starts_with('.') {
                     length += 1 + digits(&self.rest()[length + 1..]);
                 }
-                Expr::Number(self.take(length).parse().unwrap_or_default())
+                XPathExpr::Number(self.take(length).parse().unwrap_or_default())
             }
             _ => return self.call(),
         }))
     }
 
-    fn variable(&mut self) -> Result<Expr> {
+    fn variable(&mut self) -> Result<XPathExpr> {
         let start = self.rest();
         let name = start.strip_prefix("$@").map(|name| {
             let is_part = |c: &char| c.is_alphanumeric() || matches!(c, '_' | '$' | '.' | '-');
             name.chars().take_while(is_part).map(char::len_utf8).sum::<usize>()
         });
         match name {
-            Some(length) if length > 0 => Ok(Expr::Variable(self.take(length + 2)[2..].to_owned())),
-            _ => Err(format!("Unknown XPATH variable at: '{}'", shown(start))),
+            Some(length) if length > 0 => Ok(XPathExpr::Variable(self.take(length + 2)[2..].to_owned())),
+            _ => Err(format!("Unknown XPATH variable at: '{}'", error_context(start))),
         }
     }
 
-    fn call(&mut self) -> Result<Option<Expr>> {
+    fn call(&mut self) -> Result<Option<XPathExpr>> {
         let length = self.name_length();
         let is_call = self.rest()[length..].trim_start().starts_with('(');
-        let known = FUNCTIONS.iter().find(|(name, ..)| *name == &self.rest()[..length]);
-        let Some((name, least, most)) = known.filter(|_| is_call) else { return Ok(None) };
+        let function = FUNCTIONS.iter().find(|(name, ..)| *name == &self.rest()[..length]);
+        let Some((name, min_args, max_args)) = function.filter(|_| is_call) else { return Ok(None) };
         self.take(length);
         self.take(1);
         let mut args = Vec::new();
-        while args.len() < *most {
-            if args.len() >= *least && self.rest().starts_with(')') {
+        while args.len() < *max_args {
+            if args.len() >= *min_args && self.rest().starts_with(')') {
                 break;
             }
             if !args.is_empty() && !self.eat(",") {
-                return self.wrong();
+                return self.syntax_error();
             }
             args.push(self.or()?);
         }
         self.expect(")")?;
         let fits = match *name {
             "position" | "last" => self.in_predicate,
-            "count" | "sum" => matches!(args[..], [Expr::Nodes(_)]),
+            "count" | "sum" => matches!(args[..], [XPathExpr::Nodes(_)]),
             _ => true,
         };
-        if fits { Ok(Some(Expr::Call(name, args))) } else { self.wrong() }
+        if fits { Ok(Some(XPathExpr::Call(name, args))) } else { self.syntax_error() }
     }
 
-    fn location(&mut self) -> Result<Nodes> {
+    fn location(&mut self) -> Result<NodeSetExpr> {
         if !self.eat("/") {
             return self.steps(self.context.clone());
         }
         if self.eat("/") {
-            return self.steps(step(Nodes::Root, Axis::DescendantOrSelf, "*"));
+            return self.steps(step(NodeSetExpr::Root, Axis::DescendantOrSelf, "*"));
         }
         let starts_step = self.rest().starts_with(['@', '.', '*']) || self.name_length() > 0;
-        if starts_step { self.steps(Nodes::Root) } else { Ok(Nodes::Root) }
+        if starts_step { self.steps(NodeSetExpr::Root) } else { Ok(NodeSetExpr::Root) }
     }
 
-    fn steps(&mut self, mut from: Nodes) -> Result<Nodes> {
+    fn steps(&mut self, mut from: NodeSetExpr) -> Result<NodeSetExpr> {
         loop {
             from = self.step(from)?;
             if !self.eat("/") {
@@ -314,7 +318,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn step(&mut self, from: Nodes) -> Result<Nodes> {
+    fn step(&mut self, from: NodeSetExpr) -> Result<NodeSetExpr> {
         if self.eat("..") {
             return Ok(step(from, Axis::Parent, "*"));
         }
@@ -325,32 +329,34 @@ impl<'a> Parser<'a> {
         let length = self.name_length();
         if axis == Axis::Child && self.rest()[length..].starts_with("::") {
             let word = &self.rest()[..length];
-            let Some((_, named)) = AXES.iter().find(|(name, _)| *name == word) else { return self.wrong() };
+            let Some((_, named)) = AXES.iter().find(|(name, _)| *name == word) else {
+                return self.syntax_error();
+            };
             axis = *named;
             self.take(length + 2);
         }
         let mut nodes = self.named(from, axis)?;
         while self.eat("[") {
-            let outer = std::mem::replace(&mut self.context, Nodes::Context);
+            let outer = std::mem::replace(&mut self.context, NodeSetExpr::Context);
             let was_inside = std::mem::replace(&mut self.in_predicate, true);
             let condition = self.or()?;
             self.expect("]")?;
             (self.context, self.in_predicate) = (outer, was_inside);
-            nodes = match condition.is_truth() || matches!(condition, Expr::Nodes(_)) {
-                true => Nodes::Where(Box::new(nodes), Box::new(condition)),
-                false => Nodes::At(Box::new(nodes), Box::new(condition)),
+            nodes = match condition.is_boolean() || matches!(condition, XPathExpr::Nodes(_)) {
+                true => NodeSetExpr::Where(Box::new(nodes), Box::new(condition)),
+                false => NodeSetExpr::At(Box::new(nodes), Box::new(condition)),
             };
         }
         Ok(nodes)
     }
 
-    fn named(&mut self, from: Nodes, axis: Axis) -> Result<Nodes> {
+    fn named(&mut self, from: NodeSetExpr, axis: Axis) -> Result<NodeSetExpr> {
         if self.eat("*") {
             return Ok(step(from, axis, "*"));
         }
         let length = self.name_length();
         if length == 0 {
-            return self.wrong();
+            return self.syntax_error();
         }
         if KINDS.contains(&&self.rest()[..length]) && self.rest()[length..].trim_start().starts_with('(') {
             self.take(length);
@@ -358,18 +364,18 @@ impl<'a> Parser<'a> {
             self.expect(")")?;
             return Ok(from);
         }
-        let start = self.at;
-        self.at += length;
+        let start = self.pos;
+        self.pos += length;
         if self.rest().starts_with(':') {
-            self.at += 1;
+            self.pos += 1;
             let local = self.name_length();
             if local == 0 {
-                return self.wrong();
+                return self.syntax_error();
             }
-            self.at += local;
+            self.pos += local;
         }
-        let name = &self.text[start..self.at];
-        self.skip_blanks();
+        let name = &self.text[start..self.pos];
+        self.skip_whitespace();
         Ok(step(from, axis, name))
     }
 }

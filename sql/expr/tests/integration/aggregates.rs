@@ -8,7 +8,7 @@ use arrow::datatypes::Schema;
 use arrow::record_batch::RecordBatch;
 use datafusion_expr::EmitTo;
 use datafusion_physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
-use rutile_expr::agg::{self, Aggregate, AggregateCall};
+use rutile_expr::agg::{self, AggregateCall, ResolvedAggregate};
 use rutile_expr::physical::PhysicalExpression;
 use rutile_expr::types::format::to_text;
 use rutile_expr::{Collation, Datum, Decimal, EvalContext, Expr, FieldType, MysqlType, array};
@@ -62,7 +62,7 @@ fn call(name: &str, args: &str, distinct: bool) -> AggregateCall {
     AggregateCall { name: name.into(), args, distinct, ..AggregateCall::default() }
 }
 
-fn build(aggregate: &Aggregate, ctx: &Arc<EvalContext>) -> AggregateFunctionExpr {
+fn build(aggregate: &ResolvedAggregate, ctx: &Arc<EvalContext>) -> AggregateFunctionExpr {
     let args = aggregate.args.iter().map(|a| PhysicalExpression::value(a.clone(), ctx)).collect();
     let builder = AggregateExprBuilder::new(aggregate.udaf.clone(), args).schema(batch().schema()).alias("x");
     builder.with_distinct(aggregate.distinct).build().unwrap()
@@ -90,9 +90,9 @@ fn run(call: AggregateCall) -> String {
     let scalar =
         |value: datafusion_common::ScalarValue| show(&value.to_array().unwrap(), &aggregate.field_type);
 
-    let mut whole = function.create_accumulator().unwrap();
-    whole.update_batch(&inputs(&function, &batch)).unwrap();
-    let result = scalar(whole.evaluate().unwrap());
+    let mut single_phase = function.create_accumulator().unwrap();
+    single_phase.update_batch(&inputs(&function, &batch)).unwrap();
+    let result = scalar(single_phase.evaluate().unwrap());
 
     let mut merged = function.create_accumulator().unwrap();
     for part in [batch.slice(0, 2), batch.slice(2, 2)] {
@@ -114,12 +114,12 @@ fn run(call: AggregateCall) -> String {
         assert_eq!(show(&array.slice(1, 1), &aggregate.field_type), result);
     }
     let mut empty = function.create_accumulator().unwrap();
-    let nothing = if aggregate.empty.is_null() {
+    let expected_empty = if aggregate.empty.is_null() {
         "NULL".into()
     } else {
         to_text(&aggregate.empty, &aggregate.field_type)
     };
-    assert_eq!(scalar(empty.evaluate().unwrap()), nothing);
+    assert_eq!(scalar(empty.evaluate().unwrap()), expected_empty);
     result
 }
 
@@ -145,7 +145,7 @@ fn sums_and_averages_keep_mysql_types() {
 }
 
 #[test]
-fn counts_extremes_and_deviations() {
+fn count_min_max_variance_and_bit_aggregates() {
     assert_eq!(run(call("count", "", false)), "4");
     assert_eq!(run(call("count", "i", false)), "3");
     assert_eq!(run(call("count", "s", true)), "2");

@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use rutile_expr::func::compare::compare_datums;
 use rutile_expr::index_key::{self, KeyPart};
 use rutile_expr::row::{self, Cell, RowView};
-use rutile_expr::store_plan::scan::{ColumnFrom, ScanColumn, ScanDecoder, ScanSource, ScanSpec};
+use rutile_expr::store_plan::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
 use rutile_expr::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, array};
 
 fn types() -> Vec<FieldType> {
@@ -82,7 +82,7 @@ fn value(rng: &mut StdRng, field_type: &FieldType) -> Datum {
 }
 
 #[test]
-fn index_keys_order_as_values_do_and_decode() {
+fn index_keys_preserve_order_and_round_trip() {
     let mut rng = StdRng::seed_from_u64(1);
     for field_type in types() {
         for descending in [false, true] {
@@ -112,7 +112,7 @@ fn index_keys_order_as_values_do_and_decode() {
 }
 
 #[test]
-fn prefixes_of_characters_enter_an_index() {
+fn prefix_index_counts_characters() {
     let field_type = FieldType::varchar(20, Collation::Utf8mb4_0900Bin);
     let part = KeyPart { prefix_len: Some(2), ..KeyPart::new(&field_type) };
     let encode = |v: &str| {
@@ -125,7 +125,7 @@ fn prefixes_of_characters_enter_an_index() {
 }
 
 #[test]
-fn rows_decode_to_what_was_encoded() {
+fn rows_round_trip() {
     let mut rng = StdRng::seed_from_u64(2);
     let types = types();
     for round in 0..500 {
@@ -139,7 +139,7 @@ fn rows_decode_to_what_was_encoded() {
         assert_eq!(view.cell(9_999).unwrap(), Cell::Missing);
         let read = types.iter().enumerate().map(|(i, t)| ScanColumn {
             field_type: t.clone(),
-            from: ColumnFrom::Stored { id: id(i), missing: Datum::Null },
+            from: ScanColumnSource::Stored { id: id(i), missing: Datum::Null },
         });
         let spec = ScanSpec { source: ScanSource::Rows, columns: read.collect() };
         let mut decoder = ScanDecoder::new(Arc::new(spec), Arc::default(), 1);
@@ -178,7 +178,7 @@ fn sort_keys_agree_with_comparisons() {
 }
 
 #[test]
-fn decimals_compute_as_big_integers_do() {
+fn decimal_arithmetic_matches_integer_arithmetic() {
     let mut rng = StdRng::seed_from_u64(4);
     for _ in 0..5_000 {
         let (a, b) = (decimal(&mut rng, 18, 4), decimal(&mut rng, 18, 4));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arrow::datatypes::Schema;
 use arrow::record_batch::RecordBatch;
 use rutile_expr::convert::assignment;
-use rutile_expr::convert::assignment::Target;
+use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::format::to_text;
 use rutile_expr::{Datum, Error, EvalContext, Expr, FieldType, OnBadValue, Result, SqlMode, array};
 
@@ -78,27 +78,27 @@ fn guarded<T>(run: impl Fn() -> T) -> std::thread::Result<T> {
 }
 
 #[test]
-fn expressions_have_the_values_that_mysql_gives() {
-    let folder = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo"))
+fn expression_results_match_mysql() {
+    let dir = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo"))
         .join("tests/golden/expressions");
     let mut failures = Vec::new();
     let mut count = 0;
-    let mut paths: Vec<PathBuf> = std::fs::read_dir(folder).unwrap().map(|e| e.unwrap().path()).collect();
+    let mut paths: Vec<PathBuf> = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()).collect();
     paths.sort();
     for path in paths {
         for line in
             std::fs::read_to_string(&path).unwrap().lines().filter(|l| !l.is_empty() && !l.starts_with('#'))
         {
-            let (text, wanted) = line.split_once('\t').unwrap_or_else(|| panic!("no tab in {line}"));
+            let (text, expected) = line.split_once('\t').unwrap_or_else(|| panic!("no tab in {line}"));
             count += 1;
             let got = outcome(guarded(|| evaluate(&context(), text)), |v| v);
             let batch = outcome(guarded(|| evaluate_batch(&context(), text)), |rows| {
                 if rows.iter().all(|r| *r == rows[0]) { rows[0].clone() } else { format!("{rows:?}") }
             });
-            if got != wanted {
-                failures.push(format!("{text}\n    wanted {wanted}\n    got    {got}"));
-            } else if batch != wanted {
-                failures.push(format!("{text}\n    wanted {wanted}\n    batch  {batch}"));
+            if got != expected {
+                failures.push(format!("{text}\n    wanted {expected}\n    got    {got}"));
+            } else if batch != expected {
+                failures.push(format!("{text}\n    wanted {expected}\n    batch  {batch}"));
             }
         }
     }
@@ -110,7 +110,7 @@ fn assign(strict: bool, column_type: &str, text: &str) -> String {
     let sql_mode = if strict { SqlMode::DEFAULT } else { SqlMode::default() };
     let ctx = EvalContext { on_bad_value, sql_mode, ..context() };
     let to = parse_type(&ctx, column_type);
-    let target = Target { column: "c", row: 1, field_type: &to };
+    let target = AssignTarget { column: "c", row: 1, field_type: &to };
     let expr = parse(&ctx, text).unwrap();
     let assigned =
         expr.eval_scalar(&ctx).and_then(|v| assignment::assign(&ctx, v, expr.field_type(), &target));
@@ -128,7 +128,7 @@ fn assign(strict: bool, column_type: &str, text: &str) -> String {
 /// column `c` in strict mode and with an empty `sql_mode`. A result is the stored value with the first
 /// warning code, or the error.
 #[test]
-fn columns_take_values_as_mysql_does() {
+fn column_assignment_matches_mysql() {
     let path = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo"))
         .join("tests/golden/assign.txt");
     let mut failures = Vec::new();
@@ -136,11 +136,11 @@ fn columns_take_values_as_mysql_does() {
         let [column_type, text, strict, lenient] = line.split('\t').collect::<Vec<_>>()[..] else {
             panic!("{line}")
         };
-        for (is_strict, wanted) in [(true, strict), (false, lenient)] {
+        for (is_strict, expected) in [(true, strict), (false, lenient)] {
             let got = guarded(|| assign(is_strict, column_type, text)).unwrap_or_else(|_| "PANIC".into());
-            if got != wanted {
+            if got != expected {
                 failures.push(format!(
-                    "{column_type} <- {text} (strict {is_strict})\n    wanted {wanted}\n    got    {got}"
+                    "{column_type} <- {text} (strict {is_strict})\n    wanted {expected}\n    got    {got}"
                 ));
             }
         }

@@ -6,7 +6,7 @@ use rutile_expr::{Collation, EvalContext, Expr, FieldType, MysqlType, Result, re
 struct Parser<'a> {
     ctx: &'a EvalContext,
     tokens: Vec<Token>,
-    at: usize,
+    pos: usize,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -95,23 +95,23 @@ fn tokenize(text: &str) -> Vec<Token> {
 
 impl Parser<'_> {
     fn peek(&self) -> Option<&Token> {
-        self.tokens.get(self.at)
+        self.tokens.get(self.pos)
     }
 
     fn word(&mut self, word: &str) -> bool {
         let found = self.peek() == Some(&Token::Word(word.into()));
-        self.at += usize::from(found);
+        self.pos += usize::from(found);
         found
     }
 
     fn op(&mut self, op: &str) -> bool {
         let found = self.peek() == Some(&Token::Op(op.into()));
-        self.at += usize::from(found);
+        self.pos += usize::from(found);
         found
     }
 
     fn expect(&mut self, op: &str) {
-        assert!(self.op(op), "{op} expected at {:?}", &self.tokens[self.at..]);
+        assert!(self.op(op), "{op} expected at {:?}", &self.tokens[self.pos..]);
     }
 
     fn call(&self, name: &str, args: Vec<Expr>) -> Result<Expr> {
@@ -149,7 +149,7 @@ impl Parser<'_> {
     fn expr(&mut self, min: u8) -> Result<Expr> {
         let mut left = self.prefix()?;
         while let Some((power, name)) = self.infix().filter(|(p, _)| *p >= min) {
-            self.at += 1;
+            self.pos += 1;
             left = self.infix_rest(left, power, &name)?;
         }
         Ok(left)
@@ -165,7 +165,7 @@ impl Parser<'_> {
             }
             "not" => {
                 let (_, name) = self.infix().unwrap();
-                self.at += 1;
+                self.pos += 1;
                 let found = self.infix_rest(left, power, &name)?;
                 self.call("not", vec![found])
             }
@@ -190,7 +190,7 @@ impl Parser<'_> {
             }
             "collate" => {
                 let Some(Token::Word(name)) = self.peek().cloned() else { panic!("collation expected") };
-                self.at += 1;
+                self.pos += 1;
                 registry::collate(left, Collation::from_name(&name)?)
             }
             "+" | "-" if self.word("interval") => {
@@ -212,7 +212,7 @@ impl Parser<'_> {
     fn interval(&mut self) -> Result<(Expr, Expr)> {
         let amount = self.expr(0)?;
         let Some(Token::Word(unit)) = self.peek().cloned() else { panic!("unit expected") };
-        self.at += 1;
+        self.pos += 1;
         Ok((amount, self.text(&unit)))
     }
 
@@ -237,7 +237,7 @@ impl Parser<'_> {
 
     fn prefix(&mut self) -> Result<Expr> {
         let token = self.peek().cloned().expect("an expression");
-        self.at += 1;
+        self.pos += 1;
         match token {
             Token::Number(n) => Expr::number(&n),
             Token::Text(t) => Ok(self.text(&t)),
@@ -277,7 +277,7 @@ impl Parser<'_> {
             "case" => return self.case(),
             "date" | "time" | "timestamp" => {
                 if let Some(Token::Text(t)) = self.peek().cloned() {
-                    self.at += 1;
+                    self.pos += 1;
                     return self.call(&format!("{word}_literal"), vec![self.text(&t)]);
                 }
             }
@@ -294,7 +294,7 @@ impl Parser<'_> {
             }
             "extract" | "timestampdiff" | "timestampadd" | "get_format" => {
                 let Some(Token::Word(unit)) = self.peek().cloned() else { panic!("unit expected") };
-                self.at += 1;
+                self.pos += 1;
                 assert!(self.word("from") || self.op(","));
                 let mut args = vec![self.text(&unit)];
                 args.extend(self.list(")")?);
@@ -323,11 +323,11 @@ impl Parser<'_> {
 
     fn cast_type(&mut self) -> FieldType {
         let Some(Token::Word(name)) = self.peek().cloned() else { panic!("type expected") };
-        self.at += 1;
+        self.pos += 1;
         let mut numbers = Vec::new();
         if self.op("(") {
             while let Some(Token::Number(n)) = self.peek().cloned() {
-                self.at += 1;
+                self.pos += 1;
                 numbers.push(n.parse::<u32>().unwrap());
                 self.op(",");
             }
@@ -357,7 +357,7 @@ impl Parser<'_> {
     fn column_type(&mut self) -> FieldType {
         use MysqlType as T;
         let Some(Token::Word(name)) = self.peek().cloned() else { panic!("type expected") };
-        self.at += 1;
+        self.pos += 1;
         let (mut numbers, mut elems) = (Vec::new(), Vec::new());
         if self.op("(") {
             while !self.op(")") {
@@ -366,7 +366,7 @@ impl Parser<'_> {
                     Some(Token::Text(t)) => elems.push(t),
                     _ => {}
                 }
-                self.at += 1;
+                self.pos += 1;
             }
         }
         let first = numbers.first().copied();
@@ -408,14 +408,14 @@ impl Parser<'_> {
 
 /// Parses an expression.
 pub fn parse(ctx: &EvalContext, text: &str) -> Result<Expr> {
-    let mut parser = Parser { ctx, tokens: tokenize(text), at: 0 };
+    let mut parser = Parser { ctx, tokens: tokenize(text), pos: 0 };
     let expr = parser.expr(0)?;
-    assert_eq!(parser.at, parser.tokens.len(), "text left over in {text}");
+    assert_eq!(parser.pos, parser.tokens.len(), "text left over in {text}");
     Ok(expr)
 }
 
 /// Parses a column type such as `int unsigned`, `varchar(10)` or `enum('a','b')`.
 pub fn parse_type(ctx: &EvalContext, text: &str) -> FieldType {
-    let mut parser = Parser { ctx, tokens: tokenize(text), at: 0 };
+    let mut parser = Parser { ctx, tokens: tokenize(text), pos: 0 };
     parser.column_type()
 }

@@ -21,7 +21,7 @@ pub struct EndTransaction {
 
 /// The lock type in `LOCK TABLES`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TableLock {
+pub enum TableLockType {
     Read,
     ReadLocal,
     Write,
@@ -45,20 +45,20 @@ pub enum SetItem {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetTransaction {
     pub scope: Option<VarScope>,
-    pub isolation: Option<Isolation>,
+    pub isolation: Option<IsolationLevelName>,
     pub read_only: Option<bool>,
 }
 
 /// A transaction isolation level as written in SQL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Isolation {
+pub enum IsolationLevelName {
     ReadUncommitted,
     ReadCommitted,
     RepeatableRead,
     Serializable,
 }
 
-impl Isolation {
+impl IsolationLevelName {
     /// Returns the level as the `transaction_isolation` variable spells it.
     pub fn name(self) -> &'static str {
         match self {
@@ -74,7 +74,7 @@ impl Isolation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetPassword {
     /// `None` means the current user.
-    pub user: Option<Account>,
+    pub user: Option<AccountRef>,
     /// `None` means `TO RANDOM`.
     pub password: Option<String>,
     pub replace: Option<String>,
@@ -100,7 +100,7 @@ pub struct HistogramClause {
 /// A `SHOW` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Show {
-    pub what: ShowWhat,
+    pub target: ShowTarget,
     pub filter: Option<ShowFilter>,
 }
 
@@ -113,7 +113,7 @@ pub enum ShowFilter {
 
 /// The kind of `SHOW` statement.
 #[derive(Debug, Clone, PartialEq)]
-pub enum ShowWhat {
+pub enum ShowTarget {
     /// `SHOW [GLOBAL | SESSION] BINDINGS`
     Bindings {
         global: bool,
@@ -145,7 +145,7 @@ pub enum ShowWhat {
         if_not_exists: bool,
         name: Ident,
     },
-    CreateUser(Option<Account>),
+    CreateUser(Option<AccountRef>),
     /// `SHOW CREATE PROCEDURE | FUNCTION | TRIGGER | EVENT name`; `kind` is in upper case.
     CreateRoutine {
         kind: &'static str,
@@ -172,14 +172,14 @@ pub enum ShowWhat {
     /// `SHOW ENGINE name STATUS | MUTEX | LOGS`
     Engine {
         name: Ident,
-        what: String,
+        option: String,
     },
     CharacterSet,
     Collation,
     /// `SHOW GRANTS`; a `user` of `None` means the current user.
     Grants {
-        user: Option<Account>,
-        using: Vec<Account>,
+        user: Option<AccountRef>,
+        using: Vec<AccountRef>,
     },
     Privileges,
     Plugins,
@@ -222,7 +222,7 @@ pub struct Explain {
     /// Format name in upper case: TRADITIONAL, JSON, TREE, …
     pub format: Option<String>,
     /// Byte offset of the explained statement in the SQL text.
-    pub at: usize,
+    pub statement_offset: usize,
     pub target: ExplainTarget,
 }
 
@@ -250,7 +250,7 @@ pub struct Kill {
 
 /// One option of `FLUSH`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FlushWhat {
+pub enum FlushTarget {
     Privileges,
     Status,
     /// `FLUSH TABLES [names] [WITH READ LOCK | FOR EXPORT]`
@@ -265,9 +265,9 @@ pub enum FlushWhat {
 /// A statement that creates, drops, enables or disables a plan binding. The bound statements are stored as
 /// written.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Bind {
+pub struct BindingStatement {
     pub global: bool,
-    pub verb: BindVerb,
+    pub action: BindingAction,
     pub original: Option<String>,
     pub hinted: Option<String>,
     pub digest: Option<String>,
@@ -275,7 +275,7 @@ pub struct Bind {
 
 /// The operation of a plan binding statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BindVerb {
+pub enum BindingAction {
     Create,
     Drop,
     /// `SET BINDING ENABLED | DISABLED`
@@ -284,14 +284,14 @@ pub enum BindVerb {
 
 /// The operation of a table maintenance statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MaintenanceVerb {
+pub enum MaintenanceOp {
     Check,
     Checksum,
     Optimize,
     Repair,
 }
 
-impl MaintenanceVerb {
+impl MaintenanceOp {
     /// Returns the lower-case name shown in the `Op` result column.
     pub fn name(self) -> &'static str {
         match self {
@@ -305,7 +305,7 @@ impl MaintenanceVerb {
 
 /// A control request for DDL jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum JobVerb {
+pub enum JobAction {
     Cancel,
     Pause,
     Resume,
@@ -317,7 +317,7 @@ pub enum JobVerb {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admin {
     /// `CANCEL | PAUSE | RESUME DDL JOBS id, …`, `ALTER DDL JOBS id, … MAX_ROWS_PER_SECOND = n`
-    Jobs { verb: JobVerb, ids: Vec<u64> },
+    Jobs { action: JobAction, ids: Vec<u64> },
     /// `CHECK TABLE table, …`, `CHECK INDEX table index`
     Check { tables: Vec<ObjectName>, index: Option<Ident> },
     /// `NOTE IMPORT id subject done OF total [end]`: a client reports the progress of an import.
@@ -326,14 +326,14 @@ pub enum Admin {
 
 /// `'user'@'host'`; without a host, `%`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Account {
+pub struct AccountRef {
     pub user: String,
     pub host: String,
     /// True if `CURRENT_USER[()]` was written; `user` and `host` are then empty.
     pub current: bool,
 }
 
-impl std::fmt::Display for Account {
+impl std::fmt::Display for AccountRef {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "'{}'@'{}'", self.user, self.host)
     }
@@ -358,10 +358,10 @@ pub struct AuthOption {
 pub struct CreateUser {
     /// IF NOT EXISTS for CREATE, IF EXISTS for ALTER.
     pub if_clause: bool,
-    pub users: Vec<(Account, AuthOption)>,
+    pub users: Vec<(AccountRef, AuthOption)>,
     pub default_roles: Option<SetRole>,
     /// The REQUIRE clause, if present.
-    pub require: Option<Vec<Requirement>>,
+    pub require: Option<Vec<TlsRequirement>>,
     pub limits: Vec<(UserLimit, u64)>,
     pub password_options: Vec<PasswordOption>,
     pub account_locked: Option<bool>,
@@ -371,7 +371,7 @@ pub struct CreateUser {
 
 /// One TLS option of REQUIRE. An empty list means `REQUIRE NONE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Requirement {
+pub enum TlsRequirement {
     Ssl,
     X509,
     Cipher(String),
@@ -436,10 +436,10 @@ pub struct Privilege {
 pub struct Grant {
     pub privileges: Vec<Privilege>,
     pub level: GrantLevel,
-    pub to: Vec<Account>,
+    pub to: Vec<AccountRef>,
     pub with_grant_option: bool,
     /// `AS user [WITH ROLE …]`
-    pub as_user: Option<(Account, Option<SetRole>)>,
+    pub as_user: Option<(AccountRef, Option<SetRole>)>,
 }
 
 /// `REVOKE privileges [ON level] FROM accounts`
@@ -449,7 +449,7 @@ pub struct Revoke {
     /// `ALL` with `GRANT OPTION` and no level revokes all privileges at all levels.
     pub privileges: Vec<Privilege>,
     pub level: Option<GrantLevel>,
-    pub from: Vec<Account>,
+    pub from: Vec<AccountRef>,
     pub ignore_unknown: bool,
 }
 
@@ -459,6 +459,6 @@ pub enum SetRole {
     Default,
     None,
     All,
-    AllExcept(Vec<Account>),
-    Roles(Vec<Account>),
+    AllExcept(Vec<AccountRef>),
+    Roles(Vec<AccountRef>),
 }

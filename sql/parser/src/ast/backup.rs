@@ -5,16 +5,16 @@ use super::{Expr, Ident, ObjectName};
 /// `BACKUP … TO url …`, `RESTORE … FROM url …`
 #[derive(Debug, Clone, PartialEq)]
 pub struct Backup {
-    pub verb: BackupVerb,
-    pub of: BackupOf,
+    pub action: BackupAction,
+    pub objects: BackupObjects,
     pub url: String,
     pub options: BackupOptions,
 }
 
 /// The operation of a BACKUP or RESTORE statement.
 #[derive(Debug, Clone, PartialEq)]
-pub enum BackupVerb {
-    Take(BackupKind),
+pub enum BackupAction {
+    Create(BackupKind),
     /// `BACKUP STOP url`
     Stop,
     /// `… [AS name] FROM url [AS OF TIMESTAMP time]`
@@ -36,9 +36,9 @@ pub enum BackupKind {
 
 /// The objects to back up or restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BackupOf {
+pub enum BackupObjects {
     /// `DATABASE *`
-    Everything,
+    AllDatabases,
     Databases(Vec<Ident>),
     Tables(Vec<ObjectName>),
 }

@@ -1,7 +1,7 @@
 //! AST of DDL statements.
 
 use super::{
-    ColumnName, Expr, Ident, MaintenanceVerb, ObjectName, PartitionAction, PartitionClause, PartitionNames,
+    ColumnName, Expr, Ident, MaintenanceOp, ObjectName, PartitionAction, PartitionClause, PartitionNames,
     Query,
 };
 
@@ -208,13 +208,13 @@ pub struct Reference {
     pub table: ObjectName,
     pub columns: Vec<IndexColumn>,
     pub match_: Option<String>,
-    pub on_delete: Option<ReferenceAction>,
-    pub on_update: Option<ReferenceAction>,
+    pub on_delete: Option<ReferenceOption>,
+    pub on_update: Option<ReferenceOption>,
 }
 
 /// The action of `ON DELETE` or `ON UPDATE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReferenceAction {
+pub enum ReferenceOption {
     Restrict,
     Cascade,
     SetNull,
@@ -254,13 +254,13 @@ pub enum IndexKind {
 /// One key part of an index, with its sort direction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct IndexColumn {
-    pub part: IndexPart,
+    pub part: IndexKeyPart,
     pub desc: bool,
 }
 
 /// A key part: a column or an expression.
 #[derive(Debug, Clone, PartialEq)]
-pub enum IndexPart {
+pub enum IndexKeyPart {
     /// `name[(prefix length)]`
     Column { name: Ident, length: Option<u64> },
     /// `(expression)`
@@ -323,7 +323,7 @@ impl AlterTable {
 
     /// Returns the operation and its partitions if this is a partition maintenance statement, which returns a
     /// result set like CHECK TABLE. An operation of `None` means ANALYZE.
-    pub fn maintains_partitions(&self) -> Option<(Option<MaintenanceVerb>, &PartitionNames)> {
+    pub fn partition_maintenance(&self) -> Option<(Option<MaintenanceOp>, &PartitionNames)> {
         match self.partition_action()? {
             PartitionAction::Maintain(verb, names) => Some((Some(*verb), names)),
             PartitionAction::Analyze(names) => Some((None, names)),

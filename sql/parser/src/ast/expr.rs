@@ -191,7 +191,7 @@ pub enum Expr {
     },
     Trim {
         side: TrimSide,
-        what: Option<Box<Expr>>,
+        remove: Option<Box<Expr>>,
         from: Box<Expr>,
     },
     /// `CHAR(n, … [USING charset])`

@@ -19,14 +19,14 @@ pub enum JsonColumn {
     /// `name type EXISTS PATH path`
     Exists { name: Ident, ty: DataType, path: String },
     /// `name type PATH path [… ON EMPTY] [… ON ERROR]`
-    Value { name: Ident, ty: DataType, path: String, on_empty: JsonOtherwise, on_error: JsonOtherwise },
+    Value { name: Ident, ty: DataType, path: String, on_empty: JsonFallback, on_error: JsonFallback },
     /// `NESTED PATH path COLUMNS (…)`
     Nested { path: String, columns: Vec<JsonColumn> },
 }
 
 /// The behavior specified by `ON EMPTY` or `ON ERROR`.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub enum JsonOtherwise {
+pub enum JsonFallback {
     #[default]
     Null,
     Error,
@@ -40,6 +40,6 @@ pub struct JsonValue {
     pub document: Expr,
     pub path: String,
     pub returning: Option<DataType>,
-    pub on_empty: JsonOtherwise,
-    pub on_error: JsonOtherwise,
+    pub on_empty: JsonFallback,
+    pub on_error: JsonFallback,
 }

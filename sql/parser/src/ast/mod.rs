@@ -11,20 +11,20 @@ mod ddl;
 mod dml;
 mod expr;
 mod json;
-mod meaning;
 mod partition;
 mod print;
 mod query;
+mod resolved_names;
 mod view;
 mod walk;
 
+pub use self::resolved_names::*;
 pub use admin::*;
 pub use backup::*;
 pub use ddl::*;
 pub use dml::*;
 pub use expr::*;
 pub use json::*;
-pub use meaning::*;
 pub use partition::*;
 pub use query::*;
 pub use view::*;
@@ -66,7 +66,7 @@ pub enum Statement {
     /// `DO expr, …`
     Do(Vec<Expr>),
     /// A statement that consists only of comments. Clients send these unfiltered.
-    Nothing,
+    Empty,
 
     CreateDatabase(CreateDatabase),
     AlterDatabase(AlterDatabase),
@@ -88,7 +88,7 @@ pub enum Statement {
     Savepoint(Ident),
     RollbackTo(Ident),
     ReleaseSavepoint(Ident),
-    LockTables(Vec<(ObjectName, Option<Ident>, TableLock)>),
+    LockTables(Vec<(ObjectName, Option<Ident>, TableLockType)>),
     UnlockTables,
     /// `LOCK INSTANCE FOR BACKUP` and `UNLOCK INSTANCE`.
     LockInstance {
@@ -123,51 +123,51 @@ pub enum Statement {
     Kill(Kill),
     Flush {
         local: bool,
-        what: Vec<FlushWhat>,
+        targets: Vec<FlushTarget>,
     },
     Analyze(Analyze),
     /// `CHECK | CHECKSUM | OPTIMIZE | REPAIR TABLE …`
     TableMaintenance {
-        verb: MaintenanceVerb,
+        verb: MaintenanceOp,
         tables: Vec<ObjectName>,
     },
     Admin(Admin),
     Backup(Box<Backup>),
-    Bind(Bind),
+    Bind(BindingStatement),
     Shutdown,
 
     CreateUser(CreateUser),
     AlterUser(CreateUser),
     DropUser {
         if_exists: bool,
-        users: Vec<Account>,
+        users: Vec<AccountRef>,
     },
-    RenameUser(Vec<(Account, Account)>),
+    RenameUser(Vec<(AccountRef, AccountRef)>),
     CreateRole {
         if_not_exists: bool,
-        roles: Vec<Account>,
+        roles: Vec<AccountRef>,
     },
     DropRole {
         if_exists: bool,
-        roles: Vec<Account>,
+        roles: Vec<AccountRef>,
     },
     Grant(Grant),
     Revoke(Revoke),
     GrantRoles {
-        roles: Vec<Account>,
-        to: Vec<Account>,
+        roles: Vec<AccountRef>,
+        to: Vec<AccountRef>,
         with_admin: bool,
     },
     RevokeRoles {
-        roles: Vec<Account>,
-        from: Vec<Account>,
+        roles: Vec<AccountRef>,
+        from: Vec<AccountRef>,
         if_exists: bool,
         ignore_unknown: bool,
     },
     SetRole(SetRole),
     SetDefaultRole {
         roles: SetRole,
-        users: Vec<Account>,
+        users: Vec<AccountRef>,
     },
 }
 
@@ -215,7 +215,7 @@ impl Statement {
             | S::Delete(_)
             | S::LoadData(_)
             | S::Do(_)
-            | S::Nothing
+            | S::Empty
             | S::Bind(_)
             | S::Commit(_)
             | S::Rollback(_)

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Expr, Ident, MaintenanceVerb, ObjectName};
+use super::{Expr, Ident, MaintenanceOp, ObjectName};
 
 /// The method that maps a value to a partition. The catalog stores this type directly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,23 +23,23 @@ pub enum PartitionMethod {
 /// `PARTITION BY function [PARTITIONS n] [SUBPARTITION BY function [SUBPARTITIONS n]] [(partitions)]`
 #[derive(Debug, Clone, PartialEq)]
 pub struct PartitionClause {
-    pub function: PartitionFunction,
+    pub function: PartitionFunctionDef,
     pub count: Option<u64>,
-    pub sub: Option<PartitionFunction>,
+    pub sub: Option<PartitionFunctionDef>,
     pub sub_count: Option<u64>,
     pub partitions: Vec<PartitionDef>,
 }
 
 /// A partitioning method with its expression or columns.
 #[derive(Debug, Clone, PartialEq)]
-pub struct PartitionFunction {
+pub struct PartitionFunctionDef {
     pub method: PartitionMethod,
-    pub by: PartitionBy,
+    pub by: PartitionKeyDef,
 }
 
 /// The partitioning expression or column list.
 #[derive(Debug, Clone, PartialEq)]
-pub enum PartitionBy {
+pub enum PartitionKeyDef {
     /// An expression and its source text.
     Expr(Box<Expr>, String),
     Columns(Vec<Ident>),
@@ -49,7 +49,7 @@ pub enum PartitionBy {
 #[derive(Debug, Clone, PartialEq)]
 pub struct PartitionDef {
     pub name: Ident,
-    pub values: PartitionValues,
+    pub values: PartitionValuesDef,
     /// Option names in upper case, with their values as written.
     pub options: Vec<(String, String)>,
     pub subpartitions: Vec<PartitionDef>,
@@ -57,17 +57,17 @@ pub struct PartitionDef {
 
 /// The `VALUES` clause of a partition definition.
 #[derive(Debug, Clone, PartialEq)]
-pub enum PartitionValues {
+pub enum PartitionValuesDef {
     None,
     /// `VALUES LESS THAN (…)`; `LESS THAN MAXVALUE` without parentheses is a list of one.
-    LessThan(Vec<PartitionValue>),
+    LessThan(Vec<PartitionValueDef>),
     /// `VALUES IN (…)`: lists of one value each, or rows.
-    In(Vec<Vec<PartitionValue>>),
+    In(Vec<Vec<PartitionValueDef>>),
 }
 
 /// One value in a partition's `VALUES` clause.
 #[derive(Debug, Clone, PartialEq)]
-pub enum PartitionValue {
+pub enum PartitionValueDef {
     MaxValue,
     Expr(Expr),
 }
@@ -76,7 +76,7 @@ pub enum PartitionValue {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartitionNames {
     All,
-    These(Vec<Ident>),
+    Named(Vec<Ident>),
 }
 
 /// A partition clause of ALTER TABLE.
@@ -100,7 +100,7 @@ pub enum PartitionAction {
         validate: bool,
     },
     Rebuild(PartitionNames),
-    Maintain(MaintenanceVerb, PartitionNames),
+    Maintain(MaintenanceOp, PartitionNames),
     Analyze(PartitionNames),
     /// `DISCARD` or `IMPORT PARTITION … TABLESPACE`
     Tablespace(&'static str),

@@ -216,13 +216,13 @@ pub struct Limit {
 pub struct Locking {
     pub strength: LockStrength,
     pub of: Vec<ObjectName>,
-    pub wait: LockWait,
+    pub wait: LockWaitOption,
 }
 
 impl Locking {
     /// `FOR SHARE`
     pub const SHARE: Locking =
-        Locking { strength: LockStrength::Share, of: Vec::new(), wait: LockWait::Wait };
+        Locking { strength: LockStrength::Share, of: Vec::new(), wait: LockWaitOption::Wait };
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -233,7 +233,7 @@ pub enum LockStrength {
 
 /// The behavior of a locking read when a row is already locked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LockWait {
+pub enum LockWaitOption {
     Wait,
     NoWait,
     SkipLocked,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Account, Ident, ObjectName, Query};
+use super::{AccountRef, Ident, ObjectName, Query};
 
 /// `CREATE [OR REPLACE] VIEW` and `ALTER VIEW`.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,7 +29,7 @@ pub enum ViewAction {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ViewOptions {
     pub algorithm: Option<ViewAlgorithm>,
-    pub definer: Option<Account>,
+    pub definer: Option<AccountRef>,
     /// `SQL SECURITY INVOKER`
     pub by_invoker: Option<bool>,
 }

@@ -46,7 +46,7 @@ impl Expr {
             Expr::Function(function) => {
                 function.args.iter().chain(function.order_by.iter().map(|item| &item.expr)).collect()
             }
-            Expr::Trim { what, from, .. } => what.as_deref().into_iter().chain([&**from]).collect(),
+            Expr::Trim { remove: what, from, .. } => what.as_deref().into_iter().chain([&**from]).collect(),
         }
     }
 
@@ -70,7 +70,7 @@ impl Expr {
     }
 
     /// Returns whether the expression contains a user variable assignment.
-    pub fn assigns(&self) -> bool {
+    pub fn has_assignment(&self) -> bool {
         self.any(&mut |expr| matches!(expr, Expr::Assign { .. }))
     }
 }
@@ -80,53 +80,56 @@ impl Query {
     pub fn any_expr(&self, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
         let limits = self.limit.iter().flat_map(|limit| [Some(&limit.count), limit.offset.as_ref()]);
         self.with.iter().flat_map(|with| &with.ctes).any(|cte| cte.query.any_expr(test))
-            || in_body(&self.body, test)
-            || self.order_by.iter().any(|key| deep(&key.expr, test))
-            || limits.flatten().any(|limit| deep(limit, test))
+            || any_in_body(&self.body, test)
+            || self.order_by.iter().any(|key| any_with_subqueries(&key.expr, test))
+            || limits.flatten().any(|limit| any_with_subqueries(limit, test))
     }
 }
 
-fn in_body(body: &SetExpr, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
+fn any_in_body(body: &SetExpr, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
     match body {
         SetExpr::Select(select) => {
             let windows = select.windows.iter().map(|(_, window)| window);
             let windows =
                 windows.flat_map(|w| w.partition_by.iter().chain(w.order_by.iter().map(|k| &k.expr)));
-            select.items.iter().any(|item| matches!(item, SelectItem::Expr { expr, .. } if deep(expr, test)))
-                || select.from.iter().any(|table| in_table(table, test))
-                || select.where_.iter().chain(&select.having).any(|expr| deep(expr, test))
-                || select.group_by.iter().any(|key| deep(&key.expr, test))
-                || windows.into_iter().any(|expr| deep(expr, test))
+            select
+                .items
+                .iter()
+                .any(|item| matches!(item, SelectItem::Expr { expr, .. } if any_with_subqueries(expr, test)))
+                || select.from.iter().any(|table| any_in_table(table, test))
+                || select.where_.iter().chain(&select.having).any(|expr| any_with_subqueries(expr, test))
+                || select.group_by.iter().any(|key| any_with_subqueries(&key.expr, test))
+                || windows.into_iter().any(|expr| any_with_subqueries(expr, test))
         }
-        SetExpr::Values(rows) => rows.iter().flatten().any(|expr| deep(expr, test)),
+        SetExpr::Values(rows) => rows.iter().flatten().any(|expr| any_with_subqueries(expr, test)),
         SetExpr::Table(_) => false,
         SetExpr::Query(query) => query.any_expr(test),
-        SetExpr::SetOp { left, right, .. } => in_body(left, test) || in_body(right, test),
+        SetExpr::SetOp { left, right, .. } => any_in_body(left, test) || any_in_body(right, test),
     }
 }
 
-fn in_table(table: &TableRef, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
+fn any_in_table(table: &TableRef, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
     match table {
         TableRef::Table(_) => false,
         TableRef::Derived { query, .. } => query.any_expr(test),
-        TableRef::JsonTable(table) => deep(&table.document, test),
+        TableRef::JsonTable(table) => any_with_subqueries(&table.document, test),
         TableRef::Join(join) => {
-            in_table(&join.left, test)
-                || in_table(&join.right, test)
-                || matches!(&join.constraint, JoinConstraint::On(condition) if deep(condition, test))
+            any_in_table(&join.left, test)
+                || any_in_table(&join.right, test)
+                || matches!(&join.constraint, JoinConstraint::On(condition) if any_with_subqueries(condition, test))
         }
-        TableRef::List(refs) => refs.iter().any(|table| in_table(table, test)),
+        TableRef::List(refs) => refs.iter().any(|table| any_in_table(table, test)),
     }
 }
 
 /// Like [`Expr::any`], but also descends into subqueries.
-fn deep(expr: &Expr, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
+fn any_with_subqueries(expr: &Expr, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
     let query = match expr {
         Expr::Exists(query) | Expr::Subquery(query) => Some(query),
         Expr::InSubquery { query, .. } | Expr::Quantified { query, .. } => Some(query),
         _ => None,
     };
     test(expr)
-        || expr.children().into_iter().any(|child| deep(child, test))
+        || expr.children().into_iter().any(|child| any_with_subqueries(child, test))
         || query.is_some_and(|query| query.any_expr(test))
 }

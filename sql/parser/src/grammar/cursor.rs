@@ -5,7 +5,7 @@ use rutile_expr::context::Warning;
 use rutile_expr::types::Charset;
 use rutile_expr::types::charset::printable;
 
-use crate::stack::with_room;
+use crate::stack::maybe_grow;
 use rutile_error::{Error, Result};
 
 use crate::ast::{Ident, ObjectName, SetVar};
@@ -163,11 +163,11 @@ impl<'a> Parser<'a> {
         if self.depth > DEPTH_MAX {
             return Err(Error::TooDeep);
         }
-        let beside = std::mem::take(&mut self.height);
-        let result = with_room(|| rule(self));
+        let sibling_height = std::mem::take(&mut self.height);
+        let result = maybe_grow(|| rule(self));
         self.depth -= 1;
-        self.rise()?;
-        self.height = self.height.max(beside);
+        self.increase_height()?;
+        self.height = self.height.max(sibling_height);
         result
     }
 
@@ -176,7 +176,7 @@ impl<'a> Parser<'a> {
     /// # Errors
     ///
     /// Returns `TooDeep` if the tree exceeds the depth limit.
-    pub fn rise(&mut self) -> Result<()> {
+    pub fn increase_height(&mut self) -> Result<()> {
         self.height += 1;
         if self.height > DEPTH_MAX { Err(Error::TooDeep) } else { Ok(()) }
     }
@@ -301,7 +301,7 @@ impl<'a> Parser<'a> {
             Tok::Word | Tok::QuotedIdent => {
                 let token = self.bump();
                 if self.bytes(token).first() == Some(&b'$') {
-                    self.obsolete("$ as the first character of an unquoted identifier");
+                    self.deprecated_without_replacement("$ as the first character of an unquoted identifier");
                 }
                 self.ident_of(token)
             }
@@ -451,14 +451,14 @@ impl<'a> Parser<'a> {
     /// Returns a syntax error if the current token is not a string.
     pub fn catalog_string(&mut self) -> Result<String> {
         let text = self.string()?;
-        let is_kept = |c: char| Charset::Utf8mb3.can_hold(c);
-        if text.chars().all(is_kept) {
+        let is_encodable = |c: char| Charset::Utf8mb3.can_encode(c);
+        if text.chars().all(is_encodable) {
             return Ok(text);
         }
-        let shown = printable(text.as_bytes());
-        let warning = Error::CannotConvertToUtf8mb3 { text: shown.to_string() };
+        let escaped = printable(text.as_bytes());
+        let warning = Error::CannotConvertToUtf8mb3 { text: escaped.to_string() };
         self.warn(warning.code(), warning.to_string());
-        Ok(text.chars().map(|c| if is_kept(c) { c } else { '?' }).collect())
+        Ok(text.chars().map(|c| if is_encodable(c) { c } else { '?' }).collect())
     }
 
     /// Parses an identifier or a string, as used for character set, engine and host names.
@@ -492,7 +492,7 @@ impl<'a> Parser<'a> {
     /// Returns a syntax error if the input does not match this rule.
     pub fn charset_name(&mut self) -> Result<String> {
         let name = self.charset_word()?;
-        self.note_charset(&name);
+        self.warn_deprecated_charset(&name);
         Ok(name)
     }
 
@@ -503,7 +503,7 @@ impl<'a> Parser<'a> {
     /// Returns a syntax error if the input does not match this rule.
     pub fn collation_name(&mut self) -> Result<String> {
         let name = self.charset_word()?;
-        self.note_collation(&name);
+        self.warn_deprecated_collation(&name);
         Ok(name)
     }
 

@@ -36,7 +36,7 @@ impl Parser<'_> {
                 return Err(Error::TooDeep);
             }
             left = self.join_rest(left, operator)?;
-            self.rise()?;
+            self.increase_height()?;
         }
         Ok(left)
     }

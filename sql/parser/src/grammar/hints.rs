@@ -1,7 +1,7 @@
 //! Parses optimizer hints: the `/*+ … */` comment after the first keyword of a statement or query block. An
 //! invalid hint raises a warning and ends the list.
 
-use rutile_expr::context::{Level, Warning};
+use rutile_expr::context::{Warning, WarningLevel};
 
 use super::cursor::Parser;
 use crate::ast::{Hint, HintTable, Ident, Literal, SetVar};
@@ -10,7 +10,7 @@ use rutile_error::Error;
 
 /// The argument syntax of a hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum HintSyntax {
     /// `[@block] [table[@block], …]`
     Tables,
     /// Like `Tables`, but the order of the tables is significant.
@@ -27,65 +27,65 @@ enum Form {
     Variable,
 }
 
-const HINTS: &[(&str, Form)] = &[
-    ("BKA", Form::Tables),
-    ("BNL", Form::Tables),
-    ("DERIVED_CONDITION_PUSHDOWN", Form::Tables),
-    ("GROUP_INDEX", Form::Indexes),
-    ("HASH_JOIN", Form::Tables),
-    ("INDEX", Form::Indexes),
-    ("INDEX_MERGE", Form::Indexes),
-    ("INL_HASH_JOIN", Form::Tables),
-    ("INL_JOIN", Form::Tables),
-    ("JOIN_FIXED_ORDER", Form::Block),
-    ("JOIN_INDEX", Form::Indexes),
-    ("JOIN_ORDER", Form::Order),
-    ("JOIN_PREFIX", Form::Order),
-    ("JOIN_SUFFIX", Form::Order),
-    ("LEADING", Form::Order),
-    ("MAX_EXECUTION_TIME", Form::Number),
-    ("MERGE", Form::Tables),
-    ("MERGE_JOIN", Form::Tables),
-    ("MRR", Form::Indexes),
-    ("NO_BKA", Form::Tables),
-    ("NO_BNL", Form::Tables),
-    ("NO_DERIVED_CONDITION_PUSHDOWN", Form::Tables),
-    ("NO_GROUP_INDEX", Form::Indexes),
-    ("NO_HASH_JOIN", Form::Tables),
-    ("NO_ICP", Form::Indexes),
-    ("NO_INDEX", Form::Indexes),
-    ("NO_INDEX_MERGE", Form::Indexes),
-    ("NO_JOIN_INDEX", Form::Indexes),
-    ("NO_MERGE", Form::Tables),
-    ("NO_MRR", Form::Indexes),
-    ("NO_ORDER_INDEX", Form::Indexes),
-    ("NO_RANGE_OPTIMIZATION", Form::Indexes),
-    ("NO_SEMIJOIN", Form::Strategies),
-    ("NO_SKIP_SCAN", Form::Indexes),
-    ("ORDER_INDEX", Form::Indexes),
-    ("QB_NAME", Form::Name),
-    ("RESOURCE_GROUP", Form::Name),
-    ("SEMIJOIN", Form::Strategies),
-    ("SET_VAR", Form::Variable),
-    ("SKIP_SCAN", Form::Indexes),
-    ("STRAIGHT_JOIN", Form::Block),
-    ("SUBQUERY", Form::Strategies),
-    ("TIDB_INLJ", Form::Tables),
+const HINTS: &[(&str, HintSyntax)] = &[
+    ("BKA", HintSyntax::Tables),
+    ("BNL", HintSyntax::Tables),
+    ("DERIVED_CONDITION_PUSHDOWN", HintSyntax::Tables),
+    ("GROUP_INDEX", HintSyntax::Indexes),
+    ("HASH_JOIN", HintSyntax::Tables),
+    ("INDEX", HintSyntax::Indexes),
+    ("INDEX_MERGE", HintSyntax::Indexes),
+    ("INL_HASH_JOIN", HintSyntax::Tables),
+    ("INL_JOIN", HintSyntax::Tables),
+    ("JOIN_FIXED_ORDER", HintSyntax::Block),
+    ("JOIN_INDEX", HintSyntax::Indexes),
+    ("JOIN_ORDER", HintSyntax::Order),
+    ("JOIN_PREFIX", HintSyntax::Order),
+    ("JOIN_SUFFIX", HintSyntax::Order),
+    ("LEADING", HintSyntax::Order),
+    ("MAX_EXECUTION_TIME", HintSyntax::Number),
+    ("MERGE", HintSyntax::Tables),
+    ("MERGE_JOIN", HintSyntax::Tables),
+    ("MRR", HintSyntax::Indexes),
+    ("NO_BKA", HintSyntax::Tables),
+    ("NO_BNL", HintSyntax::Tables),
+    ("NO_DERIVED_CONDITION_PUSHDOWN", HintSyntax::Tables),
+    ("NO_GROUP_INDEX", HintSyntax::Indexes),
+    ("NO_HASH_JOIN", HintSyntax::Tables),
+    ("NO_ICP", HintSyntax::Indexes),
+    ("NO_INDEX", HintSyntax::Indexes),
+    ("NO_INDEX_MERGE", HintSyntax::Indexes),
+    ("NO_JOIN_INDEX", HintSyntax::Indexes),
+    ("NO_MERGE", HintSyntax::Tables),
+    ("NO_MRR", HintSyntax::Indexes),
+    ("NO_ORDER_INDEX", HintSyntax::Indexes),
+    ("NO_RANGE_OPTIMIZATION", HintSyntax::Indexes),
+    ("NO_SEMIJOIN", HintSyntax::Strategies),
+    ("NO_SKIP_SCAN", HintSyntax::Indexes),
+    ("ORDER_INDEX", HintSyntax::Indexes),
+    ("QB_NAME", HintSyntax::Name),
+    ("RESOURCE_GROUP", HintSyntax::Name),
+    ("SEMIJOIN", HintSyntax::Strategies),
+    ("SET_VAR", HintSyntax::Variable),
+    ("SKIP_SCAN", HintSyntax::Indexes),
+    ("STRAIGHT_JOIN", HintSyntax::Block),
+    ("SUBQUERY", HintSyntax::Strategies),
+    ("TIDB_INLJ", HintSyntax::Tables),
 ];
 const STRATEGIES: &[&str] = &["DUPSWEEDOUT", "FIRSTMATCH", "INTOEXISTS", "LOOSESCAN", "MATERIALIZATION"];
 const NEAR_LENGTH_MAX: usize = 80;
 
 /// A hint syntax error at this offset.
-struct Misfit(usize);
+struct HintSyntaxError(usize);
 
-struct Reader<'a> {
+struct HintParser<'a> {
     src: &'a [u8],
     lexer: Lexer<'a>,
     tok: Token,
     select: usize,
 }
 
-enum Found {
+enum ParsedHint {
     Hint(Hint),
     Variable(SetVar),
 }
@@ -93,25 +93,25 @@ enum Found {
 impl Parser<'_> {
     /// Parses the hints that follow the current token. `select` is the number of the query block.
     pub fn hints(&mut self, select: usize) -> Vec<Hint> {
-        let behind = &self.src[self.tok.end..];
-        let blanks = behind.len() - behind.trim_ascii_start().len();
-        if !behind[blanks..].starts_with(b"/*+") {
+        let following = &self.src[self.tok.end..];
+        let whitespace_len = following.len() - following.trim_ascii_start().len();
+        if !following[whitespace_len..].starts_with(b"/*+") {
             return Vec::new();
         }
-        let start = self.tok.end + blanks + 3;
+        let start = self.tok.end + whitespace_len + 3;
         let Some(length) = memchr::memmem::find(&self.src[start..], b"*/") else { return Vec::new() };
         let end = start + length;
         let src = &self.src[..end];
         let mut lexer =
             Lexer::new(src, self.options.ansi_quotes, !self.options.no_backslash_escapes).starting_at(start);
         let tok = lexer.next_token();
-        let mut reader = Reader { src, lexer, tok, select };
+        let mut reader = HintParser { src, lexer, tok, select };
         let mut hints: Vec<Hint> = Vec::new();
         loop {
             match reader.hint() {
-                Ok(Found::Hint(hint)) => self.add_hint(&mut hints, hint),
-                Ok(Found::Variable(set)) => self.add_variable(set),
-                Err(Misfit(at)) => {
+                Ok(ParsedHint::Hint(hint)) => self.add_hint(&mut hints, hint),
+                Ok(ParsedHint::Variable(set)) => self.add_variable(set),
+                Err(HintSyntaxError(at)) => {
                     let near = if at >= end { "*/".into() } else { String::from_utf8_lossy(&self.src[at..]) };
                     let near: String = near.chars().take(NEAR_LENGTH_MAX).collect();
                     let line = 1 + memchr::memchr_iter(b'\n', &self.src[..at]).count();
@@ -126,7 +126,7 @@ impl Parser<'_> {
         }
     }
 
-    fn ignored(&mut self, hint: &str) {
+    fn warn_hint_ignored(&mut self, hint: &str) {
         let warning = Error::ConflictingHint { hint: hint.to_owned() };
         self.warn(warning.code(), warning.to_string());
     }
@@ -134,7 +134,7 @@ impl Parser<'_> {
     /// Adds a hint. Among conflicting or duplicate hints, the first one wins.
     fn add_hint(&mut self, hints: &mut Vec<Hint>, mut hint: Hint) {
         let subject = |name: &str| name.strip_prefix("NO_").unwrap_or(name).to_owned();
-        let known = |table: Option<&HintTable>, hints: &[Hint]| {
+        let is_duplicate = |table: Option<&HintTable>, hints: &[Hint]| {
             hints.iter().any(|other| {
                 subject(&other.name) == subject(&hint.name)
                     && (other.tables.is_empty() && table.is_none()
@@ -143,43 +143,45 @@ impl Parser<'_> {
             })
         };
         match HINTS.iter().find(|(name, _)| *name == hint.name).map(|(_, form)| *form) {
-            Some(Form::Tables | Form::Indexes | Form::Strategies) => {
-                let shown = |table: Option<&HintTable>| {
+            Some(HintSyntax::Tables | HintSyntax::Indexes | HintSyntax::Strategies) => {
+                let describe = |table: Option<&HintTable>| {
                     let indexes: Vec<String> = hint.indexes.iter().map(|name| format!(" `{name}`")).collect();
                     let table = table.map(|table| format!("`{}`", table.name)).unwrap_or_default();
                     format!("{}({table} {})", hint.name, indexes.join(","))
                 };
-                if hint.tables.is_empty() && known(None, hints) {
-                    return self.ignored(&shown(None));
+                if hint.tables.is_empty() && is_duplicate(None, hints) {
+                    return self.warn_hint_ignored(&describe(None));
                 }
                 let had_tables = !hint.tables.is_empty();
                 let (repeated, new): (Vec<_>, Vec<_>) =
-                    hint.tables.iter().cloned().partition(|table| known(Some(table), hints));
-                let messages: Vec<String> = repeated.iter().map(|table| shown(Some(table))).collect();
-                messages.iter().for_each(|message| self.ignored(message));
+                    hint.tables.iter().cloned().partition(|table| is_duplicate(Some(table), hints));
+                let messages: Vec<String> = repeated.iter().map(|table| describe(Some(table))).collect();
+                messages.iter().for_each(|message| self.warn_hint_ignored(message));
                 hint.tables = new;
                 if had_tables && hint.tables.is_empty() {
                     return;
                 }
             }
-            Some(Form::Order) if hints.iter().any(|other| other.name == "JOIN_FIXED_ORDER") => {
+            Some(HintSyntax::Order) if hints.iter().any(|other| other.name == "JOIN_FIXED_ORDER") => {
                 let tables: Vec<String> =
                     hint.tables.iter().map(|table| format!("`{}`", table.name)).collect();
-                return self.ignored(&format!("{}( {})", hint.name, tables.join(",")));
+                return self.warn_hint_ignored(&format!("{}( {})", hint.name, tables.join(",")));
             }
-            Some(Form::Number) if hint.select != 1 || !self.is_kw("SELECT") || self.depth > 0 => {
+            Some(HintSyntax::Number) if hint.select != 1 || !self.is_kw("SELECT") || self.depth > 0 => {
                 let warning = Error::UnsupportedMaxExecutionTime;
                 return self.warn(warning.code(), warning.to_string());
             }
-            Some(Form::Number | Form::Name) if hints.iter().any(|other| other.name == hint.name) => {
+            Some(HintSyntax::Number | HintSyntax::Name)
+                if hints.iter().any(|other| other.name == hint.name) =>
+            {
                 let name = hint.tables.first().map(|table| format!("`{}`", table.name));
-                let shown = name.unwrap_or_else(|| hint.number.unwrap_or_default().to_string());
+                let argument = name.unwrap_or_else(|| hint.number.unwrap_or_default().to_string());
                 if hint.name != "RESOURCE_GROUP" {
-                    self.ignored(&format!("{}({shown})", hint.name));
+                    self.warn_hint_ignored(&format!("{}({argument})", hint.name));
                 }
                 return;
             }
-            Some(Form::Name) if hint.name == "RESOURCE_GROUP" => {
+            Some(HintSyntax::Name) if hint.name == "RESOURCE_GROUP" => {
                 let name = hint.tables.first().map_or("", |group| &group.name);
                 if !["USR_default", "SYS_default"].contains(&name) {
                     let warning = Error::ResourceGroupNotExists { name: name.to_owned() };
@@ -192,27 +194,27 @@ impl Parser<'_> {
     }
 
     fn add_variable(&mut self, set: SetVar) {
-        if self.set_vars.iter().any(|known| known.name.eq_ignore_ascii_case(&set.name)) {
+        if self.set_vars.iter().any(|existing| existing.name.eq_ignore_ascii_case(&set.name)) {
             let value = match &set.value {
                 Literal::Str { value, .. } => format!("'{}'", String::from_utf8_lossy(value)),
                 Literal::Decimal(text) | Literal::Float(text) => text.clone(),
                 Literal::Int(number) => number.to_string(),
                 _ => String::new(),
             };
-            return self.ignored(&format!("SET_VAR({}={value}) ", set.name));
+            return self.warn_hint_ignored(&format!("SET_VAR({}={value}) ", set.name));
         }
         self.set_vars.push(set);
     }
 
     /// Adds a parse warning.
     pub fn warn(&mut self, code: u16, message: impl Into<String>) {
-        self.warnings.push(Warning { level: Level::Warning, code, message: message.into() });
+        self.warnings.push(Warning { level: WarningLevel::Warning, code, message: message.into() });
     }
 }
 
-type Result<T> = std::result::Result<T, Misfit>;
+type Result<T> = std::result::Result<T, HintSyntaxError>;
 
-impl Reader<'_> {
+impl HintParser<'_> {
     fn text(&self) -> String {
         String::from_utf8_lossy(&self.src[self.tok.start..self.tok.end]).into_owned()
     }
@@ -221,8 +223,8 @@ impl Reader<'_> {
         self.tok = self.lexer.next_token();
     }
 
-    fn misfit<T>(&self) -> Result<T> {
-        Err(Misfit(self.tok.start))
+    fn syntax_error<T>(&self) -> Result<T> {
+        Err(HintSyntaxError(self.tok.start))
     }
 
     fn eat(&mut self, kind: Tok) -> bool {
@@ -234,7 +236,7 @@ impl Reader<'_> {
     }
 
     fn expect(&mut self, kind: Tok) -> Result<()> {
-        if self.eat(kind) { Ok(()) } else { self.misfit() }
+        if self.eat(kind) { Ok(()) } else { self.syntax_error() }
     }
 
     fn name(&mut self) -> Result<Ident> {
@@ -247,7 +249,7 @@ impl Reader<'_> {
                 false,
             ))
             .into_owned(),
-            _ => return self.misfit(),
+            _ => return self.syntax_error(),
         };
         self.bump();
         Ok(name)
@@ -277,48 +279,50 @@ impl Reader<'_> {
     }
 
     fn strategy(&mut self) -> Result<Ident> {
-        let known = STRATEGIES.iter().any(|name| name.eq_ignore_ascii_case(&self.text()));
-        if known { self.name() } else { self.misfit() }
+        let is_strategy = STRATEGIES.iter().any(|name| name.eq_ignore_ascii_case(&self.text()));
+        if is_strategy { self.name() } else { self.syntax_error() }
     }
 
-    fn hint(&mut self) -> Result<Found> {
+    fn hint(&mut self) -> Result<ParsedHint> {
         let name = self.text().to_ascii_uppercase();
-        let Some((_, form)) = HINTS.iter().find(|(known, _)| *known == name) else { return self.misfit() };
+        let Some((_, form)) = HINTS.iter().find(|(hint_name, _)| *hint_name == name) else {
+            return self.syntax_error();
+        };
         self.bump();
         self.expect(Tok::LParen)?;
         let mut hint = Hint { name, select: self.select, ..Hint::default() };
         match form {
-            Form::Variable => {
+            HintSyntax::Variable => {
                 let set = self.variable()?;
                 self.expect(Tok::RParen)?;
-                return Ok(Found::Variable(set));
+                return Ok(ParsedHint::Variable(set));
             }
-            Form::Number => {
+            HintSyntax::Number => {
                 let number = if self.tok.kind == Tok::Int { self.text().parse::<u32>().ok() } else { None };
                 if number.is_none() {
-                    return self.misfit();
+                    return self.syntax_error();
                 }
                 self.bump();
                 hint.number = number.map(u64::from);
             }
-            Form::Name => hint.tables.push(HintTable { name: self.name()?, block: None }),
-            Form::Block => hint.block = self.block(),
-            Form::Tables | Form::Order => {
+            HintSyntax::Name => hint.tables.push(HintTable { name: self.name()?, block: None }),
+            HintSyntax::Block => hint.block = self.block(),
+            HintSyntax::Tables | HintSyntax::Order => {
                 hint.block = self.block();
                 hint.tables = self.list(Self::table)?;
             }
-            Form::Strategies => {
+            HintSyntax::Strategies => {
                 hint.block = self.block();
                 self.list(Self::strategy)?;
             }
-            Form::Indexes => {
+            HintSyntax::Indexes => {
                 hint.block = self.block();
                 hint.tables.push(self.table()?);
                 hint.indexes = self.list(Self::name)?;
             }
         }
         self.expect(Tok::RParen)?;
-        Ok(Found::Hint(hint))
+        Ok(ParsedHint::Hint(hint))
     }
 
     fn variable(&mut self) -> Result<SetVar> {
@@ -333,14 +337,14 @@ impl Reader<'_> {
                 Literal::str(unescape(&text.as_bytes()[1..text.len() - 1], text.as_bytes()[0], true))
             }
             // `16M`
-            Tok::Word if text.as_bytes()[0].is_ascii_digit() => match scaled(&text) {
+            Tok::Word if text.as_bytes()[0].is_ascii_digit() => match parse_size(&text) {
                 Some(number) => Literal::Int(number),
                 None => Literal::str(text),
             },
             Tok::Word if HINTS.iter().all(|(hint, _)| !hint.eq_ignore_ascii_case(&text)) => {
                 Literal::str(text)
             }
-            _ => return self.misfit(),
+            _ => return self.syntax_error(),
         };
         self.bump();
         Ok(SetVar { name, value })
@@ -348,7 +352,7 @@ impl Reader<'_> {
 }
 
 /// Parses a number with a `K`, `M` or `G` suffix.
-fn scaled(text: &str) -> Option<u64> {
+fn parse_size(text: &str) -> Option<u64> {
     let shift = match text.as_bytes().last()? {
         b'K' => 10,
         b'M' => 20,

@@ -58,7 +58,7 @@ pub fn parse_first(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
             return Err(Error::EmptyQuery);
         }
     }
-    let statement = if parser.is(Tok::Eof) { Statement::Nothing } else { parser.statement()? };
+    let statement = if parser.is(Tok::Eof) { Statement::Empty } else { parser.statement()? };
     if !parser.is(Tok::Eof) && !parser.is(Tok::Semicolon) {
         return Err(parser.error());
     }
@@ -97,7 +97,7 @@ pub fn parse_one(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
 /// # Errors
 ///
 /// Returns a parse error if the list is malformed.
-pub fn parse_accounts(text: &str) -> Result<Vec<ast::Account>> {
+pub fn parse_accounts(text: &str) -> Result<Vec<ast::AccountRef>> {
     let mut parser = Parser::new(text.as_bytes(), ParseOptions::default());
     if parser.is(Tok::Eof) {
         return Ok(Vec::new());

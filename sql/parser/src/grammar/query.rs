@@ -4,8 +4,8 @@ use rutile_error::{Error, Result};
 
 use super::cursor::Parser;
 use crate::ast::{
-    Cte, Expr, Ident, IntoClause, Limit, Literal, LockStrength, LockWait, Locking, ObjectName, OrderItem,
-    Query, Select, SelectItem, SetExpr, SetOp, UnaryOp, With,
+    Cte, Expr, Ident, IntoClause, Limit, Literal, LockStrength, LockWaitOption, Locking, ObjectName,
+    OrderItem, Query, Select, SelectItem, SetExpr, SetOp, UnaryOp, With,
 };
 use crate::lexer::{Tok, Token};
 
@@ -100,11 +100,11 @@ impl Parser<'_> {
                     if self.upper_word()? == "UPDATE" { LockStrength::Update } else { LockStrength::Share };
                 let of = if self.eat_kw("OF") { self.object_names()? } else { Vec::new() };
                 let wait = if self.eat_kw("NOWAIT") {
-                    LockWait::NoWait
+                    LockWaitOption::NoWait
                 } else if self.eat_kws(&["SKIP", "LOCKED"]) {
-                    LockWait::SkipLocked
+                    LockWaitOption::SkipLocked
                 } else {
-                    LockWait::Wait
+                    LockWaitOption::Wait
                 };
                 query.locking.push(Locking { strength, of, wait });
             } else if self.is_kw("LOCK") {
@@ -112,7 +112,7 @@ impl Parser<'_> {
                 query.locking.push(Locking {
                     strength: LockStrength::Share,
                     of: Vec::new(),
-                    wait: LockWait::Wait,
+                    wait: LockWaitOption::Wait,
                 });
             } else {
                 return Ok(());
@@ -145,7 +145,7 @@ impl Parser<'_> {
                 2 if self.is_kw("INTERSECT") => SetOp::Intersect,
                 _ => return Ok(left),
             };
-            self.rise()?;
+            self.increase_height()?;
             self.bump();
             let all = self.eat_kw("ALL");
             if !all {
@@ -262,7 +262,7 @@ impl Parser<'_> {
                     let warning = Error::DeprecatedSqlCalcFoundRows;
                     self.warn(warning.code(), warning.to_string());
                 }
-                Some("SQL_NO_CACHE") => self.obsolete("SQL_NO_CACHE"),
+                Some("SQL_NO_CACHE") => self.deprecated_without_replacement("SQL_NO_CACHE"),
                 Some(_) => {}
                 None => break,
             }

@@ -4,8 +4,8 @@ use rutile_error::Result;
 
 use super::cursor::Parser;
 use crate::ast::{
-    Account, BindVerb, Expr, Isolation, Literal, SetItem, SetPassword, SetRole, SetTransaction, Statement,
-    VarScope,
+    AccountRef, BindingAction, Expr, IsolationLevelName, Literal, SetItem, SetPassword, SetRole,
+    SetTransaction, Statement, VarScope,
 };
 use crate::lexer::Tok;
 
@@ -31,9 +31,9 @@ impl Parser<'_> {
         }
         if self.is_kw("BINDING") && (self.next_is("ENABLED") || self.next_is("DISABLED")) {
             self.bump();
-            let verb = BindVerb::Enable(self.is_kw("ENABLED"));
+            let verb = BindingAction::Enable(self.is_kw("ENABLED"));
             self.bump();
-            return self.bound(true, verb);
+            return self.binding_target(true, verb);
         }
         if self.is_kw("RESOURCE") && self.next_is("GROUP") {
             return self.unsupported("SET RESOURCE GROUP");
@@ -141,13 +141,13 @@ impl Parser<'_> {
             if set.isolation.is_none() && self.eat_kw("ISOLATION") {
                 self.expect_kw("LEVEL")?;
                 set.isolation = Some(if self.eat_kw("SERIALIZABLE") {
-                    Isolation::Serializable
+                    IsolationLevelName::Serializable
                 } else if self.eat_kws(&["REPEATABLE", "READ"]) {
-                    Isolation::RepeatableRead
+                    IsolationLevelName::RepeatableRead
                 } else if self.eat_kws(&["READ", "COMMITTED"]) {
-                    Isolation::ReadCommitted
+                    IsolationLevelName::ReadCommitted
                 } else if self.eat_kws(&["READ", "UNCOMMITTED"]) {
-                    Isolation::ReadUncommitted
+                    IsolationLevelName::ReadUncommitted
                 } else {
                     return Err(self.error());
                 });
@@ -177,7 +177,7 @@ impl Parser<'_> {
         };
         let replace = if self.eat_kw("REPLACE") { Some(self.string()?) } else { None };
         let retain_current = self.eat_kws(&["RETAIN", "CURRENT", "PASSWORD"]);
-        let user = user.filter(|account: &Account| !account.current);
+        let user = user.filter(|account: &AccountRef| !account.current);
         Ok(Statement::SetPassword(SetPassword { user, password, replace, retain_current }))
     }
 

@@ -3,7 +3,7 @@
 use rutile_error::Result;
 
 use super::cursor::Parser;
-use crate::ast::{Explain, ExplainTarget, Ident, ObjectName, Show, ShowFilter, ShowWhat, Statement};
+use crate::ast::{Explain, ExplainTarget, Ident, ObjectName, Show, ShowFilter, ShowTarget, Statement};
 use crate::lexer::Tok;
 
 impl Parser<'_> {
@@ -13,11 +13,11 @@ impl Parser<'_> {
     pub fn show(&mut self) -> Result<Statement> {
         self.expect_kw("SHOW")?;
         let what = match self.eat_any(&["BACKUPS", "RESTORES", "IMPORTS"]) {
-            Some(kinds) => ShowWhat::Tasks { kind: kinds.trim_end_matches('S') },
+            Some(kinds) => ShowTarget::Tasks { kind: kinds.trim_end_matches('S') },
             None => self.show_what()?,
         };
         let filter = self.show_filter()?;
-        Ok(Statement::Show(Show { what, filter }))
+        Ok(Statement::Show(Show { target: what, filter }))
     }
 
     pub(crate) fn show_filter(&mut self) -> Result<Option<ShowFilter>> {
@@ -33,7 +33,7 @@ impl Parser<'_> {
         Ok(None)
     }
 
-    fn show_what(&mut self) -> Result<ShowWhat> {
+    fn show_what(&mut self) -> Result<ShowTarget> {
         let extended = self.eat_kw("EXTENDED");
         let full = self.eat_kw("FULL");
         if full || extended {
@@ -46,13 +46,13 @@ impl Parser<'_> {
                 "INDEXES",
                 "KEYS",
             ]) {
-                Some("TABLES") => Ok(ShowWhat::Tables { full, extended, schema: self.from_schema()? }),
-                Some("PROCESSLIST") if !extended => Ok(ShowWhat::ProcessList { full }),
+                Some("TABLES") => Ok(ShowTarget::Tables { full, extended, schema: self.from_schema()? }),
+                Some("PROCESSLIST") if !extended => Ok(ShowTarget::ProcessList { full }),
                 Some("INDEX" | "INDEXES" | "KEYS") if !full => {
-                    Ok(ShowWhat::Index { extended, table: self.from_table()? })
+                    Ok(ShowTarget::Index { extended, table: self.from_table()? })
                 }
                 Some("COLUMNS" | "FIELDS") => {
-                    Ok(ShowWhat::Columns { full, extended, table: self.from_table()? })
+                    Ok(ShowTarget::Columns { full, extended, table: self.from_table()? })
                 }
                 _ => Err(self.error()),
             };
@@ -65,10 +65,10 @@ impl Parser<'_> {
             });
             return match self.eat_any(&["VARIABLES", "STATUS", "BINDINGS"]) {
                 Some("BINDINGS") => {
-                    Ok(ShowWhat::Bindings { global: scope == Some(crate::ast::VarScope::Global) })
+                    Ok(ShowTarget::Bindings { global: scope == Some(crate::ast::VarScope::Global) })
                 }
-                Some("VARIABLES") => Ok(ShowWhat::Variables { scope }),
-                Some(_) => Ok(ShowWhat::Status { scope }),
+                Some("VARIABLES") => Ok(ShowTarget::Variables { scope }),
+                Some(_) => Ok(ShowTarget::Status { scope }),
                 None => Err(self.error()),
             };
         }
@@ -81,102 +81,102 @@ impl Parser<'_> {
     }
 
     /// `COUNT(*) WARNINGS | ERRORS`
-    fn show_count(&mut self) -> Result<ShowWhat> {
+    fn show_count(&mut self) -> Result<ShowTarget> {
         self.bump();
         self.expect(Tok::LParen)?;
         self.expect(Tok::Star)?;
         self.expect(Tok::RParen)?;
         match self.eat_any(&["WARNINGS", "ERRORS"]) {
-            Some("WARNINGS") => Ok(ShowWhat::Warnings { count: true, limit: None }),
-            Some(_) => Ok(ShowWhat::Errors { count: true, limit: None }),
+            Some("WARNINGS") => Ok(ShowTarget::Warnings { count: true, limit: None }),
+            Some(_) => Ok(ShowTarget::Errors { count: true, limit: None }),
             None => Err(self.error()),
         }
     }
 
-    fn show_word(&mut self, word: &str, at: usize) -> Result<ShowWhat> {
+    fn show_word(&mut self, word: &str, at: usize) -> Result<ShowTarget> {
         Ok(match word {
-            "DATABASES" | "SCHEMAS" => ShowWhat::Databases,
-            "TABLES" => ShowWhat::Tables { full: false, extended: false, schema: self.from_schema()? },
+            "DATABASES" | "SCHEMAS" => ShowTarget::Databases,
+            "TABLES" => ShowTarget::Tables { full: false, extended: false, schema: self.from_schema()? },
             "TABLE" => {
                 self.expect_kw("STATUS")?;
-                ShowWhat::TableStatus { schema: self.from_schema()? }
+                ShowTarget::TableStatus { schema: self.from_schema()? }
             }
             "OPEN" => {
                 self.expect_kw("TABLES")?;
-                ShowWhat::OpenTables { schema: self.from_schema()? }
+                ShowTarget::OpenTables { schema: self.from_schema()? }
             }
             "COLUMNS" | "FIELDS" => {
-                ShowWhat::Columns { full: false, extended: false, table: self.from_table()? }
+                ShowTarget::Columns { full: false, extended: false, table: self.from_table()? }
             }
-            "INDEX" | "INDEXES" | "KEYS" => ShowWhat::Index { extended: false, table: self.from_table()? },
+            "INDEX" | "INDEXES" | "KEYS" => ShowTarget::Index { extended: false, table: self.from_table()? },
             "CREATE" => return self.show_create(),
-            "BINDINGS" => ShowWhat::Bindings { global: false },
-            "VARIABLES" => ShowWhat::Variables { scope: None },
-            "STATUS" => ShowWhat::Status { scope: None },
-            "WARNINGS" => ShowWhat::Warnings { count: false, limit: self.show_limit()? },
-            "ERRORS" => ShowWhat::Errors { count: false, limit: self.show_limit()? },
-            "PROCESSLIST" => ShowWhat::ProcessList { full: false },
-            "ENGINES" => ShowWhat::Engines,
+            "BINDINGS" => ShowTarget::Bindings { global: false },
+            "VARIABLES" => ShowTarget::Variables { scope: None },
+            "STATUS" => ShowTarget::Status { scope: None },
+            "WARNINGS" => ShowTarget::Warnings { count: false, limit: self.show_limit()? },
+            "ERRORS" => ShowTarget::Errors { count: false, limit: self.show_limit()? },
+            "PROCESSLIST" => ShowTarget::ProcessList { full: false },
+            "ENGINES" => ShowTarget::Engines,
             "STORAGE" => {
                 self.expect_kw("ENGINES")?;
-                ShowWhat::Engines
+                ShowTarget::Engines
             }
             "ENGINE" => {
                 let name = self.ident_or_string()?;
-                ShowWhat::Engine { name, what: self.upper_word()? }
+                ShowTarget::Engine { name, option: self.upper_word()? }
             }
-            "CHARSET" => ShowWhat::CharacterSet,
+            "CHARSET" => ShowTarget::CharacterSet,
             "CHARACTER" | "CHAR" => {
                 self.expect_kw("SET")?;
-                ShowWhat::CharacterSet
+                ShowTarget::CharacterSet
             }
-            "COLLATION" => ShowWhat::Collation,
+            "COLLATION" => ShowTarget::Collation,
             "GRANTS" => self.show_grants()?,
-            "PRIVILEGES" => ShowWhat::Privileges,
-            "PLUGINS" => ShowWhat::Plugins,
-            "TRIGGERS" => ShowWhat::Triggers { schema: self.from_schema()? },
-            "EVENTS" => ShowWhat::Events { schema: self.from_schema()? },
+            "PRIVILEGES" => ShowTarget::Privileges,
+            "PLUGINS" => ShowTarget::Plugins,
+            "TRIGGERS" => ShowTarget::Triggers { schema: self.from_schema()? },
+            "EVENTS" => ShowTarget::Events { schema: self.from_schema()? },
             "PROCEDURE" | "FUNCTION" => {
                 if self.eat_kw("CODE") {
                     return self.unsupported("SHOW PROCEDURE CODE");
                 }
                 self.expect_kw("STATUS")?;
-                if word == "PROCEDURE" { ShowWhat::ProcedureStatus } else { ShowWhat::FunctionStatus }
+                if word == "PROCEDURE" { ShowTarget::ProcedureStatus } else { ShowTarget::FunctionStatus }
             }
             "MASTER" => match self.eat_any(&["STATUS", "LOGS"]) {
-                Some("STATUS") => ShowWhat::BinaryLogStatus,
-                Some(_) => ShowWhat::BinaryLogs,
+                Some("STATUS") => ShowTarget::BinaryLogStatus,
+                Some(_) => ShowTarget::BinaryLogs,
                 None => return Err(self.error()),
             },
             "BINARY" => {
                 if self.eat_kws(&["LOG", "STATUS"]) {
-                    ShowWhat::BinaryLogStatus
+                    ShowTarget::BinaryLogStatus
                 } else {
                     self.expect_kw("LOGS")?;
-                    ShowWhat::BinaryLogs
+                    ShowTarget::BinaryLogs
                 }
             }
             "BINLOG" => {
                 self.expect_kw("EVENTS")?;
                 self.rest()?;
-                ShowWhat::BinlogEvents
+                ShowTarget::BinlogEvents
             }
-            "REPLICAS" => ShowWhat::Replicas,
+            "REPLICAS" => ShowTarget::Replicas,
             "SLAVE" | "REPLICA" => match self.eat_any(&["STATUS", "HOSTS"]) {
                 Some("STATUS") => {
                     self.rest()?;
-                    ShowWhat::ReplicaStatus
+                    ShowTarget::ReplicaStatus
                 }
-                Some(_) => ShowWhat::Replicas,
+                Some(_) => ShowTarget::Replicas,
                 None => return Err(self.error()),
             },
-            "PROFILES" => ShowWhat::Profiles,
-            "STATS_META" => ShowWhat::StatsMeta,
-            "STATS_HISTOGRAMS" => ShowWhat::StatsHistograms,
-            "STATS_HEALTHY" => ShowWhat::StatsHealthy,
+            "PROFILES" => ShowTarget::Profiles,
+            "STATS_META" => ShowTarget::StatsMeta,
+            "STATS_HISTOGRAMS" => ShowTarget::StatsHistograms,
+            "STATS_HEALTHY" => ShowTarget::StatsHealthy,
             "PROFILE" => {
                 self.rest()?;
-                ShowWhat::Profile
+                ShowTarget::Profile
             }
             "RELAYLOG" => return self.unsupported("SHOW RELAYLOG EVENTS"),
             "PARSE_TREE" => return self.unsupported("SHOW PARSE_TREE"),
@@ -184,32 +184,32 @@ impl Parser<'_> {
         })
     }
 
-    fn show_create(&mut self) -> Result<ShowWhat> {
+    fn show_create(&mut self) -> Result<ShowTarget> {
         let at = self.tok.start;
         let word = self.upper_word()?;
         Ok(match word.as_str() {
-            "TABLE" => ShowWhat::CreateTable(self.object_name()?),
-            "VIEW" => ShowWhat::CreateView(self.object_name()?),
+            "TABLE" => ShowTarget::CreateTable(self.object_name()?),
+            "VIEW" => ShowTarget::CreateView(self.object_name()?),
             "DATABASE" | "SCHEMA" => {
                 let if_not_exists = self.eat_if_not_exists()?;
-                ShowWhat::CreateDatabase { if_not_exists, name: self.ident()? }
+                ShowTarget::CreateDatabase { if_not_exists, name: self.ident()? }
             }
-            "USER" => ShowWhat::CreateUser(Some(self.account()?)),
-            "PROCEDURE" => ShowWhat::CreateRoutine { kind: "PROCEDURE", name: self.object_name()? },
-            "FUNCTION" => ShowWhat::CreateRoutine { kind: "FUNCTION", name: self.object_name()? },
-            "TRIGGER" => ShowWhat::CreateRoutine { kind: "TRIGGER", name: self.object_name()? },
-            "EVENT" => ShowWhat::CreateRoutine { kind: "EVENT", name: self.object_name()? },
+            "USER" => ShowTarget::CreateUser(Some(self.account()?)),
+            "PROCEDURE" => ShowTarget::CreateRoutine { kind: "PROCEDURE", name: self.object_name()? },
+            "FUNCTION" => ShowTarget::CreateRoutine { kind: "FUNCTION", name: self.object_name()? },
+            "TRIGGER" => ShowTarget::CreateRoutine { kind: "TRIGGER", name: self.object_name()? },
+            "EVENT" => ShowTarget::CreateRoutine { kind: "EVENT", name: self.object_name()? },
             _ => return Err(self.error_at(at)),
         })
     }
 
-    fn show_grants(&mut self) -> Result<ShowWhat> {
+    fn show_grants(&mut self) -> Result<ShowTarget> {
         if !self.eat_kw("FOR") {
-            return Ok(ShowWhat::Grants { user: None, using: Vec::new() });
+            return Ok(ShowTarget::Grants { user: None, using: Vec::new() });
         }
         let account = self.account()?;
         let using = if self.eat_kw("USING") { self.comma_list(Self::account)? } else { Vec::new() };
-        Ok(ShowWhat::Grants { user: (!account.current).then_some(account), using })
+        Ok(ShowTarget::Grants { user: (!account.current).then_some(account), using })
     }
 
     /// `[LIMIT [offset,] count]` as (offset, count).
@@ -249,8 +249,12 @@ impl Parser<'_> {
     /// Returns a syntax error, or a not-supported error for EXPLAIN INTO.
     pub fn explain(&mut self) -> Result<Statement> {
         self.bump();
-        let mut explain =
-            Explain { analyze: false, format: None, at: 0, target: ExplainTarget::Connection(0) };
+        let mut explain = Explain {
+            analyze: false,
+            format: None,
+            statement_offset: 0,
+            target: ExplainTarget::Connection(0),
+        };
         if self.eat_kw("ANALYZE") {
             explain.analyze = true;
         } else if self.eat_kw("EXTENDED") || self.eat_kw("PARTITIONS") {
@@ -273,7 +277,7 @@ impl Parser<'_> {
             || self.is_any(&["INSERT", "REPLACE", "UPDATE", "DELETE"]);
         // TABLE starts a query, but `DESC t` names a table.
         if explainable {
-            explain.at = self.tok.start;
+            explain.statement_offset = self.tok.start;
             explain.target = ExplainTarget::Statement(self.nested(Self::statement)?);
             return Ok(Statement::Explain(Box::new(explain)));
         }

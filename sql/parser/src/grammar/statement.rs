@@ -5,8 +5,8 @@ use rutile_error::Result;
 
 use super::cursor::Parser;
 use crate::ast::{
-    Analyze, Begin, EndTransaction, FlushWhat, HistogramClause, Kill, MaintenanceVerb, PrepareSource, Query,
-    Statement, TableLock,
+    Analyze, Begin, EndTransaction, FlushTarget, HistogramClause, Kill, MaintenanceOp, PrepareSource, Query,
+    Statement, TableLockType,
 };
 use crate::lexer::Tok;
 
@@ -232,9 +232,9 @@ impl Parser<'_> {
             let alias = if p.is_kw("LOW_PRIORITY") { None } else { p.table_alias()? };
             p.eat_kw("LOW_PRIORITY");
             let lock = match p.eat_any(&["READ", "WRITE"]) {
-                Some("READ") if p.eat_kw("LOCAL") => TableLock::ReadLocal,
-                Some("READ") => TableLock::Read,
-                Some(_) => TableLock::Write,
+                Some("READ") if p.eat_kw("LOCAL") => TableLockType::ReadLocal,
+                Some("READ") => TableLockType::Read,
+                Some(_) => TableLockType::Write,
                 None => return Err(p.error()),
             };
             Ok((name, alias, lock))
@@ -248,7 +248,7 @@ impl Parser<'_> {
             let at_name = self.is_ident();
             let names = if at_name { self.object_names()? } else { Vec::new() };
             let read_lock = self.eat_kws(&["WITH", "READ", "LOCK"]) || self.eat_kws(&["FOR", "EXPORT"]);
-            return Ok(Statement::Flush { local, what: vec![FlushWhat::Tables { names, read_lock }] });
+            return Ok(Statement::Flush { local, targets: vec![FlushTarget::Tables { names, read_lock }] });
         }
         let what = self.comma_list(|p| {
             let mut text = p.upper_word()?;
@@ -257,12 +257,12 @@ impl Parser<'_> {
                 text.push_str(&p.upper_word()?);
             }
             Ok(match text.as_str() {
-                "PRIVILEGES" => FlushWhat::Privileges,
-                "STATUS" => FlushWhat::Status,
-                _ => FlushWhat::Other(text),
+                "PRIVILEGES" => FlushTarget::Privileges,
+                "STATUS" => FlushTarget::Status,
+                _ => FlushTarget::Other(text),
             })
         })?;
-        Ok(Statement::Flush { local, what })
+        Ok(Statement::Flush { local, targets: what })
     }
 
     /// `UPDATE HISTOGRAM ON columns [WITH n BUCKETS] [AUTO | MANUAL UPDATE] | DROP HISTOGRAM ON columns`
@@ -309,10 +309,10 @@ impl Parser<'_> {
             || self.eat_kws(&["FOR", "UPGRADE"])
         {}
         let verb = match word {
-            "CHECK" => MaintenanceVerb::Check,
-            "CHECKSUM" => MaintenanceVerb::Checksum,
-            "OPTIMIZE" => MaintenanceVerb::Optimize,
-            _ => MaintenanceVerb::Repair,
+            "CHECK" => MaintenanceOp::Check,
+            "CHECKSUM" => MaintenanceOp::Checksum,
+            "OPTIMIZE" => MaintenanceOp::Optimize,
+            _ => MaintenanceOp::Repair,
         };
         Ok(Statement::TableMaintenance { verb, tables })
     }

@@ -78,8 +78,8 @@ impl Parser<'_> {
             "BLOB" => (T::Blob, Args::Length),
             "MEDIUMBLOB" => (T::MediumBlob, Args::None),
             "LONGBLOB" => (T::LongBlob, Args::None),
-            "ENUM" => return self.member_type(T::Enum),
-            "SET" => return self.member_type(T::Set),
+            "ENUM" => return self.enum_or_set_type(T::Enum),
+            "SET" => return self.enum_or_set_type(T::Set),
             "JSON" => (T::Json, Args::None),
             "VECTOR" => (T::Vector, Args::Length),
             _ => match geometry(&word) {
@@ -115,7 +115,7 @@ impl Parser<'_> {
         let mut ty = DataType::plain(name);
         self.type_args(&mut ty, if varying { Args::Required } else { Args::Length })?;
         if national {
-            self.note_national();
+            self.warn_national_charset();
             ty.charset = Some("utf8mb3".into());
         }
         self.type_attributes(&mut ty)?;
@@ -133,7 +133,7 @@ impl Parser<'_> {
     fn national_varchar(&mut self) -> Result<DataType> {
         let mut ty = DataType::plain(TypeName::VarChar);
         self.type_args(&mut ty, Args::Required)?;
-        self.note_national();
+        self.warn_national_charset();
         ty.charset = Some("utf8mb3".into());
         self.type_attributes(&mut ty)?;
         Ok(ty)
@@ -150,7 +150,7 @@ impl Parser<'_> {
         Ok(ty)
     }
 
-    fn member_type(&mut self, name: TypeName) -> Result<DataType> {
+    fn enum_or_set_type(&mut self, name: TypeName) -> Result<DataType> {
         let mut ty = DataType::plain(name);
         ty.elems = self.paren_list(Self::string_bytes)?;
         self.type_attributes(&mut ty)?;
@@ -192,7 +192,7 @@ impl Parser<'_> {
                 break;
             }
         }
-        self.note_number_type(ty, is_unsigned);
+        self.warn_deprecated_numeric_type(ty, is_unsigned);
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! Deprecation warnings raised during parsing. The messages match MySQL's verbatim.
 
-use rutile_expr::context::{Level, Warning};
+use rutile_expr::context::{Warning, WarningLevel};
 
 use super::cursor::Parser;
 use crate::ast::{DataType, TypeName};
@@ -14,44 +14,44 @@ const UNSIGNED: &str = "UNSIGNED for decimal and floating point data types is de
 
 impl Parser<'_> {
     /// Raises warning 1681 for deprecated syntax that has no replacement.
-    pub fn obsolete(&mut self, what: &str) {
-        self.warn(1681, format!("'{what}' is deprecated and will be removed in a future release."));
+    pub fn deprecated_without_replacement(&mut self, syntax: &str) {
+        self.warn(1681, format!("'{syntax}' is deprecated and will be removed in a future release."));
     }
 
     /// Raises warning 1287 for deprecated syntax that has a replacement.
-    pub fn deprecated(&mut self, what: &str, instead: &str) {
-        self.warn(1287, replaced(what, instead));
+    pub fn deprecated(&mut self, syntax: &str, replacement: &str) {
+        self.warn(1287, deprecation_message(syntax, replacement));
     }
 
     /// Raises a warning if `name` is a deprecated function.
-    pub fn note_call(&mut self, name: &str) {
+    pub fn warn_deprecated_function(&mut self, name: &str) {
         let message = match name.to_ascii_lowercase().as_str() {
             "found_rows" => "FOUND_ROWS() is deprecated and will be removed in a future release. Consider using COUNT(*) instead.".to_owned(),
-            "json_merge" => replaced("JSON_MERGE", "JSON_MERGE_PRESERVE/JSON_MERGE_PATCH"),
-            "master_pos_wait" => replaced("MASTER_POS_WAIT", "SOURCE_POS_WAIT"),
+            "json_merge" => deprecation_message("JSON_MERGE", "JSON_MERGE_PRESERVE/JSON_MERGE_PATCH"),
+            "master_pos_wait" => deprecation_message("MASTER_POS_WAIT", "SOURCE_POS_WAIT"),
             _ => return,
         };
-        self.call_warnings.push(Warning { level: Level::Warning, code: 1287, message });
+        self.call_warnings.push(Warning { level: WarningLevel::Warning, code: 1287, message });
     }
 
     /// Raises a warning if `name` is a deprecated character set.
-    pub fn note_charset(&mut self, name: &str) {
-        self.warnings.extend(of_charset(name));
+    pub fn warn_deprecated_charset(&mut self, name: &str) {
+        self.warnings.extend(charset_warning(name));
     }
 
     /// Raises a warning if `name`, the collation of a column, table or connection, is deprecated.
-    pub fn note_collation(&mut self, name: &str) {
-        self.warnings.extend(of_collation(name));
+    pub fn warn_deprecated_collation(&mut self, name: &str) {
+        self.warnings.extend(collation_warning(name));
     }
 
     /// Raises the warning for NCHAR, NVARCHAR, NATIONAL types and `N'…'` literals.
-    pub fn note_national(&mut self) {
+    pub fn warn_national_charset(&mut self) {
         self.warn(3720, NATIONAL);
     }
 
     /// Raises warnings for deprecated attributes of a numeric type. `unsigned` is true if UNSIGNED was
     /// written explicitly.
-    pub fn note_number_type(&mut self, ty: &DataType, unsigned: bool) {
+    pub fn warn_deprecated_numeric_type(&mut self, ty: &DataType, unsigned: bool) {
         use TypeName as T;
         if ty.zerofill {
             self.warn(1681, ZEROFILL);
@@ -74,27 +74,29 @@ impl Parser<'_> {
     }
 }
 
-fn replaced(what: &str, instead: &str) -> String {
-    format!("'{what}' is deprecated and will be removed in a future release. Please use {instead} instead")
+fn deprecation_message(syntax: &str, replacement: &str) -> String {
+    format!(
+        "'{syntax}' is deprecated and will be removed in a future release. Please use {replacement} instead"
+    )
 }
 
 fn warning(code: u16, message: String) -> Warning {
-    Warning { level: Level::Warning, code, message }
+    Warning { level: WarningLevel::Warning, code, message }
 }
 
 /// Returns the deprecation warning for a character set name, if any.
-pub fn of_charset(name: &str) -> Option<Warning> {
+pub fn charset_warning(name: &str) -> Option<Warning> {
     match name {
         "utf8" => Some(warning(3719, UTF8.to_owned())),
         "utf8mb3" | "ucs2" | "macroman" | "macce" | "dec8" | "hp8" => {
-            Some(warning(1287, replaced(name, "utf8mb4")))
+            Some(warning(1287, deprecation_message(name, "utf8mb4")))
         }
         _ => None,
     }
 }
 
 /// Returns the deprecation warning for a collation name, if any.
-pub fn of_collation(name: &str) -> Option<Warning> {
+pub fn collation_warning(name: &str) -> Option<Warning> {
     let rest = name.strip_prefix("utf8mb3_").or_else(|| name.strip_prefix("utf8_"))?;
     let message = format!(
         "'utf8mb3_{rest}' is a collation of the deprecated character set UTF8MB3. Please consider using UTF8MB4 with an appropriate collation instead."

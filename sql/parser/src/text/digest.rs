@@ -110,11 +110,11 @@ const FUNCTIONS: &[&str] = &[
 
 /// Tokens after which `+` and `-` are kept as operators rather than merged into a number. MySQL treats BY
 /// this way too.
-const ENDS_OF_VALUES: &[&str] = &[")", "TRUE", "FALSE", "BY", "END", "NULL", "}"];
+const VALUE_END_TOKENS: &[&str] = &[")", "TRUE", "FALSE", "BY", "END", "NULL", "}"];
 
 /// Tokens that can precede a value. After them NULL is a literal; elsewhere it is part of a type or a
 /// predicate.
-const BEGINS_OF_VALUES: &[&str] = &[
+const VALUE_START_TOKENS: &[&str] = &[
     "(",
     ",",
     "=",
@@ -167,19 +167,19 @@ const BEGINS_OF_VALUES: &[&str] = &[
 ];
 
 /// A token, as an index into [`TOKENS`].
-type Word = u16;
+type TokenId = u16;
 
-struct Words {
+struct TokenTable {
     /// MySQL token number and text.
     list: Vec<(u16, &'static str)>,
     /// Tokens by text. Hint tokens have a `+` prefix.
-    by_text: AHashMap<&'static str, Word>,
+    by_text: AHashMap<&'static str, TokenId>,
     /// Tokens by source keyword, with a flag that is true if it is a keyword only before a parenthesis.
-    keywords: AHashMap<&'static str, (Word, bool)>,
+    keywords: AHashMap<&'static str, (TokenId, bool)>,
     ends_value: Vec<bool>,
 }
 
-static WORDS: LazyLock<Words> = LazyLock::new(|| {
+static TOKENS: LazyLock<TokenTable> = LazyLock::new(|| {
     let number = |line: &'static str| {
         let (number, text) = line.split_once(' ').expect("line has a number and a text");
         (number.parse().expect("token number is valid"), text)
@@ -188,58 +188,58 @@ static WORDS: LazyLock<Words> = LazyLock::new(|| {
     let signs = ["(", ")", ",", ".", "+", "-", "*", "/", "%", "^", "&", "~", ":", "@", "{", "}", ";"];
     list.extend(signs.iter().map(|sign| (u16::from(sign.as_bytes()[0]), *sign)));
     list.push((u16::from(b'='), "+="));
-    let written = |word: &'static str| {
+    let canonical = |word: &'static str| {
         SYNONYMS.iter().find(|(name, _)| *name == word).map_or(word, |(_, written)| written)
     };
     let functions = FUNCTIONS.iter().copied();
-    let known = list.iter().map(|(_, text)| *text).collect::<std::collections::HashSet<_>>();
+    let numbered = list.iter().map(|(_, text)| *text).collect::<std::collections::HashSet<_>>();
     // Keywords without a token number do not occur in supported statements, but still need a text.
     let rare: Vec<&str> = keywords::all()
         .iter()
-        .map(|(word, _)| written(word))
-        .chain(functions.clone().map(written))
-        .filter(|word| !known.contains(word))
+        .map(|(word, _)| canonical(word))
+        .chain(functions.clone().map(canonical))
+        .filter(|word| !numbered.contains(word))
         .collect();
     list.extend(rare.into_iter().map(|word| (0, word)));
-    let by_text: AHashMap<&str, Word> =
-        list.iter().enumerate().map(|(place, (_, text))| (*text, place as Word)).collect();
-    let mut keywords: AHashMap<&str, (Word, bool)> =
-        functions.map(|word| (word, (by_text[written(word)], true))).collect();
-    keywords.extend(keywords::all().iter().map(|(word, _)| (*word, (by_text[written(word)], false))));
-    let ends_value = list.iter().map(|(_, text)| ENDS_OF_VALUES.contains(text)).collect();
+    let by_text: AHashMap<&str, TokenId> =
+        list.iter().enumerate().map(|(index, (_, text))| (*text, index as TokenId)).collect();
+    let mut keywords: AHashMap<&str, (TokenId, bool)> =
+        functions.map(|word| (word, (by_text[canonical(word)], true))).collect();
+    keywords.extend(keywords::all().iter().map(|(word, _)| (*word, (by_text[canonical(word)], false))));
+    let ends_value = list.iter().map(|(_, text)| VALUE_END_TOKENS.contains(text)).collect();
     for (_, text) in &mut list {
         *text = text.strip_prefix('+').filter(|word| !word.is_empty()).unwrap_or(text);
     }
-    Words { list, by_text, keywords, ends_value }
+    TokenTable { list, by_text, keywords, ends_value }
 });
 
 /// The tokens that the reduction rules refer to.
-struct Marks {
-    value: Word,
-    values: Word,
-    row: Word,
-    rows: Word,
-    wide_row: Word,
-    wide_rows: Word,
-    in_list: Word,
-    name: Word,
-    name_at: Word,
-    column: Word,
-    open: Word,
-    close: Word,
-    comma: Word,
-    dot: Word,
-    minus: Word,
-    plus: Word,
-    at: Word,
-    is_in: Word,
-    by: Word,
-    null: Word,
+struct SpecialTokens {
+    value: TokenId,
+    values: TokenId,
+    row: TokenId,
+    rows: TokenId,
+    wide_row: TokenId,
+    wide_rows: TokenId,
+    in_list: TokenId,
+    name: TokenId,
+    name_at: TokenId,
+    column: TokenId,
+    open: TokenId,
+    close: TokenId,
+    comma: TokenId,
+    dot: TokenId,
+    minus: TokenId,
+    plus: TokenId,
+    at: TokenId,
+    is_in: TokenId,
+    by: TokenId,
+    null: TokenId,
 }
 
-static MARKS: LazyLock<Marks> = LazyLock::new(|| {
-    let word = |text: &str| WORDS.by_text[text];
-    Marks {
+static SPECIAL: LazyLock<SpecialTokens> = LazyLock::new(|| {
+    let word = |text: &str| TOKENS.by_text[text];
+    SpecialTokens {
         value: word("?"),
         values: word("?, ..."),
         row: word("(?)"),
@@ -263,8 +263,8 @@ static MARKS: LazyLock<Marks> = LazyLock::new(|| {
     }
 });
 
-enum Piece<'a> {
-    Word(Word),
+enum DigestToken<'a> {
+    Word(TokenId),
     Name(Cow<'a, str>),
     /// An identifier followed by `@` in a hint.
     NameAt(Cow<'a, str>),
@@ -274,7 +274,7 @@ enum Piece<'a> {
 
 /// The normalized token stream of a statement.
 pub struct Digest<'a> {
-    pieces: Vec<Piece<'a>>,
+    tokens: Vec<DigestToken<'a>>,
     bytes: usize,
     /// The token stream reached its size limit and was truncated.
     full: bool,
@@ -286,7 +286,7 @@ pub struct Digest<'a> {
 impl<'a> Digest<'a> {
     /// Computes the digest of the first statement in `sql`.
     pub fn of(sql: &'a [u8], options: ParseOptions) -> Digest<'a> {
-        let mut digest = Digest { pieces: Vec::with_capacity(32), bytes: 0, full: false, lists: vec![false] };
+        let mut digest = Digest { tokens: Vec::with_capacity(32), bytes: 0, full: false, lists: vec![false] };
         let mut lexer = Lexer::new(sql, options.ansi_quotes, !options.no_backslash_escapes);
         let mut token = lexer.next_token();
         while token.kind == Tok::Semicolon {
@@ -303,20 +303,20 @@ impl<'a> Digest<'a> {
     /// Returns `DIGEST`: the SHA-256 hash of the token numbers and identifiers.
     pub fn hash(&self) -> [u8; 32] {
         let mut bytes = Vec::with_capacity(self.bytes);
-        let name = |bytes: &mut Vec<u8>, word: Word, name: &str| {
-            bytes.extend_from_slice(&WORDS.list[usize::from(word)].0.to_le_bytes());
+        let name = |bytes: &mut Vec<u8>, word: TokenId, name: &str| {
+            bytes.extend_from_slice(&TOKENS.list[usize::from(word)].0.to_le_bytes());
             bytes.extend_from_slice(&(name.len() as u16).to_le_bytes());
             bytes.extend_from_slice(name.as_bytes());
         };
-        for piece in &self.pieces {
-            match piece {
-                Piece::Word(word) => {
-                    bytes.extend_from_slice(&WORDS.list[usize::from(*word)].0.to_le_bytes());
+        for token in &self.tokens {
+            match token {
+                DigestToken::Word(word) => {
+                    bytes.extend_from_slice(&TOKENS.list[usize::from(*word)].0.to_le_bytes());
                 }
-                Piece::Name(text) => name(&mut bytes, MARKS.name, text),
-                Piece::NameAt(text) => name(&mut bytes, MARKS.name_at, text),
-                Piece::Column(number) => {
-                    bytes.extend_from_slice(&WORDS.list[usize::from(MARKS.column)].0.to_le_bytes());
+                DigestToken::Name(text) => name(&mut bytes, SPECIAL.name, text),
+                DigestToken::NameAt(text) => name(&mut bytes, SPECIAL.name_at, text),
+                DigestToken::Column(number) => {
+                    bytes.extend_from_slice(&TOKENS.list[usize::from(SPECIAL.column)].0.to_le_bytes());
                     bytes.extend_from_slice(&number.to_le_bytes());
                 }
             }
@@ -327,17 +327,17 @@ impl<'a> Digest<'a> {
     /// Returns `DIGEST_TEXT`.
     pub fn text(&self) -> String {
         let mut out = String::with_capacity(2 * self.bytes);
-        for piece in &self.pieces {
-            match piece {
-                Piece::Word(word) => {
-                    out.push_str(WORDS.list[usize::from(*word)].1);
-                    if *word != MARKS.at {
+        for token in &self.tokens {
+            match token {
+                DigestToken::Word(word) => {
+                    out.push_str(TOKENS.list[usize::from(*word)].1);
+                    if *word != SPECIAL.at {
                         out.push(' ');
                     }
                 }
-                Piece::Name(name) => out.extend(["`", name, "` "]),
-                Piece::NameAt(name) => out.extend(["`", name, "`@"]),
-                Piece::Column(number) => out.extend([&number.to_string(), " "]),
+                DigestToken::Name(name) => out.extend(["`", name, "` "]),
+                DigestToken::NameAt(name) => out.extend(["`", name, "`@"]),
+                DigestToken::Column(number) => out.extend([&number.to_string(), " "]),
             }
         }
         out.truncate(out.trim_end().len());
@@ -345,37 +345,37 @@ impl<'a> Digest<'a> {
     }
 
     /// Returns the token `back` positions before the last one, or `None` if an identifier is in between.
-    fn last(&self, back: usize) -> Option<Word> {
-        let word = |piece: &Piece<'_>| match piece {
-            Piece::Word(word) => Some(*word),
-            Piece::Column(_) => Some(MARKS.column),
-            Piece::Name(_) | Piece::NameAt(_) => None,
+    fn last(&self, back: usize) -> Option<TokenId> {
+        let word = |piece: &DigestToken<'_>| match piece {
+            DigestToken::Word(word) => Some(*word),
+            DigestToken::Column(_) => Some(SPECIAL.column),
+            DigestToken::Name(_) | DigestToken::NameAt(_) => None,
         };
-        self.pieces.iter().rev().map_while(word).nth(back)
+        self.tokens.iter().rev().map_while(word).nth(back)
     }
 
     fn pop(&mut self, count: usize) {
-        self.pieces.truncate(self.pieces.len() - count);
+        self.tokens.truncate(self.tokens.len() - count);
         self.bytes -= 2 * count;
     }
 
-    fn push(&mut self, piece: Piece<'a>) {
-        let bytes = match &piece {
-            Piece::Word(_) => 2,
-            Piece::Name(name) | Piece::NameAt(name) => 4 + name.len(),
-            Piece::Column(_) => 6,
+    fn push(&mut self, token: DigestToken<'a>) {
+        let bytes = match &token {
+            DigestToken::Word(_) => 2,
+            DigestToken::Name(name) | DigestToken::NameAt(name) => 4 + name.len(),
+            DigestToken::Column(_) => 6,
         };
         if self.bytes + bytes > BYTES_MAX {
             self.full = true;
             return;
         }
         self.bytes += bytes;
-        self.pieces.push(piece);
+        self.tokens.push(token);
     }
 
     fn push_text(&mut self, text: &str) {
-        if let Some(word) = WORDS.by_text.get(text) {
-            self.push(Piece::Word(*word));
+        if let Some(word) = TOKENS.by_text.get(text) {
+            self.push(DigestToken::Word(*word));
         }
     }
 
@@ -384,7 +384,7 @@ impl<'a> Digest<'a> {
         match token.kind {
             Tok::Int | Tok::Decimal | Tok::Float | Tok::HexNum | Tok::BitNum | Tok::HexStr | Tok::BitStr => {
                 if let Some(column) = self.column(token, next, sql) {
-                    return self.push(Piece::Column(column));
+                    return self.push(DigestToken::Column(column));
                 }
                 self.drop_signs();
                 self.push_value();
@@ -392,12 +392,12 @@ impl<'a> Digest<'a> {
             Tok::Str | Tok::NationalStr | Tok::Param => self.push_value(),
             Tok::UserVar => self.user_variable(text),
             Tok::AtAt => {
-                self.push(Piece::Word(MARKS.at));
-                self.push(Piece::Word(MARKS.at));
+                self.push(DigestToken::Word(SPECIAL.at));
+                self.push(DigestToken::Word(SPECIAL.at));
             }
             Tok::LParen => {
                 self.lists.push(false);
-                self.push(Piece::Word(MARKS.open));
+                self.push(DigestToken::Word(SPECIAL.open));
             }
             Tok::RParen => {
                 if self.lists.len() > 1 {
@@ -405,7 +405,7 @@ impl<'a> Digest<'a> {
                 }
                 self.close();
             }
-            Tok::QuotedIdent => self.push(Piece::Name(unquoted(text))),
+            Tok::QuotedIdent => self.push(DigestToken::Name(unquoted(text))),
             Tok::Word => {
                 self.word(text, sql.get(token.end..).unwrap_or_default(), options);
                 self.hint(&sql[token.end..next.start], options);
@@ -418,20 +418,20 @@ impl<'a> Digest<'a> {
     /// Returns the number if the token is a positional column reference, as in `ORDER BY 1, 2`. Such numbers
     /// are not normalized.
     fn column(&self, token: Token, next: Token, sql: &[u8]) -> Option<u32> {
-        let begins = self.last(0) == Some(MARKS.by) || self.last(0) == Some(MARKS.comma);
-        let follows_value = self.last(0) == Some(MARKS.comma)
-            && self.last(1).is_some_and(|word| word == MARKS.value || word == MARKS.values);
+        let begins = self.last(0) == Some(SPECIAL.by) || self.last(0) == Some(SPECIAL.comma);
+        let follows_value = self.last(0) == Some(SPECIAL.comma)
+            && self.last(1).is_some_and(|word| word == SPECIAL.value || word == SPECIAL.values);
         if token.kind != Tok::Int || !begins || follows_value || self.lists.last() != Some(&true) {
             return None;
         }
-        let goes_on: &[&[u8]] = &[
+        let infix_keywords: &[&[u8]] = &[
             b"COLLATE", b"IS", b"AND", b"OR", b"XOR", b"BETWEEN", b"LIKE", b"DIV", b"MOD", b"REGEXP",
             b"RLIKE", b"NOT", b"IN", b"MEMBER", b"SOUNDS",
         ];
         let word = &sql[next.start..next.end];
         let ends = match next.kind {
             Tok::Eof | Tok::Semicolon | Tok::Comma | Tok::RParen => true,
-            Tok::Word => !goes_on.iter().any(|other| other.eq_ignore_ascii_case(word)),
+            Tok::Word => !infix_keywords.iter().any(|other| other.eq_ignore_ascii_case(word)),
             _ => false,
         };
         ends.then(|| std::str::from_utf8(&sql[token.start..token.end]).ok()?.parse().ok()).flatten()
@@ -440,8 +440,8 @@ impl<'a> Digest<'a> {
     /// Removes the unary signs that precede a numeric literal.
     fn drop_signs(&mut self) {
         while let (Some(sign), Some(before)) = (self.last(0), self.last(1)) {
-            let is_sign = sign == MARKS.minus || sign == MARKS.plus;
-            let is_value = before == MARKS.value || before == MARKS.values || before == MARKS.column;
+            let is_sign = sign == SPECIAL.minus || sign == SPECIAL.plus;
+            let is_value = before == SPECIAL.value || before == SPECIAL.values || before == SPECIAL.column;
             if !is_sign || is_value || self.ends_value(before) {
                 return;
             }
@@ -449,82 +449,83 @@ impl<'a> Digest<'a> {
         }
     }
 
-    fn ends_value(&self, word: Word) -> bool {
-        let rows = [MARKS.row, MARKS.rows, MARKS.wide_row, MARKS.wide_rows, MARKS.in_list];
-        rows.contains(&word) || WORDS.ends_value[usize::from(word)]
+    fn ends_value(&self, word: TokenId) -> bool {
+        let rows = [SPECIAL.row, SPECIAL.rows, SPECIAL.wide_row, SPECIAL.wide_rows, SPECIAL.in_list];
+        rows.contains(&word) || TOKENS.ends_value[usize::from(word)]
     }
 
     fn push_value(&mut self) {
-        let before = self.last(1).filter(|_| self.last(0) == Some(MARKS.comma));
-        if before.is_some_and(|word| word == MARKS.value || word == MARKS.values) {
+        let before = self.last(1).filter(|_| self.last(0) == Some(SPECIAL.comma));
+        if before.is_some_and(|word| word == SPECIAL.value || word == SPECIAL.values) {
             self.pop(2);
-            return self.push(Piece::Word(MARKS.values));
+            return self.push(DigestToken::Word(SPECIAL.values));
         }
-        self.push(Piece::Word(MARKS.value));
+        self.push(DigestToken::Word(SPECIAL.value));
     }
 
     fn close(&mut self) {
-        let inner = self.last(0).filter(|_| self.last(1) == Some(MARKS.open));
+        let inner = self.last(0).filter(|_| self.last(1) == Some(SPECIAL.open));
         let (one, many) = match inner {
-            Some(word) if word == MARKS.value => (MARKS.row, MARKS.rows),
-            Some(word) if word == MARKS.values => (MARKS.wide_row, MARKS.wide_rows),
-            _ => return self.push(Piece::Word(MARKS.close)),
+            Some(word) if word == SPECIAL.value => (SPECIAL.row, SPECIAL.rows),
+            Some(word) if word == SPECIAL.values => (SPECIAL.wide_row, SPECIAL.wide_rows),
+            _ => return self.push(DigestToken::Word(SPECIAL.close)),
         };
         self.pop(2);
-        if self.last(0) == Some(MARKS.comma) && self.last(1).is_some_and(|word| word == one || word == many) {
+        if self.last(0) == Some(SPECIAL.comma) && self.last(1).is_some_and(|word| word == one || word == many)
+        {
             self.pop(2);
-            return self.push(Piece::Word(many));
+            return self.push(DigestToken::Word(many));
         }
-        if self.last(0) == Some(MARKS.is_in) {
+        if self.last(0) == Some(SPECIAL.is_in) {
             self.pop(1);
-            return self.push(Piece::Word(MARKS.in_list));
+            return self.push(DigestToken::Word(SPECIAL.in_list));
         }
-        self.push(Piece::Word(one));
+        self.push(DigestToken::Word(one));
     }
 
     /// Adds a user variable. Only a backquoted name is preserved.
     fn user_variable(&mut self, text: &'a [u8]) {
-        self.push(Piece::Word(MARKS.at));
+        self.push(DigestToken::Word(SPECIAL.at));
         match text.get(1) {
             None => {}
-            Some(b'`') => self.push(Piece::Name(unquoted(&text[1..]))),
+            Some(b'`') => self.push(DigestToken::Name(unquoted(&text[1..]))),
             Some(_) => self.push_value(),
         }
     }
 
-    fn word(&mut self, text: &'a [u8], behind: &[u8], options: ParseOptions) {
+    fn word(&mut self, text: &'a [u8], following: &[u8], options: ParseOptions) {
         let mut upper = [0u8; KEYWORD_BYTES_MAX];
-        let known = upper.get_mut(..text.len()).and_then(|upper| {
+        let keyword = upper.get_mut(..text.len()).and_then(|upper| {
             upper.copy_from_slice(text);
             upper.make_ascii_uppercase();
-            WORDS.keywords.get(std::str::from_utf8(upper).ok()?).copied()
+            TOKENS.keywords.get(std::str::from_utf8(upper).ok()?).copied()
         });
         let opens = match options.ignore_space {
-            true => behind.trim_ascii_start().first() == Some(&b'('),
-            false => behind.first() == Some(&b'('),
+            true => following.trim_ascii_start().first() == Some(&b'('),
+            false => following.first() == Some(&b'('),
         };
-        let known = known.filter(|(_, is_function)| opens || !is_function);
+        let keyword = keyword.filter(|(_, is_function)| opens || !is_function);
         let name = String::from_utf8_lossy(text);
         // A word next to a dot is always an identifier, except in `@@global.x`.
-        let has_dot = behind.first() == Some(&b'.') && self.last(0) != Some(MARKS.at);
-        if self.last(0) == Some(MARKS.dot) || has_dot {
-            return self.push(Piece::Name(name));
+        let has_dot = following.first() == Some(&b'.') && self.last(0) != Some(SPECIAL.at);
+        if self.last(0) == Some(SPECIAL.dot) || has_dot {
+            return self.push(DigestToken::Name(name));
         }
         if name.strip_prefix('_').is_some_and(|name| types::is_charset(&name.to_ascii_lowercase())) {
             return self.push_text("(_charset)");
         }
-        let Some((word, _)) = known else { return self.push(Piece::Name(name)) };
-        let shown = |word: Option<Word>| word.map_or("", |word| WORDS.list[usize::from(word)].1);
+        let Some((word, _)) = keyword else { return self.push(DigestToken::Name(name)) };
+        let text_of = |word: Option<TokenId>| word.map_or("", |word| TOKENS.list[usize::from(word)].1);
         // In `NOT NULL`, NULL is a value if a value could start before the NOT.
-        let before = match shown(self.last(0)) {
-            "NOT" => shown(self.last(1)),
+        let before = match text_of(self.last(0)) {
+            "NOT" => text_of(self.last(1)),
             before => before,
         };
-        if word == MARKS.null && BEGINS_OF_VALUES.contains(&before) {
+        if word == SPECIAL.null && VALUE_START_TOKENS.contains(&before) {
             return self.push_value();
         }
-        match WORDS.list[usize::from(word)].1 {
-            "ROLLUP" if shown(self.last(0)) == "WITH" => {
+        match TOKENS.list[usize::from(word)].1 {
+            "ROLLUP" if text_of(self.last(0)) == "WITH" => {
                 self.pop(1);
                 return self.push_text("WITH ROLLUP");
             }
@@ -532,12 +533,12 @@ impl<'a> Digest<'a> {
             "SELECT" | "SET" | "VALUES" | "LIMIT" => self.set_list(false),
             _ => {}
         }
-        self.push(Piece::Word(word));
+        self.push(DigestToken::Word(word));
     }
 
-    fn set_list(&mut self, goes_on: bool) {
+    fn set_list(&mut self, in_list: bool) {
         if let Some(list) = self.lists.last_mut() {
-            *list = goes_on;
+            *list = in_list;
         }
     }
 
@@ -559,9 +560,9 @@ impl<'a> Digest<'a> {
                 Tok::Word if text[0].is_ascii_digit() => self.push_value(),
                 Tok::Word => {
                     let name = String::from_utf8_lossy(text);
-                    match WORDS.by_text.get(format!("+{}", name.to_ascii_uppercase()).as_str()) {
-                        Some(word) => self.push(Piece::Word(*word)),
-                        None => self.push(Piece::Name(name)),
+                    match TOKENS.by_text.get(format!("+{}", name.to_ascii_uppercase()).as_str()) {
+                        Some(word) => self.push(DigestToken::Word(*word)),
+                        None => self.push(DigestToken::Name(name)),
                     }
                 }
                 Tok::UserVar if text.len() > 1 => {
@@ -569,14 +570,14 @@ impl<'a> Digest<'a> {
                         b'`' | b'"' => unquoted(&text[1..]),
                         _ => String::from_utf8_lossy(&text[1..]),
                     };
-                    match self.pieces.pop() {
-                        Some(Piece::Name(table)) => self.pieces.push(Piece::NameAt(table)),
+                    match self.tokens.pop() {
+                        Some(DigestToken::Name(table)) => self.tokens.push(DigestToken::NameAt(table)),
                         other => {
-                            self.pieces.extend(other);
-                            self.push(Piece::Word(MARKS.at));
+                            self.tokens.extend(other);
+                            self.push(DigestToken::Word(SPECIAL.at));
                         }
                     }
-                    self.push(Piece::Name(name));
+                    self.push(DigestToken::Name(name));
                 }
                 Tok::Eq => self.push_text("+="),
                 _ => self.add(inner, token, token, options),
@@ -612,7 +613,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digests_are_those_of_mysql() {
+    fn digests_match_mysql() {
         let cases = [
             (
                 "select a, t.b, 'x', 1 + 2, -1, a -1, null, true, @a from t as q where a in (1,2) and b in (1) limit 1;",

@@ -1,5 +1,5 @@
 //! Transformations of SQL text that work on tokens: digests, parameterization, and optimizer hint substitution.
 
 pub mod digest;
+pub mod hint_transfer;
 pub mod normalize;
-pub mod rehint;

@@ -13,7 +13,7 @@ use crate::options::ParseOptions;
 
 /// SQL text whose literals have been replaced by parameters.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Parameters {
+pub struct ParameterizedSql {
     /// The text with `?` markers.
     pub text: Vec<u8>,
     /// The extracted values: integers, strings, and decimals that are assigned or inserted.
@@ -28,7 +28,7 @@ const DECIMAL_CHARS_MAX: usize = 30;
 const TEXT_BYTES_MAX: usize = 4096;
 
 /// Keywords after which no more literals are parameterized.
-const ENDS: &[&[u8]] = &[
+const STOP_KEYWORDS: &[&[u8]] = &[
     b"GROUP",
     b"HAVING",
     b"ORDER",
@@ -49,7 +49,7 @@ const ENDS: &[&[u8]] = &[
 
 /// The clause being scanned, which determines the literals to parameterize.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum ScannedClause {
     /// No literals are parameterized.
     Verbatim,
     /// `SET column = value`
@@ -60,28 +60,28 @@ enum Stage {
     Where,
 }
 
-struct Scan<'a> {
+struct Parameterizer<'a> {
     sql: &'a [u8],
-    stage: Stage,
+    clause: ScannedClause,
     is_insert: bool,
     depth: usize,
     /// Parenthesis depth of the enclosing `IN (…)` list.
-    list: Option<usize>,
+    in_list_depth: Option<usize>,
     /// A BETWEEN is waiting for its AND.
-    between: bool,
+    in_between: bool,
     /// The last token was the AND of a BETWEEN.
-    upper: bool,
+    after_between_and: bool,
     /// The last token was IN.
     after_in: bool,
-    before: Tok,
-    out: Parameters,
+    previous: Tok,
+    out: ParameterizedSql,
     /// Offset up to which the text has been copied to the output.
     copied: usize,
 }
 
 /// Replaces eligible literals with parameters. Returns `None` if there are none, or if the text is another
 /// kind of statement, has several statements or already has parameters.
-pub fn parameters(sql: &[u8], options: ParseOptions) -> Option<Parameters> {
+pub fn parameterize(sql: &[u8], options: ParseOptions) -> Option<ParameterizedSql> {
     if sql.len() > TEXT_BYTES_MAX || memchr::memmem::find(sql, b"/*").is_some() {
         return None;
     }
@@ -89,17 +89,17 @@ pub fn parameters(sql: &[u8], options: ParseOptions) -> Option<Parameters> {
     let mut token = lexer.next_token();
     let verbs: [&[u8]; 4] = [b"SELECT", b"UPDATE", b"DELETE", b"INSERT"];
     let verb = verbs.iter().position(|verb| is_word(sql, token, verb))?;
-    let mut scan = Scan {
+    let mut scan = Parameterizer {
         sql,
-        stage: Stage::Verbatim,
+        clause: ScannedClause::Verbatim,
         is_insert: verb == 3,
         depth: 0,
-        list: None,
-        between: false,
-        upper: false,
+        in_list_depth: None,
+        in_between: false,
+        after_between_and: false,
         after_in: false,
-        before: Tok::Word,
-        out: Parameters { text: Vec::with_capacity(sql.len()), values: Vec::new() },
+        previous: Tok::Word,
+        out: ParameterizedSql { text: Vec::with_capacity(sql.len()), values: Vec::new() },
         copied: 0,
     };
     token = lexer.next_token();
@@ -118,7 +118,7 @@ pub fn parameters(sql: &[u8], options: ParseOptions) -> Option<Parameters> {
             }
             _ => {}
         }
-        ended = scan.pass(token);
+        ended = scan.advance(token);
         token = next;
     }
     if scan.out.values.is_empty() {
@@ -132,32 +132,38 @@ fn is_word(sql: &[u8], token: Token, word: &[u8]) -> bool {
     token.kind == Tok::Word && sql[token.start..token.end].eq_ignore_ascii_case(word)
 }
 
-impl Scan<'_> {
+impl Parameterizer<'_> {
     /// Returns true if the current literal, followed by `next`, can be parameterized.
     fn is_value(&self, kind: Tok, next: Token) -> bool {
         let word = |word: &[u8]| is_word(self.sql, next, word);
         let ends = match next.kind {
             Tok::Eof | Tok::Semicolon | Tok::RParen | Tok::Comma => true,
-            Tok::Word => word(b"AND") || word(b"OR") || word(b"WHERE") || ENDS.iter().any(|end| word(end)),
+            Tok::Word => {
+                word(b"AND") || word(b"OR") || word(b"WHERE") || STOP_KEYWORDS.iter().any(|end| word(end))
+            }
             _ => false,
         };
-        let listed = self.list == Some(self.depth) && matches!(self.before, Tok::LParen | Tok::Comma);
-        ends && match self.stage {
-            Stage::Verbatim => false,
-            Stage::Set => {
-                let is_added = matches!(self.before, Tok::Plus | Tok::Minus) && kind != Tok::Str;
-                self.depth == 0 && (self.before == Tok::Eq || is_added)
+        let listed =
+            self.in_list_depth == Some(self.depth) && matches!(self.previous, Tok::LParen | Tok::Comma);
+        ends && match self.clause {
+            ScannedClause::Verbatim => false,
+            ScannedClause::Set => {
+                let is_added = matches!(self.previous, Tok::Plus | Tok::Minus) && kind != Tok::Str;
+                self.depth == 0 && (self.previous == Tok::Eq || is_added)
             }
             // A decimal is converted to the type of the other operand at plan time, so it must stay a
             // literal.
-            Stage::Where if kind == Tok::Decimal => false,
-            Stage::Values => self.depth == 1 && matches!(self.before, Tok::LParen | Tok::Comma),
-            Stage::Where => {
+            ScannedClause::Where if kind == Tok::Decimal => false,
+            ScannedClause::Values => self.depth == 1 && matches!(self.previous, Tok::LParen | Tok::Comma),
+            ScannedClause::Where => {
                 let compared = matches!(
-                    self.before,
+                    self.previous,
                     Tok::Eq | Tok::NullSafeEq | Tok::Ne | Tok::Lt | Tok::Le | Tok::Gt | Tok::Ge
                 );
-                compared || listed || self.upper || (self.between && self.before == Tok::Word && word(b"AND"))
+                compared
+                    || listed
+                    || self.after_between_and
+                    || (self.in_between && self.previous == Tok::Word && word(b"AND"))
             }
         }
     }
@@ -174,44 +180,44 @@ impl Scan<'_> {
     }
 
     /// Advances past a token. Returns true if no later literal can be parameterized.
-    fn pass(&mut self, token: Token) -> bool {
+    fn advance(&mut self, token: Token) -> bool {
         let (mut upper, mut after_in) = (false, false);
         match token.kind {
             Tok::LParen => {
                 self.depth += 1;
                 if self.after_in {
-                    self.list = Some(self.depth);
+                    self.in_list_depth = Some(self.depth);
                 }
             }
             Tok::RParen => {
-                if self.list == Some(self.depth) {
-                    self.list = None;
+                if self.in_list_depth == Some(self.depth) {
+                    self.in_list_depth = None;
                 }
                 self.depth = self.depth.saturating_sub(1);
             }
             Tok::Word => {
                 let word = |word: &[u8]| is_word(self.sql, token, word);
-                let inside = self.stage != Stage::Verbatim;
+                let inside = self.clause != ScannedClause::Verbatim;
                 if self.depth == 0 && word(b"WHERE") {
-                    self.stage = Stage::Where;
+                    self.clause = ScannedClause::Where;
                 } else if self.depth == 0 && word(b"SET") && !inside {
-                    self.stage = Stage::Set;
+                    self.clause = ScannedClause::Set;
                 } else if self.depth == 0 && self.is_insert && !inside && (word(b"VALUES") || word(b"VALUE"))
                 {
-                    self.stage = Stage::Values;
-                } else if inside && ENDS.iter().any(|end| word(end)) {
+                    self.clause = ScannedClause::Values;
+                } else if inside && STOP_KEYWORDS.iter().any(|end| word(end)) {
                     return true;
                 } else if word(b"BETWEEN") {
-                    self.between = true;
+                    self.in_between = true;
                 } else if word(b"AND") {
-                    upper = std::mem::take(&mut self.between);
+                    upper = std::mem::take(&mut self.in_between);
                 } else if word(b"IN") {
                     after_in = true;
                 }
             }
             _ => {}
         }
-        (self.upper, self.after_in, self.before) = (upper, after_in, token.kind);
+        (self.after_between_and, self.after_in, self.previous) = (upper, after_in, token.kind);
         false
     }
 }
@@ -235,8 +241,8 @@ fn value_of(kind: Tok, text: &[u8], escapes: bool) -> Option<Datum> {
 mod tests {
     use super::*;
 
-    fn normal(sql: &str) -> Option<(String, Vec<String>)> {
-        let found = parameters(sql.as_bytes(), ParseOptions::default())?;
+    fn normalize(sql: &str) -> Option<(String, Vec<String>)> {
+        let found = parameterize(sql.as_bytes(), ParseOptions::default())?;
         let values = found.values.iter().map(|value| match value {
             Datum::Int(number) => number.to_string(),
             Datum::Decimal(number) => number.to_string(),
@@ -245,27 +251,31 @@ mod tests {
         Some((String::from_utf8(found.text).expect("UTF-8"), values.collect()))
     }
 
-    fn becomes(sql: &str, text: &str, values: &[&str]) {
-        let (found, found_values) = normal(sql).unwrap_or_else(|| panic!("no parameters in {sql}"));
+    fn assert_parameterized(sql: &str, text: &str, values: &[&str]) {
+        let (found, found_values) = normalize(sql).unwrap_or_else(|| panic!("no parameters in {sql}"));
         assert_eq!(found, text);
         assert_eq!(found_values, values, "{sql}");
     }
 
     #[test]
-    fn values_that_are_compared_become_parameters() {
-        becomes("SELECT c FROM t WHERE id=5043", "SELECT c FROM t WHERE id=?", &["5043"]);
-        becomes(
+    fn compared_and_assigned_literals_become_parameters() {
+        assert_parameterized("SELECT c FROM t WHERE id=5043", "SELECT c FROM t WHERE id=?", &["5043"]);
+        assert_parameterized(
             "select 'x', 1 from t where a >= 7 and b in (1, 'y') or c between 'k' and 9 limit 10",
             "select 'x', 1 from t where a >= ? and b in (?, ?) or c between ? and ? limit 10",
             &["7", "1", "\"y\"", "\"k\"", "9"],
         );
-        becomes("DELETE FROM t WHERE (a = 1) ORDER BY 1;", "DELETE FROM t WHERE (a = ?) ORDER BY 1;", &["1"]);
-        becomes(
+        assert_parameterized(
+            "DELETE FROM t WHERE (a = 1) ORDER BY 1;",
+            "DELETE FROM t WHERE (a = ?) ORDER BY 1;",
+            &["1"],
+        );
+        assert_parameterized(
             "UPDATE t SET a = a + 1.50, b = b * 2, c = 'z' WHERE id = 4",
             "UPDATE t SET a = a + ?, b = b * 2, c = ? WHERE id = ?",
             &["1.50", "\"z\"", "4"],
         );
-        becomes(
+        assert_parameterized(
             "INSERT INTO t (a, b) VALUES (1, 'x'), (2 + 1, NULL)",
             "INSERT INTO t (a, b) VALUES (?, ?), (2 + 1, NULL)",
             &["1", "\"x\""],
@@ -273,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_something_stays() {
+    fn context_dependent_literals_are_not_replaced() {
         for sql in [
             "SELECT 1",
             "SELECT a = 1 FROM t",
@@ -295,24 +305,25 @@ mod tests {
             "SELECT a FROM t ORDER BY 1 LIMIT 5",
             "INSERT INTO t SELECT 1",
         ] {
-            assert_eq!(normal(sql), None, "{sql}");
+            assert_eq!(normalize(sql), None, "{sql}");
         }
     }
 
     #[test]
-    fn other_texts_are_left_alone() {
+    fn ineligible_statements_are_not_parameterized() {
         for sql in [
             "SELECT a FROM t WHERE a = 1; SELECT 2",
             "SELECT /*+ NO_INDEX */ a FROM t WHERE a = 1",
             "SELECT a FROM t WHERE a = ?",
             "SET x = 1",
         ] {
-            assert_eq!(normal(sql), None, "{sql}");
+            assert_eq!(normalize(sql), None, "{sql}");
         }
         let ansi = ParseOptions { ansi_quotes: true, ..ParseOptions::default() };
-        assert_eq!(parameters(b"SELECT a FROM t WHERE a = \"b\"", ansi), None);
+        assert_eq!(parameterize(b"SELECT a FROM t WHERE a = \"b\"", ansi), None);
         let plain = ParseOptions { no_backslash_escapes: true, ..ParseOptions::default() };
-        let found = parameters(b"SELECT a FROM t WHERE a = 'b\\n'", plain).expect("statement has a parameter");
+        let found =
+            parameterize(b"SELECT a FROM t WHERE a = 'b\\n'", plain).expect("statement has a parameter");
         assert_eq!(found.values, [Datum::String("b\\n".to_owned())]);
     }
 }

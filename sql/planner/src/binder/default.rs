@@ -32,8 +32,8 @@ pub fn bind_defaults(db: &str, table: &TableInfo, ctx: BindContext<'_>) -> Resul
 /// Fails if a stored expression cannot be parsed or bound.
 pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
     let mut binder = Binder::new(ctx, 0);
-    binder.own_columns = &table.columns;
-    let row = row_of(written_columns(&table.columns))?;
+    binder.definition_columns = &table.columns;
+    let row = row_scope(written_columns(&table.columns))?;
     let mut rules = RowRules { router: super::bind_router(table, ctx)?, ..RowRules::default() };
     for check in table.checks.iter().filter(|check| check.enforced) {
         rules.checks.push((check.name.clone(), binder.bind_text(&check.expr, &row)?));
@@ -53,8 +53,8 @@ pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
 /// Fails if `text` is not a valid expression over these columns.
 pub fn bind_over_columns(text: &str, columns: &[ColumnInfo], ctx: BindContext<'_>) -> Result<Expr> {
     let mut binder = Binder::new(ctx, 0);
-    binder.own_columns = columns;
-    binder.bind_text(text, &row_of(written_columns(columns))?)
+    binder.definition_columns = columns;
+    binder.bind_text(text, &row_scope(written_columns(columns))?)
 }
 
 /// Returns the row's columns by offset, including those that are being added or dropped, as they are still
@@ -71,7 +71,7 @@ fn written_columns(all: &[ColumnInfo]) -> Vec<OutputColumn> {
 }
 
 /// Builds the name scope for an expression over `columns`.
-fn row_of(columns: impl IntoIterator<Item = OutputColumn>) -> Result<Rc<ScopeChain>> {
+fn row_scope(columns: impl IntoIterator<Item = OutputColumn>) -> Result<Rc<ScopeChain>> {
     let mut scope = Scope::default();
     scope.add_table("", "", columns.into_iter().map(|column| (column, true)))?;
     Ok(Rc::new(ScopeChain::new(scope, None)))
@@ -92,7 +92,7 @@ pub fn bind_load(
     let (mut binder, table) = (Binder::new(ctx, 0), &target.table);
     for (position, (name, ty)) in variables.iter().enumerate() {
         let column = OutputColumn::computed(table.columns.len() + position, *name, ty.clone());
-        binder.fields.insert(name.to_lowercase(), column);
+        binder.load_variables.insert(name.to_lowercase(), column);
     }
     let mut scope = Scope::default();
     let columns = target.columns.iter().map(|column| {
@@ -137,7 +137,7 @@ impl Binder<'_> {
         text: &str,
         columns: impl IntoIterator<Item = OutputColumn>,
     ) -> Result<Expr> {
-        self.bind_text(text, &row_of(columns)?)
+        self.bind_text(text, &row_scope(columns)?)
     }
 
     fn bind_text(&mut self, text: &str, row: &Rc<ScopeChain>) -> Result<Expr> {

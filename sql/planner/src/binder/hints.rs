@@ -7,9 +7,9 @@
 //!
 //! Other hints are ignored. A name that matches no table or index of the query block raises a warning.
 
-use rutile_expr::context::{Level, Warnings};
+use rutile_expr::context::{WarningLevel, Warnings};
 
-use crate::plan::logical::{IndexHint, IndexHintKind, Join, JoinKind, JoinMethod, LogicalPlan};
+use crate::plan::logical::{IndexHint, IndexHintKind, JoinKind, JoinMethod, LogicalJoin, LogicalPlan};
 use crate::plan::schema::Schema;
 use rutile_error::Error;
 use rutile_parser::ast;
@@ -28,13 +28,13 @@ pub fn execution_time_ms(query: &ast::Query) -> Option<u64> {
 /// Applies the hints of `select` to the plan of its FROM clause.
 pub(super) fn apply(mut plan: LogicalPlan, select: &ast::Select, warnings: &Warnings) -> LogicalPlan {
     if select.straight_join {
-        straighten(&mut plan);
+        fix_join_order(&mut plan);
     }
     for hint in &select.hints {
-        let tables = known_tables(&plan, hint, warnings);
+        let tables = resolve_hint_tables(&plan, hint, warnings);
         match hint.name.as_str() {
-            "JOIN_FIXED_ORDER" | "STRAIGHT_JOIN" => straighten(&mut plan),
-            "JOIN_ORDER" | "JOIN_PREFIX" | "LEADING" => plan = lead(plan, &tables),
+            "JOIN_FIXED_ORDER" | "STRAIGHT_JOIN" => fix_join_order(&mut plan),
+            "JOIN_ORDER" | "JOIN_PREFIX" | "LEADING" => plan = apply_leading(plan, &tables),
             "HASH_JOIN" | "BNL" => set_method(&mut plan, &tables, JoinMethod::Hash),
             "MERGE_JOIN" => set_method(&mut plan, &tables, JoinMethod::Merge),
             "INL_JOIN" | "TIDB_INLJ" | "INL_HASH_JOIN" => set_method(&mut plan, &tables, JoinMethod::Index),
@@ -47,17 +47,17 @@ pub(super) fn apply(mut plan: LogicalPlan, select: &ast::Select, warnings: &Warn
 }
 
 /// Returns the hint's tables that exist in the query block, and raises a warning for each of the others.
-fn known_tables(plan: &LogicalPlan, hint: &Hint, warnings: &Warnings) -> Vec<String> {
+fn resolve_hint_tables(plan: &LogicalPlan, hint: &Hint, warnings: &Warnings) -> Vec<String> {
     let takes_tables = !matches!(hint.name.as_str(), "QB_NAME" | "RESOURCE_GROUP");
-    let mut known = Vec::new();
+    let mut resolved = Vec::new();
     for table in hint.tables.iter().filter(|_| takes_tables) {
         if let Some(block) = table.block.as_ref().or(hint.block.as_ref()) {
             let warning = Error::UnknownQbName { block: block.to_string(), hint: hint.name.to_string() };
-            warnings.push(Level::Warning, warning.code(), warning.to_string());
+            warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         } else if has_table(plan, &table.name) {
-            known.push(table.name.clone());
+            resolved.push(table.name.clone());
         } else {
-            let place = match hint.name.as_str() {
+            let block_suffix = match hint.name.as_str() {
                 // Join order hints do not apply to a single table.
                 "JOIN_ORDER" | "JOIN_PREFIX" | "JOIN_SUFFIX" | "LEADING" => match plan {
                     LogicalPlan::Join(_) => String::new(),
@@ -67,13 +67,13 @@ fn known_tables(plan: &LogicalPlan, hint: &Hint, warnings: &Warnings) -> Vec<Str
             };
             let warning = Error::UnresolvedHintTable {
                 table: table.name.to_string(),
-                place: place.to_string(),
+                place: block_suffix.to_string(),
                 hint: hint.name.to_string(),
             };
-            warnings.push(Level::Warning, warning.code(), warning.to_string());
+            warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         }
     }
-    known
+    resolved
 }
 
 fn has_table(plan: &LogicalPlan, name: &str) -> bool {
@@ -93,9 +93,9 @@ fn choose_indexes(plan: &mut LogicalPlan, hint: &Hint, kind: IndexHintKind, warn
             let is_known = |name: &String| indexes().any(|known| known.eq_ignore_ascii_case(name));
             let (known, unknown): (Vec<_>, Vec<_>) = hint.indexes.iter().cloned().partition(is_known);
             for index in unknown {
-                let place = format!("`{}`@`select#{}` `{index}`", scan.alias, hint.select);
-                let warning = Error::UnresolvedHintName { name: place, hint: hint.name.to_string() };
-                warnings.push(Level::Warning, warning.code(), warning.to_string());
+                let qualified_name = format!("`{}`@`select#{}` `{index}`", scan.alias, hint.select);
+                let warning = Error::UnresolvedHintName { name: qualified_name, hint: hint.name.to_string() };
+                warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
             }
             let indexes: Vec<_> = if hint.indexes.is_empty() { indexes().collect() } else { known };
             if !indexes.is_empty() {
@@ -110,11 +110,11 @@ fn choose_indexes(plan: &mut LogicalPlan, hint: &Hint, kind: IndexHintKind, warn
     }
 }
 
-fn straighten(plan: &mut LogicalPlan) {
+fn fix_join_order(plan: &mut LogicalPlan) {
     if let LogicalPlan::Join(join) = plan {
         join.straight = true;
-        straighten(&mut join.left);
-        straighten(&mut join.right);
+        fix_join_order(&mut join.left);
+        fix_join_order(&mut join.right);
     }
 }
 
@@ -133,16 +133,16 @@ fn set_method(plan: &mut LogicalPlan, tables: &[String], method: JoinMethod) {
 
 /// Reorders a join so that the named tables come first, in the given order, followed by the others as
 /// written. Outer joins are not reordered.
-fn lead(plan: LogicalPlan, tables: &[String]) -> LogicalPlan {
-    let known = |plan: &LogicalPlan| tables.iter().position(|name| is_named(plan, name));
+fn apply_leading(plan: LogicalPlan, tables: &[String]) -> LogicalPlan {
+    let hint_position = |plan: &LogicalPlan| tables.iter().position(|name| is_named(plan, name));
     let (mut nodes, mut conditions) = (Vec::new(), Vec::new());
     flatten(plan, &mut nodes, &mut conditions);
-    nodes.sort_by_key(|node| known(node).unwrap_or(usize::MAX));
+    nodes.sort_by_key(|node| hint_position(node).unwrap_or(usize::MAX));
     let mut nodes = nodes.into_iter();
     let Some(mut joined) = nodes.next() else { return LogicalPlan::dual() };
     for right in nodes {
         let columns = joined.schema().columns.iter().chain(&right.schema().columns).cloned().collect();
-        joined = LogicalPlan::Join(Join {
+        joined = LogicalPlan::Join(LogicalJoin {
             kind: JoinKind::Inner,
             left: Box::new(joined),
             right: Box::new(right),

@@ -4,27 +4,27 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rutile_expr::func::json::value;
-use rutile_expr::func::json::value::Returning;
-use rutile_expr::json_table::{Column, Otherwise, Table};
+use rutile_expr::func::json::value::JsonValueFallback;
+use rutile_expr::json_table::{JsonTableColumnSpec, JsonTableFallback, JsonTableSpec};
 use rutile_expr::types::json;
-use rutile_expr::types::json::{Path, bad_path, bad_text};
+use rutile_expr::types::json::{JsonPath, invalid_json_error, invalid_path_error};
 use rutile_expr::types::{Collation, FieldType, MysqlType};
 use rutile_expr::{EvalContext, Expr, OnBadValue};
 
 use super::scope::{Clause, ScopeChain};
 use super::{Binder, ExprScope};
-use crate::plan::logical::{JsonTable, LogicalPlan};
+use crate::plan::logical::{LogicalJsonTable, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
 use rutile_catalog::types;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
-use rutile_parser::ast::{JsonColumn, JsonOtherwise};
+use rutile_parser::ast::{JsonColumn, JsonFallback};
 
 /// Length of the VARCHAR that JSON_VALUE returns without RETURNING.
 const VALUE_LENGTH: u32 = 512;
 
-fn path(text: &str) -> Result<Path> {
-    Ok(Path::parse(text).map_err(bad_path)?)
+fn path(text: &str) -> Result<JsonPath> {
+    Ok(JsonPath::parse(text).map_err(invalid_path_error)?)
 }
 
 impl Binder<'_> {
@@ -33,9 +33,9 @@ impl Binder<'_> {
     pub(super) fn bind_json_table(
         &mut self,
         table: &ast::JsonTable,
-        beside: &Rc<ScopeChain>,
+        lateral_scope: &Rc<ScopeChain>,
     ) -> Result<LogicalPlan> {
-        let mut names = ExprScope::new(beside, Clause::TableFunction);
+        let mut names = ExprScope::new(lateral_scope, Clause::TableFunction);
         let document = self.bind_expr(&table.document, &mut names);
         let document = document.map_err(|error| match (error, &table.document) {
             (Error::BadField { .. }, ast::Expr::Column(ast::ColumnName { table: Some(table), .. })) => {
@@ -47,12 +47,14 @@ impl Binder<'_> {
         names.reject_applies("a subquery in JSON_TABLE that depends on the row")?;
         let document = self.call("json_table", vec![document])?;
         let mut columns = Vec::new();
-        let made =
-            Table { path: path(&table.path)?, columns: self.json_columns(&table.columns, &mut columns)? };
-        Ok(LogicalPlan::JsonTable(JsonTable {
+        let definition = JsonTableSpec {
+            path: path(&table.path)?,
+            columns: self.json_columns(&table.columns, &mut columns)?,
+        };
+        Ok(LogicalPlan::JsonTable(LogicalJsonTable {
             input: Box::new(LogicalPlan::dual()),
             document,
-            table: Arc::new(made),
+            table: Arc::new(definition),
             optional: false,
             schema: Schema::new(columns),
         }))
@@ -62,24 +64,24 @@ impl Binder<'_> {
         &mut self,
         defined: &[JsonColumn],
         output: &mut Vec<OutputColumn>,
-    ) -> Result<Vec<Column>> {
+    ) -> Result<Vec<JsonTableColumnSpec>> {
         let mut columns = Vec::with_capacity(defined.len());
         for column in defined {
             columns.push(match column {
                 JsonColumn::Ordinality(name) => {
                     let ty = FieldType::new(MysqlType::Long).with_unsigned(true);
                     output.push(self.output(name, ty));
-                    Column::Ordinality
+                    JsonTableColumnSpec::Ordinality
                 }
                 JsonColumn::Exists { name, ty, path: text } => {
                     let ty = self.json_type(name, ty)?;
                     output.push(self.output(name, ty.clone()));
-                    Column::Exists { path: path(text)?, name: name.clone(), ty }
+                    JsonTableColumnSpec::Exists { path: path(text)?, name: name.clone(), ty }
                 }
                 JsonColumn::Value { name, ty, path: text, on_empty, on_error } => {
                     let ty = self.json_type(name, ty)?;
                     output.push(self.output(name, ty.clone()));
-                    Column::Value {
+                    JsonTableColumnSpec::Value {
                         path: path(text)?,
                         on_empty: self.json_default(on_empty, name, &ty)?,
                         on_error: self.json_default(on_error, name, &ty)?,
@@ -87,9 +89,10 @@ impl Binder<'_> {
                         ty,
                     }
                 }
-                JsonColumn::Nested { path: text, columns } => {
-                    Column::Nested(Table { path: path(text)?, columns: self.json_columns(columns, output)? })
-                }
+                JsonColumn::Nested { path: text, columns } => JsonTableColumnSpec::Nested(JsonTableSpec {
+                    path: path(text)?,
+                    columns: self.json_columns(columns, output)?,
+                }),
             });
         }
         Ok(columns)
@@ -100,11 +103,11 @@ impl Binder<'_> {
     }
 
     /// Binds an `ON EMPTY` or `ON ERROR` clause. A DEFAULT string is parsed as a JSON document.
-    fn json_default(&self, written: &JsonOtherwise, name: &str, ty: &FieldType) -> Result<Otherwise> {
-        let literal = match written {
-            JsonOtherwise::Null => return Ok(Otherwise::Null),
-            JsonOtherwise::Error => return Ok(Otherwise::Error),
-            JsonOtherwise::Default(literal) => literal,
+    fn json_default(&self, fallback: &JsonFallback, name: &str, ty: &FieldType) -> Result<JsonTableFallback> {
+        let literal = match fallback {
+            JsonFallback::Null => return Ok(JsonTableFallback::Null),
+            JsonFallback::Error => return Ok(JsonTableFallback::Error),
+            JsonFallback::Default(literal) => literal,
         };
         let ast::Expr::Literal(ast::Literal::Str { value, .. }) = literal else {
             return Err(Error::not_supported(
@@ -112,9 +115,9 @@ impl Binder<'_> {
             ));
         };
         let text = String::from_utf8_lossy(value);
-        let value = json::parse(&text).map_err(|bad| bad_text(bad, 1, "JSON_TABLE"))?;
+        let value = json::parse(&text).map_err(|bad| invalid_json_error(bad, 1, "JSON_TABLE"))?;
         rutile_expr::json_table::convert(&self.strict(), &value, name, ty)?;
-        Ok(Otherwise::Default(value))
+        Ok(JsonTableFallback::Default(value))
     }
 
     fn strict(&self) -> EvalContext {
@@ -137,18 +140,18 @@ impl Binder<'_> {
             },
         };
         let strict = self.strict();
-        let mut otherwise = |written: &JsonOtherwise| -> Result<Returning> {
-            Ok(match written {
-                JsonOtherwise::Null => Returning::Null,
-                JsonOtherwise::Error => Returning::Error,
-                JsonOtherwise::Default(literal) => {
+        let mut bind_fallback = |fallback: &JsonFallback| -> Result<JsonValueFallback> {
+            Ok(match fallback {
+                JsonFallback::Null => JsonValueFallback::Null,
+                JsonFallback::Error => JsonValueFallback::Error,
+                JsonFallback::Default(literal) => {
                     let literal = self.bind_expr(literal, names)?;
                     let cast = rutile_expr::registry::explicit_cast(literal, ty.clone());
-                    Returning::Default(cast.eval_scalar(&strict)?)
+                    JsonValueFallback::Default(cast.eval_scalar(&strict)?)
                 }
             })
         };
-        let (on_empty, on_error) = (otherwise(&value.on_empty)?, otherwise(&value.on_error)?);
+        let (on_empty, on_error) = (bind_fallback(&value.on_empty)?, bind_fallback(&value.on_error)?);
         path(&value.path)?;
         Ok(value::call(document, &value.path, ty, on_empty, on_error))
     }

@@ -14,9 +14,9 @@ pub mod dml;
 mod expr;
 pub mod hints;
 mod json;
-mod meaning;
 mod partition;
 mod query;
+mod resolved_names;
 mod scope;
 mod types;
 mod uses;
@@ -31,11 +31,13 @@ use rutile_expr::types::{Collation, FieldType};
 
 use crate::context::StatementContext;
 use crate::optimizer;
-use crate::plan::logical::{Bound, LimitClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery};
+use crate::plan::logical::{
+    BoundStatement, LimitClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery,
+};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{Definer, ExplainPlan, Format, PhysicalPlan, Plan, PlanBody, TableUse};
 use rutile_catalog::model::{ColumnInfo, TableId, TableInfo};
-use rutile_catalog::privilege::{Access, AccountName, Privileges};
+use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use scope::{Clause, ScopeChain};
@@ -46,7 +48,7 @@ use self::query::select;
 use self::query::subquery;
 pub use default::{bind_defaults, bind_load, bind_over_columns, bind_rules};
 pub use partition::{bind_router, partition_key};
-pub use view::{ViewQuery, is_mergeable, resolve_view, shows_rows, view_columns};
+pub use view::{ViewQuery, is_mergeable, preserves_base_rows, resolve_view, view_columns};
 
 /// The context in which names and literals are bound.
 #[derive(Clone, Copy)]
@@ -90,7 +92,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
             PlanBody::Delete(delete) => Some(&delete.reader),
             _ => None,
         };
-        if ctx.statement.settings.plan.safe_updates && reader.is_some_and(PhysicalPlan::reads_whole_table) {
+        if ctx.statement.settings.plan.safe_updates && reader.is_some_and(PhysicalPlan::has_full_scan) {
             return Err(Error::UpdateWithoutKey);
         }
         return Ok(plan);
@@ -112,7 +114,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     };
     let (text, target) = match &explain.target {
         ast::ExplainTarget::Statement(target) => {
-            let text = ctx.statement.text.get(explain.at..).unwrap_or_default();
+            let text = ctx.statement.text.get(explain.statement_offset..).unwrap_or_default();
             (String::from_utf8_lossy(text).into_owned(), plan(target, params, ctx)?)
         }
         ast::ExplainTarget::Connection(id) => {
@@ -145,11 +147,11 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     Ok(Plan {
         body,
         ctes: Vec::new(),
-        counted_limit: None,
+        found_rows_limit: None,
         subqueries: Vec::new(),
         params,
         cacheable: false,
-        bound: false,
+        from_binding: false,
         uses,
         locks: false,
     })
@@ -160,9 +162,9 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
 /// # Errors
 ///
 /// Fails if a name cannot be resolved, a privilege is missing, or the statement is semantically invalid.
-pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<Bound> {
+pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<BoundStatement> {
     let mut binder = Binder::new(ctx, params);
-    binder.changes_rows = matches!(
+    binder.is_dml = matches!(
         statement,
         ast::Statement::Insert(_) | ast::Statement::Update(_) | ast::Statement::Delete(_)
     );
@@ -177,9 +179,9 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
                     if query.limit.is_some() { binder.bind_limit(query.limit.as_ref())? } else { limit };
                 counted_limit = Some(limit);
                 binder.cacheable = false;
-                let mut whole = ast::Query { limit: None, ..ast::Query::clone(query) };
-                query::take_found_rows(&mut whole.body);
-                LogicalStatement::Query(binder.bind_query(&whole, None)?)
+                let mut unlimited = ast::Query { limit: None, ..ast::Query::clone(query) };
+                query::clear_calc_found_rows(&mut unlimited.body);
+                LogicalStatement::Query(binder.bind_query(&unlimited, None)?)
             } else {
                 LogicalStatement::Query(query::limited(binder.bind_query(query, None)?, limit))
             }
@@ -192,9 +194,9 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     };
     let params = ctx.param_types.to_vec();
     let param_embedded = ctx.statement.eval.param_embedded.load(std::sync::atomic::Ordering::Relaxed);
-    let mut bound = Bound {
+    let mut bound = BoundStatement {
         statement,
-        counted_limit,
+        found_rows_limit: counted_limit,
         ctes: binder.bound_ctes,
         subqueries: binder.subqueries,
         next_id: binder.next_id,
@@ -203,7 +205,7 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         cacheable: binder.cacheable && !param_embedded,
         uses: Vec::new(),
     };
-    bound.uses = uses::of(&bound, binder.view_uses);
+    bound.uses = uses::collect(&bound, binder.view_uses);
     Ok(bound)
 }
 
@@ -254,54 +256,54 @@ pub(crate) struct Binder<'a> {
     /// The common table expressions referenced so far.
     bound_ctes: Vec<LogicalCte>,
     /// Number of recursive common table expressions bound so far.
-    recursions: usize,
+    recursive_cte_count: usize,
     /// Keys of the tables in the statement, for functional dependencies.
     keys: Vec<aggregate::TableKeys>,
     /// Columns that window functions compute.
-    windowed: HashSet<ColumnId>,
+    window_columns: HashSet<ColumnId>,
     cacheable: bool,
     /// Whether the block being bound assigns user variables. If so, they are read per row.
     assigning: bool,
     /// Types of the user variables assigned so far, by lower-case name.
-    assigned: HashMap<String, FieldType>,
+    assigned_types: HashMap<String, FieldType>,
     /// User variables that receive LOAD DATA fields, by lower-case name.
-    fields: HashMap<String, OutputColumn>,
+    load_variables: HashMap<String, OutputColumn>,
     /// The table's columns by offset, when binding expressions from a table definition. The table may not be
     /// in the schema yet.
-    own_columns: &'a [ColumnInfo],
+    definition_columns: &'a [ColumnInfo],
     /// The purpose for which the tables of the current FROM clause are read.
-    purpose: Purpose,
+    purpose: ScanPurpose,
     /// The account needs at least one of these privileges on each table that the statement may modify.
-    asked: &'static [Privileges],
+    target_privileges: &'static [Privileges],
     /// Whether this is a DML statement, in which all reads are current reads.
-    changes_rows: bool,
+    is_dml: bool,
     depth: usize,
     /// The views being bound, outermost first.
     views: Vec<TableId>,
     /// A view that is being redefined; names do not resolve to it.
-    absent: Option<TableId>,
+    redefined_view: Option<TableId>,
     /// The collation of literals in a view's query.
-    literals: Option<Collation>,
+    literal_collation: Option<Collation>,
     /// Records name resolution results, if the caller requested them.
-    meanings: Option<ast::Meanings>,
+    resolved_names: Option<ast::ResolvedNames>,
     /// State for modifying rows through views.
-    changes: view::Changes,
+    view_targets: view::ViewTargets,
     /// The definer whose privileges apply to the view being bound.
     definer: Option<Definer>,
     /// Skips privilege checks; set when the result is for internal use.
-    trusted: bool,
+    skip_privilege_checks: bool,
     /// The accesses to views, each with the ids of the view's columns.
     view_uses: Vec<(TableUse, Vec<ColumnId>)>,
 }
 
 /// The purpose for which a table's rows are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+enum ScanPurpose {
     Read,
     /// The rows will be locked, so the scan includes their keys.
     Lock,
     /// The rows will be modified, so the scan includes all columns and their keys.
-    Change,
+    Modify,
 }
 
 /// Maximum nesting depth of queries.
@@ -316,39 +318,39 @@ impl<'a> Binder<'a> {
             subqueries: Vec::new(),
             ctes: Vec::new(),
             bound_ctes: Vec::new(),
-            recursions: 0,
+            recursive_cte_count: 0,
             keys: Vec::new(),
-            windowed: HashSet::new(),
+            window_columns: HashSet::new(),
             cacheable: true,
             assigning: false,
-            assigned: HashMap::new(),
-            fields: HashMap::new(),
-            own_columns: &[],
-            purpose: Purpose::Read,
-            asked: &[],
-            changes_rows: false,
+            assigned_types: HashMap::new(),
+            load_variables: HashMap::new(),
+            definition_columns: &[],
+            purpose: ScanPurpose::Read,
+            target_privileges: &[],
+            is_dml: false,
             depth: 0,
             views: Vec::new(),
-            absent: None,
-            literals: None,
-            meanings: None,
-            changes: view::Changes::default(),
+            redefined_view: None,
+            literal_collation: None,
+            resolved_names: None,
+            view_targets: view::ViewTargets::default(),
             definer: None,
-            trusted: false,
+            skip_privilege_checks: false,
             view_uses: Vec::new(),
         }
     }
 
     /// Returns the privileges in effect: those of the session's account, or of the definer of the view being
     /// bound.
-    fn access(&self) -> Arc<Access> {
+    fn access(&self) -> Arc<SecurityContext> {
         match &self.definer {
-            _ if self.trusted => Arc::new(Access::everything()),
+            _ if self.skip_privilege_checks => Arc::new(SecurityContext::unrestricted()),
             None => self.ctx.statement.environment.access(),
             Some(definer) => {
                 let accounts = self.ctx.statement.schema.accounts();
                 let name = AccountName::new(&definer.0, &definer.1);
-                let name = accounts.speaker(&name).map_or(name, |account| account.name.clone());
+                let name = accounts.resolve_definer(&name).map_or(name, |account| account.name.clone());
                 Arc::new(accounts.access_of(&name))
             }
         }
@@ -383,11 +385,11 @@ pub(crate) struct ExprScope<'s> {
     /// Whether the arguments of a window function are being bound.
     in_window: bool,
     /// The select list, for names in HAVING and ORDER BY.
-    items: &'s [select::Item],
+    items: &'s [select::BoundItem],
     /// Subqueries that depend on the clause's current row.
     applies: Vec<subquery::PendingApply>,
     /// Whether the expressions are evaluated for only one row.
-    once: bool,
+    single_row: bool,
     /// In ON DUPLICATE KEY UPDATE: the id of the new row's first column, for `VALUES(c)`.
     values_row: Option<ColumnId>,
 }
@@ -402,7 +404,7 @@ impl<'s> ExprScope<'s> {
             in_window: false,
             items: &[],
             applies: Vec::new(),
-            once: false,
+            single_row: false,
             values_row: None,
         }
     }
@@ -412,14 +414,14 @@ impl<'s> ExprScope<'s> {
         self
     }
 
-    fn with_items(mut self, items: &'s [select::Item]) -> Self {
+    fn with_items(mut self, items: &'s [select::BoundItem]) -> Self {
         self.items = items;
         self
     }
 
     /// Fails if the clause has a correlated subquery. For clauses that cannot evaluate one.
-    fn reject_applies(self, place: &str) -> Result<()> {
-        if self.applies.is_empty() { Ok(()) } else { Err(Error::not_supported(place)) }
+    fn reject_applies(self, feature: &str) -> Result<()> {
+        if self.applies.is_empty() { Ok(()) } else { Err(Error::not_supported(feature)) }
     }
 }
 

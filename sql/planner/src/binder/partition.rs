@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use super::{BindContext, bind_over_columns};
 use rutile_catalog::model::TableInfo;
-use rutile_catalog::model::partition::router::{Division, PartitionKey, Router};
-use rutile_catalog::model::partition::{PartitionBy, PartitionFunction, PartitionValues, Partitioning};
+use rutile_catalog::model::partition::router::{PartitionKey, PartitionLevel, Router};
+use rutile_catalog::model::partition::{
+    PartitionFunctionInfo, PartitionInput, PartitionValues, Partitioning,
+};
 use rutile_error::{Error, Result};
 
 /// Returns the router that maps a table's rows to partitions, or `None` if the table is not partitioned. The
@@ -26,11 +28,11 @@ pub fn bind_router(table: &TableInfo, ctx: BindContext<'_>) -> Result<Option<Arc
 fn router(table: &TableInfo, partitioning: &Partitioning, ctx: BindContext<'_>) -> Result<Router> {
     let eval = rutile_expr::EvalContext::default();
     let values: Vec<&PartitionValues> = partitioning.partitions.iter().map(|part| &part.values).collect();
-    let division = |function: &PartitionFunction, values: &[&PartitionValues], count| {
-        Division::new(function.method, partition_key(table, function, ctx)?, values, count, &eval)
+    let division = |function: &PartitionFunctionInfo, values: &[&PartitionValues], count| {
+        PartitionLevel::new(function.method, partition_key(table, function, ctx)?, values, count, &eval)
     };
     let top = division(&partitioning.function, &values, values.len())?;
-    let each = partitioning.parts_each();
+    let each = partitioning.subpartition_count();
     let sub = partitioning.sub.as_ref().map(|function| division(function, &[], each)).transpose()?;
     Ok(Router::new(table, top, sub, each))
 }
@@ -43,21 +45,21 @@ fn router(table: &TableInfo, partitioning: &Partitioning, ctx: BindContext<'_>) 
 /// no usable key.
 pub fn partition_key(
     table: &TableInfo,
-    function: &PartitionFunction,
+    function: &PartitionFunctionInfo,
     ctx: BindContext<'_>,
 ) -> Result<PartitionKey> {
     let names = match &function.by {
-        PartitionBy::Expr(text) => {
+        PartitionInput::Expr(text) => {
             return Ok(PartitionKey::Expr(bind_over_columns(text, &table.columns, ctx)?));
         }
-        PartitionBy::Columns(names) => names,
+        PartitionInput::Columns(names) => names,
     };
     let offsets: Vec<usize> = match names.as_slice() {
         [] => {
-            let whole = |index: &&Arc<rutile_catalog::model::IndexInfo>| {
+            let is_not_null_unique = |index: &&Arc<rutile_catalog::model::IndexInfo>| {
                 index.unique && index.columns.iter().all(|part| table.columns[part.offset].ty.not_null)
             };
-            let key = table.primary().or_else(|| table.indexes.iter().find(whole));
+            let key = table.primary().or_else(|| table.indexes.iter().find(is_not_null_unique));
             key.iter().flat_map(|key| &key.columns).map(|part| part.offset).collect()
         }
         names => names.iter().filter_map(|name| table.column_offset(name)).collect(),

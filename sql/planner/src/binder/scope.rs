@@ -6,7 +6,7 @@ use std::rc::Rc;
 use rutile_expr::Expr;
 
 use crate::plan::OutputColumn;
-use crate::plan::logical::AggregateCall;
+use crate::plan::logical::BoundAggregateCall;
 use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::ColumnName;
@@ -52,9 +52,9 @@ pub struct ScopeColumn {
     /// Whether `*` and `t.*` include the column. An invisible column must be named explicitly.
     pub visible: bool,
     /// Whether `*` skips the column because USING or NATURAL coalesced it with the other side's column.
-    pub merged_away: bool,
+    pub coalesced: bool,
     /// Position in its table, and therefore in `t.*`.
-    pub place: usize,
+    pub position: usize,
 }
 
 /// The columns of one FROM clause, in the order of `*`.
@@ -72,7 +72,7 @@ pub struct ScopeChain {
     pub outer: Option<Rc<ScopeChain>>,
     /// Aggregates that belong to this query but occur in its subqueries; `None` where aggregates are not
     /// allowed.
-    pub aggregates: RefCell<Option<Vec<AggregateCall>>>,
+    pub aggregates: RefCell<Option<Vec<BoundAggregateCall>>>,
     /// The select list as subqueries see it: each title, with its expression once that is bound.
     pub items: RefCell<Vec<(String, Option<Expr>)>>,
 }
@@ -91,11 +91,8 @@ impl Scope {
     ) -> Result<()> {
         self.check_unique(db, alias)?;
         self.tables.push((db.to_owned(), alias.to_owned()));
-        self.columns.extend(columns.into_iter().enumerate().map(|(place, (column, visible))| ScopeColumn {
-            column,
-            visible,
-            merged_away: false,
-            place,
+        self.columns.extend(columns.into_iter().enumerate().map(|(position, (column, visible))| {
+            ScopeColumn { column, visible, coalesced: false, position }
         }));
         Ok(())
     }
@@ -115,7 +112,7 @@ impl Scope {
     }
 
     fn check_unique(&self, db: &str, alias: &str) -> Result<()> {
-        let taken = self.tables.iter().any(|(d, a)| same(a, alias) && same(d, db));
+        let taken = self.tables.iter().any(|(d, a)| names_equal(a, alias) && names_equal(d, db));
         if taken { Err(Error::NonUniqTable { table: alias.to_owned() }) } else { Ok(()) }
     }
 
@@ -127,7 +124,7 @@ impl Scope {
     pub fn find(&self, name: &ColumnName, clause: Clause) -> Result<Option<&OutputColumn>> {
         let mut found: Option<&ScopeColumn> = None;
         for candidate in &self.columns {
-            if !matches(candidate, name) || (name.table.is_none() && candidate.merged_away) {
+            if !matches(candidate, name) || (name.table.is_none() && candidate.coalesced) {
                 continue;
             }
             if found.is_some() {
@@ -143,9 +140,9 @@ impl Scope {
 
     /// Returns whether a table with this name, `t` or `db.t`, is in scope.
     pub fn has_table(&self, schema: Option<&str>, table: &str) -> bool {
-        self.tables
-            .iter()
-            .any(|(db, alias)| same(alias, table) && schema.is_none_or(|schema| same(db, schema)))
+        self.tables.iter().any(|(db, alias)| {
+            names_equal(alias, table) && schema.is_none_or(|schema| names_equal(db, schema))
+        })
     }
 }
 
@@ -158,18 +155,18 @@ impl ScopeChain {
     /// That is the innermost query that provides one of the columns or, if it does not allow aggregates, the
     /// nearest query inside it that does. An aggregate without columns belongs to this query if
     /// `allowed_here`.
-    pub fn home_of(&self, columns: &[ColumnId], is_free: bool) -> Option<&ScopeChain> {
+    pub fn aggregation_scope(&self, columns: &[ColumnId], allowed_here: bool) -> Option<&ScopeChain> {
         let has = |level: &ScopeChain| level.scope.columns.iter().any(|c| columns.contains(&c.column.id));
-        if has(self) || (columns.is_empty() && is_free) {
+        if has(self) || (columns.is_empty() && allowed_here) {
             return None;
         }
-        let (mut home, mut chain) = (None, self.outer.as_deref());
+        let (mut target, mut chain) = (None, self.outer.as_deref());
         while let Some(level) = chain {
             if level.aggregates.borrow().is_some() {
-                home = Some(level);
+                target = Some(level);
             }
-            if has(level) || (columns.is_empty() && home.is_some()) {
-                return home;
+            if has(level) || (columns.is_empty() && target.is_some()) {
+                return target;
             }
             chain = level.outer.as_deref();
         }
@@ -185,7 +182,7 @@ impl ScopeChain {
         let mut chain = self.outer.as_deref();
         while let Some(level) = chain {
             let items = level.items.borrow();
-            match items.iter().find(|(title, _)| same(title, name)) {
+            match items.iter().find(|(title, _)| names_equal(title, name)) {
                 Some((_, Some(expr))) => return Ok(Some(expr.clone())),
                 Some((_, None)) => return Err(Error::ForwardReference { name: name.to_owned() }),
                 None => chain = level.outer.as_deref(),
@@ -201,7 +198,7 @@ impl ScopeChain {
     }
 
     /// Returns whether an enclosing query allows aggregates at this point.
-    pub fn is_within_groups(&self) -> bool {
+    pub fn outer_allows_aggregates(&self) -> bool {
         let mut chain = self.outer.as_deref();
         while let Some(level) = chain {
             if level.aggregates.borrow().is_some() {
@@ -231,13 +228,13 @@ impl ScopeChain {
 
 fn matches(candidate: &ScopeColumn, name: &ColumnName) -> bool {
     let column = &candidate.column;
-    same(&column.name, &name.name)
-        && name.table.as_ref().is_none_or(|table| same(&column.table, table))
-        && name.schema.as_ref().is_none_or(|schema| same(&column.db, schema))
+    names_equal(&column.name, &name.name)
+        && name.table.as_ref().is_none_or(|table| names_equal(&column.table, table))
+        && name.schema.as_ref().is_none_or(|schema| names_equal(&column.db, schema))
 }
 
 /// Compares two names case-insensitively.
-pub fn same(a: &str, b: &str) -> bool {
+pub fn names_equal(a: &str, b: &str) -> bool {
     a.eq_ignore_ascii_case(b) || ((!a.is_ascii() || !b.is_ascii()) && a.to_lowercase() == b.to_lowercase())
 }
 
@@ -271,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_by_any_qualification_and_case() {
+    fn lookup_accepts_qualifiers_and_ignores_case() {
         let both =
             scope("d", "t", &["a", "b"], 0).concat(scope("d", "u", &["b", "c"], 2)).expect("two tables");
         let id = |text: &str| both.find(&name(text), Clause::Where).map(|c| c.map(|c| c.id));
@@ -286,14 +283,14 @@ mod tests {
     }
 
     #[test]
-    fn an_alias_is_unique_within_its_database() {
+    fn alias_must_be_unique_per_database() {
         let again = scope("d", "t", &["a"], 0).concat(scope("d", "T", &["a"], 1));
         assert_eq!(again.err(), Some(Error::NonUniqTable { table: "T".into() }));
         assert!(scope("d", "t", &["a"], 0).concat(scope("e", "t", &["a"], 1)).is_ok());
     }
 
     #[test]
-    fn inner_names_hide_outer_ones() {
+    fn inner_names_shadow_outer_names() {
         let outer = Rc::new(ScopeChain::new(scope("d", "t", &["a", "b"], 0), None));
         let chain = ScopeChain::new(scope("d", "u", &["b"], 2), Some(outer));
         assert_eq!(chain.resolve(&name("b"), Clause::Where).map(|c| c.id), Ok(2));

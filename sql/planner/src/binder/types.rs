@@ -6,7 +6,7 @@ use rutile_expr::types::{Charset, Collation, FieldType, MysqlType};
 use rutile_expr::{Expr, agg, registry};
 
 use super::Binder;
-use crate::plan::logical::AggregateCall;
+use crate::plan::logical::BoundAggregateCall;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{DataType, TypeName};
 
@@ -30,11 +30,11 @@ impl Binder<'_> {
     }
 
     /// Builds an aggregate call without DISTINCT or ORDER BY.
-    pub(super) fn simple_aggregate(&mut self, name: &str, args: Vec<Expr>) -> Result<AggregateCall> {
+    pub(super) fn simple_aggregate(&mut self, name: &str, args: Vec<Expr>) -> Result<BoundAggregateCall> {
         let call =
             agg::AggregateCall { name: name.to_owned(), args: args.clone(), ..agg::AggregateCall::default() };
         let ty = self.aggregate_type(call)?;
-        Ok(AggregateCall::new(name, args, self.output("", ty)))
+        Ok(BoundAggregateCall::new(name, args, self.output("", ty)))
     }
 
     /// The type of `CAST(… AS type)`.

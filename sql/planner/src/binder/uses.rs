@@ -7,20 +7,20 @@ use rutile_expr::Expr;
 
 use crate::plan::dml::{Assignment, DmlTarget, InsertPlan, InsertValue};
 use crate::plan::exprs::{children, for_each_expr};
-use crate::plan::logical::{Bound, LogicalPlan, LogicalStatement, ROW_KEY_OFFSET, Scan};
+use crate::plan::logical::{BoundStatement, LogicalPlan, LogicalScan, LogicalStatement, ROW_KEY_OFFSET};
 use crate::plan::schema::ColumnId;
 use crate::plan::{Definer, TableAction, TableUse};
 use rutile_catalog::model::TableInfo;
 
 /// Returns the table accesses of a statement: writes first, then reads.
-pub(super) fn of(bound: &Bound, views: Vec<(TableUse, Vec<ColumnId>)>) -> Vec<TableUse> {
-    let mut found = Uses { views, ..Uses::default() };
+pub(super) fn collect(bound: &BoundStatement, views: Vec<(TableUse, Vec<ColumnId>)>) -> Vec<TableUse> {
+    let mut found = UseCollector { views, ..UseCollector::default() };
     match &bound.statement {
         LogicalStatement::Query(plan) => found.read(plan),
         LogicalStatement::Insert(insert) => found.insert(insert),
         LogicalStatement::Update(update) => {
-            for (place, target) in update.targets.iter().enumerate() {
-                let own = update.assignments.iter().filter(|assignment| assignment.target == place);
+            for (index, target) in update.targets.iter().enumerate() {
+                let own = update.assignments.iter().filter(|assignment| assignment.target == index);
                 found.change(TableAction::Update, target, own.map(|assignment| assignment.column));
             }
             found.assign(&update.assignments);
@@ -39,16 +39,16 @@ pub(super) fn of(bound: &Bound, views: Vec<(TableUse, Vec<ColumnId>)>) -> Vec<Ta
 }
 
 #[derive(Default)]
-struct Uses<'p> {
+struct UseCollector<'p> {
     changes: Vec<TableUse>,
-    scans: Vec<&'p Scan>,
+    scans: Vec<&'p LogicalScan>,
     /// Columns that some expression reads.
     read: HashSet<ColumnId>,
     /// The accesses to views, each with the ids of the view's columns.
     views: Vec<(TableUse, Vec<ColumnId>)>,
 }
 
-impl<'p> Uses<'p> {
+impl<'p> UseCollector<'p> {
     fn read(&mut self, plan: &'p LogicalPlan) {
         if let LogicalPlan::Scan(scan) = plan {
             self.scans.push(scan);
@@ -118,13 +118,13 @@ impl<'p> Uses<'p> {
             let columns = scan.offsets.iter().zip(scan.schema.ids());
             let read = columns.filter(|(offset, id)| **offset != ROW_KEY_OFFSET && self.read.contains(id));
             let columns: BTreeSet<usize> = read.map(|(offset, _)| *offset).collect();
-            let is_same = |known: &&mut TableUse| {
-                Arc::ptr_eq(&known.table, &scan.table) && known.definer == scan.definer
+            let is_same = |existing: &&mut TableUse| {
+                Arc::ptr_eq(&existing.table, &scan.table) && existing.definer == scan.definer
             };
             match uses[changed..].iter_mut().find(is_same) {
-                Some(known) => {
-                    let all: BTreeSet<usize> = known.columns.iter().copied().chain(columns).collect();
-                    known.columns = all.into_iter().collect();
+                Some(existing) => {
+                    let all: BTreeSet<usize> = existing.columns.iter().copied().chain(columns).collect();
+                    existing.columns = all.into_iter().collect();
                 }
                 None => {
                     let definer = scan.definer.clone();

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use rutile_expr::Expr;
 use rutile_expr::types::Collation;
 
-use super::dml::view_check::Condition;
-use super::query::from::From;
-use super::scope::{Clause, Scope, ScopeChain, ScopeColumn, same};
-use super::{BindContext, Binder, ExprScope, Purpose, column_expr};
+use super::dml::view_check::ViewCondition;
+use super::query::from::BoundFrom;
+use super::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal};
+use super::{BindContext, Binder, ExprScope, ScanPurpose, column_expr};
 use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
-use crate::plan::logical::{LogicalPlan, Scan};
+use crate::plan::logical::{LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{Definer, TableAction, TableUse};
 use rutile_catalog::model::{CheckOption, TableId, TableInfo, ViewAlgorithm, ViewInfo};
@@ -27,7 +27,7 @@ use rutile_parser::ast;
 pub struct ViewQuery {
     /// The output columns, named as in the query.
     pub columns: Vec<OutputColumn>,
-    pub meanings: ast::Meanings,
+    pub resolved_names: ast::ResolvedNames,
 }
 
 /// Resolves the query of a view that is being created. `replaced` is the view it replaces, which the query
@@ -36,14 +36,18 @@ pub struct ViewQuery {
 /// # Errors
 ///
 /// Fails if the query does not bind, for example because a table, column or privilege is missing.
-pub fn resolve_view(query: &ast::Query, own: Option<TableId>, ctx: BindContext<'_>) -> Result<ViewQuery> {
+pub fn resolve_view(
+    query: &ast::Query,
+    replaced: Option<TableId>,
+    ctx: BindContext<'_>,
+) -> Result<ViewQuery> {
     let mut binder = Binder::new(ctx, 0);
-    binder.meanings = Some(ast::Meanings::default());
-    binder.absent = own;
+    binder.resolved_names = Some(ast::ResolvedNames::default());
+    binder.redefined_view = replaced;
     let plan = binder.bind_query(query, None)?;
     Ok(ViewQuery {
         columns: plan.schema().columns.clone(),
-        meanings: binder.meanings.take().unwrap_or_default(),
+        resolved_names: binder.resolved_names.take().unwrap_or_default(),
     })
 }
 
@@ -55,7 +59,7 @@ pub fn resolve_view(query: &ast::Query, own: Option<TableId>, ctx: BindContext<'
 pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> Result<Vec<OutputColumn>> {
     let Some(view) = &table.view else { return Ok(Vec::new()) };
     let mut binder = Binder::new(ctx, 0);
-    binder.trusted = true;
+    binder.skip_privilege_checks = true;
     let from = binder.bind_view(db, table, view, &table.name)?;
     Ok(from.plan.schema().columns.clone())
 }
@@ -67,7 +71,7 @@ pub fn is_mergeable(query: &ast::Query) -> bool {
 }
 
 /// Returns whether each output row corresponds to exactly one row of each of the query's tables.
-pub fn shows_rows(query: &ast::Query) -> bool {
+pub fn preserves_base_rows(query: &ast::Query) -> bool {
     match &query.body {
         ast::SetExpr::Select(select) => {
             is_row_by_row(query, select) && !select.from.iter().any(has_outer_join)
@@ -77,7 +81,7 @@ pub fn shows_rows(query: &ast::Query) -> bool {
 }
 
 /// Parses a view's stored query.
-fn query_of(view: &ViewInfo) -> Result<ast::Query> {
+fn parse_view_query(view: &ViewInfo) -> Result<ast::Query> {
     let parsed = rutile_parser::parse_one(view.query.as_bytes(), rutile_parser::ParseOptions::default())?;
     match parsed.statement {
         ast::Statement::Query(query) => Ok(*query),
@@ -87,22 +91,22 @@ fn query_of(view: &ViewInfo) -> Result<ast::Query> {
 
 /// State for a statement that modifies rows through views.
 #[derive(Default)]
-pub(super) struct Changes {
+pub(super) struct ViewTargets {
     /// Row keys of the tables in the FROM clause being bound.
     pub keys: Vec<ColumnId>,
-    pub views: Vec<ChangedView>,
+    pub views: Vec<TargetView>,
     /// View columns that are computed rather than base table columns.
     computed: Vec<ColumnId>,
     /// The WHERE and ON conditions of the view being bound.
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<ViewCondition>,
     /// The conditions that modified rows must satisfy.
-    checks: Vec<Condition>,
+    checks: Vec<ViewCondition>,
     /// Whether an enclosing view has WITH CASCADED CHECK OPTION.
     cascades: bool,
 }
 
 /// A view among the tables of a DML statement.
-pub(super) struct ChangedView {
+pub(super) struct TargetView {
     /// `db.view`
     pub name: String,
     db: String,
@@ -111,26 +115,26 @@ pub(super) struct ChangedView {
     /// Row key columns of the view's base tables.
     keys: Vec<ColumnId>,
     /// Whether the view joins several tables.
-    joins: bool,
-    pub checks: Vec<Condition>,
+    is_join: bool,
+    pub checks: Vec<ViewCondition>,
 }
 
 /// Binder state that is saved while a view's query is bound, as the query must not see the enclosing
 /// statement.
-struct Outside {
+struct SavedState {
     ctes: Vec<Rc<super::query::CteScope>>,
     assigning: bool,
-    literals: Option<Collation>,
-    meanings: Option<ast::Meanings>,
-    purpose: Purpose,
+    literal_collation: Option<Collation>,
+    resolved_names: Option<ast::ResolvedNames>,
+    purpose: ScanPurpose,
     definer: Option<Definer>,
 }
 
 /// The plan and columns of a bound view.
-struct Bound {
+struct BoundView {
     plan: LogicalPlan,
     columns: Vec<OutputColumn>,
-    joins: bool,
+    is_join: bool,
 }
 
 impl Binder<'_> {
@@ -141,25 +145,25 @@ impl Binder<'_> {
         table: &Arc<TableInfo>,
         view: &ViewInfo,
         alias: &str,
-    ) -> Result<From> {
+    ) -> Result<BoundFrom> {
         if self.views.contains(&table.id) {
             return Err(Error::ViewRecursion { db: db.to_owned(), view: table.name.clone() });
         }
         let (user, host) = &view.definer;
         let definer = AccountName::new(user, host);
         if !view.by_invoker
-            && !self.trusted
-            && self.ctx.statement.schema.accounts().speaker(&definer).is_none()
+            && !self.skip_privilege_checks
+            && self.ctx.statement.schema.accounts().resolve_definer(&definer).is_none()
         {
             return Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() });
         }
-        let query = query_of(view)?;
+        let query = parse_view_query(view)?;
         self.views.push(table.id);
-        let outside = Outside {
+        let saved = SavedState {
             ctes: std::mem::take(&mut self.ctes),
             assigning: std::mem::replace(&mut self.assigning, false),
-            literals: self.literals.replace(view.collation),
-            meanings: self.meanings.take(),
+            literal_collation: self.literal_collation.replace(view.collation),
+            resolved_names: self.resolved_names.take(),
             purpose: self.purpose,
             definer: self.definer.clone(),
         };
@@ -167,18 +171,18 @@ impl Binder<'_> {
             self.definer = Some(Arc::new(view.definer.clone()));
         }
         let bound = match self.purpose {
-            Purpose::Read => self.bind_apart(&query),
-            Purpose::Lock | Purpose::Change => self.bind_rows(&query, view, db, table, alias),
+            ScanPurpose::Read => self.bind_as_derived(&query),
+            ScanPurpose::Lock | ScanPurpose::Modify => self.bind_target_view(&query, view, db, table, alias),
         };
-        (self.ctes, self.assigning, self.purpose) = (outside.ctes, outside.assigning, outside.purpose);
-        (self.literals, self.meanings) = (outside.literals, outside.meanings);
-        self.definer = outside.definer;
+        (self.ctes, self.assigning, self.purpose) = (saved.ctes, saved.assigning, saved.purpose);
+        (self.literal_collation, self.resolved_names) = (saved.literal_collation, saved.resolved_names);
+        self.definer = saved.definer;
         self.views.pop();
-        let Bound { plan, columns, .. } = bound.map_err(|error| self.invalid(error, db, table))?;
+        let BoundView { plan, columns, .. } = bound.map_err(|error| self.view_error(error, db, table))?;
         if columns.len() != table.columns.len() {
             return Err(Error::ViewInvalid { view: format!("{db}.{}", table.name) });
         }
-        let used = self.use_of(TableAction::Select, db, table);
+        let used = self.table_use(TableAction::Select, db, table);
         self.view_uses.push((used, columns.iter().map(|column| column.id).collect()));
         let named = table.columns.iter().zip(columns).map(|(info, column)| OutputColumn {
             name: info.name.clone(),
@@ -190,73 +194,78 @@ impl Binder<'_> {
         });
         let mut scope = Scope::default();
         scope.add_table(db, alias, named.map(|column| (column, true)))?;
-        Ok(From { plan, scope })
+        Ok(BoundFrom { plan, scope })
     }
 
     /// Binds a view whose rows are locked or modified.
-    fn bind_rows(
+    fn bind_target_view(
         &mut self,
         query: &ast::Query,
         view: &ViewInfo,
         db: &str,
         table: &Arc<TableInfo>,
         alias: &str,
-    ) -> Result<Bound> {
+    ) -> Result<BoundView> {
         let purpose = self.purpose;
-        let first_key = self.changes.keys.len();
-        let conditions = std::mem::take(&mut self.changes.conditions);
-        let cascades = self.changes.cascades;
-        self.changes.cascades |= view.check == Some(CheckOption::Cascaded);
+        let first_key = self.view_targets.keys.len();
+        let conditions = std::mem::take(&mut self.view_targets.conditions);
+        let cascades = self.view_targets.cascades;
+        self.view_targets.cascades |= view.check == Some(CheckOption::Cascaded);
         let bound = match view.algorithm {
-            ViewAlgorithm::TempTable => self.bind_apart(query),
+            ViewAlgorithm::TempTable => self.bind_as_derived(query),
             ViewAlgorithm::Undefined | ViewAlgorithm::Merge => self.bind_merged(query),
         };
-        self.changes.cascades = cascades;
-        let own = std::mem::replace(&mut self.changes.conditions, conditions);
+        self.view_targets.cascades = cascades;
+        let own = std::mem::replace(&mut self.view_targets.conditions, conditions);
         if view.check.is_some() || cascades {
-            self.changes.checks.extend(own);
+            self.view_targets.checks.extend(own);
         }
         let mut bound = bound?;
         if self.views.len() > 1 {
             return Ok(bound);
         }
-        let keys = self.changes.keys[first_key..].to_vec();
-        if purpose == Purpose::Lock {
+        let keys = self.view_targets.keys[first_key..].to_vec();
+        if purpose == ScanPurpose::Lock {
             // `FOR UPDATE OF` refers to the view, not to its base tables.
-            let rename = &mut |scan: &mut Scan, _| alias.clone_into(&mut scan.alias);
+            let rename = &mut |scan: &mut LogicalScan, _| alias.clone_into(&mut scan.alias);
             super::query::locking::for_each_scan(&mut bound.plan, &keys, rename);
         }
-        self.changes.views.push(ChangedView {
+        self.view_targets.views.push(TargetView {
             name: format!("{db}.{}", table.name),
             db: db.to_owned(),
             table: Arc::clone(table),
             alias: alias.to_owned(),
             keys,
-            joins: bound.joins,
-            checks: std::mem::take(&mut self.changes.checks),
+            is_join: bound.is_join,
+            checks: std::mem::take(&mut self.view_targets.checks),
         });
         Ok(bound)
     }
 
-    fn use_of(&self, action: TableAction, db: &str, table: &Arc<TableInfo>) -> TableUse {
+    fn table_use(&self, action: TableAction, db: &str, table: &Arc<TableInfo>) -> TableUse {
         let (db, table, definer) = (db.to_owned(), Arc::clone(table), self.definer.clone());
         TableUse { action, db, table, columns: Vec::new(), definer }
     }
 
     /// Records the views through which the rows of the target scans are modified.
-    pub(super) fn note_changed(&mut self, action: TableAction, scans: &[Scan], targets: &[usize]) {
-        for view in &self.changes.views {
-            if targets.iter().any(|target| view.is_made_of(&scans[*target])) {
-                self.view_uses.push((self.use_of(action, &view.db, &view.table), Vec::new()));
+    pub(super) fn record_modified_views(
+        &mut self,
+        action: TableAction,
+        scans: &[LogicalScan],
+        targets: &[usize],
+    ) {
+        for view in &self.view_targets.views {
+            if targets.iter().any(|target| view.has_base_scan(&scans[*target])) {
+                self.view_uses.push((self.table_use(action, &view.db, &view.table), Vec::new()));
             }
         }
     }
 
     /// Converts a resolution error in a view's query to `ViewInvalid`. A missing table is reported unchanged
     /// while a view is being redefined.
-    fn invalid(&self, error: Error, db: &str, table: &TableInfo) -> Error {
+    fn view_error(&self, error: Error, db: &str, table: &TableInfo) -> Error {
         match error {
-            Error::NoSuchTable { .. } if self.absent.is_some() => error,
+            Error::NoSuchTable { .. } if self.redefined_view.is_some() => error,
             Error::NoSuchTable { .. }
             | Error::BadDb { .. }
             | Error::BadField { .. }
@@ -274,13 +283,13 @@ impl Binder<'_> {
 
     /// Merges a view: binds its tables and condition, and returns its columns, which are base table columns
     /// or computed ones.
-    fn bind_merged(&mut self, query: &ast::Query) -> Result<Bound> {
-        let ast::SetExpr::Select(select) = &query.body else { return self.bind_apart(query) };
-        if !shows_rows(query) {
-            return self.bind_apart(query);
+    fn bind_merged(&mut self, query: &ast::Query) -> Result<BoundView> {
+        let ast::SetExpr::Select(select) = &query.body else { return self.bind_as_derived(query) };
+        if !preserves_base_rows(query) {
+            return self.bind_as_derived(query);
         }
-        let From { mut plan, scope } = self.bind_from(&select.from, None)?;
-        let joins = scope.tables.len() > 1;
+        let BoundFrom { mut plan, scope } = self.bind_from(&select.from, None)?;
+        let is_join = scope.tables.len() > 1;
         let chain = Rc::new(ScopeChain::new(scope, None));
         if let Some(condition) = &select.where_ {
             plan = self.bind_where(plan, condition, &chain)?;
@@ -297,7 +306,7 @@ impl Binder<'_> {
                 (Expr::Column { .. }, ast::Expr::Column(name)) => chain.resolve(name, names.clause)?.clone(),
                 _ => {
                     let column = self.output(title, bound.field_type().clone());
-                    self.changes.computed.push(column.id);
+                    self.view_targets.computed.push(column.id);
                     computed.push((bound, column.clone()));
                     column
                 }
@@ -316,41 +325,46 @@ impl Binder<'_> {
             }
             plan = LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) };
         }
-        Ok(Bound { plan, columns, joins })
+        Ok(BoundView { plan, columns, is_join })
     }
 
     /// Binds a view's query as a derived table, whose rows cannot be locked or modified.
-    fn bind_apart(&mut self, query: &ast::Query) -> Result<Bound> {
-        self.purpose = Purpose::Read;
+    fn bind_as_derived(&mut self, query: &ast::Query) -> Result<BoundView> {
+        self.purpose = ScanPurpose::Read;
         let plan = self.bind_query(query, None)?;
         let columns = plan.schema().columns.clone();
-        Ok(Bound { plan, columns, joins: false })
+        Ok(BoundView { plan, columns, is_join: false })
     }
 
     /// Returns the error for an assignment to a column that is not a base table column.
     pub(super) fn not_updatable(&self, column: &OutputColumn) -> Error {
-        match self.changes.computed.contains(&column.id) {
+        match self.view_targets.computed.contains(&column.id) {
             true => Error::ColumnNotUpdatable { column: column.name.clone() },
             false => Error::NonUpdatableTable { table: column.table.clone(), statement: "UPDATE" },
         }
     }
 
     /// Returns the index of the scan that a DELETE target names, or `None` if there is no such table.
-    pub(super) fn deleted(&self, scans: &[Scan], name: &ast::ObjectName) -> Result<Option<usize>> {
-        let is_db = |db: &str| name.schema.as_ref().is_none_or(|schema| same(schema, db));
-        let views = &self.changes.views;
-        let Some(view) = views.iter().find(|view| same(&view.alias, &name.name) && is_db(&view.db)) else {
-            let is_it = |scan: &Scan| {
-                same(&scan.alias, &name.name)
+    pub(super) fn delete_target(
+        &self,
+        scans: &[LogicalScan],
+        name: &ast::ObjectName,
+    ) -> Result<Option<usize>> {
+        let is_db = |db: &str| name.schema.as_ref().is_none_or(|schema| names_equal(schema, db));
+        let views = &self.view_targets.views;
+        let Some(view) = views.iter().find(|view| names_equal(&view.alias, &name.name) && is_db(&view.db))
+        else {
+            let is_target = |scan: &LogicalScan| {
+                names_equal(&scan.alias, &name.name)
                     && is_db(&scan.db)
-                    && !views.iter().any(|view| view.is_made_of(scan))
+                    && !views.iter().any(|view| view.has_base_scan(scan))
             };
-            return Ok(scans.iter().position(is_it));
+            return Ok(scans.iter().position(is_target));
         };
-        if view.joins {
+        if view.is_join {
             return Err(Error::DeleteFromJoinView { view: view.name.clone() });
         }
-        let found = scans.iter().position(|scan| view.is_made_of(scan));
+        let found = scans.iter().position(|scan| view.has_base_scan(scan));
         let table = view.alias.clone();
         found.map(Some).ok_or(Error::NonUpdatableTable { table, statement: "DELETE" })
     }
@@ -363,45 +377,50 @@ impl Binder<'_> {
         listed: Option<&[String]>,
         statement: &'static str,
     ) -> Result<InsertTarget<LogicalPlan>> {
-        self.purpose = Purpose::Change;
+        self.purpose = ScanPurpose::Modify;
         let (alias, partitions, index_hints) = (None, Vec::new(), Vec::new());
         let factor = ast::TableFactor { name: name.clone(), alias, partitions, index_hints };
         let subqueries = self.subqueries.len();
         let bound = self.bind_from(&[ast::TableRef::Table(factor)], None);
-        self.purpose = Purpose::Read;
-        let From { mut plan, scope } = bound?;
+        self.purpose = ScanPurpose::Read;
+        let BoundFrom { mut plan, scope } = bound?;
         let mut scans = Vec::new();
         let mut tables = 0;
-        super::query::locking::for_each_scan(&mut plan, &self.changes.keys, &mut |scan, _| {
+        super::query::locking::for_each_scan(&mut plan, &self.view_targets.keys, &mut |scan, _| {
             scans.push(scan.clone())
         });
         count_sources(&plan, &mut tables);
-        let view = self.changes.views.pop().ok_or_else(|| Error::internal("insert target was not bound as a view"))?;
-        if view.joins && statement == "LOAD" {
+        let view = self
+            .view_targets
+            .views
+            .pop()
+            .ok_or_else(|| Error::internal("insert target was not bound as a view"))?;
+        if view.is_join && statement == "LOAD" {
             return Err(Error::NonUpdatableTable { table: name.name.clone(), statement });
         }
-        if view.joins && listed.is_none() {
+        if view.is_join && listed.is_none() {
             return Err(Error::JoinViewWithoutColumns { view: view.name });
         }
-        let refused = || Error::NotInsertable { table: name.name.clone(), statement };
-        let computed = scope.columns.iter().find(|c| self.changes.computed.contains(&c.column.id));
+        let not_insertable = || Error::NotInsertable { table: name.name.clone(), statement };
+        let computed = scope.columns.iter().find(|c| self.view_targets.computed.contains(&c.column.id));
         if let (Some(computed), None) = (computed, listed) {
             return Err(Error::ColumnNotUpdatable { column: computed.column.name.clone() });
         }
-        if !self.changes.computed.is_empty() || scans.is_empty() || tables != scans.len() {
-            return Err(refused());
+        if !self.view_targets.computed.is_empty() || scans.is_empty() || tables != scans.len() {
+            return Err(not_insertable());
         }
         let mut columns: Vec<(usize, TargetColumn)> = Vec::with_capacity(scope.columns.len());
         for ScopeColumn { column, .. } in &scope.columns {
-            let owner = super::dml::update::owner(&scans, column.id).ok_or_else(refused)?;
+            let owner =
+                super::dml::update::find_source_column(&scans, column.id).ok_or_else(not_insertable)?;
             if columns.iter().any(|(scan, other)| (*scan, other.offset) == owner) {
-                return Err(refused());
+                return Err(not_insertable());
             }
             let (name, offset) = (column.name.clone(), owner.1);
-            columns.push((owner.0, TargetColumn { name, offset, listed: true }));
+            columns.push((owner.0, TargetColumn { name, offset, in_default_list: true }));
         }
         let is_listed = |column: &TargetColumn| {
-            listed.is_none_or(|listed| listed.iter().any(|name| same(name, &column.name)))
+            listed.is_none_or(|listed| listed.iter().any(|name| names_equal(name, &column.name)))
         };
         let mut named: Vec<usize> =
             columns.iter().filter(|(_, column)| is_listed(column)).map(|(scan, _)| *scan).collect();
@@ -418,7 +437,7 @@ impl Binder<'_> {
             self.subqueries.truncate(subqueries);
         }
         self.view_uses.clear();
-        self.view_uses.push((self.use_of(TableAction::Insert, &view.db, &view.table), Vec::new()));
+        self.view_uses.push((self.table_use(TableAction::Insert, &view.db, &view.table), Vec::new()));
         let definer = scan.definer.clone();
         let of_table = columns.into_iter().filter(|(scan, _)| *scan == target).map(|(_, column)| column);
         Ok(InsertTarget {
@@ -431,9 +450,9 @@ impl Binder<'_> {
     }
 }
 
-impl ChangedView {
+impl TargetView {
     /// Returns whether `scan` reads one of the view's base tables.
-    pub fn is_made_of(&self, scan: &Scan) -> bool {
+    pub fn has_base_scan(&self, scan: &LogicalScan) -> bool {
         scan.schema.ids().any(|id| self.keys.contains(&id))
     }
 }

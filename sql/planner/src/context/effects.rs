@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use rutile_catalog::model::TableId;
-use rutile_catalog::statistics::Change;
+use rutile_catalog::statistics::TableDelta;
 
 /// The effects of a statement, for its OK packet and for `ROW_COUNT()`, `LAST_INSERT_ID()` and
 /// `FOUND_ROWS()`.
@@ -18,7 +18,7 @@ pub struct Effects {
     /// Last value stored in an AUTO_INCREMENT column. The OK packet reports it if no value was generated.
     stored_id: AtomicU64,
     info: Mutex<String>,
-    changes: Mutex<Vec<Change>>,
+    changes: Mutex<Vec<TableDelta>>,
 }
 
 impl Effects {
@@ -28,7 +28,7 @@ impl Effects {
     }
 
     /// Subtracts rows that were counted but not written.
-    pub fn take_affected(&self, rows: u64) {
+    pub fn sub_affected(&self, rows: u64) {
         self.affected_rows.fetch_sub(rows, Ordering::Relaxed);
     }
 
@@ -81,29 +81,29 @@ impl Effects {
     }
 
     /// Records that a row was inserted (`rows` is 1), deleted (-1) or updated (0).
-    pub fn changed_row(&self, table: TableId, rows: i64) {
+    pub fn record_row_change(&self, table: TableId, rows: i64) {
         let mut changes = self.changes.lock();
         match changes.iter_mut().find(|change| change.table == table) {
             Some(change) => {
                 change.rows += rows;
                 change.modified += 1;
             }
-            None => changes.push(Change { table, rows, modified: 1 }),
+            None => changes.push(TableDelta { table, rows, modified: 1 }),
         }
     }
 
     /// Records that `rows` rows were bulk loaded into a table.
-    pub fn filled(&self, table: TableId, rows: u64) {
-        self.changes.lock().push(Change { table, rows: rows as i64, modified: rows });
+    pub fn record_bulk_load(&self, table: TableId, rows: u64) {
+        self.changes.lock().push(TableDelta { table, rows: rows as i64, modified: rows });
     }
 
     /// Discards the recorded changes of a table whose writes were undone.
-    pub fn forget_changes(&self, table: TableId) {
+    pub fn discard_changes(&self, table: TableId) {
         self.changes.lock().retain(|change| change.table != table);
     }
 
     /// Drains the recorded changes, omitting temporary tables.
-    pub fn take_changes(&self) -> Vec<Change> {
+    pub fn take_changes(&self) -> Vec<TableDelta> {
         let mut changes = std::mem::take(&mut *self.changes.lock());
         changes.retain(|change| !change.table.is_temporary());
         changes

@@ -18,24 +18,24 @@ use parking_lot::Mutex;
 use rutile_client::Client;
 use rutile_expr::context::Warning;
 use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
-use rutile_expr::{EvalContext, Expr, Memory, Reservation, SqlMode};
+use rutile_expr::{EvalContext, Expr, MemoryTracker, Reservation, SqlMode};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 pub use self::effects::Effects;
-pub use self::txn::{Isolation, StatementTxn};
+pub use self::txn::{IsolationLevel, StatementTxn};
 use crate::plan::{Plan, SchemaRef};
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::TransactionSchema;
 use rutile_catalog::model::binding::Bindings;
 use rutile_catalog::model::partition::router::Router;
 use rutile_catalog::model::{InfoSchema, LockHolder, TableId, TableInfo};
-use rutile_catalog::privilege::{Access, AccountName};
+use rutile_catalog::privilege::{AccountName, SecurityContext};
 use rutile_catalog::statistics::{Statistics, TableStats};
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_monitor::slow_log::SlowLog;
-use rutile_monitor::statements::Statements;
+use rutile_monitor::statements::StatementSummaries;
 
 /// The state of one statement execution.
 pub struct StatementContext {
@@ -49,7 +49,7 @@ pub struct StatementContext {
     pub schema: Arc<InfoSchema>,
     /// Number of schema lease expirations on this server when the snapshot was taken. See
     /// `Catalog::hold_lease`.
-    pub lapses: u64,
+    pub lease_lapses: u64,
     /// The current database as spelled in USE, if one is selected.
     pub database: Option<String>,
     /// Original SQL text of the statement.
@@ -65,14 +65,14 @@ pub struct StatementContext {
     /// Optimizer statistics.
     pub statistics: Arc<Statistics>,
     /// Older statistics that override `statistics` while a baseline plan is being built.
-    pub earlier_statistics: Mutex<Option<Arc<Statistics>>>,
+    pub statistics_override: Mutex<Option<Arc<Statistics>>>,
     /// Access to server state: variables, connections and accounts.
     pub environment: Arc<dyn Environment>,
     /// Memory quota of the statement. Any allocation that grows with the data must be charged here first and
     /// its `Reservation` held while the allocation lives.
-    pub memory: Arc<Memory>,
+    pub memory: Arc<MemoryTracker>,
     /// Session variables that affect execution.
-    pub settings: Settings,
+    pub settings: ExecutionSettings,
     /// Counters reported in the OK packet.
     pub effects: Effects,
     /// Cancelled by KILL, a timeout or a client disconnect. The statement must then stop with
@@ -81,9 +81,9 @@ pub struct StatementContext {
     /// Channel used by LOAD DATA LOCAL to request a file from the client.
     pub local_files: Option<LocalFiles>,
     /// Memory charged to the statement for the transaction's buffered writes.
-    pub written: Mutex<Option<Reservation>>,
+    pub write_reservation: Mutex<Option<Reservation>>,
     /// Metadata locks of an autocommit statement, held until it ends.
-    pub used: OnceLock<TransactionSchema>,
+    pub metadata_locks: OnceLock<TransactionSchema>,
     /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
     pub rules: OnceLock<Vec<(TableId, RowRules)>>,
 }
@@ -91,14 +91,14 @@ pub struct StatementContext {
 impl StatementContext {
     /// Returns whether plans are pushed down to the coprocessor. This requires stores that support Rutile's
     /// plans.
-    pub fn computes_in_stores(&self) -> bool {
-        self.settings.coprocessor && self.client.has(rutile_client::Feature::Plans)
+    pub fn uses_coprocessor(&self) -> bool {
+        self.settings.coprocessor && self.client.supports(rutile_client::Feature::Plans)
     }
 
     /// Returns the statistics that the optimizer uses for a table.
     pub fn statistics_of(&self, table: &TableInfo) -> Arc<TableStats> {
-        let earlier = self.earlier_statistics.lock().clone();
-        earlier.map_or_else(|| self.statistics.of(table), |earlier| earlier.of(table))
+        let earlier = self.statistics_override.lock().clone();
+        earlier.map_or_else(|| self.statistics.table_stats(table), |earlier| earlier.table_stats(table))
     }
 
     /// Returns the row rules of a table, or `None` if it has none.
@@ -161,7 +161,7 @@ impl Default for PlanSettings {
 
 /// Session variables that affect execution.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Settings {
+pub struct ExecutionSettings {
     /// Variables that affect planning.
     pub plan: Arc<PlanSettings>,
     /// `innodb_lock_wait_timeout`
@@ -193,9 +193,9 @@ pub struct Settings {
     pub local_infile: bool,
 }
 
-impl Default for Settings {
+impl Default for ExecutionSettings {
     fn default() -> Self {
-        Settings {
+        ExecutionSettings {
             plan: Arc::default(),
             lock_wait_timeout_ms: 50_000,
             table_wait_timeout_ms: 31_536_000_000,
@@ -225,7 +225,7 @@ pub enum VariableScope {
 
 /// One row of SHOW PROCESSLIST.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Process {
+pub struct ProcessInfo {
     /// Connection id.
     pub id: u64,
     /// Account name.
@@ -234,7 +234,7 @@ pub struct Process {
     pub host: String,
     /// Current database.
     pub database: Option<String>,
-    /// `Sleep`, `Query`, `Execute` …
+    /// `HibernateState`, `Query`, `Execute` …
     pub command: &'static str,
     /// Seconds in this state.
     pub seconds: u64,
@@ -260,17 +260,17 @@ pub trait Environment: Send + Sync {
     /// Returns all status counters, sorted by name and formatted as in SHOW STATUS.
     fn status(&self, scope: VariableScope) -> Vec<(String, String)>;
     /// Returns the process list.
-    fn processes(&self) -> Vec<Process>;
+    fn processes(&self) -> Vec<ProcessInfo>;
     /// Returns the text and plan of the last statement run with `optimizer_trace` enabled.
     fn optimizer_trace(&self) -> Option<(String, String)>;
     /// Returns the warnings of the previous statement.
-    fn remarks(&self) -> Vec<Warning>;
+    fn previous_warnings(&self) -> Vec<Warning>;
     /// Returns the current account and its privileges.
-    fn access(&self) -> Arc<Access>;
+    fn access(&self) -> Arc<SecurityContext>;
     /// Returns the roles granted to every account (`mandatory_roles`).
     fn mandatory_roles(&self) -> Vec<AccountName>;
     /// Returns whether the statement was interrupted because the client disconnected.
-    fn client_is_gone(&self) -> bool;
+    fn is_client_disconnected(&self) -> bool;
     /// Returns the text and plan of the statement running on another connection.
     ///
     /// # Errors
@@ -284,7 +284,7 @@ pub trait Environment: Send + Sync {
         Arc::default()
     }
     /// Returns the server's statement summary by digest.
-    fn statements(&self) -> Arc<Statements> {
+    fn statements(&self) -> Arc<StatementSummaries> {
         Arc::default()
     }
     /// The server's slow-query log.
@@ -321,43 +321,43 @@ impl LocalFiles {
     ///
     /// Returns `LocalInfileDisabled` if the connection does not serve the request.
     pub async fn open(&self, path: &str) -> Result<mpsc::Receiver<Bytes>> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let request = LocalFileRequest { path: path.to_owned(), reply };
         self.requests.send(request).await.map_err(|_| Error::LocalInfileDisabled)?;
-        answer.await.map_err(|_| Error::LocalInfileDisabled)
+        response.await.map_err(|_| Error::LocalInfileDisabled)
     }
 }
 
 /// The rows of a result set.
-pub enum Rows {
+pub enum ResultRows {
     /// Fully materialized rows.
     Batches(Vec<RecordBatch>),
     /// Rows streamed as they are computed.
     Stream(BoxStream<'static, Result<RecordBatch>>),
 }
 
-impl Rows {
+impl ResultRows {
     /// Materializes all rows. They are charged to the statement until the returned reservation is dropped.
     ///
     /// # Errors
     ///
     /// Fails if the stream fails or the memory quota is exceeded.
-    pub async fn collect(self, memory: &Arc<Memory>) -> Result<(Vec<RecordBatch>, Reservation)> {
-        let mut held = memory.reserve();
+    pub async fn collect(self, memory: &Arc<MemoryTracker>) -> Result<(Vec<RecordBatch>, Reservation)> {
+        let mut reservation = memory.reserve();
         let mut stream = match self {
-            Rows::Batches(batches) => {
-                held.grow(batches.iter().map(RecordBatch::get_array_memory_size).sum())?;
-                return Ok((batches, held));
+            ResultRows::Batches(batches) => {
+                reservation.grow(batches.iter().map(RecordBatch::get_array_memory_size).sum())?;
+                return Ok((batches, reservation));
             }
-            Rows::Stream(stream) => stream,
+            ResultRows::Stream(stream) => stream,
         };
         let mut batches = Vec::new();
         while let Some(batch) = stream.next().await {
             let batch = batch?;
-            held.grow(batch.get_array_memory_size())?;
+            reservation.grow(batch.get_array_memory_size())?;
             batches.push(batch);
         }
-        Ok((batches, held))
+        Ok((batches, reservation))
     }
 }
 
@@ -370,14 +370,14 @@ pub enum Output {
         /// Result columns.
         schema: SchemaRef,
         /// Result rows.
-        rows: Rows,
+        rows: ResultRows,
     },
 }
 
 impl StatementContext {
     /// Holds the metadata locks in `tables` until the statement ends.
-    pub fn uses(&self, tables: TransactionSchema) {
-        let _ = self.used.set(tables);
+    pub fn hold_metadata_locks(&self, tables: TransactionSchema) {
+        let _ = self.metadata_locks.set(tables);
     }
 
     /// Charges the transaction's buffered writes to the statement's memory quota.
@@ -387,7 +387,7 @@ impl StatementContext {
     /// Fails if the memory quota is exceeded.
     pub fn charge_writes(&self) -> Result<()> {
         let Some(txn) = self.txn.begun_transaction() else { return Ok(()) };
-        let mut written = self.written.lock();
+        let mut written = self.write_reservation.lock();
         let written = written.get_or_insert_with(|| self.memory.reserve());
         Ok(written.resize(txn.memory_bytes())?)
     }

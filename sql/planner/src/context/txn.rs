@@ -10,7 +10,7 @@ use rutile_error::{Error, Result};
 
 /// Supported transaction isolation levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Isolation {
+pub enum IsolationLevel {
     /// Each statement reads the data committed before it starts.
     ReadCommitted,
     /// All statements read one snapshot: snapshot isolation.
@@ -28,7 +28,7 @@ pub struct StatementTxn {
     /// transaction.
     txn: Arc<OnceCell<Transaction>>,
     options: TxnOptions,
-    isolation: Isolation,
+    isolation: IsolationLevel,
     /// Whether the transaction outlives the statement.
     explicit: bool,
     /// Whether the statement may write while still reading. If so, it must not see its own writes.
@@ -42,7 +42,7 @@ pub struct StatementTxn {
 
 impl StatementTxn {
     /// Returns a weak reference for monitoring, which does not keep the transaction alive.
-    pub fn watched(&self) -> std::sync::Weak<OnceCell<Transaction>> {
+    pub fn downgrade(&self) -> std::sync::Weak<OnceCell<Transaction>> {
         Arc::downgrade(&self.txn)
     }
 
@@ -53,7 +53,7 @@ impl StatementTxn {
             client,
             txn: Arc::default(),
             options: TxnOptions { mode, autocommit: true, ..TxnOptions::default() },
-            isolation: Isolation::RepeatableRead,
+            isolation: IsolationLevel::RepeatableRead,
             explicit: false,
             writes: true,
             read_only,
@@ -64,11 +64,11 @@ impl StatementTxn {
     }
 
     /// Creates a statement's view of the session's open transaction.
-    pub fn within(
+    pub fn explicit(
         client: Client,
         txn: Arc<OnceCell<Transaction>>,
         options: TxnOptions,
-        isolation: Isolation,
+        isolation: IsolationLevel,
         read_only: bool,
         writes: bool,
     ) -> StatementTxn {
@@ -103,7 +103,7 @@ impl StatementTxn {
 
     /// Prepares an autocommit statement for a retry: writes are undone, locks are retained and read views are
     /// reset.
-    pub fn again(&self) -> StatementTxn {
+    pub fn for_retry(&self) -> StatementTxn {
         if let Some(txn) = self.txn.get() {
             txn.undo_writes();
         }
@@ -136,19 +136,19 @@ impl StatementTxn {
 
     /// Returns whether plain reads take locks implicitly (SERIALIZABLE).
     pub fn locks_reads(&self) -> bool {
-        self.explicit && !self.read_only && self.isolation == Isolation::Serializable
+        self.explicit && !self.read_only && self.isolation == IsolationLevel::Serializable
     }
 
     /// Sets how long the commit waits for locks held by other transactions.
     #[must_use]
-    pub fn waiting(mut self, lock_wait_ms: u64) -> StatementTxn {
+    pub fn with_lock_wait(mut self, lock_wait_ms: u64) -> StatementTxn {
         self.options.lock_wait_ms = Some(lock_wait_ms);
         self
     }
 
     /// Returns whether missing keys are also locked, which prevents concurrent inserts.
     pub fn locks_absent(&self) -> bool {
-        self.isolation != Isolation::ReadCommitted
+        self.isolation != IsolationLevel::ReadCommitted
     }
 
     /// Whether writes lock the keys first.
@@ -170,7 +170,7 @@ impl StatementTxn {
         if self.read_only {
             return Err(Error::ReadOnlyTransaction);
         }
-        self.begun().await
+        self.get_or_begin().await
     }
 
     /// Returns the transaction for writing to `table`. Temporary tables are writable even in a READ ONLY
@@ -181,10 +181,10 @@ impl StatementTxn {
     /// Returns `ReadOnlyTransaction` for a permanent table in a READ ONLY transaction, or fails if the
     /// transaction cannot begin.
     pub async fn transaction_for(&self, table: TableId) -> Result<&Transaction> {
-        if table.is_temporary() { self.begun().await } else { self.transaction().await }
+        if table.is_temporary() { self.get_or_begin().await } else { self.transaction().await }
     }
 
-    async fn begun(&self) -> Result<&Transaction> {
+    async fn get_or_begin(&self) -> Result<&Transaction> {
         self.txn.get_or_try_init(|| async { Ok(self.client.begin(self.options.clone()).await?) }).await
     }
 
@@ -210,10 +210,10 @@ impl StatementTxn {
                 }
                 return Ok::<_, Error>(self.client.snapshot(now).read_from(self.options.read_from).into());
             }
-            let txn = self.begun().await?;
+            let txn = self.get_or_begin().await?;
             let ts = match self.isolation {
-                Isolation::RepeatableRead | Isolation::Serializable => txn.start_ts().await?,
-                Isolation::ReadCommitted => self.client.timestamp().await?,
+                IsolationLevel::RepeatableRead | IsolationLevel::Serializable => txn.start_ts().await?,
+                IsolationLevel::ReadCommitted => self.client.timestamp().await?,
             };
             Ok(self.view_of(txn, ts))
         });
@@ -224,9 +224,9 @@ impl StatementTxn {
     /// [`StatementTxn::read_view`] only if the whole statement reads a single key. Returns `None` inside a
     /// transaction.
     pub fn newest_view(&self) -> Option<ReadView> {
-        let lone = !self.explicit && self.txn.get().is_none() && self.staleness_s == 0;
-        let lone = lone && !self.options.serializable;
-        lone.then(|| self.client.snapshot(Timestamp::MAX).read_from(self.options.read_from).into())
+        let eligible = !self.explicit && self.txn.get().is_none() && self.staleness_s == 0;
+        let eligible = eligible && !self.options.serializable;
+        eligible.then(|| self.client.snapshot(Timestamp::MAX).read_from(self.options.read_from).into())
     }
 
     /// Returns the view for current reads (UPDATE, DELETE and SELECT … FOR UPDATE), overlaid with the
@@ -238,7 +238,7 @@ impl StatementTxn {
     /// Fails if a timestamp cannot be obtained from PD.
     pub async fn current_view(&self) -> Result<ReadView> {
         let view = self.current_view.get_or_try_init(|| async {
-            let txn = self.begun().await?;
+            let txn = self.get_or_begin().await?;
             let ts = match self.is_pessimistic() {
                 true => txn.refresh_for_update_ts().await?,
                 false => txn.start_ts().await?,

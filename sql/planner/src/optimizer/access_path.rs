@@ -9,42 +9,42 @@ use std::sync::Arc;
 use rutile_expr::Expr;
 use rutile_expr::types::{FieldType, MysqlType};
 
-use super::ranges::{KeyColumn, Match, lookup_value, match_key};
+use super::ranges::{KeyColumn, KeyMatch, lookup_value, match_key};
 use super::rules::factor_or::split_or;
 use super::rules::push_down::split_and;
-use crate::plan::logical::{IndexHintKind, Scan, SortKey};
+use crate::plan::logical::{IndexHintKind, LogicalScan, SortKey};
 use crate::plan::physical::{KeyRead, PointKey};
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::{ColumnId, Schema};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 
 /// Row count assumed for a table without statistics.
-pub use rutile_catalog::statistics::model::ROWS_GUESS as TABLE_ROWS_GUESS;
+pub use rutile_catalog::statistics::model::PSEUDO_ROWS as TABLE_ROWS_GUESS;
 
 /// Cost of a row read through an index whose order is unrelated to the table's.
 const LOOKUP_COST_PER_ROW: f64 = 4.0;
 /// Cost of a row read through an index whose order matches the table's.
-const LOOKUP_COST_PER_ROW_NEAR: f64 = 2.0;
+const LOOKUP_COST_PER_ROW_CORRELATED: f64 = 2.0;
 /// Cost of the seek for one key in a batch of range lookups.
 const RANGE_COST: f64 = 50.0;
 /// Cost of one row in a batch get.
 const FETCH_COST: f64 = 25.0;
 /// Row count above which scans benefit from the column cache and parallelism, while lookups miss every cache.
 /// The cost of lookups grows with the table size from here.
-const KEPT_ROWS_MIN: f64 = 200_000.0;
+const LARGE_TABLE_ROWS_MIN: f64 = 200_000.0;
 /// Maximum factor by which lookups in a large table are penalized.
-const KEPT_GAIN_MAX: f64 = 8.0;
+const LOOKUP_PENALTY_MAX: f64 = 8.0;
 /// Number of rows that a query with a limit is assumed to need.
-const ROWS_WANTED: f64 = 100.0;
+const LIMIT_ROWS_ESTIMATE: f64 = 100.0;
 
 /// A candidate access path for a table.
 #[derive(Debug, Clone)]
-pub struct Path {
+pub struct AccessPath {
     /// The index to scan, or `None` for a table scan in handle order.
     pub index: Option<Arc<IndexInfo>>,
-    pub found: Match,
+    pub key_match: KeyMatch,
     /// Further ranges whose rows are unioned with these (index merge).
-    pub also: Vec<KeyRead>,
+    pub merged_reads: Vec<KeyRead>,
     /// Whether the index contains all columns that the query reads.
     pub covering: bool,
     /// Whether the path provides the required order (scanning backwards if `desc`).
@@ -56,7 +56,7 @@ pub struct Path {
 
 /// Returns the cheapest access path. `order` is the order that the parent needs, and `limited` says that it
 /// needs only a few rows.
-pub fn choose(scan: &Scan, order: &[SortKey], limited: bool) -> Path {
+pub fn choose(scan: &LogicalScan, order: &[SortKey], limited: bool) -> AccessPath {
     let mut paths = vec![table_path(scan, order)];
     for index in &scan.table.indexes {
         if index.state.is_public()
@@ -67,7 +67,7 @@ pub fn choose(scan: &Scan, order: &[SortKey], limited: bool) -> Path {
             paths.extend(index_path(scan, index, order));
         }
     }
-    paths.extend(merged_path(scan));
+    paths.extend(index_merge_path(scan));
     let forced = scan.hints.iter().any(|hint| hint.kind == IndexHintKind::Force && !hint.indexes.is_empty());
     if forced && paths.len() > 1 {
         paths.remove(0);
@@ -79,7 +79,7 @@ pub fn choose(scan: &Scan, order: &[SortKey], limited: bool) -> Path {
     best.unwrap_or_else(|| table_path(scan, order))
 }
 
-fn cost(scan: &Scan, path: &Path, order: &[SortKey], limited: bool) -> f64 {
+fn cost(scan: &LogicalScan, path: &AccessPath, order: &[SortKey], limited: bool) -> f64 {
     let per_row = match &path.index {
         Some(index) if !path.covering => lookup_cost(scan, index),
         _ => 1.0,
@@ -89,7 +89,7 @@ fn cost(scan: &Scan, path: &Path, order: &[SortKey], limited: bool) -> f64 {
     let mut rows = path.rows;
     if limited && path.ordered {
         // The scan stops once enough rows have passed the remaining filters.
-        rows = rows.min(ROWS_WANTED * (path.rows / scan.rows()).max(1.0));
+        rows = rows.min(LIMIT_ROWS_ESTIMATE * (path.rows / scan.rows()).max(1.0));
     }
     let sort =
         if order.is_empty() || path.ordered { 0.0 } else { path.rows * (path.rows.max(2.0).log2() * 0.1) };
@@ -99,13 +99,13 @@ fn cost(scan: &Scan, path: &Path, order: &[SortKey], limited: bool) -> f64 {
 
 /// Returns the cost of a row read through `index`. It falls as the index order correlates with the table
 /// order.
-fn lookup_cost(scan: &Scan, index: &IndexInfo) -> f64 {
+fn lookup_cost(scan: &LogicalScan, index: &IndexInfo) -> f64 {
     let first = index.columns.first().and_then(|column| scan.stats.column(&scan.table, column.offset));
     let order = first.map_or(0.0, |column| column.correlation.powi(2));
-    LOOKUP_COST_PER_ROW - (LOOKUP_COST_PER_ROW - LOOKUP_COST_PER_ROW_NEAR) * order
+    LOOKUP_COST_PER_ROW - (LOOKUP_COST_PER_ROW - LOOKUP_COST_PER_ROW_CORRELATED) * order
 }
 
-fn allowed(scan: &Scan, index: &IndexInfo) -> bool {
+fn allowed(scan: &LogicalScan, index: &IndexInfo) -> bool {
     let named = |kind: IndexHintKind| {
         let mut hints = scan.hints.iter().filter(move |hint| hint.kind == kind);
         hints.any(|hint| hint.indexes.iter().any(|name| name.eq_ignore_ascii_case(&index.name)))
@@ -114,13 +114,13 @@ fn allowed(scan: &Scan, index: &IndexInfo) -> bool {
     !named(IndexHintKind::Ignore) && (!listed || named(IndexHintKind::Use) || named(IndexHintKind::Force))
 }
 
-fn column_id(scan: &Scan, offset: usize) -> Option<ColumnId> {
-    let place = scan.offsets.iter().position(|read| *read == offset)?;
-    Some(scan.schema.columns[place].id)
+fn column_id(scan: &LogicalScan, offset: usize) -> Option<ColumnId> {
+    let position = scan.offsets.iter().position(|read| *read == offset)?;
+    Some(scan.schema.columns[position].id)
 }
 
 /// Returns the key columns of an index.
-pub fn key_columns(scan: &Scan, index: &IndexInfo) -> Vec<KeyColumn> {
+pub fn key_columns(scan: &LogicalScan, index: &IndexInfo) -> Vec<KeyColumn> {
     let columns = index.columns.iter().map(|column| KeyColumn {
         id: column_id(scan, column.offset),
         ty: scan.table.columns[column.offset].key_type().clone(),
@@ -132,7 +132,7 @@ pub fn key_columns(scan: &Scan, index: &IndexInfo) -> Vec<KeyColumn> {
 }
 
 /// Returns the range conditions that the scan's filters put on one column.
-pub fn conditions_on(scan: &Scan, offset: usize) -> Vec<RangeExpr> {
+pub fn conditions_on(scan: &LogicalScan, offset: usize) -> Vec<RangeExpr> {
     let ty = scan.table.columns[offset].ty.clone();
     let ty = match ty.tp {
         // Conditions are in the session's time zone, as for DATETIME.
@@ -143,7 +143,7 @@ pub fn conditions_on(scan: &Scan, offset: usize) -> Vec<RangeExpr> {
     match_key(&[column], &scan.filters).conditions.columns.pop().unwrap_or_default()
 }
 
-fn handle_columns(scan: &Scan) -> Vec<KeyColumn> {
+fn handle_columns(scan: &LogicalScan) -> Vec<KeyColumn> {
     match scan.table.handle {
         HandleKind::Int { offset } => {
             let ty = scan.table.columns[offset].ty.clone();
@@ -156,7 +156,7 @@ fn handle_columns(scan: &Scan) -> Vec<KeyColumn> {
     }
 }
 
-fn table_path(scan: &Scan, order: &[SortKey]) -> Path {
+fn table_path(scan: &LogicalScan, order: &[SortKey]) -> AccessPath {
     let columns = handle_columns(scan);
     let found = match_key(&columns, &scan.filters);
     let unique = !columns.is_empty() && found.points == columns.len();
@@ -164,12 +164,12 @@ fn table_path(scan: &Scan, order: &[SortKey]) -> Path {
 }
 
 /// Builds the path through `index`, or returns `None` if the index does not contain all required rows.
-fn index_path(scan: &Scan, index: &Arc<IndexInfo>, order: &[SortKey]) -> Option<Path> {
+fn index_path(scan: &LogicalScan, index: &Arc<IndexInfo>, order: &[SortKey]) -> Option<AccessPath> {
     let columns = key_columns(scan, index);
     let found = match_key(&columns, &scan.filters);
-    if let Some(place) = columns.iter().position(|column| column.multi) {
+    if let Some(position) = columns.iter().position(|column| column.multi) {
         let path = |found| path(scan, Some(Arc::clone(index)), columns, found, &[], false, false);
-        return (found.conditions.columns.len() > place).then(|| path(found));
+        return (found.conditions.columns.len() > position).then(|| path(found));
     }
     let unique = index.unique && found.points == columns.len();
     let covering = covers(&scan.table, index, &scan.offsets);
@@ -177,24 +177,24 @@ fn index_path(scan: &Scan, index: &Arc<IndexInfo>, order: &[SortKey]) -> Option<
 }
 
 fn path(
-    scan: &Scan,
+    scan: &LogicalScan,
     index: Option<Arc<IndexInfo>>,
     columns: Vec<KeyColumn>,
-    found: Match,
+    found: KeyMatch,
     order: &[SortKey],
     covering: bool,
     unique: bool,
-) -> Path {
+) -> AccessPath {
     let rows = if unique { 1.0 } else { rows_in(scan, &found) };
-    let direction = gives_order(&columns, &found, order);
+    let direction = scan_direction(&columns, &found, order);
     let ordered = direction.is_some() && !scan.is_virtual;
     let desc = ordered && direction == Some(true);
-    Path { index, found, also: Vec::new(), covering, ordered, desc, rows, cost: 0.0 }
+    AccessPath { index, key_match: found, merged_reads: Vec::new(), covering, ordered, desc, rows, cost: 0.0 }
 }
 
 /// Builds an index merge path for an OR condition in which every disjunct matches a prefix of some key.
-fn merged_path(scan: &Scan) -> Option<Path> {
-    let mut best: Option<Path> = None;
+fn index_merge_path(scan: &LogicalScan) -> Option<AccessPath> {
+    let mut best: Option<AccessPath> = None;
     for filter in scan.filters.iter().filter(|filter| filter.function_name() == Some("or")) {
         let mut reads = Vec::new();
         split_or(filter.clone(), &mut |alternative| reads.push(key_read(scan, alternative)));
@@ -205,16 +205,24 @@ fn merged_path(scan: &Scan) -> Option<Path> {
             continue;
         }
         let KeyRead { index, conditions } = reads.swap_remove(first).0;
-        let found = Match { conditions, ..Match::default() };
-        let also = reads.into_iter().map(|(read, _)| read).collect();
-        best =
-            Some(Path { index, found, also, covering: false, ordered: false, desc: false, rows, cost: 0.0 });
+        let found = KeyMatch { conditions, ..KeyMatch::default() };
+        let merged_reads = reads.into_iter().map(|(read, _)| read).collect();
+        best = Some(AccessPath {
+            index,
+            key_match: found,
+            merged_reads,
+            covering: false,
+            ordered: false,
+            desc: false,
+            rows,
+            cost: 0.0,
+        });
     }
     best
 }
 
 /// Returns the most selective key ranges for `condition`, with their estimated row count.
-fn key_read(scan: &Scan, condition: Expr) -> Option<(KeyRead, f64)> {
+fn key_read(scan: &LogicalScan, condition: Expr) -> Option<(KeyRead, f64)> {
     let mut filters = Vec::new();
     split_and(condition, &mut |part| filters.push(part));
     let indexes = scan.table.indexes.iter().filter(|index| {
@@ -228,7 +236,7 @@ fn key_read(scan: &Scan, condition: Expr) -> Option<(KeyRead, f64)> {
         if found.conditions.is_full() {
             return None;
         }
-        let used: Vec<Expr> = found.used.iter().map(|place| filters[*place].clone()).collect();
+        let used: Vec<Expr> = found.used.iter().map(|i| filters[*i].clone()).collect();
         let rows = (scan.stats.rows * scan.selectivity(&used)).max(1.0);
         Some((KeyRead { index, conditions: found.conditions }, rows))
     });
@@ -236,30 +244,30 @@ fn key_read(scan: &Scan, condition: Expr) -> Option<(KeyRead, f64)> {
 }
 
 /// Estimates the number of rows in the matched key ranges.
-fn rows_in(scan: &Scan, found: &Match) -> f64 {
+fn rows_in(scan: &LogicalScan, found: &KeyMatch) -> f64 {
     if found.used.is_empty() {
         return scan.stats.rows.max(1.0);
     }
-    let used: Vec<Expr> = found.used.iter().map(|place| scan.filters[*place].clone()).collect();
+    let used: Vec<Expr> = found.used.iter().map(|i| scan.filters[*i].clone()).collect();
     (scan.stats.rows * scan.selectivity(&used)).max(1.0)
 }
 
 /// Returns whether scanning the key forwards (`Some(false)`) or backwards (`Some(true)`) provides `order`.
 /// Columns fixed to one value may be skipped.
-fn gives_order(columns: &[KeyColumn], found: &Match, order: &[SortKey]) -> Option<bool> {
+fn scan_direction(columns: &[KeyColumn], found: &KeyMatch, order: &[SortKey]) -> Option<bool> {
     if order.is_empty() {
         return None;
     }
     let mut backwards = None;
     let mut keys = order.iter().peekable();
-    for (place, column) in columns.iter().enumerate() {
+    for (position, column) in columns.iter().enumerate() {
         let Some(key) = keys.peek() else { break };
         let same = matches!((&key.expr, column.id), (Expr::Column { index, .. }, Some(id)) if *index == id);
-        let against = key.desc != column.desc;
-        if same && !column.prefix && backwards.is_none_or(|backwards| backwards == against) {
-            backwards = Some(against);
+        let reversed = key.desc != column.desc;
+        if same && !column.prefix && backwards.is_none_or(|backwards| backwards == reversed) {
+            backwards = Some(reversed);
             keys.next();
-        } else if place < found.points {
+        } else if position < found.points {
             continue;
         } else {
             return None;
@@ -281,39 +289,53 @@ pub fn covers(table: &TableInfo, index: &IndexInfo, offsets: &[usize]) -> bool {
 /// Finds the cheapest key for an index join. Its leading columns must be equated with columns of `outer` by
 /// `conditions`, or with constants by the scan's filters. Returns the path, whose conditions are a
 /// placeholder, and the lookup values.
-pub fn lookup(scan: &Scan, conditions: &[Expr], outer: &Schema) -> Option<(Path, Vec<Expr>)> {
+pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option<(AccessPath, Vec<Expr>)> {
     if scan.is_virtual {
         return None;
     }
-    let mut best: Option<(Path, Vec<Expr>)> = None;
-    let mut offer = |index: Option<Arc<IndexInfo>>, columns: Vec<KeyColumn>, covering: bool, unique: bool| {
-        let value = |column: &KeyColumn| {
-            let values = conditions.iter().chain(&scan.filters);
-            let mut values = values.filter_map(|condition| lookup_value(condition, column));
-            values.find(|value| !column.prefix && value.columns().iter().all(|id| outer.contains(*id)))
+    let mut best: Option<(AccessPath, Vec<Expr>)> = None;
+    let mut consider =
+        |index: Option<Arc<IndexInfo>>, columns: Vec<KeyColumn>, covering: bool, unique: bool| {
+            let value = |column: &KeyColumn| {
+                let values = conditions.iter().chain(&scan.filters);
+                let mut values = values.filter_map(|condition| lookup_value(condition, column));
+                values.find(|value| !column.prefix && value.columns().iter().all(|id| outer.contains(*id)))
+            };
+            let values: Vec<Expr> = columns.iter().map_while(value).cloned().collect();
+            if values.iter().all(Expr::is_constant) {
+                return;
+            }
+            let column_ndv = |column: &KeyColumn| column.id.and_then(|id| scan.ndv(id)).unwrap_or(1.0);
+            let rows = match columns[..values.len()].iter().map(column_ndv).product::<f64>() {
+                _ if unique && columns.len() == values.len() => 1.0,
+                ndv => (scan.stats.rows / ndv).max(1.0),
+            };
+            let is_point = index.is_none() && matches!(scan.table.handle, HandleKind::Int { .. });
+            let per_key = if is_point { 0.0 } else { RANGE_COST };
+            let per_row = if is_point || (index.is_some() && !covering) { FETCH_COST } else { 1.0 };
+            let cost = (per_key + rows * per_row)
+                * (scan.stats.rows / LARGE_TABLE_ROWS_MIN).clamp(1.0, LOOKUP_PENALTY_MAX);
+            if best.as_ref().is_some_and(|(path, _)| path.cost <= cost) {
+                return;
+            }
+            let conditions = AccessConditions { keys: Some(Vec::new()), ..AccessConditions::default() };
+            let found = KeyMatch { conditions, ..KeyMatch::default() };
+            let merged_reads = Vec::new();
+            best = Some((
+                AccessPath {
+                    index,
+                    key_match: found,
+                    merged_reads,
+                    covering,
+                    ordered: false,
+                    desc: false,
+                    rows,
+                    cost,
+                },
+                values,
+            ));
         };
-        let values: Vec<Expr> = columns.iter().map_while(value).cloned().collect();
-        if values.iter().all(Expr::is_constant) {
-            return;
-        }
-        let of_column = |column: &KeyColumn| column.id.and_then(|id| scan.ndv(id)).unwrap_or(1.0);
-        let rows = match columns[..values.len()].iter().map(of_column).product::<f64>() {
-            _ if unique && columns.len() == values.len() => 1.0,
-            different => (scan.stats.rows / different).max(1.0),
-        };
-        let is_point = index.is_none() && matches!(scan.table.handle, HandleKind::Int { .. });
-        let per_key = if is_point { 0.0 } else { RANGE_COST };
-        let per_row = if is_point || (index.is_some() && !covering) { FETCH_COST } else { 1.0 };
-        let cost = (per_key + rows * per_row) * (scan.stats.rows / KEPT_ROWS_MIN).clamp(1.0, KEPT_GAIN_MAX);
-        if best.as_ref().is_some_and(|(path, _)| path.cost <= cost) {
-            return;
-        }
-        let conditions = AccessConditions { keys: Some(Vec::new()), ..AccessConditions::default() };
-        let found = Match { conditions, ..Match::default() };
-        let also = Vec::new();
-        best = Some((Path { index, found, also, covering, ordered: false, desc: false, rows, cost }, values));
-    };
-    offer(None, handle_columns(scan), true, true);
+    consider(None, handle_columns(scan), true, true);
     for index in &scan.table.indexes {
         if index.state.is_public()
             && !index.invisible
@@ -322,7 +344,7 @@ pub fn lookup(scan: &Scan, conditions: &[Expr], outer: &Schema) -> Option<(Path,
             && allowed(scan, index)
         {
             let covering = covers(&scan.table, index, &scan.offsets);
-            offer(Some(Arc::clone(index)), key_columns(scan, index), covering, index.unique);
+            consider(Some(Arc::clone(index)), key_columns(scan, index), covering, index.unique);
         }
     }
     best
@@ -330,7 +352,7 @@ pub fn lookup(scan: &Scan, conditions: &[Expr], outer: &Schema) -> Option<(Path,
 
 /// Returns the keys for a point get if the filters fix a whole unique key; there are several if one column
 /// has an IN list. Also returns the indexes of the filters that the keys make redundant.
-pub fn point_keys(scan: &Scan) -> Option<(Vec<PointKey>, Vec<usize>)> {
+pub fn point_keys(scan: &LogicalScan) -> Option<(Vec<PointKey>, Vec<usize>)> {
     if scan.is_virtual {
         return None;
     }
@@ -355,8 +377,8 @@ pub fn point_keys(scan: &Scan) -> Option<(Vec<PointKey>, Vec<usize>)> {
         if found.conditions.columns.len() != columns.len() || columns.iter().any(|column| column.prefix) {
             continue;
         }
-        let Some(keys) = whole_keys(&index, &found) else { continue };
-        if best.as_ref().is_none_or(|(known, _)| keys.len() < known.len()) {
+        let Some(keys) = full_keys(&index, &found) else { continue };
+        if best.as_ref().is_none_or(|(best_keys, _)| keys.len() < best_keys.len()) {
             best = Some((keys, found.exact));
         }
     }
@@ -366,7 +388,7 @@ pub fn point_keys(scan: &Scan) -> Option<(Vec<PointKey>, Vec<usize>)> {
 /// Maximum number of keys in a batch point get.
 const POINT_KEYS_MAX: usize = 4096;
 
-fn whole_keys(index: &Option<Arc<IndexInfo>>, found: &Match) -> Option<Vec<PointKey>> {
+fn full_keys(index: &Option<Arc<IndexInfo>>, found: &KeyMatch) -> Option<Vec<PointKey>> {
     let mut keys: Vec<Vec<Expr>> = vec![Vec::new()];
     let (mut exact_columns, mut lists) = (0, 0);
     for conditions in &found.conditions.columns {

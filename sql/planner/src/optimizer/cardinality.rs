@@ -14,49 +14,49 @@ use rutile_expr::Expr;
 
 use super::access_path::TABLE_ROWS_GUESS;
 use crate::plan::ApplyKind;
-use crate::plan::logical::{Aggregate, Join, JoinKind, LimitClause, LogicalPlan, Scan};
+use crate::plan::logical::{JoinKind, LimitClause, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, Schema};
 use rutile_catalog::model::HandleKind;
 
 /// Selectivity of a join condition other than an equality.
-pub const OTHER_CONDITION_PART: f64 = 1.0 / 3.0;
+pub const OTHER_CONDITION_SELECTIVITY: f64 = 1.0 / 3.0;
 /// Default selectivity of a filter.
-const FILTER_PART: f64 = 0.8;
+const FILTER_SELECTIVITY: f64 = 0.8;
 /// Default selectivity of a semi or anti join.
-const SEMI_PART: f64 = 0.5;
+const SEMI_JOIN_SELECTIVITY: f64 = 0.5;
 /// Assumed rows per group when the NDV of a grouping key is unknown.
 const ROWS_PER_GROUP: f64 = 10.0;
 
 /// Assumed number of iterations of a recursive common table expression.
-const RECURSION_STEPS_GUESS: f64 = 10.0;
+const RECURSION_STEPS_ESTIMATE: f64 = 10.0;
 
 /// Assumed number of rows that JSON_TABLE produces per document.
-const DOCUMENT_ROWS_GUESS: f64 = 10.0;
+const DOCUMENT_ROWS_ESTIMATE: f64 = 10.0;
 
 /// Memoized estimates. Nodes are identified by address, which is stable because they are borrowed for `'p`.
 #[derive(Default)]
 pub struct Estimates<'p> {
-    rows: RefCell<HashMap<Place<'p>, f64>>,
-    values: RefCell<HashMap<(Place<'p>, ColumnId), f64>>,
-    keys: RefCell<HashMap<Place<'p>, Keys>>,
+    rows: RefCell<HashMap<NodeAddress<'p>, f64>>,
+    ndvs: RefCell<HashMap<(NodeAddress<'p>, ColumnId), f64>>,
+    keys: RefCell<HashMap<NodeAddress<'p>, UniqueKeys>>,
 }
 
 /// Unique keys, each a set of columns.
-type Keys = Rc<Vec<Vec<ColumnId>>>;
+type UniqueKeys = Rc<Vec<Vec<ColumnId>>>;
 
 /// A plan node that is compared and hashed by address.
 #[derive(Clone, Copy)]
-struct Place<'p>(&'p LogicalPlan);
+struct NodeAddress<'p>(&'p LogicalPlan);
 
-impl PartialEq for Place<'_> {
+impl PartialEq for NodeAddress<'_> {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self.0, other.0)
     }
 }
 
-impl Eq for Place<'_> {}
+impl Eq for NodeAddress<'_> {}
 
-impl std::hash::Hash for Place<'_> {
+impl std::hash::Hash for NodeAddress<'_> {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         std::ptr::hash(self.0, state);
     }
@@ -65,14 +65,14 @@ impl std::hash::Hash for Place<'_> {
 impl<'p> Estimates<'p> {
     /// Estimates the row count of a plan; at least 1.
     pub fn rows(&self, plan: &'p LogicalPlan) -> f64 {
-        if let Some(rows) = self.rows.borrow().get(&Place(plan)) {
+        if let Some(rows) = self.rows.borrow().get(&NodeAddress(plan)) {
             return *rows;
         }
         let rows = match plan {
             LogicalPlan::Scan(scan) => scan_rows(scan),
             LogicalPlan::Values { rows, .. } => rows.len() as f64,
             LogicalPlan::Filter { input, predicates } => {
-                self.rows(input) * FILTER_PART.powi(predicates.len() as i32)
+                self.rows(input) * FILTER_SELECTIVITY.powi(predicates.len() as i32)
             }
             LogicalPlan::Project { input, .. }
             | LogicalPlan::Sort { input, .. }
@@ -90,12 +90,12 @@ impl<'p> Estimates<'p> {
                 ApplyKind::Rows { .. } => self.rows(&apply.outer) * self.rows(&apply.inner),
             },
             LogicalPlan::CteRead(read) => read.rows,
-            LogicalPlan::Recursion(recursion) => self.rows(&recursion.seed) * RECURSION_STEPS_GUESS,
-            LogicalPlan::JsonTable(table) => self.rows(&table.input) * DOCUMENT_ROWS_GUESS,
+            LogicalPlan::Recursion(recursion) => self.rows(&recursion.seed) * RECURSION_STEPS_ESTIMATE,
+            LogicalPlan::JsonTable(table) => self.rows(&table.input) * DOCUMENT_ROWS_ESTIMATE,
             LogicalPlan::Window(window) => self.rows(&window.input),
         };
         let rows = rows.max(1.0);
-        self.rows.borrow_mut().insert(Place(plan), rows);
+        self.rows.borrow_mut().insert(NodeAddress(plan), rows);
         rows
     }
 
@@ -108,7 +108,7 @@ impl<'p> Estimates<'p> {
         }
     }
 
-    fn groups(&self, aggregate: &'p Aggregate) -> f64 {
+    fn groups(&self, aggregate: &'p LogicalAggregate) -> f64 {
         if aggregate.group.is_empty() {
             return 1.0;
         }
@@ -127,11 +127,11 @@ impl<'p> Estimates<'p> {
 
     /// Estimates a column's number of distinct values, between 1 and the row count.
     pub fn ndv(&self, plan: &'p LogicalPlan, id: ColumnId) -> f64 {
-        if let Some(values) = self.values.borrow().get(&(Place(plan), id)) {
+        if let Some(values) = self.ndvs.borrow().get(&(NodeAddress(plan), id)) {
             return *values;
         }
         let rows = self.rows(plan);
-        let known = match plan {
+        let estimate = match plan {
             LogicalPlan::Scan(scan) if !scan.is_virtual => scan.ndv(id).unwrap_or(rows),
             LogicalPlan::Filter { input, .. }
             | LogicalPlan::Sort { input, .. }
@@ -139,7 +139,7 @@ impl<'p> Estimates<'p> {
             | LogicalPlan::Limit { input, .. }
             | LogicalPlan::Lock { input, .. } => self.ndv(input, id),
             LogicalPlan::Project { input, exprs, schema } => {
-                let expr = schema.position(id).map(|place| &exprs[place]);
+                let expr = schema.position(id).map(|position| &exprs[position]);
                 match expr.map(Expr::columns).as_deref() {
                     Some([one]) => self.ndv(input, *one),
                     _ => rows,
@@ -148,7 +148,7 @@ impl<'p> Estimates<'p> {
             LogicalPlan::Join(join) if join.left.schema().contains(id) => self.ndv(&join.left, id),
             LogicalPlan::Join(join) if join.right.schema().contains(id) => self.ndv(&join.right, id),
             LogicalPlan::Aggregate(aggregate) => {
-                let group = aggregate.schema.position(id).and_then(|place| aggregate.group.get(place));
+                let group = aggregate.schema.position(id).and_then(|position| aggregate.group.get(position));
                 match group.map(Expr::columns).as_deref() {
                     Some([one]) => self.ndv(&aggregate.input, *one),
                     _ => rows,
@@ -158,14 +158,14 @@ impl<'p> Estimates<'p> {
             LogicalPlan::Window(window) if window.input.schema().contains(id) => self.ndv(&window.input, id),
             _ => rows,
         };
-        let values = known.min(rows).max(1.0);
-        self.values.borrow_mut().insert((Place(plan), id), values);
+        let values = estimate.min(rows).max(1.0);
+        self.ndvs.borrow_mut().insert((NodeAddress(plan), id), values);
         values
     }
 
     /// Returns the unique keys of a plan's output.
-    pub fn unique_keys(&self, plan: &'p LogicalPlan) -> Keys {
-        if let Some(keys) = self.keys.borrow().get(&Place(plan)) {
+    pub fn unique_keys(&self, plan: &'p LogicalPlan) -> UniqueKeys {
+        if let Some(keys) = self.keys.borrow().get(&NodeAddress(plan)) {
             return Rc::clone(keys);
         }
         let keys = match plan {
@@ -175,8 +175,8 @@ impl<'p> Estimates<'p> {
             | LogicalPlan::Limit { input, .. }
             | LogicalPlan::Lock { input, .. } => self.unique_keys(input),
             LogicalPlan::Project { input, schema, .. } => {
-                let shown = |key: &&Vec<ColumnId>| key.iter().all(|id| schema.contains(*id));
-                Rc::new(self.unique_keys(input).iter().filter(shown).cloned().collect())
+                let is_projected = |key: &&Vec<ColumnId>| key.iter().all(|id| schema.contains(*id));
+                Rc::new(self.unique_keys(input).iter().filter(is_projected).cloned().collect())
             }
             LogicalPlan::Aggregate(aggregate) => {
                 Rc::new(vec![aggregate.schema.ids().take(aggregate.group.len()).collect()])
@@ -187,18 +187,18 @@ impl<'p> Estimates<'p> {
                 Rc::new(keys)
             }
             LogicalPlan::Window(window) => self.unique_keys(&window.input),
-            LogicalPlan::Join(join) if !self.multiplies(join) => self.unique_keys(&join.left),
+            LogicalPlan::Join(join) if !self.may_duplicate_left(join) => self.unique_keys(&join.left),
             LogicalPlan::Apply(apply) if matches!(apply.kind, ApplyKind::Value(_)) => {
                 self.unique_keys(&apply.outer)
             }
-            _ => Keys::default(),
+            _ => UniqueKeys::default(),
         };
-        self.keys.borrow_mut().insert(Place(plan), Rc::clone(&keys));
+        self.keys.borrow_mut().insert(NodeAddress(plan), Rc::clone(&keys));
         keys
     }
 
     /// Returns whether a join may output a left row more than once.
-    fn multiplies(&self, join: &'p Join) -> bool {
+    fn may_duplicate_left(&self, join: &'p LogicalJoin) -> bool {
         match join.kind {
             JoinKind::Semi | JoinKind::Anti | JoinKind::NullAwareAnti | JoinKind::Mark => false,
             JoinKind::Right => true,
@@ -210,35 +210,35 @@ impl<'p> Estimates<'p> {
         }
     }
 
-    fn join_rows(&self, join: &'p Join) -> f64 {
+    fn join_rows(&self, join: &'p LogicalJoin) -> f64 {
         let (left, right) = (self.rows(&join.left), self.rows(&join.right));
-        let half = || self.semi_part(&join.left, &join.right, &join.filter);
+        let semi_selectivity = || self.semi_join_selectivity(&join.left, &join.right, &join.filter);
         let inner = || left * right * self.selectivity(&join.left, &join.right, &join.filter);
         match join.kind {
             JoinKind::Inner => inner(),
             JoinKind::Left => inner().max(left),
             JoinKind::Mark => left,
             JoinKind::Right => inner().max(right),
-            JoinKind::Semi => left * half(),
-            JoinKind::Anti | JoinKind::NullAwareAnti => left * (1.0 - half()).max(0.1),
+            JoinKind::Semi => left * semi_selectivity(),
+            JoinKind::Anti | JoinKind::NullAwareAnti => left * (1.0 - semi_selectivity()).max(0.1),
         }
     }
 
     /// Estimates the fraction of row pairs that satisfy the join conditions.
     pub fn selectivity(&self, left: &'p LogicalPlan, right: &'p LogicalPlan, conditions: &[Expr]) -> f64 {
         let mut pairs = Vec::new();
-        let mut part = 1.0;
+        let mut selectivity = 1.0;
         for condition in conditions {
-            match pair(condition, left.schema(), right.schema()) {
+            match equi_join_pair(condition, left.schema(), right.schema()) {
                 Some(found) => pairs.push(found),
-                None => part *= OTHER_CONDITION_PART,
+                None => selectivity *= OTHER_CONDITION_SELECTIVITY,
             }
         }
-        part * self.pairs_part(left, right, &pairs)
+        selectivity * self.equi_join_selectivity(left, right, &pairs)
     }
 
     /// Estimates the fraction of row pairs that are equal on all the column pairs.
-    pub fn pairs_part(
+    pub fn equi_join_selectivity(
         &self,
         left: &'p LogicalPlan,
         right: &'p LogicalPlan,
@@ -247,12 +247,12 @@ impl<'p> Estimates<'p> {
         if pairs.is_empty() {
             return 1.0;
         }
-        let key_values = |plan: &'p LogicalPlan, pick: &dyn Fn(&(ColumnId, ColumnId)) -> ColumnId| {
+        let unique_key_ndv = |plan: &'p LogicalPlan, pick: &dyn Fn(&(ColumnId, ColumnId)) -> ColumnId| {
             let covered = |key: &&Vec<ColumnId>| key.iter().all(|id| pairs.iter().any(|p| pick(p) == *id));
-            self.unique_keys(plan).iter().find(covered).map(|key| self.key_values(plan, key))
+            self.unique_keys(plan).iter().find(covered).map(|key| self.key_ndv(plan, key))
         };
-        let of_keys = [key_values(left, &|pair| pair.0), key_values(right, &|pair| pair.1)];
-        if let Some(values) = of_keys.into_iter().flatten().max_by(f64::total_cmp) {
+        let key_ndvs = [unique_key_ndv(left, &|pair| pair.0), unique_key_ndv(right, &|pair| pair.1)];
+        if let Some(values) = key_ndvs.into_iter().flatten().max_by(f64::total_cmp) {
             return 1.0 / values.max(1.0);
         }
         let values: f64 =
@@ -261,11 +261,11 @@ impl<'p> Estimates<'p> {
     }
 
     /// Estimates the NDV of a unique key before the filters on its table.
-    fn key_values(&self, plan: &'p LogicalPlan, key: &[ColumnId]) -> f64 {
+    fn key_ndv(&self, plan: &'p LogicalPlan, key: &[ColumnId]) -> f64 {
         match plan {
-            LogicalPlan::Filter { input, .. } => self.key_values(input, key),
+            LogicalPlan::Filter { input, .. } => self.key_ndv(input, key),
             LogicalPlan::Join(join) if key.iter().all(|id| join.left.schema().contains(*id)) => {
-                self.key_values(&join.left, key)
+                self.key_ndv(&join.left, key)
             }
             other => self.base_rows(other),
         }
@@ -284,16 +284,23 @@ impl<'p> Estimates<'p> {
     }
 
     /// Estimates the fraction of left rows that have a match.
-    pub fn semi_part(&self, left: &'p LogicalPlan, right: &'p LogicalPlan, conditions: &[Expr]) -> f64 {
-        let pairs = conditions.iter().filter_map(|condition| pair(condition, left.schema(), right.schema()));
-        let parts = pairs.map(|(l, r)| self.ndv(right, r) / self.base_ndv(left, l).max(1.0));
-        parts
+    pub fn semi_join_selectivity(
+        &self,
+        left: &'p LogicalPlan,
+        right: &'p LogicalPlan,
+        conditions: &[Expr],
+    ) -> f64 {
+        let pairs = conditions
+            .iter()
+            .filter_map(|condition| equi_join_pair(condition, left.schema(), right.schema()));
+        let fractions = pairs.map(|(l, r)| self.ndv(right, r) / self.base_ndv(left, l).max(1.0));
+        fractions
             .fold(None, |least: Option<f64>, part| Some(least.map_or(part, |least| least.min(part))))
-            .map_or(SEMI_PART, |part| part.clamp(0.0, 1.0) * 0.9)
+            .map_or(SEMI_JOIN_SELECTIVITY, |part| part.clamp(0.0, 1.0) * 0.9)
     }
 }
 
-fn scan_rows(scan: &Scan) -> f64 {
+fn scan_rows(scan: &LogicalScan) -> f64 {
     if scan.is_virtual {
         return TABLE_ROWS_GUESS;
     }
@@ -326,20 +333,20 @@ pub fn equated(conditions: &[Expr], side: &Schema) -> HashSet<ColumnId> {
     found
 }
 
-fn scan_keys(scan: &Scan) -> Vec<Vec<ColumnId>> {
+fn scan_keys(scan: &LogicalScan) -> Vec<Vec<ColumnId>> {
     let id_of = |offset: usize| {
-        let place = scan.offsets.iter().position(|read| *read == offset)?;
-        Some(scan.schema.columns[place].id)
+        let position = scan.offsets.iter().position(|read| *read == offset)?;
+        Some(scan.schema.columns[position].id)
     };
     let mut keys: Vec<Vec<ColumnId>> = Vec::new();
     if let HandleKind::Int { offset } = scan.table.handle {
         keys.extend(id_of(offset).map(|id| vec![id]));
     }
     for index in scan.table.indexes.iter().filter(|index| index.unique && index.state.is_public()) {
-        let whole = |c: &rutile_catalog::model::IndexColumnInfo| {
+        let is_full_not_null = |c: &rutile_catalog::model::IndexColumnInfo| {
             c.prefix.is_none() && scan.table.columns[c.offset].ty.not_null
         };
-        if index.columns.iter().all(whole) {
+        if index.columns.iter().all(is_full_not_null) {
             keys.extend(index.columns.iter().map(|c| id_of(c.offset)).collect::<Option<Vec<_>>>());
         }
     }
@@ -347,7 +354,7 @@ fn scan_keys(scan: &Scan) -> Vec<Vec<ColumnId>> {
 }
 
 /// Returns the columns of an equality between the two sides, left column first.
-fn pair(condition: &Expr, left: &Schema, right: &Schema) -> Option<(ColumnId, ColumnId)> {
+fn equi_join_pair(condition: &Expr, left: &Schema, right: &Schema) -> Option<(ColumnId, ColumnId)> {
     if !matches!(condition.function_name(), Some("=" | "<=>")) {
         return None;
     }

@@ -6,31 +6,31 @@
 
 use rutile_expr::Expr;
 
-use super::access_path::{self, Path};
+use super::access_path::{self, AccessPath};
 use super::cardinality::Estimates;
-use crate::plan::logical::{JoinKind, JoinMethod, LogicalPlan, Scan};
+use crate::plan::logical::{JoinKind, JoinMethod, LogicalPlan, LogicalScan};
 use crate::plan::physical::INDEX_JOIN_OUTER_ROWS_MAX;
 use crate::plan::schema::{ColumnId, Schema};
 
 /// Maximum number of outer rows for an index join into a table without statistics.
-const GUESSED_LOOKUPS_MAX: f64 = 500.0;
+const PSEUDO_STATS_LOOKUPS_MAX: f64 = 500.0;
 
 /// Maximum number of build rows for which a hash join may switch to lookups at run time.
 pub const LOOKUP_ROWS_MAX: f64 = 16_384.0;
 
 /// A candidate index join and its benefit.
-pub struct Choice {
-    pub way: Way,
+pub struct IndexJoinChoice {
+    pub lookup: LookupPath,
     /// Cost saved compared with scanning the inner side, in scanned rows; negative if the lookups cost more.
     pub saved: f64,
     /// Whether a hint requests this index join.
-    pub wanted: bool,
+    pub hinted: bool,
 }
 
 /// The way in which outer rows are looked up in the inner table.
-pub struct Way {
+pub struct LookupPath {
     /// The access path into the table; its conditions are a placeholder for the keys.
-    pub path: Path,
+    pub path: AccessPath,
     /// The lookup keys, as expressions over the outer rows.
     pub keys: Vec<Expr>,
     /// The number of outer rows at which lookups cost as much as scanning the inner side.
@@ -45,34 +45,34 @@ pub fn choose<'p>(
     inner: &'p LogicalPlan,
     conditions: &[Expr],
     estimates: &Estimates<'p>,
-) -> Option<Choice> {
+) -> Option<IndexJoinChoice> {
     if !matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) {
         return None;
     }
     let scan = table(inner)?;
     let outer_rows = estimates.rows(outer);
-    let wanted = scan.join_method == Some(JoinMethod::Index);
-    if scan.stats.is_guess() && outer_rows > GUESSED_LOOKUPS_MAX && !wanted {
+    let is_hinted = scan.join_method == Some(JoinMethod::Index);
+    if scan.stats.is_pseudo() && outer_rows > PSEUDO_STATS_LOOKUPS_MAX && !is_hinted {
         return None;
     }
-    let way = way(outer.schema(), inner, conditions)?;
-    let lookups = match way.keys.as_slice() {
+    let lookup = find_lookup(outer.schema(), inner, conditions)?;
+    let lookups = match lookup.keys.as_slice() {
         [Expr::Column { index, .. }] => {
             let rounds = (outer_rows / INDEX_JOIN_OUTER_ROWS_MAX as f64).ceil();
             outer_rows.min(rounds * estimates.ndv(outer, *index))
         }
         _ => outer_rows,
     };
-    let saved = (way.rows_max - lookups) * way.path.cost;
-    Some(Choice { way, saved, wanted })
+    let saved = (lookup.rows_max - lookups) * lookup.path.cost;
+    Some(IndexJoinChoice { lookup, saved, hinted: is_hinted })
 }
 
 /// Finds the best way to look up rows with the columns of `schema` in `inner`.
-pub fn way(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) -> Option<Way> {
-    let on_both: Vec<Expr> = conditions
+pub fn find_lookup(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) -> Option<LookupPath> {
+    let join_conditions: Vec<Expr> = conditions
         .iter()
         .filter(|condition| condition.columns().iter().any(|id| schema.contains(*id)))
-        .map(|condition| below(inner, condition.clone(), &|id| schema.contains(id)))
+        .map(|condition| rewrite_for_table(inner, condition.clone(), &|id| schema.contains(id)))
         .collect::<Option<Vec<_>>>()
         .unwrap_or_default();
     let scan = table(inner)?;
@@ -80,15 +80,15 @@ pub fn way(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) -> Option<
     if forbidden || access_path::point_keys(scan).is_some() {
         return None;
     }
-    let (path, keys) = access_path::lookup(scan, &on_both, schema)?;
+    let (path, keys) = access_path::lookup(scan, &join_conditions, schema)?;
     // The alternative is to scan the table using only its own filters.
-    let alone = access_path::choose(scan, &[], false).cost;
-    let rows_max = alone / path.cost;
-    Some(Way { path, keys, rows_max })
+    let scan_cost = access_path::choose(scan, &[], false).cost;
+    let rows_max = scan_cost / path.cost;
+    Some(LookupPath { path, keys, rows_max })
 }
 
 /// Returns the join method that a hint requests for the plan's table.
-pub fn hinted(plan: &LogicalPlan) -> Option<JoinMethod> {
+pub fn hinted_method(plan: &LogicalPlan) -> Option<JoinMethod> {
     table(plan)?.join_method
 }
 
@@ -103,7 +103,7 @@ pub fn scan_cost(plan: &LogicalPlan) -> Option<f64> {
 
 /// Returns the table below a chain of operators, if a key filter on the chain's output can be pushed down to
 /// it.
-fn table(plan: &LogicalPlan) -> Option<&Scan> {
+fn table(plan: &LogicalPlan) -> Option<&LogicalScan> {
     match plan {
         LogicalPlan::Scan(scan) => scan.limit.is_none().then_some(scan),
         LogicalPlan::Filter { input, .. }
@@ -116,25 +116,26 @@ fn table(plan: &LogicalPlan) -> Option<&Scan> {
 
 /// Rewrites a condition on the chain's output in terms of the table's columns, leaving the columns for which
 /// `outer` is true. A condition on a computed column becomes TRUE.
-fn below(plan: &LogicalPlan, condition: Expr, outer: &dyn Fn(ColumnId) -> bool) -> Option<Expr> {
+fn rewrite_for_table(plan: &LogicalPlan, condition: Expr, outer: &dyn Fn(ColumnId) -> bool) -> Option<Expr> {
     let (input, columns): (_, Box<dyn Fn(ColumnId) -> Option<ColumnId> + '_>) = match plan {
         LogicalPlan::Scan(_) => return Some(condition),
         LogicalPlan::Filter { input, .. } | LogicalPlan::Distinct { input } => (input, Box::new(Some)),
         LogicalPlan::Project { input, exprs, schema } => {
-            (input, Box::new(|id| bare(schema.position(id).map(|place| &exprs[place]))))
+            (input, Box::new(|id| bare(schema.position(id).map(|position| &exprs[position]))))
         }
         LogicalPlan::Aggregate(aggregate) => {
-            let group = |id| bare(aggregate.schema.position(id).and_then(|place| aggregate.group.get(place)));
+            let group =
+                |id| bare(aggregate.schema.position(id).and_then(|position| aggregate.group.get(position)));
             (&aggregate.input, Box::new(group))
         }
         _ => return None,
     };
-    let known = |id: &ColumnId| outer(*id) || columns(*id).is_some();
-    if !condition.columns().iter().all(known) {
+    let is_mapped = |id: &ColumnId| outer(*id) || columns(*id).is_some();
+    if !condition.columns().iter().all(is_mapped) {
         return Some(Expr::int(1));
     }
     let renamed = condition.map_columns(&|id| if outer(id) { id } else { columns(id).unwrap_or(id) });
-    below(input, renamed, outer)
+    rewrite_for_table(input, renamed, outer)
 }
 
 fn bare(expr: Option<&Expr>) -> Option<ColumnId> {

@@ -7,7 +7,7 @@ use rutile_expr::Expr;
 use rutile_expr::types::field_type::Family;
 
 use super::cardinality::Estimates;
-use crate::plan::logical::{Join, JoinKind, LogicalPlan};
+use crate::plan::logical::{JoinKind, LogicalJoin, LogicalPlan};
 use crate::plan::schema::{ColumnId, Schema};
 
 /// A set of nodes, as a bit mask of their indexes.
@@ -17,7 +17,7 @@ pub type Mask = u64;
 pub const NODES_MAX: usize = Mask::BITS as usize;
 
 /// One input of the join.
-pub struct Node {
+pub struct JoinNode {
     pub plan: LogicalPlan,
     /// `Inner`, or the kind of the outer, semi or anti join whose right side this node is.
     pub kind: JoinKind,
@@ -31,34 +31,34 @@ pub struct Node {
 /// The join inputs and the conditions of all inner joins between them.
 #[derive(Default)]
 pub struct JoinGraph {
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<JoinNode>,
     /// Conditions, each with the nodes it references. Column equalities are in `classes` instead.
     pub conditions: Vec<(Expr, Mask)>,
     /// Equivalence classes of columns that are equal in every result row.
-    pub classes: Vec<Class>,
+    pub classes: Vec<EquivalenceClass>,
     /// The equalities as they were written.
     pub equalities: Vec<Expr>,
     owners: HashMap<ColumnId, usize>,
 }
 
 /// An equivalence class of columns, each with the index of its node.
-pub struct Class {
+pub struct EquivalenceClass {
     pub members: Vec<(Expr, usize)>,
     pub mask: Mask,
 }
 
 /// Returns whether a join may be reordered with its neighbors.
-pub fn is_free(join: &Join) -> bool {
+pub fn is_reorderable(join: &LogicalJoin) -> bool {
     !join.straight && !matches!(join.kind, JoinKind::Right | JoinKind::Mark)
 }
 
 /// Returns the number of nodes in the join graph of `plan`.
 pub fn count_nodes(plan: &LogicalPlan) -> usize {
     match plan {
-        LogicalPlan::Join(join) if is_free(join) && join.kind == JoinKind::Inner => {
+        LogicalPlan::Join(join) if is_reorderable(join) && join.kind == JoinKind::Inner => {
             count_nodes(&join.left) + count_nodes(&join.right)
         }
-        LogicalPlan::Join(join) if is_free(join) => count_nodes(&join.left) + 1,
+        LogicalPlan::Join(join) if is_reorderable(join) => count_nodes(&join.left) + 1,
         LogicalPlan::Project { input, exprs, schema } if is_transparent(input, exprs, schema) => {
             count_nodes(input)
         }
@@ -69,7 +69,7 @@ pub fn count_nodes(plan: &LogicalPlan) -> usize {
 /// Returns whether a projection over a join only renames or drops columns, so that the join can be merged
 /// with the one above.
 fn is_transparent(input: &LogicalPlan, exprs: &[Expr], schema: &Schema) -> bool {
-    matches!(input, LogicalPlan::Join(join) if is_free(join))
+    matches!(input, LogicalPlan::Join(join) if is_reorderable(join))
         && exprs
             .iter()
             .zip(schema.ids())
@@ -94,17 +94,17 @@ impl JoinGraph {
                 }
             }
         }
-        graph.restrict_nodes();
+        graph.push_down_local_conditions();
         graph
     }
 
     fn add(&mut self, plan: LogicalPlan, kind: JoinKind, on: Vec<Expr>, requires: Mask) {
-        let place = self.nodes.len();
-        if !is_half(kind) {
-            self.owners.extend(plan.schema().ids().map(|id| (id, place)));
+        let index = self.nodes.len();
+        if !is_semi_or_anti(kind) {
+            self.owners.extend(plan.schema().ids().map(|id| (id, index)));
         }
         let rows = Estimates::default().rows(&plan);
-        self.nodes.push(Node { plan, kind, on, requires, rows });
+        self.nodes.push(JoinNode { plan, kind, on, requires, rows });
     }
 
     fn flatten(
@@ -114,8 +114,8 @@ impl JoinGraph {
         leaf: &mut dyn FnMut(LogicalPlan) -> LogicalPlan,
     ) {
         match plan {
-            LogicalPlan::Join(join) if is_free(&join) => {
-                let Join { kind, left, right, filter, .. } = join;
+            LogicalPlan::Join(join) if is_reorderable(&join) => {
+                let LogicalJoin { kind, left, right, filter, .. } = join;
                 let before = self.nodes.len();
                 self.flatten(*left, conditions, leaf);
                 if kind == JoinKind::Inner {
@@ -126,7 +126,7 @@ impl JoinGraph {
                 let own: HashSet<ColumnId> = right.schema().ids().collect();
                 let mut requires = 0;
                 for id in filter.iter().flat_map(Expr::columns).filter(|id| !own.contains(id)) {
-                    requires |= self.owners.get(&id).map_or(0, |place| 1 << place);
+                    requires |= self.owners.get(&id).map_or(0, |index| 1 << index);
                 }
                 if requires == 0 {
                     requires = ((1 << self.nodes.len()) - 1) & !((1 << before) - 1);
@@ -142,7 +142,7 @@ impl JoinGraph {
 
     /// Returns the nodes whose columns `expr` reads.
     pub fn mask_of(&self, expr: &Expr) -> Mask {
-        expr.columns().iter().fold(0, |mask, id| mask | self.owners.get(id).map_or(0, |place| 1 << place))
+        expr.columns().iter().fold(0, |mask, id| mask | self.owners.get(id).map_or(0, |index| 1 << index))
     }
 
     /// Returns both columns of an equality if they are interchangeable: same representation and collation.
@@ -154,55 +154,55 @@ impl JoinGraph {
             return None;
         };
         let (l, r) = (left.field_type(), right.field_type());
-        let alike = l.arrow() == r.arrow() && l.family() == r.family() && l.family() != Family::Double;
+        let same_type = l.arrow() == r.arrow() && l.family() == r.family() && l.family() != Family::Double;
         let text = l.is_string() && (l.collation != call.collation || r.collation != call.collation);
-        let known = [left, right].iter().all(|column| self.mask_of(column) != 0);
-        (call.func.name == "=" && alike && !text && known && l.family() != Family::Enum)
+        let in_graph = [left, right].iter().all(|column| self.mask_of(column) != 0);
+        (call.func.name == "=" && same_type && !text && in_graph && l.family() != Family::Enum)
             .then(|| (left.clone(), right.clone()))
     }
 
     fn equate(&mut self, left: Expr, right: Expr) {
-        let place = |expr: &Expr| self.mask_of(expr).trailing_zeros() as usize;
-        let mut members = vec![(left.clone(), place(&left)), (right.clone(), place(&right))];
-        let touches = |class: &Class| {
-            class.members.iter().any(|(known, _)| {
-                *known == left || *known == right || same(known, &left) || same(known, &right)
+        let node_of = |expr: &Expr| self.mask_of(expr).trailing_zeros() as usize;
+        let mut members = vec![(left.clone(), node_of(&left)), (right.clone(), node_of(&right))];
+        let touches = |class: &EquivalenceClass| {
+            class.members.iter().any(|(member, _)| {
+                *member == left || *member == right || same(member, &left) || same(member, &right)
             })
         };
         let (touched, mut rest): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.classes).into_iter().partition(touches);
-        for (member, place) in touched.into_iter().flat_map(|class| class.members) {
-            if !members.iter().any(|(known, _)| same(known, &member)) {
-                members.push((member, place));
+        for (member, index) in touched.into_iter().flat_map(|class| class.members) {
+            if !members.iter().any(|(existing, _)| same(existing, &member)) {
+                members.push((member, index));
             }
         }
-        let mask = members.iter().fold(0, |mask, (_, place)| mask | 1 << place);
-        rest.push(Class { members, mask });
+        let mask = members.iter().fold(0, |mask, (_, index)| mask | 1 << index);
+        rest.push(EquivalenceClass { members, mask });
         self.classes = rest;
     }
 
     /// Pushes conditions on a single node down to it, including equalities between two of its columns.
-    fn restrict_nodes(&mut self) {
+    fn push_down_local_conditions(&mut self) {
         for class in &self.classes {
-            for place in 0..self.nodes.len() {
+            for index in 0..self.nodes.len() {
                 let mut own =
-                    class.members.iter().filter(|(_, owner)| *owner == place).map(|(column, _)| column);
+                    class.members.iter().filter(|(_, owner)| *owner == index).map(|(column, _)| column);
                 let Some(first) = own.next() else { continue };
                 for other in own {
                     let Some(equality) = equality_of(&self.equalities, first, other) else { continue };
-                    self.conditions.push((equality, 1 << place));
+                    self.conditions.push((equality, 1 << index));
                 }
             }
         }
         let conditions = std::mem::take(&mut self.conditions);
         for (condition, mask) in conditions {
-            let place = mask.trailing_zeros() as usize;
-            match self.nodes.get_mut(place) {
+            let index = mask.trailing_zeros() as usize;
+            match self.nodes.get_mut(index) {
                 // Rows that an outer join pads with NULLs must be tested too, so push down only into inner
                 // nodes.
                 Some(node) if mask.count_ones() == 1 && node.kind == JoinKind::Inner => {
-                    let whole = std::mem::replace(&mut node.plan, LogicalPlan::dual());
-                    node.plan = restricted(whole, condition);
+                    let input = std::mem::replace(&mut node.plan, LogicalPlan::dual());
+                    node.plan = add_filter(input, condition);
                     node.rows = Estimates::default().rows(&node.plan);
                 }
                 _ => self.conditions.push((condition, mask)),
@@ -212,29 +212,34 @@ impl JoinGraph {
 
     /// Returns the nodes outside `mask` that a condition or equality connects to it.
     pub fn neighbours(&self, mask: Mask) -> Mask {
-        let conditions = self.conditions.iter().map(|(_, of)| *of);
+        let conditions = self.conditions.iter().map(|(_, referenced)| *referenced);
         let classes = self.classes.iter().map(|class| class.mask);
         let required = self.nodes.iter().enumerate().filter(|(_, node)| node.requires != 0);
-        let required = required.map(|(place, node)| node.requires | 1 << place);
-        conditions.chain(classes).chain(required).filter(|of| of & mask != 0).fold(0, |all, of| all | of)
+        let required = required.map(|(index, node)| node.requires | 1 << index);
+        conditions
+            .chain(classes)
+            .chain(required)
+            .filter(|referenced| referenced & mask != 0)
+            .fold(0, |all, of| all | of)
             & !mask
     }
 
     /// Returns the conditions that become evaluable when `left` and `right` are joined. If `is_dependent`,
     /// `right` is the right side of an outer, semi or anti join, and conditions on it alone are included too,
     /// as they were not pushed down.
-    pub fn conditions_between(&self, left: Mask, right: Mask, hangs: bool) -> Vec<Expr> {
+    pub fn conditions_between(&self, left: Mask, right: Mask, is_dependent: bool) -> Vec<Expr> {
         let both = left | right;
         let mut found = Vec::new();
         for class in &self.classes {
-            let of = |mask: Mask| class.members.iter().filter(move |(_, place)| mask & (1 << place) != 0);
-            let pairs = of(left).flat_map(|(l, _)| of(right).map(move |(r, _)| (l, r)));
+            let members_in =
+                |mask: Mask| class.members.iter().filter(move |(_, index)| mask & (1 << index) != 0);
+            let pairs = members_in(left).flat_map(|(l, _)| members_in(right).map(move |(r, _)| (l, r)));
             let mut all: Vec<(&Expr, &Expr)> = pairs.collect();
             // Prefer an equality that appears in the query.
-            all.sort_by_key(|(l, r)| !self.equalities.iter().any(|known| equates(known, l, r)));
+            all.sort_by_key(|(l, r)| !self.equalities.iter().any(|equality| equates(equality, l, r)));
             found.extend(all.first().and_then(|(l, r)| equality_of(&self.equalities, l, r)));
         }
-        let ready = |of: Mask| of & !both == 0 && of & !left != 0 && (hangs || of & !right != 0);
+        let ready = |of: Mask| of & !both == 0 && of & !left != 0 && (is_dependent || of & !right != 0);
         found.extend(
             self.conditions.iter().filter(|(_, of)| ready(*of)).map(|(condition, _)| condition.clone()),
         );
@@ -243,7 +248,7 @@ impl JoinGraph {
 }
 
 /// Returns whether the join is a semi or anti join, which outputs no columns of its right side.
-pub fn is_half(kind: JoinKind) -> bool {
+pub fn is_semi_or_anti(kind: JoinKind) -> bool {
     matches!(kind, JoinKind::Semi | JoinKind::Anti | JoinKind::NullAwareAnti)
 }
 
@@ -259,18 +264,18 @@ fn equates(condition: &Expr, left: &Expr, right: &Expr) -> bool {
 
 /// Builds `left = right`, using an existing equality as the template.
 fn equality_of(equalities: &[Expr], left: &Expr, right: &Expr) -> Option<Expr> {
-    if let Some(written) = equalities.iter().find(|known| equates(known, left, right)) {
+    if let Some(written) = equalities.iter().find(|equality| equates(equality, left, right)) {
         return Some(written.clone());
     }
-    let model = equalities.iter().find(|known| known.args().iter().any(|arg| same(arg, left)))?;
-    let Expr::Call(call) = model else { return None };
+    let template = equalities.iter().find(|equality| equality.args().iter().any(|arg| same(arg, left)))?;
+    let Expr::Call(call) = template else { return None };
     let mut call = call.clone();
     call.args = vec![left.clone(), right.clone()];
     Some(Expr::Call(call))
 }
 
 /// Adds a filter condition to a plan.
-pub fn restricted(plan: LogicalPlan, condition: Expr) -> LogicalPlan {
+pub fn add_filter(plan: LogicalPlan, condition: Expr) -> LogicalPlan {
     match plan {
         LogicalPlan::Scan(mut scan) => {
             scan.filters.push(condition);

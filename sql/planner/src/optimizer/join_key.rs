@@ -6,7 +6,7 @@ use rutile_expr::types::{Collation, FieldType};
 use rutile_expr::{Expr, registry};
 
 /// Returns both sides as hash keys, or `None` if they must be compared pair by pair.
-pub fn alike(left: Expr, right: Expr, collation: Collation) -> Option<(Expr, Expr)> {
+pub fn hash_keys(left: Expr, right: Expr, collation: Collation) -> Option<(Expr, Expr)> {
     let (l, r) = (left.field_type().clone(), right.field_type().clone());
     match (l.family(), r.family()) {
         (Family::Int, Family::Int) if l.unsigned == r.unsigned => Some((left, right)),
@@ -15,8 +15,9 @@ pub fn alike(left: Expr, right: Expr, collation: Collation) -> Option<(Expr, Exp
                 return Some((left, right));
             }
             let scale = l.decimal_scale().max(r.decimal_scale());
-            let whole = |ty: &FieldType| ty.decimal_precision().saturating_sub(u32::from(ty.decimal_scale()));
-            let ty = FieldType::decimal(whole(&l).max(whole(&r)) + u32::from(scale), scale);
+            let integer_digits =
+                |ty: &FieldType| ty.decimal_precision().saturating_sub(u32::from(ty.decimal_scale()));
+            let ty = FieldType::decimal(integer_digits(&l).max(integer_digits(&r)) + u32::from(scale), scale);
             Some((registry::cast(left, ty.clone()), registry::cast(right, ty)))
         }
         (Family::String, Family::String) => Some((text_key(left, collation)?, text_key(right, collation)?)),

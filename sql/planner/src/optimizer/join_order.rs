@@ -14,10 +14,10 @@ use rutile_expr::Expr;
 
 use super::cardinality::{self, Estimates};
 use super::index_join;
-use super::join_graph::{JoinGraph, Mask, NODES_MAX, Node, count_nodes, is_free};
+use super::join_graph::{JoinGraph, JoinNode, Mask, NODES_MAX, count_nodes, is_reorderable};
 use crate::optimizer::rules::push_down::join_schema;
 use crate::plan::exprs::children_mut;
-use crate::plan::logical::{Join, JoinKind, LogicalPlan};
+use crate::plan::logical::{JoinKind, LogicalJoin, LogicalPlan};
 use crate::plan::schema::{ColumnId, Schema};
 
 /// Maximum number of nodes for an exhaustive search, which visits at most 3^12 / 2 pairs of sets.
@@ -27,19 +27,19 @@ const BUILD_COST: f64 = 1.5;
 
 /// Reorders every group of joins in a tree.
 pub fn reorder(mut plan: LogicalPlan) -> LogicalPlan {
-    if matches!(&plan, LogicalPlan::Join(join) if is_free(join)) && count_nodes(&plan) <= NODES_MAX {
+    if matches!(&plan, LogicalPlan::Join(join) if is_reorderable(join)) && count_nodes(&plan) <= NODES_MAX {
         return ordered(JoinGraph::new(plan, &mut reorder));
     }
     for child in children_mut(&mut plan) {
-        let whole = std::mem::replace(child, LogicalPlan::dual());
-        *child = reorder(whole);
+        let input = std::mem::replace(child, LogicalPlan::dual());
+        *child = reorder(input);
     }
     plan
 }
 
 /// The best join tree found for a set of nodes.
 #[derive(Debug, Clone)]
-struct Tree {
+struct JoinTree {
     rows: f64,
     cost: f64,
     /// The masks of both sides.
@@ -51,16 +51,16 @@ fn ordered(mut graph: JoinGraph) -> LogicalPlan {
     let all = Mask::MAX >> (Mask::BITS as usize - count);
     let mut search = Search::new(&graph);
     let trees = if count <= EXACT_MAX { search.exact(all) } else { search.greedy() };
-    let mut nodes: Vec<Option<Node>> = std::mem::take(&mut graph.nodes).into_iter().map(Some).collect();
+    let mut nodes: Vec<Option<JoinNode>> = std::mem::take(&mut graph.nodes).into_iter().map(Some).collect();
     let plan = build(all, &graph, &trees, &mut nodes);
     // Conditions that no join evaluates: they reference no node, or only the graph's single node.
-    let left: Vec<Expr> = graph
+    let remaining: Vec<Expr> = graph
         .conditions
         .iter()
         .filter(|(_, mask)| mask.count_ones() == 0 || (count == 1 && *mask == all))
         .map(|(condition, _)| condition.clone())
         .collect();
-    filtered(plan, left)
+    filtered(plan, remaining)
 }
 
 /// State of the join order search, with precomputed and memoized estimates.
@@ -76,7 +76,7 @@ struct Search<'g> {
     /// The other join conditions, each with its nodes and its selectivity.
     conditions: Vec<(Mask, f64)>,
     /// The dependent nodes, each with the factor by which it multiplies the row count.
-    hanging: Vec<(Mask, f64)>,
+    dependent: Vec<(Mask, f64)>,
     inner_rows: HashMap<Mask, f64>,
     rows: HashMap<Mask, f64>,
     /// Cost per lookup into a node, keyed by the node and what it is joined on (classes, then conditions).
@@ -85,46 +85,53 @@ struct Search<'g> {
 
 /// A set of nodes, with its neighbors and the nodes that its members depend on.
 #[derive(Debug, Clone, Copy, Default)]
-struct Set {
+struct NodeSet {
     mask: Mask,
-    near: Mask,
-    needs: Mask,
+    neighbours: Mask,
+    requires: Mask,
 }
 
-impl Set {
-    fn with(self, other: Set) -> Set {
+impl NodeSet {
+    fn union_with(self, other: NodeSet) -> NodeSet {
         let mask = self.mask | other.mask;
-        Set { mask, near: (self.near | other.near) & !mask, needs: self.needs | other.needs }
+        NodeSet {
+            mask,
+            neighbours: (self.neighbours | other.neighbours) & !mask,
+            requires: self.requires | other.requires,
+        }
     }
 
     /// Returns whether the set contains all nodes that its members depend on.
-    fn is_whole(self) -> bool {
-        self.needs & !self.mask == 0
+    fn is_self_contained(self) -> bool {
+        self.requires & !self.mask == 0
     }
 
     /// Returns whether this is a single dependent node whose requirements `other` satisfies.
-    fn hangs_on(self, other: Set) -> bool {
-        self.mask.is_power_of_two() && self.needs != 0 && self.needs & !other.mask == 0 && other.is_whole()
+    fn depends_on(self, other: NodeSet) -> bool {
+        self.mask.is_power_of_two()
+            && self.requires != 0
+            && self.requires & !other.mask == 0
+            && other.is_self_contained()
     }
 
     /// Returns the (left, right) order in which two sets can be joined, if they can: either both are
     /// self-contained, or one is a single node that depends on the other.
-    fn joined(self, other: Set) -> Option<(Mask, Mask)> {
+    fn join_sides(self, other: NodeSet) -> Option<(Mask, Mask)> {
         match () {
-            () if other.hangs_on(self) => Some((self.mask, other.mask)),
-            () if self.hangs_on(other) => Some((other.mask, self.mask)),
-            () if self.is_whole() && other.is_whole() => Some((self.mask, other.mask)),
+            () if other.depends_on(self) => Some((self.mask, other.mask)),
+            () if self.depends_on(other) => Some((other.mask, self.mask)),
+            () if self.is_self_contained() && other.is_self_contained() => Some((self.mask, other.mask)),
             () => None,
         }
     }
 }
 
-fn places(mask: Mask) -> impl Iterator<Item = usize> {
-    let mut left = mask;
+fn node_indexes(mask: Mask) -> impl Iterator<Item = usize> {
+    let mut remaining = mask;
     std::iter::from_fn(move || {
-        let place = (left != 0).then(|| left.trailing_zeros() as usize)?;
-        left &= left - 1;
-        Some(place)
+        let index = (remaining != 0).then(|| remaining.trailing_zeros() as usize)?;
+        remaining &= remaining - 1;
+        Some(index)
     })
 }
 
@@ -135,11 +142,11 @@ impl<'g> Search<'g> {
         let mut members = Vec::with_capacity(graph.classes.len());
         for (number, class) in graph.classes.iter().enumerate() {
             let mut all = Vec::with_capacity(class.members.len());
-            for (column, place) in &class.members {
+            for (column, index) in &class.members {
                 let Some(id) = column.columns().first().copied() else { continue };
-                all.push((*place, id, estimates.ndv(&graph.nodes[*place].plan, id)));
-                if classes[*place].last().is_none_or(|(known, _)| *known != number) {
-                    classes[*place].push((number, id));
+                all.push((*index, id, estimates.ndv(&graph.nodes[*index].plan, id)));
+                if classes[*index].last().is_none_or(|(last_class, _)| *last_class != number) {
+                    classes[*index].push((number, id));
                 }
             }
             members.push(all);
@@ -147,14 +154,22 @@ impl<'g> Search<'g> {
         let joining = graph.conditions.iter().filter(|(_, of)| of.count_ones() > 1);
         let conditions = joining.map(|(condition, of)| {
             let equal = condition.function_name() == Some("=");
-            (*of, if equal { equality_part(graph, *of) } else { cardinality::OTHER_CONDITION_PART })
+            (
+                *of,
+                if equal {
+                    equality_selectivity(graph, *of)
+                } else {
+                    cardinality::OTHER_CONDITION_SELECTIVITY
+                },
+            )
         });
-        let hanging = graph.nodes.iter().enumerate().filter(|(_, node)| node.kind != JoinKind::Inner);
-        let hanging = hanging.map(|(place, node)| (1 << place, hanging_part(graph, node, &estimates)));
+        let dependent = graph.nodes.iter().enumerate().filter(|(_, node)| node.kind != JoinKind::Inner);
+        let dependent =
+            dependent.map(|(index, node)| (1 << index, dependent_factor(graph, node, &estimates)));
         Search {
-            adjacent: (0..graph.nodes.len()).map(|place| graph.neighbours(1 << place)).collect(),
+            adjacent: (0..graph.nodes.len()).map(|index| graph.neighbours(1 << index)).collect(),
             conditions: conditions.collect(),
-            hanging: hanging.collect(),
+            dependent: dependent.collect(),
             inner_rows: HashMap::new(),
             rows: HashMap::new(),
             lookups: HashMap::new(),
@@ -165,47 +180,47 @@ impl<'g> Search<'g> {
         }
     }
 
-    fn single(&self, place: usize) -> (Set, Tree) {
-        let Node { rows, requires, ref plan, .. } = self.graph.nodes[place];
-        let set = Set { mask: 1 << place, near: self.adjacent[place], needs: requires };
-        (set, Tree { rows, cost: index_join::scan_cost(plan).unwrap_or(rows), sides: None })
+    fn single(&self, index: usize) -> (NodeSet, JoinTree) {
+        let JoinNode { rows, requires, ref plan, .. } = self.graph.nodes[index];
+        let set = NodeSet { mask: 1 << index, neighbours: self.adjacent[index], requires };
+        (set, JoinTree { rows, cost: index_join::scan_cost(plan).unwrap_or(rows), sides: None })
     }
 
     /// Finds the cheapest tree by dynamic programming. Masks are visited in ascending order, so all subsets
     /// of a set are solved before it.
-    fn exact(&mut self, all: Mask) -> HashMap<Mask, Tree> {
-        let mut sets = vec![Set::default(); all as usize + 1];
-        let mut trees: Vec<Option<Tree>> = vec![None; all as usize + 1];
+    fn exact(&mut self, all: Mask) -> HashMap<Mask, JoinTree> {
+        let mut sets = vec![NodeSet::default(); all as usize + 1];
+        let mut trees: Vec<Option<JoinTree>> = vec![None; all as usize + 1];
         let connected = is_connected(all, &self.adjacent);
         for mask in 1..=all {
             let (lowest, tree) = self.single(mask.trailing_zeros() as usize);
-            let set = sets[(mask & (mask - 1)) as usize].with(lowest);
+            let set = sets[(mask & (mask - 1)) as usize].union_with(lowest);
             sets[mask as usize] = set;
             if mask == lowest.mask {
                 trees[mask as usize] = Some(tree);
                 continue;
             }
-            if !set.is_whole() {
+            if !set.is_self_contained() {
                 continue;
             }
             let rows = self.rows_of(mask);
             // Consider cross products only if the set cannot be built otherwise.
             for products in [false, true] {
-                let made = trees[mask as usize].is_some();
-                if products && (made || (mask != all && set.near != 0 && connected)) {
+                let solved = trees[mask as usize].is_some();
+                if products && (solved || (mask != all && set.neighbours != 0 && connected)) {
                     break;
                 }
                 let mut part = (mask - 1) & mask;
                 while part != 0 {
                     let (left, right) = (sets[part as usize], sets[(mask & !part) as usize]);
                     if left.mask & lowest.mask != 0
-                        && (products || left.near & right.mask != 0)
-                        && let Some(sides) = left.joined(right)
+                        && (products || left.neighbours & right.mask != 0)
+                        && let Some(sides) = left.join_sides(right)
                         && let (Some(l), Some(r)) = (&trees[sides.0 as usize], &trees[sides.1 as usize])
                     {
                         let cost = self.join_cost(sides, (l, r), rows);
-                        if trees[mask as usize].as_ref().is_none_or(|known| cost < known.cost) {
-                            trees[mask as usize] = Some(Tree { rows, cost, sides: Some(sides) });
+                        if trees[mask as usize].as_ref().is_none_or(|best| cost < best.cost) {
+                            trees[mask as usize] = Some(JoinTree { rows, cost, sides: Some(sides) });
                         }
                     }
                     part = (part - 1) & mask;
@@ -217,11 +232,11 @@ impl<'g> Search<'g> {
     }
 
     /// Repeatedly joins the two trees whose join has the fewest rows.
-    fn greedy(&mut self) -> HashMap<Mask, Tree> {
+    fn greedy(&mut self) -> HashMap<Mask, JoinTree> {
         let mut roots = Vec::new();
         let mut trees = HashMap::new();
-        for place in 0..self.graph.nodes.len() {
-            let (set, tree) = self.single(place);
+        for index in 0..self.graph.nodes.len() {
+            let (set, tree) = self.single(index);
             trees.insert(set.mask, tree);
             roots.push(set);
         }
@@ -229,65 +244,66 @@ impl<'g> Search<'g> {
             let mut best: Option<(bool, f64, (Mask, Mask))> = None;
             for (i, left) in roots.iter().enumerate() {
                 for right in &roots[i + 1..] {
-                    let Some(sides) = left.joined(*right) else { continue };
-                    let product = left.near & right.mask == 0;
-                    if best.as_ref().is_some_and(|known| product && !known.0) {
+                    let Some(sides) = left.join_sides(*right) else { continue };
+                    let product = left.neighbours & right.mask == 0;
+                    if best.as_ref().is_some_and(|previous| product && !previous.0) {
                         continue;
                     }
                     let rows = self.rows_of(left.mask | right.mask);
-                    if best.as_ref().is_none_or(|known| (product, rows) < (known.0, known.1)) {
+                    if best.as_ref().is_none_or(|previous| (product, rows) < (previous.0, previous.1)) {
                         best = Some((product, rows, sides));
                     }
                 }
             }
             let Some((_, rows, sides)) = best else { break };
             let cost = self.join_cost(sides, (&trees[&sides.0], &trees[&sides.1]), rows);
-            trees.insert(sides.0 | sides.1, Tree { rows, cost, sides: Some(sides) });
-            let (joined, rest): (Vec<Set>, Vec<Set>) =
+            trees.insert(sides.0 | sides.1, JoinTree { rows, cost, sides: Some(sides) });
+            let (joined, rest): (Vec<NodeSet>, Vec<NodeSet>) =
                 roots.into_iter().partition(|root| root.mask == sides.0 || root.mask == sides.1);
             roots = rest;
-            roots.push(joined.into_iter().fold(Set::default(), Set::with));
+            roots.push(joined.into_iter().fold(NodeSet::default(), NodeSet::union_with));
         }
         trees
     }
 
     /// Returns the cost of joining two trees into `rows` rows: the cheaper of a hash join that builds on the
     /// smaller side and an index join.
-    fn join_cost(&mut self, (l, r): (Mask, Mask), (left, right): (&Tree, &Tree), rows: f64) -> f64 {
+    fn join_cost(&mut self, (l, r): (Mask, Mask), (left, right): (&JoinTree, &JoinTree), rows: f64) -> f64 {
         let (small, large) = (left.rows.min(right.rows), left.rows.max(right.rows));
         let hashed = left.cost + right.cost + small * BUILD_COST + large;
         let forwards = self.lookup_cost(l, r).map(|each| left.cost + left.rows * each);
-        let turned = self.graph.nodes[r.trailing_zeros() as usize].kind == JoinKind::Inner;
-        let backwards = if turned { self.lookup_cost(r, l) } else { None };
+        let can_swap = self.graph.nodes[r.trailing_zeros() as usize].kind == JoinKind::Inner;
+        let backwards = if can_swap { self.lookup_cost(r, l) } else { None };
         let backwards = backwards.map(|each| right.cost + right.rows * each);
         [forwards, backwards].into_iter().flatten().fold(hashed, f64::min) + rows
     }
 
     /// Returns the cost of looking up one row of `from` in the single node `into`, if that is possible.
     fn lookup_cost(&mut self, from: Mask, into: Mask) -> Option<f64> {
-        let place = into.trailing_zeros() as usize;
+        let index = into.trailing_zeros() as usize;
         if !into.is_power_of_two() {
             return None;
         }
-        let near = from & self.adjacent[place];
+        let near = from & self.adjacent[index];
         let has_member =
             |class: &usize| self.members[*class].iter().any(|(owner, ..)| near & 1 << owner != 0);
         let conditions = self.graph.conditions.iter().enumerate();
         let between = conditions.filter(|(_, (_, of))| of & into != 0 && of & !(near | into) == 0);
-        let classes = self.classes[place].iter().map(|(class, _)| *class).filter(has_member);
+        let classes = self.classes[index].iter().map(|(class, _)| *class).filter(has_member);
         let joined_on: Vec<usize> =
             classes.chain(between.map(|(number, _)| self.members.len() + number)).collect();
-        let key = (place, joined_on);
-        if let Some(known) = self.lookups.get(&key) {
-            return *known;
+        let key = (index, joined_on);
+        if let Some(cached) = self.lookups.get(&key) {
+            return *cached;
         }
-        let node = &self.graph.nodes[place];
-        let hangs = node.requires != 0;
-        let mut conditions = self.graph.conditions_between(near, into, hangs);
+        let node = &self.graph.nodes[index];
+        let is_dependent = node.requires != 0;
+        let mut conditions = self.graph.conditions_between(near, into, is_dependent);
         conditions.extend_from_slice(&node.on);
-        let columns = places(near).flat_map(|other| self.graph.nodes[other].plan.schema().columns.clone());
+        let columns =
+            node_indexes(near).flat_map(|other| self.graph.nodes[other].plan.schema().columns.clone());
         let outer = Schema::new(columns.collect());
-        let cost = index_join::way(&outer, &node.plan, &conditions).map(|way| way.path.cost);
+        let cost = index_join::find_lookup(&outer, &node.plan, &conditions).map(|lookup| lookup.path.cost);
         self.lookups.insert(key, cost);
         cost
     }
@@ -297,12 +313,12 @@ impl<'g> Search<'g> {
         if let Some(rows) = self.rows.get(&mask) {
             return *rows;
         }
-        let inner = places(mask).filter(|place| self.graph.nodes[*place].kind == JoinKind::Inner);
-        let inner = inner.fold(0, |inner, place| inner | 1 << place);
+        let inner = node_indexes(mask).filter(|index| self.graph.nodes[*index].kind == JoinKind::Inner);
+        let inner = inner.fold(0, |inner, index| inner | 1 << index);
         let mut rows = self.inner_rows_of(inner);
-        for (of, part) in self.conditions.iter().chain(&self.hanging) {
+        for (of, factor) in self.conditions.iter().chain(&self.dependent) {
             if of & !mask == 0 {
-                rows *= part;
+                rows *= factor;
             }
         }
         let rows = rows.max(1.0);
@@ -321,29 +337,30 @@ impl<'g> Search<'g> {
         }
         let last = (Mask::BITS - 1 - mask.leading_zeros()) as usize;
         let before = mask & !(1 << last);
-        let rows = self.inner_rows_of(before) * self.graph.nodes[last].rows * self.class_part(before, last);
+        let rows =
+            self.inner_rows_of(before) * self.graph.nodes[last].rows * self.class_selectivity(before, last);
         self.inner_rows.insert(mask, rows);
         rows
     }
 
     /// Estimates the selectivity of joining a node to the nodes in `have` on their common equivalence
     /// classes.
-    fn class_part(&self, have: Mask, place: usize) -> f64 {
+    fn class_selectivity(&self, have: Mask, index: usize) -> f64 {
         // Group the column pairs by partner node, so that they count as one composite key.
         let mut by_partner: Vec<(usize, Vec<(ColumnId, ColumnId)>)> = Vec::new();
-        for (class, own) in &self.classes[place] {
+        for (class, own) in &self.classes[index] {
             // Use the partner with the highest NDV; the earlier joins have already applied the others.
             let partners = self.members[*class].iter().filter(|(owner, ..)| have & (1 << owner) != 0);
             let Some((owner, other, _)) = partners.max_by(|a, b| a.2.total_cmp(&b.2)) else { continue };
-            match by_partner.iter_mut().find(|(known, _)| known == owner) {
+            match by_partner.iter_mut().find(|(partner, _)| partner == owner) {
                 Some((_, pairs)) => pairs.push((*other, *own)),
                 None => by_partner.push((*owner, vec![(*other, *own)])),
             }
         }
-        let own = &self.graph.nodes[place].plan;
-        let parts = by_partner
-            .iter()
-            .map(|(owner, pairs)| self.estimates.pairs_part(&self.graph.nodes[*owner].plan, own, pairs));
+        let own = &self.graph.nodes[index].plan;
+        let parts = by_partner.iter().map(|(owner, pairs)| {
+            self.estimates.equi_join_selectivity(&self.graph.nodes[*owner].plan, own, pairs)
+        });
         parts.product()
     }
 }
@@ -351,7 +368,7 @@ impl<'g> Search<'g> {
 fn is_connected(all: Mask, adjacent: &[Mask]) -> bool {
     let mut reached: Mask = 1;
     loop {
-        let next = places(reached).fold(reached, |next, place| next | adjacent[place]) & all;
+        let next = node_indexes(reached).fold(reached, |next, place| next | adjacent[place]) & all;
         if next == reached {
             return reached == all;
         }
@@ -360,18 +377,20 @@ fn is_connected(all: Mask, adjacent: &[Mask]) -> bool {
 }
 
 /// Estimates the selectivity of an equality of expressions as if it were on a key of the largest table.
-fn equality_part(graph: &JoinGraph, of: Mask) -> f64 {
-    let rows = places(of).map(|place| graph.nodes[place].rows).fold(1.0, f64::max);
+fn equality_selectivity(graph: &JoinGraph, mask: Mask) -> f64 {
+    let rows = node_indexes(mask).map(|index| graph.nodes[index].rows).fold(1.0, f64::max);
     1.0 / rows
 }
 
 /// Returns the factor by which the right side of an outer, semi or anti join multiplies the row count.
-fn hanging_part<'g>(graph: &'g JoinGraph, node: &'g Node, estimates: &Estimates<'g>) -> f64 {
-    let Some(left) = places(node.requires).next().map(|place| &graph.nodes[place].plan) else { return 1.0 };
+fn dependent_factor<'g>(graph: &'g JoinGraph, node: &'g JoinNode, estimates: &Estimates<'g>) -> f64 {
+    let Some(left) = node_indexes(node.requires).next().map(|index| &graph.nodes[index].plan) else {
+        return 1.0;
+    };
     match node.kind {
-        JoinKind::Semi => estimates.semi_part(left, &node.plan, &node.on),
+        JoinKind::Semi => estimates.semi_join_selectivity(left, &node.plan, &node.on),
         JoinKind::Anti | JoinKind::NullAwareAnti => {
-            (1.0 - estimates.semi_part(left, &node.plan, &node.on)).max(0.1)
+            (1.0 - estimates.semi_join_selectivity(left, &node.plan, &node.on)).max(0.1)
         }
         _ => (node.rows * estimates.selectivity(left, &node.plan, &node.on)).max(1.0),
     }
@@ -380,53 +399,58 @@ fn hanging_part<'g>(graph: &'g JoinGraph, node: &'g Node, estimates: &Estimates<
 fn build(
     mask: Mask,
     graph: &JoinGraph,
-    trees: &HashMap<Mask, Tree>,
-    nodes: &mut [Option<Node>],
+    trees: &HashMap<Mask, JoinTree>,
+    nodes: &mut [Option<JoinNode>],
 ) -> LogicalPlan {
     let Some((left_mask, right_mask)) = trees.get(&mask).and_then(|tree| tree.sides) else {
         return match nodes.get_mut(mask.trailing_zeros() as usize).and_then(Option::take) {
             Some(node) if mask.count_ones() == 1 => node.plan,
-            Some(node) => unordered(mask, node, graph, nodes),
+            Some(node) => join_in_written_order(mask, node, graph, nodes),
             None => LogicalPlan::dual(),
         };
     };
-    let hanging = nodes[right_mask.trailing_zeros() as usize]
+    let dependent = nodes[right_mask.trailing_zeros() as usize]
         .as_mut()
         .filter(|node| node.requires != 0 && right_mask.count_ones() == 1)
         .map(|node| (node.kind, std::mem::take(&mut node.on)));
     let left = build(left_mask, graph, trees, nodes);
     let right = build(right_mask, graph, trees, nodes);
-    let conditions = graph.conditions_between(left_mask, right_mask, hanging.is_some());
-    join(left, right, hanging, conditions)
+    let conditions = graph.conditions_between(left_mask, right_mask, dependent.is_some());
+    join(left, right, dependent, conditions)
 }
 
 fn join(
     left: LogicalPlan,
     right: LogicalPlan,
-    hanging: Option<(JoinKind, Vec<Expr>)>,
+    dependent: Option<(JoinKind, Vec<Expr>)>,
     conditions: Vec<Expr>,
 ) -> LogicalPlan {
-    let (kind, filter, above) = match hanging {
+    let (kind, filter, above) = match dependent {
         None => (JoinKind::Inner, conditions, Vec::new()),
         Some((kind, on)) => (kind, on, conditions),
     };
     let schema = left.schema().clone();
     let mut join =
-        Join { kind, left: Box::new(left), right: Box::new(right), filter, schema, straight: false };
+        LogicalJoin { kind, left: Box::new(left), right: Box::new(right), filter, schema, straight: false };
     join.schema = join_schema(&join);
     filtered(LogicalPlan::Join(join), above)
 }
 
 /// Joins the nodes in written order. This is the fallback for sets for which the search found no tree.
-fn unordered(mask: Mask, first: Node, graph: &JoinGraph, nodes: &mut [Option<Node>]) -> LogicalPlan {
+fn join_in_written_order(
+    mask: Mask,
+    first: JoinNode,
+    graph: &JoinGraph,
+    nodes: &mut [Option<JoinNode>],
+) -> LogicalPlan {
     let mut have: Mask = mask & mask.wrapping_neg();
     let mut plan = first.plan;
-    for place in places(mask & !have) {
-        let Some(node) = nodes[place].take() else { continue };
-        let hanging = (node.requires != 0).then_some((node.kind, node.on));
-        let conditions = graph.conditions_between(have, 1 << place, hanging.is_some());
-        plan = join(plan, node.plan, hanging, conditions);
-        have |= 1 << place;
+    for index in node_indexes(mask & !have) {
+        let Some(node) = nodes[index].take() else { continue };
+        let dependent = (node.requires != 0).then_some((node.kind, node.on));
+        let conditions = graph.conditions_between(have, 1 << index, dependent.is_some());
+        plan = join(plan, node.plan, dependent, conditions);
+        have |= 1 << index;
     }
     plan
 }

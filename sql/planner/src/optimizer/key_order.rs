@@ -8,18 +8,18 @@ use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan, TableAccess};
 use rutile_catalog::model::{HandleKind, IndexInfo};
 
 /// Makes `input` keep its order if that makes the rows of each group adjacent. Returns whether it does.
-pub fn group(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {
+pub fn try_stream_aggregate(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {
     let order = order_of(input);
-    let is_key = |place: &usize| keys.iter().any(|key| column(key) == Some(*place));
-    let can = !keys.is_empty() && order.get(..keys.len()).is_some_and(|first| first.iter().all(is_key));
-    if can {
+    let is_key = |position: &usize| keys.iter().any(|key| column(key) == Some(*position));
+    let is_sorted = !keys.is_empty() && order.get(..keys.len()).is_some_and(|first| first.iter().all(is_key));
+    if is_sorted {
         keep_order(input);
     }
-    can
+    is_sorted
 }
 
 /// Converts a hash join to a merge join if both sides can be read in the order of all join keys.
-pub fn merge(join: &mut HashJoin) {
+pub fn try_merge_join(join: &mut HashJoin) {
     if join.null_equal || matches!(join.kind, JoinKind::Mark | JoinKind::NullAwareAnti) {
         return;
     }
@@ -30,7 +30,7 @@ pub fn merge(join: &mut HashJoin) {
     if on.len() == join.on.len() && on.iter().all(|(key, _)| !key.field_type().is_string()) {
         keep_order(&mut join.left);
         keep_order(&mut join.right);
-        (join.on, join.merges) = (on, true);
+        (join.on, join.is_merge_join) = (on, true);
     }
 }
 
@@ -41,35 +41,37 @@ fn column(expr: &Expr) -> Option<usize> {
 /// Returns the positions of the columns by which a plan's rows ascend if it keeps its order.
 fn order_of(plan: &PhysicalPlan) -> Vec<usize> {
     let through = |input: &PhysicalPlan, exprs: &[Expr]| {
-        let place = |below| exprs.iter().position(|expr| column(expr) == Some(below));
-        order_of(input).into_iter().map_while(place).collect()
+        let position_of = |below| exprs.iter().position(|expr| column(expr) == Some(below));
+        order_of(input).into_iter().map_while(position_of).collect()
     };
     match &plan.node {
         PhysicalNode::TableReader(reader) if !reader.desc => {
             let table = &reader.access.table;
             match (&table.handle, table.primary()) {
-                (HandleKind::Int { offset }, _) => places(&reader.access, [*offset].into_iter()),
-                (HandleKind::Common, Some(primary)) => places(&reader.access, ascending(primary)),
+                (HandleKind::Int { offset }, _) => output_positions(&reader.access, [*offset].into_iter()),
+                (HandleKind::Common, Some(primary)) => output_positions(&reader.access, ascending(primary)),
                 _ => Vec::new(),
             }
         }
-        PhysicalNode::IndexReader(reader) if !reader.desc => places(&reader.access, ascending(&reader.index)),
+        PhysicalNode::IndexReader(reader) if !reader.desc => {
+            output_positions(&reader.access, ascending(&reader.index))
+        }
         PhysicalNode::Filter { input, .. } => order_of(input),
         PhysicalNode::Project { input, exprs } => through(input, exprs),
-        PhysicalNode::Aggregate(node) if node.streams => through(&node.input, &node.group),
+        PhysicalNode::Aggregate(node) if node.is_streaming => through(&node.input, &node.group),
         _ => Vec::new(),
     }
 }
 
 /// Returns the offsets of an index's leading columns that are ascending and not prefixes.
 fn ascending(index: &IndexInfo) -> impl Iterator<Item = usize> {
-    let whole = index.columns.iter().take_while(|part| part.prefix.is_none() && !part.desc && !part.multi);
-    whole.map(|part| part.offset)
+    let leading = index.columns.iter().take_while(|part| part.prefix.is_none() && !part.desc && !part.multi);
+    leading.map(|part| part.offset)
 }
 
 /// Returns the output positions of a key's leading columns, as far as they are read and in order.
-fn places(access: &TableAccess, offsets: impl Iterator<Item = usize>) -> Vec<usize> {
-    let place = |offset: usize| {
+fn output_positions(access: &TableAccess, offsets: impl Iterator<Item = usize>) -> Vec<usize> {
+    let position_of = |offset: usize| {
         let ty = &access.table.columns[offset].ty;
         // Local TIMESTAMP values can go backwards (daylight saving time), and floating-point zeros are
         // signed.
@@ -77,7 +79,7 @@ fn places(access: &TableAccess, offsets: impl Iterator<Item = usize>) -> Vec<usi
         access.offsets.iter().position(|read| *read == offset).filter(|_| is_in_order)
     };
     // A partitioned table has no global order without merging its partitions.
-    if access.table.partitioning.is_some() { Vec::new() } else { offsets.map_while(place).collect() }
+    if access.table.partitioning.is_some() { Vec::new() } else { offsets.map_while(position_of).collect() }
 }
 
 fn keep_order(plan: &mut PhysicalPlan) {

@@ -19,13 +19,13 @@
 
 pub mod access_path;
 pub mod cardinality;
+mod coprocessor;
 mod index_join;
 mod join_graph;
 mod join_key;
 pub mod join_order;
 mod key_order;
 mod physical;
-mod push_to_stores;
 pub mod ranges;
 pub mod rules;
 mod runtime_filters;
@@ -38,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 use crate::plan::dml::{
     Assignment, DeletePlan, InsertPlan, InsertSource, InsertValue, UpdatePlan, ViewCheck,
 };
-use crate::plan::logical::{Bound, LogicalPlan, LogicalStatement};
+use crate::plan::logical::{BoundStatement, LogicalPlan, LogicalStatement};
 use crate::plan::{CtePlan, PhysicalPlan, Plan, PlanBody, SubqueryPlan};
 use rutile_error::{Error, Result};
 
@@ -47,8 +47,8 @@ use rutile_error::{Error, Result};
 /// # Errors
 ///
 /// Fails with `QueryInterrupted` if `cancel` fires, or if the plan needs an unsupported operator.
-pub fn optimize(mut bound: Bound, eval: &EvalContext, cancel: &CancellationToken) -> Result<Plan> {
-    rules::ctes::write_out(&mut bound)?;
+pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &CancellationToken) -> Result<Plan> {
+    rules::ctes::inline_ctes(&mut bound)?;
     let mut optimizer = Optimizer { eval, cancel, next_slot: bound.next_slot, cte_rows: Vec::new() };
     let mut ctes = Vec::with_capacity(bound.ctes.len());
     for cte in bound.ctes {
@@ -66,10 +66,10 @@ pub fn optimize(mut bound: Bound, eval: &EvalContext, cancel: &CancellationToken
         LogicalStatement::Insert(plan) => PlanBody::Insert(optimizer.insert(plan)?),
         LogicalStatement::Update(UpdatePlan { reader, targets, assignments, checks, ignore }) => {
             let reader = optimizer.query(reader)?;
-            let place = |id| reader.schema.position(id).unwrap_or(id);
-            let assignments = to_positions(assignments, &place);
+            let position_of = |id| reader.schema.position(id).unwrap_or(id);
+            let assignments = to_positions(assignments, &position_of);
             let planned = checks.into_iter().map(|ViewCheck { view, check, targets }| {
-                let check = check.planned(&place, &mut |plan| optimizer.query(plan))?;
+                let check = check.map_plans(&position_of, &mut |plan| optimizer.query(plan))?;
                 Ok(ViewCheck { view, check, targets })
             });
             let checks = planned.collect::<Result<_>>()?;
@@ -80,8 +80,18 @@ pub fn optimize(mut bound: Bound, eval: &EvalContext, cancel: &CancellationToken
         }
     };
     let locks = matches!(&body, PlanBody::Query(query) if query.locks_rows());
-    let Bound { counted_limit, params, cacheable, uses, .. } = bound;
-    Ok(Plan { body, ctes, counted_limit, subqueries, params, cacheable, bound: false, uses, locks })
+    let BoundStatement { found_rows_limit: counted_limit, params, cacheable, uses, .. } = bound;
+    Ok(Plan {
+        body,
+        ctes,
+        found_rows_limit: counted_limit,
+        subqueries,
+        params,
+        cacheable,
+        from_binding: false,
+        uses,
+        locks,
+    })
 }
 
 /// State shared by all plans of one statement during optimization.
@@ -96,32 +106,32 @@ struct Optimizer<'a> {
 
 impl Optimizer<'_> {
     fn query(&mut self, plan: LogicalPlan) -> Result<PhysicalPlan> {
-        let mut plan = push_to_stores::push(physical::plan(&self.rewrite(plan)?)?);
+        let mut plan = coprocessor::push(physical::plan(&self.rewrite(plan)?)?);
         runtime_filters::add(&mut plan, &mut self.next_slot);
         Ok(plan)
     }
 
     /// Applies the rewrite rules in order.
     fn rewrite(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan> {
-        rules::ctes::estimate_readings(&mut plan, &self.cte_rows);
+        rules::ctes::set_row_estimates(&mut plan, &self.cte_rows);
         let (eval, cancel) = (self.eval, self.cancel);
         let next_slot = &mut self.next_slot;
         let mut apply = |rule: &mut dyn FnMut(LogicalPlan) -> LogicalPlan| {
             if cancel.is_cancelled() {
                 return Err(Error::QueryInterrupted);
             }
-            let whole = std::mem::replace(&mut plan, LogicalPlan::dual());
-            plan = rule(whole);
+            let input = std::mem::replace(&mut plan, LogicalPlan::dual());
+            plan = rule(input);
             Ok(())
         };
         apply(&mut |plan| rules::decorrelate::decorrelate(plan, eval, next_slot))?;
         apply(&mut |plan| rules::factor_or::factor_or(plan, eval))?;
         apply(&mut rules::propagate::propagate)?;
         apply(&mut |plan| rules::push_down::push_down(plan, eval))?;
-        apply(&mut rules::computed_keys::computed_keys)?;
+        apply(&mut rules::generated_columns::substitute_generated_columns)?;
         apply(&mut rules::drop_distinct::drop_distinct)?;
         apply(&mut join_order::reorder)?;
-        apply(&mut |plan| rules::min_max::extreme(plan, eval))?;
+        apply(&mut |plan| rules::min_max::eliminate_min_max(plan, eval))?;
         apply(&mut rules::prune_columns::prune)?;
         apply(&mut rules::push_topn::push_topn)?;
         apply(&mut rules::push_limit::push_limit)?;
@@ -131,17 +141,17 @@ impl Optimizer<'_> {
     fn insert(&mut self, plan: InsertPlan<LogicalPlan>) -> Result<InsertPlan> {
         let InsertPlan { db, table, columns, source, defaults, on_duplicate, .. } = plan;
         let (ignore, replace, partitions, view) = (plan.ignore, plan.replace, plan.partitions, plan.view);
-        let view = view.map(|view| view.planned(&mut |plan| self.query(plan))).transpose()?;
+        let view = view.map(|view| view.map_plans(&mut |plan| self.query(plan))).transpose()?;
         let width = 2 * table.columns.len();
         let (source, on_duplicate) = match source {
             InsertSource::Values(rows) => (InsertSource::Values(rows), on_duplicate),
             InsertSource::Query(query) => {
                 let query = self.query(*query)?;
-                let place = |id| match query.schema.position(id) {
-                    Some(place) if id >= width => width + place,
+                let position_of = |id| match query.schema.position(id) {
+                    Some(position) if id >= width => width + position,
                     _ => id,
                 };
-                let on_duplicate = to_positions(on_duplicate, &place);
+                let on_duplicate = to_positions(on_duplicate, &position_of);
                 (InsertSource::Query(Box::new(query)), on_duplicate)
             }
         };
@@ -160,12 +170,12 @@ impl Optimizer<'_> {
     }
 }
 
-fn to_positions(assignments: Vec<Assignment>, place: &dyn Fn(usize) -> usize) -> Vec<Assignment> {
-    let mut placed = assignments;
-    for assignment in &mut placed {
+fn to_positions(assignments: Vec<Assignment>, position_of: &dyn Fn(usize) -> usize) -> Vec<Assignment> {
+    let mut mapped = assignments;
+    for assignment in &mut mapped {
         if let InsertValue::Expr(expr) = &mut assignment.value {
-            *expr = std::mem::replace(expr, rutile_expr::Expr::null()).map_columns(place);
+            *expr = std::mem::replace(expr, rutile_expr::Expr::null()).map_columns(position_of);
         }
     }
-    placed
+    mapped
 }

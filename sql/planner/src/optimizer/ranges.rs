@@ -13,7 +13,7 @@ use rutile_expr::{Call, EvalContext, Expr};
 
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::ColumnId;
-use rutile_catalog::table::array_key::elements_of;
+use rutile_catalog::table::multi_valued::elements_of;
 
 /// One column of an index or handle.
 #[derive(Debug, Clone)]
@@ -31,7 +31,7 @@ pub struct KeyColumn {
 
 /// The result of matching a table's filters against a key.
 #[derive(Debug, Clone, Default)]
-pub struct Match {
+pub struct KeyMatch {
     pub conditions: AccessConditions,
     /// Number of columns that are fixed to a single value.
     pub points: usize,
@@ -50,24 +50,24 @@ pub struct Match {
 const COMBINED_RANGES_MAX: usize = 10_000;
 
 /// Matches filters with the leading columns of a key.
-pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> Match {
-    let mut found = Match::default();
+pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> KeyMatch {
+    let mut found = KeyMatch::default();
     let mut ranges: usize = 1;
     for column in columns {
         let Some(id) = column.id else { break };
         let mut on_column = Vec::new();
         let (mut point, mut list) = (false, false);
-        let (mut used, mut all_said) = (Vec::new(), Vec::new());
-        for (place, filter) in filters.iter().enumerate() {
+        let (mut used, mut exact_filters) = (Vec::new(), Vec::new());
+        for (i, filter) in filters.iter().enumerate() {
             let Some((conditions, exact)) = condition_on(filter, id, column) else { continue };
             for condition in &conditions {
                 point |= is_point(condition);
                 list |= is_list(condition);
             }
             on_column.extend(conditions);
-            used.push(place);
+            used.push(i);
             if exact && !column.prefix {
-                all_said.push(place);
+                exact_filters.push(i);
             }
         }
         let first = found.conditions.columns.is_empty();
@@ -76,7 +76,7 @@ pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> Match {
             break;
         }
         found.used.extend(used);
-        found.exact.extend(all_said);
+        found.exact.extend(exact_filters);
         found.conditions.columns.push(on_column);
         // After a range or a prefix column, the following key columns are not in order.
         match (point, list) {
@@ -196,7 +196,8 @@ fn elements_condition(
     let literal = |value: Datum| Expr::literal(value, column.ty.clone());
     match (call.func.name, call.args.as_slice()) {
         ("member_of", [Expr::Literal { value, field_type }, array]) if is_column(array) => {
-            let [value] = elements_of(&eval, &Json::of(value, field_type), &column.ty)?.try_into().ok()?;
+            let [value] =
+                elements_of(&eval, &Json::from_datum(value, field_type), &column.ty)?.try_into().ok()?;
             Some(RangeExpr::Cmp { op: RangeOp::Eq, value: literal(value) })
         }
         ("member_of", [value, array]) if is_column(array) && value.is_constant() => {
@@ -227,7 +228,7 @@ fn document_of(expr: &Expr) -> Option<Json> {
     match expr {
         Expr::Literal { value: Datum::String(text), .. } => json::parse(text).ok(),
         Expr::Literal { value: Datum::Bytes(stored), field_type } if field_type.tp == MysqlType::Json => {
-            Some(json::View::new(stored).to_tree())
+            Some(json::JsonView::new(stored).to_tree())
         }
         _ => None,
     }
@@ -251,7 +252,7 @@ fn flip(op: RangeOp) -> RangeOp {
         RangeOp::Le => RangeOp::Ge,
         RangeOp::Gt => RangeOp::Lt,
         RangeOp::Ge => RangeOp::Le,
-        same => same,
+        other => other,
     }
 }
 
@@ -339,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn equalities_lead_to_a_range_on_the_next_column() {
+    fn equality_prefix_allows_range_on_next_column() {
         let filters = [
             call(">", vec![column(1), Expr::int(5)]),
             call("=", vec![Expr::int(1), column(0)]),
@@ -351,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_ends_the_match() {
+    fn match_stops_at_unconstrained_column() {
         let found = match_key(&int_key(), &[call("=", vec![column(1), Expr::int(5)])]);
         assert!(found.conditions.is_full() && found.exact.is_empty());
     }
@@ -368,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn alternatives_need_the_column_in_each() {
+    fn or_needs_the_column_in_every_disjunct() {
         let one = || call("=", vec![column(0), Expr::int(1)]);
         let two = call("in", vec![column(0), Expr::int(2), Expr::int(3)]);
         assert_eq!(match_key(&int_key(), &[call("or", vec![one(), two])]).lists, 1);

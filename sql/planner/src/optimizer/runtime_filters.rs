@@ -7,32 +7,34 @@
 
 use rutile_expr::Expr;
 use rutile_expr::func::compare::runtime_filter;
-use rutile_expr::func::compare::runtime_filter::KeySet;
-use rutile_expr::store_plan::aggregate::Stage;
-use rutile_expr::store_plan::can_run_in_store;
+use rutile_expr::func::compare::runtime_filter::RuntimeFilterBuilder;
+use rutile_expr::store_plan::aggregate::AggregatePhase;
+use rutile_expr::store_plan::can_push_down;
 
 use crate::plan::logical::JoinKind;
 use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan};
 
 /// Maximum join selectivity for a runtime filter. Above it, testing every row costs more than it saves.
-const PART_LEFT_MAX: f64 = 0.8;
+const SELECTIVITY_MAX: f64 = 0.8;
 
 /// Adds runtime filters to all eligible hash joins of a plan. Their parameter slots are allocated from
 /// `next_slot`.
 pub fn add(plan: &mut PhysicalPlan, next_slot: &mut usize) {
     let rows = plan.rows;
     if let PhysicalNode::HashJoin(join) = &mut plan.node
-        && !join.merges
-        && join.reads_for_partners_only()
+        && !join.is_merge_join
+        && join.discards_unmatched_probe_rows()
         && !join.null_equal
-        && rows < join.kept_and_read().1.rows * PART_LEFT_MAX
+        && rows < join.build_and_probe().1.rows * SELECTIVITY_MAX
     {
         let build_right = join.build_right;
-        let read = if build_right { &mut join.left } else { &mut join.right };
-        for (place, (left, right)) in join.on.iter().enumerate() {
+        let probe = if build_right { &mut join.left } else { &mut join.right };
+        for (index, (left, right)) in join.on.iter().enumerate() {
             let key = if build_right { left } else { right };
-            if KeySet::holds(&key.field_type().arrow()) && test(read, key.clone(), *next_slot) {
-                join.key_sets.push((place, *next_slot));
+            if RuntimeFilterBuilder::supports(&key.field_type().arrow())
+                && push_filter(probe, key.clone(), *next_slot)
+            {
+                join.runtime_filters.push((index, *next_slot));
                 *next_slot += 1;
             }
         }
@@ -42,77 +44,79 @@ pub fn add(plan: &mut PhysicalPlan, next_slot: &mut usize) {
 
 /// Pushes a filter on `key`, an expression over the plan's output, down to the scan. Returns false if that is
 /// not possible.
-fn test(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
+fn push_filter(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
     match &mut plan.node {
-        PhysicalNode::Gather(gather) => in_store(&mut gather.input, key, slot),
+        PhysicalNode::Gather(gather) => push_filter_in_store(&mut gather.input, key, slot),
         PhysicalNode::Filter { input, .. } | PhysicalNode::Sort { input, limit: None, .. } => {
-            test(input, key, slot)
+            push_filter(input, key, slot)
         }
         PhysicalNode::Project { input, exprs } => {
-            through(key, exprs).is_some_and(|key| test(input, key, slot))
+            through_projection(key, exprs).is_some_and(|key| push_filter(input, key, slot))
         }
         PhysicalNode::Aggregate(node) => {
-            let Some(key) = through(key, &node.group) else { return false };
+            let Some(key) = through_projection(key, &node.group) else { return false };
             match (&mut node.input.node, node.stage) {
-                (PhysicalNode::Gather(gather), Stage::Final) => match &mut gather.input.node {
-                    PhysicalNode::Aggregate(partial) => in_store(&mut partial.input, key, slot),
+                (PhysicalNode::Gather(gather), AggregatePhase::Final) => match &mut gather.input.node {
+                    PhysicalNode::Aggregate(partial) => push_filter_in_store(&mut partial.input, key, slot),
                     _ => false,
                 },
-                _ => test(&mut node.input, key, slot),
+                _ => push_filter(&mut node.input, key, slot),
             }
         }
         PhysicalNode::HashJoin(join) => {
             let split = join.left.schema.len();
             let columns = key.columns();
             if join.kind != JoinKind::Right && columns.iter().all(|column| *column < split) {
-                return test(&mut join.left, key, slot);
+                return push_filter(&mut join.left, key, slot);
             }
             let is_right = columns.iter().all(|column| *column >= split);
             is_right
                 && matches!(join.kind, JoinKind::Inner | JoinKind::Right)
-                && test(&mut join.right, key.map_columns(&|column| column - split), slot)
+                && push_filter(&mut join.right, key.map_columns(&|column| column - split), slot)
         }
         PhysicalNode::IndexJoin(join) => {
             let split = join.outer.schema.len();
-            key.columns().iter().all(|column| *column < split) && test(&mut join.outer, key, slot)
+            key.columns().iter().all(|column| *column < split) && push_filter(&mut join.outer, key, slot)
         }
         _ => false,
     }
 }
 
 /// Like `push_filter`, for the part of the plan that runs in the stores.
-fn in_store(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
+fn push_filter_in_store(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
     let (filter, limit) = match &mut plan.node {
-        PhysicalNode::Filter { input, .. } => return in_store(input, key, slot),
+        PhysicalNode::Filter { input, .. } => return push_filter_in_store(input, key, slot),
         PhysicalNode::Project { input, exprs } => {
-            return through(key, exprs).is_some_and(|key| in_store(input, key, slot));
+            return through_projection(key, exprs).is_some_and(|key| push_filter_in_store(input, key, slot));
         }
         PhysicalNode::TableReader(reader) => (&mut reader.filter, &reader.limit),
         PhysicalNode::IndexReader(reader) => (&mut reader.filter, &reader.limit),
         _ => return false,
     };
-    let test =
-        runtime_filter::is_in(key, Expr::Param { index: slot, field_type: runtime_filter::set_type() });
-    let can = limit.is_none() && can_run_in_store(&test);
-    if can {
+    let test = runtime_filter::may_contain(
+        key,
+        Expr::Param { index: slot, field_type: runtime_filter::filter_type() },
+    );
+    let can_push = limit.is_none() && can_push_down(&test);
+    if can_push {
         filter.push(test);
     }
-    can
+    can_push
 }
 
 /// Rewrites an expression over a projection's output in terms of its input.
-fn through(key: Expr, exprs: &[Expr]) -> Option<Expr> {
-    let known = key.columns().iter().all(|column| *column < exprs.len());
+fn through_projection(key: Expr, exprs: &[Expr]) -> Option<Expr> {
+    let in_range = key.columns().iter().all(|column| *column < exprs.len());
     let below = |part: Expr| match &part {
         Expr::Column { index, .. } => exprs[*index].clone(),
         _ => part,
     };
-    known.then(|| key.transform(&mut |part| below(part)))
+    in_range.then(|| key.transform(&mut |part| below(part)))
 }
 
 impl HashJoin {
     /// Returns whether probe rows without a match are discarded.
-    pub fn reads_for_partners_only(&self) -> bool {
+    pub fn discards_unmatched_probe_rows(&self) -> bool {
         match self.kind {
             JoinKind::Inner | JoinKind::Semi => true,
             JoinKind::Left | JoinKind::Anti | JoinKind::Mark => !self.build_right,

@@ -31,7 +31,7 @@ pub struct TargetColumn {
     /// Offset of the column in the base table.
     pub offset: usize,
     /// Whether a statement without a column list includes this column.
-    pub listed: bool,
+    pub in_default_list: bool,
 }
 
 /// The view that rows are inserted through.
@@ -51,9 +51,9 @@ impl<P> InsertView<P> {
     /// # Errors
     ///
     /// Returns the first error from `plan`.
-    pub fn planned<Q>(self, plan: &mut dyn FnMut(P) -> Result<Q>) -> Result<InsertView<Q>> {
+    pub fn map_plans<Q>(self, plan: &mut dyn FnMut(P) -> Result<Q>) -> Result<InsertView<Q>> {
         let InsertView { name, checks, definer } = self;
-        let checks = checks.into_iter().map(|check| check.planned(&|place| place, plan));
+        let checks = checks.into_iter().map(|check| check.map_plans(&|column| column, plan));
         Ok(InsertView { name, checks: checks.collect::<Result<_>>()?, definer })
     }
 }
@@ -64,7 +64,7 @@ impl<P> InsertTarget<P> {
         let column = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| TargetColumn {
             name: column.name.clone(),
             offset,
-            listed: !column.invisible,
+            in_default_list: !column.invisible,
         };
         let columns = table.public_columns().map(column).collect();
         InsertTarget { db, name: table.name.clone(), table, columns, view: None }
@@ -77,8 +77,8 @@ impl<P> InsertTarget<P> {
     }
 
     /// Returns the offsets of the columns used when the statement has no column list.
-    pub fn listed(&self) -> impl Iterator<Item = usize> {
-        self.columns.iter().filter(|column| column.listed).map(|column| column.offset)
+    pub fn default_columns(&self) -> impl Iterator<Item = usize> {
+        self.columns.iter().filter(|column| column.in_default_list).map(|column| column.offset)
     }
 }
 
@@ -113,17 +113,17 @@ impl<P> RowCheck<P> {
     /// # Errors
     ///
     /// Returns the first error from `plan`.
-    pub fn planned<Q>(
+    pub fn map_plans<Q>(
         self,
-        place: &dyn Fn(usize) -> usize,
+        map_column: &dyn Fn(usize) -> usize,
         plan: &mut dyn FnMut(P) -> Result<Q>,
     ) -> Result<RowCheck<Q>> {
         let mut subqueries = Vec::with_capacity(self.subqueries.len());
         for RowSubquery { plan: inner, kind, slot, bindings } in self.subqueries {
-            let bindings = bindings.into_iter().map(|(column, slot)| (place(column), slot)).collect();
+            let bindings = bindings.into_iter().map(|(column, slot)| (map_column(column), slot)).collect();
             subqueries.push(RowSubquery { plan: plan(inner)?, kind, slot, bindings });
         }
-        Ok(RowCheck { condition: self.condition.map_columns(place), subqueries })
+        Ok(RowCheck { condition: self.condition.map_columns(map_column), subqueries })
     }
 }
 

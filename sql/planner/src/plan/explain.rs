@@ -6,14 +6,14 @@ use rutile_expr::Expr;
 
 use super::dml::{InsertSource, InsertValue};
 use super::logical::{CteRows, JoinKind, LimitClause, SortKey};
-use super::physical::{PhysicalNode, PhysicalPlan, PointKey, Stage, TableAccess};
+use super::physical::{AggregatePhase, PhysicalNode, PhysicalPlan, PointKey, TableAccess};
 use super::range::{AccessConditions, RangeExpr, RangeOp};
 use super::{ApplyKind, Plan, PlanBody, SubqueryKind};
 use rutile_catalog::model::IndexInfo;
 
 /// Runtime statistics of one plan node for EXPLAIN ANALYZE, summed over all its executions.
 #[derive(Debug, Clone, Default)]
-pub struct Measured {
+pub struct RuntimeStats {
     pub rows: usize,
     /// Number of times the node was executed.
     pub loops: usize,
@@ -24,7 +24,7 @@ pub struct Measured {
 }
 
 /// Looks up the runtime statistics of a plan node.
-pub type MeasureFn<'a> = &'a dyn Fn(&PhysicalPlan) -> Option<Measured>;
+pub type RuntimeStatsFn<'a> = &'a dyn Fn(&PhysicalPlan) -> Option<RuntimeStats>;
 
 /// Returns the names of the partitions that a reader accesses in this execution, or `None` if the table is
 /// not partitioned or they are unknown.
@@ -32,25 +32,25 @@ pub type PartitionsFn<'a> = &'a dyn Fn(&TableAccess) -> Option<String>;
 
 /// One plan node as EXPLAIN shows it.
 #[derive(Debug)]
-pub struct Line {
+pub struct ExplainNode {
     pub name: &'static str,
     /// One-based number of the node in output order.
     pub serial: usize,
     /// Estimated row count; `None` for nodes that are not operators.
     pub rows: Option<f64>,
     /// Runtime statistics, for EXPLAIN ANALYZE.
-    pub measured: Option<Measured>,
+    pub runtime_stats: Option<RuntimeStats>,
     /// The place where the node runs: the SQL server (`root`) or the stores (`store`).
     pub task: &'static str,
     /// The access object: the table and index.
     pub object: String,
     pub info: String,
-    pub inputs: Vec<Line>,
+    pub inputs: Vec<ExplainNode>,
 }
 
 /// Returns the tree of the main plan, followed by those of its CTEs and subqueries.
-pub fn describe(plan: &Plan, measure: MeasureFn<'_>, partitions: PartitionsFn<'_>) -> Vec<Line> {
-    let mut lines = Lines { measure, partitions, serial: 0, task: "root" };
+pub fn describe(plan: &Plan, measure: RuntimeStatsFn<'_>, partitions: PartitionsFn<'_>) -> Vec<ExplainNode> {
+    let mut lines = ExplainBuilder { measure, partitions, serial: 0, task: "root" };
     let body = match &plan.body {
         PlanBody::Query(query) => lines.node(query),
         PlanBody::Insert(insert) => {
@@ -97,14 +97,14 @@ fn target_names(targets: &[super::dml::DmlTarget]) -> String {
     targets.iter().map(|target| format!("table:{}", target.table.name)).collect::<Vec<_>>().join(", ")
 }
 
-struct Lines<'a> {
-    measure: MeasureFn<'a>,
+struct ExplainBuilder<'a> {
+    measure: RuntimeStatsFn<'a>,
     partitions: PartitionsFn<'a>,
     serial: usize,
     task: &'static str,
 }
 
-impl Lines<'_> {
+impl ExplainBuilder<'_> {
     /// Describes a node that is not an operator (a DML statement, CTE or subquery) above its input plan.
     fn statement(
         &mut self,
@@ -112,17 +112,17 @@ impl Lines<'_> {
         object: String,
         info: String,
         input: Option<&PhysicalPlan>,
-    ) -> Line {
+    ) -> ExplainNode {
         self.serial += 1;
         let serial = self.serial;
         let inputs = input.map(|input| self.node(input)).into_iter().collect();
-        Line { name, serial, rows: None, measured: None, task: "root", object, info, inputs }
+        ExplainNode { name, serial, rows: None, runtime_stats: None, task: "root", object, info, inputs }
     }
 
-    fn node(&mut self, plan: &PhysicalPlan) -> Line {
+    fn node(&mut self, plan: &PhysicalPlan) -> ExplainNode {
         self.serial += 1;
         let (serial, task) = (self.serial, self.task);
-        let (name, mut object, info) = facts(plan);
+        let (name, mut object, info) = operator_info(plan);
         if let Some(partitions) = plan.access().and_then(self.partitions) {
             let _ = write!(object, ", partition:{partitions}");
         }
@@ -131,13 +131,13 @@ impl Lines<'_> {
         }
         let inputs = plan.inputs().into_iter().map(|input| self.node(input)).collect();
         self.task = task;
-        let measured = (self.measure)(plan);
-        Line { name, serial, rows: Some(plan.rows), measured, task, object, info, inputs }
+        let runtime_stats = (self.measure)(plan);
+        ExplainNode { name, serial, rows: Some(plan.rows), runtime_stats, task, object, info, inputs }
     }
 }
 
 /// Returns the name, access object and operator info of a node.
-fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
+fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
     match &plan.node {
         PhysicalNode::PointGet(get) => (
             "Point_Get",
@@ -151,34 +151,34 @@ fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
         }
         PhysicalNode::TableReader(reader) => {
             let name = if reader.conditions.is_full() { "TableFullScan" } else { "TableRangeScan" };
-            let facts = [
+            let details = [
                 ranges(&reader.conditions, None),
                 filter(&reader.filter),
                 order(reader.keep_order, reader.desc),
             ];
-            (name, object(&reader.access, None), joined(facts))
+            (name, object(&reader.access, None), joined(details))
         }
         PhysicalNode::IndexReader(reader) => {
             let name = if reader.conditions.is_full() { "IndexFullScan" } else { "IndexRangeScan" };
-            let facts = [
+            let details = [
                 ranges(&reader.conditions, Some(&reader.index)),
                 filter(&reader.filter),
                 order(reader.keep_order, reader.desc),
             ];
-            (name, object(&reader.access, Some(&reader.index)), joined(facts))
+            (name, object(&reader.access, Some(&reader.index)), joined(details))
         }
         PhysicalNode::IndexLookup(reader) => {
-            let also = reader.also.iter().map(|read| {
+            let extra_reads = reader.merged_reads.iter().map(|read| {
                 let name = read.index.as_ref().map_or("PRIMARY", |index| &index.name);
                 format!("or {name} {}", ranges(&read.conditions, read.index.as_deref()))
             });
-            let facts = [
+            let details = [
                 ranges(&reader.conditions, Some(&reader.index)),
-                also.collect::<Vec<_>>().join(" "),
+                extra_reads.collect::<Vec<_>>().join(" "),
                 filter(&reader.filter),
                 order(reader.keep_order, reader.desc),
             ];
-            ("IndexLookUp", object(&reader.access, Some(&reader.index)), joined(facts))
+            ("IndexLookUp", object(&reader.access, Some(&reader.index)), joined(details))
         }
         PhysicalNode::MemTable(table) => ("MemTableScan", object(&table.access, None), filter(&table.filter)),
         PhysicalNode::Values { rows } => ("TableDual", String::new(), format!("rows:{}", rows.len())),
@@ -186,7 +186,7 @@ fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
             ("JsonTable", String::new(), format!("document:{}", table.document))
         }
         PhysicalNode::Window(window) => {
-            let call = |call: &super::logical::WindowCall| {
+            let call = |call: &super::logical::BoundWindowCall| {
                 format!("{}({})", call.function.name, exprs(&call.function.args))
             };
             let calls = window.calls.iter().map(call).collect::<Vec<_>>().join(", ");
@@ -208,7 +208,7 @@ fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
                 format!("up to {} rows look up by:{}", lookup.rows_max, exprs(&lookup.keys))
             });
             (
-                if join.merges { "MergeJoin" } else { "HashJoin" },
+                if join.is_merge_join { "MergeJoin" } else { "HashJoin" },
                 String::new(),
                 joined([join_kind(join.kind).into(), format!("equal:[{on}]"), filter(&join.filter), lookup]),
             )
@@ -225,7 +225,7 @@ fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
             )
         }
         PhysicalNode::Aggregate(aggregate) => {
-            let call = |call: &super::logical::AggregateCall| {
+            let call = |call: &super::logical::BoundAggregateCall| {
                 let distinct = if call.distinct { "distinct " } else { "" };
                 format!("{}({distinct}{})", call.name, exprs(&call.args))
             };
@@ -236,12 +236,12 @@ fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
             };
             let calls = if calls.is_empty() { calls } else { format!("funcs:{calls}") };
             let stage = match aggregate.stage {
-                Stage::Whole => String::new(),
-                Stage::Partial => "partial".to_owned(),
-                Stage::Final => "final".to_owned(),
+                AggregatePhase::Complete => String::new(),
+                AggregatePhase::Partial => "partial".to_owned(),
+                AggregatePhase::Final => "final".to_owned(),
             };
             (
-                if aggregate.streams { "StreamAgg" } else { "HashAgg" },
+                if aggregate.is_streaming { "StreamAgg" } else { "HashAgg" },
                 String::new(),
                 joined([stage, group, calls]),
             )
@@ -269,7 +269,7 @@ fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
             ("Apply", String::new(), kind.to_owned())
         }
         PhysicalNode::CteRead(read) => {
-            let info = if matches!(read.rows_of, CteRows::New(_)) { "new rows" } else { "" };
+            let info = if matches!(read.source, CteRows::New(_)) { "new rows" } else { "" };
             ("CTEFullScan", format!("cte:{}", read.name), info.to_owned())
         }
         PhysicalNode::Recursion(recursion) => {

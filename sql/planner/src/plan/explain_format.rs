@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use serde_json::{Value, json};
 
-use super::explain::{Line, MeasureFn, PartitionsFn, describe};
-use super::steps::{Step, steps};
+use super::explain::{ExplainNode, PartitionsFn, RuntimeStatsFn, describe};
+use super::explain_tree::{ExplainStep, build_tree};
 use super::{ExplainPlan, PlanBody, query_block};
 
 /// `EXPLAIN FORMAT = …`.
@@ -22,7 +22,7 @@ pub enum Format {
     /// MySQL's JSON format, version 1 or 2.
     Json(u8),
     /// TiDB's JSON format: one document of the plan nodes.
-    Nodes,
+    TidbJson,
     /// One graph for Graphviz's `dot`.
     Dot,
 }
@@ -36,7 +36,7 @@ impl Format {
             "BRIEF" => Format::Brief,
             "TREE" => Format::Tree,
             "JSON" => Format::Json(2),
-            "TIDB_JSON" => Format::Nodes,
+            "TIDB_JSON" => Format::TidbJson,
             "DOT" => Format::Dot,
             _ => return None,
         })
@@ -52,7 +52,7 @@ impl Format {
                 &["id", "estRows", "actRows", "task", "access object", "execution info", "operator info"]
             }
             (Format::Traditional, _) => query_block::TITLES,
-            (Format::Tree | Format::Json(_) | Format::Nodes, _) => &["EXPLAIN"],
+            (Format::Tree | Format::Json(_) | Format::TidbJson, _) => &["EXPLAIN"],
             (Format::Dot, _) => &["dot contents"],
         }
     }
@@ -61,12 +61,12 @@ impl Format {
     pub fn rows(
         self,
         explain: &ExplainPlan,
-        measure: MeasureFn<'_>,
+        measure: RuntimeStatsFn<'_>,
         partitions: PartitionsFn<'_>,
     ) -> Vec<Vec<Option<String>>> {
         let one = |text: String| vec![vec![Some(text)]];
         let lines = || describe(&explain.target, measure, partitions);
-        let root = || steps(&explain.target, measure);
+        let root = || build_tree(&explain.target, measure);
         match self {
             Format::Row | Format::Brief => {
                 let rows = node_rows(&lines(), explain.analyze, self == Format::Row);
@@ -80,7 +80,7 @@ impl Format {
             }
             Format::Json(1) => one(format!("{:#}", query_block::document(&root()))),
             Format::Json(_) => one(format!("{:#}", document(explain, &root()))),
-            Format::Nodes => one(nodes(&lines(), explain.analyze)),
+            Format::TidbJson => one(tidb_json(&lines(), explain.analyze)),
             Format::Dot => {
                 let mut text = String::new();
                 lines().iter().for_each(|line| dot(line, &mut text));
@@ -91,20 +91,20 @@ impl Format {
 }
 
 /// Formats a plan with one row per node.
-pub fn node_rows(lines: &[Line], analyze: bool, numbered: bool) -> Vec<Vec<String>> {
-    let mut table = Table { rows: Vec::new(), analyze, numbered };
+pub fn node_rows(lines: &[ExplainNode], analyze: bool, numbered: bool) -> Vec<Vec<String>> {
+    let mut table = RowFormatter { rows: Vec::new(), analyze, numbered };
     lines.iter().for_each(|line| table.add(line, "", ""));
     table.rows
 }
 
 /// Formats a plan as a `TIDB_JSON` document.
-pub fn nodes(lines: &[Line], analyze: bool) -> String {
+pub fn tidb_json(lines: &[ExplainNode], analyze: bool) -> String {
     let all = Value::Array(lines.iter().map(|line| json(line, analyze)).collect());
     format!("{all:#}")
 }
 
 /// Builds the top-level document of MySQL's JSON format, version 2.
-fn document(explain: &ExplainPlan, root: &Step) -> Value {
+fn document(explain: &ExplainPlan, root: &ExplainStep) -> Value {
     let kind = match &explain.target.body {
         PlanBody::Query(_) | PlanBody::Explain(_) => "select",
         PlanBody::Insert(insert) if insert.replace => "replace",
@@ -120,31 +120,31 @@ fn document(explain: &ExplainPlan, root: &Step) -> Value {
     })
 }
 
-fn id(line: &Line) -> String {
+fn id(line: &ExplainNode) -> String {
     format!("{}_{}", line.name, line.serial)
 }
 
-fn estimate(line: &Line) -> String {
+fn estimate(line: &ExplainNode) -> String {
     line.rows.map_or_else(|| "N/A".to_owned(), |rows| format!("{rows:.2}"))
 }
 
 /// Returns the actual row count and execution info of a node.
-fn actual(line: &Line) -> (String, &str) {
-    match &line.measured {
+fn actual(line: &ExplainNode) -> (String, &str) {
+    match &line.runtime_stats {
         Some(measured) => (measured.rows.to_string(), &measured.text),
         None => ("N/A".to_owned(), ""),
     }
 }
 
-struct Table {
+struct RowFormatter {
     rows: Vec<Vec<String>>,
     analyze: bool,
     numbered: bool,
 }
 
-impl Table {
+impl RowFormatter {
     /// Adds the rows for `line` and its descendants, with their tree-drawing prefixes.
-    fn add(&mut self, line: &Line, branch: &str, indent: &str) {
+    fn add(&mut self, line: &ExplainNode, branch: &str, indent: &str) {
         let id = if self.numbered { id(line) } else { line.name.to_owned() };
         let mut row = vec![format!("{branch}{id}"), estimate(line), line.task.into(), line.object.clone()];
         if self.analyze {
@@ -154,8 +154,8 @@ impl Table {
         }
         row.push(line.info.clone());
         self.rows.push(row);
-        for (at, input) in line.inputs.iter().enumerate() {
-            let last = at + 1 == line.inputs.len();
+        for (i, input) in line.inputs.iter().enumerate() {
+            let last = i + 1 == line.inputs.len();
             let branch = format!("{indent}{}", if last { "└─" } else { "├─" });
             let below = format!("{indent}{}", if last { "  " } else { "│ " });
             self.add(input, &branch, &below);
@@ -163,7 +163,7 @@ impl Table {
     }
 }
 
-fn json(line: &Line, analyze: bool) -> Value {
+fn json(line: &ExplainNode, analyze: bool) -> Value {
     let mut object = json!({
         "id": id(line),
         "estRows": estimate(line),
@@ -180,10 +180,10 @@ fn json(line: &Line, analyze: bool) -> Value {
     object
 }
 
-fn dot(root: &Line, text: &mut String) {
+fn dot(root: &ExplainNode, text: &mut String) {
     let _ = writeln!(text, "digraph {} {{\n  node [shape=box];", id(root));
-    let mut waiting = vec![root];
-    while let Some(line) = waiting.pop() {
+    let mut stack = vec![root];
+    while let Some(line) = stack.pop() {
         let parts = [id(line), line.object.clone(), line.info.clone(), actual_label(line)];
         let label: Vec<_> =
             parts.into_iter().filter(|part| !part.is_empty()).map(|part| escaped(&part)).collect();
@@ -192,13 +192,13 @@ fn dot(root: &Line, text: &mut String) {
         for input in &line.inputs {
             let _ = writeln!(text, "  \"{}\" -> \"{}\";", id(line), id(input));
         }
-        waiting.extend(line.inputs.iter().rev());
+        stack.extend(line.inputs.iter().rev());
     }
     text.push_str("}\n");
 }
 
-fn actual_label(line: &Line) -> String {
-    match (&line.measured, line.rows) {
+fn actual_label(line: &ExplainNode) -> String {
+    match (&line.runtime_stats, line.rows) {
         (Some(measured), _) => format!("rows:{}, {}", measured.rows, measured.text),
         (None, Some(_)) => format!("rows:{}", estimate(line)),
         (None, None) => String::new(),

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use rutile_expr::{Expr, Volatility};
 
-use super::logical::{LogicalPlan, Recursion};
+use super::logical::{LogicalPlan, LogicalRecursion};
 use super::schema::{ColumnId, OutputColumn};
 
 /// Returns whether two expressions compute the same value. Columns are compared by id only.
@@ -28,8 +28,8 @@ pub fn same_expr(a: &Expr, b: &Expr) -> bool {
 
 /// Replaces each subexpression equal to `exprs[i]` by a reference to `columns[i]`.
 pub fn replace(expr: &mut Expr, exprs: &[Expr], columns: &[OutputColumn]) {
-    if let Some(place) = exprs.iter().position(|known| same_expr(known, expr)) {
-        let column = &columns[place];
+    if let Some(position) = exprs.iter().position(|candidate| same_expr(candidate, expr)) {
+        let column = &columns[position];
         *expr = Expr::column(column.id, &column.name, column.ty.clone());
         return;
     }
@@ -39,9 +39,9 @@ pub fn replace(expr: &mut Expr, exprs: &[Expr], columns: &[OutputColumn]) {
 }
 
 /// Replaces references to column `id` by `value`.
-pub fn put_for(expr: &mut Expr, id: ColumnId, value: &Expr) {
-    let whole = std::mem::replace(expr, Expr::null());
-    *expr = whole.transform(&mut |part| match part {
+pub fn substitute_column(expr: &mut Expr, id: ColumnId, value: &Expr) {
+    let original = std::mem::replace(expr, Expr::null());
+    *expr = original.transform(&mut |part| match part {
         Expr::Column { index, .. } if index == id => value.clone(),
         other => other,
     });
@@ -67,7 +67,7 @@ pub fn for_each_expr(plan: &LogicalPlan, visit: &mut dyn FnMut(&Expr)) {
         }
         LogicalPlan::Sort { keys, .. } => keys.iter().for_each(|key| visit(&key.expr)),
         LogicalPlan::Limit { limit, .. } => limit_exprs(limit, visit),
-        LogicalPlan::CteRead(read) => read.outward.iter().for_each(visit),
+        LogicalPlan::CteRead(read) => read.outer_columns.iter().for_each(visit),
         LogicalPlan::Recursion(recursion) => limit_exprs(&recursion.limit, visit),
         LogicalPlan::JsonTable(table) => visit(&table.document),
         LogicalPlan::Window(window) => {
@@ -99,8 +99,8 @@ pub fn for_each_expr_mut(plan: &mut LogicalPlan, visit: &mut dyn FnMut(&mut Expr
         }
         LogicalPlan::Sort { keys, .. } => keys.iter_mut().for_each(|key| visit(&mut key.expr)),
         LogicalPlan::Limit { limit, .. } => limit.offset.iter_mut().chain(&mut limit.count).for_each(visit),
-        LogicalPlan::CteRead(read) => read.outward.iter_mut().for_each(visit),
-        LogicalPlan::Recursion(Recursion { limit, .. }) => {
+        LogicalPlan::CteRead(read) => read.outer_columns.iter_mut().for_each(visit),
+        LogicalPlan::Recursion(LogicalRecursion { limit, .. }) => {
             limit.offset.iter_mut().chain(&mut limit.count).for_each(visit);
         }
         LogicalPlan::JsonTable(table) => visit(&mut table.document),
@@ -162,21 +162,21 @@ pub fn children_mut(plan: &mut LogicalPlan) -> Vec<&mut LogicalPlan> {
 
 /// Returns the distinct outer references of a plan: columns that it reads but does not produce.
 pub fn free_columns(plan: &LogicalPlan) -> Vec<Expr> {
-    let mut made = HashSet::new();
-    collect_made(plan, &mut made);
+    let mut produced = HashSet::new();
+    collect_produced(plan, &mut produced);
     let mut free: Vec<Expr> = Vec::new();
     collect_used(plan, &mut |column, id| {
-        let known = free.iter().any(|other| matches!(other, Expr::Column { index, .. } if *index == id));
-        if !made.contains(&id) && !known {
+        let seen = free.iter().any(|other| matches!(other, Expr::Column { index, .. } if *index == id));
+        if !produced.contains(&id) && !seen {
             free.push(column.clone());
         }
     });
     free
 }
 
-fn collect_made(plan: &LogicalPlan, made: &mut HashSet<ColumnId>) {
-    made.extend(plan.schema().ids());
-    children(plan).into_iter().for_each(|child| collect_made(child, made));
+fn collect_produced(plan: &LogicalPlan, produced: &mut HashSet<ColumnId>) {
+    produced.extend(plan.schema().ids());
+    children(plan).into_iter().for_each(|child| collect_produced(child, produced));
 }
 
 fn collect_used(plan: &LogicalPlan, used: &mut dyn FnMut(&Expr, ColumnId)) {
@@ -194,8 +194,8 @@ fn collect_used(plan: &LogicalPlan, used: &mut dyn FnMut(&Expr, ColumnId)) {
 /// Replaces outer columns by parameters throughout a plan.
 pub fn bind_outer(plan: &mut LogicalPlan, slots: &[(ColumnId, usize)]) {
     for_all_exprs_mut(plan, &mut |expr| {
-        let whole = std::mem::replace(expr, Expr::null());
-        *expr = whole.transform(&mut |part| match part {
+        let original = std::mem::replace(expr, Expr::null());
+        *expr = original.transform(&mut |part| match part {
             Expr::Column { index, name, field_type } => match slots.iter().find(|(id, _)| *id == index) {
                 Some((_, slot)) => Expr::Param { index: *slot, field_type },
                 None => Expr::Column { index, name, field_type },

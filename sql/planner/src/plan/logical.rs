@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rutile_expr::types::{Collation, FieldType};
 use rutile_expr::{Expr, agg, window};
 
-use super::physical::PartitionRead;
+use super::physical::PartitionPruning;
 use super::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::statistics::{TableStats, selectivity};
@@ -13,7 +13,7 @@ use rutile_catalog::statistics::{TableStats, selectivity};
 /// A node of the logical tree. Expressions refer to columns by id, so a node can move without renumbering.
 #[derive(Debug, Clone)]
 pub enum LogicalPlan {
-    Scan(Scan),
+    Scan(LogicalScan),
     /// Rows of expressions; one row of no columns is `DUAL`.
     Values {
         rows: Vec<Vec<Expr>>,
@@ -29,8 +29,8 @@ pub enum LogicalPlan {
         exprs: Vec<Expr>,
         schema: SchemaRef,
     },
-    Join(Join),
-    Aggregate(Aggregate),
+    Join(LogicalJoin),
+    Aggregate(LogicalAggregate),
     /// Removes duplicate rows.
     Distinct {
         input: Box<LogicalPlan>,
@@ -54,31 +54,31 @@ pub enum LogicalPlan {
         schema: SchemaRef,
     },
     /// Runs `inner` once per row of `outer`, for subqueries and derived tables that depend on the row.
-    Apply(Apply),
-    CteRead(CteRead),
-    Recursion(Recursion),
-    JsonTable(JsonTable),
-    Window(Window),
+    Apply(LogicalApply),
+    CteRead(LogicalCteRead),
+    Recursion(LogicalRecursion),
+    JsonTable(LogicalJsonTable),
+    Window(LogicalWindow),
 }
 
 /// Window functions that share one partitioning and order.
 #[derive(Debug, Clone)]
-pub struct Window {
+pub struct LogicalWindow {
     pub input: Box<LogicalPlan>,
     /// The partition keys. These and the keys of `order_by` are plain input columns.
     pub partition_by: Vec<Expr>,
     pub order_by: Vec<SortKey>,
-    pub calls: Vec<WindowCall>,
+    pub calls: Vec<BoundWindowCall>,
     /// The input's columns, then the calls.
     pub schema: SchemaRef,
 }
 
-impl Window {
+impl LogicalWindow {
     /// Replaces the input and recomputes the schema.
-    pub fn over(self, input: LogicalPlan) -> Window {
+    pub fn with_input(self, input: LogicalPlan) -> LogicalWindow {
         let calls = self.calls.iter().map(|call| call.output.clone());
         let schema = Schema::new(input.schema().columns.iter().cloned().chain(calls).collect());
-        Window { input: Box::new(input), schema, ..self }
+        LogicalWindow { input: Box::new(input), schema, ..self }
     }
 
     /// Returns the sort order that the input must have.
@@ -90,48 +90,48 @@ impl Window {
 
 /// One window function of a query block.
 #[derive(Debug, Clone)]
-pub struct WindowCall {
+pub struct BoundWindowCall {
     pub function: window::WindowCall,
     pub output: OutputColumn,
 }
 
 /// JSON_TABLE: joins each input row with the rows extracted from a JSON document.
 #[derive(Debug, Clone)]
-pub struct JsonTable {
+pub struct LogicalJsonTable {
     /// One row of no columns, unless the document depends on a row.
     pub input: Box<LogicalPlan>,
     pub document: Expr,
-    pub table: Arc<rutile_expr::json_table::Table>,
+    pub table: Arc<rutile_expr::json_table::JsonTableSpec>,
     /// Whether an input row whose document yields no rows is retained and padded with NULLs.
     pub optional: bool,
     /// The input's columns, then the document's.
     pub schema: SchemaRef,
 }
 
-impl JsonTable {
+impl LogicalJsonTable {
     /// Replaces the input and recomputes the schema.
-    pub fn over(self, input: LogicalPlan) -> JsonTable {
+    pub fn with_input(self, input: LogicalPlan) -> LogicalJsonTable {
         let own = self.schema.len() - self.table.width();
         let own = self.schema.columns[own..].iter().cloned().map(|mut column| {
             column.ty.not_null &= !self.optional;
             column
         });
         let schema = Schema::new(input.schema().columns.iter().cloned().chain(own).collect());
-        JsonTable { input: Box::new(input), schema, ..self }
+        LogicalJsonTable { input: Box::new(input), schema, ..self }
     }
 }
 
 /// A reference to a common table expression.
 #[derive(Debug, Clone)]
-pub struct CteRead {
-    pub rows_of: CteRows,
+pub struct LogicalCteRead {
+    pub source: CteRows,
     pub name: String,
     /// Position of each of `schema`'s columns in the CTE's output.
-    pub places: Vec<usize>,
+    pub positions: Vec<usize>,
     /// The output columns. Each reference has its own column ids; the first one uses those of the CTE's plan.
     pub schema: SchemaRef,
     /// The outer query columns that the CTE depends on.
-    pub outward: Vec<Expr>,
+    pub outer_columns: Vec<Expr>,
     /// Estimated row count, set once the CTE has been optimized.
     pub rows: f64,
 }
@@ -148,7 +148,7 @@ pub enum CteRows {
 /// A recursive common table expression: the seed's rows, plus the rows that the steps derive from new rows
 /// until there are no more.
 #[derive(Debug, Clone)]
-pub struct Recursion {
+pub struct LogicalRecursion {
     /// An identifier that is unique in the statement.
     pub number: usize,
     pub seed: Box<LogicalPlan>,
@@ -163,7 +163,7 @@ pub struct Recursion {
 
 /// A scan of a stored or virtual table.
 #[derive(Debug, Clone)]
-pub struct Scan {
+pub struct LogicalScan {
     pub db: String,
     pub alias: String,
     pub table: Arc<TableInfo>,
@@ -181,7 +181,7 @@ pub struct Scan {
     pub current: bool,
     /// Partition pruning state of a partitioned table. Its conditions are filled in when the access path is
     /// chosen.
-    pub partitions: Option<PartitionRead>,
+    pub partitions: Option<PartitionPruning>,
     /// Whether this is an information_schema table.
     pub is_virtual: bool,
     pub hints: Vec<IndexHint>,
@@ -195,16 +195,16 @@ pub struct Scan {
     pub definer: Option<super::Definer>,
 }
 
-impl Scan {
+impl LogicalScan {
     /// Returns the table offset of one of the scan's columns.
     pub fn offset_of(&self, id: ColumnId) -> Option<usize> {
-        let place = self.schema.position(id)?;
-        self.offsets.get(place).copied().filter(|offset| *offset != ROW_KEY_OFFSET)
+        let position = self.schema.position(id)?;
+        self.offsets.get(position).copied().filter(|offset| *offset != ROW_KEY_OFFSET)
     }
 
     /// Estimates the fraction of rows that pass `filters`, which may reference only the scan's columns.
     pub fn selectivity(&self, filters: &[Expr]) -> f64 {
-        selectivity::of(&self.stats, &self.table, &|id| self.offset_of(id), filters)
+        selectivity::estimate(&self.stats, &self.table, &|id| self.offset_of(id), filters)
     }
 
     /// Estimates the number of rows that pass the scan's filters; at least 1.
@@ -266,12 +266,12 @@ pub struct LockedTable {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockClause {
     pub exclusive: bool,
-    pub wait: LockWait,
+    pub wait: LockWaitPolicy,
 }
 
 /// The behavior of a locking read when a row is already locked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LockWait {
+pub enum LockWaitPolicy {
     /// Waits for up to `innodb_lock_wait_timeout`.
     Default,
     NoWait,
@@ -296,7 +296,7 @@ pub enum JoinKind {
 
 /// A join of two inputs.
 #[derive(Debug, Clone)]
-pub struct Join {
+pub struct LogicalJoin {
     pub kind: JoinKind,
     pub left: Box<LogicalPlan>,
     pub right: Box<LogicalPlan>,
@@ -309,17 +309,17 @@ pub struct Join {
 
 /// Grouping and aggregation.
 #[derive(Debug, Clone)]
-pub struct Aggregate {
+pub struct LogicalAggregate {
     pub input: Box<LogicalPlan>,
     /// `group[i]` computes `schema.columns[i]`; the calls follow.
     pub group: Vec<Expr>,
-    pub calls: Vec<AggregateCall>,
+    pub calls: Vec<BoundAggregateCall>,
     pub schema: SchemaRef,
 }
 
 /// One aggregate function of a query block.
 #[derive(Debug, Clone)]
-pub struct AggregateCall {
+pub struct BoundAggregateCall {
     /// The function name in lower case, such as `count`, `sum` or `first_row` (any value of the group).
     pub name: String,
     /// Empty for `COUNT(*)`.
@@ -332,9 +332,9 @@ pub struct AggregateCall {
     pub output: OutputColumn,
 }
 
-impl AggregateCall {
+impl BoundAggregateCall {
     /// Converts the call to the expression library's representation.
-    pub fn resolvable(&self) -> agg::AggregateCall {
+    pub fn to_agg_call(&self) -> agg::AggregateCall {
         let name = if self.name == "first_row" { "any_value" } else { &self.name };
         agg::AggregateCall {
             name: name.to_owned(),
@@ -348,7 +348,7 @@ impl AggregateCall {
     /// Creates a call without DISTINCT or ORDER BY.
     pub fn new(name: &str, args: Vec<Expr>, output: OutputColumn) -> Self {
         let name = name.to_owned();
-        AggregateCall { name, args, distinct: false, order_by: Vec::new(), separator: None, output }
+        BoundAggregateCall { name, args, distinct: false, order_by: Vec::new(), separator: None, output }
     }
 }
 
@@ -368,7 +368,7 @@ pub struct LimitClause {
 
 /// A correlated subquery or lateral join: `inner` is evaluated for each row of `outer`.
 #[derive(Debug, Clone)]
-pub struct Apply {
+pub struct LogicalApply {
     pub outer: Box<LogicalPlan>,
     pub inner: Box<LogicalPlan>,
     pub kind: super::ApplyKind,
@@ -435,12 +435,12 @@ pub struct LogicalCte {
 
 /// A bound statement with the subqueries to run before it.
 #[derive(Debug, Clone)]
-pub struct Bound {
+pub struct BoundStatement {
     pub statement: LogicalStatement,
     /// The common table expressions. Each references only earlier ones.
     pub ctes: Vec<LogicalCte>,
     /// See `Plan::found_rows_limit`.
-    pub counted_limit: Option<LimitClause>,
+    pub found_rows_limit: Option<LimitClause>,
     pub subqueries: Vec<LogicalSubquery>,
     /// One more than the highest column id.
     pub next_id: ColumnId,

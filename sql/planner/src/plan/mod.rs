@@ -4,13 +4,13 @@
 pub mod dml;
 pub mod explain;
 pub mod explain_format;
+mod explain_tree;
 pub mod exprs;
 pub mod logical;
 pub mod physical;
 mod query_block;
 pub mod range;
 pub mod schema;
-mod steps;
 
 pub use dml::{
     Assignment, DeletePlan, DmlTarget, InsertPlan, InsertSource, InsertTarget, InsertValue, UpdatePlan,
@@ -35,7 +35,7 @@ pub struct Plan {
     pub ctes: Vec<CtePlan>,
     /// The LIMIT of a query with SQL_CALC_FOUND_ROWS. It is applied to the result, so that all rows can be
     /// counted.
-    pub counted_limit: Option<logical::LimitClause>,
+    pub found_rows_limit: Option<logical::LimitClause>,
     /// Uncorrelated subqueries, run in this order before the body. Each stores its value in a parameter slot.
     pub subqueries: Vec<SubqueryPlan>,
     /// The parameter (`?`) types that the plan was built for. The slots of `subqueries` follow them.
@@ -44,7 +44,7 @@ pub struct Plan {
     /// must not be cached.
     pub cacheable: bool,
     /// Whether the plan was built with the hints of a plan binding.
-    pub bound: bool,
+    pub from_binding: bool,
     /// The table accesses of the statement as written, including tables that the optimizer eliminated.
     pub uses: Vec<TableUse>,
     /// Whether this is a query that locks rows after reading them.
@@ -161,14 +161,14 @@ impl Plan {
     }
 
     /// Returns whether the plan has a full table scan without a LIMIT.
-    pub fn reads_whole_table(&self) -> bool {
+    pub fn has_full_scan(&self) -> bool {
         match &self.body {
-            PlanBody::Query(query) => query.reads_whole_table(),
+            PlanBody::Query(query) => query.has_full_scan(),
             PlanBody::Insert(insert) => {
-                matches!(&insert.source, InsertSource::Query(query) if query.reads_whole_table())
+                matches!(&insert.source, InsertSource::Query(query) if query.has_full_scan())
             }
-            PlanBody::Update(update) => update.reader.reads_whole_table(),
-            PlanBody::Delete(delete) => delete.reader.reads_whole_table(),
+            PlanBody::Update(update) => update.reader.has_full_scan(),
+            PlanBody::Delete(delete) => delete.reader.has_full_scan(),
             PlanBody::Explain(_) => false,
         }
     }

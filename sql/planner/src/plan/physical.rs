@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use rutile_expr::Expr;
-pub use rutile_expr::store_plan::aggregate::Stage;
+pub use rutile_expr::store_plan::aggregate::AggregatePhase;
 
 use super::logical::{
-    AggregateCall, CteRows, JoinKind, LimitClause, LockClause, LockedTable, SortKey, WindowCall,
+    BoundAggregateCall, BoundWindowCall, CteRows, JoinKind, LimitClause, LockClause, LockedTable, SortKey,
 };
 use super::range::{AccessConditions, RangeExpr};
 use super::schema::SchemaRef;
@@ -63,12 +63,12 @@ pub enum PhysicalNode {
     Union {
         inputs: Vec<PhysicalPlan>,
     },
-    Lock(Lock),
-    Apply(Apply),
-    CteRead(CteRead),
-    Recursion(Arc<Recursion>),
-    JsonTable(JsonTable),
-    Window(Window),
+    Lock(PhysicalLock),
+    Apply(PhysicalApply),
+    CteRead(PhysicalCteRead),
+    Recursion(Arc<PhysicalRecursion>),
+    JsonTable(PhysicalJsonTable),
+    Window(PhysicalWindow),
     /// Runs its input as coprocessor requests in the stores, one per region.
     Gather(Gather),
 }
@@ -83,12 +83,12 @@ pub struct TableAccess {
     /// Whether this is a current read, of the latest committed data rather than the transaction's snapshot.
     pub current: bool,
     /// Partition pruning state of a partitioned table.
-    pub partitions: Option<PartitionRead>,
+    pub partitions: Option<PartitionPruning>,
 }
 
 /// The inputs of partition pruning.
 #[derive(Debug, Clone)]
-pub struct PartitionRead {
+pub struct PartitionPruning {
     pub router: Arc<Router>,
     /// Indexes of the partitions named in the statement's PARTITION clause.
     pub named: Option<Arc<[usize]>>,
@@ -170,9 +170,9 @@ pub struct IndexLookup {
     pub conditions: AccessConditions,
     /// Further ranges whose handles are unioned with those of `index` (index merge). Each row is returned
     /// once.
-    pub also: Vec<KeyRead>,
+    pub merged_reads: Vec<KeyRead>,
     /// Whether the rows feed an aggregate, so that their order does not matter.
-    pub is_summed_up: bool,
+    pub feeds_aggregate: bool,
     pub filter: Vec<Expr>,
     pub desc: bool,
     pub keep_order: bool,
@@ -202,17 +202,17 @@ pub struct HashJoin {
     /// Whether the hash table is built on the right side. Used for semi and anti joins.
     pub build_right: bool,
     /// An alternative plan for the probe side, used if the build side turns out to be small.
-    pub lookup: Option<Lookup>,
+    pub lookup: Option<ProbeLookup>,
     /// Runtime filters: the index of a pair in `on`, and the parameter slot that holds the set of build keys
     /// while the probe side is read.
-    pub key_sets: Vec<(usize, usize)>,
+    pub runtime_filters: Vec<(usize, usize)>,
     /// Whether this is a merge join: both inputs are sorted by `on`, and no hash table is built.
-    pub merges: bool,
+    pub is_merge_join: bool,
 }
 
 /// A plan that reads the probe side of a hash join by key lookups from the build side's rows.
 #[derive(Debug, Clone)]
-pub struct Lookup {
+pub struct ProbeLookup {
     /// The plan, in the form of the inner side of an [`IndexJoin`].
     pub plan: Box<PhysicalPlan>,
     /// Expressions over the build side that give the values of the reader's leading key columns.
@@ -223,7 +223,7 @@ pub struct Lookup {
 
 impl HashJoin {
     /// Returns the build side and the probe side.
-    pub fn kept_and_read(&self) -> (&PhysicalPlan, &PhysicalPlan) {
+    pub fn build_and_probe(&self) -> (&PhysicalPlan, &PhysicalPlan) {
         if self.build_right { (&self.right, &self.left) } else { (&self.left, &self.right) }
     }
 
@@ -242,8 +242,8 @@ impl HashJoin {
             filter: self.filter.clone(),
             build_right: self.build_right,
             lookup: None,
-            key_sets: Vec::new(),
-            merges: self.merges,
+            runtime_filters: Vec::new(),
+            is_merge_join: self.is_merge_join,
         }
     }
 }
@@ -284,12 +284,12 @@ pub struct AggregateNode {
     /// The aggregation stage. A two-stage aggregation is a final stage over a [`Gather`] of a partial stage.
     /// Both have the same groups and calls, expressed over the partial stage's input. The partial stage
     /// outputs intermediate states, although its schema describes the final values.
-    pub stage: Stage,
+    pub stage: AggregatePhase,
     pub input: Box<PhysicalPlan>,
     pub group: Vec<Expr>,
-    pub calls: Vec<AggregateCall>,
+    pub calls: Vec<BoundAggregateCall>,
     /// Whether this is a stream aggregation, whose input is sorted by the group keys.
-    pub streams: bool,
+    pub is_streaming: bool,
 }
 
 /// A chain of operators over one reader, pushed down to the coprocessor. The chain runs in the SQL server
@@ -301,13 +301,13 @@ pub struct Gather {
     pub keep_order: bool,
     /// Whether this is the inner side of an [`IndexJoin`], where each execution reads a few rows for each of
     /// a set of keys.
-    pub looks_up: bool,
+    pub is_lookup: bool,
 }
 
 /// Locks the table rows that its input rows came from. If one has changed since it was read, the statement is
 /// retried.
 #[derive(Debug, Clone)]
-pub struct Lock {
+pub struct PhysicalLock {
     pub input: Box<PhysicalPlan>,
     pub tables: Vec<LockedTable>,
     /// Number of rows needed; rows beyond it are not locked.
@@ -316,34 +316,34 @@ pub struct Lock {
 
 /// Window functions over an input that is sorted by partition, then by the window's order. Output: the input's columns, then the calls.
 #[derive(Debug, Clone)]
-pub struct Window {
+pub struct PhysicalWindow {
     pub input: Box<PhysicalPlan>,
     pub partition_by: Vec<Expr>,
     pub order_by: Vec<SortKey>,
-    pub calls: Vec<WindowCall>,
+    pub calls: Vec<BoundWindowCall>,
 }
 
 /// JSON_TABLE: joins each input row with the rows extracted from a JSON document.
 #[derive(Debug, Clone)]
-pub struct JsonTable {
+pub struct PhysicalJsonTable {
     pub input: Box<PhysicalPlan>,
     pub document: Expr,
-    pub table: Arc<rutile_expr::json_table::Table>,
+    pub table: Arc<rutile_expr::json_table::JsonTableSpec>,
     pub optional: bool,
 }
 
 /// Reads one of `Plan::ctes`, or the new rows of an enclosing recursion.
 #[derive(Debug, Clone)]
-pub struct CteRead {
-    pub rows_of: CteRows,
+pub struct PhysicalCteRead {
+    pub source: CteRows,
     pub name: String,
     /// Positions of the CTE's columns to output.
-    pub places: Vec<usize>,
+    pub positions: Vec<usize>,
 }
 
 /// A recursive common table expression; see `LogicalRecursion`.
 #[derive(Debug, Clone)]
-pub struct Recursion {
+pub struct PhysicalRecursion {
     pub number: usize,
     pub seed: PhysicalPlan,
     pub steps: Vec<PhysicalPlan>,
@@ -353,7 +353,7 @@ pub struct Recursion {
 
 /// Runs `inner` once per row of `outer`.
 #[derive(Debug, Clone)]
-pub struct Apply {
+pub struct PhysicalApply {
     pub outer: Box<PhysicalPlan>,
     pub inner: Box<PhysicalPlan>,
     pub kind: super::ApplyKind,
@@ -406,14 +406,14 @@ impl PhysicalPlan {
     }
 
     /// Returns whether the plan has a full table scan without a LIMIT.
-    pub fn reads_whole_table(&self) -> bool {
+    pub fn has_full_scan(&self) -> bool {
         match &self.node {
             PhysicalNode::TableReader(reader) => reader.conditions.is_full(),
             PhysicalNode::IndexReader(reader) => reader.conditions.is_full(),
             PhysicalNode::IndexLookup(reader) => reader.conditions.is_full(),
             PhysicalNode::Limit { .. } | PhysicalNode::Sort { limit: Some(_), .. } => false,
-            PhysicalNode::IndexJoin(join) => join.outer.reads_whole_table(),
-            _ => self.inputs().into_iter().any(PhysicalPlan::reads_whole_table),
+            PhysicalNode::IndexJoin(join) => join.outer.has_full_scan(),
+            _ => self.inputs().into_iter().any(PhysicalPlan::has_full_scan),
         }
     }
 

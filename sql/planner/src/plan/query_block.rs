@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::steps::Step;
+use super::explain_tree::ExplainStep;
 
 /// The columns of `EXPLAIN FORMAT=TRADITIONAL`.
 pub const TITLES: &[&str] = &[
@@ -21,16 +21,16 @@ pub const TITLES: &[&str] = &[
     "Extra",
 ];
 
-fn text<'s>(step: &'s Step, name: &str) -> &'s str {
-    step.facts.get(name).and_then(Value::as_str).unwrap_or_default()
+fn text<'s>(step: &'s ExplainStep, name: &str) -> &'s str {
+    step.properties.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Builds the version 1 JSON document.
-pub fn document(root: &Step) -> Value {
+pub fn document(root: &ExplainStep) -> Value {
     json!({ "query_block": block(root, &mut 0) })
 }
 
-fn block(step: &Step, selects: &mut u64) -> Value {
+fn block(step: &ExplainStep, selects: &mut u64) -> Value {
     *selects += 1;
     let mut block = Map::new();
     block.insert("select_id".to_owned(), (*selects).into());
@@ -39,28 +39,31 @@ fn block(step: &Step, selects: &mut u64) -> Value {
 }
 
 /// Builds the members of a query block for `step` and its descendants.
-fn content(step: &Step, selects: &mut u64) -> Map<String, Value> {
-    let (subqueries, inputs): (Vec<&Step>, Vec<&Step>) =
+fn content(step: &ExplainStep, selects: &mut u64) -> Map<String, Value> {
+    let (subqueries, inputs): (Vec<&ExplainStep>, Vec<&ExplainStep>) =
         step.inputs.iter().partition(|input| input.heading.is_some());
     let below = |selects: &mut u64| inputs.first().map_or_else(Map::new, |input| content(input, selects));
-    let within = |name: &str, facts: Value, inner: Map<String, Value>| {
-        let mut operation = if let Value::Object(facts) = facts { facts } else { Map::new() };
+    let wrap = |name: &str, properties: Value, inner: Map<String, Value>| {
+        let mut operation =
+            if let Value::Object(node_properties) = properties { node_properties } else { Map::new() };
         operation.extend(inner);
         Map::from_iter([(name.to_owned(), Value::Object(operation))])
     };
     let mut found = match text(step, "access_type") {
-        "sort" => within("ordering_operation", json!({ "using_filesort": true }), below(selects)),
-        "aggregate" if step.facts.get("group_by") == Some(&true.into()) => {
-            let facts = json!({ "using_temporary_table": true, "using_filesort": false });
-            within("grouping_operation", facts, below(selects))
+        "sort" => wrap("ordering_operation", json!({ "using_filesort": true }), below(selects)),
+        "aggregate" if step.properties.get("group_by") == Some(&true.into()) => {
+            let properties = json!({ "using_temporary_table": true, "using_filesort": false });
+            wrap("grouping_operation", properties, below(selects))
         }
-        "window" => within("windowing", json!({ "functions": step.facts.get("functions") }), below(selects)),
+        "window" => {
+            wrap("windowing", json!({ "functions": step.properties.get("functions") }), below(selects))
+        }
         "append" => {
             // The union itself does not count as a query block.
             *selects -= 1;
-            let specification = |input: &&Step| json!({ "query_block": block(input, selects) });
+            let specification = |input: &&ExplainStep| json!({ "query_block": block(input, selects) });
             let all: Vec<Value> = inputs.iter().map(specification).collect();
-            within(
+            wrap(
                 "union_result",
                 json!({ "using_temporary_table": false, "query_specifications": all }),
                 Map::new(),
@@ -104,7 +107,7 @@ fn content(step: &Step, selects: &mut u64) -> Map<String, Value> {
         _ => below(selects),
     };
     if !subqueries.is_empty() {
-        let subquery = |step: &&Step| {
+        let subquery = |step: &&ExplainStep| {
             let once = step.heading.as_ref().is_some_and(|heading| heading.contains("once"));
             json!({ "dependent": !once, "cacheable": once, "query_block": block(step, selects) })
         };
@@ -115,7 +118,7 @@ fn content(step: &Step, selects: &mut u64) -> Map<String, Value> {
 }
 
 /// Appends the tables of a join in read order. `condition` is the filter on the step's rows.
-fn add_tables(step: &Step, condition: Option<&str>, tables: &mut Vec<Value>, selects: &mut u64) {
+fn add_tables(step: &ExplainStep, condition: Option<&str>, tables: &mut Vec<Value>, selects: &mut u64) {
     match text(step, "access_type") {
         "join" | "hash" | "limit" => {
             step.inputs.iter().for_each(|input| add_tables(input, None, tables, selects));
@@ -137,17 +140,17 @@ fn add_tables(step: &Step, condition: Option<&str>, tables: &mut Vec<Value>, sel
             if kind == "index" {
                 table["possible_keys"] = json!([text(step, "index_name")]);
                 table["key"] = text(step, "index_name").into();
-                table["used_key_parts"] = step.facts.get("key_columns").cloned().unwrap_or_default();
+                table["used_key_parts"] = step.properties.get("key_columns").cloned().unwrap_or_default();
             }
             if let Some(rows) = step.rows {
                 table["rows_examined_per_scan"] = (rows.round() as u64).into();
                 table["rows_produced_per_join"] = (rows.round() as u64).into();
             }
             table["filtered"] = "100.00".into();
-            if step.facts.get("covering") == Some(&true.into()) {
+            if step.properties.get("covering") == Some(&true.into()) {
                 table["using_index"] = true.into();
             }
-            table["used_columns"] = step.facts.get("used_columns").cloned().unwrap_or_default();
+            table["used_columns"] = step.properties.get("used_columns").cloned().unwrap_or_default();
             if let Some(condition) = condition {
                 table["attached_condition"] = condition.into();
             }
@@ -166,18 +169,18 @@ fn add_tables(step: &Step, condition: Option<&str>, tables: &mut Vec<Value>, sel
 /// Converts a version 1 JSON document to the traditional format, with one row per table.
 pub fn table(document: &Value) -> Vec<Vec<Option<String>>> {
     let is_simple = document.to_string().matches("\"select_id\"").count() == 1;
-    let mut table = Table { rows: Vec::new(), notes: Vec::new() };
+    let mut table = TraditionalRows { rows: Vec::new(), extras: Vec::new() };
     table.collect(document, if is_simple { "SIMPLE" } else { "PRIMARY" }, 1);
     table.rows
 }
 
-struct Table {
+struct TraditionalRows {
     rows: Vec<Vec<Option<String>>>,
     /// Pending `Extra` notes, attached to the next table.
-    notes: Vec<&'static str>,
+    extras: Vec<&'static str>,
 }
 
-impl Table {
+impl TraditionalRows {
     fn collect(&mut self, value: &Value, kind: &str, id: u64) {
         let object = match value {
             Value::Object(object) => object,
@@ -185,11 +188,11 @@ impl Table {
             _ => return,
         };
         let id = object.get("select_id").and_then(Value::as_u64).unwrap_or(id);
-        for (fact, text) in
+        for (property, text) in
             [("using_temporary_table", "Using temporary"), ("using_filesort", "Using filesort")]
         {
-            if object.get(fact) == Some(&Value::Bool(true)) {
-                self.notes.push(text);
+            if object.get(property) == Some(&Value::Bool(true)) {
+                self.extras.push(text);
             }
         }
         if let Some(message) = object.get("message").and_then(Value::as_str) {
@@ -199,15 +202,15 @@ impl Table {
             self.rows.push(row);
         }
         if let Some(table) = object.get("table") {
-            let notes = std::mem::take(&mut self.notes);
-            self.rows.push(row(table, kind, id, &notes));
+            let extras = std::mem::take(&mut self.extras);
+            self.rows.push(row(table, kind, id, &extras));
         }
         let others = object.iter().filter(|(name, _)| *name != "table" && *name != "attached_subqueries");
         for (name, inner) in others {
             match inner.as_array().filter(|_| name == "query_specifications") {
                 Some(all) => {
-                    for (place, one) in all.iter().enumerate() {
-                        self.collect(one, if place == 0 { kind } else { "UNION" }, id);
+                    for (i, one) in all.iter().enumerate() {
+                        self.collect(one, if i == 0 { kind } else { "UNION" }, id);
                     }
                 }
                 None => self.collect(inner, kind, id),
@@ -228,14 +231,14 @@ fn row(table: &Value, kind: &str, id: u64, extra: &[&str]) -> Vec<Option<String>
         .iter()
         .find(|verb| table.get(**verb).is_some())
         .map_or(kind.to_owned(), |verb| verb.to_uppercase());
-    let mut notes = Vec::new();
+    let mut extras = Vec::new();
     if table.get("attached_condition").is_some() {
-        notes.push("Using where");
+        extras.push("Using where");
     }
     if table.get("using_index").is_some() {
-        notes.push("Using index");
+        extras.push("Using index");
     }
-    notes.extend(extra);
+    extras.extend(extra);
     let rows = table.get("rows_examined_per_scan").map(Value::to_string);
     vec![
         Some(id.to_string()),
@@ -249,6 +252,6 @@ fn row(table: &Value, kind: &str, id: u64, extra: &[&str]) -> Vec<Option<String>
         None,
         rows,
         text("filtered"),
-        (!notes.is_empty()).then(|| notes.join("; ")),
+        (!extras.is_empty()).then(|| extras.join("; ")),
     ]
 }

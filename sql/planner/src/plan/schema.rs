@@ -44,11 +44,11 @@ pub struct Schema {
     /// The Arrow schema, built on first use.
     arrow: OnceLock<arrow::datatypes::SchemaRef>,
     /// Positions by column id, built on first use for wide schemas.
-    places: OnceLock<HashMap<ColumnId, usize>>,
+    positions: OnceLock<HashMap<ColumnId, usize>>,
 }
 
 /// Maximum number of columns for a linear search; wider schemas use a map.
-const SEARCHED_COLUMNS_MAX: usize = 16;
+const LINEAR_SEARCH_COLUMNS_MAX: usize = 16;
 
 pub type SchemaRef = Arc<Schema>;
 
@@ -98,12 +98,12 @@ impl Schema {
 
     /// Returns the position of the column with this id in a batch.
     pub fn position(&self, id: ColumnId) -> Option<usize> {
-        if self.columns.len() <= SEARCHED_COLUMNS_MAX {
+        if self.columns.len() <= LINEAR_SEARCH_COLUMNS_MAX {
             return self.columns.iter().position(|column| column.id == id);
         }
         // If an id occurs twice, the first position wins.
-        let places = || self.ids().enumerate().map(|(place, id)| (id, place)).rev().collect();
-        self.places.get_or_init(places).get(&id).copied()
+        let build = || self.ids().enumerate().map(|(position, id)| (id, position)).rev().collect();
+        self.positions.get_or_init(build).get(&id).copied()
     }
 
     pub fn contains(&self, id: ColumnId) -> bool {

@@ -9,22 +9,22 @@ use rutile_expr::types::{FieldType, MysqlType};
 use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, HandleKind, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    AlterAction, ColumnDef, ColumnPosition, IndexColumn, IndexDef, IndexKind, IndexOptions, IndexPart,
+    AlterAction, ColumnDef, ColumnPosition, IndexColumn, IndexDef, IndexKeyPart, IndexKind, IndexOptions,
 };
 use rutile_planner::context::StatementContext;
 
-use super::Altered;
-use super::algorithm::Way;
+use super::AlteredTable;
+use super::algorithm::DdlAlgorithm;
 use crate::ddl::definition::column;
 use crate::ddl::definition::column::BuiltColumn;
-use crate::ddl::definition::foreign_key::Definition;
+use crate::ddl::definition::foreign_key::ForeignKeyDef;
 
 /// Applies a column action to the target definition.
 ///
 /// # Errors
 ///
 /// Fails if the column does not exist or its new definition is invalid.
-pub fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext) -> Result<()> {
+pub fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContext) -> Result<()> {
     use AlterAction as A;
     match action {
         A::AddColumn { column, position } => add(altered, column, position.as_ref(), ctx),
@@ -33,7 +33,7 @@ pub fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext
         A::ChangeColumn { old, column, position } => change(altered, old, column, position.as_ref(), ctx),
         A::RenameColumn { old, new } => rename(altered, old, new),
         A::SetDefault { column, expr, text, parenthesized } => {
-            let offset = defined_anew(altered, column)?;
+            let offset = claim_redefined(altered, column)?;
             let info = &mut altered.table.columns[offset];
             if info.generated.is_some() {
                 return Err(Error::WrongUsage { left: "DEFAULT".into(), right: "generated column".into() });
@@ -42,7 +42,7 @@ pub fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext
             Ok(())
         }
         A::DropDefault(name) => {
-            let offset = defined_anew(altered, name)?;
+            let offset = claim_redefined(altered, name)?;
             altered.table.columns[offset].default = ColumnDefault::None;
             Ok(())
         }
@@ -59,23 +59,24 @@ pub fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext
 }
 
 /// Returns the current offset of the column that had this name before the statement.
-fn place_of(altered: &Altered, name: &str) -> Option<usize> {
+fn current_offset(altered: &AlteredTable, name: &str) -> Option<usize> {
     let id = altered.old.columns[altered.old.column_offset(name)?].id;
     altered.table.columns.iter().position(|column| column.id == id)
 }
 
 /// Returns the current offset of a column and claims it. Only one action per statement may refer to a column.
-fn claim(altered: &mut Altered, name: &str) -> Result<usize> {
-    let offset = place_of(altered, name).filter(|at| !altered.named.contains(&altered.table.columns[*at].id));
+fn claim(altered: &mut AlteredTable, name: &str) -> Result<usize> {
+    let offset = current_offset(altered, name)
+        .filter(|at| !altered.claimed_columns.contains(&altered.table.columns[*at].id));
     let offset = offset.ok_or_else(|| Error::bad_field(name, altered.old.name.clone()))?;
-    altered.named.push(altered.table.columns[offset].id);
+    altered.claimed_columns.push(altered.table.columns[offset].id);
     Ok(offset)
 }
 
 /// Claims a column and marks it as redefined.
-fn defined_anew(altered: &mut Altered, name: &str) -> Result<usize> {
+fn claim_redefined(altered: &mut AlteredTable, name: &str) -> Result<usize> {
     let offset = claim(altered, name)?;
-    altered.defined_anew.push(altered.table.columns[offset].id);
+    altered.redefined_columns.push(altered.table.columns[offset].id);
     Ok(offset)
 }
 
@@ -89,26 +90,26 @@ pub fn check_names(table: &TableInfo) -> Result<()> {
         return Err(Error::CantRemoveAllFields);
     }
     let mut names = HashSet::new();
-    let shown = table.columns.iter().filter(|column| !column.hidden);
-    match shown.into_iter().find(|column| !names.insert(column.name.to_lowercase())) {
+    let named = table.columns.iter().filter(|column| !column.hidden);
+    match named.into_iter().find(|column| !names.insert(column.name.to_lowercase())) {
         Some(column) => Err(Error::DupFieldName { column: column.name.clone() }),
         None => Ok(()),
     }
 }
 
 /// Turns the PRIMARY KEY and UNIQUE attributes of a column into indexes.
-fn key_attributes(altered: &mut Altered, built: &BuiltColumn) -> Result<()> {
+fn key_attributes(altered: &mut AlteredTable, built: &BuiltColumn) -> Result<()> {
     let def = |kind| IndexDef {
         kind,
         name: None,
         columns: vec![IndexColumn {
-            part: IndexPart::Column { name: built.info.name.clone(), length: None },
+            part: IndexKeyPart::Column { name: built.info.name.clone(), length: None },
             desc: false,
         }],
         options: IndexOptions::default(),
     };
     if built.primary {
-        altered.store_anew(Way::Inplace);
+        altered.require_rebuild(DdlAlgorithm::Inplace);
         altered.added_indexes.push(def(IndexKind::Primary));
     }
     if built.unique {
@@ -118,7 +119,7 @@ fn key_attributes(altered: &mut Altered, built: &BuiltColumn) -> Result<()> {
 }
 
 fn add(
-    altered: &mut Altered,
+    altered: &mut AlteredTable,
     def: &ColumnDef,
     position: Option<&ColumnPosition>,
     ctx: &StatementContext,
@@ -130,9 +131,9 @@ fn add(
     let info = &mut built.info;
     // A column with a different value in each row requires a rebuild.
     let mut computed = match &info.generated {
-        Some(generated) if generated.stored => Some(Way::Copy),
-        Some(_) => Some(Way::Instant),
-        None => info.auto_increment.then_some(Way::Inplace),
+        Some(generated) if generated.stored => Some(DdlAlgorithm::Copy),
+        Some(_) => Some(DdlAlgorithm::Instant),
+        None => info.auto_increment.then_some(DdlAlgorithm::Inplace),
     };
     info.origin_default = match &info.default {
         ColumnDefault::Value(value) => ColumnDefault::Value(value.clone()),
@@ -145,20 +146,20 @@ fn add(
             ColumnDefault::Value(now.format_datetime(info.ty.decimals).into_bytes())
         }
         ColumnDefault::Expr(_) => {
-            computed = Some(Way::Copy);
+            computed = Some(DdlAlgorithm::Copy);
             ColumnDefault::Null
         }
     };
     table.columns.push(built.info.clone());
-    altered.places.extend(position.map(|position| (id, position.clone())));
-    if let Some(way) = computed {
-        altered.store_anew(way);
+    altered.positions.extend(position.map(|position| (id, position.clone())));
+    if let Some(algorithm) = computed {
+        altered.require_rebuild(algorithm);
     }
-    altered.key_definitions.extend(Definition::all_of_column(def));
+    altered.key_definitions.extend(ForeignKeyDef::all_of_column(def));
     let checks = altered.table.checks.len();
-    crate::ddl::definition::check::all_of_column(&mut altered.table, def, &ctx.eval)?;
+    crate::ddl::definition::check::add_column_checks(&mut altered.table, def, &ctx.eval)?;
     if altered.table.checks.len() > checks {
-        altered.store_anew(Way::Copy);
+        altered.require_rebuild(DdlAlgorithm::Copy);
     }
     key_attributes(altered, &built)
 }
@@ -174,10 +175,10 @@ pub fn public_part(table: &TableInfo) -> TableInfo {
 }
 
 /// Removes the columns for which `predicate` is false. They must not be indexed.
-fn retain_columns(table: &mut TableInfo, keeps: impl Fn(&ColumnInfo) -> bool) {
+fn retain_columns(table: &mut TableInfo, predicate: impl Fn(&ColumnInfo) -> bool) {
     let handle = handle_column(table);
-    table.columns.retain(keeps);
-    renumber(table, handle);
+    table.columns.retain(predicate);
+    update_offsets(table, handle);
 }
 
 /// Applies the FIRST and AFTER clauses, which use the column names after the statement.
@@ -185,10 +186,10 @@ fn retain_columns(table: &mut TableInfo, keeps: impl Fn(&ColumnInfo) -> bool) {
 /// # Errors
 ///
 /// Fails with error 1054 if an AFTER clause names an unknown column.
-pub fn place(altered: &mut Altered) -> Result<()> {
-    let places = std::mem::take(&mut altered.places);
+pub fn apply_positions(altered: &mut AlteredTable) -> Result<()> {
+    let positions = std::mem::take(&mut altered.positions);
     edit_columns(&mut altered.table, |columns| {
-        for (id, position) in places {
+        for (id, position) in positions {
             let Some(from) = columns.iter().position(|column| column.id == id) else { continue };
             let column = columns.remove(from);
             let to = match &position {
@@ -215,7 +216,7 @@ pub fn edit_columns(
 ) -> Result<()> {
     let handle = handle_column(table);
     edit(&mut table.columns)?;
-    renumber(table, handle);
+    update_offsets(table, handle);
     Ok(())
 }
 
@@ -228,7 +229,7 @@ fn handle_column(table: &TableInfo) -> Option<ColumnId> {
 }
 
 /// Recomputes the handle and index column offsets after columns have moved.
-fn renumber(table: &mut TableInfo, handle: Option<ColumnId>) {
+fn update_offsets(table: &mut TableInfo, handle: Option<ColumnId>) {
     let offset_of = |id: ColumnId| table.columns.iter().position(|column| column.id == id);
     if let Some(offset) = handle.and_then(offset_of) {
         table.handle = HandleKind::Int { offset };
@@ -244,50 +245,50 @@ fn renumber(table: &mut TableInfo, handle: Option<ColumnId>) {
     }
 }
 
-fn drop(altered: &mut Altered, name: &str) -> Result<()> {
-    if place_of(altered, name).is_none() {
+fn drop(altered: &mut AlteredTable, name: &str) -> Result<()> {
+    if current_offset(altered, name).is_none() {
         return Err(Error::CantDropFieldOrKey { name: name.into() });
     }
     let offset = claim(altered, name)?;
     let table = &mut altered.table;
     crate::ddl::definition::check::drop_with_column(table, name)?;
     let id = table.columns[offset].id;
-    let mut way = None;
-    let mut kept = Vec::with_capacity(table.indexes.len());
+    let mut algorithm = None;
+    let mut retained = Vec::with_capacity(table.indexes.len());
     for index in std::mem::take(&mut table.indexes) {
         if !index.columns.iter().any(|part| part.column == id) {
-            kept.push(index);
+            retained.push(index);
         } else if index.primary {
-            way = Some(Way::Copy);
+            algorithm = Some(DdlAlgorithm::Copy);
             let mut rest = (*index).clone();
             rest.columns.retain(|part| part.column != id);
             if !rest.columns.is_empty() {
-                kept.push(Arc::new(rest));
+                retained.push(Arc::new(rest));
             }
         } else {
             if index.columns.len() > 1 {
-                way = way.max(Some(Way::Inplace));
+                algorithm = algorithm.max(Some(DdlAlgorithm::Inplace));
                 let mut rest = (*index).clone();
                 rest.columns.retain(|part| part.column != id);
-                kept.push(Arc::new(rest));
+                retained.push(Arc::new(rest));
             }
         }
     }
-    table.indexes = kept;
+    table.indexes = retained;
     let handle = handle_column(table).filter(|handle| *handle != id);
     table.columns.remove(offset);
-    renumber(table, handle);
-    if way.is_some() || altered.rewrites {
+    update_offsets(table, handle);
+    if algorithm.is_some() || altered.needs_rebuild {
         let primary = table.primary().cloned();
         table.handle = crate::ddl::definition::index::handle_kind(primary.as_deref(), &table.columns);
     }
-    if let Some(way) = way {
-        altered.store_anew(way);
+    if let Some(required_algorithm) = algorithm {
+        altered.require_rebuild(required_algorithm);
     }
     Ok(())
 }
 
-fn rename(altered: &mut Altered, old: &str, new: &str) -> Result<()> {
+fn rename(altered: &mut AlteredTable, old: &str, new: &str) -> Result<()> {
     let offset = claim(altered, old)?;
     column::check_name(new)?;
     altered.table.columns[offset].name = new.into();
@@ -296,13 +297,13 @@ fn rename(altered: &mut Altered, old: &str, new: &str) -> Result<()> {
 
 /// Implements MODIFY and CHANGE: redefines a column and preserves its ID.
 fn change(
-    altered: &mut Altered,
+    altered: &mut AlteredTable,
     old: &str,
     def: &ColumnDef,
     position: Option<&ColumnPosition>,
     ctx: &StatementContext,
 ) -> Result<()> {
-    let offset = defined_anew(altered, old)?;
+    let offset = claim_redefined(altered, old)?;
     let table = &mut altered.table;
     let before = table.columns[offset].clone();
     let mut built = column::build(def, before.id, table.collation, &ctx.eval)?;
@@ -317,40 +318,40 @@ fn change(
     }
     built.info.origin_default = before.origin_default.clone();
     let indexed = table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == offset));
-    let keeps = Kept::of(&before, &built.info, indexed)?;
+    let effect = DataEffect::of(&before, &built.info, indexed)?;
     table.columns[offset] = built.info.clone();
-    altered.places.extend(position.map(|position| (before.id, position.clone())));
-    match keeps {
-        Kept::All => {}
-        Kept::ButNull => altered.store_anew(Way::Inplace),
-        Kept::ButComputed => altered.store_anew(Way::Copy),
-        Kept::Nothing => altered.copy_because(super::TYPE_CHANGES),
+    altered.positions.extend(position.map(|position| (before.id, position.clone())));
+    match effect {
+        DataEffect::Unchanged => {}
+        DataEffect::NotNullAdded => altered.require_rebuild(DdlAlgorithm::Inplace),
+        DataEffect::Recomputed => altered.require_rebuild(DdlAlgorithm::Copy),
+        DataEffect::Converted => altered.require_copy(super::TYPE_CHANGE_REASON),
     }
     key_attributes(altered, &built)
 }
 
 /// The effect of redefining a column on its stored values.
-enum Kept {
-    All,
+enum DataEffect {
+    Unchanged,
     /// Values are unchanged, but NULLs are no longer allowed.
-    ButNull,
+    NotNullAdded,
     /// Generated values must be recomputed.
-    ButComputed,
-    Nothing,
+    Recomputed,
+    Converted,
 }
 
-impl Kept {
-    fn of(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> Result<Kept> {
+impl DataEffect {
+    fn of(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> Result<DataEffect> {
         if old.is_virtual() != new.is_virtual() {
             return Err(Error::NotForGenerated { what: "Changing the STORED status" });
         }
-        let keeps = keeps_stored_form(old, new, indexed);
+        let is_compatible = keeps_stored_form(old, new, indexed);
         Ok(match (&old.generated, &new.generated) {
-            (Some(before), Some(after)) if keeps && before == after => Kept::All,
-            (Some(_), Some(_)) => Kept::ButComputed,
-            (None, None) if keeps && new.ty.not_null && !old.ty.not_null => Kept::ButNull,
-            (None, None) if keeps => Kept::All,
-            _ => Kept::Nothing,
+            (Some(before), Some(after)) if is_compatible && before == after => DataEffect::Unchanged,
+            (Some(_), Some(_)) => DataEffect::Recomputed,
+            (None, None) if is_compatible && new.ty.not_null && !old.ty.not_null => DataEffect::NotNullAdded,
+            (None, None) if is_compatible => DataEffect::Unchanged,
+            _ => DataEffect::Converted,
         })
     }
 }

@@ -8,12 +8,12 @@ use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexId, Inde
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{IndexDef, IndexKind};
 
-use super::Altered;
+use super::AlteredTable;
 use crate::ddl::definition::index;
 
 /// Returns the current position of the index that had this name before the statement, unless it has been
 /// dropped or renamed.
-fn place_of(altered: &Altered, name: &str) -> Option<usize> {
+fn current_position(altered: &AlteredTable, name: &str) -> Option<usize> {
     let old = altered.old.index(name)?;
     altered.table.indexes.iter().position(|index| index.id == old.id && index.name == old.name)
 }
@@ -23,9 +23,9 @@ fn place_of(altered: &Altered, name: &str) -> Option<usize> {
 /// # Errors
 ///
 /// Returns `CantDropFieldOrKey` if the index does not exist.
-pub fn drop_one(altered: &mut Altered, name: &str) -> Result<()> {
-    let Some(position) = place_of(altered, name) else {
-        return match went_with_its_columns(altered, name) {
+pub fn drop_one(altered: &mut AlteredTable, name: &str) -> Result<()> {
+    let Some(position) = current_position(altered, name) else {
+        return match all_columns_dropped(altered, name) {
             true => Ok(()),
             false => Err(Error::CantDropFieldOrKey { name: name.into() }),
         };
@@ -33,32 +33,32 @@ pub fn drop_one(altered: &mut Altered, name: &str) -> Result<()> {
     let dropped = altered.table.indexes.remove(position);
     if altered.old.is_clustered(&dropped) {
         altered.table.handle = HandleKind::Hidden;
-        altered.copy_because("Dropping a primary key is not allowed without also adding a new primary key");
+        altered.require_copy("Dropping a primary key is not allowed without also adding a new primary key");
     }
     Ok(())
 }
 
 /// Returns whether the statement has dropped all columns of this index.
-fn went_with_its_columns(altered: &Altered, name: &str) -> bool {
-    let is_gone =
+fn all_columns_dropped(altered: &AlteredTable, name: &str) -> bool {
+    let is_dropped =
         |part: &IndexColumnInfo| altered.table.columns.iter().all(|column| column.id != part.column);
-    altered.old.index(name).is_some_and(|index| index.columns.iter().all(is_gone))
+    altered.old.index(name).is_some_and(|index| index.columns.iter().all(is_dropped))
 }
 
 /// Drops a foreign key and returns whether it existed.
-pub fn drop_foreign_key(altered: &mut Altered, name: &str) -> bool {
+pub fn drop_foreign_key(altered: &mut AlteredTable, name: &str) -> bool {
     let keys = &mut altered.table.foreign_keys;
-    let known = keys.len();
+    let count_before = keys.len();
     keys.retain(|key| !key.name.eq_ignore_ascii_case(name));
-    keys.len() < known
+    keys.len() < count_before
 }
 
 /// # Errors
 ///
 /// Returns `KeyDoesNotExist` if the index does not exist.
-pub fn edit_index(altered: &mut Altered, name: &str, edit: impl FnOnce(&mut IndexInfo)) -> Result<()> {
+pub fn edit_index(altered: &mut AlteredTable, name: &str, edit: impl FnOnce(&mut IndexInfo)) -> Result<()> {
     let missing = || Error::KeyDoesNotExist { key: name.into(), table: altered.table.name.clone() };
-    let position = place_of(altered, name).ok_or_else(missing)?;
+    let position = current_position(altered, name).ok_or_else(missing)?;
     edit(Arc::make_mut(&mut altered.table.indexes[position]));
     Ok(())
 }
@@ -66,7 +66,7 @@ pub fn edit_index(altered: &mut Altered, name: &str, edit: impl FnOnce(&mut Inde
 /// # Errors
 ///
 /// Returns `KeyDoesNotExist` if the index does not exist, or `WrongNameForIndex` if either name is PRIMARY.
-pub fn rename_index(altered: &mut Altered, old: &str, new: &str) -> Result<()> {
+pub fn rename_index(altered: &mut AlteredTable, old: &str, new: &str) -> Result<()> {
     edit_index(altered, old, |info| info.name = new.into())?;
     match [old, new].iter().any(|name| name.eq_ignore_ascii_case(index::PRIMARY)) {
         true => Err(Error::WrongNameForIndex { key: index::PRIMARY.into() }),
@@ -89,12 +89,12 @@ pub fn check_index_names(table: &TableInfo) -> Result<()> {
 
 /// Drops implicit foreign key indexes that an explicit index can replace.
 pub fn drop_superseded(table: &mut TableInfo) {
-    let asked_for =
+    let supersedes =
         |index: &Arc<IndexInfo>, columns: &[ColumnId]| !index.generated && index.serves_foreign_key(columns);
-    let known = table.indexes.clone();
+    let existing = table.indexes.clone();
     table.indexes.retain(|index| {
         let columns: Vec<_> = index.columns.iter().map(|part| part.column).collect();
-        !index.generated || !known.iter().any(|other| asked_for(other, &columns))
+        !index.generated || !existing.iter().any(|other| supersedes(other, &columns))
     });
 }
 

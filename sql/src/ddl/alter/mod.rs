@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use rutile_catalog::model::{
     ColumnId, ForeignKeyInfo, IndexId, InfoSchema, SchemaState, TableInfo, TableKind,
 };
-use rutile_catalog::service::{Catalog, Ids};
+use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     AlterAction, AlterTable, ColumnPosition, CreateIndex, DropIndex, IndexDef, IndexKind, ObjectName,
@@ -25,74 +25,74 @@ use rutile_parser::ast::{
 };
 use rutile_planner::context::StatementContext;
 
-use self::algorithm::Way;
+use self::algorithm::DdlAlgorithm;
 use self::indexes::{
     check_index_names, drop_foreign_key, drop_one, drop_superseded, edit_index, push_index, rename_index,
 };
 use super::definition::foreign_key;
-use super::definition::foreign_key::{Definition, Place};
+use super::definition::foreign_key::{ForeignKeyContext, ForeignKeyDef};
 use super::definition::{
     check, comment, create_table, generated_key, index, key_expr, partition, table_options,
 };
-use super::exclusive::when_free_unless;
-use super::job::{Rows, queue};
+use super::exclusive::retry_while_busy_unless;
+use super::job::{TableSize, queue};
 use super::{access_denied, database_name, find_table, job, temporary, types};
 
 /// MySQL's reason for requiring ALGORITHM=COPY for a type change.
-pub const TYPE_CHANGES: &str = "Cannot change column type INPLACE";
+pub const TYPE_CHANGE_REASON: &str = "Cannot change column type INPLACE";
 
 /// The result of applying ALTER TABLE actions to a table definition.
-pub struct Altered {
+pub struct AlteredTable {
     /// The target definition. New foreign keys are write-only; everything else is public.
     pub table: TableInfo,
     pub old: Arc<TableInfo>,
     /// Index definitions that have not been added to `table` yet.
     pub added_indexes: Vec<IndexDef>,
     /// Foreign key definitions that have not been added to `table` yet.
-    pub key_definitions: Vec<Definition>,
+    pub key_definitions: Vec<ForeignKeyDef>,
     /// Whether the table must be rebuilt.
-    pub rewrites: bool,
+    pub needs_rebuild: bool,
     /// Whether the rebuild is limited to the new partitions.
-    pub of_partitions: bool,
+    pub only_new_partitions: bool,
     /// The algorithm that MySQL would use.
-    pub way: Way,
+    pub algorithm: DdlAlgorithm,
     /// MySQL's reason for copying the table, if it reports one.
-    pub copies: Option<&'static str>,
+    pub copy_reason: Option<&'static str>,
     pub renamed: Option<(String, String)>,
     /// Columns that an action has already referred to.
-    pub named: Vec<ColumnId>,
+    pub claimed_columns: Vec<ColumnId>,
     /// Columns that the statement redefines.
-    pub defined_anew: Vec<ColumnId>,
+    pub redefined_columns: Vec<ColumnId>,
     /// Pending FIRST and AFTER clauses.
-    pub places: Vec<(ColumnId, ColumnPosition)>,
+    pub positions: Vec<(ColumnId, ColumnPosition)>,
 }
 
-impl Altered {
+impl AlteredTable {
     /// Marks the table for a rebuild, for which MySQL would use `algorithm`.
-    pub fn store_anew(&mut self, way: Way) {
-        self.rewrites = true;
-        self.way = self.way.max(way);
+    pub fn require_rebuild(&mut self, algorithm: DdlAlgorithm) {
+        self.needs_rebuild = true;
+        self.algorithm = self.algorithm.max(algorithm);
     }
 
     /// Marks the table for a rebuild that MySQL would do with ALGORITHM=COPY, for this reason.
-    pub fn copy_because(&mut self, reason: &'static str) {
-        self.store_anew(Way::Copy);
-        self.copies = Some(reason);
+    pub fn require_copy(&mut self, reason: &'static str) {
+        self.require_rebuild(DdlAlgorithm::Copy);
+        self.copy_reason = Some(reason);
     }
 
     /// Returns whether any index is added.
     pub fn adds_indexes(&self) -> bool {
-        has_others(&self.table, &self.old)
+        has_indexes_not_in(&self.table, &self.old)
     }
 
     /// Whether indexes are added or dropped.
     pub fn changes_indexes(&self) -> bool {
-        self.adds_indexes() || has_others(&self.old, &self.table)
+        self.adds_indexes() || has_indexes_not_in(&self.old, &self.table)
     }
 }
 
-fn has_others(table: &TableInfo, than: &TableInfo) -> bool {
-    let has = |id: IndexId| than.indexes.iter().any(|index| index.id == id);
+fn has_indexes_not_in(table: &TableInfo, other: &TableInfo) -> bool {
+    let has = |id: IndexId| other.indexes.iter().any(|index| index.id == id);
     table.indexes.iter().any(|index| !has(index.id))
 }
 
@@ -136,55 +136,57 @@ async fn run(
     ctx: &StatementContext,
     catalog: &Arc<Catalog>,
 ) -> Result<()> {
-    if let Some(own) = temporary::find(name, ctx)? {
-        return temporary::alter(own, actions, ctx).await;
+    if let Some(temporary_table) = temporary::find(name, ctx)? {
+        return temporary::alter(temporary_table, actions, ctx).await;
     }
     let database = database_name(name, ctx)?;
     let table = base_table(&catalog.snapshot(), &database, &name.name)?;
-    let of_some = actions.iter().find_map(|action| match action {
-        AlterAction::Partition(action) if partitions::is_of_ids(&table, action) => Some(action),
+    let metadata_action = actions.iter().find_map(|action| match action {
+        AlterAction::Partition(action) if partitions::is_metadata_only(&table, action) => Some(action),
         _ => None,
     });
-    if let Some(action) = of_some {
+    if let Some(action) = metadata_action {
         return partitions::execute(action, name, ctx, catalog).await;
     }
     // Validate the statement before changing anything.
     let schema = catalog.snapshot();
-    let present = Arc::new(columns::public_part(&table));
-    let wanted = alter_table(&present, actions, Place::of(&schema, &database, ctx), ctx)?;
+    let current = Arc::new(columns::public_part(&table));
+    let planned = alter_table(&current, actions, ForeignKeyContext::new(&schema, &database, ctx), ctx)?;
     drop(schema);
     let options = actions.iter().filter_map(|action| match action {
         AlterAction::Option(option) => Some(option),
         _ => None,
     });
     table_options::check_engines(options, None, ctx)?;
-    algorithm::check(actions, &wanted)?;
+    algorithm::check(actions, &planned)?;
     // An empty table is replaced by a new one, which avoids a backfill.
-    let by_rows = wanted.rewrites || wanted.adds_indexes();
-    let rows = if by_rows { Rows::of(catalog.client(), &table).await? } else { Rows::Few };
-    let begun = Mutex::new(None);
-    let queue = queue::Place::new(ctx, catalog);
-    let beginning = when_free_unless(
-        || queue.is_unwanted(),
+    let touches_rows = planned.needs_rebuild || planned.adds_indexes();
+    let rows = if touches_rows { TableSize::of(catalog.client(), &table).await? } else { TableSize::Small };
+    let started_job = Mutex::new(None);
+    let queue = queue::QueueEntry::new(ctx, catalog);
+    let beginning = retry_while_busy_unless(
+        || queue.is_cancelled(),
         ctx,
         catalog,
         async || {
             let queued = queue.job();
-            let decide = |schema: &InfoSchema, ids: &mut Ids| {
+            let decide = |schema: &InfoSchema, ids: &mut IdAllocator| {
                 let table = base_table(schema, &database, &name.name)?;
                 if table.change.is_some() || table.is_locked_by_others(ctx.locks) {
                     return Err(Error::TableChanging);
                 }
-                let altered = alter_table(&table, actions, Place::of(schema, &database, ctx), ctx)?;
-                let anew = (altered.rewrites || altered.adds_indexes() && rows == Rows::None).then_some(rows);
+                let altered =
+                    alter_table(&table, actions, ForeignKeyContext::new(schema, &database, ctx), ctx)?;
+                let rebuild = (altered.needs_rebuild || altered.adds_indexes() && rows == TableSize::Empty)
+                    .then_some(rows);
                 let (job, changes) =
-                    job::begin(altered, queued.clone(), anew, actions, schema, ids, ctx, catalog)?;
-                *begun.lock() = Some(job);
+                    job::begin(altered, queued.clone(), rebuild, actions, schema, ids, ctx, catalog)?;
+                *started_job.lock() = Some(job);
                 Ok(changes)
             };
             let result = catalog.change(decide).await;
             if matches!(result, Err(Error::TableChanging)) {
-                queue.wait(&database, &table, actions).await?;
+                queue.enqueue(&database, &table, actions).await?;
             }
             result
         },
@@ -193,7 +195,7 @@ async fn run(
         queue.leave(&error).await?;
         return Err(error);
     }
-    if let Some(job) = begun.into_inner() {
+    if let Some(job) = started_job.into_inner() {
         job::finish(job, ctx, catalog).await?;
     }
     let copied = ctx.effects.affected_rows();
@@ -228,36 +230,36 @@ pub fn base_table(schema: &InfoSchema, database: &str, name: &str) -> Result<Arc
 pub fn alter_table(
     table: &Arc<TableInfo>,
     actions: &[AlterAction],
-    place: Place<'_>,
+    fk_context: ForeignKeyContext<'_>,
     ctx: &StatementContext,
-) -> Result<Altered> {
-    let mut altered = Altered {
+) -> Result<AlteredTable> {
+    let mut altered = AlteredTable {
         table: TableInfo::clone(table),
         old: Arc::clone(table),
         added_indexes: Vec::new(),
         key_definitions: Vec::new(),
-        rewrites: false,
-        of_partitions: false,
-        way: Way::Instant,
-        copies: None,
+        needs_rebuild: false,
+        only_new_partitions: false,
+        algorithm: DdlAlgorithm::Instant,
+        copy_reason: None,
         renamed: None,
-        named: Vec::new(),
-        defined_anew: Vec::new(),
-        places: Vec::new(),
+        claimed_columns: Vec::new(),
+        redefined_columns: Vec::new(),
+        positions: Vec::new(),
     };
     for action in actions {
         apply(&mut altered, action, ctx)?;
     }
-    columns::place(&mut altered)?;
+    columns::apply_positions(&mut altered)?;
     columns::check_names(&altered.table)?;
     check_index_names(&altered.table)?;
     add_key_exprs(&mut altered, ctx)?;
-    references::check_kept(&mut altered)?;
+    references::check_dependencies(&mut altered)?;
     for def in std::mem::take(&mut altered.added_indexes) {
         push_index(&mut altered.table, &def)?;
     }
     for definition in std::mem::take(&mut altered.key_definitions) {
-        let (key, index) = foreign_key::build(&definition, &altered.table, place)?;
+        let (key, index) = foreign_key::build(&definition, &altered.table, fk_context)?;
         if let Some(index) = index {
             push_index(&mut altered.table, &index)?;
         }
@@ -268,21 +270,21 @@ pub fn alter_table(
     if altered.adds_indexes() {
         drop_superseded(&mut altered.table);
     }
-    if altered.rewrites {
+    if altered.needs_rebuild {
         let primary = altered.table.primary().cloned();
         altered.table.handle = index::handle_kind(primary.as_deref(), &altered.table.columns);
     }
-    foreign_key::check_engine(table, &altered.table, place)?;
+    foreign_key::check_engine(table, &altered.table, fk_context)?;
     generated_key::check_alter(table, &altered.table, actions, ctx)?;
-    foreign_key::follow(Some(table), &mut altered.table.clone(), place.database, place)?;
-    comment::fit(&mut altered.table, &ctx.eval)?;
+    foreign_key::propagate(Some(table), &mut altered.table.clone(), fk_context.database, fk_context)?;
+    comment::enforce_limits(&mut altered.table, &ctx.eval)?;
     create_table::check_table(&altered.table)?;
     partition::check_altered(table, &mut altered, ctx)?;
     Ok(altered)
 }
 
 /// Adds and removes the hidden columns of functional key parts, and moves them after all other columns.
-fn add_key_exprs(altered: &mut Altered, ctx: &StatementContext) -> Result<()> {
+fn add_key_exprs(altered: &mut AlteredTable, ctx: &StatementContext) -> Result<()> {
     let orphans = key_expr::orphans(&altered.table.columns, &altered.table.indexes);
     let mut next_id = altered.table.next_column_id;
     let mut added = std::mem::take(&mut altered.added_indexes);
@@ -298,13 +300,13 @@ fn add_key_exprs(altered: &mut Altered, ctx: &StatementContext) -> Result<()> {
     if next_id != altered.table.next_column_id {
         altered.table.next_column_id = next_id;
         // As in MySQL, only the first hidden columns can be added in place.
-        let has_some = altered.old.columns.iter().any(|column| column.hidden);
-        altered.store_anew(if has_some { Way::Copy } else { Way::Inplace });
+        let had_hidden = altered.old.columns.iter().any(|column| column.hidden);
+        altered.require_rebuild(if had_hidden { DdlAlgorithm::Copy } else { DdlAlgorithm::Inplace });
     }
     Ok(())
 }
 
-fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext) -> Result<()> {
+fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContext) -> Result<()> {
     use AlterAction as A;
     match action {
         A::AddColumn { .. }
@@ -318,26 +320,26 @@ fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext) ->
         A::AddConstraint(TableConstraint::Index(def)) => {
             key_expr::check_kind(def)?;
             if def.kind == IndexKind::Primary {
-                altered.store_anew(Way::Inplace);
+                altered.require_rebuild(DdlAlgorithm::Inplace);
             }
             altered.added_indexes.push(def.clone());
             Ok(())
         }
         A::AddConstraint(TableConstraint::ForeignKey { name, index, columns, reference }) => {
-            let definition = Definition::of_table(name.as_ref(), index.as_ref(), columns, reference)?;
+            let definition = ForeignKeyDef::of_table(name.as_ref(), index.as_ref(), columns, reference)?;
             altered.key_definitions.push(definition);
             Ok(())
         }
         A::AddConstraint(TableConstraint::Check { name, expr, text, enforced }) => {
             if *enforced {
-                altered.store_anew(Way::Copy);
+                altered.require_rebuild(DdlAlgorithm::Copy);
             }
             check::add(&mut altered.table, name.as_ref(), expr, text, *enforced, &ctx.eval)
         }
         A::AlterCheck { name, enforced } => {
             let position = check::position(&altered.table, name).ok_or_else(|| check::missing(name))?;
             if *enforced && !altered.table.checks[position].enforced {
-                altered.store_anew(Way::Copy);
+                altered.require_rebuild(DdlAlgorithm::Copy);
             }
             altered.table.checks[position].enforced = *enforced;
             Ok(())
@@ -388,7 +390,7 @@ fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext) ->
     }
 }
 
-fn set_option(altered: &mut Altered, option: &TableOption) -> Result<()> {
+fn set_option(altered: &mut AlteredTable, option: &TableOption) -> Result<()> {
     let options = table_options::read(std::slice::from_ref(option), &altered.table.name)?;
     let table = &mut altered.table;
     if let Some(comment) = &options.comment {
@@ -402,23 +404,23 @@ fn set_option(altered: &mut Altered, option: &TableOption) -> Result<()> {
         // Existing columns keep their collation. The new default applies only to columns added later.
         table.collation = types::collation_of(charset, collate, table.collation)?;
     }
-    options.keep(&mut table.options);
+    options.merge_into(&mut table.options);
     Ok(())
 }
 
-fn convert(altered: &mut Altered, charset: &str, collate: Option<&str>) -> Result<()> {
+fn convert(altered: &mut AlteredTable, charset: &str, collate: Option<&str>) -> Result<()> {
     let table = &mut altered.table;
     let mut converted = false;
     let collation = types::collation_of(Some(charset), collate, table.collation)?;
     table.collation = collation;
     for column in &mut table.columns {
         if column.ty.has_charset() && !column.ty.is_binary_string() && column.ty.collation != collation {
-            column.ty = types::with_room_for(&column.ty, collation);
+            column.ty = types::widen_for_collation(&column.ty, collation);
             converted = true;
         }
     }
     if converted {
-        altered.copy_because(TYPE_CHANGES);
+        altered.require_copy(TYPE_CHANGE_REASON);
     }
     Ok(())
 }

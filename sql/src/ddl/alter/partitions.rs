@@ -9,27 +9,27 @@ use std::sync::Arc;
 use rutile_client::{Client, ScanOptions};
 
 use rutile_catalog::model::partition::{
-    PartitionInfo, PartitionMethod, PartitionValues, Partitioning, Written,
+    PartitionDeclaration, PartitionInfo, PartitionMethod, PartitionValues, Partitioning,
 };
-use rutile_catalog::model::{Access, Change, InfoSchema, TableId, TableInfo};
-use rutile_catalog::service::{Catalog, Ids};
+use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess, TableId, TableInfo};
+use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_catalog::table::{auto_id, row};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
 use rutile_planner::binder::{BindContext, bind_router};
 use rutile_planner::context::StatementContext;
 
-use super::algorithm::Way;
-use super::{Altered, base_table};
+use super::algorithm::DdlAlgorithm;
+use super::{AlteredTable, base_table};
 use crate::ddl::definition::partition;
-use crate::ddl::exclusive::{Found, exclusively, exclusively_after};
+use crate::ddl::exclusive::{ResolvedTable, exclusively, exclusively_after};
 use crate::ddl::{database_name, find_table, job};
 
 fn not_partitioned() -> Error {
     Error::PartitionMgmtOnNonpartitioned
 }
 
-fn all_would_go() -> Error {
+fn cannot_remove_all() -> Error {
     Error::DropLastPartition
 }
 
@@ -37,7 +37,7 @@ fn wrong_list(action: &str) -> Error {
     Error::DropPartitionNonExistent { action: action.to_owned() }
 }
 
-fn is_by_value(partitioning: &Partitioning) -> bool {
+fn is_range_or_list(partitioning: &Partitioning) -> bool {
     matches!(partitioning.function.method, PartitionMethod::Range | PartitionMethod::List)
 }
 
@@ -46,24 +46,24 @@ fn is_by_value(partitioning: &Partitioning) -> bool {
 /// # Errors
 ///
 /// Returns a MySQL partition management error if the action is invalid for the table.
-pub fn apply(altered: &mut Altered, action: &PartitionAction, ctx: &StatementContext) -> Result<()> {
+pub fn apply(altered: &mut AlteredTable, action: &PartitionAction, ctx: &StatementContext) -> Result<()> {
     use PartitionAction as A;
     if let A::By(clause) = action {
-        altered.store_anew(Way::Copy);
-        return partition::divide(&mut altered.table, clause, ctx);
+        altered.require_rebuild(DdlAlgorithm::Copy);
+        return partition::set_partitioning(&mut altered.table, clause, ctx);
     }
     let mut partitioning = altered.table.partitioning.clone().ok_or_else(not_partitioned)?;
     match action {
         A::Remove => {
-            altered.store_anew(Way::Copy);
+            altered.require_rebuild(DdlAlgorithm::Copy);
             altered.table.partitioning = None;
             return Ok(());
         }
         A::Rebuild(names) => {
             // Rebuilding would produce identical partitions, so only the names are validated.
-            return named(&partitioning, names).map(drop).ok_or_else(|| wrong_list("REBUILD"));
+            return resolve_names(&partitioning, names).map(drop).ok_or_else(|| wrong_list("REBUILD"));
         }
-        A::AddCount(_) if is_by_value(&partitioning) => {
+        A::AddCount(_) if is_range_or_list(&partitioning) => {
             let is_range = partitioning.function.method == PartitionMethod::Range;
             let name = if is_range { "RANGE" } else { "LIST" };
             return Err(Error::PartitionsMustBeDefined { method: name });
@@ -78,56 +78,58 @@ pub fn apply(altered: &mut Altered, action: &PartitionAction, ctx: &StatementCon
                 let info = PartitionInfo::new(format!("p{number}"), PartitionValues::None);
                 partitioning.partitions.push(info);
             }
-            if partitioning.written == Written::Nothing {
-                partitioning.written = Written::Number;
+            if partitioning.declaration == PartitionDeclaration::Implicit {
+                partitioning.declaration = PartitionDeclaration::Count;
             }
         }
         A::Add(defs) => {
-            partitioning.partitions.extend(defined(&altered.table, &partitioning, defs, ctx)?);
-            partitioning.written = Written::Each;
+            partitioning.partitions.extend(build_partitions(&altered.table, &partitioning, defs, ctx)?);
+            partitioning.declaration = PartitionDeclaration::Explicit;
         }
-        A::Coalesce(_) if is_by_value(&partitioning) => {
+        A::Coalesce(_) if is_range_or_list(&partitioning) => {
             return Err(Error::CoalesceOnlyOnHashPartition);
         }
         A::Coalesce(0) => return Err(Error::CoalescePartitionNoPartition),
         A::Coalesce(count) => {
-            let left = partitioning.partitions.len() as u64;
-            let left = left.checked_sub(*count).filter(|left| *left > 0).ok_or_else(all_would_go)?;
-            partitioning.partitions.truncate(left as usize);
-            if partitioning.written == Written::Nothing {
-                partitioning.written = Written::Number;
+            let remaining = partitioning.partitions.len() as u64;
+            let remaining =
+                remaining.checked_sub(*count).filter(|left| *left > 0).ok_or_else(cannot_remove_all)?;
+            partitioning.partitions.truncate(remaining as usize);
+            if partitioning.declaration == PartitionDeclaration::Implicit {
+                partitioning.declaration = PartitionDeclaration::Count;
             }
         }
         A::Reorganize(names, _) if names.is_empty() => {
-            if is_by_value(&partitioning) {
+            if is_range_or_list(&partitioning) {
                 return Err(Error::ReorgNoParam);
             }
             return Ok(());
         }
         A::Reorganize(names, defs) => {
             reorganize(&altered.table, &mut partitioning, names, defs, ctx)?;
-            altered.of_partitions = is_by_value(&partitioning);
+            altered.only_new_partitions = is_range_or_list(&partitioning);
         }
         A::Tablespace(verb) => return Err(Error::not_supported(format!("{verb} PARTITION"))),
         A::By(_) | A::Drop(_) | A::Truncate(_) | A::Exchange { .. } | A::Maintain(..) | A::Analyze(_) => {
             return Err(Error::internal("partition action does not rebuild the table"));
         }
     }
-    altered.store_anew(Way::Inplace);
+    altered.require_rebuild(DdlAlgorithm::Inplace);
     altered.table.partitioning = Some(partitioning);
     Ok(())
 }
 
 /// Builds new partitions with the same number of subpartitions as the existing ones.
-fn defined(
+fn build_partitions(
     table: &TableInfo,
     partitioning: &Partitioning,
     defs: &[PartitionDef],
     ctx: &StatementContext,
 ) -> Result<Vec<PartitionInfo>> {
-    let mut all = defs.iter().map(|def| partition::defined(table, def, ctx)).collect::<Result<Vec<_>>>()?;
+    let mut all =
+        defs.iter().map(|def| partition::build_partition(table, def, ctx)).collect::<Result<Vec<_>>>()?;
     if partitioning.sub.is_some() {
-        let each = partitioning.parts_each();
+        let each = partitioning.subpartition_count();
         partition::name_subpartitions(&mut all, each);
         if all.iter().any(|info| info.subpartitions.len() != each) {
             return Err(Error::PartitionWrongNoSubpart);
@@ -147,54 +149,55 @@ fn reorganize(
     if names.len() > partitioning.partitions.len() {
         return Err(Error::ReorgPartitionNotExist);
     }
-    let mut places = Vec::with_capacity(names.len());
+    let mut positions = Vec::with_capacity(names.len());
     for name in names {
         let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
-        places.push(partitioning.partitions.iter().position(same).ok_or_else(|| wrong_list("REORGANIZE"))?);
+        positions
+            .push(partitioning.partitions.iter().position(same).ok_or_else(|| wrong_list("REORGANIZE"))?);
     }
-    places.sort_unstable();
-    places.dedup();
-    let (first, last) = (places[0], places[places.len() - 1]);
-    if places.len() != names.len() {
+    positions.sort_unstable();
+    positions.dedup();
+    let (first, last) = (positions[0], positions[positions.len() - 1]);
+    if positions.len() != names.len() {
         return Err(wrong_list("REORGANIZE"));
     }
-    if !is_by_value(partitioning) && names.len() != defs.len() {
+    if !is_range_or_list(partitioning) && names.len() != defs.len() {
         return Err(Error::ReorgHashOnlyOnSameNo);
     }
     let is_range = partitioning.function.method == PartitionMethod::Range;
-    if is_range && last - first + 1 != places.len() {
+    if is_range && last - first + 1 != positions.len() {
         return Err(Error::ConsecutiveReorgPartitions);
     }
-    let new = defined(table, partitioning, defs, ctx)?;
+    let new = build_partitions(table, partitioning, defs, ctx)?;
     let (old_end, new_end) = (&partitioning.partitions[last].values, new.last().map(|info| &info.values));
     if is_range && last + 1 < partitioning.partitions.len() && new_end != Some(old_end) {
         return Err(Error::ReorgOutsideRange);
     }
-    for place in places.into_iter().rev() {
-        partitioning.partitions.remove(place);
+    for position in positions.into_iter().rev() {
+        partitioning.partitions.remove(position);
     }
     partitioning.partitions.splice(first..first, new);
-    partitioning.written = Written::Each;
+    partitioning.declaration = PartitionDeclaration::Explicit;
     Ok(())
 }
 
 /// Returns the physical positions of the named partitions, or `None` if one does not exist.
-fn named(partitioning: &Partitioning, names: &PartitionNames) -> Option<Vec<usize>> {
-    let places = match names {
+fn resolve_names(partitioning: &Partitioning, names: &PartitionNames) -> Option<Vec<usize>> {
+    let positions = match names {
         PartitionNames::All => (0..partitioning.physical().count()).collect(),
-        PartitionNames::These(names) => {
+        PartitionNames::Named(names) => {
             let ranges: Option<Vec<Range<usize>>> =
-                names.iter().map(|name| partitioning.places_of(name)).collect();
+                names.iter().map(|name| partitioning.positions_of(name)).collect();
             ranges?.into_iter().flatten().collect()
         }
     };
-    Some(places)
+    Some(positions)
 }
 
 /// Returns whether an action only changes physical IDs, so that [`execute`] can run it without a rebuild.
-pub fn is_of_ids(table: &TableInfo, action: &PartitionAction) -> bool {
+pub fn is_metadata_only(table: &TableInfo, action: &PartitionAction) -> bool {
     match action {
-        PartitionAction::Add(_) => table.partitioning.as_ref().is_some_and(is_by_value),
+        PartitionAction::Add(_) => table.partitioning.as_ref().is_some_and(is_range_or_list),
         PartitionAction::Drop(_) | PartitionAction::Truncate(_) | PartitionAction::Exchange { .. } => true,
         _ => false,
     }
@@ -215,23 +218,23 @@ pub async fn execute(
     if let PartitionAction::Exchange { partition, table, .. } = action {
         return exchange((&database, &name.name), partition, table, ctx, catalog).await;
     }
-    let find = |schema: &InfoSchema| Ok(vec![found(schema, &database, &name.name)?]);
+    let find = |schema: &InfoSchema| Ok(vec![lookup_table(schema, &database, &name.name)?]);
     // Validate the statement before blocking other sessions.
     edit(&find(&catalog.snapshot())?[0].1, action, None, ctx)?;
     let names = (database.clone(), name.name.as_str());
     exclusively(ctx, catalog, find, |schema, ids| {
-        let (database, table) = found(schema, &database, &name.name)?;
-        let (mut table, gone) = edit(&table, action, Some(ids), ctx)?;
+        let (database, table) = lookup_table(schema, &database, &name.name)?;
+        let (mut table, dropped) = edit(&table, action, Some(ids), ctx)?;
         table.change = None;
-        let mut changes = vec![Change::PutTable(database, Arc::new(table))];
-        changes.extend(gone.into_iter().map(Change::DropData));
+        let mut changes = vec![CatalogChange::PutTable(database, Arc::new(table))];
+        changes.extend(dropped.into_iter().map(CatalogChange::DropData));
         let names = (names.0.as_str(), names.1);
-        Ok(job::noted(changes, "alter table partition", names, schema, ctx, catalog))
+        Ok(job::with_history(changes, "alter table partition", names, schema, ctx, catalog))
     })
     .await
 }
 
-fn found(schema: &InfoSchema, database: &str, name: &str) -> Result<Found> {
+fn lookup_table(schema: &InfoSchema, database: &str, name: &str) -> Result<ResolvedTable> {
     let table = base_table(schema, database, name)?;
     let entry = schema.database(database).ok_or_else(|| Error::BadDb { db: database.to_owned() })?;
     Ok((entry.info.id, table))
@@ -242,59 +245,62 @@ fn found(schema: &InfoSchema, database: &str, name: &str) -> Result<Found> {
 fn edit(
     table: &TableInfo,
     action: &PartitionAction,
-    ids: Option<&mut Ids>,
+    ids: Option<&mut IdAllocator>,
     ctx: &StatementContext,
 ) -> Result<(TableInfo, Vec<TableId>)> {
     let mut table = table.clone();
     let mut partitioning = table.partitioning.clone().ok_or_else(not_partitioned)?;
-    let mut gone = Vec::new();
+    let mut dropped = Vec::new();
     // Positions of the partitions that need new IDs.
     let mut fresh = Vec::new();
     match action {
         PartitionAction::Add(defs) => {
             let first = partitioning.physical().count();
-            partitioning.partitions.extend(defined(&table, &partitioning, defs, ctx)?);
-            partitioning.written = Written::Each;
+            partitioning.partitions.extend(build_partitions(&table, &partitioning, defs, ctx)?);
+            partitioning.declaration = PartitionDeclaration::Explicit;
             fresh.extend(first..partitioning.physical().count());
         }
-        PartitionAction::Drop(_) if !is_by_value(&partitioning) => {
+        PartitionAction::Drop(_) if !is_range_or_list(&partitioning) => {
             return Err(Error::OnlyOnRangeListPartition);
         }
         PartitionAction::Drop(names) => {
             for name in names {
                 let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
-                let place =
+                let position =
                     partitioning.partitions.iter().position(same).ok_or_else(|| wrong_list("DROP"))?;
-                let each = partitioning.parts_each();
-                gone.extend((place * each..(place + 1) * each).map(|place| partitioning.at(place).id));
-                partitioning.partitions.remove(place);
+                let each = partitioning.subpartition_count();
+                dropped
+                    .extend((position * each..(position + 1) * each).map(|place| partitioning.at(place).id));
+                partitioning.partitions.remove(position);
                 if partitioning.partitions.is_empty() {
-                    return Err(all_would_go());
+                    return Err(cannot_remove_all());
                 }
             }
         }
         PartitionAction::Truncate(names) => {
             let missing = || {
-                let known = |name: &&String| partitioning.places_of(name).is_none();
+                let is_unknown = |name: &&String| partitioning.positions_of(name).is_none();
                 let partition = match names {
-                    PartitionNames::These(names) => names.iter().find(known).cloned().unwrap_or_default(),
+                    PartitionNames::Named(names) => {
+                        names.iter().find(is_unknown).cloned().unwrap_or_default()
+                    }
                     PartitionNames::All => String::new(),
                 };
                 Error::UnknownPartition { partition, table: table.name.clone() }
             };
-            fresh = named(&partitioning, names).ok_or_else(missing)?;
-            gone.extend(fresh.iter().map(|place| partitioning.at(*place).id));
+            fresh = resolve_names(&partitioning, names).ok_or_else(missing)?;
+            dropped.extend(fresh.iter().map(|place| partitioning.at(*place).id));
         }
         _ => return Err(Error::internal("partition action is not metadata-only")),
     }
     if let Some(ids) = ids {
-        for place in fresh {
-            partitioning.at_mut(place).id = TableId(ids.next_id());
+        for position in fresh {
+            partitioning.at_mut(position).id = TableId(ids.next_id());
         }
     }
     table.partitioning = Some(partitioning);
     partition::check(&table, ctx)?;
-    Ok((table, gone))
+    Ok((table, dropped))
 }
 
 /// Implements EXCHANGE PARTITION: swaps the rows and index entries of a partition and a table.
@@ -311,15 +317,16 @@ async fn exchange(
     }
     let find = |schema: &InfoSchema| {
         find_table(schema, &other_database, &other.name)?;
-        let found = [found(schema, database, name)?, found(schema, &other_database, &other.name)?];
-        check_alike(&found[0].1, partition, &found[1].1)?;
+        let found =
+            [lookup_table(schema, database, name)?, lookup_table(schema, &other_database, &other.name)?];
+        check_exchangeable(&found[0].1, partition, &found[1].1)?;
         Ok(found.to_vec())
     };
     let client = catalog.client();
     let mut ids = (TableId(0), TableId(0));
-    let own = catalog.new_change(Access::None);
+    let guard = catalog.new_change(TableAccess::None);
     let mut last_row_id = 0;
-    let at_rest = async {
+    let validate = async {
         let schema = catalog.snapshot();
         let found = find(&schema)?;
         let (table, other) = (&found[0].1, &found[1].1);
@@ -328,38 +335,40 @@ async fn exchange(
         last_row_id = last_row_id.max(auto_id::last_row_id(client, other.id).await?);
         Ok(())
     };
-    exclusively_after(*own, ctx, catalog, find, at_rest, |schema, fresh| {
+    exclusively_after(*guard, ctx, catalog, find, validate, |schema, fresh| {
         let [(database, table), (other_database, other)] = &find(schema)?[..] else {
             return Err(Error::SchemaChanged);
         };
         let (mut table, mut other) = (TableInfo::clone(table), TableInfo::clone(other));
-        let changes =
-            vec![Change::ForgetTable(*database, table.id), Change::ForgetTable(*other_database, other.id)];
+        let changes = vec![
+            CatalogChange::DetachTable(*database, table.id),
+            CatalogChange::DetachTable(*other_database, other.id),
+        ];
         let partitioning = table.partitioning.as_mut().ok_or_else(not_partitioned)?;
-        let place = place_of(partitioning, partition).ok_or(Error::SchemaChanged)?;
-        std::mem::swap(&mut partitioning.at_mut(place).id, &mut other.id);
+        let position = single_position(partitioning, partition).ok_or(Error::SchemaChanged)?;
+        std::mem::swap(&mut partitioning.at_mut(position).id, &mut other.id);
         // Use new IDs, for which no server has cached row IDs.
         table.id = TableId(fresh.next_id());
         ids = (table.id, other.id);
         let puts = [(*database, table), (*other_database, other)];
         let changes =
-            changes.into_iter().chain(puts.map(|(id, table)| Change::PutTable(id, Arc::new(table))));
+            changes.into_iter().chain(puts.map(|(id, table)| CatalogChange::PutTable(id, Arc::new(table))));
         let kind = "exchange partition";
-        Ok(job::noted(changes.collect(), kind, names, schema, ctx, catalog))
+        Ok(job::with_history(changes.collect(), kind, names, schema, ctx, catalog))
     })
     .await?;
     for id in [ids.0, ids.1] {
         auto_id::begin_row_ids_above(client, id, last_row_id).await?;
     }
-    catalog.reopen(*own).await
+    catalog.reopen(*guard).await
 }
 
-fn place_of(partitioning: &Partitioning, name: &str) -> Option<usize> {
-    partitioning.places_of(name).filter(|places| places.len() == 1).map(|places| places.start)
+fn single_position(partitioning: &Partitioning, name: &str) -> Option<usize> {
+    partitioning.positions_of(name).filter(|positions| positions.len() == 1).map(|places| places.start)
 }
 
 /// Checks that a table can be exchanged with a partition.
-fn check_alike(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<()> {
+fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<()> {
     let partitioning = table.partitioning.as_ref().ok_or_else(not_partitioned)?;
     if other.partitioning.is_some() {
         return Err(Error::PartitionExchangePartTable { table: other.name.clone() });
@@ -367,11 +376,11 @@ fn check_alike(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<
     if !other.foreign_keys.is_empty() {
         return Err(Error::PartitionExchangeForeignKey { table: other.name.clone() });
     }
-    let places = partitioning.places_of(partition).ok_or_else(|| Error::UnknownPartition {
+    let positions = partitioning.positions_of(partition).ok_or_else(|| Error::UnknownPartition {
         partition: partition.to_owned(),
         table: table.name.clone(),
     })?;
-    if places.len() != 1 {
+    if positions.len() != 1 {
         return Err(Error::PartitionInsteadOfSubpartition);
     }
     let columns = |table: &TableInfo| -> Vec<_> {
@@ -412,7 +421,8 @@ async fn check_rows(
 ) -> Result<()> {
     let names = BindContext { statement: ctx, param_types: &[] };
     let router = bind_router(table, names)?.ok_or_else(not_partitioned)?;
-    let place = table.partitioning.as_ref().and_then(|partitioning| place_of(partitioning, partition));
+    let position =
+        table.partitioning.as_ref().and_then(|partitioning| single_position(partitioning, partition));
     let snapshot = client.snapshot(client.timestamp().await?);
     let mut scanner = snapshot.scan(row::row_range(other.id), ScanOptions::default());
     while let Some(page) = scanner.next_page().await? {
@@ -420,7 +430,7 @@ async fn check_rows(
         for pair in page {
             let handle = row::handle_of_row_key(other, &pair.key)?;
             let values = row::decode_row(&ctx.eval, other, &handle, &pair.value)?;
-            if router.place_of(&ctx.eval, table, &values).ok() != place {
+            if router.locate(&ctx.eval, table, &values).ok() != position {
                 return Err(Error::RowDoesNotMatchPartition);
             }
         }

@@ -1,7 +1,7 @@
 //! Checks the column references of stored expressions when a table is altered.
 
-use super::Altered;
-use super::algorithm::Way;
+use super::AlteredTable;
+use super::algorithm::DdlAlgorithm;
 use crate::ddl::definition::{default_expr, expression, generated};
 use rutile_catalog::model::{ColumnId, TableInfo};
 use rutile_error::{Error, Result};
@@ -32,7 +32,7 @@ fn reads_changed_default(old: &TableInfo, new: &TableInfo) -> Result<bool> {
 /// # Errors
 ///
 /// Returns error 3959 or 3766, `KeyPartNeedsColumn` or `GeneratedNeedsColumn`.
-pub fn check_kept(altered: &mut Altered) -> Result<()> {
+pub fn check_dependencies(altered: &mut AlteredTable) -> Result<()> {
     let (old, new) = (altered.old.clone(), &altered.table);
     let moved = |names: Vec<String>| names.into_iter().find(|name| id(&old, name) != id(new, name));
     for check in &old.checks {
@@ -46,21 +46,21 @@ pub fn check_kept(altered: &mut Altered) -> Result<()> {
     let mut recomputed = reads_changed_default(&old, new)?;
     for before in &old.columns {
         let Some(column) = new.columns.iter().find(|column| column.id == before.id) else { continue };
-        let is_anew = altered.defined_anew.contains(&column.id);
+        let is_redefined = altered.redefined_columns.contains(&column.id);
         if let Some(name) = moved(generated::references(before)?) {
-            match (is_anew, column.hidden) {
+            match (is_redefined, column.hidden) {
                 // The same text may now refer to a different column.
                 (true, _) => recomputed = true,
                 (false, true) => return Err(Error::KeyPartNeedsColumn { column: name }),
                 (false, false) => return Err(Error::GeneratedNeedsColumn { column: name }),
             }
         }
-        if let Some(name) = moved(default_expr::references(before)?).filter(|_| !is_anew) {
+        if let Some(name) = moved(default_expr::references(before)?).filter(|_| !is_redefined) {
             return Err(Error::DependentByDefaultGeneratedValue { column: name, table: old.name.clone() });
         }
     }
     if recomputed {
-        altered.store_anew(Way::Copy);
+        altered.require_rebuild(DdlAlgorithm::Copy);
     }
     Ok(())
 }

@@ -17,37 +17,37 @@
 //! split into `subtasks` for the other SQL servers.
 
 pub mod check;
-pub mod pieces;
 mod rows;
 mod scan;
-pub mod shares;
+pub mod splitter;
+pub mod subtasks;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rutile_client::{Client, Computing, KeyRange, KvPair, ReadView, ScanOptions, Snapshot, Timestamp};
+use rutile_client::{Client, CoprStream, KeyRange, KvPair, ReadView, ScanOptions, Snapshot, Timestamp};
 use rutile_expr::Reservation;
 
-use self::pieces::Pieces;
-use self::scan::{COMMON_LEN, Entries};
-use crate::ddl::job::progress::Progress;
-use rutile_catalog::model::job::{Filled, JobId};
+use self::scan::{EntryEncoder, INDEX_PREFIX_LEN};
+use self::splitter::RangeSplitter;
+use crate::ddl::job::progress::ProgressTracker;
+use rutile_catalog::model::job::{BackfillResult, JobId};
 use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};
 use rutile_catalog::statistics::sample;
 use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
-use rutile_executor::bulk::files;
-use rutile_executor::bulk::files::Taken;
-use rutile_executor::bulk::sort::{Chunk, Merge, Sorted};
-use rutile_executor::bulk::{MEMORY_BYTES_MAX, Pace, blocking, spill};
+use rutile_executor::bulk::ingest;
+use rutile_executor::bulk::ingest::IngestOutcome;
+use rutile_executor::bulk::sort::{Chunk, MergeIterator, SortedSource};
+use rutile_executor::bulk::{MEMORY_BYTES_MAX, Priority, blocking, spill};
 use rutile_planner::context::StatementContext;
 
 /// Tables with fewer rows are backfilled with transactions.
 const ROWS_MIN: usize = 2048;
 /// A uniqueness check that [`fill`] leaves to `check::verify_unique`. Holds the backfill snapshot.
-pub struct Unsettled {
+pub struct PendingUniqueCheck {
     snapshot: Snapshot,
     indexes: Vec<Arc<IndexInfo>>,
 }
@@ -73,38 +73,39 @@ pub async fn fill(
     job: JobId,
     table: &Arc<TableInfo>,
     indexes: &[IndexId],
-    progress: &Progress,
+    progress: &ProgressTracker,
     ctx: &StatementContext,
-) -> Result<Option<Unsettled>> {
-    if !ctx.client.has(rutile_client::Feature::Files) || is_small(table, &ctx.client).await? {
+) -> Result<Option<PendingUniqueCheck>> {
+    if !ctx.client.supports(rutile_client::Feature::Files) || is_small(table, &ctx.client).await? {
         return rows::fill(table, indexes, progress, ctx).await.map(|()| None);
     }
     let indexes = indexes_of(table, indexes);
     let all = row::row_range(table.id);
-    let mut pieces = Pieces::new(all.clone(), progress, &ctx.client);
+    let mut splitter = RangeSplitter::new(all.clone(), progress, &ctx.client);
     if !indexes.iter().any(|index| index.unique) {
         // Non-unique indexes need no cross-range check.
-        pieces.begin_small();
-        while let Some(piece) = pieces.next().await? {
-            let filling =
-                Filling::begin(table, &indexes, ctx.client.ingest_timestamp().await?, progress, ctx);
-            filling.shared(job, &piece).await?;
-            progress.finish(piece);
+        splitter.begin_small();
+        while let Some(range) = splitter.next().await? {
+            let backfill =
+                IngestBackfill::begin(table, &indexes, ctx.client.ingest_timestamp().await?, progress, ctx);
+            backfill.fill_distributed(job, &range).await?;
+            progress.finish(range);
         }
         return Ok(None);
     }
-    let ts = progress.anchored(table.id, &ctx.client).await?;
-    let filling = Filling::begin(table, &indexes, ts, progress, ctx);
-    while let Some(piece) = pieces.next().await? {
-        let (Filled { entries, .. }, parts) = filling.shared(job, &piece).await?;
-        let is_whole = piece == all && parts == 1;
-        progress.finish_with(piece, |anchor| *anchor.entries.entry(table.id.0).or_default() += entries);
-        if is_whole {
-            return Ok(Some(Unsettled { snapshot: filling.snapshot.clone(), indexes }));
+    let ts = progress.checkpoint_ts(table.id, &ctx.client).await?;
+    let backfill = IngestBackfill::begin(table, &indexes, ts, progress, ctx);
+    while let Some(range) = splitter.next().await? {
+        let (BackfillResult { entries, .. }, parts) = backfill.fill_distributed(job, &range).await?;
+        let is_single_range = range == all && parts == 1;
+        progress
+            .finish_with(range, |checkpoint| *checkpoint.entries.entry(table.id.0).or_default() += entries);
+        if is_single_range {
+            return Ok(Some(PendingUniqueCheck { snapshot: backfill.snapshot.clone(), indexes }));
         }
     }
-    filling.check_pieces(all).await?;
-    Ok(Some(Unsettled { snapshot: filling.snapshot.clone(), indexes }))
+    backfill.check_across_ranges(all).await?;
+    Ok(Some(PendingUniqueCheck { snapshot: backfill.snapshot.clone(), indexes }))
 }
 
 fn indexes_of(table: &TableInfo, ids: &[IndexId]) -> Vec<Arc<IndexInfo>> {
@@ -112,71 +113,72 @@ fn indexes_of(table: &TableInfo, ids: &[IndexId]) -> Vec<Arc<IndexInfo>> {
 }
 
 /// A backfill at one timestamp.
-struct Filling<'a> {
+struct IngestBackfill<'a> {
     table: &'a Arc<TableInfo>,
-    entries: Arc<Entries>,
+    entries: Arc<EntryEncoder>,
     indexes: &'a [Arc<IndexInfo>],
     ts: Timestamp,
     snapshot: Snapshot,
-    progress: &'a Progress,
+    progress: &'a ProgressTracker,
     ctx: &'a StatementContext,
 }
 
-impl<'a> Filling<'a> {
+impl<'a> IngestBackfill<'a> {
     fn begin(
         table: &'a Arc<TableInfo>,
         indexes: &'a [Arc<IndexInfo>],
         ts: Timestamp,
-        progress: &'a Progress,
+        progress: &'a ProgressTracker,
         ctx: &'a StatementContext,
     ) -> Self {
-        let entries = Arc::new(Entries::new(table, indexes.to_vec(), &ctx.eval));
+        let entries = Arc::new(EntryEncoder::new(table, indexes.to_vec(), &ctx.eval));
         let snapshot = ctx.client.snapshot(ts).in_background();
-        Filling { table, entries, indexes, ts, snapshot, progress, ctx }
+        IngestBackfill { table, entries, indexes, ts, snapshot, progress, ctx }
     }
 
-    async fn piece(&self, rows: KeyRange) -> Result<Filled> {
-        let mut filled = Filled::default();
+    async fn fill_range(&self, rows: KeyRange) -> Result<BackfillResult> {
+        let mut result = BackfillResult::default();
         // Memory stays charged until all entries are ingested.
-        let mut held = self.ctx.memory.reserve();
+        let mut reservation = self.ctx.memory.reserve();
         let before = self.progress.rows().0;
-        let gathered = self.gather(rows, &mut held).await?;
-        filled.rows = self.progress.rows().0 - before;
+        let gathered = self.gather(rows, &mut reservation).await?;
+        result.rows = self.progress.rows().0 - before;
         for (index, sorted) in self.indexes.iter().zip(gathered) {
-            let merge = blocking(move || Merge::new(sorted, COMMON_LEN)).await?;
-            let entries = self.take_in(index, merge).await?;
+            let merge = blocking(move || MergeIterator::new(sorted, INDEX_PREFIX_LEN)).await?;
+            let entries = self.ingest(index, merge).await?;
             if index.unique {
-                filled.entries += entries;
+                result.entries += entries;
             }
         }
-        Ok(filled)
+        Ok(result)
     }
 
     /// Detects duplicates across ranges. They collapse into one entry, so the index has fewer entries than
     /// were written.
-    async fn check_pieces(&self, all: KeyRange) -> Result<()> {
-        let wanted = self.progress.anchor().and_then(|anchor| anchor.entries.get(&self.table.id.0).copied());
-        let mut there = 0;
+    async fn check_across_ranges(&self, all: KeyRange) -> Result<()> {
+        let expected =
+            self.progress.checkpoint().and_then(|anchor| anchor.entries.get(&self.table.id.0).copied());
+        let mut actual = 0;
         for index in self.indexes.iter().filter(|index| index.unique) {
-            there += count(&self.snapshot, index::index_range(self.table, index), self.ctx).await?;
+            actual += count(&self.snapshot, index::index_range(self.table, index), self.ctx).await?;
         }
-        if wanted != Some(there) {
+        if expected != Some(actual) {
             // Backfill again as one range, so that the duplicates collide and are reported.
-            self.piece(all).await?;
+            self.fill_range(all).await?;
         }
         Ok(())
     }
 
     /// Scans a row range and returns its sorted entries for each index.
-    async fn gather(&self, rows: KeyRange, held: &mut Reservation) -> Result<Vec<Vec<Sorted>>> {
+    async fn gather(&self, rows: KeyRange, reservation: &mut Reservation) -> Result<Vec<Vec<SortedSource>>> {
         let memory_max = MEMORY_BYTES_MAX.min(self.ctx.memory.quota_bytes() / 3);
-        let mut all: Vec<Vec<Sorted>> = self.indexes.iter().map(|_| Vec::new()).collect();
+        let mut all: Vec<Vec<SortedSource>> = self.indexes.iter().map(|_| Vec::new()).collect();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let view = ReadView::from(self.snapshot.clone());
-        let computation = self.entries.computation()?;
-        let parts = sample::cut(&self.snapshot, rows, 2 * threads).await?;
+        let request = self.entries.request()?;
+        let parts = sample::split_range(&self.snapshot, rows, 2 * threads).await?;
         let mut reading: FuturesUnordered<_> =
-            parts.into_iter().map(|part| next_page(view.compute(vec![part], computation.clone()))).collect();
+            parts.into_iter().map(|part| next_page(view.coprocess(vec![part], request.clone()))).collect();
         let mut working = FuturesUnordered::new();
         loop {
             self.ctx.check_cancelled()?;
@@ -184,7 +186,7 @@ impl<'a> Filling<'a> {
                 Some((pages, page)) = reading.next(), if working.len() <= threads => {
                     if let Some(page) = page? {
                         let entries = Arc::clone(&self.entries);
-                        working.push(blocking(move || entries.of_page(page)));
+                        working.push(blocking(move || entries.encode_page(page)));
                         reading.push(next_page(pages));
                     }
                     None
@@ -193,24 +195,24 @@ impl<'a> Filling<'a> {
                 else => break,
             };
             let Some((rows, chunks)) = chunks else { continue };
-            self.progress.pace(rows).await;
-            held.grow(chunks.iter().map(Chunk::bytes).sum())?;
-            all.iter_mut().zip(chunks).for_each(|(all, chunk)| all.push(Sorted::Here(chunk)));
-            if held.bytes() > memory_max {
+            self.progress.add_rows_throttled(rows).await;
+            reservation.grow(chunks.iter().map(Chunk::bytes).sum())?;
+            all.iter_mut().zip(chunks).for_each(|(all, chunk)| all.push(SortedSource::InMemory(chunk)));
+            if reservation.bytes() > memory_max {
                 for sorted in &mut all {
-                    spill(sorted, COMMON_LEN, Pace::MakesWay).await?;
+                    spill(sorted, INDEX_PREFIX_LEN, Priority::Background).await?;
                 }
-                held.set(0);
+                reservation.force_resize(0);
             }
         }
         Ok(all)
     }
 
     /// Ingests the entries of one index and returns their number.
-    async fn take_in(&self, index: &IndexInfo, merge: Merge) -> Result<u64> {
-        match files::take_in(merge, self.ts, self.ctx).await? {
-            Taken::Twice(entry) => Err(self.duplicate(index, &entry).await?),
-            Taken::All(pairs) => Ok(pairs),
+    async fn ingest(&self, index: &IndexInfo, merge: MergeIterator) -> Result<u64> {
+        match ingest::ingest(merge, self.ts, self.ctx).await? {
+            IngestOutcome::Duplicate(entry) => Err(self.duplicate(index, &entry).await?),
+            IngestOutcome::Ingested(pairs) => Ok(pairs),
         }
     }
 
@@ -231,7 +233,7 @@ impl<'a> Filling<'a> {
 /// Fails on cancellation or a storage error.
 pub async fn count(snapshot: &Snapshot, range: KeyRange, ctx: &StatementContext) -> Result<u64> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let parts = sample::cut(snapshot, range, 2 * threads).await?;
+    let parts = sample::split_range(snapshot, range, 2 * threads).await?;
     let counting = parts.into_iter().map(|part| async {
         let options = ScanOptions { key_only: true, ..ScanOptions::default() };
         let (mut pages, mut found) = (snapshot.scan(part, options), 0);
@@ -244,7 +246,7 @@ pub async fn count(snapshot: &Snapshot, range: KeyRange, ctx: &StatementContext)
     Ok(futures::future::try_join_all(counting).await?.into_iter().sum())
 }
 
-async fn next_page(mut pages: Computing) -> (Computing, rutile_client::Result<Option<Bytes>>) {
+async fn next_page(mut pages: CoprStream) -> (CoprStream, rutile_client::Result<Option<Bytes>>) {
     let page = pages.next_page().await;
     (pages, page.map(|page| page.map(|page| page.data)))
 }

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use rutile_client::{KeyRange, KvPair, LockOptions, ScanOptions, TxnMode, TxnOptions};
 use rutile_expr::types::Datum;
 
-use crate::ddl::job::progress::Progress;
+use crate::ddl::job::progress::ProgressTracker;
 use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};
-use rutile_catalog::table::array_key::Seen;
 use rutile_catalog::table::index;
-use rutile_catalog::table::index::Entry;
+use rutile_catalog::table::index::IndexEntry;
+use rutile_catalog::table::multi_valued::IndexRows;
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
@@ -34,42 +34,42 @@ const ATTEMPTS_MAX: usize = 100;
 pub async fn fill(
     table: &TableInfo,
     indexes: &[IndexId],
-    progress: &Progress,
+    progress: &ProgressTracker,
     ctx: &StatementContext,
 ) -> Result<()> {
     let added: Vec<&IndexInfo> =
         table.indexes.iter().map(|index| &**index).filter(|index| indexes.contains(&index.id)).collect();
 
-    let filling = Filling { table, indexes: added, ctx };
-    for range in progress.left_of(&row::row_range(table.id)) {
-        filling
+    let backfill = TxnBackfill { table, indexes: added, ctx };
+    for range in progress.remaining_in(&row::row_range(table.id)) {
+        backfill
             .range(range, |rows, done| {
                 progress.add_rows(rows);
                 progress.finish(done);
             })
             .await?;
     }
-    let unique = filling.indexes.into_iter().filter(|index| index.unique).collect();
-    Filling { table, indexes: unique, ctx }.settle().await
+    let unique = backfill.indexes.into_iter().filter(|index| index.unique).collect();
+    TxnBackfill { table, indexes: unique, ctx }.repair_unique().await
 }
 
-struct Filling<'a> {
+struct TxnBackfill<'a> {
     table: &'a TableInfo,
     indexes: Vec<&'a IndexInfo>,
     ctx: &'a StatementContext,
 }
 
 /// An index entry that a row must have.
-struct Wanted<'a> {
+struct ExpectedEntry<'a> {
     index: &'a IndexInfo,
-    entry: Entry,
+    entry: IndexEntry,
     row_key: Bytes,
     row: Arc<Vec<Datum>>,
 }
 
-impl<'a> Filling<'a> {
+impl<'a> TxnBackfill<'a> {
     /// Rewrites missing unique index entries until none are missing.
-    async fn settle(&self) -> Result<()> {
+    async fn repair_unique(&self) -> Result<()> {
         if self.indexes.is_empty() || self.table.id.is_temporary() {
             return Ok(());
         }
@@ -79,9 +79,9 @@ impl<'a> Filling<'a> {
             let mut is_complete = true;
             while let Some(page) = pages.next_page().await? {
                 self.ctx.check_cancelled()?;
-                let wanted = self.entries(&page)?;
-                let stored = snapshot.batch_get(distinct_keys(&wanted)).await?;
-                for Wanted { entry, row_key, .. } in wanted {
+                let expected = self.entries(&page)?;
+                let stored = snapshot.batch_get(distinct_keys(&expected)).await?;
+                for ExpectedEntry { entry, row_key, .. } in expected {
                     if entry.distinct && stored.get(&entry.key) != Some(&entry.value) {
                         is_complete = false;
                         self.range(KeyRange::point(&row_key), |_, _| ()).await?;
@@ -124,10 +124,10 @@ impl<'a> Filling<'a> {
             txn.rollback().await?;
             return Ok((0, range.end.clone()));
         };
-        let wanted = self.entries(&pairs)?;
-        let taken = txn.batch_get(distinct_keys(&wanted)).await?;
-        for Wanted { index, entry, row, .. } in wanted {
-            let other = taken.get(&entry.key).cloned().or_else(|| txn.own_write(&entry.key).flatten());
+        let expected = self.entries(&pairs)?;
+        let existing = txn.batch_get(distinct_keys(&expected)).await?;
+        for ExpectedEntry { index, entry, row, .. } in expected {
+            let other = existing.get(&entry.key).cloned().or_else(|| txn.own_write(&entry.key).flatten());
             match other {
                 Some(value) if entry.distinct && value != entry.value => {
                     return Err(index::duplicate(self.table, index, &row));
@@ -141,23 +141,28 @@ impl<'a> Filling<'a> {
         Ok((pairs.len() as u64, KeyRange::point(&last.key).end))
     }
 
-    fn entries(&self, rows: &[KvPair]) -> Result<Vec<Wanted<'a>>> {
+    fn entries(&self, rows: &[KvPair]) -> Result<Vec<ExpectedEntry<'a>>> {
         let (table, eval) = (self.table, &self.ctx.eval);
-        let mut wanted = Vec::with_capacity(rows.len() * self.indexes.len());
+        let mut expected = Vec::with_capacity(rows.len() * self.indexes.len());
         for pair in rows {
             let handle = row::handle_of_row_key(table, &pair.key)?;
             let row = Arc::new(row::decode_row(eval, table, &handle, &pair.value)?);
             for &index in &self.indexes {
-                for seen in Seen::of(table, index, &row).rows() {
-                    let entry = index::entry(eval, table, index, seen, &handle)?;
-                    wanted.push(Wanted { index, entry, row_key: pair.key.clone(), row: Arc::clone(&row) });
+                for index_row in IndexRows::of(table, index, &row).rows() {
+                    let entry = index::entry(eval, table, index, index_row, &handle)?;
+                    expected.push(ExpectedEntry {
+                        index,
+                        entry,
+                        row_key: pair.key.clone(),
+                        row: Arc::clone(&row),
+                    });
                 }
             }
         }
-        Ok(wanted)
+        Ok(expected)
     }
 }
 
-fn distinct_keys(wanted: &[Wanted<'_>]) -> Vec<Bytes> {
-    wanted.iter().filter(|wanted| wanted.entry.distinct).map(|wanted| wanted.entry.key.clone()).collect()
+fn distinct_keys(expected: &[ExpectedEntry<'_>]) -> Vec<Bytes> {
+    expected.iter().filter(|wanted| wanted.entry.distinct).map(|wanted| wanted.entry.key.clone()).collect()
 }

@@ -6,28 +6,28 @@ use arrow::array::AsArray;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use prost::Message as _;
-use rutile_client::Computation;
+use rutile_client::CoprRequest;
 use rutile_expr::EvalContext;
-use rutile_expr::array::Reader;
-use rutile_expr::store_plan::scan::{ColumnFrom, PREFIX_LEN, ScanColumn, ScanSource, ScanSpec};
+use rutile_expr::array::DatumReader;
+use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanColumn, ScanColumnSource, ScanSource, ScanSpec};
 use rutile_expr::store_plan::{StorePlan, wire};
 use rutile_expr::types::{Datum, FieldType, TimeZone};
 use rutile_proto::copr;
 
 use rutile_catalog::model::timestamp::to_storage;
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
-use rutile_catalog::table::array_key::Seen;
 use rutile_catalog::table::constraint::origin_default;
+use rutile_catalog::table::multi_valued::IndexRows;
 use rutile_catalog::table::{Handle, index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
 use rutile_planner::plan::logical::row_key_type;
 
 /// Length of the key prefix shared by all entries of one index.
-pub const COMMON_LEN: usize = PREFIX_LEN + 8;
+pub const INDEX_PREFIX_LEN: usize = PREFIX_LEN + 8;
 
 /// Encodes index entries from scanned rows.
-pub struct Entries {
+pub struct EntryEncoder {
     table: Arc<TableInfo>,
     indexes: Vec<Arc<IndexInfo>>,
     /// Offsets of the indexed columns. In scan results the handle follows them.
@@ -36,7 +36,7 @@ pub struct Entries {
     eval: Arc<EvalContext>,
 }
 
-impl Entries {
+impl EntryEncoder {
     /// Creates an encoder for these indexes of a table.
     pub fn new(table: &Arc<TableInfo>, indexes: Vec<Arc<IndexInfo>>, eval: &EvalContext) -> Self {
         let mut offsets: Vec<usize> =
@@ -44,7 +44,7 @@ impl Entries {
         offsets.sort_unstable();
         offsets.dedup();
         let eval = Arc::new(EvalContext { time_zone: TimeZone::utc(), ..eval.for_folding() });
-        Entries { table: Arc::clone(table), indexes, offsets, eval }
+        EntryEncoder { table: Arc::clone(table), indexes, offsets, eval }
     }
 
     /// Builds the coprocessor request that scans the indexed columns and the handle.
@@ -52,32 +52,32 @@ impl Entries {
     /// # Errors
     ///
     /// Fails if a column's original default cannot be converted.
-    pub fn computation(&self) -> Result<Computation> {
+    pub fn request(&self) -> Result<CoprRequest> {
         let mut columns = Vec::with_capacity(self.offsets.len() + 1);
         for &offset in &self.offsets {
             let column = &self.table.columns[offset];
             let from = if self.table.handle == (HandleKind::Int { offset }) {
-                ColumnFrom::Handle
+                ScanColumnSource::Handle
             } else {
                 let missing = to_storage(&self.eval, &origin_default(&self.eval, column)?, &column.ty);
-                ColumnFrom::Stored { id: column.id.0, missing }
+                ScanColumnSource::Stored { id: column.id.0, missing }
             };
             columns.push(ScanColumn { field_type: column.ty.clone(), from });
         }
         columns.push(match &self.table.handle {
-            HandleKind::Common => ScanColumn { field_type: row_key_type(), from: ColumnFrom::RowKey },
-            _ => ScanColumn { field_type: self.handle_type(), from: ColumnFrom::Handle },
+            HandleKind::Common => ScanColumn { field_type: row_key_type(), from: ScanColumnSource::RowKey },
+            _ => ScanColumn { field_type: self.handle_type(), from: ScanColumnSource::Handle },
         });
         let scan = Arc::new(ScanSpec { source: ScanSource::Rows, columns });
         let plan = StorePlan { scan, desc: false, steps: Vec::new() };
-        Ok(Computation {
+        Ok(CoprRequest {
             kind: wire::REQUEST_KIND,
             plan: wire::encode_plan(&plan, &self.eval, self.eval.memory.quota_bytes() as u64),
             desc: false,
             keep_order: false,
             concurrency: 1,
             first_page_rows: 0,
-            takes_kept_answers: false,
+            use_cache: false,
         })
     }
 
@@ -93,30 +93,31 @@ impl Entries {
     /// # Errors
     ///
     /// Fails if the response is malformed or carries an error, or an entry cannot be encoded.
-    pub fn of_page(&self, page: Bytes) -> Result<(u64, Vec<Chunk>)> {
-        let answer = copr::Answer::decode(page)
+    pub fn encode_page(&self, page: Bytes) -> Result<(u64, Vec<Chunk>)> {
+        let response = copr::Answer::decode(page)
             .map_err(|e| Error::internal(format!("failed to decode a coprocessor response: {e}")))?;
-        if let Some(error) = answer.error {
+        if let Some(error) = response.error {
             return Err(wire::decode_error(error).into());
         }
-        let batches = if answer.rows.is_empty() { Vec::new() } else { wire::decode_batches(answer.rows)? };
+        let batches =
+            if response.rows.is_empty() { Vec::new() } else { wire::decode_batches(response.rows)? };
         let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
         let mut chunks: Vec<ChunkBuilder> =
-            self.indexes.iter().map(|_| ChunkBuilder::with_capacity(COMMON_LEN, rows)).collect();
+            self.indexes.iter().map(|_| ChunkBuilder::with_capacity(INDEX_PREFIX_LEN, rows)).collect();
         batches.iter().try_for_each(|batch| self.add(batch, &mut chunks))?;
         Ok((rows as u64, chunks.into_iter().map(ChunkBuilder::sorted).collect()))
     }
 
     fn add(&self, batch: &RecordBatch, chunks: &mut [ChunkBuilder]) -> Result<()> {
-        let columns: Vec<(usize, Reader<'_>)> = self
+        let columns: Vec<(usize, DatumReader<'_>)> = self
             .offsets
             .iter()
             .zip(batch.columns())
-            .map(|(&offset, array)| (offset, Reader::new(&**array, &self.table.columns[offset].ty)))
+            .map(|(&offset, array)| (offset, DatumReader::new(&**array, &self.table.columns[offset].ty)))
             .collect();
         let handles = batch.column(self.offsets.len());
         let (keys, handle_type) = (handles.as_binary_opt::<i32>(), self.handle_type());
-        let numbers = keys.is_none().then(|| Reader::new(&**handles, &handle_type));
+        let numbers = keys.is_none().then(|| DatumReader::new(&**handles, &handle_type));
         let mut row = vec![Datum::Null; self.table.columns.len()];
         let mut entry_keys: Vec<_> =
             self.indexes.iter().map(|index| index::index_prefix(&self.table, index)).collect();
@@ -126,17 +127,23 @@ impl Entries {
                 row[*offset] = column.get(i);
             }
             let handle = match (&numbers, keys) {
-                (Some(numbers), _) => Handle::of_datum(&numbers.get(i)),
+                (Some(numbers), _) => Handle::from_datum(&numbers.get(i)),
                 (None, Some(keys)) => Some(row::handle_of_row_key(&self.table, keys.value(i))?),
                 (None, None) => None,
             };
             let handle = handle.ok_or_else(|| Error::internal("scanned row has no handle"))?;
             for ((index, key), chunk) in self.indexes.iter().zip(&mut entry_keys).zip(&mut *chunks) {
-                for seen in Seen::of(&self.table, index, &row).rows() {
-                    key.truncate(COMMON_LEN);
+                for index_row in IndexRows::of(&self.table, index, &row).rows() {
+                    key.truncate(INDEX_PREFIX_LEN);
                     value.clear();
-                    let distinct = index::write_key(key, &self.eval, &self.table, index, seen, &handle)?;
-                    index::write_value(&mut value, &self.table, index, seen, distinct.then_some(&handle))?;
+                    let distinct = index::write_key(key, &self.eval, &self.table, index, index_row, &handle)?;
+                    index::write_value(
+                        &mut value,
+                        &self.table,
+                        index,
+                        index_row,
+                        distinct.then_some(&handle),
+                    )?;
                     chunk.push(key, &value)?;
                 }
             }

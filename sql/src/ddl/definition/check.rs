@@ -45,7 +45,7 @@ pub fn add(
 /// # Errors
 ///
 /// Fails if a constraint is invalid; see [`add`].
-pub fn all_of_column(table: &mut TableInfo, def: &ast::ColumnDef, ctx: &EvalContext) -> Result<()> {
+pub fn add_column_checks(table: &mut TableInfo, def: &ast::ColumnDef, ctx: &EvalContext) -> Result<()> {
     for option in &def.options {
         if let ast::ColumnOption::Check { name, expr, text, enforced } = option {
             add(table, name.as_ref(), expr, text, *enforced, ctx)?;
@@ -59,7 +59,7 @@ fn disallowed(expr: &ast::Expr) -> Option<String> {
     if expression::has_subquery(expr) || expression::has_variable(expr) {
         return Some(String::new());
     }
-    expression::changing_function(expr).map(|name| format!(": {name}"))
+    expression::first_nondeterministic_function(expr).map(|name| format!(": {name}"))
 }
 
 /// Generates a constraint name such as `t_chk_2`.
@@ -76,7 +76,7 @@ fn generated_name(table: &TableInfo) -> Result<String> {
 /// # Errors
 ///
 /// Returns `TooLongIdent` if a generated name is too long.
-pub fn name_anew(table: &mut TableInfo) -> Result<()> {
+pub fn regenerate_names(table: &mut TableInfo) -> Result<()> {
     for check in std::mem::take(&mut table.checks) {
         table.checks.push(CheckInfo { name: generated_name(table)?, ..check });
     }
@@ -100,13 +100,13 @@ pub fn missing(name: &str) -> Error {
 ///
 /// Fails if a stored expression cannot be parsed.
 pub fn drop_with_column(table: &mut TableInfo, column: &str) -> Result<()> {
-    let mut kept = Vec::with_capacity(table.checks.len());
+    let mut retained = Vec::with_capacity(table.checks.len());
     for check in std::mem::take(&mut table.checks) {
         let names = expression::references(&check.expr)?;
         if names.is_empty() || !names.iter().all(|name| name.eq_ignore_ascii_case(column)) {
-            kept.push(check);
+            retained.push(check);
         }
     }
-    table.checks = kept;
+    table.checks = retained;
     Ok(())
 }

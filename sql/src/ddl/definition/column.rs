@@ -1,7 +1,7 @@
 //! Column definitions: types, defaults and attributes.
 
 use rutile_expr::convert::assignment;
-use rutile_expr::convert::assignment::Target;
+use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType, MysqlType};
 use rutile_expr::{EvalContext, OnBadValue, SqlMode};
 
@@ -9,7 +9,7 @@ use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, SchemaState};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ColumnDef, ColumnOption, DataType, Expr, Function, Literal, TypeName, UnaryOp};
 
-use super::expression::{self, Owner};
+use super::expression::{self, ExprOwner};
 use super::generated;
 use crate::ddl::types;
 
@@ -105,10 +105,10 @@ fn column_type(
         Err(Error::TooBigFieldLength { .. }) if may_grow => {
             let note =
                 Error::AutoConvert { column: def.name.clone(), from: from.to_string(), to: to.to_string() };
-            ctx.note(&rutile_expr::Error::refused(note.code(), note.to_string()));
+            ctx.note(&rutile_expr::Error::function(note.code(), note.to_string()));
             types::field_type(&def.name, &DataType { name, ..def.ty.clone() }, collate, table)
         }
-        found => found,
+        result => result,
     }
 }
 
@@ -131,7 +131,7 @@ fn apply_attribute(column: &mut BuiltColumn, option: &ColumnOption) -> Result<()
         ColumnOption::Unique => column.unique = true,
         ColumnOption::Comment(text) => info.comment.clone_from(text),
         ColumnOption::OnUpdate(expr) => {
-            if !now_fits(info, expr) {
+            if !is_matching_now(info, expr) {
                 return Err(Error::InvalidOnUpdate { column: info.name.clone() });
             }
             info.on_update_now = true;
@@ -176,7 +176,7 @@ pub fn check_name(name: &str) -> Result<()> {
 }
 
 /// Returns whether the expression is `CURRENT_TIMESTAMP` with the column's fractional-second precision.
-fn now_fits(info: &ColumnInfo, expr: &Expr) -> bool {
+fn is_matching_now(info: &ColumnInfo, expr: &Expr) -> bool {
     if !matches!(info.ty.tp, MysqlType::DateTime | MysqlType::Timestamp) {
         return false;
     }
@@ -209,12 +209,16 @@ pub fn default_of(
 ) -> Result<ColumnDefault> {
     let invalid = || Error::InvalidDefault { column: info.name.clone() };
     if parenthesized {
-        return Ok(ColumnDefault::Expr(expression::stored(Owner::Default(&info.name), expr, text, ctx)?));
+        return Ok(ColumnDefault::Expr(expression::stored(ExprOwner::Default(&info.name), expr, text, ctx)?));
     }
     if let Expr::Function(call) = expr
         && is_now(call)
     {
-        return if now_fits(info, expr) { Ok(ColumnDefault::CurrentTimestamp) } else { Err(invalid()) };
+        return if is_matching_now(info, expr) {
+            Ok(ColumnDefault::CurrentTimestamp)
+        } else {
+            Err(invalid())
+        };
     }
     let (value, ty) = literal_datum(expr).ok_or_else(invalid)?;
     if value.is_null() {
@@ -224,12 +228,12 @@ pub fn default_of(
     if info.ty.is_blob() || matches!(info.ty.tp, MysqlType::Json | MysqlType::Geometry | MysqlType::Vector) {
         let error = Error::BlobCantHaveDefault { column: info.name.clone() };
         if lenient && info.ty.is_blob() && value.as_bytes().is_some_and(<[u8]>::is_empty) {
-            ctx.warn(&rutile_expr::Error::refused(error.code(), error.to_string()));
+            ctx.warn(&rutile_expr::Error::function(error.code(), error.to_string()));
             return Ok(if info.ty.not_null { ColumnDefault::None } else { ColumnDefault::Null });
         }
         return Err(error);
     }
-    let target = Target { column: &info.name, row: 1, field_type: &info.ty };
+    let target = AssignTarget { column: &info.name, row: 1, field_type: &info.ty };
     let mut strict = strict_context(ctx);
     if lenient {
         strict.sql_mode = strict.sql_mode.without(SqlMode::NO_ZERO_DATE).without(SqlMode::NO_ZERO_IN_DATE);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use rutile_expr::EvalContext;
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 
 use rutile_catalog::model::TableInfo;
 use rutile_error::{Error, Result};
@@ -17,25 +17,25 @@ const PART_MAX: usize = 1024;
 /// # Errors
 ///
 /// Returns error 1628, 1629 or 1688 for an overlong comment in strict mode.
-pub fn fit(table: &mut TableInfo, eval: &EvalContext) -> Result<()> {
+pub fn enforce_limits(table: &mut TableInfo, eval: &EvalContext) -> Result<()> {
     let name = &table.name;
     let error = || Error::TooLongTableComment { table: name.clone(), max: TABLE_MAX };
-    fit_one(&mut table.comment, TABLE_MAX, error, eval)?;
+    enforce_limit(&mut table.comment, TABLE_MAX, error, eval)?;
     for column in &mut table.columns {
         let name = &column.name;
         let error = || Error::TooLongFieldComment { column: name.clone(), max: PART_MAX };
-        fit_one(&mut column.comment, PART_MAX, error, eval)?;
+        enforce_limit(&mut column.comment, PART_MAX, error, eval)?;
     }
     for index in table.indexes.iter_mut().filter(|index| index.comment.len() > PART_MAX) {
         let index = Arc::make_mut(index);
         let name = &index.name;
         let error = || Error::TooLongIndexComment { index: name.clone(), max: PART_MAX };
-        fit_one(&mut index.comment, PART_MAX, error, eval)?;
+        enforce_limit(&mut index.comment, PART_MAX, error, eval)?;
     }
     Ok(())
 }
 
-fn fit_one(
+fn enforce_limit(
     comment: &mut String,
     max: usize,
     error: impl FnOnce() -> Error,
@@ -50,7 +50,7 @@ fn fit_one(
     let message = error.to_string();
     // A statement may build its definition several times, so avoid duplicate warnings.
     if eval.warnings.list().iter().all(|warning| warning.message != message) {
-        eval.warnings.push(Level::Warning, error.code(), message);
+        eval.warnings.push(WarningLevel::Warning, error.code(), message);
     }
     Ok(())
 }

@@ -10,12 +10,12 @@ use rutile_catalog::model::{
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    CreateTable, IndexColumn, IndexDef, IndexKind, IndexOptions, IndexPart, TableConstraint,
+    CreateTable, IndexColumn, IndexDef, IndexKeyPart, IndexKind, IndexOptions, TableConstraint,
 };
 use rutile_planner::context::StatementContext;
 
 use super::column::{self, BuiltColumn};
-use super::foreign_key::{self, Definition, Place};
+use super::foreign_key::{self, ForeignKeyContext, ForeignKeyDef};
 use super::{check, comment, generated_key, index, key_expr, partition, table_options};
 use crate::ddl::types;
 
@@ -54,14 +54,14 @@ pub fn build_with(
         check_new_name(&columns, &def.name)?;
         columns.push(column::build(def, ColumnId(0), collation, &ctx.eval)?);
     }
-    let own = columns.len();
-    let mut kept = 0;
+    let declared = columns.len();
+    let mut moved = 0;
     for column in selected {
-        check_new_name(&columns[own - kept..], &column.name)?;
-        let same = |own: &BuiltColumn| own.info.name.to_lowercase() == column.name.to_lowercase();
-        let placed = match columns[..own - kept].iter().position(same) {
+        check_new_name(&columns[declared - moved..], &column.name)?;
+        let same = |other: &BuiltColumn| other.info.name.to_lowercase() == column.name.to_lowercase();
+        let placed = match columns[..declared - moved].iter().position(same) {
             Some(position) => {
-                kept += 1;
+                moved += 1;
                 columns.remove(position)
             }
             None => BuiltColumn::plain(column.clone()),
@@ -109,23 +109,23 @@ pub fn build_with(
         change: None,
         locks: Vec::new(),
     };
-    options.keep(&mut table.options);
+    options.merge_into(&mut table.options);
     table.handle = index::handle_kind(table.primary().map(|primary| &**primary), &table.columns);
     for def in &create.columns {
-        check::all_of_column(&mut table, def, &ctx.eval)?;
+        check::add_column_checks(&mut table, def, &ctx.eval)?;
     }
     for constraint in &create.constraints {
         if let TableConstraint::Check { name, expr, text, enforced } = constraint {
             check::add(&mut table, name.as_ref(), expr, text, *enforced, &ctx.eval)?;
         }
     }
-    comment::fit(&mut table, &ctx.eval)?;
+    comment::enforce_limits(&mut table, &ctx.eval)?;
     check_table(&table)?;
     if let Some(clause) = &create.partition {
         if create.temporary {
             return Err(partition::no_temporary());
         }
-        partition::divide(&mut table, clause, ctx)?;
+        partition::set_partitioning(&mut table, clause, ctx)?;
     }
     Ok(table)
 }
@@ -140,16 +140,20 @@ fn check_new_name(columns: &[BuiltColumn], name: &str) -> Result<()> {
 /// # Errors
 ///
 /// Fails if a foreign key or its index is invalid.
-pub fn add_foreign_keys(table: &mut TableInfo, create: &CreateTable, place: Place<'_>) -> Result<()> {
-    let mut definitions: Vec<Definition> =
-        create.columns.iter().flat_map(Definition::all_of_column).collect();
+pub fn add_foreign_keys(
+    table: &mut TableInfo,
+    create: &CreateTable,
+    fk_context: ForeignKeyContext<'_>,
+) -> Result<()> {
+    let mut definitions: Vec<ForeignKeyDef> =
+        create.columns.iter().flat_map(ForeignKeyDef::all_of_column).collect();
     for constraint in &create.constraints {
         if let TableConstraint::ForeignKey { name, index, columns, reference } = constraint {
-            definitions.push(Definition::of_table(name.as_ref(), index.as_ref(), columns, reference)?);
+            definitions.push(ForeignKeyDef::of_table(name.as_ref(), index.as_ref(), columns, reference)?);
         }
     }
     for definition in &definitions {
-        let (key, index) = foreign_key::build(definition, table, place)?;
+        let (key, index) = foreign_key::build(definition, table, fk_context)?;
         if let Some(index) = index {
             crate::ddl::alter::indexes::push_index(table, &index)?;
         }
@@ -176,7 +180,7 @@ fn index_defs(create: &CreateTable, columns: &[BuiltColumn]) -> Result<Vec<Index
         kind,
         name: None,
         columns: vec![IndexColumn {
-            part: IndexPart::Column { name: name.into(), length: None },
+            part: IndexKeyPart::Column { name: name.into(), length: None },
             desc: false,
         }],
         options: IndexOptions::default(),
@@ -208,7 +212,7 @@ fn index_defs(create: &CreateTable, columns: &[BuiltColumn]) -> Result<Vec<Index
 fn make_primary_not_null(columns: &mut [BuiltColumn], defs: &[IndexDef]) -> Result<()> {
     let Some(primary) = defs.iter().find(|def| def.kind == IndexKind::Primary) else { return Ok(()) };
     for part in &primary.columns {
-        let IndexPart::Column { name, .. } = &part.part else { continue };
+        let IndexKeyPart::Column { name, .. } = &part.part else { continue };
         let Some(column) = columns.iter_mut().find(|c| c.info.name.to_lowercase() == name.to_lowercase())
         else {
             continue;

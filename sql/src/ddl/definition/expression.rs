@@ -8,7 +8,7 @@ use rutile_parser::ast::Expr as E;
 
 /// The part of a table definition that an expression belongs to, with its name.
 #[derive(Clone, Copy)]
-pub enum Owner<'a> {
+pub enum ExprOwner<'a> {
     /// `DEFAULT (expression)` of this column.
     Default(&'a str),
     /// The value of this generated column.
@@ -19,7 +19,7 @@ pub enum Owner<'a> {
 
 /// Functions that have side effects or depend on session state. They are not allowed in any stored
 /// expression.
-const OF_THE_STATEMENT: [&str; 17] = [
+const STATEFUL_FUNCTIONS: [&str; 17] = [
     "benchmark",
     "found_rows",
     "get_lock",
@@ -40,7 +40,7 @@ const OF_THE_STATEMENT: [&str; 17] = [
 ];
 
 /// Functions whose result depends on the time, the user or randomness. They are allowed only in defaults.
-const OF_THE_MOMENT: [&str; 20] = [
+const NONDETERMINISTIC_FUNCTIONS: [&str; 20] = [
     "connection_id",
     "curdate",
     "current_role",
@@ -64,9 +64,10 @@ const OF_THE_MOMENT: [&str; 20] = [
 ];
 
 /// Returns the canonical name of the first nondeterministic or stateful function in an expression.
-pub fn changing_function(expr: &ast::Expr) -> Option<String> {
-    let is_one = |name: &str| OF_THE_STATEMENT.contains(&name) || OF_THE_MOMENT.contains(&name);
-    functions(expr).into_iter().find(|name| is_one(name))
+pub fn first_nondeterministic_function(expr: &ast::Expr) -> Option<String> {
+    let is_disallowed =
+        |name: &str| STATEFUL_FUNCTIONS.contains(&name) || NONDETERMINISTIC_FUNCTIONS.contains(&name);
+    functions(expr).into_iter().find(|name| is_disallowed(name))
 }
 
 /// Returns the columns whose values or defaults a stored expression references.
@@ -103,16 +104,16 @@ pub fn has_variable(expr: &ast::Expr) -> bool {
     expr.any(&mut |part| matches!(part, E::UserVar(_) | E::SystemVar { .. } | E::Assign { .. }))
 }
 
-impl Owner<'_> {
-    fn disallows(self, function: &str) -> Error {
+impl ExprOwner<'_> {
+    fn disallowed_function(self, function: &str) -> Error {
         match self {
             // MySQL does not name the function in this message.
-            Owner::KeyPart(name) => Error::FunctionalIndexFunctionIsNotAllowed { index: name.to_owned() },
-            Owner::Default(name) => Error::DefaultValGeneratedNamedFunctionIsNotAllowed {
+            ExprOwner::KeyPart(name) => Error::FunctionalIndexFunctionIsNotAllowed { index: name.to_owned() },
+            ExprOwner::Default(name) => Error::DefaultValGeneratedNamedFunctionIsNotAllowed {
                 column: name.to_owned(),
                 function: function.to_owned(),
             },
-            Owner::Generated(name) => Error::GeneratedColumnNamedFunctionIsNotAllowed {
+            ExprOwner::Generated(name) => Error::GeneratedColumnNamedFunctionIsNotAllowed {
                 column: name.to_owned(),
                 function: function.to_owned(),
             },
@@ -121,15 +122,15 @@ impl Owner<'_> {
 
     fn name(&self) -> &str {
         match self {
-            Owner::Default(name) | Owner::Generated(name) | Owner::KeyPart(name) => name,
+            ExprOwner::Default(name) | ExprOwner::Generated(name) | ExprOwner::KeyPart(name) => name,
         }
     }
 
     fn allows(self, function: &str) -> bool {
         match self {
-            Owner::Default(_) => !OF_THE_STATEMENT.contains(&function),
-            Owner::Generated(_) | Owner::KeyPart(_) => {
-                !OF_THE_STATEMENT.contains(&function) && !OF_THE_MOMENT.contains(&function)
+            ExprOwner::Default(_) => !STATEFUL_FUNCTIONS.contains(&function),
+            ExprOwner::Generated(_) | ExprOwner::KeyPart(_) => {
+                !STATEFUL_FUNCTIONS.contains(&function) && !NONDETERMINISTIC_FUNCTIONS.contains(&function)
             }
         }
     }
@@ -140,25 +141,27 @@ impl Owner<'_> {
 /// # Errors
 ///
 /// Fails if the expression contains a variable, subquery, row value, aggregate or disallowed function.
-pub fn stored(owner: Owner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalContext) -> Result<String> {
+pub fn stored(owner: ExprOwner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalContext) -> Result<String> {
     if has_variable(expr) {
         // MySQL uses this message for generated columns too.
         return Err(Error::DefaultValGeneratedVariables { column: owner.name().to_owned() });
     }
     if has_subquery(expr) {
         return Err(match owner {
-            Owner::Default(name) => {
+            ExprOwner::Default(name) => {
                 Error::DefaultValGeneratedFunctionIsNotAllowed { column: name.to_owned() }
             }
-            Owner::Generated(name) => Error::GeneratedColumnFunctionIsNotAllowed { column: name.to_owned() },
-            Owner::KeyPart(name) => Error::FunctionalIndexFunctionIsNotAllowed { index: name.to_owned() },
+            ExprOwner::Generated(name) => {
+                Error::GeneratedColumnFunctionIsNotAllowed { column: name.to_owned() }
+            }
+            ExprOwner::KeyPart(name) => Error::FunctionalIndexFunctionIsNotAllowed { index: name.to_owned() },
         });
     }
     if matches!(expr, E::Row(_)) {
         return Err(match owner {
-            Owner::Default(name) => Error::DefaultValGeneratedRowValue { column: name.to_owned() },
-            Owner::Generated(name) => Error::GeneratedColumnRowValue { column: name.to_owned() },
-            Owner::KeyPart(name) => Error::FunctionalIndexRowValueIsNotAllowed { index: name.to_owned() },
+            ExprOwner::Default(name) => Error::DefaultValGeneratedRowValue { column: name.to_owned() },
+            ExprOwner::Generated(name) => Error::GeneratedColumnRowValue { column: name.to_owned() },
+            ExprOwner::KeyPart(name) => Error::FunctionalIndexRowValueIsNotAllowed { index: name.to_owned() },
         });
     }
     for name in functions(expr) {
@@ -167,8 +170,8 @@ pub fn stored(owner: Owner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalContex
         }
         let known = rutile_expr::registry::exists(&name);
         if !known || !owner.allows(&name) {
-            let known = known || OF_THE_STATEMENT.contains(&name.as_str());
-            return Err(owner.disallows(&if known { name } else { format!("`{name}`") }));
+            let known = known || STATEFUL_FUNCTIONS.contains(&name.as_str());
+            return Err(owner.disallowed_function(&if known { name } else { format!("`{name}`") }));
         }
     }
     let charset = ctx.connection_collation.charset().name();

@@ -5,27 +5,33 @@ use std::sync::Arc;
 use rutile_expr::types::FieldType;
 
 use rutile_catalog::model::{
-    Change, ColumnId, ForeignKeyInfo, IndexInfo, InfoSchema, ReferenceAction, SchemaState, TableId, TableInfo,
+    CatalogChange, ColumnId, ForeignKeyInfo, IndexInfo, InfoSchema, ReferentialAction, SchemaState, TableId,
+    TableInfo,
 };
 use rutile_catalog::table::foreign_key::name_of;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
-use rutile_parser::ast::{IndexColumn, IndexDef, IndexKind, IndexOptions, IndexPart, Reference};
+use rutile_parser::ast::{IndexColumn, IndexDef, IndexKeyPart, IndexKind, IndexOptions, Reference};
 use rutile_planner::context::StatementContext;
 
 /// A foreign key as declared on a column or as a table constraint.
 #[derive(Clone)]
-pub struct Definition {
+pub struct ForeignKeyDef {
     name: Option<String>,
     index: Option<String>,
     columns: Vec<String>,
     reference: Reference,
 }
 
-impl Definition {
+impl ForeignKeyDef {
     /// `column … REFERENCES …`
-    pub fn of_column(column: &str, reference: &Reference) -> Definition {
-        Definition { name: None, index: None, columns: vec![column.to_owned()], reference: reference.clone() }
+    pub fn of_column(column: &str, reference: &Reference) -> ForeignKeyDef {
+        ForeignKeyDef {
+            name: None,
+            index: None,
+            columns: vec![column.to_owned()],
+            reference: reference.clone(),
+        }
     }
 
     /// `[CONSTRAINT name] FOREIGN KEY [index] (columns) REFERENCES …`
@@ -38,15 +44,20 @@ impl Definition {
         index: Option<&String>,
         columns: &[IndexColumn],
         reference: &Reference,
-    ) -> Result<Definition> {
+    ) -> Result<ForeignKeyDef> {
         let columns = names(columns)?;
-        Ok(Definition { name: name.cloned(), index: index.cloned(), columns, reference: reference.clone() })
+        Ok(ForeignKeyDef {
+            name: name.cloned(),
+            index: index.cloned(),
+            columns,
+            reference: reference.clone(),
+        })
     }
 
     /// Returns the foreign keys declared in a column definition.
-    pub fn all_of_column(def: &ast::ColumnDef) -> impl Iterator<Item = Definition> {
+    pub fn all_of_column(def: &ast::ColumnDef) -> impl Iterator<Item = ForeignKeyDef> {
         def.options.iter().filter_map(|option| match option {
-            ast::ColumnOption::References(reference) => Some(Definition::of_column(&def.name, reference)),
+            ast::ColumnOption::References(reference) => Some(ForeignKeyDef::of_column(&def.name, reference)),
             _ => None,
         })
     }
@@ -54,28 +65,28 @@ impl Definition {
 
 fn names(columns: &[IndexColumn]) -> Result<Vec<String>> {
     let name = |column: &IndexColumn| match &column.part {
-        IndexPart::Column { name, .. } => Ok(name.clone()),
-        IndexPart::Expr { .. } => Err(Error::not_supported("an expression in a foreign key")),
+        IndexKeyPart::Column { name, .. } => Ok(name.clone()),
+        IndexKeyPart::Expr { .. } => Err(Error::not_supported("an expression in a foreign key")),
     };
     columns.iter().map(name).collect()
 }
 
 /// The context in which a table's foreign keys are resolved and validated.
 #[derive(Clone, Copy)]
-pub struct Place<'a> {
+pub struct ForeignKeyContext<'a> {
     pub schema: &'a InfoSchema,
     pub database: &'a str,
     /// `foreign_key_checks`
     pub checks: bool,
 }
 
-impl<'a> Place<'a> {
+impl<'a> ForeignKeyContext<'a> {
     /// Creates the context for a table in `database`.
-    pub fn of(schema: &'a InfoSchema, database: &'a str, ctx: &StatementContext) -> Place<'a> {
-        Place { schema, database, checks: ctx.settings.foreign_key_checks }
+    pub fn new(schema: &'a InfoSchema, database: &'a str, ctx: &StatementContext) -> ForeignKeyContext<'a> {
+        ForeignKeyContext { schema, database, checks: ctx.settings.foreign_key_checks }
     }
 
-    fn is(&self, table: &TableInfo, database: &str, name: &str) -> bool {
+    fn names_table(&self, table: &TableInfo, database: &str, name: &str) -> bool {
         self.database.eq_ignore_ascii_case(database) && table.name.eq_ignore_ascii_case(name)
     }
 }
@@ -88,33 +99,33 @@ impl<'a> Place<'a> {
 /// Fails if the name is taken, a column or the parent is missing, or the key is incompatible with either
 /// table.
 pub fn build(
-    def: &Definition,
+    def: &ForeignKeyDef,
     table: &TableInfo,
-    place: Place<'_>,
+    context: ForeignKeyContext<'_>,
 ) -> Result<(Option<ForeignKeyInfo>, Option<IndexDef>)> {
     let name = match &def.name {
         Some(name) => name.clone(),
         None => generated_name(table),
     };
-    check_name_free(&name, table, place)?;
+    check_name_free(&name, table, context)?;
     let mut columns: Vec<ColumnId> = Vec::with_capacity(def.columns.len());
     for column in &def.columns {
         let offset = table.column_offset(column);
         let offset = offset.ok_or_else(|| Error::KeyColumnMissing { column: column.clone() })?;
         columns.push(table.columns[offset].id);
     }
-    let serves = |index: &Arc<IndexInfo>| index.serves_foreign_key(&columns);
-    let index = (!table.indexes.iter().any(serves)).then(|| index_for(def, table));
-    if !table.has_foreign_keys() {
+    let supports_key = |index: &Arc<IndexInfo>| index.serves_foreign_key(&columns);
+    let index = (!table.indexes.iter().any(supports_key)).then(|| index_for(def, table));
+    if !table.supports_foreign_keys() {
         return Ok((None, index));
     }
     let reference = &def.reference;
-    let parent_database = reference.table.schema.clone().unwrap_or_else(|| place.database.to_owned());
+    let parent_database = reference.table.schema.clone().unwrap_or_else(|| context.database.to_owned());
     let parent_name = reference.table.name.clone();
-    let parent = match place.is(table, &parent_database, &parent_name) {
+    let parent = match context.names_table(table, &parent_database, &parent_name) {
         true => Some(table),
         false => {
-            let found = place.schema.table(&parent_database, &parent_name);
+            let found = context.schema.table(&parent_database, &parent_name);
             found.filter(|parent| parent.view.is_none()).map(|parent| &**parent)
         }
     };
@@ -128,7 +139,7 @@ pub fn build(
         let primary = parent.primary().into_iter().flat_map(|primary| &primary.columns);
         parent_columns = primary.map(|part| parent.columns[part.offset].name.clone()).collect();
     }
-    if parent.is_none() && (place.checks || parent_columns.is_empty()) {
+    if parent.is_none() && (context.checks || parent_columns.is_empty()) {
         return Err(Error::CannotOpenParent { table: parent_name });
     }
     if parent_columns.len() != columns.len() {
@@ -149,14 +160,14 @@ pub fn build(
     check_generated(table, &key)?;
     if let Some(parent) = parent {
         check_parent(table, &key, parent)?;
-        spell_as(&mut key, parent, place);
+        normalize_parent_names(&mut key, parent, context);
     }
     Ok((Some(key), index))
 }
 
 /// Normalizes the key's parent names to the spelling in the parent's definition.
-fn spell_as(key: &mut ForeignKeyInfo, parent: &TableInfo, place: Place<'_>) {
-    if let Some(database) = place.schema.database(&key.parent_database) {
+fn normalize_parent_names(key: &mut ForeignKeyInfo, parent: &TableInfo, context: ForeignKeyContext<'_>) {
+    if let Some(database) = context.schema.database(&key.parent_database) {
         key.parent_database.clone_from(&database.info.name);
     }
     key.parent.clone_from(&parent.name);
@@ -172,9 +183,9 @@ fn spell_as(key: &mut ForeignKeyInfo, parent: &TableInfo, place: Place<'_>) {
 /// # Errors
 ///
 /// Returns error 3776 otherwise.
-pub fn check_engine(old: &TableInfo, new: &TableInfo, place: Place<'_>) -> Result<()> {
-    let has_keys = !old.foreign_keys.is_empty() || !place.schema.referrers(old.id).is_empty();
-    if new.has_foreign_keys() || !has_keys {
+pub fn check_engine(old: &TableInfo, new: &TableInfo, context: ForeignKeyContext<'_>) -> Result<()> {
+    let has_keys = !old.foreign_keys.is_empty() || !context.schema.referrers(old.id).is_empty();
+    if new.supports_foreign_keys() || !has_keys {
         return Ok(());
     }
     Err(Error::FkCannotChangeEngine)
@@ -193,8 +204,9 @@ fn number_of_generated(table: &str, key: &str) -> Option<u64> {
 }
 
 /// Checks that the foreign key name is unique within the database.
-fn check_name_free(name: &str, table: &TableInfo, place: Place<'_>) -> Result<()> {
-    let others = place.schema.database(place.database).into_iter().flat_map(|entry| entry.tables.values());
+fn check_name_free(name: &str, table: &TableInfo, context: ForeignKeyContext<'_>) -> Result<()> {
+    let others =
+        context.schema.database(context.database).into_iter().flat_map(|entry| entry.tables.values());
     let others = others.filter(|other| other.id != table.id).flat_map(|other| &other.foreign_keys);
     match others.chain(&table.foreign_keys).any(|key| key.name.eq_ignore_ascii_case(name)) {
         true => Err(Error::DupForeignKeyName { name: name.to_owned() }),
@@ -204,7 +216,7 @@ fn check_name_free(name: &str, table: &TableInfo, place: Place<'_>) -> Result<()
 
 /// Checks that the columns of a SET NULL action are nullable.
 fn check_nullable(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
-    if ![key.on_delete, key.on_update].contains(&ReferenceAction::SetNull) {
+    if ![key.on_delete, key.on_update].contains(&ReferentialAction::SetNull) {
         return Ok(());
     }
     match table.columns.iter().find(|column| column.ty.not_null && key.columns.contains(&column.id)) {
@@ -217,7 +229,7 @@ fn check_nullable(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
 
 /// Checks that the key and its referential actions do not conflict with generated columns.
 fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
-    use ReferenceAction::{Cascade, SetNull};
+    use ReferentialAction::{Cascade, SetNull};
     for column in table.columns.iter().filter(|column| key.columns.contains(&column.id)) {
         if column.is_virtual() {
             let (name, column) = (key.name.clone(), column.name.clone());
@@ -247,22 +259,24 @@ fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
 /// Checks that the parent has the referenced columns, with compatible types and a unique key on them.
 fn check_parent(table: &TableInfo, key: &ForeignKeyInfo, parent: &TableInfo) -> Result<()> {
     let mut referenced = Vec::with_capacity(key.columns.len());
-    for (own, name) in key.columns.iter().zip(&key.parent_columns) {
+    for (child_id, name) in key.columns.iter().zip(&key.parent_columns) {
         let Some(offset) = parent.column_offset(name) else {
             let (column, name, table) = (name.clone(), key.name.clone(), parent.name.clone());
             return Err(Error::NoReferencedColumn { column, name, table });
         };
-        let theirs = &parent.columns[offset];
-        if theirs.is_virtual() {
-            let (name, column) = (key.name.clone(), theirs.name.clone());
+        let parent_column = &parent.columns[offset];
+        if parent_column.is_virtual() {
+            let (name, column) = (key.name.clone(), parent_column.name.clone());
             return Err(Error::ForeignKeyUsesVirtual { name, column });
         }
-        let own = table.columns.iter().find(|column| column.id == *own);
-        if let Some(own) = own.filter(|own| !is_compatible(&own.ty, &theirs.ty)) {
-            let (column, referenced) = (own.name.clone(), theirs.name.clone());
+        let child_column = table.columns.iter().find(|column| column.id == *child_id);
+        if let Some(own) =
+            child_column.filter(|child_column| !is_compatible(&child_column.ty, &parent_column.ty))
+        {
+            let (column, referenced) = (own.name.clone(), parent_column.name.clone());
             return Err(Error::IncompatibleReference { column, referenced, name: key.name.clone() });
         }
-        referenced.push(theirs.id);
+        referenced.push(parent_column.id);
     }
     match parent.unique_key_of(&referenced) {
         Some(_) => Ok(()),
@@ -270,24 +284,24 @@ fn check_parent(table: &TableInfo, key: &ForeignKeyInfo, parent: &TableInfo) -> 
     }
 }
 
-fn is_compatible(own: &FieldType, theirs: &FieldType) -> bool {
-    if own.is_string() && theirs.is_string() && own.elems.is_none() && theirs.elems.is_none() {
-        return own.collation == theirs.collation;
+fn is_compatible(child: &FieldType, parent: &FieldType) -> bool {
+    if child.is_string() && parent.is_string() && child.elems.is_none() && parent.elems.is_none() {
+        return child.collation == parent.collation;
     }
-    own.tp == theirs.tp && own.unsigned == theirs.unsigned
+    child.tp == parent.tp && child.unsigned == parent.unsigned
 }
 
 /// Returns the implicit index of a key, named after the constraint, the given index name, or its first
 /// column.
-fn index_for(def: &Definition, table: &TableInfo) -> IndexDef {
+fn index_for(def: &ForeignKeyDef, table: &TableInfo) -> IndexDef {
     let column = |name: &String| IndexColumn {
-        part: IndexPart::Column { name: name.clone(), length: None },
+        part: IndexKeyPart::Column { name: name.clone(), length: None },
         desc: false,
     };
-    let wanted = def.name.clone().or_else(|| def.index.clone());
+    let requested = def.name.clone().or_else(|| def.index.clone());
     IndexDef {
         kind: IndexKind::Plain,
-        name: wanted.filter(|name| table.index(name).is_none()),
+        name: requested.filter(|name| table.index(name).is_none()),
         columns: def.columns.iter().map(column).collect(),
         options: IndexOptions { generated: true, ..IndexOptions::default() },
     }
@@ -312,9 +326,9 @@ pub fn parents(keys: &[ForeignKeyInfo], table: TableId, schema: &InfoSchema) -> 
 
 /// Bumps the version of these tables. Writers that use an older version do not know about the new child and
 /// must be waited for.
-pub fn anew(tables: &[TableId], schema: &InfoSchema) -> Vec<Change> {
-    let known = tables.iter().filter_map(|table| schema.table_by_id(*table));
-    known.map(|(database, table)| Change::PutTable(database.id, Arc::clone(table))).collect()
+pub fn bump_versions(tables: &[TableId], schema: &InfoSchema) -> Vec<CatalogChange> {
+    let existing = tables.iter().filter_map(|table| schema.table_by_id(*table));
+    existing.map(|(database, table)| CatalogChange::PutTable(database.id, Arc::clone(table))).collect()
 }
 
 /// Propagates a table change or rename to foreign keys. Validates the table's own keys and those that
@@ -324,23 +338,23 @@ pub fn anew(tables: &[TableId], schema: &InfoSchema) -> Vec<Change> {
 /// # Errors
 ///
 /// Fails if the change removes or alters a column or index that a foreign key needs.
-pub fn follow(
+pub fn propagate(
     old: Option<&TableInfo>,
     new: &mut TableInfo,
     to: &str,
-    place: Place<'_>,
-) -> Result<Vec<Change>> {
+    context: ForeignKeyContext<'_>,
+) -> Result<Vec<CatalogChange>> {
     if let Some(old) = old {
         check_own(old, new)?;
-        rename_own(old, new, to, place);
+        rename_own(old, new, to, context);
     }
     let referrers: Vec<_> = match old {
-        Some(old) => place.schema.referrers(old.id).to_vec(),
-        None => place.schema.waiting_for(to, &new.name),
+        Some(old) => context.schema.referrers(old.id).to_vec(),
+        None => context.schema.referrers_by_name(to, &new.name),
     };
     let mut changed: Vec<(Arc<rutile_catalog::model::DatabaseInfo>, TableInfo)> = Vec::new();
-    let own = old.map_or(new.id, |old| old.id);
-    for referrer in referrers.iter().filter(|referrer| referrer.table.id != own) {
+    let table_id = old.map_or(new.id, |old| old.id);
+    for referrer in referrers.iter().filter(|referrer| referrer.table.id != table_id) {
         let position = match changed.iter().position(|(_, table)| table.id == referrer.table.id) {
             Some(position) => position,
             None => {
@@ -362,24 +376,24 @@ pub fn follow(
         child.foreign_keys[referrer.key] = key;
     }
     let is_new = |(_, table): &(_, TableInfo)| {
-        place.schema.table_by_id(table.id).is_none_or(|(_, known)| **known != *table)
+        context.schema.table_by_id(table.id).is_none_or(|(_, current)| **current != *table)
     };
     let changed = changed.into_iter().filter(is_new);
-    Ok(changed.map(|(database, table)| Change::PutTable(database.id, Arc::new(table))).collect())
+    Ok(changed.map(|(database, table)| CatalogChange::PutTable(database.id, Arc::new(table))).collect())
 }
 
 /// Returns the error for dropping an index that a foreign key needs.
 fn needed_index(old: &TableInfo, new: &TableInfo) -> Error {
-    let gone = old.indexes.iter().find(|index| new.indexes.iter().all(|other| other.id != index.id));
-    Error::IndexNeededByForeignKey { index: gone.map(|index| index.name.clone()).unwrap_or_default() }
+    let dropped = old.indexes.iter().find(|index| new.indexes.iter().all(|other| other.id != index.id));
+    Error::IndexNeededByForeignKey { index: dropped.map(|index| index.name.clone()).unwrap_or_default() }
 }
 
 /// Checks that the table's own foreign keys still have their columns and an index.
 fn check_own(old: &TableInfo, new: &TableInfo) -> Result<()> {
     for key in &new.foreign_keys {
-        let is_kept = |id: &ColumnId| new.columns.iter().any(|column| column.id == *id);
-        if let Some(gone) = key.columns.iter().find(|id| !is_kept(id)) {
-            let column = old.columns.iter().find(|column| column.id == *gone);
+        let exists = |id: &ColumnId| new.columns.iter().any(|column| column.id == *id);
+        if let Some(dropped) = key.columns.iter().find(|id| !exists(id)) {
+            let column = old.columns.iter().find(|column| column.id == *dropped);
             let column = column.map(|column| column.name.clone()).unwrap_or_default();
             return Err(Error::ForeignKeyNeedsColumn { column, name: key.name.clone() });
         }
@@ -393,7 +407,7 @@ fn check_own(old: &TableInfo, new: &TableInfo) -> Result<()> {
 }
 
 /// Updates self-referencing keys, and constraint names generated from the table name.
-fn rename_own(old: &TableInfo, new: &mut TableInfo, to: &str, place: Place<'_>) {
+fn rename_own(old: &TableInfo, new: &mut TableInfo, to: &str, context: ForeignKeyContext<'_>) {
     let (columns, name) = (new.columns.clone(), new.name.clone());
     for check in &mut new.checks {
         if let Some(number) = check.name.strip_prefix(&format!("{}_chk_", old.name)) {
@@ -404,7 +418,7 @@ fn rename_own(old: &TableInfo, new: &mut TableInfo, to: &str, place: Place<'_>) 
         if let Some(number) = number_of_generated(&old.name, &key.name) {
             key.name = format!("{name}_ibfk_{number}");
         }
-        if place.is(old, &key.parent_database, &key.parent) {
+        if context.names_table(old, &key.parent_database, &key.parent) {
             key.parent_database = to.to_owned();
             key.parent.clone_from(&name);
             for column in &mut key.parent_columns {

@@ -2,7 +2,7 @@
 
 use rutile_expr::EvalContext;
 
-use super::expression::{self, Owner};
+use super::expression::{self, ExprOwner};
 use rutile_catalog::model::{ColumnInfo, GeneratedColumn, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -32,7 +32,7 @@ pub fn of_column(def: &ast::ColumnDef, ctx: &EvalContext) -> Result<Option<Gener
         return Err(Error::WrongUsage { left: attribute.into(), right: "generated column".into() });
     }
     Ok(Some(GeneratedColumn {
-        expr: expression::stored(Owner::Generated(&def.name), expr, text, ctx)?,
+        expr: expression::stored(ExprOwner::Generated(&def.name), expr, text, ctx)?,
         stored,
     }))
 }

@@ -27,8 +27,9 @@ fn is_on(ctx: &StatementContext, variable: &str) -> bool {
 /// violated.
 pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<Cow<'c, CreateTable>> {
     use ColumnOption as O;
-    let has =
-        |wanted: &dyn Fn(&O) -> bool| create.columns.iter().any(|column| column.options.iter().any(wanted));
+    let has = |predicate: &dyn Fn(&O) -> bool| {
+        create.columns.iter().any(|column| column.options.iter().any(predicate))
+    };
     let is_primary = |constraint: &TableConstraint| matches!(constraint, TableConstraint::Index(index) if index.kind == IndexKind::Primary);
     if has(&|option| matches!(option, O::PrimaryKey | O::Key)) || create.constraints.iter().any(is_primary) {
         return Ok(Cow::Borrowed(create));

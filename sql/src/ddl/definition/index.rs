@@ -4,7 +4,7 @@ use rutile_expr::types::MysqlType;
 
 use rutile_catalog::model::{ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, SchemaState};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{IndexDef, IndexKind, IndexPart};
+use rutile_parser::ast::{IndexDef, IndexKeyPart, IndexKind};
 
 pub const KEYS_MAX: usize = 64;
 const KEY_PARTS_MAX: usize = 16;
@@ -38,7 +38,7 @@ pub fn build(
     let primary = def.kind == IndexKind::Primary;
     let mut parts = Vec::with_capacity(def.columns.len());
     for part in &def.columns {
-        let IndexPart::Column { name, length } = &part.part else {
+        let IndexKeyPart::Column { name, length } = &part.part else {
             return Err(Error::internal("functional key part has no hidden column"));
         };
         let (offset, column) =
@@ -171,8 +171,8 @@ pub fn sort(indexes: &mut [std::sync::Arc<IndexInfo>], columns: &[ColumnInfo]) {
             (_, true, true) => 2,
             _ => 3,
         };
-        let cut = index.unique && any(&|part| part.prefix.is_some());
-        (class, cut, any(&|part| columns[part.offset].is_virtual()))
+        let has_prefix = index.unique && any(&|part| part.prefix.is_some());
+        (class, has_prefix, any(&|part| columns[part.offset].is_virtual()))
     });
 }
 

@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
-use rutile_expr::result_metadata::shown_type;
+use rutile_expr::result_metadata::result_metadata_type;
 use rutile_expr::types::{Collation, FieldType, MysqlType};
 
-use super::expression::{self, Owner};
+use super::expression::{self, ExprOwner};
 use super::index::FUNCTIONAL;
 use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, GeneratedColumn, IndexInfo, SchemaState};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
-use rutile_parser::ast::{IndexDef, IndexKind, IndexPart};
+use rutile_parser::ast::{IndexDef, IndexKeyPart, IndexKind};
 use rutile_planner::binder::{BindContext, bind_over_columns};
 use rutile_planner::context::StatementContext;
 
@@ -20,7 +20,7 @@ const CHARS_MAX: u32 = 16_383;
 
 /// Returns whether an index definition has functional key parts.
 pub fn has_any(def: &IndexDef) -> bool {
-    def.columns.iter().any(|part| matches!(part.part, IndexPart::Expr { .. }))
+    def.columns.iter().any(|part| matches!(part.part, IndexKeyPart::Expr { .. }))
 }
 
 /// Checks that the index kind allows functional key parts.
@@ -57,8 +57,8 @@ pub fn with_columns(
     let index = def.name.clone().unwrap_or_else(|| FUNCTIONAL.to_owned());
     let mut multi = false;
     for (position, part) in def.columns.iter_mut().enumerate() {
-        let IndexPart::Expr { expr, text } = &part.part else { continue };
-        let values = judge(&index, expr, text, columns, ctx)?;
+        let IndexKeyPart::Expr { expr, text } = &part.part else { continue };
+        let values = validate(&index, expr, text, columns, ctx)?;
         if values.elements.is_some() {
             if part.desc {
                 let (left, right) = ("multi-valued index".to_owned(), "explicit index order".to_owned());
@@ -73,13 +73,13 @@ pub fn with_columns(
         let name = names.find(is_free).unwrap_or_default();
         columns.push(hidden(*next_id, name.clone(), values));
         *next_id = ColumnId(next_id.0 + 1);
-        part.part = IndexPart::Column { name, length: None };
+        part.part = IndexKeyPart::Column { name, length: None };
     }
     Ok(def)
 }
 
 /// The expression and type of a functional key part.
-struct Values {
+struct KeyPartExpr {
     /// The stored text of the expression.
     expr: String,
     ty: FieldType,
@@ -88,17 +88,17 @@ struct Values {
 }
 
 /// Validates the expression of a key part and derives its type.
-fn judge(
+fn validate(
     index: &str,
     expr: &ast::Expr,
     text: &str,
     columns: &[ColumnInfo],
     ctx: &StatementContext,
-) -> Result<Values> {
+) -> Result<KeyPartExpr> {
     if matches!(expr, ast::Expr::Column(_)) {
         return Err(Error::FunctionalIndexOnField);
     }
-    let stored = expression::stored(Owner::KeyPart(index), expr, text, &ctx.eval)?;
+    let stored = expression::stored(ExprOwner::KeyPart(index), expr, text, &ctx.eval)?;
     for name in expr.column_names() {
         let column = columns.iter().find(|c| !c.hidden && c.name.eq_ignore_ascii_case(&name.name));
         let column = column.ok_or_else(|| Error::bad_field(&name.name, "functional index"))?;
@@ -108,29 +108,29 @@ fn judge(
     }
     let context = BindContext { statement: ctx, param_types: &[] };
     if let ast::Expr::Cast { expr, ty, array: true } = expr {
-        let one = ast::Expr::Cast { expr: expr.clone(), ty: ty.clone(), array: false };
-        let one = expression::stored(Owner::KeyPart(index), &one, text, &ctx.eval)?;
-        let elements = element_type(bind_over_columns(&one, columns, context)?.field_type(), ty)?;
+        let element_cast = ast::Expr::Cast { expr: expr.clone(), ty: ty.clone(), array: false };
+        let element_cast = expression::stored(ExprOwner::KeyPart(index), &element_cast, text, &ctx.eval)?;
+        let elements = element_type(bind_over_columns(&element_cast, columns, context)?.field_type(), ty)?;
         let ty = FieldType::new(MysqlType::Json);
-        return Ok(Values { expr: stored, ty, elements: Some(elements) });
+        return Ok(KeyPartExpr { expr: stored, ty, elements: Some(elements) });
     }
     let bound = bind_over_columns(&stored, columns, context)?;
-    let ty = shown_type(&bound, true).with_not_null(false);
+    let ty = result_metadata_type(&bound, true).with_not_null(false);
     match ty.tp {
         MysqlType::Json | MysqlType::Geometry => Err(Error::FunctionalIndexOnJsonOrGeometryFunction),
         // A string expression counts as TEXT based on its length alone.
         _ if ty.is_blob() || (ty.is_string() && ty.flen > CHARS_MAX) => Err(Error::FunctionalIndexOnLob),
-        _ => Ok(Values { expr: stored, ty, elements: None }),
+        _ => Ok(KeyPartExpr { expr: stored, ty, elements: None }),
     }
 }
 
 /// Returns the index type of array elements. Strings use the binary collation of JSON documents.
-fn element_type(cast: &FieldType, written: &ast::DataType) -> Result<FieldType> {
+fn element_type(cast: &FieldType, declared: &ast::DataType) -> Result<FieldType> {
     let cannot = |what: &str| Err(Error::not_supported(format!("CAST-ing data to array of {what}")));
     match cast.tp {
         MysqlType::Json => cannot("JSON"),
         MysqlType::Double | MysqlType::Float => cannot("DOUBLE"),
-        _ if cast.is_string() && written.length.is_none() => cannot("char/binary BLOBs"),
+        _ if cast.is_string() && declared.length.is_none() => cannot("char/binary BLOBs"),
         _ if cast.is_string() && !cast.is_binary_string() => {
             Ok(FieldType::varchar(cast.flen, Collation::Utf8mb4Bin))
         }
@@ -138,8 +138,8 @@ fn element_type(cast: &FieldType, written: &ast::DataType) -> Result<FieldType> 
     }
 }
 
-fn hidden(id: ColumnId, name: String, values: Values) -> ColumnInfo {
-    let Values { expr, ty, elements } = values;
+fn hidden(id: ColumnId, name: String, values: KeyPartExpr) -> ColumnInfo {
+    let KeyPartExpr { expr, ty, elements } = values;
     ColumnInfo {
         id,
         name,

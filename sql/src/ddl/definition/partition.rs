@@ -7,8 +7,8 @@ use rutile_expr::{EvalContext, Expr, OnBadValue};
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::model::partition::router::{PartitionKey, encode_all, value_of};
 use rutile_catalog::model::partition::{
-    PartitionBy, PartitionFunction, PartitionInfo, PartitionMethod, PartitionValue, PartitionValues,
-    Partitioning, Written,
+    PartitionDeclaration, PartitionFunctionInfo, PartitionInfo, PartitionInput, PartitionMethod,
+    PartitionValue, PartitionValues, Partitioning,
 };
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -16,8 +16,8 @@ use rutile_planner::binder::{BindContext, bind_constant, bind_router, partition_
 use rutile_planner::context::StatementContext;
 
 use super::expression;
-use crate::ddl::alter::Altered;
-use crate::ddl::alter::algorithm::Way;
+use crate::ddl::alter::AlteredTable;
+use crate::ddl::alter::algorithm::DdlAlgorithm;
 
 /// Maximum number of partitions in a table, including subpartitions.
 pub const PARTITIONS_MAX: u64 = 8192;
@@ -67,7 +67,11 @@ const ALLOWED: [&str; 33] = [
 /// # Errors
 ///
 /// Returns a MySQL partitioning error if the function, counts or values are invalid.
-pub fn divide(table: &mut TableInfo, clause: &ast::PartitionClause, ctx: &StatementContext) -> Result<()> {
+pub fn set_partitioning(
+    table: &mut TableInfo,
+    clause: &ast::PartitionClause,
+    ctx: &StatementContext,
+) -> Result<()> {
     let function = function(table, &clause.function, ctx)?;
     let sub = clause.sub.as_ref().map(|sub| self::function(table, sub, ctx)).transpose()?;
     let by_value = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
@@ -86,22 +90,22 @@ pub fn divide(table: &mut TableInfo, clause: &ast::PartitionClause, ctx: &Statem
         return Err(Error::PartitionsMustBeDefined { method: name });
     }
     let count = clause.count.unwrap_or(clause.partitions.len().max(1) as u64);
-    let written_subs = clause.partitions.first().map_or(0, |partition| partition.subpartitions.len());
-    let sub_count = clause.sub_count.unwrap_or(written_subs.max(1) as u64);
+    let declared_subs = clause.partitions.first().map_or(0, |partition| partition.subpartitions.len());
+    let sub_count = clause.sub_count.unwrap_or(declared_subs.max(1) as u64);
     if count.saturating_mul(sub_count) > PARTITIONS_MAX {
         return Err(too_many());
     }
-    let written = |each: bool, count: Option<u64>| match (each, count) {
-        (true, _) => Written::Each,
-        (false, Some(_)) => Written::Number,
-        (false, None) => Written::Nothing,
+    let declaration_of = |each: bool, count: Option<u64>| match (each, count) {
+        (true, _) => PartitionDeclaration::Explicit,
+        (false, Some(_)) => PartitionDeclaration::Count,
+        (false, None) => PartitionDeclaration::Implicit,
     };
     let mut partitioning = Partitioning {
         function,
         sub,
         partitions: Vec::with_capacity(count as usize),
-        written: written(!clause.partitions.is_empty(), clause.count),
-        sub_written: written(written_subs > 0, clause.sub_count),
+        declaration: declaration_of(!clause.partitions.is_empty(), clause.count),
+        sub_declaration: declaration_of(declared_subs > 0, clause.sub_count),
         router: Default::default(),
     };
     table.partitioning = Some(partitioning.clone());
@@ -109,7 +113,7 @@ pub fn divide(table: &mut TableInfo, clause: &ast::PartitionClause, ctx: &Statem
         [] => {
             (0..count).map(|number| PartitionInfo::new(format!("p{number}"), PartitionValues::None)).collect()
         }
-        defs => defs.iter().map(|def| defined(table, def, ctx)).collect::<Result<_>>()?,
+        defs => defs.iter().map(|def| build_partition(table, def, ctx)).collect::<Result<_>>()?,
     };
     if partitioning.sub.is_some() {
         name_subpartitions(&mut partitioning.partitions, sub_count as usize);
@@ -140,7 +144,11 @@ pub fn name_subpartitions(partitions: &mut [PartitionInfo], count: usize) {
 /// # Errors
 ///
 /// Fails if the name, engine or VALUES clause is invalid.
-pub fn defined(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) -> Result<PartitionInfo> {
+pub fn build_partition(
+    table: &TableInfo,
+    def: &ast::PartitionDef,
+    ctx: &StatementContext,
+) -> Result<PartitionInfo> {
     if def.name.is_empty() || def.name.ends_with(' ') {
         return Err(Error::WrongPartitionName);
     }
@@ -168,11 +176,11 @@ fn with_options(table: &TableInfo, def: &ast::PartitionDef) -> Result<PartitionI
 
 fn function(
     table: &TableInfo,
-    written: &ast::PartitionFunction,
+    declared: &ast::PartitionFunctionDef,
     ctx: &StatementContext,
-) -> Result<PartitionFunction> {
-    let by = match &written.by {
-        ast::PartitionBy::Expr(expr, text) => {
+) -> Result<PartitionFunctionInfo> {
+    let by = match &declared.by {
+        ast::PartitionKeyDef::Expr(expr, text) => {
             if let Some(column) =
                 expr.column_names().iter().find(|name| table.column_offset(&name.name).is_none())
             {
@@ -182,27 +190,27 @@ fn function(
                 return Err(not_allowed_function());
             }
             let charset = ctx.eval.connection_collation.charset().name();
-            PartitionBy::Expr(expr.canonical(charset).unwrap_or_else(|| text.clone()))
+            PartitionInput::Expr(expr.canonical(charset).unwrap_or_else(|| text.clone()))
         }
-        ast::PartitionBy::Columns(columns) => {
-            for (place, name) in columns.iter().enumerate() {
-                if columns[..place].iter().any(|other| other.eq_ignore_ascii_case(name)) {
+        ast::PartitionKeyDef::Columns(columns) => {
+            for (position, name) in columns.iter().enumerate() {
+                if columns[..position].iter().any(|other| other.eq_ignore_ascii_case(name)) {
                     return Err(Error::SameNamePartitionField { column: name.clone() });
                 }
             }
             if columns.len() > COLUMNS_MAX {
                 return Err(Error::TooManyPartitionFuncFields);
             }
-            PartitionBy::Columns(columns.clone())
+            PartitionInput::Columns(columns.clone())
         }
     };
-    let function = PartitionFunction { method: written.method, by };
+    let function = PartitionFunctionInfo { method: declared.method, by };
     match partition_key(table, &function, BindContext { statement: ctx, param_types: &[] })? {
         PartitionKey::Expr(expr) => check_expr(table, &expr)?,
         PartitionKey::Columns(columns) => {
-            let of_values = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
+            let is_range_or_list = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
             for (offset, ty) in &columns {
-                check_column(&table.columns[*offset].name, ty, of_values)?;
+                check_column(&table.columns[*offset].name, ty, is_range_or_list)?;
             }
         }
     }
@@ -217,13 +225,13 @@ fn not_allowed(column: &str) -> Error {
     Error::FieldTypeNotAllowedAsPartitionField { column: column.to_owned() }
 }
 
-fn check_column(name: &str, ty: &FieldType, of_values: bool) -> Result<()> {
+fn check_column(name: &str, ty: &FieldType, is_range_or_list: bool) -> Result<()> {
     if ty.is_blob() || matches!(ty.tp, MysqlType::Json | MysqlType::Geometry | MysqlType::Vector) {
         return Err(Error::BlobFieldInPartFunc);
     }
     let by_key_only = matches!(ty.tp, MysqlType::Timestamp | MysqlType::Year | MysqlType::Bit)
         || matches!(ty.family(), Family::Double | Family::Decimal | Family::Enum);
-    if of_values && by_key_only { Err(not_allowed(name)) } else { Ok(()) }
+    if is_range_or_list && by_key_only { Err(not_allowed(name)) } else { Ok(()) }
 }
 
 /// Checks that a partitioning expression is a deterministic, session-independent integer function of the row.
@@ -234,15 +242,17 @@ fn check_expr(table: &TableInfo, expr: &Expr) -> Result<()> {
             _ => Err(not_allowed(&table.columns[*index].name)),
         };
     }
-    let changing = || Err(Error::WrongExprInPartitionFunc);
+    let nondeterministic = || Err(Error::WrongExprInPartitionFunc);
     if expr.columns().is_empty() {
-        return changing();
+        return nondeterministic();
     }
     check_calls(expr, &mut |call, args| match call {
         _ if !ALLOWED.contains(&call) => Err(not_allowed_function()),
-        "unix_timestamp" if args.iter().any(|arg| arg.field_type().tp != MysqlType::Timestamp) => changing(),
+        "unix_timestamp" if args.iter().any(|arg| arg.field_type().tp != MysqlType::Timestamp) => {
+            nondeterministic()
+        }
         "unix_timestamp" => Ok(()),
-        _ if args.iter().any(|arg| arg.field_type().tp == MysqlType::Timestamp) => changing(),
+        _ if args.iter().any(|arg| arg.field_type().tp == MysqlType::Timestamp) => nondeterministic(),
         _ => Ok(()),
     })?;
     match expr.field_type().family() {
@@ -270,21 +280,21 @@ fn values(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) ->
         method: name.to_owned(),
         values: values.to_owned(),
     };
-    let convert = |list: &[ast::PartitionValue]| -> Result<Vec<PartitionValue>> {
+    let convert = |list: &[ast::PartitionValueDef]| -> Result<Vec<PartitionValue>> {
         if list.len() != types.len() {
             return Err(Error::PartitionColumnList);
         }
         list.iter().zip(&types).map(|(value, ty)| constant(value, ty, is_column, &def.name, ctx)).collect()
     };
     match (&def.values, partitioning.function.method) {
-        (ast::PartitionValues::LessThan(list), PartitionMethod::Range) => {
+        (ast::PartitionValuesDef::LessThan(list), PartitionMethod::Range) => {
             let list = convert(list)?;
             if list.contains(&PartitionValue::Null) {
                 return Err(Error::NullInValuesLessThan);
             }
             Ok(PartitionValues::LessThan(list))
         }
-        (ast::PartitionValues::In(rows), PartitionMethod::List) => {
+        (ast::PartitionValuesDef::In(rows), PartitionMethod::List) => {
             let mut rows = rows.iter().map(|row| convert(row)).collect::<Result<Vec<_>>>()?;
             if !is_column {
                 // NULL comes first.
@@ -292,29 +302,29 @@ fn values(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) ->
             }
             Ok(PartitionValues::In(rows))
         }
-        (ast::PartitionValues::LessThan(_), _) => Err(only("RANGE", "LESS THAN")),
-        (ast::PartitionValues::In(_), _) => Err(only("LIST", "IN")),
-        (ast::PartitionValues::None, PartitionMethod::Range) => Err(Error::RangePartitionRequiresValues),
-        (ast::PartitionValues::None, PartitionMethod::List) => Err(Error::ListPartitionRequiresValues),
-        (ast::PartitionValues::None, _) => Ok(PartitionValues::None),
+        (ast::PartitionValuesDef::LessThan(_), _) => Err(only("RANGE", "LESS THAN")),
+        (ast::PartitionValuesDef::In(_), _) => Err(only("LIST", "IN")),
+        (ast::PartitionValuesDef::None, PartitionMethod::Range) => Err(Error::RangePartitionRequiresValues),
+        (ast::PartitionValuesDef::None, PartitionMethod::List) => Err(Error::ListPartitionRequiresValues),
+        (ast::PartitionValuesDef::None, _) => Ok(PartitionValues::None),
     }
 }
 
 fn constant(
-    value: &ast::PartitionValue,
+    value: &ast::PartitionValueDef,
     ty: &FieldType,
     is_column: bool,
     partition: &str,
     ctx: &StatementContext,
 ) -> Result<PartitionValue> {
-    let ast::PartitionValue::Expr(written) = value else { return Ok(PartitionValue::MaxValue) };
-    if let Some(column) = written.column_names().first() {
+    let ast::PartitionValueDef::Expr(declared) = value else { return Ok(PartitionValue::MaxValue) };
+    if let Some(column) = declared.column_names().first() {
         return Err(Error::bad_field(&column.name, "partition function"));
     }
-    if expression::has_subquery(written) || expression::has_variable(written) {
+    if expression::has_subquery(declared) || expression::has_variable(declared) {
         return Err(not_allowed_function());
     }
-    let expr = bind_constant(written, BindContext { statement: ctx, param_types: &[] })?;
+    let expr = bind_constant(declared, BindContext { statement: ctx, param_types: &[] })?;
     let value = expr.eval_scalar(&ctx.eval)?;
     if !is_column {
         return match value {
@@ -404,13 +414,13 @@ fn check_names(partitioning: &Partitioning) -> Result<()> {
 /// Checks that RANGE bounds are strictly increasing and that LIST values are unique.
 fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
     let eval = EvalContext::default();
-    let (mut last, mut known) = (Vec::new(), std::collections::HashSet::new());
+    let (mut last, mut seen) = (Vec::new(), std::collections::HashSet::new());
     let count = partitioning.partitions.len();
-    for (place, partition) in partitioning.partitions.iter().enumerate() {
+    for (position, partition) in partitioning.partitions.iter().enumerate() {
         match &partition.values {
             PartitionValues::None => {}
             PartitionValues::LessThan(end) => {
-                if place + 1 < count && end.iter().all(|value| *value == PartitionValue::MaxValue) {
+                if position + 1 < count && end.iter().all(|value| *value == PartitionValue::MaxValue) {
                     return Err(Error::PartitionMaxvalue);
                 }
                 let end = encode_all(end, types, &eval)?;
@@ -421,7 +431,7 @@ fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
             }
             PartitionValues::In(list) => {
                 for value in list {
-                    if !known.insert(encode_all(value, types, &eval)?) {
+                    if !seen.insert(encode_all(value, types, &eval)?) {
                         return Err(Error::MultipleDefConstInListPart);
                     }
                 }
@@ -437,20 +447,20 @@ fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
 /// # Errors
 ///
 /// Returns error 3855 if a partitioning column is dropped or renamed, or any error of [`check`].
-pub fn check_altered(old: &TableInfo, altered: &mut Altered, ctx: &StatementContext) -> Result<()> {
+pub fn check_altered(old: &TableInfo, altered: &mut AlteredTable, ctx: &StatementContext) -> Result<()> {
     let new = &altered.table;
     let mut moves = false;
     let names = BindContext { statement: ctx, param_types: &[] };
-    let kept = old.partitioning.as_ref().map(|old| &old.function)
+    let same_function = old.partitioning.as_ref().map(|old| &old.function)
         == new.partitioning.as_ref().map(|new| &new.function);
-    if kept && let Some(router) = bind_router(old, names)? {
+    if same_function && let Some(router) = bind_router(old, names)? {
         for offset in router.offsets() {
             let column = &old.columns[offset];
-            let now = new.columns.iter().find(|now| now.id == column.id && now.name == column.name);
-            let Some(now) = now else {
+            let current = new.columns.iter().find(|now| now.id == column.id && now.name == column.name);
+            let Some(current) = current else {
                 return Err(Error::DependentByPartitionFunc { column: column.name.clone() });
             };
-            if now.ty.clone().with_not_null(false) != column.ty.clone().with_not_null(false) {
+            if current.ty.clone().with_not_null(false) != column.ty.clone().with_not_null(false) {
                 moves = true;
             }
         }
@@ -460,7 +470,7 @@ pub fn check_altered(old: &TableInfo, altered: &mut Altered, ctx: &StatementCont
     }
     check(new, ctx)?;
     if moves {
-        altered.store_anew(Way::Copy);
+        altered.require_rebuild(DdlAlgorithm::Copy);
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Table options: those that take effect, and those that are stored only for SHOW CREATE TABLE.
 
 use rutile_expr::SqlMode;
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 
 use rutile_catalog::model::engine;
 use rutile_error::{Error, Result};
@@ -10,7 +10,7 @@ use rutile_planner::context::{StatementContext, VariableScope};
 
 /// The parsed options of a table.
 #[derive(Debug, Default)]
-pub struct Options {
+pub struct TableOptions {
     pub charset: Option<String>,
     pub collate: Option<String>,
     pub comment: Option<String>,
@@ -19,9 +19,9 @@ pub struct Options {
     pub others: Vec<(String, Option<String>)>,
 }
 
-impl Options {
+impl TableOptions {
     /// Merges the display-only options into a table's option list.
-    pub fn keep(self, options: &mut Vec<(String, String)>) {
+    pub fn merge_into(self, options: &mut Vec<(String, String)>) {
         for (name, value) in self.others {
             options.retain(|(other, _)| *other != name);
             options.extend(value.map(|value| (name, value)));
@@ -34,18 +34,18 @@ impl Options {
 /// # Errors
 ///
 /// Fails for an option that InnoDB rejects or Rutile does not support.
-pub fn read(list: &[TableOption], table: &str) -> Result<Options> {
-    let mut options = Options::default();
+pub fn read(list: &[TableOption], table: &str) -> Result<TableOptions> {
+    let mut options = TableOptions::default();
     let engine = list.iter().rev().find_map(|option| match option {
-        TableOption::Engine(name) => engine::named(name),
+        TableOption::Engine(name) => engine::canonical_name(name),
         _ => None,
     });
     let other_engine = engine.is_some_and(|engine| engine != engine::INNODB);
     for option in list {
         match option {
             TableOption::Engine(name) => {
-                let engine =
-                    engine::named(name).map(|name| Some(name).filter(|name| *name != engine::INNODB));
+                let engine = engine::canonical_name(name)
+                    .map(|name| Some(name).filter(|name| *name != engine::INNODB));
                 let value = engine.map(|engine| (engine::OPTION.to_owned(), engine.map(str::to_owned)));
                 options.others.extend(value);
             }
@@ -60,17 +60,17 @@ pub fn read(list: &[TableOption], table: &str) -> Result<Options> {
                 let value = (format != "DEFAULT").then(|| format.clone());
                 options.others.push(("ROW_FORMAT".into(), value));
             }
-            TableOption::Other { name, value } => options.others.extend(shown(name, value, table)?),
+            TableOption::Other { name, value } => options.others.extend(display_option(name, value, table)?),
         }
     }
     Ok(options)
 }
 
 /// Normalizes a display-only option for SHOW CREATE TABLE. Returns `None` if it is never shown.
-fn shown(name: &str, value: &str, table: &str) -> Result<Option<(String, Option<String>)>> {
+fn display_option(name: &str, value: &str, table: &str) -> Result<Option<(String, Option<String>)>> {
     let text = value.trim_matches(['\'', '"', '`']);
     let number = || text.parse::<u64>().unwrap_or(u64::MAX).min(u64::from(u32::MAX));
-    let kept = match name {
+    let normalized = match name {
         "MIN_ROWS" | "MAX_ROWS" | "AVG_ROW_LENGTH" | "KEY_BLOCK_SIZE" | "STATS_SAMPLE_PAGES" => {
             (!text.eq_ignore_ascii_case("default") && number() > 0).then(|| number().to_string())
         }
@@ -98,7 +98,7 @@ fn shown(name: &str, value: &str, table: &str) -> Result<Option<(String, Option<
         _ => return Err(Error::not_supported(name)),
     };
     let name = if name == "TABLE_CHECKSUM" { "CHECKSUM" } else { name };
-    Ok(Some((name.to_owned(), kept)))
+    Ok(Some((name.to_owned(), normalized)))
 }
 
 /// Returns the ENGINE option for a new table that specifies none.
@@ -125,20 +125,20 @@ pub fn check_engines<'o>(
 ) -> Result<()> {
     for option in options {
         let TableOption::Engine(name) = option else { continue };
-        if engine::named(name).is_some() {
+        if engine::canonical_name(name).is_some() {
             continue;
         }
         let unknown = Error::UnknownStorageEngine { engine: name.clone() };
         if ctx.eval.sql_mode.contains(SqlMode::NO_ENGINE_SUBSTITUTION) {
             return Err(unknown);
         }
-        ctx.eval.warnings.push(Level::Warning, unknown.code(), unknown.to_string());
+        ctx.eval.warnings.push(WarningLevel::Warning, unknown.code(), unknown.to_string());
         if let Some(create) = created
             && let TableOption::Engine(instead) = default_engine(create.temporary, ctx)?
         {
             let warning =
                 Error::UsingOtherHandler { engine: instead.to_string(), table: create.name.name.clone() };
-            ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
+            ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         }
     }
     Ok(())

@@ -7,31 +7,32 @@ use parking_lot::Mutex;
 use rutile_client::TxnMode;
 use rutile_expr::context::Warning;
 use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
-use rutile_expr::{Budget, EvalContext, Memory, SqlMode};
+use rutile_expr::{EvalContext, MemoryBudget, MemoryTracker, SqlMode};
 
-use super::progress::Progress;
+use super::progress::ProgressTracker;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::job::JobSettings;
-use rutile_catalog::privilege::{Access, AccountName};
+use rutile_catalog::privilege::{AccountName, SecurityContext};
 use rutile_catalog::statistics::Statistics;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_planner::context::{
-    Effects, Environment, PlanSettings, Process, Settings, StatementContext, StatementTxn, VariableScope,
+    Effects, Environment, ExecutionSettings, PlanSettings, ProcessInfo, StatementContext, StatementTxn,
+    VariableScope,
 };
 
 /// The server resources that jobs use.
 #[derive(Clone)]
-pub struct Host {
+pub struct JobHost {
     pub catalog: Arc<Catalog>,
     pub statistics: Arc<Statistics>,
     /// The submitter's memory tracker. Each job gets a sibling with its own quota.
-    pub memory: Arc<Memory>,
+    pub memory: Arc<MemoryTracker>,
 }
 
-impl Host {
+impl JobHost {
     /// Creates the statement context for a job's next stage.
-    pub fn context(&self, settings: &JobSettings, progress: &Progress) -> StatementContext {
+    pub fn context(&self, settings: &JobSettings, progress: &ProgressTracker) -> StatementContext {
         let collation = Collation::from_id(settings.collation).unwrap_or(Collation::DEFAULT);
         let plan = PlanSettings {
             sql_mode: SqlMode(settings.sql_mode),
@@ -42,7 +43,7 @@ impl Host {
             time_names: Locale::find(&settings.time_names).unwrap_or_else(Locale::english),
             ..PlanSettings::default()
         };
-        let memory = Arc::new(self.memory.beside(settings.memory_quota_bytes));
+        let memory = Arc::new(self.memory.sibling(settings.memory_quota_bytes));
         let eval = EvalContext {
             sql_mode: plan.sql_mode,
             time_zone: plan.time_zone.clone(),
@@ -60,31 +61,31 @@ impl Host {
         StatementContext {
             connection_id: 0,
             schema: self.catalog.snapshot(),
-            lapses: self.catalog.lease().lapses,
+            lease_lapses: self.catalog.lease().lapses,
             database: None,
             text: bytes::Bytes::new(),
             eval: Arc::new(eval),
             txn: StatementTxn::autocommit(client.clone(), TxnMode::Optimistic, false),
-            temporary: TemporaryTables::new(&client, Budget::new(0)).1,
+            temporary: TemporaryTables::new(&client, MemoryBudget::new(0)).1,
             client,
             catalog: Some(Arc::clone(&self.catalog)),
             locks: None,
             statistics: Arc::clone(&self.statistics),
             environment: Arc::new(NoSession),
             memory,
-            settings: Settings {
+            settings: ExecutionSettings {
                 plan: Arc::new(plan),
                 table_wait_timeout_ms: settings.wait_ms,
                 foreign_key_checks: settings.foreign_key_checks,
                 memory_quota_bytes: settings.memory_quota_bytes,
-                ..Settings::default()
+                ..ExecutionSettings::default()
             },
             effects: Effects::default(),
             cancel: progress.token(),
             local_files: None,
-            earlier_statistics: Mutex::default(),
-            written: Mutex::default(),
-            used: OnceLock::new(),
+            statistics_override: Mutex::default(),
+            write_reservation: Mutex::default(),
+            metadata_locks: OnceLock::new(),
             rules: OnceLock::new(),
         }
     }
@@ -106,7 +107,7 @@ impl Environment for NoSession {
         Vec::new()
     }
 
-    fn processes(&self) -> Vec<Process> {
+    fn processes(&self) -> Vec<ProcessInfo> {
         Vec::new()
     }
 
@@ -114,19 +115,19 @@ impl Environment for NoSession {
         None
     }
 
-    fn remarks(&self) -> Vec<Warning> {
+    fn previous_warnings(&self) -> Vec<Warning> {
         Vec::new()
     }
 
-    fn access(&self) -> Arc<Access> {
-        Arc::new(Access::everything())
+    fn access(&self) -> Arc<SecurityContext> {
+        Arc::new(SecurityContext::unrestricted())
     }
 
     fn mandatory_roles(&self) -> Vec<AccountName> {
         Vec::new()
     }
 
-    fn client_is_gone(&self) -> bool {
+    fn is_client_disconnected(&self) -> bool {
         false
     }
 }

@@ -9,9 +9,9 @@ use super::stages;
 use rutile_catalog::Catalog;
 use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
-use rutile_catalog::model::job::{Job, JobId, JobState, Stage, Wish, Work};
+use rutile_catalog::model::job::{ControlRequest, DdlJob, JobId, JobStage, JobState, JobWork};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::JobVerb;
+use rutile_parser::ast::JobAction;
 
 /// Submits a control request for all of the jobs, or for none if any rejects it.
 ///
@@ -19,26 +19,26 @@ use rutile_parser::ast::JobVerb;
 ///
 /// Returns error 8224, 8225, 8226, 8260 or 8261 if a job is unknown or in the wrong state, or a storage
 /// error.
-pub async fn ask(verb: JobVerb, ids: &[u64], catalog: &Catalog) -> Result<()> {
+pub async fn submit(verb: JobAction, ids: &[u64], catalog: &Catalog) -> Result<()> {
     let client = catalog.client();
     let txn = client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
     let snapshot = client.snapshot(txn.start_ts().await?);
     let meta = Meta::new(&txn).await?;
     for id in ids {
         let id = JobId(i64::try_from(*id).unwrap_or(i64::MAX));
-        let refusal = match meta::job(&snapshot, id).await? {
+        let rejection = match meta::job(&snapshot, id).await? {
             None => Some(Error::DdlJobNotFound { id: id.0 }),
-            Some(job) => refusal(verb, &job, meta::wish(&snapshot, id).await?),
+            Some(job) => rejection_of(verb, &job, meta::control_request(&snapshot, id).await?),
         };
-        if let Some(error) = refusal {
+        if let Some(error) = rejection {
             txn.rollback().await?;
             return Err(error);
         }
         match verb {
-            JobVerb::Cancel => meta.set_wish(id, Some(Wish::Cancel))?,
-            JobVerb::Pause => meta.set_wish(id, Some(Wish::Pause))?,
-            JobVerb::Resume => meta.set_wish(id, None)?,
-            JobVerb::Limit(rows_per_s) => meta.set_limit(id, rows_per_s)?,
+            JobAction::Cancel => meta.set_control_request(id, Some(ControlRequest::Cancel))?,
+            JobAction::Pause => meta.set_control_request(id, Some(ControlRequest::Pause))?,
+            JobAction::Resume => meta.set_control_request(id, None)?,
+            JobAction::Limit(rows_per_s) => meta.set_rate_limit(id, rows_per_s)?,
         }
     }
     txn.commit().await?;
@@ -46,30 +46,31 @@ pub async fn ask(verb: JobVerb, ids: &[u64], catalog: &Catalog) -> Result<()> {
 }
 
 /// Returns TiDB's error if the job cannot accept the request.
-fn refusal(verb: JobVerb, job: &Job, wish: Option<Wish>) -> Option<Error> {
+fn rejection_of(verb: JobAction, job: &DdlJob, pending: Option<ControlRequest>) -> Option<Error> {
     let id = job.id.0;
-    if job.state.is_over() {
+    if job.state.is_finished() {
         let done = match verb {
-            JobVerb::Cancel => {
+            JobAction::Cancel => {
                 return Some(Error::CancelFinishedDdlJob { id });
             }
-            JobVerb::Pause => "paused",
-            JobVerb::Resume => "resumed",
-            JobVerb::Limit(_) => "altered",
+            JobAction::Pause => "paused",
+            JobAction::Resume => "resumed",
+            JobAction::Limit(_) => "altered",
         };
         return Some(Error::DdlJobFinished { id, done });
     }
-    let goes_back = job.state == JobState::RollingBack || wish == Some(Wish::Cancel);
+    let is_rolling_back = job.state == JobState::RollingBack || pending == Some(ControlRequest::Cancel);
     let is_almost_done = job.work.as_ref().is_some_and(|work| stages::is_irrevocable(work));
-    let freezes = |work: &Arc<Work>| work.anew && (!work.in_use || work.stage >= Stage::Frozen);
-    let freezes = job.work.as_ref().is_some_and(freezes);
+    let blocks_writes =
+        |work: &Arc<JobWork>| work.rebuild && (!work.online || work.stage >= JobStage::Frozen);
+    let blocks_writes = job.work.as_ref().is_some_and(blocks_writes);
     match verb {
-        JobVerb::Pause if freezes => Some(Error::CannotPauseBlockingDdlJob { id }),
-        JobVerb::Cancel if is_almost_done => Some(Error::CannotCancelDdlJob { id }),
-        JobVerb::Pause if goes_back || is_almost_done => {
+        JobAction::Pause if blocks_writes => Some(Error::CannotPauseBlockingDdlJob { id }),
+        JobAction::Cancel if is_almost_done => Some(Error::CannotCancelDdlJob { id }),
+        JobAction::Pause if is_rolling_back || is_almost_done => {
             Some(Error::CannotPauseDdlJob { id, state: job.state.name() })
         }
-        JobVerb::Resume if wish != Some(Wish::Pause) => Some(Error::CannotResumeDdlJob { id }),
+        JobAction::Resume if pending != Some(ControlRequest::Pause) => Some(Error::CannotResumeDdlJob { id }),
         _ => None,
     }
 }

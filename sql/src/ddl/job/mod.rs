@@ -5,12 +5,11 @@
 //! statement runs the job in its own task (`run`) while the client waits. If that server dies, the leader
 //! resumes the job from its record (`failover`).
 
-pub mod claim;
 pub mod context;
 pub mod control;
-mod judge;
-pub mod keeper;
+pub mod failover;
 mod kind;
+pub mod ownership;
 pub mod progress;
 pub mod queue;
 mod report;
@@ -19,66 +18,74 @@ mod stages;
 mod step;
 #[cfg(test)]
 mod tests;
+mod validate;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use rutile_client::{Client, ScanOptions, Timestamp};
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 
 use rutile_catalog::Catalog;
 use rutile_catalog::meta;
-use rutile_catalog::model::job::{Job, JobId, JobState, Stage, Work};
-use rutile_catalog::model::{Change, InfoSchema, SchemaState, TableId, TableInfo};
-use rutile_catalog::service::{Ids, now_ms};
+use rutile_catalog::model::job::{DdlJob, JobId, JobStage, JobState, JobWork};
+use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableId, TableInfo};
+use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::AlterAction;
 use rutile_planner::context::StatementContext;
 
-use super::alter::Altered;
-use context::Host;
-use progress::Halt;
+use super::alter::AlteredTable;
+use context::JobHost;
+use progress::StopReason;
 use run::{Runner, is_outage};
 
 /// Interval between updates of the client's state in the process list.
-const SHOW_PAUSE: Duration = Duration::from_millis(200);
+const STATE_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 /// Polling interval of a client that waits for a job owned by another server.
-const FOLLOW_PAUSE: Duration = Duration::from_millis(500);
+const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum length of the statement text stored in a job record.
 const STATEMENT_BYTES_MAX: usize = 4096;
 
 /// Tables below this row count are rebuilt under a write lock instead of online.
-const ROWS_FEW: usize = 2000;
+const ONLINE_REBUILD_ROWS_MIN: usize = 2000;
 
 /// The size class of a table, which decides how it is altered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rows {
-    None,
-    Few,
-    Many,
+pub enum TableSize {
+    Empty,
+    Small,
+    Large,
 }
 
-impl Rows {
+impl TableSize {
     /// Determines the size class of a table.
     ///
     /// # Errors
     ///
     /// Fails if a timestamp or scan request fails.
-    pub async fn of(client: &Client, table: &TableInfo) -> Result<Rows> {
+    pub async fn of(client: &Client, table: &TableInfo) -> Result<TableSize> {
         let snapshot = client.snapshot(client.timestamp().await?);
         let mut found = 0;
         for id in table.physical_ids() {
-            let options =
-                ScanOptions { limit: Some(ROWS_FEW - found), key_only: true, ..ScanOptions::default() };
+            let options = ScanOptions {
+                limit: Some(ONLINE_REBUILD_ROWS_MIN - found),
+                key_only: true,
+                ..ScanOptions::default()
+            };
             found += snapshot.scan(row::row_range(id), options).collect().await?.len();
-            if found >= ROWS_FEW {
+            if found >= ONLINE_REBUILD_ROWS_MIN {
                 // Other store implementations cannot report concurrent changes, so the rebuild must be
                 // offline.
-                return Ok(if client.has(rutile_client::Feature::Files) { Rows::Many } else { Rows::Few });
+                return Ok(if client.supports(rutile_client::Feature::Files) {
+                    TableSize::Large
+                } else {
+                    TableSize::Small
+                });
             }
         }
-        Ok(if found == 0 { Rows::None } else { Rows::Few })
+        Ok(if found == 0 { TableSize::Empty } else { TableSize::Small })
     }
 }
 
@@ -89,35 +96,35 @@ impl Rows {
 ///
 /// Returns `SchemaChanged` if the table no longer exists, or fails if the first step is invalid.
 pub fn begin(
-    altered: Altered,
-    queued: Option<Job>,
-    anew: Option<Rows>,
+    altered: AlteredTable,
+    queued: Option<DdlJob>,
+    rebuild: Option<TableSize>,
     actions: &[AlterAction],
     schema: &InfoSchema,
-    ids: &mut Ids,
+    ids: &mut IdAllocator,
     ctx: &StatementContext,
     catalog: &Catalog,
-) -> Result<(Job, Vec<Change>)> {
+) -> Result<(DdlJob, Vec<CatalogChange>)> {
     let (database, _) = schema.table_by_id(altered.old.id).ok_or(Error::SchemaChanged)?;
     let mut target = altered.table;
-    if anew.is_some() {
-        match altered.of_partitions {
+    if rebuild.is_some() {
+        match altered.only_new_partitions {
             // The other partitions keep their rows.
-            true => target.number_new_partitions(|| ids.next_id()),
-            false => target.renumber(ids.take(&target)),
+            true => target.assign_partition_ids(|| ids.next_id()),
+            false => target.renumber(ids.allocate_for(&target)),
         }
     }
     let mut to_database = database.name.clone();
     if let Some((database, name)) = altered.renamed {
         (to_database, target.name) = (database, name);
     }
-    let work = Work {
+    let work = JobWork {
         target: Arc::new(target),
         database: to_database,
-        anew: anew.is_some(),
-        in_use: anew == Some(Rows::Many),
-        way: altered.way,
-        stage: Stage::Begun,
+        rebuild: rebuild.is_some(),
+        online: rebuild == Some(TableSize::Large),
+        algorithm: altered.algorithm,
+        stage: JobStage::Begun,
         since: 0,
         settings: context::job_settings(ctx),
         old: altered.old,
@@ -133,14 +140,14 @@ pub fn begin(
 
 /// Appends a finished job record to the changes of a single-step statement. A statement without changes gets
 /// no record.
-pub fn noted(
-    mut changes: Vec<Change>,
+pub fn with_history(
+    mut changes: Vec<CatalogChange>,
     kind: &str,
     (database, table): (&str, &str),
     schema: &InfoSchema,
     ctx: &StatementContext,
     catalog: &Catalog,
-) -> Vec<Change> {
+) -> Vec<CatalogChange> {
     if changes.is_empty() {
         return changes;
     }
@@ -148,26 +155,28 @@ pub fn noted(
     (job.database, job.table) = (database.to_owned(), table.to_owned());
     for change in &changes {
         match change {
-            Change::PutTable(database, table) => (job.database_id, job.table_id) = (database.0, table.id),
-            Change::DropTable(database, table) | Change::ForgetTable(database, table) => {
+            CatalogChange::PutTable(database, table) => {
+                (job.database_id, job.table_id) = (database.0, table.id)
+            }
+            CatalogChange::DropTable(database, table) | CatalogChange::DetachTable(database, table) => {
                 (job.database_id, job.table_id) = (database.0, *table);
             }
-            Change::PutDatabase(info) => job.database_id = info.id.0,
-            Change::DropDatabase(database) => job.database_id = database.0,
+            CatalogChange::PutDatabase(info) => job.database_id = info.id.0,
+            CatalogChange::DropDatabase(database) => job.database_id = database.0,
             _ => {}
         }
     }
     if kind.starts_with("drop") {
         job.schema_state = SchemaState::Absent;
     }
-    changes.push(Change::PutJob(Arc::new(job)));
+    changes.push(CatalogChange::PutJob(Arc::new(job)));
     changes
 }
 
 /// Creates the record of a finished single-step job.
-fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: &Catalog) -> Job {
+fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: &Catalog) -> DdlJob {
     let text = &ctx.text[..ctx.text.len().min(STATEMENT_BYTES_MAX)];
-    Job {
+    DdlJob {
         // Every catalog change has its own version and starts at most one job, so the version is a unique ID.
         id: JobId(schema.version() + 1),
         statement: String::from_utf8_lossy(text).into_owned(),
@@ -193,38 +202,40 @@ fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: &Cat
 /// # Errors
 ///
 /// Returns the error that made the job roll back, or `QueryInterrupted`.
-pub async fn finish(job: Job, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
-    if job.state.is_over() {
+pub async fn finish(job: DdlJob, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
+    if job.state.is_finished() {
         return Ok(());
     }
-    let host = Host {
+    let host = JobHost {
         catalog: Arc::clone(catalog),
         statistics: Arc::clone(&ctx.statistics),
         memory: Arc::clone(&ctx.memory),
     };
     let (id, kind) = (job.id, job.kind.clone());
     // If this server stalled after the first step, its failover task may already have resumed the job.
-    let Some(own) = catalog.take_job(id) else { return follow(id, ctx, catalog).await };
-    let (progress, mut running) = Runner::new(job, host).start(own);
+    let Some(guard) = catalog.take_job(id) else { return wait_for_remote(id, ctx, catalog).await };
+    let (progress, mut running) = Runner::new(job, host).start(guard);
     let mut killed = false;
-    let mut shown = None;
+    let mut stage_guard = None;
     let done = loop {
-        drop(shown.take());
-        shown = Some(ctx.eval.stage.enter(progress.describe(&kind)));
+        drop(stage_guard.take());
+        stage_guard = Some(ctx.eval.stage.enter(progress.describe(&kind)));
         tokio::select! {
             done = &mut running => break done,
             () = ctx.cancel.cancelled(), if !killed => {
-                if ctx.environment.client_is_gone() {
+                if ctx.environment.is_client_disconnected() {
                     return Err(Error::QueryInterrupted);
                 }
                 killed = true;
-                progress.halt(Halt::Killed);
+                progress.stop(StopReason::Killed);
             }
-            () = tokio::time::sleep(SHOW_PAUSE) => {}
+            () = tokio::time::sleep(STATE_UPDATE_INTERVAL) => {}
         }
     };
     match done.unwrap_or_else(|error| Err(Error::internal(format!("DDL job task failed: {error}")))) {
-        Err(_) if progress.halted() == Some(Halt::LetGo) => follow(id, ctx, catalog).await,
+        Err(_) if progress.stop_reason() == Some(StopReason::OwnershipLost) => {
+            wait_for_remote(id, ctx, catalog).await
+        }
         Err(error) => Err(error),
         Ok(outcome) => {
             ctx.effects.add_affected(outcome.affected_rows);
@@ -237,25 +248,25 @@ pub async fn finish(job: Job, ctx: &StatementContext, catalog: &Arc<Catalog>) ->
 }
 
 /// Waits for a job that is run by another server or task.
-async fn follow(id: JobId, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
+async fn wait_for_remote(id: JobId, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     loop {
         ctx.check_cancelled()?;
         match meta::job(&catalog.client().snapshot(Timestamp::MAX), id).await {
             Err(error) if is_outage(&error) => {}
             Err(error) => return Err(error),
-            Ok(Some(job)) if !job.state.is_over() => {}
+            Ok(Some(job)) if !job.state.is_finished() => {}
             Ok(Some(job)) if job.state == JobState::Done => {
                 // Refresh so that the client's next statement sees the change. A failure is harmless: the
                 // server reloads before it commits.
                 drop(catalog.refresh().await);
                 return Ok(());
             }
-            Ok(Some(Job { error: Some(error), .. })) => {
-                ctx.eval.warnings.push(Level::Note, error.code, error.message.clone());
+            Ok(Some(DdlJob { error: Some(error), .. })) => {
+                ctx.eval.warnings.push(WarningLevel::Note, error.code, error.message.clone());
                 return Err(Error::Mysql { code: error.code, state: "HY000", message: error.message });
             }
             _ => return Err(Error::QueryInterrupted),
         }
-        tokio::time::sleep(FOLLOW_PAUSE).await;
+        tokio::time::sleep(REMOTE_POLL_INTERVAL).await;
     }
 }

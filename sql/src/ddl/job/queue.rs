@@ -16,8 +16,8 @@ use super::run::cancelled;
 use super::{kind, record};
 use rutile_catalog::Catalog;
 use rutile_catalog::meta;
-use rutile_catalog::model::job::{Job, JobError, JobState, Wish};
-use rutile_catalog::model::{Change, SchemaState, TableInfo};
+use rutile_catalog::model::job::{ControlRequest, DdlJob, JobError, JobState};
+use rutile_catalog::model::{CatalogChange, SchemaState, TableInfo};
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::AlterAction;
@@ -27,22 +27,28 @@ use rutile_planner::context::StatementContext;
 const TICK: Duration = Duration::from_millis(250);
 
 /// The queue entry of an ALTER TABLE, recorded once the statement has to wait.
-pub struct Place<'a> {
+pub struct QueueEntry<'a> {
     ctx: &'a StatementContext,
     catalog: &'a Arc<Catalog>,
-    job: Mutex<Option<Job>>,
-    is_unwanted: Arc<AtomicBool>,
-    watching: Mutex<JoinSet<()>>,
+    job: Mutex<Option<DdlJob>>,
+    is_cancelled: Arc<AtomicBool>,
+    watcher: Mutex<JoinSet<()>>,
 }
 
-impl<'a> Place<'a> {
+impl<'a> QueueEntry<'a> {
     /// Creates an entry that has no job record yet.
     pub fn new(ctx: &'a StatementContext, catalog: &'a Arc<Catalog>) -> Self {
-        Place { ctx, catalog, job: Mutex::default(), is_unwanted: Arc::default(), watching: Mutex::default() }
+        QueueEntry {
+            ctx,
+            catalog,
+            job: Mutex::default(),
+            is_cancelled: Arc::default(),
+            watcher: Mutex::default(),
+        }
     }
 
     /// Returns the queued job record, if there is one.
-    pub fn job(&self) -> Option<Job> {
+    pub fn job(&self) -> Option<DdlJob> {
         self.job.lock().clone()
     }
 
@@ -51,8 +57,8 @@ impl<'a> Place<'a> {
     /// # Errors
     ///
     /// Returns error 8214 if the job has been cancelled, or fails if the record cannot be written.
-    pub async fn wait(&self, database: &str, table: &TableInfo, actions: &[AlterAction]) -> Result<()> {
-        if self.is_unwanted.load(Ordering::Relaxed) {
+    pub async fn enqueue(&self, database: &str, table: &TableInfo, actions: &[AlterAction]) -> Result<()> {
+        if self.is_cancelled.load(Ordering::Relaxed) {
             return Err(cancelled());
         }
         if self.job.lock().is_some() {
@@ -66,20 +72,20 @@ impl<'a> Place<'a> {
                 job.database_id = schema.database(database).map_or(0, |entry| entry.info.id.0);
                 (job.database, job.table, job.table_id) = (database.to_owned(), table.name.clone(), table.id);
                 queued = Some(job.clone());
-                Ok(vec![Change::PutJob(Arc::new(job))])
+                Ok(vec![CatalogChange::PutJob(Arc::new(job))])
             })
             .await?;
         if let Some(job) = &queued {
             let (client, id) = (self.catalog.client().clone(), job.id);
-            let is_unwanted = Arc::clone(&self.is_unwanted);
-            self.watching.lock().spawn(async move {
+            let is_cancelled = Arc::clone(&self.is_cancelled);
+            self.watcher.lock().spawn(async move {
                 while !matches!(
-                    meta::wish(&client.snapshot(Timestamp::MAX), id).await,
-                    Ok(Some(Wish::Cancel))
+                    meta::control_request(&client.snapshot(Timestamp::MAX), id).await,
+                    Ok(Some(ControlRequest::Cancel))
                 ) {
                     tokio::time::sleep(TICK).await;
                 }
-                is_unwanted.store(true, Ordering::Relaxed);
+                is_cancelled.store(true, Ordering::Relaxed);
             });
         }
         *self.job.lock() = queued;
@@ -87,8 +93,8 @@ impl<'a> Place<'a> {
     }
 
     /// Returns whether the user has cancelled the queued job.
-    pub fn is_unwanted(&self) -> bool {
-        self.is_unwanted.load(Ordering::Relaxed)
+    pub fn is_cancelled(&self) -> bool {
+        self.is_cancelled.load(Ordering::Relaxed)
     }
 
     /// Marks the queued job, if any, as cancelled with `error`.
@@ -98,7 +104,7 @@ impl<'a> Place<'a> {
     /// Fails if the record cannot be written.
     pub async fn leave(&self, error: &Error) -> Result<()> {
         let Some(job) = self.job() else { return Ok(()) };
-        give_up(job, error, self.catalog).await
+        cancel_queued(job, error, self.catalog).await
     }
 }
 
@@ -107,10 +113,10 @@ impl<'a> Place<'a> {
 /// # Errors
 ///
 /// Fails if the record cannot be written.
-pub async fn give_up(mut job: Job, error: &Error, catalog: &Catalog) -> Result<()> {
+pub async fn cancel_queued(mut job: DdlJob, error: &Error, catalog: &Catalog) -> Result<()> {
     job.state = JobState::Cancelled;
     job.ended_ms = Some(now_ms());
-    job.error = Some(JobError::of(error));
-    catalog.change(|_, _| Ok(vec![Change::PutJob(Arc::new(job.clone()))])).await?;
+    job.error = Some(JobError::from_error(error));
+    catalog.change(|_, _| Ok(vec![CatalogChange::PutJob(Arc::new(job.clone()))])).await?;
     Ok(())
 }

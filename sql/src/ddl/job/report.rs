@@ -6,47 +6,47 @@ use std::time::{Duration, Instant};
 
 use rutile_client::Timestamp;
 
-use super::claim::Claim;
-use super::context::Host;
-use super::progress::{Halt, Progress};
+use super::context::JobHost;
+use super::ownership::JobOwnership;
+use super::progress::{ProgressTracker, StopReason};
 use rutile_catalog::meta;
-use rutile_catalog::model::job::{Job, Wish};
+use rutile_catalog::model::job::{ControlRequest, DdlJob};
 use rutile_error::Result;
 
 /// Polling interval for control requests.
 const TICK: Duration = Duration::from_millis(250);
 /// Number of ticks between progress saves.
-const NOTE_TICKS: u32 = 2;
+const SAVE_TICKS: u32 = 2;
 /// Number of ticks between renewals of the service safe point.
-const VERSIONS_TICKS: u32 = 120;
+const SAFE_POINT_TICKS: u32 = 120;
 
 /// Runs until the task is aborted or the server stops.
-pub async fn keep(job: Job, host: Host, progress: Arc<Progress>) {
-    let claim = Claim::new(&job, host.catalog.client());
+pub async fn run(job: DdlJob, host: JobHost, progress: Arc<ProgressTracker>) {
+    let ownership = JobOwnership::new(&job, host.catalog.client());
     let mut speed = Speed { at: Instant::now(), rows: progress.rows().0, rows_per_s: 0.0 };
-    let (mut tick, mut versions_in) = (0u32, 0);
+    let (mut tick, mut ticks_to_renewal) = (0u32, 0);
     loop {
         tokio::select! {
-            () = host.catalog.stopped() => return progress.halt(Halt::LetGo),
+            () = host.catalog.stopped() => return progress.stop(StopReason::OwnershipLost),
             () = tokio::time::sleep(TICK) => {}
         }
-        if let Err(error) = heed(&job, &host, &progress).await {
+        if let Err(error) = apply_control_requests(&job, &host, &progress).await {
             tracing::debug!(job = job.id.0, %error, "failed to read DDL job control requests");
         }
         tick = tick.wrapping_add(1);
-        if tick.is_multiple_of(NOTE_TICKS) {
-            match claim.note(&progress, speed.measure(&progress)).await {
+        if tick.is_multiple_of(SAVE_TICKS) {
+            match ownership.save_progress(&progress, speed.measure(&progress)).await {
                 Ok(true) => {}
-                Ok(false) => progress.halt(Halt::LetGo),
+                Ok(false) => progress.stop(StopReason::OwnershipLost),
                 Err(error) => tracing::debug!(job = job.id.0, %error, "failed to save DDL job progress"),
             }
         }
-        versions_in = u32::saturating_sub(versions_in, 1);
-        if let Some(anchor) = progress.anchor()
-            && versions_in == 0
+        ticks_to_renewal = u32::saturating_sub(ticks_to_renewal, 1);
+        if let Some(checkpoint) = progress.checkpoint()
+            && ticks_to_renewal == 0
         {
-            match claim.keep_versions(Timestamp(anchor.at)).await {
-                Ok(_) => versions_in = VERSIONS_TICKS,
+            match ownership.hold_safe_point(Timestamp(checkpoint.snapshot_ts)).await {
+                Ok(_) => ticks_to_renewal = SAFE_POINT_TICKS,
                 Err(error) => {
                     tracing::debug!(job = job.id.0, %error, "failed to renew the DDL job service safe point");
                 }
@@ -55,13 +55,13 @@ pub async fn keep(job: Job, host: Host, progress: Arc<Progress>) {
     }
 }
 
-async fn heed(job: &Job, host: &Host, progress: &Progress) -> Result<()> {
+async fn apply_control_requests(job: &DdlJob, host: &JobHost, progress: &ProgressTracker) -> Result<()> {
     let newest = host.catalog.client().snapshot(Timestamp::MAX);
-    progress.set_limit(meta::limit(&newest, job.id).await?);
-    match meta::wish(&newest, job.id).await? {
-        Some(Wish::Cancel) => progress.halt(Halt::Cancelled),
-        Some(Wish::Pause) => progress.halt(Halt::Paused),
-        None if progress.halted() == Some(Halt::Paused) => progress.go_on(),
+    progress.set_limit(meta::rate_limit(&newest, job.id).await?);
+    match meta::control_request(&newest, job.id).await? {
+        Some(ControlRequest::Cancel) => progress.stop(StopReason::Cancelled),
+        Some(ControlRequest::Pause) => progress.stop(StopReason::Paused),
+        None if progress.stop_reason() == Some(StopReason::Paused) => progress.resume(),
         None => {}
     }
     Ok(())
@@ -75,7 +75,7 @@ struct Speed {
 }
 
 impl Speed {
-    fn measure(&mut self, progress: &Progress) -> f64 {
+    fn measure(&mut self, progress: &ProgressTracker) -> f64 {
         let (now, (rows, _)) = (Instant::now(), progress.rows());
         let rate = rows.saturating_sub(self.rows) as f64 / (now - self.at).as_secs_f64();
         let rows_per_s = if self.rows_per_s > 0.0 { self.rows_per_s * 0.7 + rate * 0.3 } else { rate };

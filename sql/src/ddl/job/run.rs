@@ -7,41 +7,41 @@ use rutile_client::Timestamp;
 use rutile_expr::context::Warning;
 use tokio::task::JoinHandle;
 
-use super::claim::Claim;
-use super::context::Host;
-use super::progress::{Halt, Progress};
+use super::context::JobHost;
+use super::ownership::JobOwnership;
+use super::progress::{ProgressTracker, StopReason};
 use super::stages::{self, has_work};
-use super::{judge, report, step};
+use super::{report, step, validate};
 use crate::ddl::backfill;
 use crate::ddl::definition::foreign_key;
 use crate::ddl::rebuild;
 use crate::ddl::rebuild::Copier;
 use crate::ddl::rebuild::online;
-use crate::ddl::rebuild::online::Follower;
+use crate::ddl::rebuild::online::OnlineRebuild;
 use rutile_catalog::meta;
-use rutile_catalog::model::job::{Job, JobError, JobState, Stage, Way, Work};
-use rutile_catalog::model::{Change, InfoSchema};
-use rutile_catalog::service::Ids;
-use rutile_catalog::service::active_changes::OwnChange;
-use rutile_error::panic::contained;
+use rutile_catalog::model::job::{DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork};
+use rutile_catalog::model::{CatalogChange, InfoSchema};
+use rutile_catalog::service::IdAllocator;
+use rutile_catalog::service::active_changes::ChangeGuard;
+use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
 /// Backoff before retrying a step that must eventually succeed.
-const AGAIN_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// Metadata lock timeout once the job can no longer be rolled back.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const IRREVOCABLE_WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The result that a job reports to its client.
 #[derive(Default)]
-pub struct Outcome {
+pub struct JobOutcome {
     pub affected_rows: u64,
     pub warnings: Vec<Warning>,
 }
 
 /// How the stored job record compares with the runner's copy.
-enum Record {
+enum RecordState {
     /// The record matches.
-    Level,
+    Unchanged,
     /// A step was committed, but its response was lost.
     Ahead,
     /// The job has ended, another server owns it, or this server is stopping.
@@ -50,67 +50,67 @@ enum Record {
 
 /// Runs a job on its owner.
 pub struct Runner {
-    host: Host,
-    job: Job,
-    progress: Arc<Progress>,
-    outcome: Outcome,
+    host: JobHost,
+    job: DdlJob,
+    progress: Arc<ProgressTracker>,
+    outcome: JobOutcome,
     /// Whether the rebuild target may already contain rows.
     has_copied: bool,
     /// The online rebuild in progress.
-    follower: Option<Follower>,
+    online_rebuild: Option<OnlineRebuild>,
 }
 
 impl Runner {
     /// Creates the runner of a job that has just started on this server.
-    pub fn new(job: Job, host: Host) -> Runner {
-        let (progress, outcome) = (Arc::default(), Outcome::default());
-        Runner { host, job, progress, outcome, has_copied: false, follower: None }
+    pub fn new(job: DdlJob, host: JobHost) -> Runner {
+        let (progress, outcome) = (Arc::default(), JobOutcome::default());
+        Runner { host, job, progress, outcome, has_copied: false, online_rebuild: None }
     }
 
     /// Creates the runner of a job taken over from another server.
-    pub fn resumed(job: Job, progress: Progress, host: Host) -> Runner {
+    pub fn resumed(job: DdlJob, progress: ProgressTracker, host: JobHost) -> Runner {
         if job.state == JobState::Paused {
-            progress.halt(Halt::Paused);
+            progress.stop(StopReason::Paused);
         }
         Runner { progress: Arc::new(progress), has_copied: true, ..Runner::new(job, host) }
     }
 
     /// Spawns the runner as a task.
-    pub fn start(mut self, own: OwnChange) -> (Arc<Progress>, JoinHandle<Result<Outcome>>) {
+    pub fn start(mut self, guard: ChangeGuard) -> (Arc<ProgressTracker>, JoinHandle<Result<JobOutcome>>) {
         let progress = Arc::clone(&self.progress);
         let running = tokio::spawn(async move {
             let report =
-                tokio::spawn(report::keep(self.job.clone(), self.host.clone(), Arc::clone(&self.progress)));
-            let done = contained("schema change", self.run()).await;
+                tokio::spawn(report::run(self.job.clone(), self.host.clone(), Arc::clone(&self.progress)));
+            let done = catch_panic("schema change", self.run()).await;
             report.abort();
-            if self.progress.was_anchored()
-                && self.progress.halted() != Some(Halt::LetGo)
-                && let Err(error) = self.claim().release_versions().await
+            if self.progress.had_checkpoint()
+                && self.progress.stop_reason() != Some(StopReason::OwnershipLost)
+                && let Err(error) = self.ownership().release_safe_point().await
             {
                 tracing::debug!(%error, "failed to remove the service safe point; it will expire");
             }
-            drop(own);
+            drop(guard);
             done.map(|()| self.outcome)
         });
         (progress, running)
     }
 
-    fn claim(&self) -> Claim {
-        Claim::new(&self.job, self.host.catalog.client())
+    fn ownership(&self) -> JobOwnership {
+        JobOwnership::new(&self.job, self.host.catalog.client())
     }
 
     /// Prepares to resume interrupted work, from the checkpoint if it is still valid.
     async fn resume(&mut self) -> Result<()> {
-        if let Some(anchor) = self.progress.anchor()
-            && !self.claim().keep_versions(Timestamp(anchor.at)).await?
+        if let Some(checkpoint) = self.progress.checkpoint()
+            && !self.ownership().hold_safe_point(Timestamp(checkpoint.snapshot_ts)).await?
         {
             self.progress.restart();
         }
         self.progress.rewind();
         let work = self.work()?;
-        if work.in_use && work.stage == Stage::Frozen {
+        if work.online && work.stage == JobStage::Frozen {
             // Unblock writers while the copy is being checked.
-            self.step(Stage::Copying).await?;
+            self.step(JobStage::Copying).await?;
         }
         Ok(())
     }
@@ -122,71 +122,71 @@ impl Runner {
         }
         let mut is_resumed = self.has_copied;
         loop {
-            let going = async {
+            let attempt = async {
                 if is_resumed {
                     self.resume().await?;
                     is_resumed = false;
                 }
-                self.go_on().await
+                self.run_stages().await
             };
-            let Err(error) = contained("schema change", going).await else { return Ok(()) };
+            let Err(error) = catch_panic("schema change", attempt).await else { return Ok(()) };
             match self.read_record().await {
-                Record::Lost => return Err(error),
-                Record::Ahead => continue,
-                Record::Level => {}
+                RecordState::Lost => return Err(error),
+                RecordState::Ahead => continue,
+                RecordState::Unchanged => {}
             }
             if stages::is_irrevocable(&*self.work()?) {
                 tracing::info!(job = self.job.id.0, %error, "retrying a DDL job that can no longer be rolled back");
-                tokio::time::sleep(AGAIN_PAUSE).await;
+                tokio::time::sleep(RETRY_BACKOFF).await;
                 continue;
             }
-            let why = self.progress.halted();
-            let error = match (why, error) {
-                (Some(Halt::Cancelled), _) => cancelled(),
-                (Some(Halt::Killed), _) => Error::QueryInterrupted,
-                (Some(Halt::LetGo), error) => return Err(error),
-                (None, error) if !is_passing(&error) => error,
-                (Some(Halt::Paused) | None, error) => {
-                    self.break_off(&error).await;
+            let reason = self.progress.stop_reason();
+            let error = match (reason, error) {
+                (Some(StopReason::Cancelled), _) => cancelled(),
+                (Some(StopReason::Killed), _) => Error::QueryInterrupted,
+                (Some(StopReason::OwnershipLost), error) => return Err(error),
+                (None, error) if !is_transient(&error) => error,
+                (Some(StopReason::Paused) | None, error) => {
+                    self.suspend(&error).await;
                     is_resumed = true;
                     continue;
                 }
             };
-            self.job.error = Some(JobError::of(&error));
-            self.roll_back(why.is_some()).await;
+            self.job.error = Some(JobError::from_error(&error));
+            self.roll_back(reason.is_some()).await;
             return Err(error);
         }
     }
 
     /// Suspends the job until it can continue: immediately, after a pause, or once the cluster is reachable.
-    async fn break_off(&mut self, cause: &Error) {
-        self.follower = None;
+    async fn suspend(&mut self, cause: &Error) {
+        self.online_rebuild = None;
         if is_outage(cause) {
             tracing::info!(job = self.job.id.0, error = %cause, "DDL job is waiting for the cluster to become available");
-            let _shown = self.progress.stage().enter(format!("will retry: {cause}"));
-            tokio::time::sleep(AGAIN_PAUSE).await;
+            let _stage_guard = self.progress.stage().enter(format!("will retry: {cause}"));
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
         if let Err(error) = self.pause().await {
             tracing::info!(job = self.job.id.0, %error, "failed to pause DDL job; will retry");
-            tokio::time::sleep(AGAIN_PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 
-    fn work(&self) -> Result<Arc<Work>> {
+    fn work(&self) -> Result<Arc<JobWork>> {
         self.job.work.clone().ok_or(Error::SchemaChanged)
     }
 
     /// Runs the remaining stages.
-    async fn go_on(&mut self) -> Result<()> {
+    async fn run_stages(&mut self) -> Result<()> {
         loop {
             self.wait().await?;
             let work = self.work()?;
             if has_work(&work, work.stage) {
-                self.look_at_rows(&work).await?;
+                self.process_rows(&work).await?;
             }
             let to = stages::next(&*self.work()?);
             self.step(to).await?;
-            if to == Stage::Done {
+            if to == JobStage::Done {
                 return Ok(());
             }
         }
@@ -197,71 +197,79 @@ impl Runner {
         let work = self.work()?;
         let table = step::table_id(&work);
         let mut tables = vec![table];
-        if work.stage == Stage::Judged {
+        if work.stage == JobStage::Judged {
             let keys: Vec<_> =
                 work.target.foreign_keys.iter().filter(|key| !key.state.is_public()).cloned().collect();
             tables.extend(foreign_key::parents(&keys, table, &self.host.catalog.snapshot()));
         }
         let is_irrevocable = stages::is_irrevocable(&work);
-        let limit = if is_irrevocable { PATIENCE } else { Duration::from_millis(work.settings.wait_ms) };
+        let timeout = if is_irrevocable {
+            IRREVOCABLE_WAIT_TIMEOUT
+        } else {
+            Duration::from_millis(work.settings.wait_ms)
+        };
         // A request that arrived after the point of no return is ignored.
-        let stops = |why: Option<Halt>| why.is_some_and(|why| why == Halt::LetGo || !is_irrevocable);
+        let stops = |reason: Option<StopReason>| {
+            reason.is_some_and(|why| why == StopReason::OwnershipLost || !is_irrevocable)
+        };
         tokio::select! {
             biased;
             () = self.progress.until(stops) => Err(Error::QueryInterrupted),
-            waited = self.host.catalog.wait_for_version(work.since, &tables, limit, self.progress.stage()) => waited,
+            waited = self.host.catalog.wait_for_version(work.since, &tables, timeout, self.progress.stage()) => waited,
         }
     }
 
     /// Processes the existing rows for the current stage: backfill, rebuild or validation.
-    async fn look_at_rows(&mut self, work: &Work) -> Result<()> {
+    async fn process_rows(&mut self, work: &JobWork) -> Result<()> {
         let catalog = Arc::clone(&self.host.catalog);
         let rows = self.host.statistics.counts(work.old.id).map_or(0, |counts| counts.rows.max(0) as u64);
-        if self.follower.is_none() {
+        if self.online_rebuild.is_none() {
             self.progress.enter(work.stage, rows);
         }
-        self.progress.set_limit(meta::limit(&catalog.client().snapshot(Timestamp::MAX), self.job.id).await?);
+        self.progress
+            .set_limit(meta::rate_limit(&catalog.client().snapshot(Timestamp::MAX), self.job.id).await?);
         let ctx = self.host.context(&work.settings, &self.progress);
         match work.stage {
-            Stage::WriteOnly => {
+            JobStage::WriteOnly => {
                 let schema = catalog.snapshot();
                 let (_, table) = schema.table_by_id(work.old.id).ok_or(Error::SchemaChanged)?;
                 let added: Vec<_> = stages::added_indexes(work).map(|index| index.id).collect();
-                let mut unsettled = Vec::new();
+                let mut pending_checks = Vec::new();
                 for table in table.physical_tables() {
                     let table = Arc::new(table.clone());
                     let filled = backfill::fill(self.job.id, &table, &added, &self.progress, &ctx).await?;
-                    unsettled.extend(filled.map(|unsettled| (unsettled, table)));
+                    pending_checks.extend(filled.map(|unsettled| (unsettled, table)));
                 }
-                if !unsettled.is_empty() {
+                if !pending_checks.is_empty() {
                     // Repeat the stage as a new version, to wait for transactions that may not have seen all
                     // entries.
                     self.step(work.stage).await?;
                     self.wait().await?;
                 }
-                for (unsettled, table) in unsettled {
-                    backfill::check::settle(unsettled, &table, &ctx).await?;
+                for (pending, table) in pending_checks {
+                    backfill::check::verify_unique(pending, &table, &ctx).await?;
                 }
             }
-            Stage::Copying => {
-                let begun = self.progress.anchor().map(|anchor| anchor.into);
-                if begun != Some(online::first_id(&work.old, &work.target)) {
-                    self.copy_elsewhere().await?;
+            JobStage::Copying => {
+                let checkpoint_target = self.progress.checkpoint().map(|anchor| anchor.target_id);
+                if checkpoint_target != Some(online::first_id(&work.old, &work.target)) {
+                    self.reset_rebuild_target().await?;
                 }
                 let work = self.work()?;
-                let copy = Copier::new(&work.old, &work.target, work.way, &ctx)?;
-                self.follower = Follower::begin(copy, self.claim(), &ctx, &self.progress).await?;
+                let copy = Copier::new(&work.old, &work.target, work.algorithm, &ctx)?;
+                self.online_rebuild =
+                    OnlineRebuild::begin(copy, self.ownership(), &ctx, &self.progress).await?;
             }
-            Stage::Frozen => {
-                let copied = match self.follower.take() {
-                    Some(mut follower) => {
-                        follower.catch_up(&ctx, &self.progress).await?;
-                        follower.finish(catalog.client()).await?
+            JobStage::Frozen => {
+                let copied = match self.online_rebuild.take() {
+                    Some(mut rebuild) => {
+                        rebuild.catch_up(&ctx, &self.progress).await?;
+                        rebuild.finish(catalog.client()).await?
                     }
                     None => {
-                        self.copy_elsewhere().await?;
+                        self.reset_rebuild_target().await?;
                         let work = self.work()?;
-                        let copy = Copier::new(&work.old, &work.target, work.way, &ctx)?;
+                        let copy = Copier::new(&work.old, &work.target, work.algorithm, &ctx)?;
                         rebuild::rows(copy, &ctx, &self.progress).await?
                     }
                 };
@@ -269,13 +277,14 @@ impl Runner {
                     let target = Arc::make_mut(&mut work.target);
                     target.auto_increment = target.auto_increment.max(copied.next_auto_id);
                 });
-                if work.way == Way::Copy {
+                if work.algorithm == DdlAlgorithm::Copy {
                     self.outcome.affected_rows = copied.rows;
                 }
             }
-            Stage::Judged if work.settings.foreign_key_checks => {
+            JobStage::Judged if work.settings.foreign_key_checks => {
                 let table = step::table_id(work);
-                let rows = judge::judge(table, &catalog.snapshot(), &self.progress, &ctx).await?;
+                let rows =
+                    validate::validate_foreign_keys(table, &catalog.snapshot(), &self.progress, &ctx).await?;
                 if self.outcome.affected_rows == 0 {
                     // MySQL copies the table in this case and counts each row once.
                     self.outcome.affected_rows += rows;
@@ -287,42 +296,42 @@ impl Runner {
         Ok(())
     }
 
-    fn edit(&mut self, edit: impl FnOnce(&mut Work)) {
+    fn edit(&mut self, edit: impl FnOnce(&mut JobWork)) {
         if let Some(work) = &mut self.job.work {
             edit(Arc::make_mut(work));
         }
     }
 
     /// Discards a possibly partial copy by assigning new IDs to the rebuild target.
-    async fn copy_elsewhere(&mut self) -> Result<()> {
+    async fn reset_rebuild_target(&mut self) -> Result<()> {
         if !std::mem::replace(&mut self.has_copied, true) {
             return Ok(());
         }
         self.progress.restart();
         let job = self.job.clone();
         self.change(|schema, ids| {
-            step::held(&job, schema)?;
+            step::owned_table(&job, schema)?;
             let mut job = job.clone();
             let work = job.work.as_mut().ok_or(Error::SchemaChanged)?;
             let work = Arc::make_mut(work);
-            let gone = work.target.ids_beside(&work.old);
+            let discarded = work.target.physical_ids_not_in(&work.old);
             let target = Arc::make_mut(&mut work.target);
             match target.id == work.old.id {
                 true => {
-                    target.forget_partitions(&gone);
-                    target.number_new_partitions(|| ids.next_id());
+                    target.clear_partition_ids(&discarded);
+                    target.assign_partition_ids(|| ids.next_id());
                 }
-                false => target.renumber(ids.take(target)),
+                false => target.renumber(ids.allocate_for(target)),
             }
-            Ok((job, gone.into_iter().map(Change::DropData).collect()))
+            Ok((job, discarded.into_iter().map(CatalogChange::DropData).collect()))
         })
         .await
         .map(|job| self.job = job)
     }
 
-    async fn step(&mut self, to: Stage) -> Result<()> {
+    async fn step(&mut self, to: JobStage) -> Result<()> {
         let (rows, _) = self.progress.rows();
-        let job = Job { rows_done: rows.max(self.job.rows_done), ..self.job.clone() };
+        let job = DdlJob { rows_done: rows.max(self.job.rows_done), ..self.job.clone() };
         self.job = self.change(|schema, _| step::step(&job, to, schema)).await?;
         Ok(())
     }
@@ -331,18 +340,18 @@ impl Runner {
     /// runner's copy.
     async fn change(
         &self,
-        mut decide: impl FnMut(&InfoSchema, &mut Ids) -> Result<(Job, Vec<Change>)>,
-    ) -> Result<Job> {
+        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<(DdlJob, Vec<CatalogChange>)>,
+    ) -> Result<DdlJob> {
         let mut changed = None;
         self.host
             .catalog
-            .change_knowing(Some(self.job.id), |schema, ids, record| {
-                if !record.is_some_and(|record| record.is_level_with(&self.job)) {
+            .change_with_job(Some(self.job.id), |schema, ids, record| {
+                if !record.is_some_and(|record| record.is_at_same_step(&self.job)) {
                     return Err(Error::SchemaChanged);
                 }
                 let (job, mut changes) = decide(schema, ids)?;
-                if !changes.iter().any(|change| matches!(change, Change::PutJob(_))) {
-                    changes.push(Change::PutJob(Arc::new(job.clone())));
+                if !changes.iter().any(|change| matches!(change, CatalogChange::PutJob(_))) {
+                    changes.push(CatalogChange::PutJob(Arc::new(job.clone())));
                 }
                 changed = Some(job);
                 Ok(changes)
@@ -352,53 +361,53 @@ impl Runner {
     }
 
     /// Reads the job record after a failure, retrying until it succeeds or ownership is lost.
-    async fn read_record(&mut self) -> Record {
+    async fn read_record(&mut self) -> RecordState {
         let catalog = Arc::clone(&self.host.catalog);
         let (client, id, stage) = (catalog.client(), self.job.id, Arc::clone(self.progress.stage()));
-        let mut shown = None;
-        while self.progress.halted() != Some(Halt::LetGo) {
+        let mut stage_guard = None;
+        while self.progress.stop_reason() != Some(StopReason::OwnershipLost) {
             let reading = async {
                 let record = meta::job(&client.snapshot(client.timestamp().await?), id).await?;
                 catalog.refresh().await.map(|()| record)
             };
             match reading.await {
-                Ok(Some(record)) if record.is_level_with(&self.job) => return Record::Level,
-                Ok(Some(record)) if record.server == self.job.server && !record.state.is_over() => {
+                Ok(Some(record)) if record.is_at_same_step(&self.job) => return RecordState::Unchanged,
+                Ok(Some(record)) if record.server == self.job.server && !record.state.is_finished() => {
                     self.job.work = record.work;
-                    return Record::Ahead;
+                    return RecordState::Ahead;
                 }
-                Ok(_) => self.progress.halt(Halt::LetGo),
+                Ok(_) => self.progress.stop(StopReason::OwnershipLost),
                 Err(error) => {
-                    shown.get_or_insert_with(|| stage.enter(format!("will retry: {error}")));
-                    tokio::time::sleep(AGAIN_PAUSE).await;
+                    stage_guard.get_or_insert_with(|| stage.enter(format!("will retry: {error}")));
+                    tokio::time::sleep(RETRY_BACKOFF).await;
                 }
             }
         }
-        Record::Lost
+        RecordState::Lost
     }
 
     /// Waits until a paused job is resumed or cancelled.
     async fn pause(&mut self) -> Result<()> {
         let work = self.work()?;
-        if work.anew && work.stage > Stage::Copying {
+        if work.rebuild && work.stage > JobStage::Copying {
             // Do not block the table while paused.
-            self.step(Stage::Copying).await?;
+            self.step(JobStage::Copying).await?;
         }
-        if self.progress.halted() != Some(Halt::Paused) && self.job.state != JobState::Paused {
+        if self.progress.stop_reason() != Some(StopReason::Paused) && self.job.state != JobState::Paused {
             return Ok(());
         }
         self.record(JobState::Paused).await?;
-        self.progress.until(|why| why != Some(Halt::Paused)).await;
+        self.progress.until(|reason| reason != Some(StopReason::Paused)).await;
         // If saving the state fails now, the next step saves it.
         self.job.state = JobState::Running;
         self.record(JobState::Running).await
     }
 
     async fn record(&mut self, state: JobState) -> Result<()> {
-        let job = Job { state, ..self.job.clone() };
+        let job = DdlJob { state, ..self.job.clone() };
         self.job = self
             .change(|schema, _| {
-                step::held(&job, schema)?;
+                step::owned_table(&job, schema)?;
                 Ok((job.clone(), Vec::new()))
             })
             .await?;
@@ -406,18 +415,18 @@ impl Runner {
     }
 
     /// Restores the table's old definition. `cancelled_by_user` selects the job's final state.
-    async fn roll_back(&mut self, asked: bool) {
-        self.progress.go_on();
+    async fn roll_back(&mut self, cancelled_by_user: bool) {
+        self.progress.resume();
         loop {
             let Ok(work) = self.work() else { return };
             let to = stages::back(&work);
             self.job.state = match to {
-                Stage::Begun if asked => JobState::Cancelled,
-                Stage::Begun => JobState::RolledBack,
+                JobStage::Begun if cancelled_by_user => JobState::Cancelled,
+                JobStage::Begun => JobState::RolledBack,
                 _ => JobState::RollingBack,
             };
             match self.step(to).await {
-                Ok(()) if to == Stage::Begun => return,
+                Ok(()) if to == JobStage::Begun => return,
                 // Ignore a timeout: a longer-running transaction may see a spurious duplicate, which is
                 // harmless.
                 Ok(()) => drop(self.wait().await),
@@ -425,9 +434,9 @@ impl Runner {
                     tracing::warn!(job = self.job.id.0, %error, "failed to roll back DDL job; will retry");
                     match self.read_record().await {
                         // The client learns the outcome from the job record.
-                        Record::Lost => return,
-                        Record::Ahead => drop(self.wait().await),
-                        Record::Level => tokio::time::sleep(AGAIN_PAUSE).await,
+                        RecordState::Lost => return,
+                        RecordState::Ahead => drop(self.wait().await),
+                        RecordState::Unchanged => tokio::time::sleep(RETRY_BACKOFF).await,
                     }
                 }
             }
@@ -442,7 +451,7 @@ pub fn is_outage(error: &Error) -> bool {
 
 /// Returns whether the work may succeed when retried. A pause may end before the worker notices the
 /// interruption, and a stalled server may have lost its locks.
-fn is_passing(error: &Error) -> bool {
+fn is_transient(error: &Error) -> bool {
     is_outage(error) || matches!(error, Error::QueryInterrupted | Error::WriteConflict { .. })
 }
 

@@ -5,88 +5,91 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::job::{Stage, Work};
+use rutile_catalog::model::job::{JobStage, JobWork};
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, IndexInfo, SchemaState, TableInfo};
 
 /// The stages of an in-place change.
-const IN_PLACE: [Stage; 7] = [
-    Stage::Begun,
-    Stage::DeleteOnly,
-    Stage::WriteOnly,
-    Stage::Judged,
-    Stage::Public,
-    Stage::Leaving,
-    Stage::Done,
+const IN_PLACE: [JobStage; 7] = [
+    JobStage::Begun,
+    JobStage::DeleteOnly,
+    JobStage::WriteOnly,
+    JobStage::Judged,
+    JobStage::Public,
+    JobStage::Leaving,
+    JobStage::Done,
 ];
 /// The stages of a table rebuild.
-const ANEW: [Stage; 5] = [Stage::Begun, Stage::Copying, Stage::Frozen, Stage::Judged, Stage::Done];
+const REBUILD: [JobStage; 5] =
+    [JobStage::Begun, JobStage::Copying, JobStage::Frozen, JobStage::Judged, JobStage::Done];
 
-fn stages(work: &Work) -> &'static [Stage] {
-    if work.anew { &ANEW } else { &IN_PLACE }
+fn stages(work: &JobWork) -> &'static [JobStage] {
+    if work.rebuild { &REBUILD } else { &IN_PLACE }
 }
 
 /// Returns the next stage that changes the definition or processes rows.
-pub fn next(work: &Work) -> Stage {
+pub fn next(work: &JobWork) -> JobStage {
     let now = definition(work, work.stage);
     let mut later = stages(work).iter().copied().filter(|stage| *stage > work.stage).peekable();
     while let Some(stage) = later.next() {
         let Some(after) = later.peek() else { break };
-        let there = definition(work, stage);
+        let candidate = definition(work, stage);
         // The new table must not be written while any server still reads the old one.
-        let swaps = work.anew && stage == Stage::Judged;
-        if swaps || has_work(work, stage) || there != now && there != definition(work, *after) {
+        let swaps = work.rebuild && stage == JobStage::Judged;
+        if swaps || has_work(work, stage) || candidate != now && candidate != definition(work, *after) {
             return stage;
         }
     }
-    Stage::Done
+    JobStage::Done
 }
 
 /// Returns the previous stage for a rollback.
-pub fn back(work: &Work) -> Stage {
-    if work.anew {
-        return Stage::Begun;
+pub fn back(work: &JobWork) -> JobStage {
+    if work.rebuild {
+        return JobStage::Begun;
     }
     let now = definition(work, work.stage);
     let mut earlier = IN_PLACE.iter().rev().copied().filter(|stage| *stage < work.stage).peekable();
     while let Some(stage) = earlier.next() {
         let Some(before) = earlier.peek() else { break };
-        let there = definition(work, stage);
-        if there != now && there != definition(work, *before) {
+        let candidate = definition(work, stage);
+        if candidate != now && candidate != definition(work, *before) {
             return stage;
         }
     }
-    Stage::Begun
+    JobStage::Begun
 }
 
 /// Returns whether the job can no longer be rolled back, because dropped indexes have lost entries or clients
 /// may have used what was added.
-pub fn is_irrevocable(work: &Work) -> bool {
-    work.stage >= Stage::Public && back(work) != Stage::Begun
+pub fn is_irrevocable(work: &JobWork) -> bool {
+    work.stage >= JobStage::Public && back(work) != JobStage::Begun
 }
 
 /// Returns whether the stage processes existing rows.
-pub fn has_work(work: &Work, stage: Stage) -> bool {
+pub fn has_work(work: &JobWork, stage: JobStage) -> bool {
     match stage {
-        Stage::WriteOnly => !work.anew && added_indexes(work).next().is_some(),
-        Stage::Copying => work.anew && work.in_use,
-        Stage::Frozen => work.anew,
-        Stage::Judged => work.target.foreign_keys.iter().any(|key| !key.state.is_public()),
-        Stage::Begun | Stage::DeleteOnly | Stage::Public | Stage::Leaving | Stage::Done => false,
+        JobStage::WriteOnly => !work.rebuild && added_indexes(work).next().is_some(),
+        JobStage::Copying => work.rebuild && work.online,
+        JobStage::Frozen => work.rebuild,
+        JobStage::Judged => work.target.foreign_keys.iter().any(|key| !key.state.is_public()),
+        JobStage::Begun | JobStage::DeleteOnly | JobStage::Public | JobStage::Leaving | JobStage::Done => {
+            false
+        }
     }
 }
 
 /// Returns whether statements see the target definition in this stage.
-pub fn shows_target(work: &Work, stage: Stage) -> bool {
-    stage >= if work.anew { Stage::Judged } else { Stage::Public }
+pub fn shows_target(work: &JobWork, stage: JobStage) -> bool {
+    stage >= if work.rebuild { JobStage::Judged } else { JobStage::Public }
 }
 
 /// Returns the indexes that only the target has.
-pub fn added_indexes(work: &Work) -> impl Iterator<Item = &Arc<IndexInfo>> {
+pub fn added_indexes(work: &JobWork) -> impl Iterator<Item = &Arc<IndexInfo>> {
     missing_indexes(&work.target, &work.old)
 }
 
 /// Returns the indexes that only the old table has.
-pub fn dropped_indexes(work: &Work) -> impl Iterator<Item = &Arc<IndexInfo>> {
+pub fn dropped_indexes(work: &JobWork) -> impl Iterator<Item = &Arc<IndexInfo>> {
     missing_indexes(&work.old, &work.target)
 }
 
@@ -99,26 +102,26 @@ fn missing_columns<'a>(of: &'a TableInfo, from: &'a TableInfo) -> impl Iterator<
 }
 
 /// Returns the table definition that is published in a stage.
-pub fn definition(work: &Work, stage: Stage) -> TableInfo {
+pub fn definition(work: &JobWork, stage: JobStage) -> TableInfo {
     use SchemaState::{DeleteOnly, WriteOnly};
     match stage {
-        Stage::Begun | Stage::Copying | Stage::Frozen => TableInfo::clone(&work.old),
-        Stage::Judged if work.anew => TableInfo::clone(&work.target),
-        Stage::DeleteOnly => before(work, DeleteOnly, false),
-        Stage::WriteOnly => before(work, WriteOnly, false),
-        Stage::Judged => before(work, WriteOnly, true),
-        Stage::Public => after(work, WriteOnly),
-        Stage::Leaving => after(work, DeleteOnly),
-        Stage::Done => done(&work.target),
+        JobStage::Begun | JobStage::Copying | JobStage::Frozen => TableInfo::clone(&work.old),
+        JobStage::Judged if work.rebuild => TableInfo::clone(&work.target),
+        JobStage::DeleteOnly => before(work, DeleteOnly, false),
+        JobStage::WriteOnly => before(work, WriteOnly, false),
+        JobStage::Judged => before(work, WriteOnly, true),
+        JobStage::Public => after(work, WriteOnly),
+        JobStage::Leaving => after(work, DeleteOnly),
+        JobStage::Done => done(&work.target),
     }
 }
 
 /// Returns the old definition plus the objects being added.
-fn before(work: &Work, state: SchemaState, heeds_keys: bool) -> TableInfo {
+fn before(work: &JobWork, state: SchemaState, enforces_keys: bool) -> TableInfo {
     let mut table = TableInfo::clone(&work.old);
     add_columns(&mut table, missing_columns(&work.target, &work.old));
     add_indexes(&mut table, added_indexes(work), state);
-    if heeds_keys {
+    if enforces_keys {
         let added = work.target.foreign_keys.iter().filter(|key| !key.state.is_public());
         table.foreign_keys.extend(added.cloned());
     }
@@ -128,7 +131,7 @@ fn before(work: &Work, state: SchemaState, heeds_keys: bool) -> TableInfo {
 }
 
 /// Returns the target definition plus the objects being dropped.
-fn after(work: &Work, state: SchemaState) -> TableInfo {
+fn after(work: &JobWork, state: SchemaState) -> TableInfo {
     let mut table = done(&work.target);
     add_columns(&mut table, missing_columns(&work.old, &work.target));
     for column in table.columns.iter_mut().filter(|column| !column.state.is_public()) {

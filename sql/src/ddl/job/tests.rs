@@ -11,16 +11,16 @@ use rutile_expr::types::Collation;
 use super::stages::{self, definition, has_work};
 use crate::ddl::alter;
 use crate::ddl::definition::create_table;
-use crate::ddl::definition::foreign_key::Place;
+use crate::ddl::definition::foreign_key::ForeignKeyContext;
 use crate::test_context;
-use rutile_catalog::metadata_lock::Usage;
-use rutile_catalog::model::job::{Stage, Work};
+use rutile_catalog::metadata_lock::MetadataLocks;
+use rutile_catalog::model::job::{JobStage, JobWork};
 use rutile_catalog::model::{ColumnDefault, ColumnId, IndexId, TableId, TableInfo};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_one;
 
-fn work(create: &str, alter: &str) -> Work {
+fn work(create: &str, alter: &str) -> JobWork {
     let parse = |sql: &str| parse_one(sql.as_bytes(), ParseOptions::default()).expect(sql).statement;
     let Statement::CreateTable(create) = parse(create) else { panic!("{create}") };
     let mut old =
@@ -29,16 +29,17 @@ fn work(create: &str, alter: &str) -> Work {
     let old = Arc::new(old);
     let ctx = test_context::context(std::slice::from_ref(&old));
     let Statement::AlterTable(actions) = parse(alter) else { panic!("{alter}") };
-    let altered = alter::alter_table(&old, &actions.actions, Place::of(&ctx.schema, "test", &ctx), &ctx);
+    let altered =
+        alter::alter_table(&old, &actions.actions, ForeignKeyContext::new(&ctx.schema, "test", &ctx), &ctx);
     let altered = altered.expect(alter);
-    Work {
-        anew: altered.rewrites,
-        in_use: false,
-        way: altered.way,
+    JobWork {
+        rebuild: altered.needs_rebuild,
+        online: false,
+        algorithm: altered.algorithm,
         target: Arc::new(altered.table),
         old,
         database: "test".to_owned(),
-        stage: Stage::Begun,
+        stage: JobStage::Begun,
         since: 0,
         settings: super::context::job_settings(&ctx),
     }
@@ -47,14 +48,14 @@ fn work(create: &str, alter: &str) -> Work {
 /// A server that loads several versions at once must still report the oldest version that its transactions
 /// use.
 #[test]
-fn transactions_are_as_old_as_the_definitions_they_use() {
+fn transaction_reports_oldest_definition_in_use() {
     let at = |version| TableInfo {
         version,
         ..TableInfo::clone(&work("CREATE TABLE t (a INT)", "ALTER TABLE t ADD COLUMN b INT").old)
     };
     let schema =
         |version| Arc::new(test_context::context(&[Arc::new(at(version))]).schema.with_changes(version, &[]));
-    let usage = Arc::new(Usage::default());
+    let usage = Arc::new(MetadataLocks::default());
     let transaction = usage.begin(schema(5), 1);
     transaction.touch([&Arc::new(at(5))]);
     let table = [at(5).id];
@@ -71,20 +72,22 @@ fn transactions_are_as_old_as_the_definitions_they_use() {
 
 /// A server that is one version behind reads the old table and would miss writes to the new one.
 #[test]
-fn nobody_writes_to_a_copy_before_all_know_it() {
-    let work =
-        Work { stage: Stage::Frozen, ..work("CREATE TABLE t (a BIGINT)", "ALTER TABLE t MODIFY a INT") };
-    assert_eq!(super::step::access(&work, stages::next(&work)), rutile_catalog::model::Access::Read);
+fn rebuilt_table_is_read_only_until_all_servers_see_it() {
+    let work = JobWork {
+        stage: JobStage::Frozen,
+        ..work("CREATE TABLE t (a BIGINT)", "ALTER TABLE t MODIFY a INT")
+    };
+    assert_eq!(super::step::access(&work, stages::next(&work)), rutile_catalog::model::TableAccess::Read);
 }
 
 /// Returns all stages with their definitions, starting with the old table.
-fn way(mut work: Work) -> Vec<(Stage, TableInfo)> {
-    let mut way = vec![(work.stage, definition(&work, work.stage))];
-    while work.stage != Stage::Done {
+fn stage_sequence(mut work: JobWork) -> Vec<(JobStage, TableInfo)> {
+    let mut sequence = vec![(work.stage, definition(&work, work.stage))];
+    while work.stage != JobStage::Done {
         work.stage = stages::next(&work);
-        way.push((work.stage, definition(&work, work.stage)));
+        sequence.push((work.stage, definition(&work, work.stage)));
     }
-    way
+    sequence
 }
 
 fn describe(table: &TableInfo) -> String {
@@ -103,7 +106,7 @@ fn describe(table: &TableInfo) -> String {
 
 /// Run with `UPDATE_GOLDENFILES=1` to regenerate the golden file, then review the diff.
 #[test]
-fn stages_are_as_written() {
+fn stages_match_golden_file() {
     let path = Path::new(&std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo"))
         .join("src/ddl/testdata/stages.txt");
     let script = std::fs::read_to_string(&path).expect("the script");
@@ -113,12 +116,12 @@ fn stages_are_as_written() {
         let (create, alter) = (lines.next().expect("CREATE TABLE"), lines.next().expect("ALTER TABLE"));
         let _ = writeln!(out, "{create}\n{alter}");
         let work = work(create, alter);
-        let mut back = Work { stage: Stage::Begun, ..work.clone() };
-        for (stage, table) in way(work.clone()) {
+        let mut back = JobWork { stage: JobStage::Begun, ..work.clone() };
+        for (stage, table) in stage_sequence(work.clone()) {
             let rows = if has_work(&work, stage) { " rows" } else { "" };
             back.stage = stage;
             let returns = match stage {
-                Stage::Begun | Stage::Leaving | Stage::Done => String::new(),
+                JobStage::Begun | JobStage::Leaving | JobStage::Done => String::new(),
                 _ => format!(" back to {:?}", stages::back(&back)),
             };
             let _ = writeln!(out, "{stage:?}{rows}{returns}: {}", describe(&table));
@@ -149,14 +152,19 @@ impl Store {
         Some(table.columns.iter().map(value).collect())
     }
 
-    fn entries(table: &TableInfo, row: &[i64], wanted: impl Fn(IndexId) -> bool) -> Vec<(IndexId, Vec<i64>)> {
-        let indexes = table.indexes.iter().filter(|index| !table.is_clustered(index) && wanted(index.id));
+    fn entries(
+        table: &TableInfo,
+        row: &[i64],
+        include: impl Fn(IndexId) -> bool,
+    ) -> Vec<(IndexId, Vec<i64>)> {
+        let indexes = table.indexes.iter().filter(|index| !table.is_clustered(index) && include(index.id));
         indexes.map(|index| (index.id, index.columns.iter().map(|part| row[part.offset]).collect())).collect()
     }
 
     fn write(&self, table: &TableInfo, value: Option<i64>) -> Store {
         let mut store = self.clone();
-        let state = |id| table.indexes.iter().find(|index| index.id == id).expect("index belongs to the table").state;
+        let state =
+            |id| table.indexes.iter().find(|index| index.id == id).expect("index belongs to the table").state;
         let old = self.read(table);
         if let Some(old) = &old {
             for entry in Store::entries(table, old, |id| state(id).is_deletable()) {
@@ -191,12 +199,12 @@ impl Store {
     /// Returns whether a public index disagrees with the row.
     fn is_corrupt(&self, table: &TableInfo) -> bool {
         let public = |id| table.indexes.iter().any(|index| index.id == id && index.state.is_public());
-        let wanted: BTreeSet<_> = self
+        let expected: BTreeSet<_> = self
             .read(table)
             .map_or_else(Vec::new, |row| Store::entries(table, &row, public))
             .into_iter()
             .collect();
-        wanted != self.entries.iter().filter(|(id, _)| public(*id)).cloned().collect()
+        expected != self.entries.iter().filter(|(id, _)| public(*id)).cloned().collect()
     }
 }
 
@@ -209,10 +217,10 @@ fn origin(default: &ColumnDefault) -> i64 {
 
 /// Explores all orders of inserts, updates and deletes by servers at each pair of adjacent stages. Returns
 /// whether any reader can see a wrong or missing index entry.
-fn corrupts(work: &Work, way: &[(Stage, TableInfo)]) -> bool {
+fn corrupts(work: &JobWork, sequence: &[(JobStage, TableInfo)]) -> bool {
     let added: Vec<IndexId> = stages::added_indexes(work).map(|index| index.id).collect();
     let mut reached = BTreeSet::from([Store::default()]);
-    for pair in way.windows(2) {
+    for pair in sequence.windows(2) {
         let (before, (stage, after)) = (&pair[0].1, &pair[1]);
         let mut new: Vec<Store> = reached.iter().cloned().collect();
         while let Some(store) = new.pop() {
@@ -236,7 +244,7 @@ fn corrupts(work: &Work, way: &[(Stage, TableInfo)]) -> bool {
 }
 
 #[test]
-fn neighbours_do_each_other_no_harm() {
+fn adjacent_stages_keep_indexes_consistent() {
     let create =
         "CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT NOT NULL DEFAULT 5, KEY a (a), KEY ab (a, b))";
     for alter in [
@@ -247,11 +255,11 @@ fn neighbours_do_each_other_no_harm() {
         "ALTER TABLE t DROP INDEX ab, DROP COLUMN b, ADD COLUMN b INT NOT NULL DEFAULT 8, ADD INDEX ab (b)",
     ] {
         let work = work(create, alter);
-        assert!(!work.anew, "{alter}");
-        let way = way(work.clone());
-        assert!(!corrupts(&work, &way), "{alter}");
+        assert!(!work.rebuild, "{alter}");
+        let sequence = stage_sequence(work.clone());
+        assert!(!corrupts(&work, &sequence), "{alter}");
         // Without the intermediate stages, the same writes corrupt the index.
-        let jump = [way[0].clone(), way[way.len() - 1].clone()];
+        let jump = [sequence[0].clone(), sequence[sequence.len() - 1].clone()];
         assert!(corrupts(&work, &jump), "{alter} in one step");
     }
 }

@@ -12,25 +12,25 @@ use bytes::Bytes;
 use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, Transaction, TxnOptions};
 use rutile_expr::convert::assignment;
 use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr, Input, OnBadValue, Volatility};
+use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, Volatility};
 
 use rutile_catalog::model::{ColumnInfo, HandleKind, TableInfo};
-use rutile_catalog::table::array_key::Seen;
 use rutile_catalog::table::constraint;
-use rutile_catalog::table::constraint::{RowAt, Slot};
+use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
+use rutile_catalog::table::multi_valued::IndexRows;
 use rutile_catalog::table::{Handle, Row, auto_id, index, row};
 use rutile_error::{Error, Result};
 use rutile_planner::binder::{BindContext, bind_defaults, bind_rules};
 use rutile_planner::context::{RowRules, StatementContext};
 
-use super::alter::algorithm::Way;
-use super::job::progress::Progress;
+use super::alter::algorithm::DdlAlgorithm;
+use super::job::progress::ProgressTracker;
 
 /// Rows per transaction.
 const BATCH_ROWS: usize = 1024;
 
 /// The result of a table copy.
-pub struct Copied {
+pub struct CopyResult {
     pub rows: u64,
     /// The next AUTO_INCREMENT value, 0 without such a column.
     pub next_auto_id: u64,
@@ -41,8 +41,12 @@ pub struct Copied {
 /// # Errors
 ///
 /// Fails if a row violates the new definition, a transaction fails, or the job is cancelled.
-pub async fn rows(mut copy: Copier, ctx: &StatementContext, progress: &Progress) -> Result<Copied> {
-    for id in copy.old.ids_beside(&copy.new) {
+pub async fn rows(
+    mut copy: Copier,
+    ctx: &StatementContext,
+    progress: &ProgressTracker,
+) -> Result<CopyResult> {
+    for id in copy.old.physical_ids_not_in(&copy.new) {
         let mut range = row::row_range(id);
         while let Some(next) = copy.batch(&range, &ctx.client).await? {
             ctx.check_cancelled()?;
@@ -52,27 +56,28 @@ pub async fn rows(mut copy: Copier, ctx: &StatementContext, progress: &Progress)
     }
     let next_auto_id =
         copy.new.auto_column().filter(|_| copy.last_auto_id > 0).map_or(0, |_| copy.last_auto_id + 1);
-    Ok(Copied { rows: copy.row as u64, next_auto_id })
+    Ok(CopyResult { rows: copy.row as u64, next_auto_id })
 }
 
 /// Unindexed virtual columns, whose values are not validated. Invalid values are adjusted silently.
 #[derive(Clone)]
-struct Unjudged {
+struct UnvalidatedColumns {
     offsets: Vec<usize>,
     eval: Arc<EvalContext>,
 }
 
-impl Unjudged {
+impl UnvalidatedColumns {
     /// With ALGORITHM=COPY, MySQL validates all virtual columns, so the set is empty.
-    fn of(new: &TableInfo, way: Way, eval: &EvalContext) -> Unjudged {
-        let is_one = |(offset, column): &(usize, &ColumnInfo)| {
-            way < Way::Copy
+    fn of(new: &TableInfo, algorithm: DdlAlgorithm, eval: &EvalContext) -> UnvalidatedColumns {
+        let is_unvalidated = |(offset, column): &(usize, &ColumnInfo)| {
+            algorithm < DdlAlgorithm::Copy
                 && column.is_virtual()
                 && !new.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == *offset))
         };
-        let offsets = new.columns.iter().enumerate().filter(is_one).map(|(offset, _)| offset).collect();
+        let offsets =
+            new.columns.iter().enumerate().filter(is_unvalidated).map(|(offset, _)| offset).collect();
         let eval = EvalContext { on_bad_value: OnBadValue::Warn, ..eval.for_folding() };
-        Unjudged { offsets, eval: Arc::new(eval) }
+        UnvalidatedColumns { offsets, eval: Arc::new(eval) }
     }
 }
 
@@ -84,14 +89,14 @@ pub struct Copier {
     /// Default expressions of the added columns, evaluated per row.
     defaults: Vec<(usize, Expr)>,
     rules: Arc<RowRules>,
-    unjudged: Unjudged,
+    unvalidated: UnvalidatedColumns,
     pub eval: Arc<EvalContext>,
     /// Number of the last converted row, for error messages.
     row: usize,
     /// Largest AUTO_INCREMENT value so far.
     pub last_auto_id: u64,
     /// Whether an AUTO_INCREMENT value was generated for any row.
-    pub has_numbered: bool,
+    pub generated_auto_id: bool,
 }
 
 impl Copier {
@@ -103,7 +108,7 @@ impl Copier {
     pub fn new(
         old: &Arc<TableInfo>,
         new: &Arc<TableInfo>,
-        way: Way,
+        algorithm: DdlAlgorithm,
         ctx: &StatementContext,
     ) -> Result<Copier> {
         let is_new =
@@ -117,23 +122,23 @@ impl Copier {
             new: Arc::clone(new),
             defaults,
             rules: Arc::new(bind_rules(new, names)?),
-            unjudged: Unjudged::of(new, way, &eval),
+            unvalidated: UnvalidatedColumns::of(new, algorithm, &eval),
             eval,
             row: 0,
             last_auto_id: 0,
-            has_numbered: false,
+            generated_auto_id: false,
         })
     }
 
     /// Returns whether converting a row always gives the same result.
-    pub fn is_repeatable(&self) -> bool {
+    pub fn is_deterministic(&self) -> bool {
         let mut exprs = self.defaults.iter().chain(&self.rules.generated).map(|(_, expr)| expr);
         exprs.all(|expr| expr.volatility() < Volatility::Volatile)
     }
 
     /// Returns a clone with a separate warning list.
     #[must_use]
-    pub fn aside(&self) -> Copier {
+    pub fn with_private_warnings(&self) -> Copier {
         let eval = EvalContext { on_bad_value: self.eval.on_bad_value, ..self.eval.for_folding() };
         Copier { eval: Arc::new(eval), ..self.clone() }
     }
@@ -143,10 +148,10 @@ impl Copier {
     /// # Errors
     ///
     /// Returns the error of the first row that cannot be converted, or a storage error.
-    pub async fn judge(&self, at: &Snapshot, ctx: &StatementContext) -> Result<()> {
+    pub async fn validate(&self, snapshot: &Snapshot, ctx: &StatementContext) -> Result<()> {
         let mut copy = self.clone();
-        for id in self.old.ids_beside(&self.new) {
-            let mut pages = at.scan(row::row_range(id), ScanOptions::default());
+        for id in self.old.physical_ids_not_in(&self.new) {
+            let mut pages = snapshot.scan(row::row_range(id), ScanOptions::default());
             while let Some(page) = pages.next_page().await? {
                 ctx.check_cancelled()?;
                 page.iter().try_for_each(|pair| copy.row(&pair.key, &pair.value).map(drop))?;
@@ -163,7 +168,7 @@ impl Copier {
     pub fn row(&mut self, key: &Bytes, value: &Bytes) -> Result<(Row, Handle)> {
         let old = row::handle_of_row_key(&self.old, key)?;
         let stored = row::decode_row(&self.eval, &self.old, &old, value)?;
-        let row = self.converted(&stored)?;
+        let row = self.convert_row(&stored)?;
         let handle = match self.new.handle {
             HandleKind::Hidden => old,
             HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(&self.eval, &self.new, &row)?
@@ -187,7 +192,7 @@ impl Copier {
         for pair in &pairs {
             let (row, mut handle) = self.row(&pair.key, &pair.value)?;
             if self.new.handle == HandleKind::Hidden {
-                handle = Handle::of_i64(auto_id::next_row_id(client, self.new.id).await?);
+                handle = Handle::from_i64(auto_id::next_row_id(client, self.new.id).await?);
             }
             self.write(row, &handle, &mut entries)?;
         }
@@ -201,10 +206,10 @@ impl Copier {
     /// # Errors
     ///
     /// Returns `DupEntry` if a unique key already exists, or a storage error.
-    pub async fn put(&self, entries: Vec<Written>, txn: &Transaction) -> Result<()> {
+    pub async fn put(&self, entries: Vec<EncodedPair>, txn: &Transaction) -> Result<()> {
         let distinct = entries.iter().filter(|entry| entry.unique.is_some()).map(|entry| entry.key.clone());
         let mut taken: HashMap<Bytes, Bytes> = txn.batch_get(distinct.collect()).await?;
-        for Written { key, value, unique } in entries {
+        for EncodedPair { key, value, unique } in entries {
             if let Some((index, row)) = unique
                 && taken.insert(key.clone(), Bytes::new()).is_some()
             {
@@ -232,19 +237,19 @@ impl Copier {
     /// # Errors
     ///
     /// Fails if no partition matches or a key cannot be encoded.
-    pub fn write(&self, row: Row, handle: &Handle, written: &mut Vec<Written>) -> Result<()> {
+    pub fn write(&self, row: Row, handle: &Handle, pairs: &mut Vec<EncodedPair>) -> Result<()> {
         let row = Arc::new(row);
         let table = self.table_of(&row)?;
         let value = row::encode_row(&self.eval, &self.new, &row)?;
         let clustered = self.new.indexes.iter().position(|index| self.new.is_clustered(index));
         let unique = clustered.map(|index| (index, Arc::clone(&row)));
-        written.push(Written { key: row::row_key(table.id, handle), value, unique });
+        pairs.push(EncodedPair { key: row::row_key(table.id, handle), value, unique });
         for (position, index) in self.new.indexes.iter().enumerate() {
             if Some(position) != clustered {
-                for seen in Seen::of(&self.new, index, &row).rows() {
-                    let entry = index::entry(&self.eval, table, index, seen, handle)?;
+                for index_row in IndexRows::of(&self.new, index, &row).rows() {
+                    let entry = index::entry(&self.eval, table, index, index_row, handle)?;
                     let unique = entry.distinct.then(|| (position, Arc::clone(&row)));
-                    written.push(Written { key: entry.key, value: entry.value, unique });
+                    pairs.push(EncodedPair { key: entry.key, value: entry.value, unique });
                 }
             }
         }
@@ -252,7 +257,7 @@ impl Copier {
     }
 
     /// Converts a row to the new definition.
-    fn converted(&mut self, stored: &[Datum]) -> Result<Row> {
+    fn convert_row(&mut self, stored: &[Datum]) -> Result<Row> {
         self.row += 1;
         let mut row = Vec::with_capacity(self.new.columns.len());
         let new = Arc::clone(&self.new);
@@ -262,17 +267,18 @@ impl Copier {
                 Some(offset) => self.value(stored[offset].clone(), &self.old.columns[offset], column)?,
                 None => constraint::origin_default(&self.eval, column)?,
             };
-            row.push(if column.auto_increment { self.numbered(value, column)? } else { value });
+            row.push(if column.auto_increment { self.assign_auto_id(value, column)? } else { value });
         }
         for (offset, expr) in &self.defaults {
-            let value = expr.eval_value(&self.eval, &Input::Row(&row))?.get(expr.field_type(), 0);
-            let slot = Slot { table: &self.new.name, column: &self.new.columns[*offset], row: self.row };
+            let value = expr.eval_value(&self.eval, &EvalInput::Row(&row))?.get(expr.field_type(), 0);
+            let slot =
+                ColumnSlot { table: &self.new.name, column: &self.new.columns[*offset], row: self.row };
             row[*offset] = constraint::convert(&self.eval, value, expr.field_type(), slot)?;
         }
         for generated in &self.rules.generated {
-            let unjudged = self.unjudged.offsets.contains(&generated.0);
-            let eval = if unjudged { &self.unjudged.eval } else { &self.eval };
-            let at = RowAt::changed(self.row, unjudged);
+            let is_unvalidated = self.unvalidated.offsets.contains(&generated.0);
+            let eval = if is_unvalidated { &self.unvalidated.eval } else { &self.eval };
+            let at = RowContext::for_update(self.row, is_unvalidated);
             constraint::generate(eval, &self.new, std::slice::from_ref(generated), &mut row, at)?;
         }
         constraint::check_conditions(&self.eval, &self.rules.checks, &row)?;
@@ -291,7 +297,7 @@ impl Copier {
             &self.eval,
             value,
             &old.ty,
-            Slot { table: &self.new.name, column, row: self.row },
+            ColumnSlot { table: &self.new.name, column, row: self.row },
         ) {
             Err(Error::Mysql { code: 1406, .. }) => {
                 Err(Error::DataTruncated { column: column.name.clone(), row: self.row })
@@ -301,7 +307,7 @@ impl Copier {
     }
 
     /// Tracks the AUTO_INCREMENT value of a row, generating the next one if it is NULL or 0.
-    fn numbered(&mut self, value: Datum, column: &ColumnInfo) -> Result<Datum> {
+    fn assign_auto_id(&mut self, value: Datum, column: &ColumnInfo) -> Result<Datum> {
         let number = match value {
             Datum::Int(number) => u64::try_from(number).unwrap_or(1),
             Datum::UInt(number) => number,
@@ -311,7 +317,7 @@ impl Copier {
         if number > 0 {
             return Ok(value);
         }
-        self.has_numbered = true;
+        self.generated_auto_id = true;
         self.last_auto_id += 1;
         let next = self.last_auto_id;
         Ok(if column.ty.unsigned { Datum::UInt(next) } else { Datum::Int(next as i64) })
@@ -320,7 +326,7 @@ impl Copier {
 
 /// A key-value pair of the new table. For a unique key, `unique` holds the index position and the row, for
 /// the duplicate entry error.
-pub struct Written {
+pub struct EncodedPair {
     pub key: Bytes,
     pub value: Bytes,
     pub unique: Option<(usize, Arc<Row>)>,

@@ -26,23 +26,23 @@ use rutile_catalog::model::{HandleKind, TableId, TableInfo};
 use rutile_catalog::table::{auto_id, index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::blocking;
-use rutile_executor::bulk::files::Files;
+use rutile_executor::bulk::ingest::SstIngester;
 use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
 use rutile_planner::context::StatementContext;
 
-use super::{Copied, Copier, Written};
+use super::{Copier, CopyResult, EncodedPair};
 use crate::ddl::backfill;
-use crate::ddl::backfill::pieces::Pieces;
-use crate::ddl::job::claim::Claim;
-use crate::ddl::job::progress::Progress;
+use crate::ddl::backfill::splitter::RangeSplitter;
+use crate::ddl::job::ownership::JobOwnership;
+use crate::ddl::job::progress::ProgressTracker;
 
 /// Changed rows per transaction.
 const BATCH_ROWS: usize = 512;
 /// A round with fewer changed rows is small enough for the remainder to be applied with writes blocked.
-const ROWS_FEW: usize = 2000;
+const FINAL_ROUND_ROWS_MAX: usize = 2000;
 /// Maximum duration of such a round. A slower round means that the stores had no change journals and scanned
 /// all rows.
-const ROUND_SHORT: Duration = Duration::from_millis(300);
+const FINAL_ROUND_DURATION_MAX: Duration = Duration::from_millis(300);
 /// Number of slow rounds after which the journals are in effect: one round starts them, and the next still
 /// reads from before their start.
 const ROUNDS_UNJOURNALED: usize = 2;
@@ -53,24 +53,26 @@ const ROUNDS_MAX: usize = 12;
 ///
 /// Its state is also checkpointed in the job's progress, so that another server resumes at the same
 /// timestamps.
-pub struct Follower {
+pub struct OnlineRebuild {
     copy: Copier,
-    claim: Claim,
-    at: Snapshot,
+    claim: JobOwnership,
+    snapshot: Snapshot,
     rows: i64,
     last_auto_id: u64,
 }
 
 /// Returns whether each row can be converted independently, with a handle derived from the row.
-fn is_each_for_itself(copy: &Copier) -> bool {
+fn rows_are_independent(copy: &Copier) -> bool {
     let (old, new) = (&copy.old, &copy.new);
     let has_handles = new.handle != HandleKind::Hidden || old.handle == HandleKind::Hidden;
-    let numbers = |table: &TableInfo| table.auto_column().map(|(_, column)| column.id);
-    has_handles && (new.auto_column().is_none() || numbers(old) == numbers(new)) && copy.is_repeatable()
+    let auto_column_id = |table: &TableInfo| table.auto_column().map(|(_, column)| column.id);
+    has_handles
+        && (new.auto_column().is_none() || auto_column_id(old) == auto_column_id(new))
+        && copy.is_deterministic()
 }
 
 /// Returns whether rows keep their handles.
-fn keeps_keys(copy: &Copier) -> bool {
+fn preserves_handles(copy: &Copier) -> bool {
     let (old, new) = (&copy.old, &copy.new);
     let key = |table: &TableInfo, offset: usize| {
         let column = &table.columns[offset];
@@ -88,23 +90,23 @@ fn keeps_keys(copy: &Copier) -> bool {
 }
 
 /// Returns the length of the prefix shared by all row keys of a table.
-fn common_len(new: &TableInfo) -> usize {
+fn common_prefix_len(new: &TableInfo) -> usize {
     row::row_prefix(new.id).len() - if new.partitioning.is_some() { size_of::<i64>() + 2 } else { 0 }
 }
 
 /// Returns the first new physical ID, which identifies the checkpoint of this rebuild.
 pub fn first_id(old: &TableInfo, new: &TableInfo) -> TableId {
-    new.ids_beside(old).first().copied().unwrap_or(new.id)
+    new.physical_ids_not_in(old).first().copied().unwrap_or(new.id)
 }
 
 fn changes_since(ts: Timestamp) -> ScanOptions {
-    ScanOptions { changed_since: Some(ts), follows_changes: true, ..ScanOptions::default() }
+    ScanOptions { changed_since: Some(ts), track_changes: true, ..ScanOptions::default() }
 }
 
 /// Starts a change journal in each region of the old table by sending it a one-key scan.
 async fn begin_journals(copy: &Copier, client: &Client) -> Result<()> {
     let now = client.snapshot(client.timestamp().await?);
-    for id in copy.old.ids_beside(&copy.new) {
+    for id in copy.old.physical_ids_not_in(&copy.new) {
         for (_, part) in client.regions(&row::row_range(id)).await? {
             now.scan(KeyRange::point(&part.start), changes_since(now.ts())).collect().await?;
         }
@@ -112,7 +114,7 @@ async fn begin_journals(copy: &Copier, client: &Client) -> Result<()> {
     Ok(())
 }
 
-impl Follower {
+impl OnlineRebuild {
     /// Copies the table and catches up until few changes remain. Returns `None` if the table must be rebuilt
     /// offline.
     ///
@@ -122,62 +124,63 @@ impl Follower {
     /// request fails.
     pub async fn begin(
         copy: Copier,
-        claim: Claim,
+        claim: JobOwnership,
         ctx: &StatementContext,
-        progress: &Progress,
-    ) -> Result<Option<Follower>> {
-        if !is_each_for_itself(&copy) {
+        progress: &ProgressTracker,
+    ) -> Result<Option<OnlineRebuild>> {
+        if !rows_are_independent(&copy) {
             return Ok(None);
         }
         let client = &ctx.client;
-        if progress.anchor().is_none() {
+        if progress.checkpoint().is_none() {
             begin_journals(&copy, client).await?;
         }
-        let ts = progress.anchored(first_id(&copy.old, &copy.new), client).await?;
-        let anchor = progress.anchor().unwrap_or_default();
-        let (rows, last_auto_id) = (anchor.rows, anchor.last_auto_id);
-        let at = client.snapshot(ts).in_background();
-        let mut follower = Follower { copy: copy.aside(), claim, at, rows, last_auto_id };
-        if let Some(bringing) = anchor.bringing {
-            follower.at = client.snapshot(ts);
+        let ts = progress.checkpoint_ts(first_id(&copy.old, &copy.new), client).await?;
+        let checkpoint = progress.checkpoint().unwrap_or_default();
+        let (rows, last_auto_id) = (checkpoint.rows, checkpoint.last_auto_id);
+        let snapshot = client.snapshot(ts).in_background();
+        let mut rebuild =
+            OnlineRebuild { copy: copy.with_private_warnings(), claim, snapshot, rows, last_auto_id };
+        if let Some(catch_up_ts) = checkpoint.catch_up_ts {
+            rebuild.snapshot = client.snapshot(ts);
             // The initial copy was complete. Redo the interrupted catch-up round.
-            follower.bring(Timestamp(bringing), true, ctx).await?;
+            rebuild.apply_changes(Timestamp(catch_up_ts), true, ctx).await?;
         } else {
-            match follower.fill(ctx, progress).await {
+            match rebuild.copy_snapshot(ctx, progress).await {
                 Ok(true) => {}
                 Ok(false) => return Ok(None),
                 Err(error) => {
                     ctx.check_cancelled()?;
                     // Revalidate in key order, to report the error for the first offending row.
-                    follower.copy.judge(&follower.at, ctx).await?;
+                    rebuild.copy.validate(&rebuild.snapshot, ctx).await?;
                     return Err(error);
                 }
             }
-            follower.fill_indexes(ctx, progress).await?;
+            rebuild.fill_indexes(ctx, progress).await?;
         }
         // Catch-up runs at normal priority, because it races with writers and finally blocks them.
-        follower.at = client.snapshot(follower.at.ts());
+        rebuild.snapshot = client.snapshot(rebuild.snapshot.ts());
         let mut long_rounds = 0;
         for _ in 0..ROUNDS_MAX {
-            let begun = Instant::now();
-            if follower.catch_up(ctx, progress).await? < ROWS_FEW {
-                if begun.elapsed() < ROUND_SHORT || long_rounds == ROUNDS_UNJOURNALED {
+            let started_at = Instant::now();
+            if rebuild.catch_up(ctx, progress).await? < FINAL_ROUND_ROWS_MAX {
+                if started_at.elapsed() < FINAL_ROUND_DURATION_MAX || long_rounds == ROUNDS_UNJOURNALED {
                     break;
                 }
                 long_rounds += 1;
             }
         }
-        Ok(Some(follower))
+        Ok(Some(rebuild))
     }
 
-    async fn fill_indexes(&self, ctx: &StatementContext, progress: &Progress) -> Result<()> {
+    async fn fill_indexes(&self, ctx: &StatementContext, progress: &ProgressTracker) -> Result<()> {
         let new = &self.copy.new;
         let secondary = new.indexes.iter().filter(|index| !new.is_clustered(index));
         let indexes: Vec<_> = secondary.map(|index| index.id).collect();
         if indexes.is_empty() {
             return Ok(());
         }
-        let ids = new.ids_beside(&self.copy.old);
+        let ids = new.physical_ids_not_in(&self.copy.old);
         for table in new.physical_tables().filter(|table| ids.contains(&table.id)) {
             backfill::fill(self.claim.id, &Arc::new(table.clone()), &indexes, progress, ctx).await?;
         }
@@ -185,58 +188,60 @@ impl Follower {
     }
 
     /// Copies the rows of the initial snapshot. Returns `false` if a row cannot be converted independently.
-    async fn fill(&mut self, ctx: &StatementContext, progress: &Progress) -> Result<bool> {
-        let ids = self.copy.old.ids_beside(&self.copy.new);
-        let (is_one, mut is_whole) = (ids.len() == 1, false);
+    async fn copy_snapshot(&mut self, ctx: &StatementContext, progress: &ProgressTracker) -> Result<bool> {
+        let ids = self.copy.old.physical_ids_not_in(&self.copy.new);
+        let (is_single_table, mut is_single_range) = (ids.len() == 1, false);
         for id in ids {
             let all = row::row_range(id);
-            let mut pieces = Pieces::new(all.clone(), progress, &ctx.client);
+            let mut pieces = RangeSplitter::new(all.clone(), progress, &ctx.client);
             while let Some(piece) = pieces.next().await? {
-                is_whole = is_one && piece == all;
-                if !self.fill_piece(&piece, ctx, progress).await? {
+                is_single_range = is_single_table && piece == all;
+                if !self.copy_range(&piece, ctx, progress).await? {
                     return Ok(false);
                 }
                 let (rows, last_auto_id) = (self.rows, self.last_auto_id);
-                progress
-                    .finish_with(piece, |anchor| (anchor.rows, anchor.last_auto_id) = (rows, last_auto_id));
+                progress.finish_with(piece, |checkpoint| {
+                    (checkpoint.rows, checkpoint.last_auto_id) = (rows, last_auto_id)
+                });
             }
         }
-        if is_whole || keeps_keys(&self.copy) || self.are_all_there(ctx).await? {
+        if is_single_range || preserves_handles(&self.copy) || self.row_count_matches(ctx).await? {
             return Ok(true);
         }
-        if let [id] = self.copy.old.ids_beside(&self.copy.new)[..] {
+        if let [id] = self.copy.old.physical_ids_not_in(&self.copy.new)[..] {
             // Copy again as one range, so that the duplicate keys collide and are reported.
-            self.fill_piece(&row::row_range(id), ctx, progress).await?;
+            self.copy_range(&row::row_range(id), ctx, progress).await?;
         }
         Ok(false)
     }
 
     /// Checks the row count of the copy. Rows from different ranges that have the same key overwrite each
     /// other.
-    async fn are_all_there(&self, ctx: &StatementContext) -> Result<bool> {
-        let mut there = 0;
-        for id in self.copy.new.ids_beside(&self.copy.old) {
-            there += backfill::count(&self.at, row::row_range(id), ctx).await? as i64;
+    async fn row_count_matches(&self, ctx: &StatementContext) -> Result<bool> {
+        let mut copied = 0;
+        for id in self.copy.new.physical_ids_not_in(&self.copy.old) {
+            copied += backfill::count(&self.snapshot, row::row_range(id), ctx).await? as i64;
         }
-        Ok(there == self.rows)
+        Ok(copied == self.rows)
     }
 
-    async fn fill_piece(
+    async fn copy_range(
         &mut self,
         piece: &KeyRange,
         ctx: &StatementContext,
-        progress: &Progress,
+        progress: &ProgressTracker,
     ) -> Result<bool> {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let is_divided = self.copy.old.partitioning.is_some() || self.copy.new.partitioning.is_some();
-        let in_order = !is_divided && keeps_keys(&self.copy);
-        let mut files = Files::new(self.at.ts(), common_len(&self.copy.new), in_order, ctx);
-        let mut pages = self.at.scan(piece.clone(), ScanOptions::default()).into_pages().boxed();
+        let is_partitioned = self.copy.old.partitioning.is_some() || self.copy.new.partitioning.is_some();
+        let in_order = !is_partitioned && preserves_handles(&self.copy);
+        let mut ingester =
+            SstIngester::new(self.snapshot.ts(), common_prefix_len(&self.copy.new), in_order, ctx);
+        let mut pages = self.snapshot.scan(piece.clone(), ScanOptions::default()).into_pages().boxed();
         let mut working = FuturesUnordered::new();
         let mut at_end = false;
         while !at_end || !working.is_empty() {
             ctx.check_cancelled()?;
-            let done: Option<Page> = tokio::select! {
+            let done: Option<ConvertedPage> = tokio::select! {
                 page = pages.try_next(), if !at_end && working.len() <= threads => {
                     match page? {
                         Some(page) => {
@@ -250,25 +255,25 @@ impl Follower {
                 Some(done) = working.next() => Some(done?),
             };
             let Some(done) = done else { continue };
-            if !done.is_plain {
+            if !done.is_order_independent {
                 return Ok(false);
             }
             self.rows += done.rows as i64;
             self.last_auto_id = self.last_auto_id.max(done.last_auto_id);
-            progress.pace(done.rows).await;
-            if let Some(pair) = files.add(done.chunk).await? {
-                return self.meets(&pair);
+            progress.add_rows_throttled(done.rows).await;
+            if let Some(pair) = ingester.add(done.chunk).await? {
+                return self.handle_duplicate(&pair);
             }
         }
-        match files.finish().await? {
+        match ingester.finish().await? {
             None => Ok(true),
-            Some(pair) => self.meets(&pair),
+            Some(pair) => self.handle_duplicate(&pair),
         }
     }
 
     /// Handles two rows with the same key. Duplicate hidden row IDs fall back to the offline rebuild, which
     /// reassigns them.
-    fn meets(&self, pair: &KvPair) -> Result<bool> {
+    fn handle_duplicate(&self, pair: &KvPair) -> Result<bool> {
         let new = &self.copy.new;
         if new.handle == HandleKind::Hidden {
             return Ok(false);
@@ -276,8 +281,9 @@ impl Follower {
         let handle = row::handle_of_row_key(new, &pair.key)?;
         let row = row::decode_row(&self.copy.eval, new, &handle, &pair.value)?;
         let clustered = new.indexes.iter().find(|index| new.is_clustered(index));
-        Err(clustered
-            .map_or(Error::internal("two rows have the same handle"), |index| index::duplicate(new, index, &row)))
+        Err(clustered.map_or(Error::internal("two rows have the same handle"), |index| {
+            index::duplicate(new, index, &row)
+        }))
     }
 
     /// Applies the changes since the previous round and returns the number of changed rows.
@@ -285,44 +291,49 @@ impl Follower {
     /// # Errors
     ///
     /// Returns `SchemaChanged` if job ownership was lost. Also fails if a row violates the new definition.
-    pub async fn catch_up(&mut self, ctx: &StatementContext, progress: &Progress) -> Result<usize> {
+    pub async fn catch_up(&mut self, ctx: &StatementContext, progress: &ProgressTracker) -> Result<usize> {
         let now = ctx.client.timestamp().await?;
-        let (at, rows, last_auto_id) = (self.at.ts().0, self.rows, self.last_auto_id);
-        progress.edit_anchor(|anchor| {
-            (anchor.at, anchor.bringing) = (at, Some(now.0));
-            (anchor.rows, anchor.last_auto_id) = (rows, last_auto_id);
+        let (snapshot_ts, rows, last_auto_id) = (self.snapshot.ts().0, self.rows, self.last_auto_id);
+        progress.update_checkpoint(|checkpoint| {
+            (checkpoint.snapshot_ts, checkpoint.catch_up_ts) = (snapshot_ts, Some(now.0));
+            (checkpoint.rows, checkpoint.last_auto_id) = (rows, last_auto_id);
         });
         // Save the checkpoint before any partial write, so that the next job owner knows about the round.
-        if !self.claim.note(progress, 0.0).await? {
+        if !self.claim.save_progress(progress, 0.0).await? {
             return Err(Error::SchemaChanged);
         }
-        self.bring(now, false, ctx).await
+        self.apply_changes(now, false, ctx).await
     }
 
     /// Replaces the copies of the rows that changed up to `to`. `is_retry` means that some may already have
     /// been replaced.
-    async fn bring(&mut self, to: Timestamp, again: bool, ctx: &StatementContext) -> Result<usize> {
+    async fn apply_changes(
+        &mut self,
+        to: Timestamp,
+        is_retry: bool,
+        ctx: &StatementContext,
+    ) -> Result<usize> {
         let to = ctx.client.snapshot(to);
         // Delete all old versions before inserting new ones, because a unique value may have moved between
         // rows.
         let mut count = 0;
-        for comes in [false, true] {
-            for id in self.copy.old.ids_beside(&self.copy.new) {
-                let mut pages = to.scan(row::row_range(id), changes_since(self.at.ts()));
+        for inserting in [false, true] {
+            for id in self.copy.old.physical_ids_not_in(&self.copy.new) {
+                let mut pages = to.scan(row::row_range(id), changes_since(self.snapshot.ts()));
                 while let Some(page) = pages.next_page().await? {
                     let keys: Vec<Bytes> = page.into_iter().map(|pair| pair.key).collect();
                     for keys in keys.chunks(BATCH_ROWS) {
                         ctx.check_cancelled()?;
-                        match comes {
+                        match inserting {
                             true => self.put(keys, &to, ctx).await?,
-                            false => self.remove(keys, again.then_some(&to), ctx).await?,
+                            false => self.remove(keys, is_retry.then_some(&to), ctx).await?,
                         }
                     }
-                    count += if comes { keys.len() } else { 0 };
+                    count += if inserting { keys.len() } else { 0 };
                 }
             }
         }
-        self.at = to;
+        self.snapshot = to;
         Ok(count)
     }
 
@@ -332,13 +343,13 @@ impl Follower {
         also: Option<&Snapshot>,
         ctx: &StatementContext,
     ) -> Result<()> {
-        let gone = self.stored(keys, &self.at).await?;
-        self.rows -= gone.rows as i64;
+        let old_rows = self.encode_rows(keys, &self.snapshot).await?;
+        self.rows -= old_rows.rows as i64;
         let txn = ctx.client.begin(optimistic()).await?;
-        self.claim.hold(&txn).await?;
-        let mut written = gone.written;
+        self.claim.fence(&txn).await?;
+        let mut written = old_rows.pairs;
         if let Some(also) = also {
-            written.extend(self.stored(keys, also).await?.written);
+            written.extend(self.encode_rows(keys, also).await?.pairs);
         }
         written.into_iter().try_for_each(|written| txn.delete(written.key))?;
         txn.commit().await?;
@@ -346,31 +357,33 @@ impl Follower {
     }
 
     async fn put(&mut self, keys: &[Bytes], to: &Snapshot, ctx: &StatementContext) -> Result<()> {
-        let come = self.stored(keys, to).await?;
-        self.rows += come.rows as i64;
-        self.last_auto_id = self.last_auto_id.max(come.last_auto_id);
+        let new_rows = self.encode_rows(keys, to).await?;
+        self.rows += new_rows.rows as i64;
+        self.last_auto_id = self.last_auto_id.max(new_rows.last_auto_id);
         let txn = ctx.client.begin(optimistic()).await?;
-        self.claim.hold(&txn).await?;
-        self.copy.put(come.written, &txn).await?;
+        self.claim.fence(&txn).await?;
+        self.copy.put(new_rows.pairs, &txn).await?;
         txn.commit().await?;
         Ok(())
     }
 
     /// Returns the new table's pairs for these rows of the old table, as of the snapshot.
-    async fn stored(&self, keys: &[Bytes], at: &Snapshot) -> Result<Made> {
-        let found = at.batch_get(keys.to_vec()).await?;
+    async fn encode_rows(&self, keys: &[Bytes], snapshot: &Snapshot) -> Result<EncodedRows> {
+        let found = snapshot.batch_get(keys.to_vec()).await?;
         let mut copy = self.copy.clone();
-        let mut made = Made::default();
+        let mut encoded = EncodedRows::default();
         for (key, value) in &found {
             let (row, handle) = copy.row(key, value)?;
-            copy.write(row, &handle, &mut made.written)?;
-            made.rows += 1;
+            copy.write(row, &handle, &mut encoded.pairs)?;
+            encoded.rows += 1;
         }
-        if copy.has_numbered {
-            return Err(Error::internal("a row without an AUTO_INCREMENT value was written during an online rebuild"));
+        if copy.generated_auto_id {
+            return Err(Error::internal(
+                "a row without an AUTO_INCREMENT value was written during an online rebuild",
+            ));
         }
-        made.last_auto_id = copy.last_auto_id;
-        Ok(made)
+        encoded.last_auto_id = copy.last_auto_id;
+        Ok(encoded)
     }
 
     /// Completes the rebuild. There must have been no writes since the last [`Self::catch_up`].
@@ -378,7 +391,7 @@ impl Follower {
     /// # Errors
     ///
     /// Fails if the row ID counter cannot be carried over.
-    pub async fn finish(self, client: &Client) -> Result<Copied> {
+    pub async fn finish(self, client: &Client) -> Result<CopyResult> {
         let Copier { old, new, .. } = &self.copy;
         if new.handle == HandleKind::Hidden {
             let last = auto_id::last_row_id(client, old.id).await?;
@@ -386,39 +399,44 @@ impl Follower {
         }
         let next_auto_id =
             new.auto_column().filter(|_| self.last_auto_id > 0).map_or(0, |_| self.last_auto_id + 1);
-        Ok(Copied { rows: self.rows.max(0) as u64, next_auto_id })
+        Ok(CopyResult { rows: self.rows.max(0) as u64, next_auto_id })
     }
 }
 
 /// The encoded pairs of a batch of rows.
 #[derive(Default)]
-struct Made {
-    written: Vec<Written>,
+struct EncodedRows {
+    pairs: Vec<EncodedPair>,
     rows: usize,
     last_auto_id: u64,
 }
 
 /// One scanned page of rows, converted and sorted.
-struct Page {
+struct ConvertedPage {
     chunk: Chunk,
     rows: u64,
     last_auto_id: u64,
     /// Whether the conversion was independent of row order: no warnings and no generated AUTO_INCREMENT
     /// values.
-    is_plain: bool,
+    is_order_independent: bool,
 }
 
-fn convert(mut copy: Copier, page: Vec<KvPair>) -> Result<Page> {
+fn convert(mut copy: Copier, page: Vec<KvPair>) -> Result<ConvertedPage> {
     let before = copy.eval.warnings.count();
-    let mut chunk = ChunkBuilder::with_capacity(common_len(&copy.new), page.len());
+    let mut chunk = ChunkBuilder::with_capacity(common_prefix_len(&copy.new), page.len());
     for pair in &page {
         copy.eval.check_killed()?;
         let (row, handle) = copy.row(&pair.key, &pair.value)?;
         let id = copy.table_of(&row)?.id;
         chunk.push(&row::row_key(id, &handle), &row::encode_row(&copy.eval, &copy.new, &row)?)?;
     }
-    let is_plain = !copy.has_numbered && copy.eval.warnings.count() == before;
-    Ok(Page { chunk: chunk.sorted(), rows: page.len() as u64, last_auto_id: copy.last_auto_id, is_plain })
+    let is_order_independent = !copy.generated_auto_id && copy.eval.warnings.count() == before;
+    Ok(ConvertedPage {
+        chunk: chunk.sorted(),
+        rows: page.len() as u64,
+        last_auto_id: copy.last_auto_id,
+        is_order_independent,
+    })
 }
 
 fn optimistic() -> TxnOptions {

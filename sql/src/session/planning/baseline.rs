@@ -14,91 +14,100 @@ use rutile_client::TxnMode;
 use tokio_util::sync::CancellationToken;
 
 use crate::instance::Counters;
-use crate::plan_cache::baseline::Proof;
-use crate::plan_cache::baseline::Verdict;
-use crate::plan_cache::baseline::Watched;
-use crate::session::execution::plan_apart;
-use crate::session::{Request, Session};
+use crate::plan_cache::baseline::Baseline;
+use crate::plan_cache::baseline::BaselineStatus;
+use crate::plan_cache::baseline::SharedBaseline;
+use crate::session::execution::plan_without_stalling;
+use crate::session::{Session, StatementRequest};
 use rutile_catalog::model::{TableInfo, TableKind};
-use rutile_catalog::statistics::Basis;
+use rutile_catalog::statistics::StatsSnapshot;
 use rutile_error::Result;
 use rutile_monitor::Execution;
 use rutile_parser::ast::Statement;
-use rutile_planner::context::{Output, Rows, StatementContext, StatementTxn};
-use rutile_planner::plan::explain::{Line, describe};
+use rutile_planner::context::{Output, ResultRows, StatementContext, StatementTxn};
+use rutile_planner::plan::explain::{ExplainNode, describe};
 use rutile_planner::plan::{Plan, PlanBody};
 
 /// Number of times the new statistics must yield the same plan before they replace the baseline statistics.
-const AGREEMENTS: u32 = 10;
+const MATCHES_TO_ACCEPT: u32 = 10;
 /// Minimum time given to a verification run. Faster plans need no comparison.
-const TRIAL_MIN: Duration = Duration::from_millis(2);
+const VERIFICATION_TIMEOUT_MIN: Duration = Duration::from_millis(2);
 
 /// A new plan that is waiting to be verified against the accepted one.
-pub(crate) struct Trial {
+pub(crate) struct PlanVerification {
     plan: Arc<Plan>,
-    proof: Watched,
-    request: Request,
+    baseline: SharedBaseline,
+    request: StatementRequest,
 }
 
 impl Session {
     /// Plans a statement with the statistics of its baseline.
-    pub(crate) fn proven_plan(
+    pub(crate) fn plan_with_baseline(
         &mut self,
         statement: &Statement,
-        (request, text): (&Request, &[u8]),
+        (request, text): (&StatementRequest, &[u8]),
         params: usize,
         ctx: &StatementContext,
     ) -> Result<Plan> {
         let explained = match statement {
-            Statement::Explain(explain) => Some(explain.at),
-            Statement::Query(_) if self.settings().keeps_plans => None,
-            _ => return plan_apart(statement, text, params, ctx),
+            Statement::Explain(explain) => Some(explain.statement_offset),
+            Statement::Query(_) if self.settings().plan_baselines => None,
+            _ => return plan_without_stalling(statement, text, params, ctx),
         };
-        let own_text = text.get(explained.unwrap_or(0)..).unwrap_or_default();
-        if !self.settings().keeps_plans || has_effects(own_text) {
-            return plan_apart(statement, text, params, ctx);
+        let query_text = text.get(explained.unwrap_or(0)..).unwrap_or_default();
+        if !self.settings().plan_baselines || has_effects(query_text) {
+            return plan_without_stalling(statement, text, params, ctx);
         }
-        let by = |basis: &Basis| {
-            *ctx.earlier_statistics.lock() = Some(ctx.statistics.of_basis(basis));
-            let plan = plan_apart(statement, text, params, ctx);
-            *ctx.earlier_statistics.lock() = None;
+        let plan_with = |basis: &StatsSnapshot| {
+            *ctx.statistics_override.lock() = Some(ctx.statistics.at_snapshot(basis));
+            let plan = plan_without_stalling(statement, text, params, ctx);
+            *ctx.statistics_override.lock() = None;
             plan
         };
         let generation = ctx.statistics.generation();
-        let key = (self.database.clone(), self.digest_of(own_text));
-        let proofs = &self.instance.proofs.by_digest;
-        let known = proofs.get(&key);
-        let kept = known.as_ref().and_then(|proof| proof.lock().kept(generation));
-        if let Some(basis) = kept {
-            return by(&basis);
+        let key = (self.database.clone(), self.digest_of(query_text));
+        let baselines = &self.instance.baselines.by_digest;
+        let existing = baselines.get(&key);
+        let pinned = existing.as_ref().and_then(|baseline| baseline.lock().pinned_basis(generation));
+        if let Some(basis) = pinned {
+            return plan_with(&basis);
         }
-        let newest = plan_apart(statement, text, params, ctx)?;
+        let newest = plan_without_stalling(statement, text, params, ctx)?;
         // EXPLAIN shows the plan that would run, but does not affect the baseline.
-        if explained.is_some() || !has_choice(&newest) {
+        if explained.is_some() || !depends_on_statistics(&newest) {
             return Ok(newest);
         }
-        let Some(proof) = known else {
-            let proof =
-                Proof { basis: ctx.statistics.basis(newest.tables()), generation, verdict: Verdict::Newest };
-            proofs.insert(key, Arc::new(Mutex::new(proof)));
+        let Some(baseline) = existing else {
+            let entry = Baseline {
+                basis: ctx.statistics.snapshot(newest.tables()),
+                generation,
+                status: BaselineStatus::Accepted,
+            };
+            baselines.insert(key, Arc::new(Mutex::new(entry)));
             return Ok(newest);
         };
-        let judged = proof.lock().judge(&newest, ctx);
-        let Some(basis) = judged else { return Ok(newest) };
-        let earlier = by(&basis)?;
+        let old_basis = baseline.lock().evaluate(&newest, ctx);
+        let Some(basis) = old_basis else { return Ok(newest) };
+        let earlier = plan_with(&basis)?;
         let differs = shape(&earlier) != shape(&newest);
-        let mut known = proof.lock();
-        match known.verdict {
-            Verdict::Open(_) if differs => {
-                known.verdict = Verdict::Trying;
-                let request = Request { params: request.params.clone(), ..Request::default() };
-                self.trial = Some(Trial { plan: Arc::new(newest), proof: Arc::clone(&proof), request });
+        let mut guard = baseline.lock();
+        match guard.status {
+            BaselineStatus::Pending(_) if differs => {
+                guard.status = BaselineStatus::Verifying;
+                let request =
+                    StatementRequest { params: request.params.clone(), ..StatementRequest::default() };
+                self.pending_verification = Some(PlanVerification {
+                    plan: Arc::new(newest),
+                    baseline: Arc::clone(&baseline),
+                    request,
+                });
             }
-            Verdict::Open(count) if count >= AGREEMENTS => {
-                (known.verdict, known.basis) = (Verdict::Newest, ctx.statistics.basis(newest.tables()));
+            BaselineStatus::Pending(count) if count >= MATCHES_TO_ACCEPT => {
+                (guard.status, guard.basis) =
+                    (BaselineStatus::Accepted, ctx.statistics.snapshot(newest.tables()));
             }
-            Verdict::Open(count) => known.verdict = Verdict::Open(count + 1),
-            Verdict::Newest | Verdict::Kept | Verdict::Trying => {}
+            BaselineStatus::Pending(count) => guard.status = BaselineStatus::Pending(count + 1),
+            BaselineStatus::Accepted | BaselineStatus::Rejected | BaselineStatus::Verifying => {}
         }
         // Not cacheable, so that the next execution checks the baseline again.
         Ok(Plan { cacheable: false, ..earlier })
@@ -106,10 +115,10 @@ impl Session {
 
     /// Runs the new plan in the background after the statement ran with the accepted plan. The run is limited
     /// to the time that the statement took.
-    pub(crate) fn try_beside(&mut self, trial: Trial, execution: &Execution) {
-        let Trial { plan, proof, request } = trial;
+    pub(crate) fn spawn_plan_verification(&mut self, verification: PlanVerification, execution: &Execution) {
+        let PlanVerification { plan, baseline: proof, request } = verification;
         if execution.error != 0 {
-            proof.lock().verdict = Verdict::Open(0);
+            proof.lock().status = BaselineStatus::Pending(0);
             return;
         }
         let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
@@ -120,25 +129,25 @@ impl Session {
         }
         let used = self.instance.catalog.begin_transaction(self.connection.id);
         used.touch(plan.tables());
-        ctx.uses(used);
+        ctx.hold_metadata_locks(used);
         let ctx = Arc::new(ctx);
-        let basis = ctx.statistics.basis(plan.tables());
+        let basis = ctx.statistics.snapshot(plan.tables());
         let instance = Arc::clone(&self.instance);
-        let limit = execution.elapsed.max(TRIAL_MIN);
+        let limit = execution.elapsed.max(VERIFICATION_TIMEOUT_MIN);
         tokio::spawn(async move {
             let ran = tokio::time::timeout(limit, run(&plan, &ctx)).await;
             ctx.cancel.cancel();
-            let mut proof = proof.lock();
-            if proof.verdict != Verdict::Trying {
+            let mut baseline = proof.lock();
+            if baseline.status != BaselineStatus::Verifying {
                 // Newer statistics have arrived in the meantime.
                 return;
             }
             if matches!(ran, Ok(Ok(()))) {
-                (proof.verdict, proof.basis) = (Verdict::Newest, basis);
-                Counters::count(&instance.proofs.replaced);
+                (baseline.status, baseline.basis) = (BaselineStatus::Accepted, basis);
+                Counters::increment(&instance.baselines.replaced);
             } else {
-                proof.verdict = Verdict::Kept;
-                Counters::count(&instance.proofs.kept);
+                baseline.status = BaselineStatus::Rejected;
+                Counters::increment(&instance.baselines.rejected);
             }
         });
     }
@@ -147,7 +156,7 @@ impl Session {
 /// Runs a query to completion and discards its rows.
 async fn run(plan: &Plan, ctx: &Arc<StatementContext>) -> Result<()> {
     let Output::Rows { rows, .. } = rutile_executor::execute(plan, ctx).await? else { return Ok(()) };
-    if let Rows::Stream(mut rows) = rows {
+    if let ResultRows::Stream(mut rows) = rows {
         while let Some(batch) = rows.next().await {
             batch?;
         }
@@ -157,11 +166,11 @@ async fn run(plan: &Plan, ctx: &Arc<StatementContext>) -> Result<()> {
 
 /// Returns whether statistics can affect the plan: it is a read-only query with a choice of indexes or join
 /// orders.
-fn has_choice(plan: &Plan) -> bool {
+fn depends_on_statistics(plan: &Plan) -> bool {
     let is_stored = |table: &Arc<TableInfo>| table.kind == TableKind::Base && !table.id.is_temporary();
     matches!(plan.body, PlanBody::Query(_))
         && !plan.locks
-        && !plan.bound
+        && !plan.from_binding
         && plan.tables().all(is_stored)
         && (plan.tables().nth(1).is_some() || plan.tables().any(|table| !table.indexes.is_empty()))
 }
@@ -175,7 +184,7 @@ fn has_effects(text: &[u8]) -> bool {
 
 /// Returns the plan's operator tree as text, without estimates.
 fn shape(plan: &Plan) -> String {
-    fn write(line: &Line, text: &mut String) {
+    fn write(line: &ExplainNode, text: &mut String) {
         text.extend([line.name, " ", &line.object, " ", &line.info, "("]);
         line.inputs.iter().for_each(|input| write(input, text));
         text.push(')');

@@ -24,27 +24,27 @@ use rutile_planner::plan::Plan;
 pub fn plan(statement: &Statement, params: usize, ctx: &StatementContext) -> Result<Plan> {
     let param_types = binder::param_types(&ctx.eval);
     let names = BindContext { statement: ctx, param_types: &param_types };
-    let Some(hinted) = hinted(statement, ctx) else { return binder::plan(statement, params, names) };
+    let Some(hinted) = apply_binding(statement, ctx) else { return binder::plan(statement, params, names) };
     let mut plan = binder::plan(&hinted, params, names)?;
-    plan.bound = true;
+    plan.from_binding = true;
     Ok(plan)
 }
 
 /// Returns the statement rewritten with the hints of its SQL binding, if it has one.
-fn hinted(statement: &Statement, ctx: &StatementContext) -> Option<Statement> {
-    let own = ctx.environment.bindings();
-    let scopes = [&own, ctx.schema.bindings()];
+fn apply_binding(statement: &Statement, ctx: &StatementContext) -> Option<Statement> {
+    let session_bindings = ctx.environment.bindings();
+    let scopes = [&session_bindings, ctx.schema.bindings()];
     if scopes.iter().all(|bindings| bindings.all.is_empty()) {
         return None;
     }
     let (mut explain, text) = match statement {
-        Statement::Explain(explain) => (Some(explain.clone()), ctx.text.get(explain.at..)?),
+        Statement::Explain(explain) => (Some(explain.clone()), ctx.text.get(explain.statement_offset..)?),
         Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) => {
             (None, &ctx.text[..])
         }
         _ => return None,
     };
-    let options = ParseOptions::of(ctx.settings.plan.sql_mode);
+    let options = ParseOptions::from_sql_mode(ctx.settings.plan.sql_mode);
     let database = ctx.database.as_deref().unwrap_or_default();
     let text = scopes.iter().find_map(|bindings| bindings.apply(text, database, options))?;
     let parsed = parse_one(&text, options).ok()?.statement;

@@ -16,29 +16,29 @@ use rutile_expr::types::{Datum, MysqlType};
 use tokio_util::sync::CancellationToken;
 
 use crate::plan_cache::CachedPlan;
-use crate::plan_cache::ReadyPlan;
-use crate::plan_cache::TextPlan;
-use crate::session::{Request, Session};
+use crate::plan_cache::ParameterizedPlan;
+use crate::plan_cache::PlanCacheEntry;
+use crate::session::{Session, StatementRequest};
 use rutile_monitor::statements::Summary;
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_one;
 use rutile_parser::stack::DEEP;
 use rutile_parser::text::normalize;
-use rutile_parser::text::normalize::Parameters;
+use rutile_parser::text::normalize::ParameterizedSql;
 use rutile_planner::context::StatementTxn;
 use rutile_planner::plan::{InsertSource, PhysicalNode, PhysicalPlan, Plan, PlanBody};
 
 /// A cache hit: the entry and the literals extracted from the text. The text need not be parsed.
-pub struct TextHit {
-    plan: Arc<TextPlan>,
+pub struct PlanCacheHit {
+    plan: Arc<PlanCacheEntry>,
     pub params: Vec<Datum>,
 }
 
-impl TextHit {
-    fn ready(&self) -> Option<&ReadyPlan> {
+impl PlanCacheHit {
+    fn ready(&self) -> Option<&ParameterizedPlan> {
         match &*self.plan {
-            TextPlan::Ready(ready) => Some(ready),
-            TextPlan::Seen | TextPlan::Refused { .. } => None,
+            PlanCacheEntry::Ready(ready) => Some(ready),
+            PlanCacheEntry::Seen | PlanCacheEntry::Uncacheable { .. } => None,
         }
     }
 
@@ -58,74 +58,79 @@ impl TextHit {
     }
 
     /// Converts the hit into the request that executes the statement.
-    pub fn into_request(self, text: Bytes) -> Request {
-        Request { text, params: self.params, planned: Some(self.plan), ..Request::default() }
+    pub fn into_request(self, text: Bytes) -> StatementRequest {
+        StatementRequest {
+            text,
+            params: self.params,
+            cache_entry: Some(self.plan),
+            ..StatementRequest::default()
+        }
     }
 }
 
 impl Session {
     /// Looks up SQL text in the non-prepared plan cache. Returns a hit if it can run without being parsed.
-    pub fn text_plan(&mut self, text: &[u8]) -> Option<TextHit> {
+    pub fn lookup_plan_cache(&mut self, text: &[u8]) -> Option<PlanCacheHit> {
         let settings = self.settings();
-        let readable = settings.client_charset.is_utf8();
-        if !settings.text_plan_cache || !readable {
+        let is_utf8 = settings.client_charset.is_utf8();
+        if !settings.non_prepared_plan_cache || !is_utf8 {
             return None;
         }
-        let found = normalize::parameters(text, settings.parse)?;
+        let normalized = normalize::parameterize(text, settings.parse)?;
         // The cache is shared, but temporary tables and session bindings are private to this session.
         if !self.temporary.is_empty() || !self.state.bindings.read().all.is_empty() {
             return None;
         }
-        let key = self.text_key(&found);
-        let texts = Arc::clone(&self.instance.texts);
+        let key = self.plan_cache_key(&normalized);
+        let plan_cache = Arc::clone(&self.instance.plan_cache);
         let schema_version = self.schema().version();
         let statistics = self.instance.statistics.generation();
-        let plan = match texts.cache.get(key.as_slice()) {
+        let plan = match plan_cache.cache.get(key.as_slice()) {
             None => {
-                texts.cache.insert(key, Arc::new(TextPlan::Seen));
+                plan_cache.cache.insert(key, Arc::new(PlanCacheEntry::Seen));
                 return None;
             }
             Some(plan) => plan,
         };
-        let holds = match &*plan {
-            TextPlan::Seen => false,
-            TextPlan::Refused { schema_version: schema, statistics: known } => {
-                if *schema == schema_version && *known == statistics {
+        let is_valid = match &*plan {
+            PlanCacheEntry::Seen => false,
+            PlanCacheEntry::Uncacheable { schema_version: schema, statistics: generation } => {
+                if *schema == schema_version && *generation == statistics {
                     return None;
                 }
                 false
             }
-            TextPlan::Ready(ready) => {
-                let (database, open) = (self.database.as_deref(), self.open.is_some());
-                ready.cached.key.holds_under((schema_version, statistics), database, &settings.plan, open)
+            PlanCacheEntry::Ready(ready) => {
+                let (database, open) = (self.database.as_deref(), self.open_txn.is_some());
+                ready.cached.key.matches_parts((schema_version, statistics), database, &settings.plan, open)
             }
         };
-        if holds {
-            return Some(TextHit { plan, params: found.values });
+        if is_valid {
+            return Some(PlanCacheHit { plan, params: normalized.values });
         }
-        let made = match self.plan_text(&found) {
-            Some(ready) => TextPlan::Ready(ready),
-            None => TextPlan::Refused { schema_version, statistics },
+        let entry = match self.plan_parameterized(&normalized) {
+            Some(ready) => PlanCacheEntry::Ready(ready),
+            None => PlanCacheEntry::Uncacheable { schema_version, statistics },
         };
-        let is_ready = matches!(made, TextPlan::Ready(_));
-        let plan = Arc::new(made);
-        texts.cache.insert(key, Arc::clone(&plan));
-        is_ready.then_some(TextHit { plan, params: found.values })
+        let is_ready = matches!(entry, PlanCacheEntry::Ready(_));
+        let plan = Arc::new(entry);
+        plan_cache.cache.insert(key, Arc::clone(&plan));
+        is_ready.then_some(PlanCacheHit { plan, params: normalized.values })
     }
 
     /// Builds the cache key from the normalized text, the parameter types and the session state that affects
     /// the plan.
-    fn text_key(&self, found: &Parameters) -> Vec<u8> {
+    fn plan_cache_key(&self, normalized: &ParameterizedSql) -> Vec<u8> {
         let settings = self.settings();
-        let mut key = found.text.clone();
+        let mut key = normalized.text.clone();
         key.push(0);
-        for value in &found.values {
+        for value in &normalized.values {
             match value {
                 Datum::Decimal(value) => key.extend([b'.', value.precision() as u8, value.scale()]),
                 value => key.push(u8::from(matches!(value, Datum::Int(_)))),
             }
         }
-        key.push(2 + u8::from(self.open.is_some()));
+        key.push(2 + u8::from(self.open_txn.is_some()));
         key.extend_from_slice(&settings.connection_collation.id().to_le_bytes());
         let parse = settings.parse;
         key.extend(
@@ -139,95 +144,97 @@ impl Session {
 
     /// Parses and plans the parameterized text. Returns `None` if the plan cannot be cached, for example
     /// because it depends on the literals.
-    fn plan_text(&mut self, found: &Parameters) -> Option<ReadyPlan> {
-        let parsed = parse_one(&found.text, self.settings().parse).ok()?;
+    fn plan_parameterized(&mut self, normalized: &ParameterizedSql) -> Option<ParameterizedPlan> {
+        let parsed = parse_one(&normalized.text, self.settings().parse).ok()?;
         let with_plan = matches!(
             parsed.statement,
             Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
         );
         let into = matches!(&parsed.statement, Statement::Query(query) if query.into.is_some());
         let is_plain = parsed.warnings.is_empty() && parsed.set_vars.is_empty();
-        if !with_plan || into || !is_plain || parsed.params != found.values.len() || parsed.depth > DEEP {
+        if !with_plan || into || !is_plain || parsed.params != normalized.values.len() || parsed.depth > DEEP
+        {
             return None;
         }
         let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
-        let text = Bytes::copy_from_slice(&found.text);
-        let request = Request { text, params: found.values.clone(), ..Request::default() };
+        let text = Bytes::copy_from_slice(&normalized.text);
+        let request =
+            StatementRequest { text, params: normalized.values.clone(), ..StatementRequest::default() };
         let ctx = self.context(txn, &request, false, CancellationToken::new());
         let plan = Arc::new(super::plan(&parsed.statement, parsed.params, &ctx).ok()?);
-        if !plan.cacheable || !is_sure(&plan) {
+        if !plan.cacheable || !is_generic_plan(&plan) {
             return None;
         }
-        let cached = CachedPlan::new(&plan, &ctx, self.open.is_some());
+        let cached = CachedPlan::new(&plan, &ctx, self.open_txn.is_some());
         let statements = &self.instance.statements;
-        let summary = statements.summary(&found.text, self.settings().parse, self.database.as_deref());
-        Some(ReadyPlan { statement: Arc::new(parsed.statement), cached, summary })
+        let summary = statements.summary(&normalized.text, self.settings().parse, self.database.as_deref());
+        Some(ParameterizedPlan { statement: Arc::new(parsed.statement), cached, summary })
     }
 
     /// Returns the request's plan from the non-prepared plan cache, if it is still valid.
-    pub(crate) fn planned(
+    pub(crate) fn cached_non_prepared_plan(
         &self,
-        request: &Request,
+        request: &StatementRequest,
         ctx: &rutile_planner::context::StatementContext,
     ) -> Option<Arc<Plan>> {
-        let TextPlan::Ready(ready) = request.planned.as_deref()? else { return None };
-        let holds =
-            ready.cached.key.holds(ctx, self.open.is_some()) && ready.cached.plan.accepts(&ctx.eval.params);
+        let PlanCacheEntry::Ready(ready) = request.cache_entry.as_deref()? else { return None };
+        let is_valid = ready.cached.key.matches(ctx, self.open_txn.is_some())
+            && ready.cached.plan.accepts(&ctx.eval.params);
         // Another account may have built the plan. If this one lacks privileges, replan so that the binder
         // reports the error.
-        let holds = holds && self.check_plan(&ready.cached.plan).is_ok();
-        holds.then(|| Arc::clone(&ready.cached.plan))
+        let is_valid = is_valid && self.check_plan(&ready.cached.plan).is_ok();
+        is_valid.then(|| Arc::clone(&ready.cached.plan))
     }
 
     /// Records a plan cache hit, which the next statement sees in `@@last_plan_from_cache`.
-    pub(crate) fn note_cached_plan(&self) {
+    pub(crate) fn record_plan_cache_hit(&self) {
         self.state.plan_from_cache.store(true, Ordering::Relaxed);
     }
 }
 
 /// Returns whether the plan is the best one for all parameter values.
-fn is_sure(plan: &Plan) -> bool {
+fn is_generic_plan(plan: &Plan) -> bool {
     plan.subqueries.is_empty()
         && match &plan.body {
-            PlanBody::Query(query) => is_keyed(query),
+            PlanBody::Query(query) => reads_by_handle(query),
             PlanBody::Insert(insert) => matches!(insert.source, InsertSource::Values(_)),
-            PlanBody::Update(update) => update.targets.len() == 1 && is_keyed(&update.reader),
-            PlanBody::Delete(delete) => delete.targets.len() == 1 && is_keyed(&delete.reader),
+            PlanBody::Update(update) => update.targets.len() == 1 && reads_by_handle(&update.reader),
+            PlanBody::Delete(delete) => delete.targets.len() == 1 && reads_by_handle(&delete.reader),
             PlanBody::Explain(_) => false,
         }
 }
 
 /// Returns whether all rows come from point gets or a handle range, and the predicates behave the same with
 /// parameters as with literals.
-fn is_keyed(plan: &PhysicalPlan) -> bool {
+fn reads_by_handle(plan: &PhysicalPlan) -> bool {
     match &plan.node {
-        PhysicalNode::PointGet(get) => get.filter.iter().all(compares_alike),
-        PhysicalNode::BatchPointGet(get) => get.filter.iter().all(compares_alike),
+        PhysicalNode::PointGet(get) => get.filter.iter().all(has_matching_param_types),
+        PhysicalNode::BatchPointGet(get) => get.filter.iter().all(has_matching_param_types),
         PhysicalNode::TableReader(reader) => !reader.conditions.is_full() && reader.filter.is_empty(),
         PhysicalNode::Filter { input, predicates } => {
-            predicates.iter().all(compares_alike) && is_keyed(input)
+            predicates.iter().all(has_matching_param_types) && reads_by_handle(input)
         }
         PhysicalNode::Project { input, .. }
         | PhysicalNode::Sort { input, .. }
-        | PhysicalNode::Limit { input, .. } => is_keyed(input),
-        PhysicalNode::Aggregate(aggregate) => is_keyed(&aggregate.input),
+        | PhysicalNode::Limit { input, .. } => reads_by_handle(input),
+        PhysicalNode::Aggregate(aggregate) => reads_by_handle(&aggregate.input),
         _ => false,
     }
 }
 
 /// Returns whether every parameter is used only with values of its own type family. A literal of another
 /// family is converted or rejected at planning time (`day = 'x'`), which a parameter would skip.
-fn compares_alike(predicate: &Expr) -> bool {
-    let mut alike = true;
+fn has_matching_param_types(predicate: &Expr) -> bool {
+    let mut all_match = true;
     predicate.visit(&mut |expr| {
         let args = expr.args();
         if let Some(param) = args.iter().find(|arg| matches!(arg, Expr::Param { .. })) {
             let family = param.field_type().family();
-            let is_kin =
+            let is_same_family =
                 |arg: &Expr| arg.field_type().family() == family && arg.field_type().tp != MysqlType::Year;
-            alike &= args.len() > 1 && args.iter().all(is_kin);
+            all_match &= args.len() > 1 && args.iter().all(is_same_family);
         }
-        alike
+        all_match
     });
-    alike
+    all_match
 }

@@ -8,50 +8,59 @@ use super::maintenance::check_indexes;
 use crate::ddl::job::control;
 use crate::session::{QueryResult, Session};
 use crate::{backup, show};
-use rutile_catalog::meta::task::Task;
+use rutile_catalog::meta::task::BackgroundTask;
 use rutile_catalog::model::TableKind;
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables::{batch, s, u};
-use rutile_parser::ast::{Admin, Backup, BackupVerb, ObjectName};
-use rutile_planner::context::{Output, Rows, StatementContext};
+use rutile_parser::ast::{Admin, Backup, BackupAction, ObjectName};
+use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 const NOTE_CHARS_MAX: usize = 500;
 
 impl Session {
     /// Runs an ADMIN statement.
-    pub(crate) async fn administer(
+    pub(crate) async fn execute_admin(
         &mut self,
         admin: &Admin,
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
         match admin {
-            Admin::Jobs { verb, ids } => {
-                control::ask(*verb, ids, &self.instance.catalog).await?;
+            Admin::Jobs { action: verb, ids } => {
+                control::submit(*verb, ids, &self.instance.catalog).await?;
                 let columns = [
                     ("JOB_ID", FieldType::bigint_unsigned()),
                     ("RESULT", FieldType::varchar(64, Collation::DEFAULT)),
                 ];
                 let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
                 let rows: Vec<_> = ids.iter().map(|id| vec![u(*id), s("successful")]).collect();
-                let rows = Rows::Batches(vec![batch(&types, &rows)?]);
+                let rows = ResultRows::Batches(vec![batch(&types, &rows)?]);
                 let column = |(id, (title, ty)): (usize, &(&str, FieldType))| {
                     OutputColumn::computed(id, *title, ty.clone())
                 };
                 let schema = Schema::new(columns.iter().enumerate().map(column).collect());
-                Ok(self.answer(Output::Rows { schema, rows }, Arc::clone(ctx)))
+                Ok(self.output_to_result(Output::Rows { schema, rows }, Arc::clone(ctx)))
             }
             Admin::Import { id, subject, done, total, end } => {
-                let short = |text: &String| text.chars().take(NOTE_CHARS_MAX).collect::<String>();
-                let (kind, subject, end) = ("import".to_owned(), short(subject), end.as_ref().map(short));
-                Task { id: *id, kind, subject, done: *done, total: *total, end, ..Task::default() }
-                    .note(&self.client)
-                    .await?;
+                let truncate = |text: &String| text.chars().take(NOTE_CHARS_MAX).collect::<String>();
+                let (kind, subject, end) =
+                    ("import".to_owned(), truncate(subject), end.as_ref().map(truncate));
+                BackgroundTask {
+                    id: *id,
+                    kind,
+                    subject,
+                    done: *done,
+                    total: *total,
+                    end,
+                    ..BackgroundTask::default()
+                }
+                .save(&self.client)
+                .await?;
                 Ok(QueryResult::Ok(self.ok()))
             }
             Admin::Check { tables, index } => {
                 for name in tables {
-                    self.check_sound(name, index.as_deref(), ctx).await?;
+                    self.check_table_consistency(name, index.as_deref(), ctx).await?;
                 }
                 Ok(QueryResult::Ok(self.ok()))
             }
@@ -64,23 +73,23 @@ impl Session {
         statement: &Backup,
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
-        let begun = std::time::Instant::now();
-        let done = match &statement.verb {
-            BackupVerb::Take(kind) => backup::back_up(statement, *kind, ctx).await?,
-            BackupVerb::Restore { renamed, as_of } => {
+        let start = std::time::Instant::now();
+        let done = match &statement.action {
+            BackupAction::Create(kind) => backup::back_up(statement, *kind, ctx).await?,
+            BackupAction::Restore { renamed, as_of } => {
                 let as_of = as_of.as_ref().map(|time| self.timestamp_of(time, ctx)).transpose()?;
                 backup::restore(statement, renamed.as_ref(), as_of, ctx, &self.instance.catalog).await?
             }
-            BackupVerb::Stop => {
+            BackupAction::Stop => {
                 ctx.effects.add_affected(backup::log::stop(&self.client, &statement.url).await?.into());
-                return Ok(self.answer(Output::Done, Arc::clone(ctx)));
+                return Ok(self.output_to_result(Output::Done, Arc::clone(ctx)));
             }
         };
-        Ok(self.answer(show::tasks::done(&done, begun.elapsed())?, Arc::clone(ctx)))
+        Ok(self.output_to_result(show::tasks::done(&done, start.elapsed())?, Arc::clone(ctx)))
     }
 
     /// Checks that the indexes are consistent with the rows. Fails with error 8223 otherwise.
-    async fn check_sound(
+    async fn check_table_consistency(
         &self,
         name: &ObjectName,
         index: Option<&str>,

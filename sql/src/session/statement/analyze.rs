@@ -7,28 +7,28 @@ use rutile_expr::types::{Collation, Datum, FieldType};
 
 use crate::session::{QueryResult, Session};
 use rutile_catalog::model::{ColumnId, TableInfo, TableKind};
-use rutile_catalog::statistics::build::ShownBuckets;
+use rutile_catalog::statistics::build::HistogramRequests;
 use rutile_catalog::statistics::worker;
 use rutile_error::Result;
 use rutile_executor::system_tables::{batch, s};
 use rutile_parser::ast::{Analyze, HistogramClause, ObjectName};
-use rutile_planner::context::{Output, Rows, StatementContext};
+use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 /// Result rows of a maintenance statement for one table.
-pub(crate) struct Messages {
+pub(crate) struct TableMessages {
     pub rows: Vec<Vec<Datum>>,
     pub table: String,
     pub op: &'static str,
 }
 
-impl Messages {
+impl TableMessages {
     pub fn push(&mut self, kind: &str, text: impl Into<String>) {
         self.rows.push(vec![s(&self.table), s(self.op), s(kind), s(text.into())]);
     }
 
     /// Reports that the name refers to a view instead of a base table.
-    pub fn refuse_view(&mut self) {
+    pub fn reject_view(&mut self) {
         self.push("Error", format!("'{}' is not BASE TABLE", self.table));
         self.push("status", "Operation failed");
     }
@@ -48,7 +48,7 @@ impl Session {
                 None => ctx.current_database()?.to_owned(),
             };
             let op = if analyze.histogram.is_some() { "histogram" } else { "analyze" };
-            let mut messages = Messages { rows: Vec::new(), table: format!("{db}.{}", name.name), op };
+            let mut messages = TableMessages { rows: Vec::new(), table: format!("{db}.{}", name.name), op };
             match &analyze.histogram {
                 Some(_) if analyze.tables.len() > 1 => {
                     messages.table = String::new();
@@ -64,10 +64,10 @@ impl Session {
             }
             rows.append(&mut messages.rows);
         }
-        Ok(self.answer(output(&rows)?, Arc::clone(ctx)))
+        Ok(self.output_to_result(output(&rows)?, Arc::clone(ctx)))
     }
 
-    fn analyzed_table(&self, name: &ObjectName, db: &str, ctx: &StatementContext) -> Option<Arc<TableInfo>> {
+    fn base_table(&self, name: &ObjectName, db: &str, ctx: &StatementContext) -> Option<Arc<TableInfo>> {
         ctx.schema.table(db, &name.name).filter(|table| table.kind == TableKind::Base).cloned()
     }
 
@@ -75,27 +75,27 @@ impl Session {
         &mut self,
         name: &ObjectName,
         db: &str,
-        messages: &mut Messages,
+        messages: &mut TableMessages,
         ctx: &Arc<StatementContext>,
     ) -> Result<()> {
         if ctx.schema.table(db, &name.name).is_some_and(|table| table.kind == TableKind::View) {
-            messages.refuse_view();
+            messages.reject_view();
             return Ok(());
         }
-        let Some(table) = self.analyzed_table(name, db, ctx) else {
+        let Some(table) = self.base_table(name, db, ctx) else {
             messages.push("Error", format!("Table '{db}.{}' doesn't exist", name.name));
             messages.push("status", "Operation failed");
             return Ok(());
         };
-        self.look_at(&table, &ShownBuckets::new(), ctx).await?;
+        self.collect_statistics(&table, &HistogramRequests::new(), ctx).await?;
         messages.push("status", "OK");
         Ok(())
     }
 
-    pub(crate) async fn look_at(
+    pub(crate) async fn collect_statistics(
         &self,
         table: &Arc<TableInfo>,
-        shown: &ShownBuckets,
+        shown: &HistogramRequests,
         ctx: &Arc<StatementContext>,
     ) -> Result<()> {
         let statistics = &self.instance.statistics;
@@ -110,10 +110,10 @@ impl Session {
         name: &ObjectName,
         db: &str,
         clause: &HistogramClause,
-        messages: &mut Messages,
+        messages: &mut TableMessages,
         ctx: &Arc<StatementContext>,
     ) -> Result<()> {
-        let Some(table) = self.analyzed_table(name, db, ctx) else {
+        let Some(table) = self.base_table(name, db, ctx) else {
             messages.push("Error", format!("Table '{db}.{}' doesn't exist", name.name));
             return Ok(());
         };
@@ -121,7 +121,9 @@ impl Session {
         for column in &clause.columns {
             match table.column(column) {
                 None => messages.push("Error", format!("The column '{column}' does not exist.")),
-                Some((offset, info)) if clause.buckets.is_some() && is_unique_alone(&table, offset) => {
+                Some((offset, info))
+                    if clause.buckets.is_some() && has_single_column_unique_index(&table, offset) =>
+                {
                     let text =
                         format!("The column '{}' is covered by a single-part unique index.", info.name);
                     messages.push("Error", text);
@@ -133,8 +135,8 @@ impl Session {
         match clause.buckets {
             Some(_) if found.is_empty() => {}
             Some(buckets) => {
-                let shown: ShownBuckets = ids.iter().map(|id| (*id, buckets)).collect();
-                self.look_at(&table, &shown, ctx).await?;
+                let shown: HistogramRequests = ids.iter().map(|id| (*id, buckets)).collect();
+                self.collect_statistics(&table, &shown, ctx).await?;
                 for (name, _) in &found {
                     messages.push("status", format!("Histogram statistics created for column '{name}'."));
                 }
@@ -157,7 +159,7 @@ impl Session {
     }
 }
 
-fn is_unique_alone(table: &TableInfo, offset: usize) -> bool {
+fn has_single_column_unique_index(table: &TableInfo, offset: usize) -> bool {
     table
         .indexes
         .iter()
@@ -169,7 +171,7 @@ pub(crate) fn output(rows: &[Vec<Datum>]) -> Result<Output> {
     let text = |length| FieldType::varchar(length, Collation::DEFAULT);
     let columns = [("Table", text(128)), ("Op", text(10)), ("Msg_type", text(10)), ("Msg_text", text(512))];
     let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
-    let rows = Rows::Batches(vec![batch(&types, rows)?]);
+    let rows = ResultRows::Batches(vec![batch(&types, rows)?]);
     let column =
         |(id, (title, ty)): (usize, &(&str, FieldType))| OutputColumn::computed(id, *title, ty.clone());
     let schema = Schema::new(columns.iter().enumerate().map(column).collect());

@@ -7,14 +7,14 @@ use crate::instance::now_micros;
 use crate::session::Session;
 use rutile_catalog::model::binding::{Binding, Bindings, plain_digest};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{Bind, BindVerb};
+use rutile_parser::ast::{BindingAction, BindingStatement};
 
 impl Session {
-    pub(crate) async fn bind(&mut self, bind: &Bind) -> Result<()> {
+    pub(crate) async fn bind(&mut self, bind: &BindingStatement) -> Result<()> {
         let options = self.settings().parse;
         let database = self.database.clone().unwrap_or_default();
-        let asked = match (&bind.digest, &bind.original, &bind.verb) {
-            (_, _, BindVerb::Create) => None,
+        let target = match (&bind.digest, &bind.original, &bind.action) {
+            (_, _, BindingAction::Create) => None,
             (Some(digest), ..) => {
                 let hash = hex::decode(digest).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
                 Some((hash.ok_or_else(|| Error::InvalidBindingDigest { digest: digest.to_string() })?, None))
@@ -25,7 +25,7 @@ impl Session {
             }
         };
         let created = match &bind.hinted {
-            Some(hinted) if bind.verb == BindVerb::Create => {
+            Some(hinted) if bind.action == BindingAction::Create => {
                 let now_ms = now_micros() / 1000;
                 Some(Binding::new(&database, bind.original.as_deref(), hinted, options, now_ms)?)
             }
@@ -35,8 +35,9 @@ impl Session {
             if let Some(binding) = &created {
                 bindings.put(binding.clone());
             }
-            if let Some((digest, database)) = &asked {
-                let enabled = if let BindVerb::Enable(enabled) = bind.verb { Some(enabled) } else { None };
+            if let Some((digest, database)) = &target {
+                let enabled =
+                    if let BindingAction::Enable(enabled) = bind.action { Some(enabled) } else { None };
                 bindings.change(*database, digest, enabled);
             }
             Ok(())
@@ -44,10 +45,10 @@ impl Session {
         if bind.global {
             return self.instance.catalog.change_bindings(change).await;
         }
-        let mut own = Bindings::clone(&self.state.bindings.read());
-        change(&mut own)?;
-        *self.state.bindings.write() = Arc::new(own);
-        self.prepared.forget_plans();
+        let mut session_bindings = Bindings::clone(&self.state.bindings.read());
+        change(&mut session_bindings)?;
+        *self.state.bindings.write() = Arc::new(session_bindings);
+        self.prepared.invalidate_plans();
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 use crate::ddl::create_select;
-use crate::session::{QueryResult, Request, Session};
+use crate::session::{QueryResult, Session, StatementRequest};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, Insert, InsertSource, Priority, Statement};
 
@@ -15,7 +15,7 @@ impl Session {
     pub(crate) async fn create_table_select(
         &mut self,
         create: &CreateTable,
-        request: Request,
+        request: StatementRequest,
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
         let Some(select) = &create.select else {
@@ -25,7 +25,7 @@ impl Session {
         self.check_statement(&statement)?;
         self.check_schema_change()?;
         let ctx = self.statement_context(&request, false, cancel.clone());
-        self.check_locks_for_change(&statement, &ctx)?;
+        self.check_locks_for_ddl(&statement, &ctx)?;
         if create_select::exists(create, &ctx)? {
             return Ok(QueryResult::Ok(self.ok()));
         }

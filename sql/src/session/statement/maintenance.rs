@@ -10,40 +10,40 @@ use arrow::record_batch::RecordBatch;
 use rutile_expr::array::datum_at;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
-use super::analyze::{Messages, output};
+use super::analyze::{TableMessages, output};
 use crate::session::{QueryResult, Session, planning};
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
-use rutile_catalog::statistics::build::ShownBuckets;
+use rutile_catalog::statistics::build::HistogramRequests;
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables::{batch, s};
 use rutile_parser::ParseOptions;
-use rutile_parser::ast::{AlterTable, MaintenanceVerb, ObjectName, PartitionNames};
+use rutile_parser::ast::{AlterTable, MaintenanceOp, ObjectName, PartitionNames};
 use rutile_parser::parse_one;
-use rutile_planner::context::{Output, Rows, StatementContext};
+use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 impl Session {
     /// Runs a table maintenance statement.
     pub(crate) async fn maintain(
         &mut self,
-        verb: MaintenanceVerb,
+        verb: MaintenanceOp,
         tables: &[ObjectName],
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
-        if verb == MaintenanceVerb::Checksum {
+        if verb == MaintenanceOp::Checksum {
             return self.checksums(tables, ctx).await;
         }
         let mut rows = Vec::new();
         for name in tables {
             let db = database_of(name, ctx)?;
             let table = format!("{db}.{}", name.name);
-            let mut messages = Messages { rows: Vec::new(), table, op: verb.name() };
+            let mut messages = TableMessages { rows: Vec::new(), table, op: verb.name() };
             match ctx.schema.table(&db, &name.name).filter(|table| table.kind != TableKind::System) {
                 None => {
                     messages.push("Error", format!("Table '{db}.{}' doesn't exist", name.name));
                     messages.push("status", "Operation failed");
                 }
-                Some(view) if view.kind == TableKind::View && verb == MaintenanceVerb::Check => {
+                Some(view) if view.kind == TableKind::View && verb == MaintenanceOp::Check => {
                     match planning::check_view(&db, view, ctx) {
                         Ok(()) => messages.push("status", "OK"),
                         Err(error) => {
@@ -52,20 +52,20 @@ impl Session {
                         }
                     }
                 }
-                Some(view) if view.kind == TableKind::View => messages.refuse_view(),
-                Some(table) if verb == MaintenanceVerb::Optimize => {
-                    self.look_at(table, &ShownBuckets::new(), ctx).await?;
+                Some(view) if view.kind == TableKind::View => messages.reject_view(),
+                Some(table) if verb == MaintenanceOp::Optimize => {
+                    self.collect_statistics(table, &HistogramRequests::new(), ctx).await?;
                     messages.push("note", "Table does not support optimize, doing analyze instead");
                     messages.push("status", "OK");
                 }
-                Some(table) if verb == MaintenanceVerb::Check => {
+                Some(table) if verb == MaintenanceOp::Check => {
                     check(&db, table, &mut messages, ctx).await?;
                 }
                 Some(_) => messages.push("note", "The storage engine for the table doesn't support repair"),
             }
             rows.append(&mut messages.rows);
         }
-        Ok(self.answer(output(&rows)?, Arc::clone(ctx)))
+        Ok(self.output_to_result(output(&rows)?, Arc::clone(ctx)))
     }
 
     /// Runs `ALTER TABLE … ANALYZE | CHECK | OPTIMIZE | REPAIR PARTITION`. The operation applies to the whole
@@ -75,15 +75,16 @@ impl Session {
         alter: &AlterTable,
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
-        let (verb, names) = alter.maintains_partitions().ok_or_else(|| Error::internal("no such action"))?;
+        let (verb, names) = alter.partition_maintenance().ok_or_else(|| Error::internal("no such action"))?;
         let db = database_of(&alter.table, ctx)?;
         let missing = || Error::NoSuchTable { db: db.clone(), table: alter.table.name.clone() };
         let table = Arc::clone(ctx.schema.table(&db, &alter.table.name).ok_or_else(missing)?);
-        let op = verb.map_or("analyze", MaintenanceVerb::name);
-        let mut messages = Messages { rows: Vec::new(), table: format!("{db}.{}", alter.table.name), op };
+        let op = verb.map_or("analyze", MaintenanceOp::name);
+        let mut messages =
+            TableMessages { rows: Vec::new(), table: format!("{db}.{}", alter.table.name), op };
         let is_known = |names: &PartitionNames| match names {
             PartitionNames::All => true,
-            PartitionNames::These(names) => table.named_partitions(names).is_ok(),
+            PartitionNames::Named(names) => table.named_partitions(names).is_ok(),
         };
         if table.partitioning.is_none() {
             messages.push("Error", "Partition management on a not partitioned table is not possible");
@@ -91,19 +92,19 @@ impl Session {
         } else if !is_known(names) {
             messages.push("Error", format!("Error in list of partitions to {db}.{}", alter.table.name));
             messages.push("status", "Operation failed");
-        } else if verb == Some(MaintenanceVerb::Check) {
+        } else if verb == Some(MaintenanceOp::Check) {
             check(&db, &table, &mut messages, ctx).await?;
         } else {
-            if verb != Some(MaintenanceVerb::Repair) {
-                self.look_at(&table, &ShownBuckets::new(), ctx).await?;
+            if verb != Some(MaintenanceOp::Repair) {
+                self.collect_statistics(&table, &HistogramRequests::new(), ctx).await?;
             }
-            if verb == Some(MaintenanceVerb::Optimize) {
+            if verb == Some(MaintenanceOp::Optimize) {
                 let rebuilt = "Table does not support optimize on partitions. All partitions will be rebuilt and analyzed.";
                 messages.push("note", rebuilt);
             }
             messages.push("status", "OK");
         }
-        Ok(self.answer(output(&messages.rows)?, Arc::clone(ctx)))
+        Ok(self.output_to_result(output(&messages.rows)?, Arc::clone(ctx)))
     }
 
     /// Runs CHECKSUM TABLE. The checksum depends on the rows but not on their order.
@@ -114,29 +115,37 @@ impl Session {
             let title = s(format!("{db}.{}", name.name));
             let Some(table) = ctx.schema.table(&db, &name.name) else {
                 let error = Error::NoSuchTable { db, table: name.name.clone() };
-                ctx.eval.warnings.push(rutile_expr::context::Level::Error, error.code(), error.to_string());
+                ctx.eval.warnings.push(
+                    rutile_expr::context::WarningLevel::Error,
+                    error.code(),
+                    error.to_string(),
+                );
                 rows.push(vec![title, Datum::Null]);
                 continue;
             };
             if table.kind == TableKind::View {
                 let name = format!("{db}.{}", name.name);
                 let error = Error::WrongObject { name, expected: "BASE TABLE" };
-                ctx.eval.warnings.push(rutile_expr::context::Level::Error, error.code(), error.to_string());
+                ctx.eval.warnings.push(
+                    rutile_expr::context::WarningLevel::Error,
+                    error.code(),
+                    error.to_string(),
+                );
                 rows.push(vec![title, Datum::Null]);
                 continue;
             }
             let columns: Vec<usize> = table.public_columns().map(|(offset, _)| offset).collect();
-            let [_, sum] = read_by(&db, table, &columns, "", ctx).await?;
+            let [_, sum] = count_and_checksum(&db, table, &columns, "", ctx).await?;
             rows.push(vec![title, sum]);
         }
         let columns =
             [("Table", FieldType::varchar(128, Collation::DEFAULT)), ("Checksum", FieldType::bigint())];
         let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
-        let rows = Rows::Batches(vec![batch(&types, &rows)?]);
+        let rows = ResultRows::Batches(vec![batch(&types, &rows)?]);
         let column =
             |(id, (title, ty)): (usize, &(&str, FieldType))| OutputColumn::computed(id, *title, ty.clone());
         let schema = Schema::new(columns.iter().enumerate().map(column).collect());
-        Ok(self.answer(Output::Rows { schema, rows }, Arc::clone(ctx)))
+        Ok(self.output_to_result(Output::Rows { schema, rows }, Arc::clone(ctx)))
     }
 }
 
@@ -151,14 +160,14 @@ fn database_of(name: &ObjectName, ctx: &StatementContext) -> Result<String> {
 async fn check(
     db: &str,
     table: &TableInfo,
-    messages: &mut Messages,
+    messages: &mut TableMessages,
     ctx: &Arc<StatementContext>,
 ) -> Result<()> {
-    let faults = check_indexes(db, table, None, ctx).await?;
-    for (index, fault) in &faults {
+    let mismatches = check_indexes(db, table, None, ctx).await?;
+    for (index, fault) in &mismatches {
         messages.push("Warning", format!("Index '{index}' {fault}"));
     }
-    match faults.is_empty() {
+    match mismatches.is_empty() {
         true => messages.push("status", "OK"),
         false => messages.push("error", "Corrupt"),
     }
@@ -174,8 +183,8 @@ pub(crate) async fn check_indexes(
     only: Option<&str>,
     ctx: &Arc<StatementContext>,
 ) -> Result<Vec<(String, String)>> {
-    let mut faults = Vec::new();
-    let is_read = |index: &&Arc<IndexInfo>| {
+    let mut mismatches = Vec::new();
+    let is_checked = |index: &&Arc<IndexInfo>| {
         index.state.is_public()
             && !index.primary
             && !index.invisible
@@ -184,26 +193,26 @@ pub(crate) async fn check_indexes(
     };
     let key = table.primary().into_iter().flat_map(|primary| &primary.columns);
     let key: Vec<usize> = key.filter(|part| part.prefix.is_none()).map(|part| part.offset).collect();
-    for index in table.indexes.iter().filter(is_read) {
+    for index in table.indexes.iter().filter(is_checked) {
         // Include the primary key columns, which identify the row of each entry.
         let mut columns: Vec<usize> = index.columns.iter().map(|column| column.offset).collect();
         columns.extend(key.iter().filter(|offset| !index.columns.iter().any(|part| part.offset == **offset)));
-        let by_rows = read_by(db, table, &columns, "USE INDEX ()", ctx).await?;
+        let by_rows = count_and_checksum(db, table, &columns, "USE INDEX ()", ctx).await?;
         let hint = format!("FORCE INDEX ({})", quoted(&index.name));
-        let by_index = read_by(db, table, &columns, &hint, ctx).await?;
+        let by_index = count_and_checksum(db, table, &columns, &hint, ctx).await?;
         if by_rows[0] != by_index[0] {
             let counts = [&by_index[0], &by_rows[0]].map(|count| count.as_u64().unwrap_or_default());
             let fault = format!("contains {} entries, should be {}.", counts[0], counts[1]);
-            faults.push((index.name.clone(), fault));
+            mismatches.push((index.name.clone(), fault));
         } else if by_rows != by_index {
-            faults.push((index.name.clone(), "has other values than the rows.".to_owned()));
+            mismatches.push((index.name.clone(), "has other values than the rows.".to_owned()));
         }
     }
-    Ok(faults)
+    Ok(mismatches)
 }
 
 /// Returns the row count and a checksum of `columns`, read with the index hint `hint`.
-async fn read_by(
+async fn count_and_checksum(
     db: &str,
     table: &TableInfo,
     columns: &[usize],
@@ -226,12 +235,12 @@ async fn read_by(
     let Output::Rows { schema, rows } = rutile_executor::execute(&plan, ctx).await? else {
         return Err(Error::internal("query returned no result set"));
     };
-    let (batches, _held) = rows.collect(&ctx.memory).await?;
+    let (batches, _reservation) = rows.collect(&ctx.memory).await?;
     let batch: &RecordBatch = batches
         .iter()
         .find(|batch| batch.num_rows() > 0)
         .ok_or_else(|| Error::internal("aggregate returned no row"))?;
-    Ok([0, 1].map(|place| datum_at(batch.column(place), &schema.columns[place].ty, 0)))
+    Ok([0, 1].map(|index| datum_at(batch.column(index), &schema.columns[index].ty, 0)))
 }
 
 /// Quotes an identifier with backticks.

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use rutile_expr::SqlMode;
-use rutile_expr::context::{Level, Warning};
+use rutile_expr::context::{Warning, WarningLevel};
 use rutile_expr::types::Decimal;
 use rutile_expr::types::{Charset, Collation, Datum, FieldType};
 
 use crate::session::{Session, StateChange};
-use crate::variables::definitions::{Kind, Scopes, Variable};
+use crate::variables::definitions::{Scopes, Variable, VariableKind};
 use crate::variables::{
-    SessionVariables, Value, check_client_charset, coerce, compiled_default, lookup, value_in,
+    SessionVariables, VariableValue, check_client_charset, coerce, compiled_default, lookup, value_in,
 };
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -18,24 +18,24 @@ use rutile_parser::ast::SetVar;
 use rutile_parser::ast::{Expr, Literal, SetItem, SetTransaction, VarScope};
 use rutile_parser::grammar::warnings;
 use rutile_planner::binder::{BindContext, bind_constant};
-use rutile_planner::context::{Isolation, Output, StatementContext};
+use rutile_planner::context::{IsolationLevel, Output, StatementContext};
 
 /// Sets the variables that SET NAMES changes.
 pub(crate) fn set_names(variables: &mut SessionVariables, collation: Collation) {
     let charset = collation.charset().name();
     variables.set([
-        ("character_set_client", Value::text(charset)),
-        ("character_set_connection", Value::text(charset)),
-        ("character_set_results", Value::text(charset)),
-        ("collation_connection", Value::text(collation.name())),
+        ("character_set_client", VariableValue::text(charset)),
+        ("character_set_connection", VariableValue::text(charset)),
+        ("character_set_results", VariableValue::text(charset)),
+        ("collation_connection", VariableValue::text(collation.name())),
     ]);
 }
 
 /// A validated assignment that is ready to be applied.
-enum Change {
+enum VariableChange {
     User(String, Datum, FieldType),
-    Session(Vec<(&'static str, Value)>),
-    Global(&'static str, Value),
+    Session(Vec<(&'static str, VariableValue)>),
+    Global(&'static str, VariableValue),
 }
 
 impl Session {
@@ -46,7 +46,7 @@ impl Session {
             changes.push(match item {
                 SetItem::User { name, value } => {
                     let (datum, field_type) = self.value(value, ctx).await?;
-                    Change::User(name.clone(), datum, field_type)
+                    VariableChange::User(name.clone(), datum, field_type)
                 }
                 SetItem::System { scope, name, value } => {
                     lookup(name)?;
@@ -67,15 +67,15 @@ impl Session {
         }
         for change in changes {
             match change {
-                Change::User(name, datum, field_type) => self.user_vars.set(&name, datum, field_type),
-                Change::Global(name, value) => self.set_global(name, value)?,
-                Change::Session(values) => self.assign(values).await?,
+                VariableChange::User(name, datum, field_type) => self.user_vars.set(&name, datum, field_type),
+                VariableChange::Global(name, value) => self.set_global(name, value)?,
+                VariableChange::Session(values) => self.assign(values).await?,
             }
         }
         Ok(())
     }
 
-    async fn assign(&mut self, values: Vec<(&'static str, Value)>) -> Result<()> {
+    async fn assign(&mut self, values: Vec<(&'static str, VariableValue)>) -> Result<()> {
         let before = self.settings();
         let tracked = before.track_variables.clone();
         for (name, value) in &values {
@@ -95,7 +95,12 @@ impl Session {
         Ok(())
     }
 
-    fn system_change(&self, scope: Option<VarScope>, name: &str, value: Option<Datum>) -> Result<Change> {
+    fn system_change(
+        &self,
+        scope: Option<VarScope>,
+        name: &str,
+        value: Option<Datum>,
+    ) -> Result<VariableChange> {
         let variable = lookup(name)?;
         if variable.read_only {
             return Err(Error::IncorrectVariableScope { name: variable.name.to_owned(), scope: "read only" });
@@ -116,7 +121,7 @@ impl Session {
             return Err(Error::not_supported("SET PERSIST"));
         }
         if let Some(datum) = &value {
-            self.note_assignment(variable, datum);
+            self.warn_if_deprecated(variable, datum);
         }
         let value = match value {
             Some(datum) => self.variable_value(variable, global, &datum)?,
@@ -124,21 +129,21 @@ impl Session {
             None => self.state.variables.read().default_value(variable, &self.instance.globals()),
         };
         match global {
-            true => Ok(Change::Global(canonical(variable.name), value)),
-            false => Ok(Change::Session(with_dependents(variable.name, value))),
+            true => Ok(VariableChange::Global(canonical(variable.name), value)),
+            false => Ok(VariableChange::Session(with_dependents(variable.name, value))),
         }
     }
 
     /// Warns about deprecated values and variables.
-    fn note_assignment(&self, variable: &'static Variable, value: &Datum) {
-        let warn = |code, message: String| self.warnings.push(Level::Warning, code, message);
+    fn warn_if_deprecated(&self, variable: &'static Variable, value: &Datum) {
+        let warn = |code, message: String| self.warnings.push(WarningLevel::Warning, code, message);
         let word = value.as_str().unwrap_or_default().to_ascii_lowercase();
-        let said = match variable.kind {
-            Kind::Charset | Kind::CharsetOrNull => warnings::of_charset(&word),
-            Kind::Collation => warnings::of_collation(&word),
+        let warning = match variable.kind {
+            VariableKind::Charset | VariableKind::CharsetOrNull => warnings::charset_warning(&word),
+            VariableKind::Collation => warnings::collation_warning(&word),
             _ => None,
         };
-        if let Some(Warning { code, message, .. }) = said {
+        if let Some(Warning { code, message, .. }) = warning {
             warn(code, message);
         }
         match variable.name {
@@ -180,32 +185,32 @@ impl Session {
         variable: &'static Variable,
         global: bool,
         datum: &Datum,
-    ) -> Result<Value> {
+    ) -> Result<VariableValue> {
         let current = match global {
             true => value_in(&self.instance.globals(), variable),
             false => self.state.variables.read().get(variable),
         };
-        let mut cut = false;
-        let value = coerce(variable, &current, datum, &mut cut)?;
-        if cut {
+        let mut truncated = false;
+        let value = coerce(variable, &current, datum, &mut truncated)?;
+        if truncated {
             let shown = match datum {
                 Datum::Int(number) => number.to_string(),
                 Datum::UInt(number) => number.to_string(),
                 other => format!("{other:?}"),
             };
             let warning = Error::TruncatedWrongValue { kind: variable.name.to_owned(), value: shown };
-            self.warnings.push(Level::Warning, warning.code(), warning.to_string());
+            self.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         }
         Ok(value)
     }
 
-    fn character_set_change(&self, charset: Option<&str>) -> Result<Change> {
+    fn character_set_change(&self, charset: Option<&str>) -> Result<VariableChange> {
         let charset = charset.map_or(Ok(Charset::Utf8mb4), Charset::from_name)?;
         check_client_charset(charset)?;
         let variables = self.state.variables.read();
-        Ok(Change::Session(vec![
-            ("character_set_client", Value::text(charset.name())),
-            ("character_set_results", Value::text(charset.name())),
+        Ok(VariableChange::Session(vec![
+            ("character_set_client", VariableValue::text(charset.name())),
+            ("character_set_results", VariableValue::text(charset.name())),
             ("character_set_connection", variables.get_known("character_set_database")),
             ("collation_connection", variables.get_known("collation_database")),
         ]))
@@ -215,14 +220,14 @@ impl Session {
     pub(crate) fn set_transaction(&mut self, statement: &SetTransaction) -> Result<()> {
         let mut values = Vec::new();
         if let Some(isolation) = statement.isolation {
-            values.extend(with_dependents("transaction_isolation", Value::text(isolation.name())));
+            values.extend(with_dependents("transaction_isolation", VariableValue::text(isolation.name())));
         }
         if let Some(read_only) = statement.read_only {
-            values.extend(with_dependents("transaction_read_only", Value::Bool(read_only)));
+            values.extend(with_dependents("transaction_read_only", VariableValue::Bool(read_only)));
         }
         match statement.scope {
             None => {
-                if self.open.as_ref().is_some_and(|open| open.is_begun()) {
+                if self.open_txn.as_ref().is_some_and(|open| open.is_explicit()) {
                     return Err(Error::TransactionInProgress);
                 }
                 self.next_transaction = (statement.isolation.map(isolation_of), statement.read_only);
@@ -241,13 +246,13 @@ impl Session {
 
     /// Evaluates an expression that may contain subqueries.
     async fn value(&self, expr: &Expr, ctx: &Arc<StatementContext>) -> Result<(Datum, FieldType)> {
-        let mut asks = |part: &Expr| {
+        let mut is_subquery = |part: &Expr| {
             matches!(
                 part,
                 Expr::Subquery(_) | Expr::Exists(_) | Expr::InSubquery { .. } | Expr::Quantified { .. }
             )
         };
-        if !expr.any(&mut asks) {
+        if !expr.any(&mut is_subquery) {
             return self.constant(expr, ctx);
         }
         let item = ast::SelectItem::Expr { expr: expr.clone(), alias: None, title: String::new() };
@@ -259,7 +264,7 @@ impl Session {
             return Err(Error::internal("query returned no result set"));
         };
         let ty = schema.columns[0].ty.clone();
-        let (batches, _held) = rows.collect(&ctx.memory).await?;
+        let (batches, _reservation) = rows.collect(&ctx.memory).await?;
         let row = batches.iter().find(|batch| batch.num_rows() > 0);
         let datum = row.map_or(Datum::Null, |row| rutile_expr::array::datum_at(row.column(0), &ty, 0));
         Ok((datum, ty))
@@ -305,9 +310,10 @@ fn canonical(name: &'static str) -> &'static str {
 }
 
 /// Returns the assignment together with those of the variables that change with it.
-fn with_dependents(name: &'static str, value: Value) -> Vec<(&'static str, Value)> {
-    let collation_of = |value: &Value| Charset::from_name(value.as_str()).map(Charset::default_collation);
-    let charset_of = |value: &Value| Collation::from_name(value.as_str()).map(Collation::charset);
+fn with_dependents(name: &'static str, value: VariableValue) -> Vec<(&'static str, VariableValue)> {
+    let collation_of =
+        |value: &VariableValue| Charset::from_name(value.as_str()).map(Charset::default_collation);
+    let charset_of = |value: &VariableValue| Collation::from_name(value.as_str()).map(Collation::charset);
     let mut values = vec![(name, value.clone())];
     match name {
         "transaction_isolation" => values.push(("tx_isolation", value)),
@@ -315,23 +321,28 @@ fn with_dependents(name: &'static str, value: Value) -> Vec<(&'static str, Value
         "transaction_read_only" => values.push(("tx_read_only", value)),
         "tx_read_only" => values.push(("transaction_read_only", value)),
         "character_set_connection" => {
-            values.extend(collation_of(&value).map(|c| ("collation_connection", Value::text(c.name()))));
+            values.extend(
+                collation_of(&value).map(|c| ("collation_connection", VariableValue::text(c.name()))),
+            );
         }
         "collation_connection" => {
-            values.extend(charset_of(&value).map(|c| ("character_set_connection", Value::text(c.name()))));
+            values.extend(
+                charset_of(&value).map(|c| ("character_set_connection", VariableValue::text(c.name()))),
+            );
         }
         "character_set_server" => {
-            values.extend(collation_of(&value).map(|c| ("collation_server", Value::text(c.name()))));
+            values.extend(collation_of(&value).map(|c| ("collation_server", VariableValue::text(c.name()))));
         }
         "collation_server" => {
-            values.extend(charset_of(&value).map(|c| ("character_set_server", Value::text(c.name()))));
+            values
+                .extend(charset_of(&value).map(|c| ("character_set_server", VariableValue::text(c.name()))));
         }
         _ => {}
     }
     values
 }
 
-fn names_change(charset: Option<&str>, collate: Option<&str>) -> Result<Change> {
+fn names_change(charset: Option<&str>, collate: Option<&str>) -> Result<VariableChange> {
     let charset = charset.map_or(Ok(Charset::Utf8mb4), Charset::from_name)?;
     let collation = match collate {
         None => charset.default_collation(),
@@ -348,20 +359,22 @@ fn names_change(charset: Option<&str>, collate: Option<&str>) -> Result<Change> 
         }
     };
     check_client_charset(charset)?;
-    Ok(Change::Session(vec![
-        ("character_set_client", Value::text(charset.name())),
-        ("character_set_connection", Value::text(charset.name())),
-        ("character_set_results", Value::text(charset.name())),
-        ("collation_connection", Value::text(collation.name())),
+    Ok(VariableChange::Session(vec![
+        ("character_set_client", VariableValue::text(charset.name())),
+        ("character_set_connection", VariableValue::text(charset.name())),
+        ("character_set_results", VariableValue::text(charset.name())),
+        ("collation_connection", VariableValue::text(collation.name())),
     ]))
 }
 
 /// Maps a SQL isolation level to the implemented one. READ UNCOMMITTED behaves as READ COMMITTED.
-pub(crate) fn isolation_of(isolation: ast::Isolation) -> Isolation {
+pub(crate) fn isolation_of(isolation: ast::IsolationLevelName) -> IsolationLevel {
     match isolation {
-        ast::Isolation::ReadUncommitted | ast::Isolation::ReadCommitted => Isolation::ReadCommitted,
-        ast::Isolation::RepeatableRead => Isolation::RepeatableRead,
-        ast::Isolation::Serializable => Isolation::Serializable,
+        ast::IsolationLevelName::ReadUncommitted | ast::IsolationLevelName::ReadCommitted => {
+            IsolationLevel::ReadCommitted
+        }
+        ast::IsolationLevelName::RepeatableRead => IsolationLevel::RepeatableRead,
+        ast::IsolationLevelName::Serializable => IsolationLevel::Serializable,
     }
 }
 
@@ -418,21 +431,21 @@ const HINTABLE: &[&str] = &[
 impl Session {
     /// Applies the hints until `restore_hinted_variables` is called. A variable that cannot be set raises a
     /// warning.
-    pub(crate) fn take_hinted(&mut self, set_vars: &[SetVar]) {
+    pub(crate) fn apply_set_var_hints(&mut self, set_vars: &[SetVar]) {
         let mut values = Vec::with_capacity(set_vars.len());
         for SetVar { name, value } in set_vars {
             let variable = match lookup(name) {
                 Ok(variable) => variable,
                 Err(_) => {
                     let warning = Error::UnresolvedSetVarName { name: name.to_string() };
-                    self.warnings.push(Level::Warning, warning.code(), warning.to_string());
+                    self.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
                     continue;
                 }
             };
             // Rutile's own variables can be set too.
             if !HINTABLE.contains(&variable.name) && !variable.name.starts_with("rutile_") {
                 let warning = Error::NotHintUpdatableVariable { name: variable.name.to_owned() };
-                self.warnings.push(Level::Warning, warning.code(), warning.to_string());
+                self.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
                 continue;
             }
             let value = match value {
@@ -444,19 +457,19 @@ impl Session {
             };
             match self.variable_value(variable, false, &value) {
                 Ok(value) => values.push((variable.name, value)),
-                Err(error) => self.warnings.push(Level::Warning, error.code(), error.to_string()),
+                Err(error) => self.warnings.push(WarningLevel::Warning, error.code(), error.to_string()),
             }
         }
         if !values.is_empty() {
             let mut variables = self.state.variables.write();
-            self.before_hints.get_or_insert_with(|| Box::new(variables.clone()));
+            self.saved_variables.get_or_insert_with(|| Box::new(variables.clone()));
             variables.set(values);
         }
     }
 
     /// Restores the variables that hints overrode, at the end of the statement.
-    pub(crate) fn forget_hinted(&mut self) {
-        if let Some(before) = self.before_hints.take() {
+    pub(crate) fn restore_hinted_variables(&mut self) {
+        if let Some(before) = self.saved_variables.take() {
             *self.state.variables.write() = *before;
         }
     }

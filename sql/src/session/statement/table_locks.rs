@@ -2,28 +2,28 @@
 
 use std::sync::Arc;
 
-use crate::ddl::table_locks::{self, Wanted};
+use crate::ddl::table_locks::{self, LockRequest};
 use crate::session::Session;
-use rutile_catalog::model::{Access, InfoSchema, LockHolder, TableInfo, TableKind};
+use rutile_catalog::model::{InfoSchema, LockHolder, TableAccess, TableInfo, TableKind};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{AlterAction, FlushWhat, Ident, ObjectName, Statement, TableLock};
+use rutile_parser::ast::{AlterAction, FlushTarget, Ident, ObjectName, Statement, TableLockType};
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::{Plan, TableAction};
 
 /// The tables that a session has locked.
 pub struct LockedTables {
     holder: LockHolder,
-    which: Which,
+    scope: LockScope,
 }
 
-enum Which {
+enum LockScope {
     /// FLUSH TABLES WITH READ LOCK.
     All,
     /// LOCK TABLES. Database and table names are lowercase.
-    Named(Vec<Named>),
+    Named(Vec<LockedTable>),
 }
 
-struct Named {
+struct LockedTable {
     database: String,
     table: String,
     writable: bool,
@@ -32,15 +32,17 @@ struct Named {
 impl LockedTables {
     /// Checks that the locks allow reading the table, or writing it if `changes` is set.
     fn check(&self, database: &str, table: &str, changes: bool) -> Result<()> {
-        let Which::Named(tables) = &self.which else {
+        let LockScope::Named(tables) = &self.scope else {
             return if changes { Err(conflicting_lock()) } else { Ok(()) };
         };
         let (lower_database, lower_table) = (database.to_lowercase(), table.to_lowercase());
-        let found = || tables.iter().filter(|own| own.database == lower_database && own.table == lower_table);
+        let found = || {
+            tables.iter().filter(|locked| locked.database == lower_database && locked.table == lower_table)
+        };
         if found().next().is_none() {
             return Err(Error::TableNotLocked { table: table.to_string() });
         }
-        if changes && !found().any(|own| own.writable) {
+        if changes && !found().any(|locked| locked.writable) {
             return Err(Error::TableNotLockedForWrite { table: table.to_string() });
         }
         Ok(())
@@ -54,13 +56,13 @@ fn conflicting_lock() -> Error {
 impl Session {
     /// Returns the id under which the session holds its table locks.
     pub(crate) fn lock_holder(&self) -> Option<LockHolder> {
-        self.locked.as_ref().map(|locked| locked.holder)
+        self.locked_tables.as_ref().map(|locked| locked.holder)
     }
 
     /// Runs `LOCK TABLES …`, releasing any tables that were locked before.
     pub(crate) async fn lock_tables(
         &mut self,
-        tables: &[(ObjectName, Option<Ident>, TableLock)],
+        tables: &[(ObjectName, Option<Ident>, TableLockType)],
         ctx: &Arc<StatementContext>,
     ) -> Result<()> {
         self.unlock_tables().await?;
@@ -69,64 +71,69 @@ impl Session {
             let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
             if ctx.schema.temporary(database, &name.name).is_none() {
                 let (database, table) = (database.to_lowercase(), name.name.to_lowercase());
-                named.push(Named { database, table, writable: *lock == TableLock::Write });
+                named.push(LockedTable { database, table, writable: *lock == TableLockType::Write });
             }
         }
         add_tables_of_views(&mut named, &ctx.schema);
         let find = |schema: &InfoSchema| find_named(&named, schema);
         let holder = self.instance.catalog.new_lock_holder();
         table_locks::lock(holder, ctx, &self.instance.catalog, find).await?;
-        self.locked = Some(LockedTables { holder, which: Which::Named(named) });
+        self.locked_tables = Some(LockedTables { holder, scope: LockScope::Named(named) });
         Ok(())
     }
 
     /// Runs FLUSH. Only PRIVILEGES, LOGS, SLOW LOGS and `TABLES [names] WITH READ LOCK` have an effect.
     pub(crate) async fn flush(&mut self, statement: &Statement, ctx: &Arc<StatementContext>) -> Result<()> {
-        let Statement::Flush { what, .. } = statement else { return Ok(()) };
-        if what.contains(&FlushWhat::Privileges) {
-            self.adopt_accounts().await?;
+        let Statement::Flush { targets: what, .. } = statement else { return Ok(()) };
+        if what.contains(&FlushTarget::Privileges) {
+            self.import_accounts().await?;
         }
-        let is_log = |what: &FlushWhat| matches!(what, FlushWhat::Other(text) if text == "LOGS" || text == "SLOW LOGS");
+        let is_log = |what: &FlushTarget| matches!(what, FlushTarget::Other(text) if text == "LOGS" || text == "SLOW LOGS");
         if what.iter().any(is_log) {
             self.reopen_slow_log().await?;
         }
         for what in what {
-            let FlushWhat::Tables { names, read_lock: true } = what else { continue };
+            let FlushTarget::Tables { names, read_lock: true } = what else { continue };
             if !names.is_empty() {
-                let tables: Vec<_> = names.iter().map(|name| (name.clone(), None, TableLock::Read)).collect();
+                let tables: Vec<_> =
+                    names.iter().map(|name| (name.clone(), None, TableLockType::Read)).collect();
                 return self.lock_tables(&tables, ctx).await;
             }
             self.unlock_tables().await?;
             let holder = self.instance.catalog.new_lock_holder();
             table_locks::lock(holder, ctx, &self.instance.catalog, |schema| Ok(find_all(schema))).await?;
-            self.locked = Some(LockedTables { holder, which: Which::All });
+            self.locked_tables = Some(LockedTables { holder, scope: LockScope::All });
         }
         Ok(())
     }
 
     /// Releases all table locks, for `UNLOCK TABLES` and statements that unlock implicitly.
     pub(crate) async fn unlock_tables(&mut self) -> Result<()> {
-        match self.locked.take() {
+        match self.locked_tables.take() {
             Some(locked) => table_locks::unlock(locked.holder, &self.instance.catalog).await,
             None => Ok(()),
         }
     }
 
     /// Removes dropped tables from the locked set. Dropping the last one ends LOCK TABLES mode.
-    pub(crate) async fn forget_locked_tables(&mut self, dropped: &[ObjectName]) -> Result<()> {
-        let Some(LockedTables { which: Which::Named(tables), .. }) = &mut self.locked else { return Ok(()) };
+    pub(crate) async fn unlock_dropped_tables(&mut self, dropped: &[ObjectName]) -> Result<()> {
+        let Some(LockedTables { scope: LockScope::Named(tables), .. }) = &mut self.locked_tables else {
+            return Ok(());
+        };
         let current = self.database.as_deref().unwrap_or_default().to_lowercase();
         for name in dropped {
             let database = name.schema.as_deref().map_or_else(|| current.clone(), str::to_lowercase);
             let table = name.name.to_lowercase();
-            tables.retain(|own| own.database != database || own.table != table);
+            tables.retain(|locked| locked.database != database || locked.table != table);
         }
         if tables.is_empty() { self.unlock_tables().await } else { Ok(()) }
     }
 
     /// Updates the names of locked tables after a rename.
     pub(crate) fn rename_locked_tables(&mut self, statement: &Statement) {
-        let Some(LockedTables { which: Which::Named(tables), .. }) = &mut self.locked else { return };
+        let Some(LockedTables { scope: LockScope::Named(tables), .. }) = &mut self.locked_tables else {
+            return;
+        };
         let pairs: Vec<(&ObjectName, &ObjectName)> = match statement {
             Statement::RenameTable(pairs) => pairs.iter().map(|(from, to)| (from, to)).collect(),
             Statement::AlterTable(alter) => {
@@ -144,15 +151,15 @@ impl Session {
         };
         for (from, to) in pairs {
             let (from, to) = (full(from), full(to));
-            for own in tables.iter_mut().filter(|own| own.database == from.0 && own.table == from.1) {
-                (own.database, own.table) = to.clone();
+            for locked in tables.iter_mut().filter(|own| own.database == from.0 && own.table == from.1) {
+                (locked.database, locked.table) = to.clone();
             }
         }
     }
 
     /// Returns whether the session is in LOCK TABLES mode.
     pub(crate) fn has_named_tables_locked(&self) -> bool {
-        matches!(self.locked, Some(LockedTables { which: Which::Named(_), .. }))
+        matches!(self.locked_tables, Some(LockedTables { scope: LockScope::Named(_), .. }))
     }
 
     /// Ends LOCK TABLES mode, as starting a transaction does.
@@ -162,7 +169,7 @@ impl Session {
 
     /// Checks that the table locks allow the plan's reads and writes.
     pub(crate) fn check_locks(&self, plan: &Plan) -> Result<()> {
-        let Some(locked) = &self.locked else { return Ok(()) };
+        let Some(locked) = &self.locked_tables else { return Ok(()) };
         let shared = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
         for used in plan.uses.iter().filter(|used| shared(&used.table)) {
             locked.check(&used.db, &used.table.name, used.action != TableAction::Select)?;
@@ -172,15 +179,15 @@ impl Session {
 
     /// Checks that the table locks allow loading rows into a table.
     pub(crate) fn check_lock(&self, database: &str, table: &TableInfo) -> Result<()> {
-        match &self.locked {
+        match &self.locked_tables {
             Some(locked) if !table.id.is_temporary() => locked.check(database, &table.name, true),
             _ => Ok(()),
         }
     }
 
     /// Checks that the table locks allow a DDL statement.
-    pub(crate) fn check_locks_for_change(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
-        let Some(locked) = &self.locked else { return Ok(()) };
+    pub(crate) fn check_locks_for_ddl(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+        let Some(locked) = &self.locked_tables else { return Ok(()) };
         let names: Vec<&ObjectName> = match statement {
             Statement::CreateTable(create) if create.temporary => return Ok(()),
             Statement::DropTable(drop) if drop.temporary => return Ok(()),
@@ -196,7 +203,7 @@ impl Session {
             }
             Statement::CreateIndex(create) => vec![&create.table],
             Statement::DropIndex(drop) => vec![&drop.table],
-            _ if matches!(locked.which, Which::All) => return Err(conflicting_lock()),
+            _ if matches!(locked.scope, LockScope::All) => return Err(conflicting_lock()),
             _ => {
                 return Err(Error::LockOrActiveTransaction);
             }
@@ -212,26 +219,29 @@ impl Session {
 }
 
 /// Adds the underlying tables of each locked view.
-fn add_tables_of_views(named: &mut Vec<Named>, schema: &InfoSchema) {
+fn add_tables_of_views(named: &mut Vec<LockedTable>, schema: &InfoSchema) {
     let mut next = 0;
-    while let Some(Named { database, table, writable }) = named.get(next) {
+    while let Some(LockedTable { database, table, writable }) = named.get(next) {
         next += 1;
         let view = schema.permanent(database, table).and_then(|table| table.view.clone());
         let Some(view) = view else { continue };
         let writable = *writable;
         for (database, table) in &view.tables {
-            let behind = Named { database: database.to_lowercase(), table: table.to_lowercase(), writable };
-            let known = |other: &Named| other.database == behind.database && other.table == behind.table;
-            if !named.iter().any(known) {
-                named.push(behind);
+            let underlying =
+                LockedTable { database: database.to_lowercase(), table: table.to_lowercase(), writable };
+            let is_same = |other: &LockedTable| {
+                other.database == underlying.database && other.table == underlying.table
+            };
+            if !named.iter().any(is_same) {
+                named.push(underlying);
             }
         }
     }
 }
 
-fn find_named(named: &[Named], schema: &InfoSchema) -> Result<Vec<Wanted>> {
-    let mut found: Vec<Wanted> = Vec::with_capacity(named.len());
-    for Named { database, table, writable } in named {
+fn find_named(named: &[LockedTable], schema: &InfoSchema) -> Result<Vec<LockRequest>> {
+    let mut found: Vec<LockRequest> = Vec::with_capacity(named.len());
+    for LockedTable { database, table, writable } in named {
         let entry = schema.database(database).ok_or_else(|| Error::BadDb { db: database.clone() })?;
         let info = schema.table(database, table);
         let info = info.ok_or_else(|| Error::NoSuchTable { db: database.clone(), table: table.clone() })?;
@@ -246,16 +256,16 @@ fn find_named(named: &[Named], schema: &InfoSchema) -> Result<Vec<Wanted>> {
                 db: database.clone(),
             });
         }
-        let leaves = if *writable { Access::None } else { Access::Read };
+        let access_for_others = if *writable { TableAccess::None } else { TableAccess::Read };
         match found.iter_mut().find(|(_, other, _)| other.id == info.id) {
-            Some((_, _, known)) => *known = leaves.max(*known),
-            None => found.push((entry.info.id, Arc::clone(info), leaves)),
+            Some((_, _, existing)) => *existing = access_for_others.max(*existing),
+            None => found.push((entry.info.id, Arc::clone(info), access_for_others)),
         }
     }
     Ok(found)
 }
 
-fn find_all(schema: &InfoSchema) -> Vec<Wanted> {
+fn find_all(schema: &InfoSchema) -> Vec<LockRequest> {
     let stored = schema.all_tables().filter(|(_, table)| table.kind == TableKind::Base);
-    stored.map(|(database, table)| (database.id, Arc::clone(table), Access::Read)).collect()
+    stored.map(|(database, table)| (database.id, Arc::clone(table), TableAccess::Read)).collect()
 }

@@ -9,45 +9,45 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rutile_client::{Client, ReadFrom, Savepoint, Timestamp, Transaction, TxnMode, TxnOptions};
 use rutile_expr::EvalContext;
-use rutile_expr::{Budget, Memory, Reservation};
+use rutile_expr::{MemoryBudget, MemoryTracker, Reservation};
 use tokio::sync::OnceCell;
 
-use self::tracking::Doings;
+use self::tracking::TransactionActivity;
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::TransactionSchema;
 use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
 use rutile_catalog::service::commit_gate::SchemaGate;
-use rutile_catalog::statistics::Change;
+use rutile_catalog::statistics::TableDelta;
 use rutile_error::{Error, Result};
 use rutile_executor::writer::duplicate_of_key;
-use rutile_planner::context::{Isolation, StatementTxn};
+use rutile_planner::context::{IsolationLevel, StatementTxn};
 
 /// A transaction that spans several statements.
 pub struct OpenTransaction {
     /// KV transaction, created when the first statement needs it. Its start timestamp is fetched later still.
     cell: Arc<OnceCell<Transaction>>,
     options: TxnOptions,
-    isolation: Isolation,
+    isolation: IsolationLevel,
     read_only: bool,
     /// True if the transaction was started with BEGIN, false if it was opened because autocommit is off.
-    begun: bool,
+    explicit: bool,
     /// The transaction's view of the schema, set by its first statement.
     schema: Option<TransactionSchema>,
     /// Latest schema seen before the transaction got its start timestamp, if that happened after its first
     /// statement.
-    readable: Mutex<Option<Arc<InfoSchema>>>,
+    schema_before_snapshot: Mutex<Option<Arc<InfoSchema>>>,
     /// Number of times this server's schema lease had lapsed when the first statement started.
-    lapses: u64,
+    lease_lapses: u64,
     /// Historical schema of an `AS OF` transaction.
-    past: Option<Arc<InfoSchema>>,
+    historical_schema: Option<Arc<InfoSchema>>,
     /// Row count changes per table, for statistics.
-    changes: Vec<Change>,
+    changes: Vec<TableDelta>,
     /// Memory reservation for the buffered writes.
-    held: Option<Reservation>,
+    reservation: Option<Reservation>,
     /// Savepoints with lowercase names, oldest first.
     savepoints: Vec<(String, Savepoint)>,
     /// Reads and writes so far, for session state tracking.
-    pub doings: Doings,
+    pub activity: TransactionActivity,
     /// Flags for whether temporary tables were created and dropped, in that order.
     pub changed_temporary: (bool, bool),
     /// Statements that start an equivalent transaction, if the client tracks them.
@@ -56,34 +56,39 @@ pub struct OpenTransaction {
 
 impl OpenTransaction {
     /// Creates a transaction without contacting the cluster.
-    pub fn new(optimistic: bool, isolation: Isolation, read_only: bool, begun: bool) -> OpenTransaction {
+    pub fn new(
+        optimistic: bool,
+        isolation: IsolationLevel,
+        read_only: bool,
+        explicit: bool,
+    ) -> OpenTransaction {
         let mode = if optimistic { TxnMode::Optimistic } else { TxnMode::Pessimistic };
         OpenTransaction {
             cell: Arc::default(),
             options: TxnOptions {
                 mode,
                 lazy: true,
-                serializable: isolation == Isolation::Serializable && !read_only,
+                serializable: isolation == IsolationLevel::Serializable && !read_only,
                 ..TxnOptions::default()
             },
             isolation,
             read_only,
-            begun,
+            explicit,
             schema: None,
-            readable: Mutex::default(),
-            lapses: 0,
-            past: None,
+            schema_before_snapshot: Mutex::default(),
+            lease_lapses: 0,
+            historical_schema: None,
             changes: Vec::new(),
-            held: None,
+            reservation: None,
             savepoints: Vec::new(),
-            doings: Doings::default(),
+            activity: TransactionActivity::default(),
             changed_temporary: (false, false),
             characteristics: String::new(),
         }
     }
 
     /// Sets the text returned by [`OpenTransaction::characteristics`].
-    pub fn describe(&mut self, characteristics: String) {
+    pub fn set_characteristics(&mut self, characteristics: String) {
         self.characteristics = characteristics;
     }
 
@@ -103,16 +108,16 @@ impl OpenTransaction {
     /// Creates a READ ONLY transaction that sees the data and schema as of `ts`, using stale reads from any
     /// replica.
     pub fn as_of(ts: Timestamp, schema: Arc<InfoSchema>) -> OpenTransaction {
-        let mut open = OpenTransaction::new(true, Isolation::RepeatableRead, true, true);
+        let mut open = OpenTransaction::new(true, IsolationLevel::RepeatableRead, true, true);
         open.options.start_ts = Some(ts);
-        open.past = Some(schema);
+        open.historical_schema = Some(schema);
         open.read_from(ReadFrom::Stale)
     }
 
     /// Pins the schema when the transaction's first statement starts.
     pub fn pin(&mut self, catalog: &Catalog, connection: u64) {
         if self.schema.is_none() {
-            self.lapses = catalog.lease().lapses;
+            self.lease_lapses = catalog.lease().lapses;
             self.schema = Some(catalog.begin_transaction(connection));
         }
     }
@@ -128,43 +133,43 @@ impl OpenTransaction {
         mut tables: impl Iterator<Item = &'a Arc<TableInfo>>,
         current: &Arc<InfoSchema>,
     ) -> Result<()> {
-        if self.isolation == Isolation::ReadCommitted || self.past.is_some() {
+        if self.isolation == IsolationLevel::ReadCommitted || self.historical_schema.is_some() {
             return Ok(());
         }
-        let mut readable = self.readable.lock();
-        if self.begun_transaction().is_none() {
-            *readable = Some(Arc::clone(current));
+        let mut snapshot_schema = self.schema_before_snapshot.lock();
+        if self.started_transaction().is_none() {
+            *snapshot_schema = Some(Arc::clone(current));
             return Ok(());
         }
-        let began = self.schema.as_ref().map(TransactionSchema::began);
-        let Some(known) = readable.as_ref().or(began) else { return Ok(()) };
+        let began = self.schema.as_ref().map(TransactionSchema::start_schema);
+        let Some(schema) = snapshot_schema.as_ref().or(began) else { return Ok(()) };
         let is_stored = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
-        match tables.any(|table| is_stored(table) && known.table_by_id(table.id).is_none()) {
+        match tables.any(|table| is_stored(table) && schema.table_by_id(table.id).is_none()) {
             true => Err(Error::TableDefinitionChanged),
             false => Ok(()),
         }
     }
 
     /// Returns whether the transaction holds metadata locks.
-    pub fn has_tables(&self) -> bool {
+    pub fn holds_metadata_locks(&self) -> bool {
         self.schema.as_ref().is_some_and(TransactionSchema::has_tables)
     }
 
     /// Returns whether a schema change is waiting for the transaction.
-    pub fn is_waited_for(&self, current: &InfoSchema) -> bool {
-        self.schema.as_ref().is_some_and(|schema| schema.is_waited_for(current))
+    pub fn blocks_ddl(&self, current: &InfoSchema) -> bool {
+        self.schema.as_ref().is_some_and(|schema| schema.blocks_ddl(current))
     }
 
     /// Returns the schema check that must pass at commit, or `None` if nothing was written.
     pub fn gate(&self, catalog: &Arc<Catalog>) -> Option<Arc<SchemaGate>> {
-        let is_dirty = self.begun_transaction().is_some_and(Transaction::is_dirty);
+        let is_dirty = self.started_transaction().is_some_and(Transaction::is_dirty);
         let tables = self.schema.as_ref().map(TransactionSchema::tables);
-        tables.filter(|_| is_dirty).map(|tables| SchemaGate::new(catalog, self.lapses, Some(tables)))
+        tables.filter(|_| is_dirty).map(|tables| SchemaGate::new(catalog, self.lease_lapses, Some(tables)))
     }
 
     /// Returns the schema for the next statement, given the latest schema.
     pub fn schema(&self, current: Arc<InfoSchema>) -> Arc<InfoSchema> {
-        match (&self.past, &self.schema) {
+        match (&self.historical_schema, &self.schema) {
             (Some(past), _) => Arc::clone(past),
             (None, Some(schema)) => schema.view(&current),
             (None, None) => current,
@@ -174,7 +179,7 @@ impl OpenTransaction {
     /// Takes metadata locks on the tables until the transaction ends.
     pub fn touch<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) {
         if let Some(schema) = &self.schema
-            && self.past.is_none()
+            && self.historical_schema.is_none()
         {
             schema.touch(tables);
         }
@@ -182,22 +187,22 @@ impl OpenTransaction {
 
     /// Returns whether the in-transaction status flag is reported to the client.
     pub fn is_visible(&self) -> bool {
-        self.begun || self.cell.get().is_some()
+        self.explicit || self.cell.get().is_some()
     }
 
     /// Returns whether the transaction was started with BEGIN rather than by autocommit being off.
-    pub fn is_begun(&self) -> bool {
-        self.begun
+    pub fn is_explicit(&self) -> bool {
+        self.explicit
     }
 
     /// Returns the isolation level.
-    pub fn isolation(&self) -> Isolation {
+    pub fn isolation(&self) -> IsolationLevel {
         self.isolation
     }
 
     /// Returns whether plain reads take locks.
     pub fn locks_reads(&self) -> bool {
-        self.isolation == Isolation::Serializable && !self.read_only
+        self.isolation == IsolationLevel::Serializable && !self.read_only
     }
 
     /// Returns whether the transaction is READ ONLY.
@@ -224,7 +229,7 @@ impl OpenTransaction {
     /// Returns the transaction handle for the next statement.
     pub fn statement(&self, client: &Client, writes: bool) -> StatementTxn {
         let (cell, options) = (Arc::clone(&self.cell), self.options.clone());
-        StatementTxn::within(client.clone(), cell, options, self.isolation, self.read_only, writes)
+        StatementTxn::explicit(client.clone(), cell, options, self.isolation, self.read_only, writes)
     }
 
     async fn transaction(&self, client: &Client) -> Result<&Transaction> {
@@ -258,14 +263,14 @@ impl OpenTransaction {
     }
 
     /// Rolls back the writes of a statement that is about to be retried. Its locks are kept.
-    pub fn try_again(&self, savepoint: Savepoint) {
+    pub fn prepare_retry(&self, savepoint: Savepoint) {
         if let Some(txn) = self.cell.get() {
-            txn.try_again(savepoint);
+            txn.rollback_for_retry(savepoint);
         }
     }
 
     /// Returns the KV transaction, if it has been started.
-    pub fn begun_transaction(&self) -> Option<&Transaction> {
+    pub fn started_transaction(&self) -> Option<&Transaction> {
         self.cell.get()
     }
 
@@ -314,12 +319,12 @@ impl OpenTransaction {
     }
 
     /// Accumulates the row count changes of a successful statement.
-    pub fn note(&mut self, changes: Vec<Change>) {
+    pub fn add_changes(&mut self, changes: Vec<TableDelta>) {
         for change in changes {
-            match self.changes.iter_mut().find(|known| known.table == change.table) {
-                Some(known) => {
-                    known.rows += change.rows;
-                    known.modified += change.modified;
+            match self.changes.iter_mut().find(|total| total.table == change.table) {
+                Some(total) => {
+                    total.rows += change.rows;
+                    total.modified += change.modified;
                 }
                 None => self.changes.push(change),
             }
@@ -331,17 +336,17 @@ impl OpenTransaction {
     /// # Errors
     ///
     /// Fails if the quota is exceeded. The caller must then roll back the last statement.
-    pub fn charge(&mut self, budget: &Arc<Budget>) -> Result<()> {
+    pub fn charge(&mut self, budget: &Arc<MemoryBudget>) -> Result<()> {
         let bytes = self.cell.get().map_or(0, |txn| txn.memory_bytes());
-        if bytes == 0 && self.held.is_none() {
+        if bytes == 0 && self.reservation.is_none() {
             return Ok(());
         }
-        let all = || Arc::new(Memory::within(budget, usize::MAX)).reserve();
-        Ok(self.held.get_or_insert_with(all).resize(bytes)?)
+        let reserve = || Arc::new(MemoryTracker::with_budget(budget, usize::MAX)).reserve();
+        Ok(self.reservation.get_or_insert_with(reserve).resize(bytes)?)
     }
 
     /// Returns the row count changes per table. Changes undone by ROLLBACK TO are included.
-    pub fn changes(&self) -> &[Change] {
+    pub fn changes(&self) -> &[TableDelta] {
         &self.changes
     }
 
@@ -350,9 +355,9 @@ impl OpenTransaction {
     /// # Errors
     ///
     /// Fails on a write conflict, a duplicate key or a failed schema check, or if the result is undetermined.
-    pub async fn commit_all(&self, gate: Option<Arc<SchemaGate>>) -> rutile_client::Result<()> {
+    pub async fn commit(&self, gate: Option<Arc<SchemaGate>>) -> rutile_client::Result<()> {
         if let Some(txn) = self.cell.get() {
-            txn.commit_through(gate.map(|gate| gate as _)).await?;
+            txn.commit_with_gate(gate.map(|gate| gate as _)).await?;
         }
         Ok(())
     }
@@ -362,7 +367,7 @@ impl OpenTransaction {
     /// # Errors
     ///
     /// Fails if the KV transaction cannot be rolled back.
-    pub async fn undo(&self) -> Result<()> {
+    pub async fn abort(&self) -> Result<()> {
         if let Some(txn) = self.cell.get() {
             txn.rollback().await?;
         }
@@ -375,7 +380,7 @@ impl OpenTransaction {
     ///
     /// Fails if the KV transaction cannot be rolled back.
     pub async fn rollback(self) -> Result<()> {
-        self.undo().await
+        self.abort().await
     }
 }
 

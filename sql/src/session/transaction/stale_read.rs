@@ -9,8 +9,8 @@ use rutile_parser::ast::{Expr, Function};
 use rutile_planner::context::StatementContext;
 
 /// Returns error 8135, which TiDB uses for an invalid `AS OF` timestamp.
-fn refused(why: impl std::fmt::Display) -> Error {
-    Error::InvalidAsOfTimestamp { reason: why.to_string() }
+fn invalid_as_of(reason: impl std::fmt::Display) -> Error {
+    Error::InvalidAsOfTimestamp { reason: reason.to_string() }
 }
 
 impl Session {
@@ -27,22 +27,26 @@ impl Session {
             _ => 0,
         };
         if millis == 0 {
-            return Err(refused("not a date and time"));
+            return Err(invalid_as_of("not a date and time"));
         }
         Ok(Timestamp::compose(millis, 0))
     }
 
     /// Returns the read timestamp for `AS OF TIMESTAMP`, given a datetime in the session's time zone. Fails
     /// if it is in the future or before the GC safe point.
-    pub(crate) async fn past_timestamp(&self, expr: &Expr, ctx: &StatementContext) -> Result<Timestamp> {
+    pub(crate) async fn stale_read_timestamp(
+        &self,
+        expr: &Expr,
+        ctx: &StatementContext,
+    ) -> Result<Timestamp> {
         let ts = self.timestamp_of(expr, ctx)?;
         let client = &self.client;
         if ts > client.timestamp().await? {
-            return Err(refused("cannot set read timestamp to a future time"));
+            return Err(invalid_as_of("cannot set read timestamp to a future time"));
         }
         let safe_point = client.pd().gc_safe_point().await?;
         if ts < safe_point {
-            return Err(refused("it is older than the GC safe point (see gc_life_time_seconds)"));
+            return Err(invalid_as_of("it is older than the GC safe point (see gc_life_time_seconds)"));
         }
         Ok(ts)
     }

@@ -5,21 +5,21 @@ use super::OpenTransaction;
 use crate::session::{Session, StateChange};
 use crate::variables::TrackTransaction;
 use rutile_parser::ast::Begin;
-use rutile_planner::context::Isolation;
+use rutile_planner::context::IsolationLevel;
 use rutile_planner::plan::{Plan, TableAction};
 
 /// The kinds of work that a transaction has done so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Doings {
+pub struct TransactionActivity {
     pub read: bool,
     pub wrote: bool,
     /// A result set was sent.
-    pub answered: bool,
+    pub sent_result_set: bool,
 }
 
 /// The session state that was last reported to the client.
 #[derive(Default)]
-pub struct Tracker {
+pub struct SessionTracker {
     state: Option<String>,
     characteristics: String,
     /// Variables, the current database, prepared statements or temporary tables have changed since the last
@@ -39,12 +39,12 @@ impl Session {
             return;
         }
         let state = self.transaction_state();
-        if self.tracker.state.as_ref().is_some_and(|known| *known != state) {
+        if self.tracker.state.as_ref().is_some_and(|reported| *reported != state) {
             self.state_changes.push(StateChange::Transaction(state.clone()));
         }
         self.tracker.state = Some(state);
         if settings.track_transaction == TrackTransaction::Characteristics {
-            let text = match &self.open {
+            let text = match &self.open_txn {
                 Some(open) => open.characteristics().to_owned(),
                 None => next_transaction(self.next_transaction),
             };
@@ -59,23 +59,23 @@ impl Session {
     /// transactional read, non-transactional write, transactional write, unsafe statement, result set sent,
     /// locked tables. An unset position is `_`.
     fn transaction_state(&self) -> String {
-        let open = self.open.as_ref().filter(|open| open.is_visible());
-        let doings = open.map_or_else(Doings::default, |open| open.doings);
+        let open = self.open_txn.as_ref().filter(|open| open.is_visible());
+        let activity = open.map_or_else(TransactionActivity::default, |open| open.activity);
         let kind = match open {
-            Some(open) if open.is_begun() => 'T',
+            Some(open) if open.is_explicit() => 'T',
             Some(_) => 'I',
             None => '_',
         };
-        let letter = |shown, letter| if shown { letter } else { '_' };
-        let read = letter(doings.read, 'R');
-        let wrote = letter(doings.wrote, 'W');
-        let answered = letter(doings.answered, 'S');
-        let locked = letter(self.locked.is_some(), 'L');
-        [kind, '_', read, '_', wrote, '_', answered, locked].iter().collect()
+        let letter = |is_set, letter| if is_set { letter } else { '_' };
+        let read = letter(activity.read, 'R');
+        let wrote = letter(activity.wrote, 'W');
+        let result_set = letter(activity.sent_result_set, 'S');
+        let locked = letter(self.locked_tables.is_some(), 'L');
+        [kind, '_', read, '_', wrote, '_', result_set, locked].iter().collect()
     }
 }
 
-impl Doings {
+impl TransactionActivity {
     /// Records the reads and writes of a plan.
     pub fn add(&mut self, plan: &Plan) {
         for used in &plan.uses {
@@ -87,29 +87,29 @@ impl Doings {
     }
 }
 
-fn isolation_name(isolation: Isolation) -> &'static str {
+fn isolation_name(isolation: IsolationLevel) -> &'static str {
     match isolation {
-        Isolation::ReadCommitted => "READ COMMITTED",
-        Isolation::RepeatableRead => "REPEATABLE READ",
-        Isolation::Serializable => "SERIALIZABLE",
+        IsolationLevel::ReadCommitted => "READ COMMITTED",
+        IsolationLevel::RepeatableRead => "REPEATABLE READ",
+        IsolationLevel::Serializable => "SERIALIZABLE",
     }
 }
 
-fn set_isolation(isolation: Option<Isolation>) -> String {
+fn set_isolation(isolation: Option<IsolationLevel>) -> String {
     isolation.map_or_else(String::new, |isolation| {
         format!("SET TRANSACTION ISOLATION LEVEL {};", isolation_name(isolation))
     })
 }
 
 /// Returns the SET TRANSACTION statements that apply to the next transaction.
-fn next_transaction((isolation, read_only): (Option<Isolation>, Option<bool>)) -> String {
+fn next_transaction((isolation, read_only): (Option<IsolationLevel>, Option<bool>)) -> String {
     let access = read_only.map(|read_only| if read_only { "READ ONLY" } else { "READ WRITE" });
     let access = access.map_or_else(String::new, |access| format!("SET TRANSACTION {access};"));
     [set_isolation(isolation), access].join(" ").trim().to_owned()
 }
 
 /// Returns the statements that start a transaction with the same characteristics.
-pub fn characteristics(begin: &Begin, isolation: Option<Isolation>, open: &OpenTransaction) -> String {
+pub fn characteristics(begin: &Begin, isolation: Option<IsolationLevel>, open: &OpenTransaction) -> String {
     let mut parts = Vec::new();
     if begin.consistent_snapshot {
         parts.push("WITH CONSISTENT SNAPSHOT");

@@ -60,12 +60,12 @@ fn connector_j() -> Result<()> {
 /// Runs `tests/clients/sql/tour.sql` through a command-line client and compares what it prints.
 fn command_line(program: &str, db: &Playground) -> Result<()> {
     let tour = std::fs::File::open(clients_dir().join("sql/tour.sql"))?;
-    let wanted = std::fs::read_to_string(clients_dir().join("sql/tour.out"))?;
+    let expected = std::fs::read_to_string(clients_dir().join("sql/tour.out"))?;
     let printed = run(Command::new(program)
         .args(["-h", "127.0.0.1", "-u", "root", "--table", "--default-character-set=utf8mb4"])
         .arg(format!("-P{}", db.ports.sql))
         .stdin(tour))?;
-    ensure!(printed == wanted, "{program} printed\n{printed}\nand not\n{wanted}");
+    ensure!(printed == expected, "{program} printed\n{printed}\nand not\n{expected}");
     Ok(())
 }
 

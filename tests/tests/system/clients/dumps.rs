@@ -38,13 +38,13 @@ fn programs() -> Vec<String> {
 fn dump(program: &str, db: &Playground, args: &[&str], to: &Path) -> Result<Vec<u8>> {
     let out = File::create(to)?;
     let output = client(program, db).args(["--skip-comments"]).args(args).stdout(out).output()?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success() && !said.contains("rror"), "{program} {args:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success() && !stderr.contains("rror"), "{program} {args:?}: {stderr}");
     std::fs::read(to).context("read the dump")
 }
 
 #[test]
-fn dumps_come_back_as_they_were() -> Result<()> {
+fn dumps_round_trip() -> Result<()> {
     if !have("mysqldump") || !have("mysql") {
         return Ok(());
     }
@@ -79,14 +79,14 @@ fn dumps_come_back_as_they_were() -> Result<()> {
 
 /// Tables are imported atomically. After a failure, the same command resumes with the remaining ones.
 #[test]
-fn an_import_goes_on_where_it_ended() -> Result<()> {
+fn import_resumes_from_checkpoint() -> Result<()> {
     if !have("mysql") {
         return Ok(());
     }
     let mut db = Playground::start()?;
     let dir = tempfile::tempdir()?;
-    let (file, noted) = (dir.path().join("dump.sql"), dir.path().join("noted"));
-    let ask = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
+    let (file, checkpoint) = (dir.path().join("dump.sql"), dir.path().join("noted"));
+    let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
     let text = |value: &str| {
         format!(
             "CREATE DATABASE IF NOT EXISTS shop; USE shop;\nDROP TABLE IF EXISTS item;\nCREATE TABLE item (id INT PRIMARY \
@@ -96,48 +96,49 @@ fn an_import_goes_on_where_it_ended() -> Result<()> {
     };
     let file_name = file.to_string_lossy().into_owned();
     std::fs::write(&file, text("1"))?;
-    let failed = import(&db, &noted, &[&file_name]).err().map(|error| format!("{error:#}"));
+    let failed = import(&db, &checkpoint, &[&file_name]).err().map(|error| format!("{error:#}"));
     let failed = failed.unwrap_or_default();
     ensure!(failed.contains("Duplicate entry '1' for key 'sale.PRIMARY'"), "{failed}");
-    ask("UPDATE shop.item SET name = 'kept' WHERE id = 2")?;
+    query("UPDATE shop.item SET name = 'kept' WHERE id = 2")?;
     std::fs::write(&file, text("2"))?;
-    import(&db, &noted, &[&file_name])?;
-    let items = ask("SELECT id, name, HEX(data) FROM shop.item")?;
+    import(&db, &checkpoint, &[&file_name])?;
+    let items = query("SELECT id, name, HEX(data) FROM shop.item")?;
     ensure!(items == "1\ta\\tb;'c\t00FF\n2\tkept\t78\n", "{items:?}");
-    ensure!(ask("SELECT COUNT(*) FROM shop.sale")? == "2\n");
-    ensure!(!noted.exists(), "the checkpoint is still there");
+    ensure!(query("SELECT COUNT(*) FROM shop.sale")? == "2\n");
+    ensure!(!checkpoint.exists(), "the checkpoint is still there");
 
     let csv = dir.path().join("shop.item.csv");
     std::fs::write(&csv, "id,name\n3,\"x, \"\"y\"\"\"\n4,-\n")?;
     let csv = csv.to_string_lossy().into_owned();
-    ensure!(import(&db, &noted, &["--header", &csv]).is_err(), "the table had rows");
-    import(&db, &noted, &["--header", "--append", "--null", "-", &csv])?;
-    let items = ask("SELECT id, name FROM shop.item WHERE id > 2")?;
+    ensure!(import(&db, &checkpoint, &["--header", &csv]).is_err(), "the table had rows");
+    import(&db, &checkpoint, &["--header", "--append", "--null", "-", &csv])?;
+    let items = query("SELECT id, name FROM shop.item WHERE id > 2")?;
     ensure!(items == "3\tx, \"y\"\n4\tNULL\n", "{items:?}");
     db.stop()
 }
 
 /// CSV and Parquet files, compressed or not. Invalid values leave the table unchanged.
 #[test]
-fn tables_come_as_text_and_as_columns() -> Result<()> {
+fn imports_csv_and_parquet() -> Result<()> {
     if !have("mysql") || !have("gzip") {
         return Ok(());
     }
     let mut db = Playground::start()?;
     let dir = tempfile::tempdir()?;
-    let noted = dir.path().join("noted");
-    let ask = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
-    let import = |args: &[&str]| import(&db, &noted, args);
-    let refusal = |args: &[&str]| import(args).err().map(|error| format!("{error:#}")).context("the import succeeded");
+    let checkpoint = dir.path().join("noted");
+    let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
+    let import = |args: &[&str]| import(&db, &checkpoint, args);
+    let import_error =
+        |args: &[&str]| import(args).err().map(|error| format!("{error:#}")).context("the import succeeded");
     let goods = clients_dir().join("tables/goods.parquet").to_string_lossy().into_owned();
 
-    ask("CREATE DATABASE shop")?;
-    let unknown = refusal(&["--database", "shop", &goods])?;
+    query("CREATE DATABASE shop")?;
+    let unknown = import_error(&["--database", "shop", &goods])?;
     let (_, definition) = unknown.split_once("CREATE TABLE").context("the error names no definition")?;
     let definition = definition.split_once(";").map_or(definition, |(definition, _)| definition);
-    ask(&format!("CREATE TABLE {definition}; ALTER TABLE shop.goods ADD PRIMARY KEY (id)"))?;
+    query(&format!("CREATE TABLE {definition}; ALTER TABLE shop.goods ADD PRIMARY KEY (id)"))?;
     import(&["--database", "shop", &goods])?;
-    let rows = ask(
+    let rows = query(
         "SET time_zone = '+02:00'; SELECT id, name, kind, price, weight, big, in_store, made, sold, seen, HEX(picture) FROM shop.goods",
     )?;
     let expected = "1\tnail\ta\t1.05\t0.1\t18446744073709551615\t1\t2024-02-29\t2024-02-29 23:59:59.123456\t\
@@ -151,40 +152,37 @@ fn tables_come_as_text_and_as_columns() -> Result<()> {
     std::fs::write(&csv, "1,2.239\n2,many\n")?;
     run(Command::new("gzip").arg(&csv))?;
     let csv = format!("{}.gz", csv.display());
-    ask("CREATE TABLE shop.sale (id INT PRIMARY KEY, amount DECIMAL(5,2) NOT NULL)")?;
-    let refused = refusal(&[&csv])?;
-    ensure!(
-        refused.contains("'many' for column 'amount' at row 2") && refused.contains("--lenient"),
-        "{refused}"
-    );
-    ensure!(ask("SELECT COUNT(*) FROM shop.sale")? == "0\n");
-    ask("INSERT INTO shop.sale VALUES (3, 1)")?;
+    query("CREATE TABLE shop.sale (id INT PRIMARY KEY, amount DECIMAL(5,2) NOT NULL)")?;
+    let error = import_error(&[&csv])?;
+    ensure!(error.contains("'many' for column 'amount' at row 2") && error.contains("--lenient"), "{error}");
+    ensure!(query("SELECT COUNT(*) FROM shop.sale")? == "0\n");
+    query("INSERT INTO shop.sale VALUES (3, 1)")?;
     ensure!(import(&["--append", &csv]).is_err(), "'many' is no number");
-    ensure!(ask("SELECT * FROM shop.sale")? == "3\t1.00\n", "a rejected import left rows behind");
+    ensure!(query("SELECT * FROM shop.sale")? == "3\t1.00\n", "a rejected import left rows behind");
     import(&["--append", "--lenient", &csv])?;
-    let rows = ask("SELECT * FROM shop.sale")?;
+    let rows = query("SELECT * FROM shop.sale")?;
     ensure!(rows == "1\t2.24\n2\t0.00\n3\t1.00\n", "{rows}");
     db.stop()
 }
 
 /// PostgreSQL and SQLite dumps are imported with their keys and constraints.
 #[test]
-fn dumps_of_other_databases_come_in() -> Result<()> {
+fn imports_postgres_and_sqlite_dumps() -> Result<()> {
     if !have("mysql") {
         return Ok(());
     }
     let mut db = Playground::start()?;
     let dir = tempfile::tempdir()?;
-    let ask = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
+    let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
     for dialect in ["postgres", "sqlite"] {
         let file = clients_dir().join(format!("sql/shop.{dialect}.sql")).to_string_lossy().into_owned();
         import(&db, &dir.path().join("noted"), &["--dialect", dialect, "--database", dialect, &file])?;
-        let suppliers = ask(&format!("SELECT * FROM {dialect}.supplier"))?;
+        let suppliers = query(&format!("SELECT * FROM {dialect}.supplier"))?;
         ensure!(
             suppliers == "1\tSmith & Sons\t1999-12-31\n2\tO'Neil\tNULL\n3\tsmith & sons\tNULL\n",
             "{suppliers}"
         );
-        let items = ask(&format!(
+        let items = query(&format!(
             "SELECT id, supplier, name, price, weight, HEX(picture), note, made, in_store FROM {dialect}.item"
         ))?;
         let made = if dialect == "postgres" { ".123456" } else { ".000000" };
@@ -193,21 +191,21 @@ fn dumps_of_other_databases_come_in() -> Result<()> {
         );
         ensure!(items.starts_with(&first), "{dialect}: {items}");
         ensure!(
-            ask(&format!("SELECT COUNT(*) FROM {dialect}.tag JOIN {dialect}.item ON item = id"))? == "3\n"
+            query(&format!("SELECT COUNT(*) FROM {dialect}.tag JOIN {dialect}.item ON item = id"))? == "3\n"
         );
-        ask(&format!("INSERT INTO {dialect}.supplier (name) VALUES ('next')"))?;
-        ensure!(ask(&format!("SELECT id FROM {dialect}.supplier WHERE name = 'next'"))? == "4\n");
+        query(&format!("INSERT INTO {dialect}.supplier (name) VALUES ('next')"))?;
+        ensure!(query(&format!("SELECT id FROM {dialect}.supplier WHERE name = 'next'"))? == "4\n");
         ensure!(
-            ask(&format!("INSERT INTO {dialect}.supplier (name) VALUES ('next')")).is_err(),
+            query(&format!("INSERT INTO {dialect}.supplier (name) VALUES ('next')")).is_err(),
             "names are unique"
         );
         ensure!(
-            ask(&format!("UPDATE {dialect}.item SET supplier = 9")).is_err(),
+            query(&format!("UPDATE {dialect}.item SET supplier = 9")).is_err(),
             "there is no such supplier"
         );
-        ensure!(ask(&format!("UPDATE {dialect}.item SET price = -1")).is_err(), "prices are positive");
+        ensure!(query(&format!("UPDATE {dialect}.item SET price = -1")).is_err(), "prices are positive");
     }
-    let rest = ask("SELECT exact, seen, data, tags, code, feels, at, net FROM postgres.item WHERE id = 1")?;
+    let rest = query("SELECT exact, seen, data, tags, code, feels, at, net FROM postgres.item WHERE id = 1")?;
     let expected = "1.234567890123450000000000000000\t2024-02-29 10:00:00.000000\t{\"a\": [1, \"x\\\\ty\"]}\t[\"a\", \"b c\"]\t\
                     a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11\thappy\t23:59:59.500000\t10.0.0.1/8\n";
     ensure!(rest == expected, "{rest}");
@@ -217,26 +215,26 @@ fn dumps_of_other_databases_come_in() -> Result<()> {
 /// A dump with `--all-databases` includes the `mysql` tables. Only the loading session sees them, and FLUSH
 /// PRIVILEGES turns them into accounts.
 #[test]
-fn accounts_come_with_a_dump_of_all_databases() -> Result<()> {
+fn full_dump_imports_accounts() -> Result<()> {
     if !have("mysql") {
         return Ok(());
     }
     let mut db = Playground::start()?;
-    let ask =
+    let query =
         |user: &[&str], statement: &str| run(client("mysql", &db).args(user).args(["-N", "-e", statement]));
-    ask(&[], "CREATE DATABASE shop; CREATE TABLE shop.item (id INT, name VARCHAR(5))")?;
+    query(&[], "CREATE DATABASE shop; CREATE TABLE shop.item (id INT, name VARCHAR(5))")?;
     let file = File::open(clients_dir().join("sql/accounts.sql"))?;
     run(client("mysql", &db).args(["--default-character-set=utf8mb4"]).stdin(file))?;
-    let users = ask(&[], "SELECT user, host FROM mysql.user ORDER BY user")?;
+    let users = query(&[], "SELECT user, host FROM mysql.user ORDER BY user")?;
     ensure!(users == "clerk\tlocalhost\nroot\t%\nsales\t%\nshop\t%\n", "{users}");
-    let who = ask(&["-uclerk", "-psecret2"], "SELECT CURRENT_USER(), CURRENT_ROLE(); SHOW GRANTS")?;
+    let who = query(&["-uclerk", "-psecret2"], "SELECT CURRENT_USER(), CURRENT_ROLE(); SHOW GRANTS")?;
     let expected = "clerk@localhost\t`sales`@`%`\n\
                     GRANT PROCESS ON *.* TO `clerk`@`localhost`\n\
                     GRANT BACKUP_ADMIN ON *.* TO `clerk`@`localhost`\n\
                     GRANT SELECT (`id`, `name`), UPDATE ON `shop`.`item` TO `clerk`@`localhost`\n\
                     GRANT `sales`@`%` TO `clerk`@`localhost`\n";
     ensure!(who == expected, "{who}");
-    let grants = ask(&[], "SHOW GRANTS FOR shop")?;
+    let grants = query(&[], "SHOW GRANTS FOR shop")?;
     ensure!(grants.contains("GRANT SELECT, INSERT ON `shop`.* TO `shop`@`%` WITH GRANT OPTION"), "{grants}");
     // Rutile's own dump can be loaded again.
     if have("mysqldump") {

@@ -11,7 +11,7 @@ use rutile_tests::tools::{build_go, build_java, clients_dir, have, python, run};
 
 /// Runs a program with the server's port as its last argument. Uses the port in `MYSQL_PEER` instead if that
 /// is set.
-fn work(program: impl Into<PathBuf>, args: &[String]) -> Result<()> {
+fn run_application(program: impl Into<PathBuf>, args: &[String]) -> Result<()> {
     let mut command = Command::new(program.into());
     command.args(args);
     if let Ok(peer) = std::env::var("MYSQL_PEER") {
@@ -26,7 +26,7 @@ fn work(program: impl Into<PathBuf>, args: &[String]) -> Result<()> {
 #[test]
 fn django() -> Result<()> {
     ensure!(python().exists(), "{} is missing: run `make setup`", python().display());
-    work(python(), &[clients_dir().join("python/django_work.py").display().to_string()])
+    run_application(python(), &[clients_dir().join("python/django_work.py").display().to_string()])
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn active_record() -> Result<()> {
     if !have("ruby") {
         return Ok(());
     }
-    work("ruby", &[clients_dir().join("ruby/shop.rb").display().to_string()])
+    run_application("ruby", &[clients_dir().join("ruby/shop.rb").display().to_string()])
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn gorm() -> Result<()> {
         return Ok(());
     }
     let target = tempfile::tempdir()?;
-    work(build_go("go/gorm", target.path())?, &[])
+    run_application(build_go("go/gorm", target.path())?, &[])
 }
 
 #[test]
@@ -55,5 +55,5 @@ fn hibernate() -> Result<()> {
     }
     let target = tempfile::tempdir()?;
     let class_path = build_java("hibernate", "Shop.java", target.path())?;
-    work("java", &["-cp".to_owned(), class_path, "rutile.Shop".to_owned()])
+    run_application("java", &["-cp".to_owned(), class_path, "rutile.Shop".to_owned()])
 }

@@ -13,15 +13,15 @@ use rutile_tests::process::Playground;
 /// CLIENT_PROTOCOL_41, SECURE_CONNECTION, PLUGIN_AUTH, TRANSACTIONS, MULTI_RESULTS.
 const CAPABILITIES: u32 = 0x0000_0200 | 0x0000_8000 | 0x0008_0000 | 0x0000_2000 | 0x0002_0000;
 
-struct Raw {
+struct RawConn {
     stream: TcpStream,
 }
 
-impl Raw {
-    fn connect(playground: &Playground) -> Result<Raw> {
+impl RawConn {
+    fn connect(playground: &Playground) -> Result<RawConn> {
         let stream = TcpStream::connect(("127.0.0.1", playground.ports.sql))?;
         stream.set_read_timeout(Some(Duration::from_secs(20)))?;
-        Ok(Raw { stream })
+        Ok(RawConn { stream })
     }
 
     fn read(&mut self) -> Result<Vec<u8>> {
@@ -40,15 +40,15 @@ impl Raw {
         Ok(self.stream.write_all(&packet)?)
     }
 
-    fn log_in(playground: &Playground) -> Result<Raw> {
-        let mut raw = Raw::connect(playground)?;
+    fn log_in(playground: &Playground) -> Result<RawConn> {
+        let mut raw = RawConn::connect(playground)?;
         let greeting = raw.read()?;
         ensure!(greeting[0] == 10, "protocol version {}", greeting[0]);
-        let mut answer = CAPABILITIES.to_le_bytes().to_vec();
-        answer.extend_from_slice(&[0, 0, 0, 1, 255]);
-        answer.extend_from_slice(&[0; 23]);
-        answer.extend_from_slice(b"root\0\0caching_sha2_password\0");
-        raw.write(1, &answer)?;
+        let mut response = CAPABILITIES.to_le_bytes().to_vec();
+        response.extend_from_slice(&[0, 0, 0, 1, 255]);
+        response.extend_from_slice(&[0; 23]);
+        response.extend_from_slice(b"root\0\0caching_sha2_password\0");
+        raw.write(1, &response)?;
         let ok = raw.read()?;
         ensure!(ok[0] == 0, "login returned {ok:?}");
         Ok(raw)
@@ -61,9 +61,9 @@ impl Raw {
 
     /// Sends a command and returns the error number of its ERR response.
     fn error_of(&mut self, payload: &[u8]) -> Result<u16> {
-        let answer = self.command(payload)?;
-        ensure!(answer[0] == 0xff, "no error but {answer:?}");
-        Ok(u16::from_le_bytes([answer[1], answer[2]]))
+        let response = self.command(payload)?;
+        ensure!(response[0] == 0xff, "no error but {response:?}");
+        Ok(u16::from_le_bytes([response[1], response[2]]))
     }
 
     /// Returns the rows of a one-column text result.
@@ -91,9 +91,9 @@ impl Raw {
 }
 
 #[test]
-fn commands_are_answered_or_refused_by_name() -> Result<()> {
+fn commands_succeed_or_fail_with_mysql_error_codes() -> Result<()> {
     let playground = Playground::start()?;
-    let mut raw = Raw::log_in(&playground)?;
+    let mut raw = RawConn::log_in(&playground)?;
     ensure!(raw.command(&[14])?[0] == 0, "COM_PING");
     ensure!(raw.command(&[31])?[0] == 0, "COM_RESET_CONNECTION");
     ensure!(raw.command(&[9])?.starts_with(b"Uptime"), "COM_STATISTICS");
@@ -112,9 +112,9 @@ fn commands_are_answered_or_refused_by_name() -> Result<()> {
 }
 
 #[test]
-fn types_bound_once_serve_later_executions() -> Result<()> {
+fn bound_parameter_types_persist_across_executions() -> Result<()> {
     let playground = Playground::start()?;
-    let mut raw = Raw::log_in(&playground)?;
+    let mut raw = RawConn::log_in(&playground)?;
     let prepared = raw.command(b"\x16SELECT ? + 1")?;
     ensure!(prepared[0] == 0, "prepare answered {prepared:?}");
     let id = &prepared[1..5];
@@ -136,38 +136,38 @@ fn types_bound_once_serve_later_executions() -> Result<()> {
 }
 
 #[test]
-fn a_client_that_misbehaves_ends_alone() -> Result<()> {
+fn misbehaving_client_does_not_affect_others() -> Result<()> {
     let playground = Playground::start()?;
-    let mut witness = Raw::log_in(&playground)?;
+    let mut bystander = RawConn::log_in(&playground)?;
     // A packet that exceeds the size limit before login.
-    let mut raw = Raw::connect(&playground)?;
+    let mut raw = RawConn::connect(&playground)?;
     raw.read()?;
     raw.stream.write_all(&[0xff, 0xff, 0xff, 1])?;
-    let answer = raw.read()?;
-    ensure!(answer[0] == 0xff && u16::from_le_bytes([answer[1], answer[2]]) == 1153, "{answer:?}");
+    let response = raw.read()?;
+    ensure!(response[0] == 0xff && u16::from_le_bytes([response[1], response[2]]) == 1153, "{response:?}");
     // A wrong sequence number, junk instead of a handshake, and a truncated packet.
-    let mut raw = Raw::log_in(&playground)?;
+    let mut raw = RawConn::log_in(&playground)?;
     raw.write(9, &[14])?;
     ensure!(u16::from_le_bytes(raw.read()?[1..3].try_into()?) == 1156, "sequence");
-    let mut raw = Raw::connect(&playground)?;
+    let mut raw = RawConn::connect(&playground)?;
     raw.read()?;
     raw.write(1, &[0xff; 64])?;
     ensure!(raw.read()?[0] == 0xff, "junk");
-    let mut raw = Raw::log_in(&playground)?;
+    let mut raw = RawConn::log_in(&playground)?;
     raw.stream.write_all(&[100, 0, 0, 0, 3, b'S'])?;
     drop(raw);
     // Two pipelined commands, and a client that disconnects during a query.
-    let mut raw = Raw::log_in(&playground)?;
+    let mut raw = RawConn::log_in(&playground)?;
     raw.stream.write_all(b"\x01\0\0\0\x0e\x01\0\0\0\x0e")?;
     ensure!(raw.read()?[0] == 0 && raw.read()?[0] == 0, "pipelined pings");
     raw.write(0, b"\x03SELECT SLEEP(100)")?;
     drop(raw);
-    ensure!(witness.rows("SELECT 1")? == [vec![1, b'1']], "witness");
+    ensure!(bystander.rows("SELECT 1")? == [vec![1, b'1']], "witness");
     Ok(())
 }
 
 #[tokio::test]
-async fn passwords_databases_and_killing() -> Result<()> {
+async fn authentication_initial_database_and_kill_query() -> Result<()> {
     let playground = Playground::start()?;
     let mut root = playground.connect("").await?;
     root.query_drop("CREATE USER app IDENTIFIED BY 'secret'").await?;
@@ -190,11 +190,11 @@ async fn passwords_databases_and_killing() -> Result<()> {
             let current: Option<String> = conn.query_first("SELECT CURRENT_USER()").await?;
             ensure!(current == Some(format!("{user}@%")), "{current:?}");
         }
-        let refused = mysql_async::Conn::new(options(user, "wrong", None)).await;
-        ensure!(refused.map_err(code).err() == Some(1045), "wrong password of {user}");
+        let denied = mysql_async::Conn::new(options(user, "wrong", None)).await;
+        ensure!(denied.map_err(code).err() == Some(1045), "wrong password of {user}");
     }
-    let refused = mysql_async::Conn::new(options("root", "", Some("nowhere"))).await;
-    ensure!(refused.map_err(code).err() == Some(1049), "unknown database");
+    let denied = mysql_async::Conn::new(options("root", "", Some("nowhere"))).await;
+    ensure!(denied.map_err(code).err() == Some(1049), "unknown database");
     let mut victim = playground.connect("").await?;
     let id = victim.id();
     let sleeping = tokio::spawn(async move { victim.query_drop("SELECT SLEEP(100)").await });
@@ -209,7 +209,7 @@ async fn passwords_databases_and_killing() -> Result<()> {
 }
 
 /// Mutates a command packet by changing, inserting or truncating bytes after the command byte.
-fn garble(rng: &mut StdRng, packet: &[u8]) -> Vec<u8> {
+fn mutate_packet(rng: &mut StdRng, packet: &[u8]) -> Vec<u8> {
     let mut packet = packet.to_vec();
     for _ in 0..rng.random_range(1..4) {
         let at = rng.random_range(1..=packet.len());
@@ -228,9 +228,9 @@ fn garble(rng: &mut StdRng, packet: &[u8]) -> Vec<u8> {
 
 /// Whatever a client sends, it gets a response or is disconnected, and the server never panics.
 #[test]
-fn garbled_packets_harm_nobody() -> Result<()> {
+fn server_survives_mutated_packets() -> Result<()> {
     let playground = Playground::start()?;
-    let mut witness = Raw::log_in(&playground)?;
+    let mut bystander = RawConn::log_in(&playground)?;
     let execute = [
         b"\x17\x01\0\0\0\0\x01\0\0\0\0\0\0\x01\x08\0\x05\0\xfd\0\x0c\0\x0b\0\xf6\0".as_slice(),
         &41i64.to_le_bytes(),
@@ -252,19 +252,19 @@ fn garbled_packets_harm_nobody() -> Result<()> {
     ];
     for seed in 0..1500 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut raw = Raw::log_in(&playground)?;
+        let mut raw = RawConn::log_in(&playground)?;
         raw.stream.set_read_timeout(Some(Duration::from_millis(2)))?;
         raw.command(b"\x16SELECT ?, ?, ?, ?, ?, ?").ok();
         for _ in 0..4 {
             let command = &commands[rng.random_range(0..commands.len())];
-            let packet = garble(&mut rng, command);
+            let packet = mutate_packet(&mut rng, command);
             if raw.write(0, &packet).is_err() {
                 break;
             }
             while raw.read().is_ok() {}
         }
     }
-    ensure!(witness.rows("SELECT 1")? == [vec![1, b'1']], "witness");
+    ensure!(bystander.rows("SELECT 1")? == [vec![1, b'1']], "witness");
     let log = playground.log();
     ensure!(!log.contains("panic"), "{log}");
     Ok(())

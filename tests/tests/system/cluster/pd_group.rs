@@ -63,7 +63,7 @@ impl Group {
             let text = String::from_utf8(self.cluster.ctl_output(&["members"])?.stdout).unwrap();
             let named = text.lines().find(|line| line.contains("\tleader\t")).map(str::to_owned);
             leader = named.and_then(|line| self.clients.iter().position(|client| line.contains(client)));
-            Ok(leader.is_some_and(|at| self.cluster.pds[at].runs()))
+            Ok(leader.is_some_and(|at| self.cluster.pds[at].is_running()))
         })
         .await
         .unwrap();
@@ -76,7 +76,7 @@ impl Group {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_leader_costs_less_than_three_seconds() {
+async fn leader_failover_takes_less_than_three_seconds() {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let group = Group::start();
     let client = Arc::new(group.client().await);
@@ -86,9 +86,9 @@ async fn a_killed_leader_costs_less_than_three_seconds() {
         let begin = Instant::now();
         group.kill_member(leader);
         let next = client.timestamp().await.unwrap();
-        let took = begin.elapsed();
-        println!("round {round}: timestamps again after {} ms", took.as_millis());
-        assert!(took < Duration::from_secs(3), "round {round}: {took:?}");
+        let elapsed = begin.elapsed();
+        println!("round {round}: timestamps again after {} ms", elapsed.as_millis());
+        assert!(elapsed < Duration::from_secs(3), "round {round}: {elapsed:?}");
         assert!(next > last, "round {round}: {next} after {last}");
         last = next;
         group.start_member(leader);
@@ -103,10 +103,10 @@ async fn timestamps_increase_over_killed_and_paused_leaders() {
     let group = Group::start();
     let newest = Arc::new(newest::Newest::default());
     let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
-    let mut askers = Vec::new();
+    let mut tasks = Vec::new();
     for _ in 0..3 {
         let (client, newest, stop) = (group.client().await, newest.clone(), stop.clone());
-        askers.push(tokio::spawn(async move {
+        tasks.push(tokio::spawn(async move {
             let mut count = 0u64;
             while !stop.load(std::sync::atomic::Ordering::Relaxed) {
                 let before = newest.get();
@@ -138,16 +138,16 @@ async fn timestamps_increase_over_killed_and_paused_leaders() {
         }
     }
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
-    for asker in askers {
-        assert!(asker.await.unwrap() > 10);
+    for task in tasks {
+        assert!(task.await.unwrap() > 10);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_do_not_belong_are_refused_with_one_line() {
+async fn misconfigured_members_fail_with_one_line_error() {
     let group = Group::start();
     group.client().await.timestamp().await.unwrap();
-    let refused = |output: Output| {
+    let error_line = |output: Output| {
         let text = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1), "{text}");
         assert_eq!(text.lines().count(), 1, "{text}");
@@ -157,19 +157,19 @@ async fn members_that_do_not_belong_are_refused_with_one_line() {
     group.kill_member(victim);
     // A member list that differs from the one the directory was created with.
     let other = group.members().replace(&group.peers[(victim + 1) % 3], "127.0.0.1:1");
-    let text = refused(group.command(victim, &group.data(victim), &other).output().unwrap());
+    let text = error_line(group.command(victim, &group.data(victim), &other).output().unwrap());
     assert!(text.contains("127.0.0.1:1") && text.contains("was made for"), "{text}");
     // A member list that differs from the other members'.
     let fresh = group.cluster.dir().join("fresh");
-    let text = refused(group.command(victim, &fresh, &other).output().unwrap());
+    let text = error_line(group.command(victim, &fresh, &other).output().unwrap());
     assert!(text.contains("initial-cluster"), "{text}");
     // The member lost its directory.
     let lost = group.cluster.dir().join("lost");
-    let text = refused(group.command(victim, &lost, &group.members()).output().unwrap());
+    let text = error_line(group.command(victim, &lost, &group.members()).output().unwrap());
     assert!(text.contains("another data directory"), "{text}");
     // An invalid number of members. With its own directory and list, the member then rejoins.
     let two = group.members().rsplit_once(',').unwrap().0.to_owned();
-    let text = refused(group.command(0, &fresh, &two).output().unwrap());
+    let text = error_line(group.command(0, &fresh, &two).output().unwrap());
     assert!(text.contains("1, 3 or 5"), "{text}");
     group.start_member(victim);
     group.cluster.pds[victim].wait_ready().unwrap();

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_tests::cluster::Cluster;
-use rutile_tests::wait::until;
+use rutile_tests::wait::wait_until;
 
 /// Creates tables `d.a` and `d.b` with rows 1 to 3, whose region leaders are on different stores.
 async fn two_tables(cluster: &Cluster, conn: &mut Conn) -> Result<()> {
@@ -15,7 +15,7 @@ async fn two_tables(cluster: &Cluster, conn: &mut Conn) -> Result<()> {
         conn.query_drop(format!("CREATE TABLE d.{table} (id INT PRIMARY KEY, v INT)")).await?;
         conn.query_drop(format!("INSERT INTO d.{table} VALUES (1, 10), (2, 20), (3, 30)")).await?;
     }
-    until("the tables are in regions of their own", || {
+    wait_until("the tables are in regions of their own", || {
         let region = cluster.region_of_table("d.b")?;
         if region.id != cluster.region_of_table("d.a")?.id {
             return Ok(true);
@@ -29,7 +29,7 @@ async fn two_tables(cluster: &Cluster, conn: &mut Conn) -> Result<()> {
     let (a, b) = (cluster.region_of_table("d.a")?, cluster.region_of_table("d.b")?);
     let leader = a.leader.context("the region of d.a has no leader")?;
     let other = b.stores.iter().copied().find(|store| *store != leader).context("one store only")?;
-    cluster.lead(b.id, other)
+    cluster.transfer_leader(b.id, other)
 }
 
 fn code(error: &mysql_async::Error) -> u16 {
@@ -40,7 +40,7 @@ fn code(error: &mysql_async::Error) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deadlock_over_stores_is_error_1213() -> Result<()> {
+async fn cross_store_deadlock_returns_error_1213() -> Result<()> {
     let mut cluster = Cluster::with_stores(3)?;
     cluster.add_sql()?;
     let (mut first, mut second) = (cluster.connect("").await?, cluster.connect("").await?);
@@ -51,13 +51,13 @@ async fn a_deadlock_over_stores_is_error_1213() -> Result<()> {
             let region = cluster.region_of("0x00")?;
             let other =
                 region.stores.iter().find(|store| Some(**store) != region.leader).context("one store")?;
-            cluster.lead(region.id, *other)?;
+            cluster.transfer_leader(region.id, *other)?;
         }
         first.query_drop("BEGIN").await?;
         second.query_drop("BEGIN").await?;
         first.query_drop("UPDATE d.a SET v = v + 1 WHERE id = 1").await?;
         second.query_drop("UPDATE d.b SET v = v + 1 WHERE id = 1").await?;
-        let begun = Instant::now();
+        let start = Instant::now();
         let crosswise = async |conn: &mut Conn, table: &str| {
             let result = conn.query_drop(format!("UPDATE d.{table} SET v = v + 1 WHERE id = 1")).await;
             // The victim has already been rolled back. The other transaction commits.
@@ -67,9 +67,12 @@ async fn a_deadlock_over_stores_is_error_1213() -> Result<()> {
         let (one, two) = tokio::join!(crosswise(&mut first, "b"), crosswise(&mut second, "a"));
         let codes = [one?, two?];
         ensure!(codes.contains(&Some(1213)) && codes.contains(&None), "round {round}: {codes:?}");
-        let took = begun.elapsed();
-        println!("round {round}: detected after {took:?}");
-        ensure!(took < Duration::from_secs(20), "round {round}: after {took:?}, the lock wait lasts 50 s");
+        let elapsed = start.elapsed();
+        println!("round {round}: detected after {elapsed:?}");
+        ensure!(
+            elapsed < Duration::from_secs(20),
+            "round {round}: after {elapsed:?}, the lock wait lasts 50 s"
+        );
     }
     // In each round, exactly one transaction updated both rows.
     let sums: Vec<(i64, i64)> =
@@ -80,7 +83,7 @@ async fn a_deadlock_over_stores_is_error_1213() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_of_followers_and_of_the_past() -> Result<()> {
+async fn follower_reads_and_stale_reads() -> Result<()> {
     let mut cluster = Cluster::with_stores(3)?;
     cluster.add_sql()?;
     cluster.add_sql()?;
@@ -104,8 +107,8 @@ async fn reads_of_followers_and_of_the_past() -> Result<()> {
             reader.query_drop("ROLLBACK").await?;
         }
     }
-    let refused = reader.query_drop("SET rutile_replica_read = 'nearest'").await.unwrap_err();
-    ensure!(code(&refused) == 1231, "{refused}");
+    let error = reader.query_drop("SET rutile_replica_read = 'nearest'").await.unwrap_err();
+    ensure!(code(&error) == 1231, "{error}");
 
     // Stale reads with AS OF TIMESTAMP.
     let then: String = writer.query_first("SELECT CAST(NOW(6) AS CHAR)").await?.context("no time")?;
@@ -116,20 +119,20 @@ async fn reads_of_followers_and_of_the_past() -> Result<()> {
         reader.query_drop(&begin).await?;
         let rows: Vec<(i64, i64)> = reader.query(all).await?;
         ensure!(rows == [(9, 9); 3], "{rows:?}");
-        let refused = reader.query_drop("UPDATE a SET v = 0").await.unwrap_err();
-        ensure!(code(&refused) == 1792, "{refused}");
+        let error = reader.query_drop("UPDATE a SET v = 0").await.unwrap_err();
+        ensure!(code(&error) == 1792, "{error}");
         reader.query_drop("COMMIT").await?;
     }
     let rows: Vec<(i64, i64)> = reader.query(all).await?;
     ensure!(rows == [(77, 9); 3], "{rows:?}");
-    for (bad, why) in [("NOW() + INTERVAL 1 HOUR", "future"), ("'yesterday'", "not a date")] {
+    for (bad, reason) in [("NOW() + INTERVAL 1 HOUR", "future"), ("'yesterday'", "not a date")] {
         let statement = format!("START TRANSACTION READ ONLY AS OF TIMESTAMP {bad}");
-        let refused = reader.query_drop(statement).await.unwrap_err();
-        ensure!(code(&refused) == 8135 && refused.to_string().contains(why), "{bad}: {refused}");
+        let error = reader.query_drop(statement).await.unwrap_err();
+        ensure!(code(&error) == 8135 && error.to_string().contains(reason), "{bad}: {error}");
     }
     // With a staleness of one second, a statement sees data that is about one second old.
     reader.query_drop("SET rutile_read_staleness = 1").await?;
-    let begun = Instant::now();
+    let start = Instant::now();
     writer.query_drop("UPDATE d.a SET v = 78").await?;
     let mut waited = Duration::ZERO;
     loop {
@@ -138,9 +141,9 @@ async fn reads_of_followers_and_of_the_past() -> Result<()> {
             break;
         }
         ensure!(rows[0] <= 77 && waited < Duration::from_secs(60), "{rows:?} after {waited:?}");
-        waited = begun.elapsed();
+        waited = start.elapsed();
     }
-    ensure!(begun.elapsed() >= Duration::from_millis(900), "too fresh: after {:?}", begun.elapsed());
+    ensure!(start.elapsed() >= Duration::from_millis(900), "too fresh: after {:?}", start.elapsed());
     reader.query_drop("SET rutile_read_staleness = 0").await?;
     let rows: Vec<i64> = reader.query("SELECT v FROM a WHERE id = 1").await?;
     ensure!(rows == [78], "{rows:?}");

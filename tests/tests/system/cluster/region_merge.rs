@@ -6,11 +6,11 @@ use anyhow::{Result, ensure};
 use rand::RngCore;
 use rutile_client::{Client, KeyRange, TxnOptions};
 use rutile_tests::cluster::Cluster;
-use rutile_tests::process::Process;
-use rutile_tests::wait::until;
+use rutile_tests::process::ServerProcess;
+use rutile_tests::wait::wait_until;
 
 /// Long enough for several heartbeats of each region and many PD scheduling rounds.
-const WATCHED: Duration = Duration::from_secs(5);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
 const NAMES: [&str; 4] = ["ka", "kb", "kc", "kd"];
 
 /// Returns the number of regions that start at one of [`NAMES`].
@@ -20,23 +20,23 @@ fn bounds(cluster: &Cluster) -> Result<usize> {
 }
 
 /// Starts a cluster with one region per name. It has two stores, because PD schedules nothing with only one.
-async fn divided() -> Result<(Cluster, Client)> {
+async fn split_cluster() -> Result<(Cluster, Client)> {
     let cluster = Cluster::with_stores(2)?;
     let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pds[0].port)]).await?;
     for name in NAMES {
         client.split_region(name.as_bytes()).await?;
     }
-    until("the splits are known", || Ok(bounds(&cluster)? == NAMES.len()))?;
+    wait_until("the splits are known", || Ok(bounds(&cluster)? == NAMES.len()))?;
     Ok((cluster, client))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_split_stays_apart_for_the_interval() -> Result<()> {
-    let (cluster, _) = divided().await?;
-    tokio::time::sleep(WATCHED).await;
+async fn split_regions_are_not_merged_within_interval() -> Result<()> {
+    let (cluster, _) = split_cluster().await?;
+    tokio::time::sleep(OBSERVATION_PERIOD).await;
     ensure!(bounds(&cluster)? == NAMES.len(), "{:?}", cluster.regions()?);
     cluster.ctl(&["config", "set", "split-merge-interval-s", "1"])?;
-    until("the regions are merged", || Ok(bounds(&cluster)? == 0))
+    wait_until("the regions are merged", || Ok(bounds(&cluster)? == 0))
 }
 
 /// Fills each region with incompressible values.
@@ -54,29 +54,29 @@ async fn fill(client: &Client) -> Result<()> {
 }
 
 /// Allows small regions to merge immediately, and checks that none does.
-async fn none_is_small(cluster: &Cluster) -> Result<()> {
-    tokio::time::sleep(WATCHED).await;
+async fn assert_no_merges(cluster: &Cluster) -> Result<()> {
+    tokio::time::sleep(OBSERVATION_PERIOD).await;
     cluster.ctl(&["config", "set", "max-merge-region-size-bytes", "200000"])?;
     cluster.ctl(&["config", "set", "split-merge-interval-s", "1"])?;
-    tokio::time::sleep(WATCHED).await;
+    tokio::time::sleep(OBSERVATION_PERIOD).await;
     ensure!(bounds(cluster)? == NAMES.len(), "{:?}", cluster.regions()?);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn regions_are_large_after_a_restart() -> Result<()> {
-    let (mut cluster, client) = divided().await?;
+async fn large_regions_are_not_merged_after_restart() -> Result<()> {
+    let (mut cluster, client) = split_cluster().await?;
     fill(&client).await?;
-    cluster.stores.iter_mut().try_for_each(Process::stop)?;
-    cluster.stores.iter_mut().try_for_each(Process::restart)?;
-    none_is_small(&cluster).await
+    cluster.stores.iter_mut().try_for_each(ServerProcess::stop)?;
+    cluster.stores.iter_mut().try_for_each(ServerProcess::restart)?;
+    assert_no_merges(&cluster).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn regions_are_small_once_emptied() -> Result<()> {
-    let (cluster, client) = divided().await?;
+async fn emptied_regions_are_merged() -> Result<()> {
+    let (cluster, client) = split_cluster().await?;
     fill(&client).await?;
-    none_is_small(&cluster).await?;
+    assert_no_merges(&cluster).await?;
     client.unsafe_destroy_range(&KeyRange::prefix(b"k")).await?;
-    until("the regions are merged", || Ok(bounds(&cluster)? == 0))
+    wait_until("the regions are merged", || Ok(bounds(&cluster)? == 0))
 }

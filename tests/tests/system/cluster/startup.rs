@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::process::{Ports, Process, binary, localhost, words};
-use rutile_tests::wait::until;
+use rutile_tests::process::{Ports, ServerProcess, binary, localhost, words};
+use rutile_tests::wait::wait_until;
 
 /// A playground started without a subcommand, with its standard output kept apart from its log.
 struct DefaultCommand {
-    process: Process,
+    process: ServerProcess,
     ports: Ports,
     _logs: tempfile::TempDir,
 }
@@ -21,11 +21,15 @@ impl DefaultCommand {
     fn start(dir: &Path) -> Self {
         let (ports, logs) = (Ports::free().unwrap(), tempfile::tempdir().unwrap());
         let args = [words(&["--data-dir", dir.to_str().unwrap()]), ports.args()].concat();
-        let mut process = Process::new(logs.path(), "playground", localhost(ports.sql), args);
+        let mut process = ServerProcess::new(logs.path(), "playground", localhost(ports.sql), args);
         process.stdout = logs.path().join("stdout");
         process.spawn().unwrap();
         let stdout = || std::fs::read_to_string(&process.stdout).unwrap();
-        until("a line is printed", || Ok(stdout().contains('\n') || process.ended().is_some())).unwrap();
+        wait_until(
+            "a line is printed",
+            || Ok(stdout().contains('\n') || process.unexpected_exit().is_some()),
+        )
+        .unwrap();
         let greeting = stdout().lines().next().unwrap_or_default().to_owned();
         assert!(greeting.contains("is ready"), "no greeting but \"{greeting}\", and: {}", process.log());
         DefaultCommand { process, ports, _logs: logs }
@@ -53,7 +57,7 @@ fn run(args: &[&str]) -> Output {
 }
 
 /// Asserts exit code 1 and a single line on stderr, and returns that line.
-fn refused(output: &Output) -> String {
+fn error_line(output: &Output) -> String {
     let text = String::from_utf8(output.stderr.clone()).unwrap();
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert_eq!(text.lines().count(), 1, "{text}");
@@ -61,7 +65,7 @@ fn refused(output: &Output) -> String {
 }
 
 #[test]
-fn a_playground_keeps_its_cluster_over_restarts() {
+fn playground_keeps_its_cluster_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let first = DefaultCommand::start(&data);
@@ -84,7 +88,7 @@ fn a_playground_keeps_its_cluster_over_restarts() {
 }
 
 #[test]
-fn a_taken_port_is_named() {
+fn port_in_use_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = holder.local_addr().unwrap().port();
@@ -93,24 +97,24 @@ fn a_taken_port_is_named() {
         let at = args.iter().position(|arg| arg == flag).unwrap();
         args[at + 1] = taken.to_string();
         let output = rutile().args(["--data-dir", dir.path().to_str().unwrap()]).args(args).output().unwrap();
-        let text = refused(&output);
+        let text = error_line(&output);
         assert!(text.contains(&taken.to_string()) && text.contains(flag), "{text}");
     }
 }
 
 #[test]
-fn a_directory_that_cannot_be_used_is_named() {
+fn unusable_directory_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     std::fs::write(&file, b"").unwrap();
-    let text = refused(&run(&["--data-dir", file.to_str().unwrap()]));
+    let text = error_line(&run(&["--data-dir", file.to_str().unwrap()]));
     assert!(text.contains(file.to_str().unwrap()) && text.contains("--data-dir"), "{text}");
 
     let data = dir.path().join("data");
     let running = DefaultCommand::start(&data);
     let ports = Ports::free().unwrap();
     let output = rutile().args(["--data-dir", data.to_str().unwrap()]).args(ports.args()).output().unwrap();
-    let text = refused(&output);
+    let text = error_line(&output);
     assert!(text.contains(data.to_str().unwrap()) && text.contains("another rutile process"), "{text}");
     running.stop();
 }
@@ -120,7 +124,7 @@ fn configuration_is_strict_and_printed() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("rutile.toml");
     std::fs::write(&file, "sql-port = 4001\nsql-prot = 1\n").unwrap();
-    let text = refused(&run(&["--config", file.to_str().unwrap()]));
+    let text = error_line(&run(&["--config", file.to_str().unwrap()]));
     assert!(text.contains("sql-prot") && text.contains("line 2"), "{text}");
     for process in ["playground", "pd", "kv", "sql"] {
         let printed = run(&[process, "--print-config"]);
@@ -132,23 +136,23 @@ fn configuration_is_strict_and_printed() {
 }
 
 #[test]
-fn a_missing_placement_driver_is_named() {
+fn unreachable_pd_is_reported() {
     let free = format!("127.0.0.1:{}", Ports::free().unwrap().pd);
-    let text = refused(&run(&["ctl", "--pd", &free, "members"]));
+    let text = error_line(&run(&["ctl", "--pd", &free, "members"]));
     assert!(text.contains(&free) && text.contains("rutile pd"), "{text}");
 }
 
 /// Starts a process without waiting for `port`. Its log is named after its subcommand.
-fn spawn(dir: &Path, port: u16, args: &[&str]) -> Process {
-    let mut process = Process::new(dir, args[0], localhost(port), words(args));
+fn spawn(dir: &Path, port: u16, args: &[&str]) -> ServerProcess {
+    let mut process = ServerProcess::new(dir, args[0], localhost(port), words(args));
     process.stdout = "/dev/null".into();
     process.spawn().unwrap();
     process
 }
 
 /// Polls an HTTP path until the response contains `word`.
-fn page_with(port: u16, path: &str, word: &str) {
-    until(&format!("{path} shows {word}"), || {
+fn wait_for_page(port: u16, path: &str, word: &str) {
+    wait_until(&format!("{path} shows {word}"), || {
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: rutile\r\nConnection: close\r\n\r\n");
         let mut text = String::new();
@@ -164,7 +168,7 @@ fn page_with(port: u16, path: &str, word: &str) {
 fn a_playground_shows_the_metrics_of_its_stores() {
     let dir = tempfile::tempdir().unwrap();
     let playground = DefaultCommand::start(dir.path());
-    page_with(playground.ports.status, "/metrics", "rutile_kv_files_ingested_total");
+    wait_for_page(playground.ports.status, "/metrics", "rutile_kv_files_ingested_total");
     playground.stop();
 }
 
@@ -178,26 +182,29 @@ fn processes_start_in_any_order() {
     let log_with = |name: &str, word: &str| {
         let file = dir.path().join(format!("{name}.log"));
         let is_logged = || Ok(std::fs::read_to_string(&file)?.contains(word));
-        until(&format!("the log of {name} has {word}"), is_logged).unwrap();
+        wait_until(&format!("the log of {name} has {word}"), is_logged).unwrap();
     };
     let (pd_addr, peer_url) = (at(pd), format!("pd-1=http://{}", at(peer)));
     let sql_args = ["sql", "--addr", &at(sql), "--status-addr", &at(sql_status), "--pd", &pd_addr];
     let _sql = spawn(dir.path(), sql, &sql_args);
-    page_with(sql_status, "/status", "placement driver");
+    wait_for_page(sql_status, "/status", "placement driver");
     let kv_data = data("kv");
     let kv_args = ["kv", "--data-dir", &kv_data, "--addr", &at(kv), "--status-addr", &at(kv_status)];
     let kv_args = [&kv_args[..], &["--pd", &pd_addr]].concat();
     {
         let _kv = spawn(dir.path(), kv, &kv_args);
-        page_with(kv_status, "/status", "placement driver");
+        wait_for_page(kv_status, "/status", "placement driver");
         log_with("kv", &pd_addr);
     }
     let pd_args = ["pd", "--data-dir", &data("pd"), "--client-addr", &pd_addr, "--peer-addr", &at(peer)];
     let _pd = spawn(dir.path(), pd, &[&pd_args[..], &["--initial-cluster", &peer_url]].concat());
-    page_with(sql_status, "/status", "first store");
-    assert!(TcpStream::connect(("127.0.0.1", sql)).is_err(), "no connection is accepted before a store exists");
+    wait_for_page(sql_status, "/status", "first store");
+    assert!(
+        TcpStream::connect(("127.0.0.1", sql)).is_err(),
+        "no connection is accepted before a store exists"
+    );
     let _kv = spawn(dir.path(), kv, &kv_args);
-    page_with(sql_status, "/status", "ready");
+    wait_for_page(sql_status, "/status", "ready");
     assert!(TcpStream::connect(("127.0.0.1", sql)).is_ok());
     log_with("sql", "waiting for the first store");
 }

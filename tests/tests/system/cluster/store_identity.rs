@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rutile_tests::cluster::Cluster;
-use rutile_tests::process::{Process, binary, words};
+use rutile_tests::process::{ServerProcess, binary, words};
 
 /// Returns free loopback addresses.
 fn free_addresses<const N: usize>() -> [SocketAddr; N] {
@@ -31,12 +31,13 @@ impl Fixture {
         args
     }
 
-    fn store(&self, name: &str, address: SocketAddr) -> Process {
-        Process::start(self.0.dir(), name, address.port(), self.args(&self.data(name), address)).unwrap()
+    fn store(&self, name: &str, address: SocketAddr) -> ServerProcess {
+        ServerProcess::start(self.0.dir(), name, address.port(), self.args(&self.data(name), address))
+            .unwrap()
     }
 
     /// Starts a store that must fail, and returns its one-line error.
-    fn refused(&self, data: &Path, address: SocketAddr) -> String {
+    fn startup_error(&self, data: &Path, address: SocketAddr) -> String {
         let output = Command::new(binary().unwrap()).args(self.args(data, address)).output().unwrap();
         let text = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1), "{text}");
@@ -51,16 +52,16 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_store_that_runs_is_not_started_twice() {
+fn running_store_cannot_be_started_twice() {
     let cluster = Fixture::start();
     let [address, other] = free_addresses();
     let _store = cluster.store("kv-1", address);
-    let text = cluster.refused(&cluster.data("kv-1"), other);
+    let text = cluster.startup_error(&cluster.data("kv-1"), other);
     assert!(
         text.contains("kv-1") && text.contains("another rutile process") && text.contains("--data-dir"),
         "{text}"
     );
-    let text = cluster.refused(&cluster.data("kv-2"), address);
+    let text = cluster.startup_error(&cluster.data("kv-2"), address);
     assert!(text.contains(&address.to_string()) && text.contains("--addr"), "{text}");
 }
 
@@ -69,7 +70,7 @@ fn an_address_belongs_to_one_store() {
     let cluster = Fixture::start();
     let [address] = free_addresses();
     drop(cluster.store("kv-1", address));
-    let text = cluster.refused(&cluster.data("kv-2"), address);
+    let text = cluster.startup_error(&cluster.data("kv-2"), address);
     assert!(
         text.contains(&address.to_string()) && text.contains("store") && text.contains("--addr"),
         "{text}"
@@ -83,7 +84,7 @@ fn a_store_belongs_to_one_cluster() {
     let (one, two) = (Fixture::start(), Fixture::start());
     let [address] = free_addresses();
     drop(one.store("kv-1", address));
-    let text = two.refused(&one.data("kv-1"), address);
+    let text = two.startup_error(&one.data("kv-1"), address);
     assert!(
         text.contains("kv-1") && text.contains("belongs to cluster") && text.contains("another directory"),
         "{text}"
@@ -94,7 +95,7 @@ fn a_store_belongs_to_one_cluster() {
 /// Mixes the Raft logs and data of different stores: within one cluster, and across two clusters with equal
 /// store ids.
 #[test]
-fn logs_and_data_belong_together() {
+fn mismatched_raft_logs_and_data_are_rejected() {
     let (one, two) = (Fixture::start(), Fixture::start());
     let [first, second] = free_addresses();
     drop(one.store("kv-1", first));
@@ -107,14 +108,14 @@ fn logs_and_data_belong_together() {
         std::fs::create_dir(&mixed).unwrap();
         copy(&logs.join("raft"), &mixed);
         copy(&data.join("db"), &mixed);
-        let text = one.refused(&mixed, first);
+        let text = one.startup_error(&mixed, first);
         assert!(text.contains(name) && text.contains("is inconsistent"), "{text}");
     }
     for (name, lost, what) in [("no-logs", "raft", "no raft logs"), ("no-data", "db", "no data")] {
         let half = one.data(name);
         copy(&one.data("kv-1"), &half);
         std::fs::remove_dir_all(half.join(lost)).unwrap();
-        let text = one.refused(&half, first);
+        let text = one.startup_error(&half, first);
         assert!(text.contains(name) && text.contains(what), "{text}");
     }
 }

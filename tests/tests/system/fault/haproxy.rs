@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use rutile_tests::cluster::{Cluster, NodeId, Plan, Role, sql};
-use rutile_tests::tools::{setting, skip};
+use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role, sql};
+use rutile_tests::tools::{env_number, skip};
 use rutile_tests::wait::eventually;
 
-use super::load::Load;
+use super::load::WriteLoad;
 
 /// A running HAProxy; killed when dropped.
 struct Proxy {
@@ -30,12 +30,12 @@ impl Proxy {
         let dir = tempfile::tempdir().unwrap();
         let [port] = rutile_tests::ports::free().unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], port));
-        let each = (1..).zip(servers).map(|(i, at)| format!("  server sql-{i} {at} check\n"));
+        let server_lines = (1..).zip(servers).map(|(i, at)| format!("  server sql-{i} {at} check\n"));
         let config = format!(
             "defaults\n  mode tcp\n  timeout connect 2s\n  timeout client 1h\n  timeout server 1h\n  retries 3\n  option redispatch\n\
              listen mysql\n  bind {address}\n  balance leastconn\n  option mysql-check user haproxy_check\n  \
              default-server inter 300ms fall 2 rise 2 on-marked-down shutdown-sessions\n{}",
-            each.collect::<String>()
+            server_lines.collect::<String>()
         );
         let file = dir.path().join("haproxy.cfg");
         std::fs::write(&file, config).unwrap();
@@ -46,21 +46,23 @@ impl Proxy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_behind_haproxy_go_on_when_a_server_dies() {
+async fn clients_behind_haproxy_survive_server_crash() {
     if let Err(error) = Command::new("haproxy").arg("-v").output() {
         return skip("SQL servers behind HAProxy", &format!("haproxy: {error}; `make setup` installs it"));
     }
-    let cluster = Cluster::launch(Plan { pds: 1, ..Plan::default() }).await;
+    let cluster = Cluster::launch(ClusterSpec { pds: 1, ..ClusterSpec::default() }).await;
     cluster.query("CREATE USER 'haproxy_check'@'%'").await;
     let proxy = Proxy::start(&cluster.sql_addresses());
-    eventually("the proxy accepts connections", || async { sql::connect(proxy.address, "test").await.is_ok() })
-        .await;
-    let load = Load::start(&cluster, &[proxy.address], 0).await;
-    let servers: Vec<NodeId> = cluster.of(Role::Sql).collect();
-    for round in 0..setting("KILLS", 2) as usize {
+    eventually("the proxy accepts connections", || async {
+        sql::connect(proxy.address, "test").await.is_ok()
+    })
+    .await;
+    let load = WriteLoad::start(&cluster, &[proxy.address], 0).await;
+    let servers: Vec<NodeId> = cluster.with_role(Role::Sql).collect();
+    for round in 0..env_number("KILLS", 2) as usize {
         let victim = servers[round % servers.len()];
         cluster[victim].kill();
-        let took = load.goes_on(Instant::now()).await;
+        let took = load.wait_for_progress(Instant::now()).await;
         let failures = load.take_failures();
         println!(
             "server killed behind HAProxy: all clients resumed after {} ms; {} statements failed",
@@ -72,5 +74,5 @@ async fn clients_behind_haproxy_go_on_when_a_server_dies() {
         eventually("the server is back", || async { sql::connect(address, "").await.is_ok() }).await;
     }
     load.check(&cluster).await;
-    cluster.assert_sound();
+    cluster.assert_no_crashes();
 }

@@ -4,50 +4,50 @@
 
 use std::time::{Duration, Instant};
 
-use rutile_tests::cluster::{Cluster, NodeId, Plan, Role};
-use rutile_tests::tools::setting;
+use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role};
+use rutile_tests::tools::env_number;
 use rutile_tests::wait::eventually;
 
-use super::load::Load;
+use super::load::WriteLoad;
 
-fn figures(what: &str, mut spans: Vec<Duration>, failures: usize) {
-    spans.sort();
-    let ms = |at: usize| spans[at].as_millis();
+fn report_recovery_times(scenario: &str, mut durations: Vec<Duration>, failures: usize) {
+    durations.sort();
+    let ms = |at: usize| durations[at].as_millis();
     println!(
-        "{what}: writes resumed after {} / {} / {} ms (min, median, max of {}); {failures} statements failed",
+        "{scenario}: writes resumed after {} / {} / {} ms (min, median, max of {}); {failures} statements failed",
         ms(0),
-        ms(spans.len() / 2),
-        ms(spans.len() - 1),
-        spans.len(),
+        ms(durations.len() / 2),
+        ms(durations.len() - 1),
+        durations.len(),
     );
     // The target is 3 s; the limit allows for slow test machines.
-    assert!(spans[spans.len() / 2] < Duration::from_secs(10), "{what}: {spans:?}");
+    assert!(durations[durations.len() / 2] < Duration::from_secs(10), "{scenario}: {durations:?}");
 }
 
 /// Waits until a restarted process accepts connections and every region has three up-to-date replicas.
-async fn is_back(cluster: &Cluster, at: NodeId) {
-    let address = cluster[at].address;
+async fn wait_for_restart(cluster: &Cluster, index: NodeId) {
+    let address = cluster[index].address;
     eventually("the process is back", || async {
-        assert_eq!(cluster.ended(), None);
+        assert_eq!(cluster.unexpected_exit(), None);
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
     eventually("all stores are up", || async {
-        cluster.stores().await.len() == cluster.of(Role::Kv).count()
+        cluster.stores().await.len() == cluster.with_role(Role::Kv).count()
     })
     .await;
-    cluster.recovers(3).await;
+    cluster.wait_for_recovery(3).await;
 }
 
 /// Repeatedly kills and restarts the process that `choose` returns.
-async fn kills<F: Future<Output = Option<NodeId>>>(
-    what: &str,
+async fn kill_repeatedly<F: Future<Output = Option<NodeId>>>(
+    scenario: &str,
     cluster: &Cluster,
-    load: &Load,
+    load: &WriteLoad,
     choose: impl Fn() -> F,
 ) {
-    let (mut spans, mut failed) = (vec![], 0);
-    for _ in 0..setting("KILLS", 2) {
+    let (mut durations, mut failed) = (vec![], 0);
+    for _ in 0..env_number("KILLS", 2) {
         let mut victim = None;
         while victim.is_none() {
             eventually("there is a leader", || async { choose().await.is_some() }).await;
@@ -56,40 +56,41 @@ async fn kills<F: Future<Output = Option<NodeId>>>(
         let victim = victim.expect("found");
         load.take_failures();
         cluster[victim].kill();
-        let took = load.goes_on(Instant::now()).await;
+        let took = load.wait_for_progress(Instant::now()).await;
         println!("{} killed: {} ms", cluster[victim].name, took.as_millis());
-        spans.push(took);
+        durations.push(took);
         let failures = load.take_failures();
         failures.iter().for_each(|(w, failure)| println!("writer {w}: {failure}"));
         failed += failures.len();
         cluster[victim].spawn().unwrap();
-        is_back(cluster, victim).await;
+        wait_for_restart(cluster, victim).await;
     }
-    figures(what, spans, failed);
+    report_recovery_times(scenario, durations, failed);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_under_load() {
-    let cluster = Cluster::launch(Plan::default()).await;
-    let load = Load::start(&cluster, &cluster.sql_addresses(), 0).await;
-    kills("the leader store is killed", &cluster, &load, || cluster.leader_of("test.written")).await;
-    kills("the PD leader is killed", &cluster, &load, || cluster.pd_leader()).await;
-    let servers: Vec<NodeId> = cluster.of(Role::Sql).collect();
-    let (mut spans, mut failed) = (vec![], 0);
-    for kill in 0..setting("KILLS", 2) as usize {
-        load.spread(servers.len()).await;
+    let cluster = Cluster::launch(ClusterSpec::default()).await;
+    let load = WriteLoad::start(&cluster, &cluster.sql_addresses(), 0).await;
+    kill_repeatedly("the leader store is killed", &cluster, &load, || cluster.leader_of("test.written"))
+        .await;
+    kill_repeatedly("the PD leader is killed", &cluster, &load, || cluster.pd_leader()).await;
+    let servers: Vec<NodeId> = cluster.with_role(Role::Sql).collect();
+    let (mut durations, mut failed) = (vec![], 0);
+    for kill in 0..env_number("KILLS", 2) as usize {
+        load.rebalance(servers.len()).await;
         load.take_failures();
         let victim = kill % servers.len();
         cluster[servers[victim]].kill();
-        spans.push(load.goes_on(Instant::now()).await);
+        durations.push(load.wait_for_progress(Instant::now()).await);
         let failures = load.take_failures();
         let others: Vec<_> = failures.iter().filter(|(w, _)| w % servers.len() != victim).collect();
         assert!(others.is_empty(), "clients of the other server saw errors: {others:?}");
         failed += failures.len();
         cluster[servers[victim]].spawn().unwrap();
-        is_back(&cluster, servers[victim]).await;
+        wait_for_restart(&cluster, servers[victim]).await;
     }
-    figures("a SQL server is killed", spans, failed);
+    report_recovery_times("a SQL server is killed", durations, failed);
     load.check(&cluster).await;
-    cluster.assert_sound();
+    cluster.assert_no_crashes();
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rutile_tests::cluster::Cluster;
-use rutile_tests::cluster::sql::{Failure, Session, session};
+use rutile_tests::cluster::sql::{FailoverClient, StatementFailure, session};
 use rutile_tests::wait::{TIMEOUT, eventually};
 use tokio::task::JoinHandle;
 
@@ -16,18 +16,18 @@ pub const WRITERS: usize = 8;
 
 /// Timing of a writer's latest acknowledged statement.
 #[derive(Clone, Copy)]
-struct Latest {
+struct LastAck {
     /// Start time of the statement.
-    begun: Instant,
+    started: Instant,
     ended: Instant,
 }
 
 /// A set of writers that each insert rows sequentially.
-pub struct Load {
+pub struct WriteLoad {
     stop: AtomicBool,
-    latest: Vec<Mutex<Option<Latest>>>,
+    latest: Vec<Mutex<Option<LastAck>>>,
     /// Failed statements, with the index of the writer.
-    failures: Mutex<Vec<(usize, Failure)>>,
+    failures: Mutex<Vec<(usize, StatementFailure)>>,
     /// Ids of the acknowledged rows.
     rows: Mutex<Vec<i64>>,
     /// Index of the server that each writer is connected to.
@@ -40,13 +40,13 @@ pub struct Load {
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
-impl Load {
+impl WriteLoad {
     /// Starts the writers. Writer `w` connects to server `w % servers.len()`. Row ids are scattered over the
     /// key range.
     pub async fn start(cluster: &Cluster, servers: &[SocketAddr], row_bytes: usize) -> Arc<Self> {
         cluster.query("CREATE TABLE test.written (id BIGINT PRIMARY KEY, w INT, text TEXT)").await;
-        cluster.is_known("test.written").await;
-        let load = Arc::new(Load {
+        cluster.wait_for_table("test.written").await;
+        let load = Arc::new(WriteLoad {
             stop: AtomicBool::new(false),
             latest: (0..WRITERS).map(|_| Mutex::default()).collect(),
             failures: Mutex::default(),
@@ -65,20 +65,20 @@ impl Load {
         load
     }
 
-    async fn write(self: Arc<Self>, w: usize, mut session: Session) {
+    async fn write(self: Arc<Self>, w: usize, mut session: FailoverClient) {
         let (mut number, mut round) = (w as i64, 0);
         let text = "x".repeat(self.row_bytes);
         while !self.stop.load(Ordering::Relaxed) {
-            let asked = self.round.load(Ordering::Relaxed);
-            if std::mem::replace(&mut round, asked) != asked {
-                session.go_to(w);
+            let requested_round = self.round.load(Ordering::Relaxed);
+            if std::mem::replace(&mut round, requested_round) != requested_round {
+                session.switch_to(w);
             }
-            let begun = Instant::now();
+            let started = Instant::now();
             // Scatter consecutive numbers over the key range.
             let id = number.wrapping_mul(0x1E37_79B9_7F4A_7C15) & i64::MAX;
             match session.change("INSERT INTO written VALUES (?, ?, ?)", (id, w, &text)).await {
                 Ok(_) => {
-                    *self.latest[w].lock() = Some(Latest { begun, ended: Instant::now() });
+                    *self.latest[w].lock() = Some(LastAck { started, ended: Instant::now() });
                     self.rows.lock().push(id);
                     self.server[w].store(session.server(), Ordering::Relaxed);
                 }
@@ -93,14 +93,14 @@ impl Load {
 
     /// Returns the time from `from` until every writer has completed a statement that it started after
     /// `from`.
-    pub async fn goes_on(&self, from: Instant) -> Duration {
+    pub async fn wait_for_progress(&self, from: Instant) -> Duration {
         let mut first: Vec<Option<Instant>> = vec![None; WRITERS];
         let deadline = Instant::now() + TIMEOUT;
         while first.iter().any(Option::is_none) {
             assert!(Instant::now() < deadline, "writes did not resume; failures: {:?}", self.failures.lock());
             for (first, latest) in first.iter_mut().zip(&self.latest) {
-                let news = latest.lock().filter(|latest| latest.begun > from);
-                *first = first.or(news.map(|latest| latest.ended));
+                let fresh = latest.lock().filter(|latest| latest.started > from);
+                *first = first.or(fresh.map(|latest| latest.ended));
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -108,7 +108,7 @@ impl Load {
     }
 
     /// Reconnects every writer to its assigned server.
-    pub async fn spread(&self, servers: usize) {
+    pub async fn rebalance(&self, servers: usize) {
         self.round.fetch_add(1, Ordering::Relaxed);
         eventually("every writer is connected to its assigned server", || async {
             (0..WRITERS).all(|w| self.server[w].load(Ordering::Relaxed) == w % servers)
@@ -117,11 +117,11 @@ impl Load {
     }
 
     /// Makes every writer pause between rows.
-    pub fn go_slowly(&self) {
+    pub fn throttle(&self) {
         self.is_slow.store(true, Ordering::Relaxed);
     }
 
-    pub fn take_failures(&self) -> Vec<(usize, Failure)> {
+    pub fn take_failures(&self) -> Vec<(usize, StatementFailure)> {
         std::mem::take(&mut *self.failures.lock())
     }
 
@@ -133,10 +133,10 @@ impl Load {
             task.await.unwrap();
         }
         let mut session = session(&cluster.sql_addresses(), 0);
-        let (there, _) = session.run::<i64>("SELECT id FROM written", ()).await.unwrap();
-        let there: std::collections::HashSet<i64> = there.into_iter().collect();
+        let (stored, _) = session.run::<i64>("SELECT id FROM written", ()).await.unwrap();
+        let stored: std::collections::HashSet<i64> = stored.into_iter().collect();
         let rows = self.rows.lock();
-        let lost: Vec<&i64> = rows.iter().filter(|id| !there.contains(id)).collect();
+        let lost: Vec<&i64> = rows.iter().filter(|id| !stored.contains(id)).collect();
         assert!(lost.is_empty(), "{} acknowledged rows are lost: {lost:?}", lost.len());
         println!("{} acknowledged rows are all present", rows.len());
     }

@@ -20,23 +20,23 @@ pub enum Fault {
     PausePdLeader,
     PauseSql,
     /// Partitions a store from the cluster; clients can still reach it.
-    CutStore,
+    PartitionStore,
     /// Partitions a store from both the cluster and the clients.
     IsolateStore,
     /// Drops the outgoing packets of a store.
-    MuteStore,
+    DropStoreOutbound,
     /// Drops the packets that other processes send to a store.
-    DeafStore,
+    DropStoreInbound,
     /// Partitions two stores from each other; the third reaches both.
-    CutTwoStores,
+    PartitionTwoStores,
     /// Partitions a store from all PD members, but not from other stores.
-    CutStoreFromPd,
+    PartitionStoreFromPd,
     /// Isolates the PD leader.
-    CutPdLeader,
+    IsolatePdLeader,
     /// Partitions a SQL server from one store.
-    CutSqlFromStore,
+    PartitionSqlFromStore,
     /// Drops random packets on all hosts.
-    Loss,
+    PacketLoss,
     /// Delays the outgoing packets of a store.
     Delay,
     /// Slows down the fsyncs of a store.
@@ -45,20 +45,20 @@ pub enum Fault {
 
 use Fault::*;
 use rutile_tests::cluster::{Cluster, NodeId, Role};
-use rutile_tests::network::CLIENTS;
+use rutile_tests::network::CLIENT_HOST;
 
-const EVERYWHERE: [Fault; 8] =
+const PROCESS_FAULTS: [Fault; 8] =
     [KillStore, KillPd, KillPdLeader, KillSql, KillAll, PauseStore, PausePdLeader, PauseSql];
-const NETWORK: [Fault; 10] = [
-    CutStore,
+const NETWORK_FAULTS: [Fault; 10] = [
+    PartitionStore,
     IsolateStore,
-    MuteStore,
-    DeafStore,
-    CutTwoStores,
-    CutStoreFromPd,
-    CutPdLeader,
-    CutSqlFromStore,
-    Loss,
+    DropStoreOutbound,
+    DropStoreInbound,
+    PartitionTwoStores,
+    PartitionStoreFromPd,
+    IsolatePdLeader,
+    PartitionSqlFromStore,
+    PacketLoss,
     Delay,
 ];
 
@@ -67,20 +67,20 @@ pub struct Nemesis {
     rng: StdRng,
     kinds: Vec<Fault>,
     /// Fault kinds not yet used in the current round.
-    deck: Vec<Fault>,
+    remaining: Vec<Fault>,
 }
 
 impl Nemesis {
     /// Creates a nemesis that uses every fault this environment supports.
     pub fn new(cluster: &Cluster, seed: u64) -> Self {
-        let mut kinds = EVERYWHERE.to_vec();
+        let mut kinds = PROCESS_FAULTS.to_vec();
         if cluster.network.is_some() {
-            kinds.extend(NETWORK);
+            kinds.extend(NETWORK_FAULTS);
         }
         if cluster.has_slow_disks() {
             kinds.push(SlowDisk);
         }
-        Nemesis { rng: StdRng::seed_from_u64(seed), kinds, deck: vec![] }
+        Nemesis { rng: StdRng::seed_from_u64(seed), kinds, remaining: vec![] }
     }
 
     /// Restricts the nemesis to the given faults.
@@ -90,49 +90,49 @@ impl Nemesis {
     }
 
     /// Picks the next fault. Every kind is used once before any repeats.
-    fn draw(&mut self) -> Fault {
-        if self.deck.is_empty() {
-            self.deck = self.kinds.clone();
+    fn next_fault(&mut self) -> Fault {
+        if self.remaining.is_empty() {
+            self.remaining = self.kinds.clone();
         }
-        let at = self.rng.random_range(0..self.deck.len());
-        self.deck.swap_remove(at)
+        let at = self.rng.random_range(0..self.remaining.len());
+        self.remaining.swap_remove(at)
     }
 
     /// Injects one fault (occasionally two), waits for a random time and heals the cluster. Returns a
     /// description.
-    pub async fn strike(&mut self, cluster: &Cluster) -> String {
-        let mut what = self.begin(cluster).await;
+    pub async fn inject_and_heal(&mut self, cluster: &Cluster) -> String {
+        let mut description = self.inject(cluster).await;
         if self.kinds.len() > 2 && self.rng.random_bool(0.25) {
-            what = format!("{what} and {}", self.begin(cluster).await);
+            description = format!("{description} and {}", self.inject(cluster).await);
         }
         let ms = self.rng.random_range(300..3500);
         tokio::time::sleep(Duration::from_millis(ms)).await;
         cluster.heal().await;
-        what = format!("{what} for {ms} ms");
-        println!("  {what}");
-        what
+        description = format!("{description} for {ms} ms");
+        println!("  {description}");
+        description
     }
 
     /// Injects the next fault and returns its description.
-    async fn begin(&mut self, cluster: &Cluster) -> String {
-        let fault = self.draw();
-        let of = |role| cluster.of(role).collect::<Vec<_>>();
+    async fn inject(&mut self, cluster: &Cluster) -> String {
+        let fault = self.next_fault();
+        let of = |role| cluster.with_role(role).collect::<Vec<_>>();
         let (stores, pds, sqls) = (of(Role::Kv), of(Role::Pd), of(Role::Sql));
         let store = *stores.choose(&mut self.rng).expect("there are stores");
         let other = stores.iter().copied().find(|at| *at != store).unwrap_or(store);
         let pd = *pds.choose(&mut self.rng).expect("there are PD members");
         let sql = *sqls.choose(&mut self.rng).expect("there are SQL servers");
         let pd_leader = match fault {
-            KillPdLeader | PausePdLeader | CutPdLeader => cluster.pd_leader().await.unwrap_or(pd),
+            KillPdLeader | PausePdLeader | IsolatePdLeader => cluster.pd_leader().await.unwrap_or(pd),
             _ => pd,
         };
         let victim = match fault {
             KillPd => pd,
-            KillPdLeader | PausePdLeader | CutPdLeader => pd_leader,
-            KillSql | PauseSql | CutSqlFromStore => sql,
+            KillPdLeader | PausePdLeader | IsolatePdLeader => pd_leader,
+            KillSql | PauseSql | PartitionSqlFromStore => sql,
             _ => store,
         };
-        let how = match fault {
+        let effect = match fault {
             KillStore | KillPd | KillPdLeader | KillSql => {
                 cluster[victim].kill();
                 "killed"
@@ -146,15 +146,15 @@ impl Nemesis {
                 "paused"
             }
             SlowDisk => {
-                std::fs::write(&cluster[victim].sync_ms, "150").expect("a file is written");
+                std::fs::write(&cluster[victim].sync_delay_file, "150").expect("a file is written");
                 "slow disk"
             }
-            _ => self.harm_network(cluster, fault, victim, other),
+            _ => self.inject_network_fault(cluster, fault, victim, other),
         };
-        format!("{fault:?} ({}, {how})", cluster[victim].name)
+        format!("{fault:?} ({}, {effect})", cluster[victim].name)
     }
 
-    fn harm_network(
+    fn inject_network_fault(
         &mut self,
         cluster: &Cluster,
         fault: Fault,
@@ -165,22 +165,24 @@ impl Nemesis {
         let host = |at: NodeId| cluster[at].host;
         let hosts = || cluster.processes().map(|process| process.host).filter(|h| *h != host(victim));
         match fault {
-            CutStore => cluster.isolate(host(victim), false),
-            IsolateStore | CutPdLeader => cluster.isolate(host(victim), true),
-            MuteStore => hosts().for_each(|to| network.cut(host(victim), to)),
-            DeafStore => hosts().for_each(|from| network.cut(from, host(victim))),
-            CutTwoStores | CutSqlFromStore => network.cut_both(host(victim), host(other)),
-            CutStoreFromPd => cluster.of(Role::Pd).for_each(|at| network.cut_both(host(victim), host(at))),
-            Loss => {
+            PartitionStore => cluster.isolate(host(victim), false),
+            IsolateStore | IsolatePdLeader => cluster.isolate(host(victim), true),
+            DropStoreOutbound => hosts().for_each(|to| network.block(host(victim), to)),
+            DropStoreInbound => hosts().for_each(|from| network.block(from, host(victim))),
+            PartitionTwoStores | PartitionSqlFromStore => network.partition(host(victim), host(other)),
+            PartitionStoreFromPd => {
+                cluster.with_role(Role::Pd).for_each(|at| network.partition(host(victim), host(at)))
+            }
+            PacketLoss => {
                 let percent = self.rng.random_range(2..15);
-                cluster.processes().for_each(|process| network.lose(process.host, percent));
+                cluster.processes().for_each(|process| network.drop_packets(process.host, percent));
                 return "packets lost";
             }
             Delay => return network.delay(host(victim), self.rng.random_range(10..80)),
             _ => unreachable!("{fault:?} is not a network fault"),
         }
-        if fault == MuteStore {
-            network.cut(host(victim), CLIENTS);
+        if fault == DropStoreOutbound {
+            network.block(host(victim), CLIENT_HOST);
         }
         "partitioned"
     }

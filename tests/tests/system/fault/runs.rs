@@ -6,112 +6,122 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use rutile_tests::cluster::{Cluster, NodeId, Plan, Role};
-use rutile_tests::tools::setting;
+use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role};
+use rutile_tests::tools::env_number;
 
 use super::nemesis::{Fault, Nemesis};
-use super::workload::{Mistake, Work};
+use super::workload::{InjectedBug, Workloads};
 
 /// Small regions, so that splits happen during faults, and short Raft logs, so that lagging stores need
 /// snapshots.
-const SMALL: &str = "region-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'\n\
+const SMALL_REGIONS_CONFIG: &str = "region-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'\n\
     log-gc-interval = '1s'\nlog-gc-keep = 32\nlog-gc-lag-max = 512\n";
 
-fn plan() -> Plan {
-    Plan { network: true, slow_disks: true, raft_config: SMALL, ..Plan::default() }
+fn cluster_spec() -> ClusterSpec {
+    ClusterSpec {
+        network: true,
+        slow_disks: true,
+        raft_config: SMALL_REGIONS_CONFIG,
+        ..ClusterSpec::default()
+    }
 }
 
 /// Returns `FAULT_SEED` if it is set, otherwise a different seed for each run.
 fn seed() -> u64 {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |d| d.subsec_nanos());
-    setting("FAULT_SEED", u64::from(clock))
+    env_number("FAULT_SEED", u64::from(clock))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_see_no_fault() {
-    let (faults, seed) = (setting("FAULTS", 8), seed());
-    let longest = Duration::from_secs(setting("FAULT_SECONDS", 0));
-    let cluster = Cluster::launch(plan()).await;
-    let work = Work::start(&cluster, Mistake::None).await;
+    let (faults, seed) = (env_number("FAULTS", 8), seed());
+    let duration_min = Duration::from_secs(env_number("FAULT_SECONDS", 0));
+    let cluster = Cluster::launch(cluster_spec()).await;
+    let workload = Workloads::start(&cluster, InjectedBug::None).await;
     println!("FAULT_SEED={seed}");
     let mut nemesis = Nemesis::new(&cluster, seed);
-    work.goes_on().await;
-    let begun = Instant::now();
+    workload.wait_for_progress().await;
+    let start = Instant::now();
     let mut fault = 0;
-    while fault < faults || begun.elapsed() < longest {
+    while fault < faults || start.elapsed() < duration_min {
         fault += 1;
-        nemesis.strike(&cluster).await;
+        nemesis.inject_and_heal(&cluster).await;
         tokio::time::sleep(Duration::from_millis(300)).await;
         // In long runs, check periodically that the cluster recovers.
         if fault % 8 == 0 {
-            work.goes_on().await;
+            workload.wait_for_progress().await;
         }
     }
     cluster.heal().await;
     let healed = Instant::now();
-    work.goes_on().await;
+    workload.wait_for_progress().await;
     println!("all clients resumed {} ms after the last of {fault} faults", healed.elapsed().as_millis());
-    cluster.recovers(3).await;
-    let wrong = work.check().await;
-    assert!(wrong.is_empty(), "FAULT_SEED={seed}: {wrong:#?}");
-    cluster.assert_sound();
+    cluster.wait_for_recovery(3).await;
+    let violations = workload.check().await;
+    assert!(violations.is_empty(), "FAULT_SEED={seed}: {violations:#?}");
+    cluster.assert_no_crashes();
 }
 
 /// Runs the workload with an injected bug and returns the violations found.
-async fn found(mistake: Mistake, faults: &[Fault]) -> Vec<String> {
-    let cluster = Cluster::launch(Plan { pds: 1, raft_config: SMALL, ..Plan::default() }).await;
-    let work = Work::start(&cluster, mistake).await;
+async fn run_with_bug(bug: InjectedBug, faults: &[Fault]) -> Vec<String> {
+    let cluster =
+        Cluster::launch(ClusterSpec { pds: 1, raft_config: SMALL_REGIONS_CONFIG, ..ClusterSpec::default() })
+            .await;
+    let workload = Workloads::start(&cluster, bug).await;
     let mut nemesis = Nemesis::new(&cluster, 1).only(faults);
     for _ in faults {
-        nemesis.strike(&cluster).await;
-        work.goes_on().await;
+        nemesis.inject_and_heal(&cluster).await;
+        workload.wait_for_progress().await;
     }
     // Run long enough to trigger the bug.
     for _ in 0..5 {
-        work.goes_on().await;
+        workload.wait_for_progress().await;
     }
-    work.check().await
+    workload.check().await
 }
 
-fn assert_found(wrong: &[String], what: &str) {
-    assert!(wrong.iter().any(|text| text.contains(what)), "not found: {what}, but {wrong:?}");
+fn assert_found(violations: &[String], expected: &str) {
+    assert!(
+        violations.iter().any(|text| text.contains(expected)),
+        "not found: {expected}, but {violations:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_checks_find_mistakes_of_clients() {
-    let wrong = found(Mistake::TornTransfers, &[]).await;
-    assert_found(&wrong, "a reader saw the total");
-    let wrong = found(Mistake::StaleReads, &[]).await;
-    assert_found(&wrong, "non-linearizable history");
-    let wrong = found(Mistake::EarlyAcknowledgement, &[Fault::KillSql, Fault::KillSql]).await;
-    assert_found(&wrong, "acknowledged rows are lost");
+async fn checkers_detect_injected_client_bugs() {
+    let violations = run_with_bug(InjectedBug::TornTransfers, &[]).await;
+    assert_found(&violations, "a reader saw the total");
+    let violations = run_with_bug(InjectedBug::StaleReads, &[]).await;
+    assert_found(&violations, "non-linearizable history");
+    let violations = run_with_bug(InjectedBug::EarlyAcknowledgement, &[Fault::KillSql, Fault::KillSql]).await;
+    assert_found(&violations, "acknowledged rows are lost");
 }
 
 /// Simulates disks that ignore fsync: after a power failure, two stores revert to an earlier state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_checks_find_disks_that_lose_what_was_synced() {
-    let cluster = Cluster::launch(Plan { pds: 1, ..Plan::default() }).await;
-    let work = Work::start(&cluster, Mistake::None).await;
-    work.goes_on().await;
-    let victims: Vec<NodeId> = cluster.of(Role::Kv).take(2).collect();
+async fn checkers_detect_lost_synced_writes() {
+    let cluster = Cluster::launch(ClusterSpec { pds: 1, ..ClusterSpec::default() }).await;
+    let workload = Workloads::start(&cluster, InjectedBug::None).await;
+    workload.wait_for_progress().await;
+    let victims: Vec<NodeId> = cluster.with_role(Role::Kv).take(2).collect();
     let copy = |from: &std::path::Path, to: &std::path::Path| {
         drop(std::fs::remove_dir_all(to));
         let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status();
         assert!(copied.expect("cp runs").success());
     };
-    let stash = |at: NodeId| cluster.data(at).with_extension("stash");
-    let kill_stores = || cluster.of(Role::Kv).for_each(|at| cluster[at].kill());
+    let stash = |at: NodeId| cluster.data_dir(at).with_extension("stash");
+    let kill_stores = || cluster.with_role(Role::Kv).for_each(|at| cluster[at].kill());
     kill_stores();
-    victims.iter().for_each(|at| copy(&cluster.data(*at), &stash(*at)));
+    victims.iter().for_each(|at| copy(&cluster.data_dir(*at), &stash(*at)));
     cluster.heal().await;
-    work.goes_on().await;
+    workload.wait_for_progress().await;
     kill_stores();
-    victims.iter().for_each(|at| copy(&stash(*at), &cluster.data(*at)));
+    victims.iter().for_each(|at| copy(&stash(*at), &cluster.data_dir(*at)));
     // Keep the intact store down; otherwise it would become leader and repair the other two.
-    let third = cluster.of(Role::Kv).nth(2).expect("three stores");
+    let third = cluster.with_role(Role::Kv).nth(2).expect("three stores");
     victims.iter().for_each(|at| cluster[*at].spawn().unwrap());
-    work.goes_on().await;
+    workload.wait_for_progress().await;
     cluster[third].spawn().unwrap();
-    let wrong = work.check().await;
-    assert_found(&wrong, "acknowledged");
+    let violations = workload.check().await;
+    assert_found(&violations, "acknowledged");
 }

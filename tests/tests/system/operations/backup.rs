@@ -7,27 +7,29 @@ use anyhow::{Context, Result, ensure};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
 use rutile_tests::process::Playground;
-use rutile_tests::wait::until;
+use rutile_tests::wait::wait_until;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::machines::{Aside, Machines, Shell, has, numbers, refused, source, sql};
+use super::machines::{
+    BackgroundCommand, Shell, TlsCluster, expect_contains, expect_failure, numbers, source, sql,
+};
 
 /// An S3 server behind a proxy that can be stopped.
 struct Bucket {
     ports: [u16; 2],
     link: Option<JoinHandle<()>>,
     runtime: tokio::runtime::Runtime,
-    _server: Aside,
+    _server: BackgroundCommand,
 }
 
 impl Bucket {
     fn start(shell: &Shell) -> Result<Bucket> {
         let ports = ports::free()?;
-        let _server = shell.aside(&format!("moto_server -p {} >s3.log 2>&1", ports[0]))?;
+        let _server = shell.spawn(&format!("moto_server -p {} >s3.log 2>&1", ports[0]))?;
         shell.wait(&format!("curl -fsS -X PUT http://127.0.0.1:{}/backups", ports[0]))?;
         let mut bucket = Bucket { ports, link: None, runtime: tokio::runtime::Runtime::new()?, _server };
-        bucket.appear()?;
+        bucket.connect()?;
         Ok(bucket)
     }
 
@@ -38,7 +40,7 @@ impl Bucket {
         )
     }
 
-    fn appear(&mut self) -> Result<()> {
+    fn connect(&mut self) -> Result<()> {
         let (listener, server) =
             (self.runtime.block_on(TcpListener::bind(("127.0.0.1", self.ports[1])))?, self.ports[0]);
         self.link = Some(self.runtime.spawn(async move {
@@ -56,7 +58,7 @@ impl Bucket {
         Ok(())
     }
 
-    fn disappear(&mut self) {
+    fn disconnect(&mut self) {
         self.link.take().inspect(|link| link.abort());
     }
 }
@@ -66,19 +68,17 @@ fn dump(shell: &Shell, port: u16, databases: &str) -> Result<String> {
 }
 
 #[test]
-fn everything_comes_back_in_another_cluster() -> Result<()> {
+fn backup_restores_into_another_cluster() -> Result<()> {
     let (shell, from, to) = (
         Shell::new()?,
         Playground::start_configured("sql.gc_life_time_seconds = 1\nkv.gc.poll-interval = '100ms'")?,
         Playground::start()?,
     );
-    let (from, to, place) = (from.ports.sql, to.ports.sql, format!("file://{}", shell.path("all")));
+    let (from, to, url) = (from.ports.sql, to.ports.sql, format!("file://{}", shell.path("all")));
     sql(from, &format!("source {}", source("tests/releases/shop.sql").display()))?;
     shell.run("echo secret >key; echo wrong >other")?;
     let rutile = |command: &str, port: u16| {
-        shell.run(&format!(
-            "rutile {command} {place} --server 127.0.0.1:{port} --encryption-password-file key"
-        ))
+        shell.run(&format!("rutile {command} {url} --server 127.0.0.1:{port} --encryption-password-file key"))
     };
     rutile("backup", from)?;
     sql(
@@ -86,23 +86,26 @@ fn everything_comes_back_in_another_cluster() -> Result<()> {
         "USE shop; DELETE FROM item WHERE id % 3 = 0; ALTER TABLE sale TRUNCATE PARTITION p1; ALTER TABLE item ADD INDEX (made); DO SLEEP(4)",
     )?;
     ensure!(!rutile("backup --incremental", from)?.contains("warning"));
-    has(&shell.run(&format!("rutile backup verify {place} --encryption-password-file key"))?, "is good")?;
-    refused(
-        shell.run(&format!("rutile backup verify {place} --encryption-password-file other")),
+    expect_contains(
+        &shell.run(&format!("rutile backup verify {url} --encryption-password-file key"))?,
+        "is good",
+    )?;
+    expect_failure(
+        shell.run(&format!("rutile backup verify {url} --encryption-password-file other")),
         "a different password",
     )?;
-    refused(shell.run(&format!("rutile backup verify {place}")), "is encrypted")?;
+    expect_failure(shell.run(&format!("rutile backup verify {url}")), "is encrypted")?;
 
     rutile("restore", to)?;
     ensure!(dump(&shell, from, "shop")? == dump(&shell, to, "shop")?);
-    has(&sql(to, "SHOW GRANTS FOR clerk")?, "`shop`")?;
+    expect_contains(&sql(to, "SHOW GRANTS FOR clerk")?, "`shop`")?;
     sql(to, "USE shop; INSERT INTO item (name) VALUES ('new'); INSERT INTO sale (item) VALUES (1), (2)")?;
-    refused(rutile("restore", to), "already exists")?;
-    refused(rutile("backup", to), "another cluster")?;
-    refused(rutile("restore --database none", to), "Unknown database")?;
+    expect_failure(rutile("restore", to), "already exists")?;
+    expect_failure(rutile("backup", to), "another cluster")?;
+    expect_failure(rutile("restore --database none", to), "Unknown database")?;
 
     rutile("restore --database shop --as shop2", to)?;
-    has(&rutile("restore --table shop.note --as shop2.note_before", to)?, "is not restored")?;
+    expect_contains(&rutile("restore --table shop.note --as shop2.note_before", to)?, "is not restored")?;
     ensure!(
         sql(to, "DROP DATABASE shop; SELECT COUNT(*) FROM shop2.cheap")?
             == sql(from, "SELECT COUNT(*) FROM shop.cheap")?
@@ -110,16 +113,16 @@ fn everything_comes_back_in_another_cluster() -> Result<()> {
     ensure!(sql(to, "USE shop2; DELETE FROM item; SELECT COUNT(*) FROM note")? == "0");
 
     shell.run("printf damage | dd of=$(ls -S all/data/*/* | sed -n 1p) seek=200 bs=1 conv=notrunc")?;
-    refused(rutile("restore", to), "is corrupt")?;
-    refused(sql(to, "USE shop"), "1049")?;
+    expect_failure(rutile("restore", to), "is corrupt")?;
+    expect_failure(sql(to, "USE shop"), "1049")?;
     shell.run("rm all/segments/*-full")?;
-    refused(rutile("restore", to), "is missing")
+    expect_failure(rutile("restore", to), "is missing")
 }
 
 #[test]
-fn what_is_interrupted_goes_on() -> Result<()> {
+fn interrupted_backup_and_restore_resume() -> Result<()> {
     let (shell, mut db) = (Shell::new()?, Playground::start()?);
-    let (port, place) = (db.ports.sql, format!("file://{}", shell.path("big")));
+    let (port, url) = (db.ports.sql, format!("file://{}", shell.path("big")));
     sql(
         port,
         &format!(
@@ -128,9 +131,9 @@ fn what_is_interrupted_goes_on() -> Result<()> {
         ),
     )?;
     for (kind, more) in [("backup", ""), ("restore", "--as copy")] {
-        let line = format!("rutile {kind} {place} --database big {more} --server 127.0.0.1:{port}");
-        let _slow = shell.aside(&format!("{line} --rate-limit 1 --jobs 1 2>/dev/null"))?;
-        until("half is done", || {
+        let line = format!("rutile {kind} {url} --database big {more} --server 127.0.0.1:{port}");
+        let _slow = shell.spawn(&format!("{line} --rate-limit 1 --jobs 1 2>/dev/null"))?;
+        wait_until("half is done", || {
             Ok(!sql(port, &format!("SHOW {kind}s WHERE State = 'running' AND Percent > 50"))?.is_empty())
         })?;
         db.kill()?;
@@ -152,9 +155,9 @@ const SUMS: &str =
     "SELECT SUM(balance), SUM(balance * id) FROM account; SELECT COUNT(*), SUM(amount) FROM transfer";
 
 #[test]
-fn any_moment_of_a_bank_comes_back_whatever_fails() -> Result<()> {
+fn point_in_time_restore_is_consistent_under_faults() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    let mut all = Machines::start(3)?;
+    let mut all = TlsCluster::start(3)?;
     let (port, mut bucket, ended) = (all.sql[0].port, Bucket::start(&all.shell)?, AtomicBool::new(false));
     let bank = |statements: &str| sql(port, &format!("USE bank; SET time_zone = '+00:00'; {statements}"));
     sql(port, "CREATE DATABASE bank")?;
@@ -165,7 +168,7 @@ fn any_moment_of_a_bank_comes_back_whatever_fails() -> Result<()> {
     bank(
         "CREATE TABLE transfer (id SERIAL PRIMARY KEY, amount INT); CREATE TABLE imported (id INT PRIMARY KEY)",
     )?;
-    let (mut moments, url) = (Vec::new(), bucket.url());
+    let (mut restore_points, url) = (Vec::new(), bucket.url());
     std::thread::scope(|threads| {
         threads.spawn(|| while !ended.load(Ordering::Relaxed) {
             let [from, to, amount] = [(); 3].map(|()| rand::random_range(1..=10_000));
@@ -173,44 +176,44 @@ fn any_moment_of_a_bank_comes_back_whatever_fails() -> Result<()> {
             let note = format!("INSERT INTO transfer (amount) VALUES ({amount}); DELETE FROM transfer WHERE id % 50 = {to} % 50");
             bank(&format!("BEGIN; {}; {}; {note}; COMMIT", add(from, -amount), add(to, amount))).ok();
         });
-        let mut course = || {
+        let mut scenario = || {
             let first = threads.spawn(|| {
                 bank(&format!("BACKUP DATABASE bank TO '{url}' CONTINUOUS RATE_LIMIT = 1 MB/SECOND"))
             });
-            until("the backup is running", || Ok(!bank("SHOW BACKUPS WHERE Percent > 0")?.is_empty()))?;
-            bucket.disappear();
+            wait_until("the backup is running", || Ok(!bank("SHOW BACKUPS WHERE Percent > 0")?.is_empty()))?;
+            bucket.disconnect();
             all.kv.iter_mut().try_for_each(|store| store.restart())?;
-            bucket.appear()?;
+            bucket.connect()?;
             first.join().ok().context("no backup")??;
             for step in 0..8 {
                 match step {
                     0 => drop(all.shell.run(&format!("seq 20000 >bank.imported.csv; rutile import --server 127.0.0.1:{port} bank.imported.csv"))?),
                     1 => drop(bank("ALTER TABLE account ADD INDEX (balance)")?),
-                    2 => bucket.disappear(),
+                    2 => bucket.disconnect(),
                     3 => drop(bank("TRUNCATE transfer")?),
                     4 => {
                         all.kv[1].restart()?;
                         all.sql[1..].iter_mut().try_for_each(|server| server.restart())?;
-                        until("the error is reported", || Ok(bank("SHOW BACKUPS")?.contains("cannot be used")))?;
-                        bucket.appear()?;
+                        wait_until("the error is reported", || Ok(bank("SHOW BACKUPS")?.contains("cannot be used")))?;
+                        bucket.connect()?;
                     }
                     // Wait long enough for the stores to serve changes from their change journals.
                     _ => std::thread::sleep(Duration::from_secs(5)),
                 }
                 std::thread::sleep(Duration::from_millis(rand::random_range(1000..2000)));
-                moments.push(moment(&bank)?);
+                restore_points.push(restore_point(&bank)?);
             }
             anyhow::Ok(())
         };
-        let done = course();
+        let done = scenario();
         ended.store(true, Ordering::Relaxed);
         done
     })?;
-    let last = &moments[moments.len() - 1].0;
-    until("the log has caught up", || {
+    let last = &restore_points[restore_points.len() - 1].0;
+    wait_until("the log has caught up", || {
         Ok(!bank(&format!("SHOW BACKUPS WHERE State = 'continuous' AND Until_UTC > '{last}'"))?.is_empty())
     })?;
-    for (at, (time, sums)) in moments.iter().enumerate() {
+    for (at, (time, sums)) in restore_points.iter().enumerate() {
         bank(&format!("RESTORE DATABASE bank AS then{at} FROM '{url}' AS OF TIMESTAMP '{time}'"))?;
         let found = bank(&format!("USE then{at}; ADMIN CHECK TABLE account, transfer; {SUMS}"))?;
         ensure!(
@@ -220,17 +223,20 @@ fn any_moment_of_a_bank_comes_back_whatever_fails() -> Result<()> {
         ensure!(bank(&format!("SELECT COUNT(*) FROM then{at}.imported"))? == "20000");
         ensure!(bank(&format!("SHOW INDEX FROM then{at}.account"))?.contains("balance") == (at >= 1));
     }
-    refused(
+    expect_failure(
         bank(&format!("RESTORE DATABASE bank AS later FROM '{url}' AS OF TIMESTAMP NOW() + INTERVAL 1 HOUR")),
         "does not include",
     )?;
-    has(&all.shell.run(&format!("rutile backup stop '{url}' --server 127.0.0.1:{port}"))?, "was stopped")?;
-    has(&all.shell.run(&format!("rutile backup verify '{url}'"))?, "is good")
+    expect_contains(
+        &all.shell.run(&format!("rutile backup stop '{url}' --server 127.0.0.1:{port}"))?,
+        "was stopped",
+    )?;
+    expect_contains(&all.shell.run(&format!("rutile backup verify '{url}'"))?, "is good")
 }
 
 /// Returns a recent millisecond in which nothing was committed, and the sums that the cluster reports as of
 /// then.
-fn moment(bank: &impl Fn(&str) -> Result<String>) -> Result<(String, String)> {
+fn restore_point(bank: &impl Fn(&str) -> Result<String>) -> Result<(String, String)> {
     loop {
         let time = bank("SELECT NOW(3) - INTERVAL 0.5 SECOND")?;
         let sums = |ms| {

@@ -5,15 +5,15 @@ use anyhow::Result;
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::tools;
 
-use super::machines::{Machines, source};
+use super::machines::{TlsCluster, source};
 
 #[test]
-fn shows_what_happens_on_all_servers() -> Result<()> {
+fn console_shows_activity_of_all_servers() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     if !tools::have("chromium") {
         return Ok(());
     }
-    let mut all = Machines::start(3)?;
+    let mut all = TlsCluster::start(3)?;
     let (script, sql, console) =
         (source("tests/clients/python/console.py"), all.sql[0].port, all.other_ports[1][2]);
     println!("{}", all.shell.run(&format!("python -B {} work {sql} {console}", script.display()))?);

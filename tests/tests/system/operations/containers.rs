@@ -12,7 +12,7 @@ fn read(name: &str) -> Result<String> {
 
 /// The binary accepts the command line of every service.
 #[test]
-fn the_commands_of_the_compose_file_are_understood() -> Result<()> {
+fn compose_file_commands_are_valid() -> Result<()> {
     let compose = read("docker-compose.yml")?;
     let commands: Vec<&str> =
         compose.lines().filter_map(|line| line.trim().strip_prefix("command: ")).collect();

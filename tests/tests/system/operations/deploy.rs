@@ -2,17 +2,17 @@
 
 use anyhow::{Result, ensure};
 
-use super::machines::{Machines, Shell, has, refused, source, sql};
+use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, source, sql};
 
 #[test]
-fn kubernetes_and_the_binary_understand_the_manifests() -> Result<()> {
+fn kubernetes_manifests_are_valid() -> Result<()> {
     let (shell, file) = (Shell::new()?, source("deploy/kubernetes.yaml"));
     let validate = |edit: &str| {
         shell
             .run(&format!("sed '{edit}' {} >all.yaml; kubernetes-validate --strict all.yaml", file.display()))
     };
-    refused(validate("s/readinessProbe/readyProbe/"), "readyProbe")?;
-    has(&validate("")?, "poddisruptionbudget")?;
+    expect_failure(validate("s/readinessProbe/readyProbe/"), "readyProbe")?;
+    expect_contains(&validate("")?, "poddisruptionbudget")?;
     let pods = "(d['spec']['template']['spec'] for d in yaml.safe_load_all(open('all.yaml')) if 'template' in d['spec'])";
     let lines = shell.run(&format!(
         "python -c \"import yaml; [print(*pod['containers'][0]['args']) for pod in {pods}]\""
@@ -24,8 +24,8 @@ fn kubernetes_and_the_binary_understand_the_manifests() -> Result<()> {
 }
 
 #[test]
-fn dashboard_and_alerts_name_metrics_that_there_are() -> Result<()> {
-    let all = Machines::start(1)?;
+fn dashboard_and_alerts_use_existing_metrics() -> Result<()> {
+    let all = TlsCluster::start(1)?;
     sql(all.sql[0].port, "CREATE DATABASE d")?;
     let ports =
         [all.pd[0].port, all.other_ports[0][1], all.other_ports[0][2]].map(|port| port.to_string()).join(",");

@@ -4,11 +4,11 @@ use anyhow::{Result, ensure};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
 use rutile_tests::process::Playground;
-use rutile_tests::wait::until;
+use rutile_tests::wait::wait_until;
 
-use super::machines::{Aside, Shell, has, source, sql};
+use super::machines::{BackgroundCommand, Shell, expect_contains, source, sql};
 
-fn moves_in(shell: &Shell, from: u16) -> Result<()> {
+fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
     let mut db = Playground::start()?;
     let (to, script) = (db.ports.sql, std::fs::read_to_string(source("tests/clients/sql/moving.sql"))?);
     let [tables, rows, changes] = script.split("-- part\n").collect::<Vec<_>>()[..] else {
@@ -19,16 +19,16 @@ fn moves_in(shell: &Shell, from: u16) -> Result<()> {
         "sysbench oltp_write_only --mysql-host=127.0.0.1 --mysql-port={from} --mysql-user=root --mysql-db=moving --table-size=2000"
     );
     shell.run(&format!("{sysbench} prepare"))?;
-    let load = shell.aside(&format!("{sysbench} --threads=2 --rate=10 --time=600 run >/dev/null"))?;
-    let follow = |until: &str| -> Result<Aside> {
+    let load = shell.spawn(&format!("{sysbench} --threads=2 --rate=10 --time=600 run >/dev/null"))?;
+    let follow = |until: &str| -> Result<BackgroundCommand> {
         shell.run("rm -f follow.log")?;
-        let following = shell.aside(&format!(
+        let following = shell.spawn(&format!(
             "rutile import --follow mysql://root@127.0.0.1:{from}/moving --server 127.0.0.1:{to} 2>follow.log"
         ))?;
         shell.wait("grep -E 'checksums|^rutile: ' follow.log || ! cat follow.log")?;
-        has(&shell.run("cat follow.log")?, until).map(|()| following)
+        expect_contains(&shell.run("cat follow.log")?, until).map(|()| following)
     };
-    let switch = |mut following: Aside| -> Result<(bool, String)> {
+    let cut_over = |mut following: BackgroundCommand| -> Result<(bool, String)> {
         shell.run(&format!("kill -INT {}", following.0.id()))?;
         Ok((following.0.wait()?.success(), shell.run("cat follow.log")?))
     };
@@ -38,16 +38,16 @@ fn moves_in(shell: &Shell, from: u16) -> Result<()> {
     db.stop()?;
     db.spawn()?;
     sql(from, "INSERT INTO moving.parent VALUES (99)")?;
-    until("replication resumes", || Ok(sql(to, "SELECT MAX(id) FROM moving.parent")? == "99"))?;
+    wait_until("replication resumes", || Ok(sql(to, "SELECT MAX(id) FROM moving.parent")? == "99"))?;
     drop(load);
-    let (is_well, said) = switch(following)?;
-    ensure!(is_well && said.contains("applications can now use"), "{said}");
+    let (succeeded, log) = cut_over(following)?;
+    ensure!(succeeded && log.contains("applications can now use"), "{log}");
     let all =
         "USE moving; SELECT * FROM sbtest1 ORDER BY id; SELECT * FROM child ORDER BY 1; SELECT * FROM seen";
     ensure!(sql(from, all)? == sql(to, all)?);
 
     sql(to, "UPDATE moving.sbtest1 SET k = k + 1 LIMIT 1")?;
-    ensure!(!switch(follow("DIFFER: moving.sbtest1")?)?.0);
+    ensure!(!cut_over(follow("DIFFER: moving.sbtest1")?)?.0);
     sql(from, "DROP DATABASE moving").map(drop)
 }
 
@@ -57,9 +57,9 @@ fn from_mariadb() -> Result<()> {
     let (shell, [port]) = (Shell::new()?, ports::free()?);
     let common = "--no-defaults --user=$(id -un) --datadir=$PWD/maria --innodb-log-file-size=8M";
     shell.run(&format!("mariadb-install-db {common} --auth-root-authentication-method=normal"))?;
-    let _server = shell.aside(&format!("mariadbd {common} --socket=$PWD/sock --bind-address=127.0.0.1 --port={port} --log-bin=log --binlog-format=ROW 2>maria.log"))?;
-    until("MariaDB is up", || sql(port, "DO 1").map(|_| true))?;
-    moves_in(&shell, port)
+    let _server = shell.spawn(&format!("mariadbd {common} --socket=$PWD/sock --bind-address=127.0.0.1 --port={port} --log-bin=log --binlog-format=ROW 2>maria.log"))?;
+    wait_until("MariaDB is up", || sql(port, "DO 1").map(|_| true))?;
+    migrate_from(&shell, port)
 }
 
 #[test]
@@ -69,5 +69,5 @@ fn from_mysql() -> Result<()> {
         eprintln!("SKIPPED: give a MySQL server as MYSQL_PEER=127.0.0.1:port");
         return Ok(());
     };
-    moves_in(&Shell::new()?, port)
+    migrate_from(&Shell::new()?, port)
 }

@@ -6,17 +6,17 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Result, bail, ensure};
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::process::Process;
-use rutile_tests::wait::until;
+use rutile_tests::process::ServerProcess;
+use rutile_tests::wait::wait_until;
 use rutile_tests::{ports, process, tools};
 
 /// A temporary working directory for shell commands, with `rutile` on the PATH.
 pub struct Shell(tempfile::TempDir);
 
 /// A background command that is killed on drop.
-pub struct Aside(pub Child);
+pub struct BackgroundCommand(pub Child);
 
-impl Drop for Aside {
+impl Drop for BackgroundCommand {
     fn drop(&mut self) {
         self.0.kill().ok();
         self.0.wait().ok();
@@ -52,13 +52,13 @@ impl Shell {
         Ok(tools::run(&mut self.command(line)?)?.trim_end().to_owned())
     }
 
-    pub fn aside(&self, line: &str) -> Result<Aside> {
-        Ok(Aside(self.command(&format!("exec {line}"))?.spawn()?))
+    pub fn spawn(&self, line: &str) -> Result<BackgroundCommand> {
+        Ok(BackgroundCommand(self.command(&format!("exec {line}"))?.spawn()?))
     }
 
     /// Waits until a command succeeds.
     pub fn wait(&self, line: &str) -> Result<()> {
-        until(line, || self.run(&format!("sleep 0.1; {line}")).map(|_| true))
+        wait_until(line, || self.run(&format!("sleep 0.1; {line}")).map(|_| true))
     }
 }
 
@@ -81,17 +81,17 @@ pub fn sql(port: u16, statements: &str) -> Result<String> {
 }
 
 /// Checks that a command failed and that its output contains `words`.
-pub fn refused(done: Result<String>, words: &str) -> Result<()> {
-    match done {
+pub fn expect_failure(result: Result<String>, words: &str) -> Result<()> {
+    match result {
         Ok(printed) => bail!("did not fail with \"{words}\": {printed}"),
         Err(error) => {
             let all = format!("{error:#}");
-            has(all.split_once(" ended with ").map_or(&all, |(_, printed)| printed), words)
+            expect_contains(all.split_once(" ended with ").map_or(&all, |(_, printed)| printed), words)
         }
     }
 }
 
-pub fn has(text: &str, words: &str) -> Result<()> {
+pub fn expect_contains(text: &str, words: &str) -> Result<()> {
     ensure!(text.contains(words), "no \"{words}\" in: {text}");
     Ok(())
 }
@@ -105,26 +105,26 @@ pub fn numbers(count: u32) -> String {
 }
 
 /// Starts a `rutile` process with whitespace-separated arguments.
-pub fn start(shell: &Shell, name: &str, port: u16, line: &str) -> Result<Process> {
-    Process::start(shell.dir(), name, port, line.split_whitespace().map(str::to_owned).collect())
+pub fn start(shell: &Shell, name: &str, port: u16, line: &str) -> Result<ServerProcess> {
+    ServerProcess::start(shell.dir(), name, port, line.split_whitespace().map(str::to_owned).collect())
 }
 
-pub struct Machines {
-    pub pd: Vec<Process>,
-    pub kv: Vec<Process>,
-    pub sql: Vec<Process>,
+pub struct TlsCluster {
+    pub pd: Vec<ServerProcess>,
+    pub kv: Vec<ServerProcess>,
+    pub sql: Vec<ServerProcess>,
     /// Per machine: the PD peer port, the store's status port and the console port.
     pub other_ports: Vec<[u16; 3]>,
     /// PD endpoints in the format of `--pd`.
-    pub drivers: String,
+    pub pd_endpoints: String,
     /// Shell whose directory contains the certificates `authority`, `node`, `admin` and `client`.
     pub shell: Shell,
     _permit: Permit,
 }
 
-impl Machines {
+impl TlsCluster {
     /// Starts `count` machines with a GC life time of a few seconds.
-    pub fn start(count: usize) -> Result<Machines> {
+    pub fn start(count: usize) -> Result<TlsCluster> {
         let permit = Permit::acquire(Weight::Cluster);
         let shell = Shell::new()?;
         shell.run("rutile cert ca; rutile cert node node 127.0.0.1; rutile cert admin admin; rutile cert client client")?;
@@ -133,7 +133,7 @@ impl Machines {
         std::fs::write(shell.path("sql.toml"), "gc_life_time_seconds = 8")?;
         let ports: Vec<[u16; 6]> = (0..count).map(|_| ports::free()).collect::<Result<_, _>>()?;
         let list = |each: &dyn Fn(usize) -> String| (0..count).map(each).collect::<Vec<_>>().join(",");
-        let (drivers, members) = (
+        let (pd_endpoints, members) = (
             list(&|n| format!("127.0.0.1:{}", ports[n][0])),
             list(&|n| format!("pd{n}=https://127.0.0.1:{}", ports[n][3])),
         );
@@ -141,7 +141,7 @@ impl Machines {
         let role = |role: &str,
                     at: usize,
                     flags: &dyn Fn(usize, u16, u16) -> String|
-         -> Result<Vec<Process>> {
+         -> Result<Vec<ServerProcess>> {
             (0..count)
                 .map(|n| {
                     start(
@@ -153,8 +153,9 @@ impl Machines {
                 })
                 .collect()
         };
-        let addresses =
-            |port, status| format!("--addr 127.0.0.1:{port} --status-addr 127.0.0.1:{status} --pd {drivers}");
+        let addresses = |port, status| {
+            format!("--addr 127.0.0.1:{port} --status-addr 127.0.0.1:{status} --pd {pd_endpoints}")
+        };
         let pd = role("pd", 0, &|n, port, peer| {
             format!(
                 "--name pd{n} --data-dir {dir}/pd{n} --client-addr 127.0.0.1:{port} --peer-addr 127.0.0.1:{peer} --initial-cluster {members}"
@@ -166,12 +167,12 @@ impl Machines {
         let sql = role("sql", 2, &|_, port, status| {
             format!("--config {dir}/sql.toml {}", addresses(port, status))
         })?;
-        let machines = Machines {
+        let machines = TlsCluster {
             pd,
             kv,
             sql,
             other_ports: ports.iter().map(|all| [all[3], all[4], all[5]]).collect(),
-            drivers,
+            pd_endpoints,
             shell,
             _permit: permit,
         };
@@ -181,21 +182,21 @@ impl Machines {
 
     /// Runs a `rutile` command with the admin certificate.
     pub fn admin(&self, command: &str) -> Result<String> {
-        self.shell.run(&format!("rutile {command} --certs admin --pd {}", self.drivers))
+        self.shell.run(&format!("rutile {command} --certs admin --pd {}", self.pd_endpoints))
     }
 
     pub fn wait_for_replicas(&self) -> Result<()> {
-        let is_whole = |line: &str| {
+        let is_replicated = |line: &str| {
             line.matches('@').count() == self.kv.len() + 1
                 && !line.contains("learner")
                 && !line.contains("joint")
         };
-        until("every region has its replicas", || {
-            Ok(self.admin("ctl regions")?.lines().skip(1).all(is_whole))
+        wait_until("every region has its replicas", || {
+            Ok(self.admin("ctl regions")?.lines().skip(1).all(is_replicated))
         })
     }
 
-    pub fn processes(&self) -> impl Iterator<Item = &Process> {
+    pub fn processes(&self) -> impl Iterator<Item = &ServerProcess> {
         self.pd.iter().chain(&self.kv).chain(&self.sql)
     }
 }

@@ -9,15 +9,15 @@ use rutile_proto::release::Release;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
-use rutile_tests::wait::until;
+use rutile_tests::wait::wait_until;
 
-use super::machines::{Machines, Shell, has, refused, source, sql, start};
+use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, source, sql, start};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_costs_no_error_and_no_lock() -> Result<()> {
+async fn rolling_restart_causes_no_errors_and_loses_no_locks() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     use mysql_async::prelude::Queryable;
-    let mut all = Machines::start(3)?;
+    let mut all = TlsCluster::start(3)?;
     let port = all.sql[0].port;
     sql(port, "CREATE DATABASE sbtest; CREATE TABLE sbtest.held (id INT PRIMARY KEY) SELECT 1 AS id")?;
     let mut holder = rutile_tests::process::connect(port, "sbtest").await?;
@@ -29,7 +29,7 @@ async fn a_rolling_restart_costs_no_error_and_no_lock() -> Result<()> {
     all.shell.run(&format!("{sysbench} prepare"))?;
     let mut load = all
         .shell
-        .aside(&format!("{sysbench} --threads=4 --time=600 --report-interval=1 run >load.log 2>&1"))?;
+        .spawn(&format!("{sysbench} --threads=4 --time=600 --report-interval=1 run >load.log 2>&1"))?;
     for n in 0..3 {
         for process in
             [&mut all.pd[n], &mut all.kv[n]].into_iter().chain(all.sql.get_mut(n).filter(|_| n > 0))
@@ -38,8 +38,8 @@ async fn a_rolling_restart_costs_no_error_and_no_lock() -> Result<()> {
             process.stop()?;
             process.restart()?;
         }
-        has(&all.kv[n].log(), "leader transfer finished remaining=0")?;
-        refused(sql(port, "SELECT * FROM sbtest.held FOR UPDATE NOWAIT"), "3572")?;
+        expect_contains(&all.kv[n].log(), "leader transfer finished remaining=0")?;
+        expect_failure(sql(port, "SELECT * FROM sbtest.held FOR UPDATE NOWAIT"), "3572")?;
     }
     holder.query_drop("DELETE FROM held; COMMIT").await?;
     ensure!(load.0.try_wait()?.is_none(), "{}", all.shell.run("cat load.log")?);
@@ -47,16 +47,16 @@ async fn a_rolling_restart_costs_no_error_and_no_lock() -> Result<()> {
 }
 
 /// Replaces a lost machine's PD member with an empty one.
-fn replace_driver(all: &mut Machines, n: usize) -> Result<()> {
+fn replace_pd_member(all: &mut TlsCluster, n: usize) -> Result<()> {
     all.shell.run(&format!("rm -rf pd{n}"))?;
     all.pd[n].args.push("--replace".to_owned());
     all.pd[n].restart()?;
-    until("it has the state", || Ok(all.pd[n].log().contains("installed a snapshot")))
+    wait_until("it has the state", || Ok(all.pd[n].log().contains("installed a snapshot")))
 }
 
 #[test]
-fn all_placement_drivers_are_replaced_in_turn() -> Result<()> {
-    let mut all = Machines::start(3)?;
+fn all_pd_members_can_be_replaced_in_turn() -> Result<()> {
+    let mut all = TlsCluster::start(3)?;
     sql(all.sql[0].port, "CREATE DATABASE d; CREATE TABLE d.t (n INT)")?;
     for n in 0..3 {
         all.pd[n].kill();
@@ -67,22 +67,22 @@ fn all_placement_drivers_are_replaced_in_turn() -> Result<()> {
         for arg in all.pd[n..].iter_mut().flat_map(|member| &mut member.args) {
             *arg = arg.replace(&format!(":{old}"), &format!(":{new}"));
         }
-        replace_driver(&mut all, n)?;
+        replace_pd_member(&mut all, n)?;
         sql(all.sql[0].port, "INSERT INTO d.t VALUES (1)")?;
     }
     all.pd.iter_mut().try_for_each(|member| member.restart())?;
-    until("it serves", || Ok(sql(all.sql[0].port, "SELECT COUNT(*) FROM d.t")? == "3"))
+    wait_until("it serves", || Ok(sql(all.sql[0].port, "SELECT COUNT(*) FROM d.t")? == "3"))
 }
 
 #[test]
 fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
-    let mut all = Machines::start(3)?;
+    let mut all = TlsCluster::start(3)?;
     let port = all.sql[0].port;
     // With only two stores up, the survivor takes part in every write.
     all.kv[2].kill();
     sql(port, &format!("source {}", source("tests/releases/shop.sql").display()))?;
     let recover = "rutile recover --pd-dir pd0 --kv-dir kv0";
-    refused(all.shell.run(recover), "stop it first")?;
+    expect_failure(all.shell.run(recover), "stop it first")?;
     all.pd.iter_mut().chain(&mut all.kv).chain(&mut all.sql).for_each(|process| process.kill());
     all.shell.run(recover)?;
     for process in [&mut all.pd[0], &mut all.kv[0], &mut all.sql[0]] {
@@ -99,15 +99,15 @@ fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
         "abandoned members must not rejoin"
     );
     for n in 1..3 {
-        replace_driver(&mut all, n)?;
+        replace_pd_member(&mut all, n)?;
         all.shell.run(&format!("rm -rf kv{n}"))?;
         all.kv[n].restart()?;
     }
     all.wait_for_replicas()?;
     all.pd[0].kill();
     all.kv[0].kill();
-    until("the new ones serve", || Ok(sql(port, "SELECT COUNT(*) FROM shop.item")? == "2000"))?;
-    refused(all.admin("doctor"), "is unreachable")
+    wait_until("the new ones serve", || Ok(sql(port, "SELECT COUNT(*) FROM shop.item")? == "2000"))?;
+    expect_failure(all.admin("doctor"), "is unreachable")
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn data_and_backups_of_past_releases_open() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_clusters_release_is_that_of_its_oldest_store_and_never_goes_back() -> Result<()> {
+async fn cluster_release_follows_oldest_store_and_never_decreases() -> Result<()> {
     let cluster = Cluster::start()?;
     let mut pd = PdClient::connect(format!("http://127.0.0.1:{}", cluster.pds[0].port)).await?;
     let cluster_id = pd
@@ -170,17 +170,17 @@ async fn the_clusters_release_is_that_of_its_oldest_store_and_never_goes_back() 
     let region =
         Some(metapb::Region { id: 3, region_epoch: Some(Default::default()), peers, ..Default::default() });
     pd.bootstrap(BootstrapRequest { header: header(), store: store(1, "0.1.0"), region }).await?;
-    let (new, reached) = (Release::own().store_version(), Release::own().series().to_string());
-    for (id, version, is_taken, release) in [
+    let (new, reached) = (Release::current().store_version(), Release::current().series().to_string());
+    for (id, version, is_accepted, release) in [
         (2, &*new, true, "0.1.0"),
         (2, "0.1.0", true, "0.1.0"),
         (2, &new, true, "0.1.0"),
         (1, &new, true, &reached),
         (1, "0.1.0", false, &reached),
     ] {
-        let answer =
+        let response =
             pd.put_store(PutStoreRequest { header: header(), store: store(id, version) }).await?.into_inner();
-        ensure!(answer.header.unwrap_or_default().error.is_none() == is_taken);
+        ensure!(response.header.unwrap_or_default().error.is_none() == is_accepted);
         ensure!(pd.get_members(GetMembersRequest::default()).await?.into_inner().cluster_release == release);
     }
     Ok(())

@@ -3,9 +3,9 @@
 
 use anyhow::{Context, Result, ensure};
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::wait::until;
+use rutile_tests::wait::wait_until;
 
-use super::machines::{Machines, source, sql};
+use super::machines::{TlsCluster, source, sql};
 
 /// Allows for what an idle cluster adds to its memtables in an hour.
 const GROWTH_KB_MAX: u64 = 64 << 10;
@@ -21,10 +21,10 @@ fn size(pid: u32) -> Result<(u64, u64)> {
 }
 
 #[test]
-fn nonsense_at_every_port_does_no_harm() -> Result<()> {
+fn fuzzing_every_port_does_no_harm() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let seconds: u64 = std::env::var("PORT_FUZZ_SECONDS").map_or(Ok(20), |seconds| seconds.parse())?;
-    let all = Machines::start(3)?;
+    let all = TlsCluster::start(3)?;
     let (mysql, [peer, status, console]) = (all.sql[0].port, all.other_ports[0]);
     sql(
         mysql,
@@ -35,15 +35,15 @@ fn nonsense_at_every_port_does_no_harm() -> Result<()> {
         source("tests/clients/python/strangers.py"),
         format!("{mysql} {} {peer} {} {status} {console}", all.pd[0].port, all.kv[0].port),
     );
-    let talk = |seconds| all.shell.run(&format!("python -B {} {seconds} {ports}", script.display()));
-    println!("{}", talk(seconds / 10)?);
-    let talked_to = [&all.pd[0], &all.kv[0], &all.sql[0]];
-    let before = talked_to.map(|process| size(process.pid()));
-    println!("{}", talk(seconds - seconds / 10)?);
-    for (process, before) in talked_to.into_iter().zip(before) {
+    let fuzz = |seconds| all.shell.run(&format!("python -B {} {seconds} {ports}", script.display()));
+    println!("{}", fuzz(seconds / 10)?);
+    let targets = [&all.pd[0], &all.kv[0], &all.sql[0]];
+    let before = targets.map(|process| size(process.pid()));
+    println!("{}", fuzz(seconds - seconds / 10)?);
+    for (process, before) in targets.into_iter().zip(before) {
         let (kb, files) = before?;
         println!("{}: KB and files {:?}, then {:?}", process.name, (kb, files), size(process.pid())?);
-        until("memory and open files are back within bounds", || {
+        wait_until("memory and open files are back within bounds", || {
             size(process.pid()).map(|now| now.0 < kb + GROWTH_KB_MAX && now.1 < files + MORE_FILES_MAX)
         })?;
         ensure!(!process.log().contains("panicked"), "{}", all.shell.run("grep -A3 -m3 panicked *.log")?);

@@ -2,13 +2,16 @@
 
 use anyhow::{Result, ensure};
 
-use super::machines::{Machines, Shell, has, refused, sql};
+use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, sql};
 
 /// Returns the headers and body of a response. `cert_dir` is the client certificate's directory, or empty for
 /// none.
-fn curl(shell: &Shell, who: &str, port: u16, path: &str) -> Result<String> {
-    let certificate =
-        if who.is_empty() { String::new() } else { format!("--cert {who}/tls.crt --key {who}/tls.key") };
+fn curl(shell: &Shell, cert_dir: &str, port: u16, path: &str) -> Result<String> {
+    let certificate = if cert_dir.is_empty() {
+        String::new()
+    } else {
+        format!("--cert {cert_dir}/tls.crt --key {cert_dir}/tls.key")
+    };
     let grpc = if path.contains("pb.") { "-H 'content-type: application/grpc' -d ''" } else { "" };
     shell.run(&format!(
         "curl -isS -m 20 --cacert authority/ca.crt {certificate} {grpc} https://127.0.0.1:{port}{path}"
@@ -16,7 +19,7 @@ fn curl(shell: &Shell, who: &str, port: u16, path: &str) -> Result<String> {
 }
 
 #[test]
-fn a_process_stays_on_its_machine_without_certificates() -> Result<()> {
+fn external_address_requires_certificates() -> Result<()> {
     let shell = Shell::new()?;
     for line in [
         "playground --host 0.0.0.0",
@@ -24,23 +27,23 @@ fn a_process_stays_on_its_machine_without_certificates() -> Result<()> {
         "kv --addr 0.0.0.0:0",
         "sql --status-addr 0.0.0.0:0",
     ] {
-        refused(shell.run(&format!("timeout 20 rutile {line}")), "--insecure")?;
+        expect_failure(shell.run(&format!("timeout 20 rutile {line}")), "--insecure")?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_certificate_opens_what_is_its_own() -> Result<()> {
-    let all = Machines::start(1)?;
+async fn certificate_roles_limit_access() -> Result<()> {
+    let all = TlsCluster::start(1)?;
     let (shell, pd, kv, [_, status, console]) =
         (&all.shell, all.pd[0].port, all.kv[0].port, all.other_ports[0]);
     for port in [pd, status, console] {
-        has(&curl(shell, "", port, "/status")?, "\"version\"")?;
-        has(&curl(shell, "", port, "/metrics")?, "rutile_certificate_expiry")?;
+        expect_contains(&curl(shell, "", port, "/status")?, "\"version\"")?;
+        expect_contains(&curl(shell, "", port, "/metrics")?, "rutile_certificate_expiry")?;
     }
-    has(&curl(shell, "node", console, "/cluster")?, "location: /login")?;
+    expect_contains(&curl(shell, "node", console, "/cluster")?, "location: /login")?;
     let roles = ["", "client", "admin", "node"];
-    for (port, path, least) in [
+    for (port, path, min_rank) in [
         (pd, "/pdpb.PD/GetMembers", 1),
         (pd, "/etcdserverpb.KV/DeleteRange", 2),
         (pd, "/pdpb.PD/UpdateGCSafePoint", 2),
@@ -52,58 +55,63 @@ async fn each_certificate_opens_what_is_its_own() -> Result<()> {
         (kv, "/tikvpb.Tikv/BatchRaft", 3),
         (kv, "/tikvpb.Tikv/Snapshot", 3),
     ] {
-        for (rank, who) in roles.into_iter().enumerate() {
-            let answer = curl(shell, who, port, path);
+        for (rank, role) in roles.into_iter().enumerate() {
+            let response = curl(shell, role, port, path);
             ensure!(
-                answer.as_ref().is_ok_and(|answer| !answer.contains("certificate")) == (rank >= least),
-                "{who} at {path}: {answer:?}"
+                response.as_ref().is_ok_and(|response| !response.contains("certificate"))
+                    == (rank >= min_rank),
+                "{role} at {path}: {response:?}"
             );
         }
     }
-    refused(
-        shell.run(&format!("rutile ctl --certs client --pd {} stores", all.drivers)),
+    expect_failure(
+        shell.run(&format!("rutile ctl --certs client --pd {} stores", all.pd_endpoints)),
         "rutile cert admin",
     )?;
-    refused(shell.run(&format!("rutile ctl --pd {} stores", all.drivers)), "--certs")?;
-    refused(shell.run("timeout 20 rutile kv --certs admin"), "rutile cert node")?;
+    expect_failure(shell.run(&format!("rutile ctl --pd {} stores", all.pd_endpoints)), "--certs")?;
+    expect_failure(shell.run("timeout 20 rutile kv --certs admin"), "rutile cert node")?;
 
     let config = tikv_client::Config::default().with_security(
         shell.path("client/ca.crt"),
         shell.path("client/tls.crt"),
         shell.path("client/tls.key"),
     );
-    let client = tikv_client::TransactionClient::new_with_config(vec![all.drivers.clone()], config).await?;
+    let client =
+        tikv_client::TransactionClient::new_with_config(vec![all.pd_endpoints.clone()], config).await?;
     let mut txn = client.begin_pessimistic().await?;
     txn.put("k".to_owned(), "v").await?;
     txn.commit().await?;
-    has(&all.admin("ctl mvcc k")?, "\"v\"")
+    expect_contains(&all.admin("ctl mvcc k")?, "\"v\"")
 }
 
 #[test]
-fn certificates_that_are_expired_wrong_or_foreign_are_refused_and_new_ones_taken() -> Result<()> {
-    let all = Machines::start(1)?;
+fn invalid_certificates_are_rejected_and_renewed_ones_reloaded() -> Result<()> {
+    let all = TlsCluster::start(1)?;
     let (shell, kv) = (&all.shell, all.kv[0].port);
     shell.run("rutile cert node expired 127.0.0.1 --days 0; rutile cert ca other; rutile cert node foreign 127.0.0.1 --ca other; sleep 1.1")?;
-    has(&curl(shell, "admin", kv, "/vitals")?, "now_ms")?;
+    expect_contains(&curl(shell, "admin", kv, "/vitals")?, "now_ms")?;
     for who in ["expired", "foreign"] {
         ensure!(curl(shell, who, kv, "/vitals").is_err(), "{who} was accepted");
     }
-    refused(shell.run("timeout 20 rutile kv --certs expired"), "expired")?;
-    refused(shell.run(&format!("rutile ctl --certs foreign --pd {} tso", all.drivers)), "UnknownIssuer")?;
+    expect_failure(shell.run("timeout 20 rutile kv --certs expired"), "expired")?;
+    expect_failure(
+        shell.run(&format!("rutile ctl --certs foreign --pd {} tso", all.pd_endpoints)),
+        "UnknownIssuer",
+    )?;
     let by_name = format!("rutile ctl --certs admin --pd localhost:{} tso", all.pd[0].port);
-    refused(shell.run(&by_name), "not valid for name")?;
+    expect_failure(shell.run(&by_name), "not valid for name")?;
 
     shell.run("cp foreign/tls.key node/")?;
     all.admin("ctl tso")?;
     shell.run("rutile cert node node 127.0.0.1 localhost --days 3")?;
     shell.run(&by_name)?;
     shell.run(&format!("mysql --no-defaults -h localhost --protocol tcp -P {} -u root --ssl-ca authority/ca.crt --ssl-verify-server-cert -e 'DO 1'", all.sql[0].port))?;
-    refused(all.admin("doctor"), "or its CA expires in")
+    expect_failure(all.admin("doctor"), "or its CA expires in")
 }
 
 #[test]
-fn the_audit_log_has_log_ins_and_grants_and_no_log_has_a_secret() -> Result<()> {
-    let all = Machines::start(1)?;
+fn audit_log_records_logins_and_grants_without_secrets() -> Result<()> {
+    let all = TlsCluster::start(1)?;
     let port = all.sql[0].port;
     sql(
         port,
@@ -113,8 +121,8 @@ fn the_audit_log_has_log_ins_and_grants_and_no_log_has_a_secret() -> Result<()> 
         all.shell
             .run(&format!("mysql --no-defaults -h127.0.0.1 -P{port} -ueve -p{password} -e \"{statement}\""))
     };
-    refused(as_eve("hunter3", "DO 1"), "1045")?;
-    refused(
+    expect_failure(as_eve("hunter3", "DO 1"), "1045")?;
+    expect_failure(
         as_eve(
             "hunter2",
             "BACKUP DATABASE * TO 's3://b/f?secret-access-key=hunter4' ENCRYPTION_PASSWORD = 'hunter5'",
@@ -125,7 +133,7 @@ fn the_audit_log_has_log_ins_and_grants_and_no_log_has_a_secret() -> Result<()> 
     for words in
         ["CREATE USER eve", "GRANT SELECT ON *.* TO eve", "\"error\":1045", "\"error\":1227", "s3://b/f"]
     {
-        has(&logs, words)?;
+        expect_contains(&logs, words)?;
     }
     ensure!(!logs.contains("hunter") && !logs.contains("PRIVATE KEY"), "{logs}");
     Ok(())

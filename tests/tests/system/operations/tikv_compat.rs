@@ -15,7 +15,7 @@ use bytes::{Buf, BytesMut};
 use futures::{StreamExt, stream};
 use mysql_async::prelude::Queryable;
 use prost::Message;
-use rutile_net::{Dial, Door};
+use rutile_net::{AccessPolicy, Dial};
 use rutile_proto::kvrpcpb::Op;
 use rutile_proto::release::Release;
 use rutile_proto::tikvpb::BatchCommandsRequest;
@@ -23,20 +23,20 @@ use rutile_proto::tikvpb::batch_commands_request::request::Cmd;
 use rutile_proto::{meta_storagepb as meta, pdpb, resource_manager as resources};
 use rutile_tests::cluster::Cluster;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::wait::until;
+use rutile_tests::wait::wait_until;
 use rutile_tests::{ports, process};
 use tonic::Status;
 use tonic::transport::Channel;
 use tower::ServiceExt;
 
-use super::machines::{Shell, has, numbers, refused, source, sql, start};
+use super::machines::{Shell, expect_contains, expect_failure, numbers, source, sql, start};
 
-static OFFENCES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static VIOLATIONS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 /// Simulates the network latency of a real cluster.
 const STATUS_DELAY: Duration = Duration::from_millis(200);
 
 /// Validates a request, and returns the message to forward.
-async fn judge(method: &str, message: Bytes) -> Result<Vec<u8>> {
+async fn validate_request(method: &str, message: Bytes) -> Result<Vec<u8>> {
     match method {
         "Bootstrap" | "PutStore" => {
             let mut request = pdpb::BootstrapRequest::decode(message)?;
@@ -70,7 +70,7 @@ async fn judge(method: &str, message: Bytes) -> Result<Vec<u8>> {
     Ok(message.into())
 }
 
-async fn pass(to: Channel, request: Request) -> Result<Response> {
+async fn forward(to: Channel, request: Request) -> Result<Response> {
     let (mut head, body) = request.into_parts();
     let method = head.uri.path().rsplit('/').next().unwrap_or_default().to_owned();
     let messages = stream::try_unfold(
@@ -81,9 +81,9 @@ async fn pass(to: Channel, request: Request) -> Result<Response> {
                 read.extend(more?);
             }
             let len = read.split_to(5).split_off(1).get_u32() as usize;
-            let message = judge(&method, read.split_to(len).freeze())
+            let message = validate_request(&method, read.split_to(len).freeze())
                 .await
-                .inspect_err(|offence| OFFENCES.lock().unwrap().push(offence.to_string()))?;
+                .inspect_err(|violation| VIOLATIONS.lock().unwrap().push(violation.to_string()))?;
             Ok(Some((
                 [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat(),
                 (body, read, method),
@@ -91,9 +91,9 @@ async fn pass(to: Channel, request: Request) -> Result<Response> {
         },
     );
     head.version = axum::http::Version::HTTP_2;
-    let answer =
+    let response =
         to.oneshot(Request::from_parts(head, tonic::body::Body::new(Body::from_stream(messages)))).await?;
-    let (head, body) = answer.into_parts();
+    let (head, body) = response.into_parts();
     let (first, rest) = http_body_util::BodyStream::new(body).into_future().await;
     Ok(Response::from_parts(
         head,
@@ -104,12 +104,12 @@ async fn pass(to: Channel, request: Request) -> Result<Response> {
 async fn proxy(port: u16, to: u16) -> Result<()> {
     let to = rutile_net::endpoint(&format!("127.0.0.1:{to}"))?.dial_lazy();
     let router = axum::Router::new().fallback(async move |request| {
-        pass(to, request).await.unwrap_or_else(|error| Status::unavailable(error.to_string()).into_http())
+        forward(to, request).await.unwrap_or_else(|error| Status::unavailable(error.to_string()).into_http())
     });
     tokio::spawn(rutile_net::serve(
         tokio::net::TcpListener::bind(("127.0.0.1", port)).await?,
         router,
-        Door::OPEN,
+        AccessPolicy::OPEN,
         std::future::pending(),
         drop,
     ));
@@ -117,12 +117,12 @@ async fn proxy(port: u16, to: u16) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sql_runs_on_stores_of_another_make() -> Result<()> {
+async fn sql_layer_runs_on_tikv() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
     let (shell, [pd, own_pd, kv, own_kv, port]) = (Shell::new()?, ports::free()?);
     proxy(pd, own_pd).await?;
     proxy(kv, own_kv).await?;
-    let (dir, driver) = (shell.dir().display(), format!("--pd 127.0.0.1:{pd}"));
+    let (dir, pd_flag) = (shell.dir().display(), format!("--pd 127.0.0.1:{pd}"));
     let _processes = [
         start(
             &shell,
@@ -137,14 +137,14 @@ async fn sql_runs_on_stores_of_another_make() -> Result<()> {
             "kv",
             own_kv,
             &format!(
-                "kv --data-dir {dir}/kv --addr 127.0.0.1:{own_kv} --advertise-addr 127.0.0.1:{kv} {driver}"
+                "kv --data-dir {dir}/kv --addr 127.0.0.1:{own_kv} --advertise-addr 127.0.0.1:{kv} {pd_flag}"
             ),
         )?,
         start(
             &shell,
             "sql",
             port,
-            &format!("sql --addr 127.0.0.1:{port} --status-addr 127.0.0.1:0 {driver}"),
+            &format!("sql --addr 127.0.0.1:{port} --status-addr 127.0.0.1:0 {pd_flag}"),
         )?,
     ];
     let shop = |statements: &str| sql(port, &format!("USE shop; {statements}"));
@@ -157,8 +157,8 @@ async fn sql_runs_on_stores_of_another_make() -> Result<()> {
         "ALTER TABLE big ADD UNIQUE (v); ALTER TABLE big MODIFY v INT; ANALYZE TABLE big; ADMIN CHECK TABLE big, item",
     )?;
     ensure!(shop("SELECT COUNT(*), SUM(v) FROM big WHERE v % 2 GROUP BY v > 0")? == "10000\t100000000");
-    refused(shop(&format!("BACKUP DATABASE shop TO 'file://{dir}/backup'")), "mysqldump")?;
-    until("heartbeats come", || {
+    expect_failure(shop(&format!("BACKUP DATABASE shop TO 'file://{dir}/backup'")), "mysqldump")?;
+    wait_until("heartbeats come", || {
         Ok(!shell.run(&format!("curl -s 127.0.0.1:{own_pd}/metrics"))?.contains("region_heartbeats_total 0"))
     })?;
 
@@ -166,23 +166,23 @@ async fn sql_runs_on_stores_of_another_make() -> Result<()> {
     let serializable = "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; BEGIN; SELECT * FROM big WHERE id > 19990; UPDATE item SET stock = stock + 1 WHERE id = 1";
     other.query_drop(format!("{serializable}; COMMIT; {serializable}")).await?;
     for begin in ["DO 0", "BEGIN"] {
-        let begun = std::time::Instant::now();
-        refused(
+        let started = std::time::Instant::now();
+        expect_failure(
             shop(&format!(
                 "SET innodb_lock_wait_timeout = 1; {begin}; UPDATE item SET stock = 0 WHERE id = 1"
             )),
             "1205",
         )?;
-        println!("a lock is waited for {:?}", begun.elapsed());
+        println!("a lock is waited for {:?}", started.elapsed());
     }
     shop("INSERT INTO big VALUES (30000, 0)")?;
-    has(&format!("{:?}", other.query_drop("COMMIT").await), "1213")?;
-    assert_eq!(*OFFENCES.lock().unwrap(), [""; 0]);
+    expect_contains(&format!("{:?}", other.query_drop("COMMIT").await), "1213")?;
+    assert_eq!(*VIOLATIONS.lock().unwrap(), [""; 0]);
     Ok(())
 }
 
 #[tokio::test]
-async fn the_placement_driver_answers_what_tikv_asks() -> Result<()> {
+async fn pd_serves_requests_that_tikv_sends() -> Result<()> {
     let cluster = Cluster::start()?;
     let channel = rutile_net::endpoint(&format!("127.0.0.1:{}", cluster.pds[0].port))?.dial().await?;
     let mut pd = pdpb::pd_client::PdClient::new(channel.clone());
@@ -212,12 +212,12 @@ async fn the_placement_driver_answers_what_tikv_asks() -> Result<()> {
     });
     let found = storage.get(meta::GetRequest { key: key(), ..Default::default() }).await?.into_inner();
     let start_revision = found.header.unwrap_or_default().revision + 1;
-    let mut news = storage
+    let mut watch = storage
         .watch(meta::WatchRequest { key: key(), start_revision, ..Default::default() })
         .await?
         .into_inner();
     storage.put(meta::PutRequest { key: key(), value: "v".into(), ..Default::default() }).await?;
-    ensure!(news.message().await?.is_some_and(|told| told.events.len() == 1));
+    ensure!(watch.message().await?.is_some_and(|response| response.events.len() == 1));
     ensure!(
         storage.delete(meta::DeleteRequest { key: key(), ..Default::default() }).await?.into_inner().deleted
             == 1

@@ -29,16 +29,16 @@ async fn filled() -> Result<(Cluster, Conn, Conn)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_servers_fill_an_index_in() -> Result<()> {
+async fn all_servers_share_index_backfill() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let (cluster, mut conn, _) = filled().await?;
     conn.query_drop("ALTER TABLE t ADD INDEX k (k)").await?;
     conn.query_drop("ALTER TABLE t ADD UNIQUE u (k, twice)").await?;
     ensure!(cluster.sql[1].log().contains("backfill subtask finished"), "{}", cluster.sql[1].log());
     // The first and last rows have the same value.
-    let refused =
+    let error =
         conn.query_drop("ALTER TABLE t ADD UNIQUE twice (twice)").await.err().context("no duplicate")?;
-    ensure!(refused.to_string().contains("Duplicate entry '0'"), "{refused}");
+    ensure!(error.to_string().contains("Duplicate entry '0'"), "{error}");
     let mut changer = rutile_tests::process::connect(cluster.sql[0].port, "test").await?;
     let change = tokio::spawn(async move { changer.query_drop("ALTER TABLE t ADD INDEX p (pad, k)").await });
     while !change.is_finished() && jobs(&mut conn, "SCHEMA_STATE = 'write reorganization'").await?.is_empty()
@@ -52,7 +52,7 @@ async fn all_servers_fill_an_index_in() -> Result<()> {
 
 /// Starts an ALTER on the first server, rate-limited from the beginning. Returns the job id and the
 /// statement's task.
-async fn slowly(
+async fn start_throttled(
     cluster: &Cluster,
     conn: &mut Conn,
     change: &'static str,
@@ -73,18 +73,22 @@ async fn limit(conn: &mut Conn, job: u64, rows_per_s: u64) -> Result<()> {
 
 /// Kills the owner of a rate-limited job after `rows_before` rows. The new owner keeps the limit and resumes
 /// from the checkpoint.
-async fn goes_on_where_it_was(change: &'static str, rows_per_s: u64, rows_before: u64) -> Result<()> {
+async fn check_resumes_from_checkpoint(
+    change: &'static str,
+    rows_per_s: u64,
+    rows_before: u64,
+) -> Result<()> {
     let (cluster, _, mut conn) = filled().await?;
-    let (id, _) = slowly(&cluster, &mut conn, change, rows_per_s).await?;
+    let (id, _) = start_throttled(&cluster, &mut conn, change, rows_per_s).await?;
     while new_job(&mut conn).await?.rows < rows_before {
         conn.query_drop("UPDATE t SET k = k - 100000 WHERE id IN (1, 30000)").await?;
     }
     limit(&mut conn, id, 1).await?;
     cluster.sql[0].kill();
     // Unfinished work is redone.
-    let (mut rows, begun) = (ROWS, Instant::now());
+    let (mut rows, start) = (ROWS, Instant::now());
     while rows >= rows_before {
-        ensure!(begun.elapsed() < Duration::from_secs(60), "no server took over the job");
+        ensure!(start.elapsed() < Duration::from_secs(60), "no server took over the job");
         rows = new_job(&mut conn).await?.rows;
     }
     ensure!(rows > 500, "the job restarted: {rows} rows");
@@ -95,27 +99,27 @@ async fn goes_on_where_it_was(change: &'static str, rows_per_s: u64, rows_before
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_speed_of_a_job_is_changed_while_it_runs() -> Result<()> {
+async fn job_rate_limit_can_change_while_running() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
-    goes_on_where_it_was("ALTER TABLE t ADD INDEX k (k)", 1500, 6000).await
+    check_resumes_from_checkpoint("ALTER TABLE t ADD INDEX k (k)", 1500, 6000).await
 }
 
 /// A unique index backfill reads all rows at one timestamp, which the GC safe point has reached by the time
 /// of the failover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_older_than_the_life_time_of_versions_does_not_begin_anew() -> Result<()> {
-    goes_on_where_it_was("ALTER TABLE t ADD UNIQUE k (k)", 5000, 30_000).await
+async fn job_older_than_gc_life_time_does_not_restart() -> Result<()> {
+    check_resumes_from_checkpoint("ALTER TABLE t ADD UNIQUE k (k)", 5000, 30_000).await
 }
 
 /// The only store is down for longer than requests are retried. A job waits for it, and a table that was
 /// locked for a failed DROP becomes usable again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_outlast_an_outage_of_the_stores() -> Result<()> {
+async fn ddl_survives_store_outage() -> Result<()> {
     let (mut cluster, mut dropper, mut conn) = filled().await?;
     dropper.query_drop("CREATE TABLE kept (id INT PRIMARY KEY); INSERT INTO kept VALUES (1)").await?;
     let mut holder = rutile_tests::process::connect(cluster.sql[0].port, "test").await?;
     holder.query_drop("BEGIN; SELECT * FROM kept").await?;
-    let (id, change) = slowly(&cluster, &mut conn, "ALTER TABLE t ADD INDEX k (k)", 2000).await?;
+    let (id, change) = start_throttled(&cluster, &mut conn, "ALTER TABLE t ADD INDEX k (k)", 2000).await?;
     while new_job(&mut conn).await?.rows < 2000 {}
     let dropping =
         tokio::spawn(async move { dropper.query_drop("SET lock_wait_timeout = 3; DROP TABLE kept").await });

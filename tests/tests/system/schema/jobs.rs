@@ -6,7 +6,7 @@ use super::*;
 
 /// A row of ADMIN SHOW DDL JOBS.
 #[derive(Debug, Clone)]
-pub struct Job {
+pub struct JobRow {
     pub id: u64,
     table: String,
     schema_state: String,
@@ -15,41 +15,41 @@ pub struct Job {
     percent: Option<u64>,
 }
 
-pub async fn jobs(conn: &mut Conn, filter: &str) -> Result<Vec<Job>> {
+pub async fn jobs(conn: &mut Conn, filter: &str) -> Result<Vec<JobRow>> {
     let rows: Vec<mysql_async::Row> = conn.query(format!("ADMIN SHOW DDL JOBS WHERE {filter}")).await?;
     let job = |row: &mysql_async::Row| {
-        let lacks = || format!("a column is missing: {row:?}");
-        Ok(Job {
-            id: row.get("JOB_ID").with_context(lacks)?,
-            table: row.get("TABLE_NAME").with_context(lacks)?,
-            schema_state: row.get("SCHEMA_STATE").with_context(lacks)?,
-            rows: row.get("ROW_COUNT").with_context(lacks)?,
-            state: row.get("STATE").with_context(lacks)?,
-            percent: row.get("PERCENT").with_context(lacks)?,
+        let missing = || format!("a column is missing: {row:?}");
+        Ok(JobRow {
+            id: row.get("JOB_ID").with_context(missing)?,
+            table: row.get("TABLE_NAME").with_context(missing)?,
+            schema_state: row.get("SCHEMA_STATE").with_context(missing)?,
+            rows: row.get("ROW_COUNT").with_context(missing)?,
+            state: row.get("STATE").with_context(missing)?,
+            percent: row.get("PERCENT").with_context(missing)?,
         })
     };
     rows.iter().map(job).collect()
 }
 
-async fn running_job(conn: &mut Conn) -> Result<Option<Job>> {
+async fn running_job(conn: &mut Conn) -> Result<Option<JobRow>> {
     Ok(jobs(conn, "STATE = 'running'").await?.into_iter().next())
 }
 
 /// Waits for the job of an ALTER that was just sent.
-pub async fn new_job(conn: &mut Conn) -> Result<Job> {
-    let begun = Instant::now();
+pub async fn new_job(conn: &mut Conn) -> Result<JobRow> {
+    let start = Instant::now();
     loop {
         if let Some(job) = running_job(conn).await? {
             return Ok(job);
         }
-        ensure!(begun.elapsed() < Duration::from_secs(30), "no job runs");
+        ensure!(start.elapsed() < Duration::from_secs(30), "no job runs");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
 /// The job owner is killed while its ADD INDEX waits for a transaction. Another server takes over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_whose_server_is_gone_goes_on() -> Result<()> {
+async fn job_fails_over_when_owner_is_killed() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
@@ -70,18 +70,18 @@ async fn a_change_whose_server_is_gone_goes_on() -> Result<()> {
     drop(second);
     ensure!(change.await?.is_err(), "the server was killed");
     // The new owner handles control requests.
-    let begun = Instant::now();
+    let start = Instant::now();
     conn.query_drop(format!("ADMIN PAUSE DDL JOBS {}", job.id)).await?;
     while jobs(&mut conn, "STATE = 'paused'").await?.is_empty() {
-        ensure!(begun.elapsed() < Duration::from_secs(6), "no server took over the job");
+        ensure!(start.elapsed() < Duration::from_secs(6), "no server took over the job");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     conn.query_drop(format!("ADMIN RESUME DDL JOBS {}", job.id)).await?;
     conn.query_drop("COMMIT").await?;
     // The index becomes public after the dead server's schema lease expires.
-    let there =
+    let index_exists =
         "SELECT COUNT(*) FROM information_schema.statistics WHERE table_name = 't' AND index_name = 'k'";
-    wait_until(&mut conn, there, 1).await?;
+    wait_until(&mut conn, index_exists, 1).await?;
     check_index(&mut conn, "s.t", "k", "k").await?;
     conn.query_drop("ADMIN CHECK TABLE s.t").await?;
     db.stop()
@@ -90,7 +90,7 @@ async fn a_change_whose_server_is_gone_goes_on() -> Result<()> {
 /// One client rebuilds a table and another adds an index, while a third writes and watches the progress. The
 /// job owner is then killed, and another server takes over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_are_carried_on_by_another_server() -> Result<()> {
+async fn rebuild_and_backfill_fail_over() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
@@ -128,28 +128,28 @@ async fn changes_are_carried_on_by_another_server() -> Result<()> {
             conn.query_drop("INSERT INTO s.t (k) VALUES (-1)").await?;
         }
         drop(second);
-        let was_cut_off = copying.await?.is_err();
+        let was_interrupted = copying.await?.is_err();
         let _ = adding.await?;
-        let begun = Instant::now();
+        let start = Instant::now();
         loop {
             let left = jobs(&mut conn, "STATE <> 'synced'").await?;
             if left.is_empty() {
                 break;
             }
-            ensure!(begun.elapsed() < Duration::from_secs(90), "no server resumed {left:?}");
+            ensure!(start.elapsed() < Duration::from_secs(90), "no server resumed {left:?}");
             conn.query_drop("INSERT INTO s.t (k) VALUES (-2)").await?;
             conn.query_drop("DELETE FROM s.t WHERE k = -1 LIMIT 1").await?;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         check_index(&mut conn, "s.t", &format!("k{round}"), "k").await?;
         conn.query_drop(format!("ADMIN CHECK TABLE s.t, s.c{round}")).await?;
-        let kept =
+        let matching =
             format!("SELECT COUNT(*) FROM s.c{round} JOIN s.t ON t.id = c{round}.id AND t.k = c{round}.k");
         let all = format!("SELECT COUNT(*) FROM s.c{round}");
-        let (kept, all): (Option<i64>, Option<i64>) =
-            (conn.query_first(kept).await?, conn.query_first(all).await?);
-        ensure!(kept == all && all > Some(4000), "{kept:?} rows of {all:?} are there");
-        if was_cut_off {
+        let (matching, all): (Option<i64>, Option<i64>) =
+            (conn.query_first(matching).await?, conn.query_first(all).await?);
+        ensure!(matching == all && all > Some(4000), "{matching:?} rows of {all:?} are there");
+        if was_interrupted {
             break;
         }
         ensure!(round < 8, "the copy is too fast to interrupt");
@@ -159,7 +159,7 @@ async fn changes_are_carried_on_by_another_server() -> Result<()> {
 
 /// Injects a missing index entry, an extra one, and one that points to another row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn admin_check_finds_faults() -> Result<()> {
+async fn admin_check_detects_index_corruption() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
@@ -213,7 +213,7 @@ async fn table_id(conn: &mut Conn, table: &str) -> Result<Option<i64>> {
 /// A job is paused and resumed, and another is cancelled. The waiting client gets an error and the table is
 /// unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_is_paused_and_cancelled() -> Result<()> {
+async fn job_can_be_paused_resumed_and_cancelled() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
@@ -240,8 +240,8 @@ async fn a_change_is_paused_and_cancelled() -> Result<()> {
     change.await??;
     let unknown = conn.query_drop("ADMIN CANCEL DDL JOBS 999999").await;
     ensure!(matches!(&unknown, Err(mysql_async::Error::Server(e)) if e.code == 8224), "{unknown:?}");
-    let over = conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await;
-    ensure!(matches!(&over, Err(mysql_async::Error::Server(e)) if e.code == 8225), "{over:?}");
+    let finished = conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await;
+    ensure!(matches!(&finished, Err(mysql_async::Error::Server(e)) if e.code == 8225), "{finished:?}");
     conn.query_drop("ALTER TABLE s.t DROP COLUMN c, DROP INDEX k").await?;
     // Run the same ALTER again and cancel it, once with ADMIN CANCEL and once with KILL.
     for by_kill in [false, true] {
@@ -252,7 +252,7 @@ async fn a_change_is_paused_and_cancelled() -> Result<()> {
             changer.query_drop("ALTER TABLE s.t ADD COLUMN c INT, ADD UNIQUE (k)").await
         });
         wait_until(&mut conn, WAITING, 1).await?;
-        let wanted = if by_kill {
+        let expected = if by_kill {
             let id = "SELECT id FROM information_schema.processlist WHERE info LIKE 'ALTER TABLE%'";
             let id: Option<u64> = conn.query_first(id).await?;
             conn.query_drop(format!("KILL QUERY {}", id.context("no ALTER is running")?)).await?;
@@ -262,8 +262,8 @@ async fn a_change_is_paused_and_cancelled() -> Result<()> {
             conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await?;
             8214
         };
-        let told = change.await?;
-        ensure!(matches!(&told, Err(mysql_async::Error::Server(e)) if e.code == wanted), "{told:?}");
+        let result = change.await?;
+        ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == expected), "{result:?}");
         let after: Option<(String, String)> = conn.query_first("SHOW CREATE TABLE s.t").await?;
         ensure!(after == before, "{after:?} and not {before:?}");
         ensure!(jobs(&mut conn, "STATE = 'cancelled'").await?.len() == 1 + usize::from(by_kill));
@@ -274,7 +274,7 @@ async fn a_change_is_paused_and_cancelled() -> Result<()> {
 
 /// A job continues after its client disconnects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_outlives_its_client() -> Result<()> {
+async fn job_continues_after_client_disconnects() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
@@ -289,16 +289,16 @@ async fn a_change_outlives_its_client() -> Result<()> {
     change.abort();
     wait_until(&mut other, WAITING, 0).await?;
     conn.query_drop("COMMIT").await?;
-    let there =
+    let index_exists =
         "SELECT COUNT(*) FROM information_schema.statistics WHERE table_name = 't' AND index_name = 'k'";
-    wait_until(&mut conn, there, 1).await?;
+    wait_until(&mut conn, index_exists, 1).await?;
     check_index(&mut conn, "s.t", "k", "k").await?;
     db.stop()
 }
 
 /// An ALTER that is queued behind another on the same table is listed and can be cancelled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_of_one_table_queue_up() -> Result<()> {
+async fn jobs_on_one_table_are_queued() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
@@ -315,19 +315,19 @@ async fn changes_of_one_table_queue_up() -> Result<()> {
     new_job(&mut conn).await?;
     let second = alter("ALTER TABLE s.t ADD INDEX b (k)").await?;
     let third = alter("CREATE INDEX c ON s.t (k)").await?;
-    let begun = Instant::now();
+    let start = Instant::now();
     let waiting = loop {
         let waiting = jobs(&mut conn, "STATE = 'queueing' AND JOB_TYPE = 'add index'").await?;
         if waiting.len() == 2 {
             break waiting;
         }
-        ensure!(begun.elapsed() < Duration::from_secs(30), "{waiting:?} wait");
+        ensure!(start.elapsed() < Duration::from_secs(30), "{waiting:?} wait");
     };
     ensure!(waiting.iter().all(|job| job.table == "t"), "{waiting:?}");
     let created = jobs(&mut conn, "STATE = 'queueing' AND QUERY LIKE 'CREATE INDEX%'").await?;
     conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", created[0].id)).await?;
-    let given_up = third.await?;
-    ensure!(matches!(&given_up, Err(mysql_async::Error::Server(e)) if e.code == 8214), "{given_up:?}");
+    let cancelled = third.await?;
+    ensure!(matches!(&cancelled, Err(mysql_async::Error::Server(e)) if e.code == 8214), "{cancelled:?}");
     ensure!(jobs(&mut conn, "STATE = 'cancelled'").await?.len() == 1);
     let failed: Option<(String, u64)> = conn.query_first("SHOW STATUS LIKE 'Ddl_jobs_failed'").await?;
     ensure!(failed.is_some_and(|(_, jobs)| jobs == 1));

@@ -34,28 +34,32 @@ async fn write_some(client: &Client, rng: &mut StdRng) -> Result<BTreeSet<Vec<u8
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_changes_between_two_moments_are_those_that_were_made() -> Result<()> {
+async fn incremental_scan_returns_exactly_the_changed_keys() -> Result<()> {
     let cluster = Cluster::with_stores(1)?;
     let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pds[0].port)]).await?;
     let mut rng = StdRng::seed_from_u64(1);
     // Each timestamp, with the keys that changed since the previous one.
-    let mut moments: Vec<(Timestamp, BTreeSet<Vec<u8>>)> = vec![(client.timestamp().await?, BTreeSet::new())];
+    let mut history: Vec<(Timestamp, BTreeSet<Vec<u8>>)> = vec![(client.timestamp().await?, BTreeSet::new())];
     for round in 1..60_usize {
         let changed = write_some(&client, &mut rng).await?;
-        moments.push((client.timestamp().await?, changed));
+        history.push((client.timestamp().await?, changed));
         if round % 20 == 0 {
             client.split_region(&key(rng.random_range(0..KEYS))).await?;
         }
         let from = rng.random_range(round.saturating_sub(4)..round);
         let to = rng.random_range(from + 1..=round);
-        let made: BTreeSet<_> = moments[from + 1..=to].iter().flat_map(|(_, keys)| keys.clone()).collect();
+        let expected: BTreeSet<_> =
+            history[from + 1..=to].iter().flat_map(|(_, keys)| keys.clone()).collect();
         let options = ScanOptions {
-            changed_since: Some(moments[from].0),
-            follows_changes: true,
+            changed_since: Some(history[from].0),
+            track_changes: true,
             ..ScanOptions::default()
         };
-        let told = client.snapshot(moments[to].0).scan(KeyRange::prefix(b"k"), options).collect().await?;
-        ensure!(told.iter().map(|pair| pair.key.to_vec()).eq(made), "round {round}: from {from} to {to}");
+        let actual = client.snapshot(history[to].0).scan(KeyRange::prefix(b"k"), options).collect().await?;
+        ensure!(
+            actual.iter().map(|pair| pair.key.to_vec()).eq(expected),
+            "round {round}: from {from} to {to}"
+        );
     }
     Ok(())
 }

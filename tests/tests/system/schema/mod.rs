@@ -19,14 +19,14 @@ use rutile_tests::process::{Playground, SqlServer};
 use tikv_client::TransactionClient;
 
 /// Waits until the first cell of a query's result equals `expected`.
-async fn wait_until(conn: &mut Conn, query: &str, wanted: i64) -> Result<()> {
-    let begun = Instant::now();
+async fn wait_until(conn: &mut Conn, query: &str, expected: i64) -> Result<()> {
+    let start = Instant::now();
     loop {
         let found: Option<i64> = conn.query_first(query).await?;
-        if found == Some(wanted) {
+        if found == Some(expected) {
             return Ok(());
         }
-        ensure!(begun.elapsed() < Duration::from_secs(30), "{query}: {found:?} and not {wanted}");
+        ensure!(start.elapsed() < Duration::from_secs(30), "{query}: {found:?} and not {expected}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -55,7 +55,7 @@ const WAITING: &str = "SELECT COUNT(*) FROM information_schema.processlist WHERE
 /// A transaction that was open before ADD INDEX started commits its rows, and they end up in the index,
 /// whichever server it ran on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_index_waits_for_transactions_that_do_not_know_it() -> Result<()> {
+async fn add_index_waits_for_older_transactions() -> Result<()> {
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
     let mut conn = db.connect("").await?;
@@ -95,30 +95,30 @@ async fn an_index_waits_for_transactions_that_do_not_know_it() -> Result<()> {
 /// An object created through one server is immediately visible on the others, whichever kind of statement
 /// uses it first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_server_creates_another_can_use_at_once() -> Result<()> {
+async fn new_objects_are_usable_on_other_servers_immediately() -> Result<()> {
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
-    let mut maker = db.connect("").await?;
+    let mut creator = db.connect("").await?;
     let mut user = rutile_tests::process::connect(second.port, "").await?;
     for round in 0..4 {
         let database = format!("made{round}");
-        maker.query_drop(format!("CREATE DATABASE {database}")).await?;
+        creator.query_drop(format!("CREATE DATABASE {database}")).await?;
         user.query_drop(format!("USE {database}")).await?;
-        maker.query_drop(format!("CREATE TABLE {database}.a (id INT PRIMARY KEY)")).await?;
+        creator.query_drop(format!("CREATE TABLE {database}.a (id INT PRIMARY KEY)")).await?;
         user.query_drop("INSERT INTO a VALUES (1)").await?;
-        maker.query_drop(format!("CREATE TABLE {database}.b (id INT PRIMARY KEY)")).await?;
+        creator.query_drop(format!("CREATE TABLE {database}.b (id INT PRIMARY KEY)")).await?;
         user.exec_drop("INSERT INTO b VALUES (?)", (2,)).await?;
-        maker.query_drop(format!("ALTER TABLE {database}.b ADD COLUMN c INT DEFAULT 5")).await?;
+        creator.query_drop(format!("ALTER TABLE {database}.b ADD COLUMN c INT DEFAULT 5")).await?;
         let c: Option<i64> = user.query_first("SELECT c FROM b").await?;
         ensure!(c == Some(5), "the new column holds {c:?}");
-        maker.query_drop(format!("CREATE TABLE {database}.d (id INT PRIMARY KEY)")).await?;
+        creator.query_drop(format!("CREATE TABLE {database}.d (id INT PRIMARY KEY)")).await?;
         let columns: Vec<mysql_async::Row> = user.query("SHOW COLUMNS FROM d").await?;
         ensure!(columns.len() == 1, "{columns:?}");
-        maker.query_drop(format!("CREATE TABLE {database}.e (id INT PRIMARY KEY)")).await?;
+        creator.query_drop(format!("CREATE TABLE {database}.e (id INT PRIMARY KEY)")).await?;
         user.query_drop("BEGIN").await?;
         user.query_drop("INSERT INTO e VALUES (3)").await?;
         user.query_drop("COMMIT").await?;
-        maker.query_drop(format!("CREATE DATABASE {database}_2")).await?;
+        creator.query_drop(format!("CREATE DATABASE {database}_2")).await?;
         let third = rutile_tests::process::connect(second.port, &format!("{database}_2")).await?;
         third.disconnect().await?;
     }
@@ -204,7 +204,7 @@ async fn write(conn: &mut Conn, number: u64, stop: &AtomicBool, next: &AtomicU64
 /// A primary key is added to an apparently empty table during concurrent inserts. Every acknowledged row
 /// survives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_inserted_while_an_empty_table_changes_is_kept() -> Result<()> {
+async fn inserts_during_alter_of_empty_table_are_preserved() -> Result<()> {
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
     let mut conn = db.connect("").await?;
@@ -236,7 +236,7 @@ async fn what_is_inserted_while_an_empty_table_changes_is_kept() -> Result<()> {
 /// TRUNCATE and DROP wait for the transactions that use the table, so that no commit goes to a table that no
 /// longer exists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_table_ends_after_the_transactions_that_use_it() -> Result<()> {
+async fn drop_and_truncate_wait_for_open_transactions() -> Result<()> {
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
     let mut conn = db.connect("").await?;
@@ -316,7 +316,7 @@ async fn a_new_column_keeps_its_values_on_every_server() -> Result<()> {
 
 /// A statement with a long planning time does not block DDL on tables that it does not use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn planning_holds_up_no_change_of_other_tables() -> Result<()> {
+async fn planning_does_not_block_ddl_on_other_tables() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
@@ -370,8 +370,8 @@ async fn an_old_snapshot_does_not_see_a_new_table() -> Result<()> {
             }
             let read = if table == "c" { "SELECT * FROM s.d" } else { &format!("SELECT * FROM s.{table}") };
             let read = reader.query_drop(read).await;
-            let refused = matches!(&read, Err(mysql_async::Error::Server(e)) if e.code == 1412);
-            ensure!(refused == snapshot.ends_with("SNAPSHOT"), "{change}: {read:?}");
+            let rejected = matches!(&read, Err(mysql_async::Error::Server(e)) if e.code == 1412);
+            ensure!(rejected == snapshot.ends_with("SNAPSHOT"), "{change}: {read:?}");
             reader.query_drop("COMMIT").await?;
         }
     }
@@ -380,7 +380,7 @@ async fn an_old_snapshot_does_not_see_a_new_table() -> Result<()> {
 
 /// Updates, deletes and inserts rows with ids below `rows` until stopped. Returns the number of successful
 /// statements.
-async fn disturb(mut conn: Conn, number: i64, rows: i64, stop: Arc<AtomicBool>) -> Result<u64> {
+async fn write_randomly(mut conn: Conn, number: i64, rows: i64, stop: Arc<AtomicBool>) -> Result<u64> {
     const DUPLICATE_OR_DEADLOCK: [u16; 2] = [1062, 1213];
     let mut done = 0;
     for round in 0_i64.. {
@@ -409,7 +409,7 @@ async fn disturb(mut conn: Conn, number: i64, rows: i64, stop: Arc<AtomicBool>) 
 /// A table is rebuilt online while two servers write to it. No committed write is lost and no deleted row
 /// reappears.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rows_are_stored_anew_while_others_write() -> Result<()> {
+async fn online_rebuild_preserves_concurrent_writes() -> Result<()> {
     const ROWS: i64 = 6000;
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
@@ -428,7 +428,7 @@ async fn rows_are_stored_anew_while_others_write() -> Result<()> {
     let mut writers = Vec::new();
     for (number, port) in [db.ports.sql, second.port, second.port].into_iter().enumerate() {
         let writer = rutile_tests::process::connect(port, "s").await?;
-        writers.push(tokio::spawn(disturb(writer, number as i64, ROWS, Arc::clone(&stop))));
+        writers.push(tokio::spawn(write_randomly(writer, number as i64, ROWS, Arc::clone(&stop))));
     }
     for change in [
         "MODIFY a INT",

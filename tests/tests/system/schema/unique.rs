@@ -37,7 +37,7 @@ async fn wait_for_job(conn: &mut Conn, filter: &str) -> Result<()> {
 
 /// Starts adding the index. Returns a transaction that ran `statement` while the index was writable but still
 /// empty.
-async fn open_during_fill(
+async fn open_during_backfill(
     db: &Playground,
     statement: &str,
 ) -> Result<(Conn, JoinHandle<mysql_async::Result<()>>)> {
@@ -57,11 +57,11 @@ fn is_duplicate(result: &mysql_async::Result<()>) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_duplicate_that_is_committed_after_the_files_is_found() -> Result<()> {
+async fn duplicate_committed_after_ingest_is_detected() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut conn = numbered(&db, 3000).await?;
-    let (mut writer, change) = open_during_fill(&db, "UPDATE s.t SET u = 900 WHERE id = 1").await?;
+    let (mut writer, change) = open_during_backfill(&db, "UPDATE s.t SET u = 900 WHERE id = 1").await?;
     wait_for_job(&mut conn, "ROW_COUNT >= 3000").await?;
     writer.query_drop("COMMIT").await?;
     let added = change.await?;
@@ -70,11 +70,12 @@ async fn a_duplicate_that_is_committed_after_the_files_is_found() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_moves_to_a_row_already_filled_in_keeps_its_entry() -> Result<()> {
+async fn value_moved_to_backfilled_row_keeps_its_entry() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut conn = numbered(&db, 1000).await?;
-    let (mut holder, change) = open_during_fill(&db, "SELECT * FROM s.t WHERE id = 400 FOR UPDATE").await?;
+    let (mut holder, change) =
+        open_during_backfill(&db, "SELECT * FROM s.t WHERE id = 400 FOR UPDATE").await?;
     wait_for_job(&mut conn, "ROW_COUNT > 0").await?;
     conn.query_drop("UPDATE s.t SET u = 900 WHERE id = 1").await?;
     conn.query_drop("UPDATE s.t SET u = -1 WHERE id = 900").await?;
@@ -87,7 +88,7 @@ async fn a_value_that_moves_to_a_row_already_filled_in_keeps_its_entry() -> Resu
 /// One writer creates an index entry. Another, still in the delete-only state, changes the value to one with
 /// the same key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_in_another_case_is_no_duplicate_of_itself() -> Result<()> {
+async fn changing_letter_case_is_not_a_duplicate() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut conn = numbered(&db, 1).await?;
@@ -95,12 +96,12 @@ async fn a_value_in_another_case_is_no_duplicate_of_itself() -> Result<()> {
     let (mut before, mut changer) = (begin(&db, USE).await?, db.connect("").await?);
     let change = tokio::spawn(async move { changer.query_drop(ADD).await });
     wait_for_job(&mut conn, "SCHEMA_STATE = 'delete only'").await?;
-    let mut behind = begin(&db, USE).await?;
+    let mut lagging = begin(&db, USE).await?;
     before.query_drop("COMMIT").await?;
     wait_for_job(&mut conn, "SCHEMA_STATE LIKE 'write%'").await?;
     conn.query_drop("INSERT INTO s.t VALUES (1, 'a')").await?;
-    behind.query_drop("UPDATE s.t SET u = 'A' WHERE id = 1").await?;
-    behind.query_drop("COMMIT").await?;
+    lagging.query_drop("UPDATE s.t SET u = 'A' WHERE id = 1").await?;
+    lagging.query_drop("COMMIT").await?;
     change.await??;
     conn.query_drop("ADMIN CHECK TABLE s.t").await?;
     db.stop()
@@ -109,7 +110,7 @@ async fn a_value_in_another_case_is_no_duplicate_of_itself() -> Result<()> {
 /// Rows briefly hold duplicate values while a unique index is added. Either the ALTER fails or the index
 /// covers every row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_unique_index_finds_what_is_written_while_it_is_filled() -> Result<()> {
+async fn unique_backfill_detects_concurrent_duplicates() -> Result<()> {
     const ROWS: u64 = 12_000;
     let mut db = Playground::start()?;
     let mut conn = numbered(&db, ROWS).await?;

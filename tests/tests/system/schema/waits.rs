@@ -5,11 +5,11 @@ use super::unique::begin;
 use super::*;
 
 const USE: &str = "SELECT * FROM s.t";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-type Change = tokio::task::JoinHandle<mysql_async::Result<()>>;
+type DdlTask = tokio::task::JoinHandle<mysql_async::Result<()>>;
 
-async fn aside(db: &Playground, statement: &'static str) -> Result<Change> {
+async fn spawn_ddl(db: &Playground, statement: &'static str) -> Result<DdlTask> {
     let mut changer = db.connect("").await?;
     Ok(tokio::spawn(async move { changer.query_drop(statement).await }))
 }
@@ -25,13 +25,13 @@ async fn two_tables(db: &Playground) -> Result<Conn> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_of_another_server_holds_up_its_own_tables_only() -> Result<()> {
+async fn remote_transaction_blocks_ddl_only_on_its_tables() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = two_tables(&db).await?;
     let second = SqlServer::start(&db)?;
     let mut holder = rutile_tests::process::connect(second.port, "").await?;
     holder.query_drop(format!("BEGIN; {USE}")).await?;
-    let change = aside(&db, "ALTER TABLE s.t ADD INDEX a (k, id)").await?;
+    let change = spawn_ddl(&db, "ALTER TABLE s.t ADD INDEX a (k, id)").await?;
     new_job(&mut conn).await?;
     conn.query_drop("SET lock_wait_timeout = 20").await?;
     conn.query_drop("ALTER TABLE s.other ADD INDEX a (k, id)").await?;
@@ -48,17 +48,17 @@ async fn a_transaction_of_another_server_holds_up_its_own_tables_only() -> Resul
 /// The cancel request is written while the job can still be rolled back, but is seen only after it no longer
 /// can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_ends_that_is_cancelled_a_moment_too_late() -> Result<()> {
+async fn job_finishes_when_cancelled_too_late() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = two_tables(&db).await?;
     let mut before = begin(&db, USE).await?;
-    let change = aside(&db, "ALTER TABLE s.t DROP INDEX k").await?;
+    let change = spawn_ddl(&db, "ALTER TABLE s.t DROP INDEX k").await?;
     let job = new_job(&mut conn).await?;
-    let mut behind = begin(&db, USE).await?;
+    let mut later = begin(&db, USE).await?;
     before.query_drop(format!("ADMIN CANCEL DDL JOBS {}; COMMIT", job.id)).await?;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    behind.query_drop("COMMIT").await?;
-    match tokio::time::timeout(PATIENCE, change).await.context("the job does not end")?? {
+    later.query_drop("COMMIT").await?;
+    match tokio::time::timeout(TIMEOUT, change).await.context("the job does not end")?? {
         Err(mysql_async::Error::Server(error)) if error.code == 8214 => {}
         done => done?,
     }
@@ -67,28 +67,28 @@ async fn a_job_ends_that_is_cancelled_a_moment_too_late() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_column_that_clients_have_written_to_is_not_taken_back() -> Result<()> {
+async fn job_cannot_be_cancelled_once_column_is_public() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = two_tables(&db).await?;
     let mut before = begin(&db, USE).await?;
-    let change = aside(&db, "ALTER TABLE s.t ADD COLUMN c INT, DROP COLUMN k").await?;
+    let change = spawn_ddl(&db, "ALTER TABLE s.t ADD COLUMN c INT, DROP COLUMN k").await?;
     let job = new_job(&mut conn).await?;
-    let mut behind = begin(&db, USE).await?;
+    let mut later = begin(&db, USE).await?;
     before.query_drop("COMMIT").await?;
-    let is_there =
+    let column_exists =
         "SELECT COUNT(*) FROM information_schema.columns WHERE table_schema = 's' AND column_name = 'c'";
-    wait_until(&mut conn, is_there, 1).await?;
+    wait_until(&mut conn, column_exists, 1).await?;
     conn.query_drop("UPDATE s.t SET c = 7").await?;
-    let refused = conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await;
-    ensure!(matches!(&refused, Err(mysql_async::Error::Server(e)) if e.code == 8226), "{refused:?}");
-    behind.query_drop("COMMIT").await?;
+    let rejected = conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await;
+    ensure!(matches!(&rejected, Err(mysql_async::Error::Server(e)) if e.code == 8226), "{rejected:?}");
+    later.query_drop("COMMIT").await?;
     change.await??;
     wait_until(&mut conn, "SELECT c FROM s.t", 7).await?;
     db.stop()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_change_that_waits_obeys_the_timeout() -> Result<()> {
+async fn waiting_ddl_respects_lock_wait_timeout() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = two_tables(&db).await?;
     conn.query_drop("ALTER TABLE s.t ADD COLUMN v INT DEFAULT 5; SET lock_wait_timeout = 1").await?;
@@ -96,8 +96,11 @@ async fn every_change_that_waits_obeys_the_timeout() -> Result<()> {
     let holder = begin(&db, USE).await?;
     for clauses in ["DROP COLUMN v", "DROP INDEX k", "ADD c INT", "ADD c INT, DROP v", "MODIFY v CHAR(3)"] {
         let change = conn.query_drop(format!("ALTER TABLE s.t {clauses}"));
-        let told = tokio::time::timeout(PATIENCE, change).await.context(clauses)?;
-        ensure!(matches!(&told, Err(mysql_async::Error::Server(e)) if e.code == 1205), "{clauses}: {told:?}");
+        let result = tokio::time::timeout(TIMEOUT, change).await.context(clauses)?;
+        ensure!(
+            matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 1205),
+            "{clauses}: {result:?}"
+        );
         ensure!(conn.query_first("SHOW CREATE TABLE s.t").await? == before, "{clauses}");
     }
     drop(holder);

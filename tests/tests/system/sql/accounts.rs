@@ -22,7 +22,7 @@ async fn error_of(conn: &mut Conn, sql: &str) -> Result<u16> {
 
 /// A GRANT or REVOKE takes effect on every server by the time it returns, including in existing sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn grants_and_revocations_reach_all_servers_at_once() -> Result<()> {
+async fn grant_and_revoke_apply_on_all_servers_immediately() -> Result<()> {
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
     let mut root = db.connect("").await?;
@@ -45,7 +45,7 @@ async fn grants_and_revocations_reach_all_servers_at_once() -> Result<()> {
 
 /// Neither prepared plans nor plans cached by other accounts bypass privilege checks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cached_plans_ask_for_privileges() -> Result<()> {
+async fn cached_plans_check_privileges() -> Result<()> {
     const READ: &str = "SELECT v FROM s.t WHERE id = 1";
     let mut db = Playground::start()?;
     let mut root = db.connect("").await?;
@@ -65,7 +65,7 @@ async fn cached_plans_ask_for_privileges() -> Result<()> {
         ensure!(v == Some(2), "{v:?}");
     }
     root.query_drop("REVOKE SELECT (v) ON s.t FROM app").await?;
-    let refused = app.exec_first::<i64, _, _>(&prepared, (1,)).await;
-    ensure!(matches!(&refused, Err(mysql_async::Error::Server(e)) if e.code == 1143), "{refused:?}");
+    let denied = app.exec_first::<i64, _, _>(&prepared, (1,)).await;
+    ensure!(matches!(&denied, Err(mysql_async::Error::Server(e)) if e.code == 1143), "{denied:?}");
     db.stop()
 }

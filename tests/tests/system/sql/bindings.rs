@@ -16,7 +16,7 @@ async fn plan(conn: &mut Conn, sql: &str) -> Result<(String, bool)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bindings_hold_everywhere_and_after_a_restart() -> Result<()> {
+async fn global_bindings_apply_on_all_servers_and_survive_restart() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     let other = SqlServer::start(&db)?;
@@ -45,8 +45,8 @@ async fn bindings_hold_everywhere_and_after_a_restart() -> Result<()> {
     ensure!(by("kb", &found), "{found:?}");
     let found = plan(&mut elsewhere, "SELECT * FROM t WHERE b = 1 AND c = 1").await?;
     ensure!(by("kc", &found), "{found:?}");
-    let refused = conn.query_drop("CREATE BINDING FOR SELECT a FROM t USING SELECT b FROM t").await;
-    ensure!(refused.is_err_and(|error| error.to_string().contains("the same but for their hints")));
+    let rejected = conn.query_drop("CREATE BINDING FOR SELECT a FROM t USING SELECT b FROM t").await;
+    ensure!(rejected.is_err_and(|error| error.to_string().contains("the same but for their hints")));
 
     drop((conn, elsewhere, other));
     db.stop()?;
@@ -81,18 +81,18 @@ async fn bindings_hold_everywhere_and_after_a_restart() -> Result<()> {
 
 /// Waits until `expected` new plans have been verified. Returns how many were rejected and how many were
 /// accepted.
-async fn judged(conn: &mut Conn, wanted: u64) -> Result<(u64, u64)> {
+async fn wait_for_verifications(conn: &mut Conn, expected: u64) -> Result<(u64, u64)> {
     let mut counts: Vec<(String, u64)> = Vec::new();
-    until_async(&format!("{wanted} plans are verified"), async || {
+    until_async(&format!("{expected} plans are verified"), async || {
         counts = conn.query("SHOW GLOBAL STATUS LIKE 'Rutile_plans%'").await?;
-        Ok(counts[0].1 + counts[1].1 >= wanted)
+        Ok(counts[0].1 + counts[1].1 >= expected)
     })
     .await?;
     Ok((counts[0].1, counts[1].1))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_plan_has_to_be_faster() -> Result<()> {
+async fn new_plan_replaces_baseline_only_if_faster() -> Result<()> {
     const QUERY: &str = "SELECT COUNT(n) FROM t WHERE flag = 'common'";
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
@@ -117,7 +117,7 @@ async fn a_new_plan_has_to_be_faster() -> Result<()> {
     ensure!(is_lookup(&mut conn).await?);
     conn.query_drop("ANALYZE TABLE t").await?;
     conn.query_drop(QUERY).await?;
-    ensure!(judged(&mut conn, 1).await? == (0, 1));
+    ensure!(wait_for_verifications(&mut conn, 1).await? == (0, 1));
     conn.query_drop(QUERY).await?;
     ensure!(!is_lookup(&mut conn).await?);
     // Analyze different data, so that the resulting plan would be slow and must be rejected.
@@ -129,7 +129,7 @@ async fn a_new_plan_has_to_be_faster() -> Result<()> {
     conn.query_drop("SELECT SUM(n) FROM t FORCE INDEX (kf) WHERE flag > ''").await?;
     ensure!(is_lookup(&mut conn).await?, "the new statistics suggest it");
     conn.query_drop(QUERY).await?;
-    ensure!(judged(&mut conn, 2).await? == (1, 1));
+    ensure!(wait_for_verifications(&mut conn, 2).await? == (1, 1));
     ensure!(!is_lookup(&mut conn).await?);
     conn.query_drop("SET rutile_keep_plans = OFF").await?;
     ensure!(is_lookup(&mut conn).await?);

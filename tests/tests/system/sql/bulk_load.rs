@@ -37,7 +37,7 @@ async fn counts(conn: &mut Conn, table: &str) -> Result<(u64, u64)> {
 }
 
 #[tokio::test]
-async fn a_killed_server_leaves_all_rows_or_none() -> Result<()> {
+async fn bulk_load_is_atomic_when_server_is_killed() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     drop(prepare(&db).await?);
@@ -68,7 +68,7 @@ async fn a_killed_server_leaves_all_rows_or_none() -> Result<()> {
 }
 
 #[tokio::test]
-async fn rows_of_others_stay() -> Result<()> {
+async fn bulk_load_preserves_concurrent_writes() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = prepare(&db).await?;
@@ -99,7 +99,7 @@ async fn rows_of_others_stay() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_open_transaction_is_not_waited_for_long() -> Result<()> {
+async fn open_transaction_does_not_block_load() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = prepare(&db).await?;
     conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR(40), KEY (name))").await?;

@@ -36,8 +36,8 @@ const QUERIES: [&str; 17] = [
     "SELECT UPPER(s), LENGTH(long_text), long_text LIKE '%x19%' FROM t WHERE id IN (19, 119, 12345) OR v = 3.25 ORDER BY id",
 ];
 
-async fn answers(conn: &mut Conn, in_stores: bool) -> Result<Vec<String>> {
-    conn.query_drop(format!("SET rutile_coprocessor = {}", u8::from(in_stores))).await?;
+async fn query_results(conn: &mut Conn, push_down: bool) -> Result<Vec<String>> {
+    conn.query_drop(format!("SET rutile_coprocessor = {}", u8::from(push_down))).await?;
     let mut all = Vec::new();
     for query in QUERIES {
         let rows: Vec<Row> = conn.query(query).await.with_context(|| query.to_owned())?;
@@ -49,11 +49,11 @@ async fn answers(conn: &mut Conn, in_stores: bool) -> Result<Vec<String>> {
 
 async fn compare(conn: &mut Conn) -> Result<()> {
     conn.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
-    let here = answers(conn, false).await?;
-    let there = answers(conn, true).await?;
+    let local = query_results(conn, false).await?;
+    let pushed_down = query_results(conn, true).await?;
     conn.query_drop("COMMIT").await?;
-    for ((query, here), there) in QUERIES.iter().zip(&here).zip(&there) {
-        ensure!(here == there, "{query}:\nhere\n{here}\nin the stores\n{there}");
+    for ((query, local_rows), pushed_rows) in QUERIES.iter().zip(&local).zip(&pushed_down) {
+        ensure!(local_rows == pushed_rows, "{query}:\nhere\n{local_rows}\nin the stores\n{pushed_rows}");
     }
     Ok(())
 }
@@ -112,7 +112,7 @@ fn split_key(prefix: &[u8], handle: i64) -> Vec<u8> {
 }
 
 /// Returns the execution info of the Gather operator in EXPLAIN ANALYZE.
-async fn gathered(conn: &mut Conn, query: &str) -> Result<String> {
+async fn gather_info(conn: &mut Conn, query: &str) -> Result<String> {
     let lines: Vec<Row> = conn.query(format!("EXPLAIN ANALYZE {query}")).await?;
     let cell = |row: &Row, at: usize| row.get::<String, _>(at).unwrap_or_default();
     let line = lines.iter().find(|row| cell(row, 0).contains("Gather"));
@@ -127,7 +127,7 @@ fn number(info: &str, name: &str) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stores_compute_what_the_server_would() -> Result<()> {
+async fn pushdown_matches_local_execution() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let db = Playground::start_with(&["--kv", "3"])?;
     let mut conn = db.connect("").await?;
@@ -137,29 +137,29 @@ async fn stores_compute_what_the_server_would() -> Result<()> {
     // Split regions while the queries run.
     let client = Client::connect(&[format!("127.0.0.1:{}", db.ports.pd)]).await?;
     let prefix = row_key_prefix(&client).await?;
-    let cutting = Arc::new(AtomicBool::new(true));
-    let cutter = tokio::spawn({
-        let (client, prefix, cutting) = (client.clone(), prefix.clone(), Arc::clone(&cutting));
+    let splitting = Arc::new(AtomicBool::new(true));
+    let splitter = tokio::spawn({
+        let (client, prefix, splitting) = (client.clone(), prefix.clone(), Arc::clone(&splitting));
         async move {
             for step in 1..40 {
                 client.split_region(&split_key(&prefix, step * 500)).await?;
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            cutting.store(false, Ordering::Relaxed);
+            splitting.store(false, Ordering::Relaxed);
             anyhow::Ok(())
         }
     });
-    while cutting.load(Ordering::Relaxed) && !cutter.is_finished() {
+    while splitting.load(Ordering::Relaxed) && !splitter.is_finished() {
         compare(&mut conn).await.context("while regions split")?;
     }
-    cutter.await??;
+    splitter.await??;
     compare(&mut conn).await.context("in many regions")?;
 
     let groups = "SELECT g, SUM(v) FROM t GROUP BY g";
-    let info = gathered(&mut conn, groups).await?;
+    let info = gather_info(&mut conn, groups).await?;
     ensure!(number(&info, "regions:")? >= 20, "{info}");
     ensure!(number(&info, "scanned keys:")? == ROWS as u64, "{info}");
-    let rows = gathered(&mut conn, "SELECT * FROM t WHERE id >= 0 AND v >= 0").await?;
+    let rows = gather_info(&mut conn, "SELECT * FROM t WHERE id >= 0 AND v >= 0").await?;
     let (few, all) = (number(&info, "bytes:")?, number(&rows, "bytes:")?);
     println!("{few} bytes for the groups, {all} for the rows");
 
@@ -177,7 +177,7 @@ async fn stores_compute_what_the_server_would() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_query_stops_in_the_stores() -> Result<()> {
+async fn kill_query_cancels_coprocessor_requests() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let db = Playground::start()?;
     let mut conn = db.connect("").await?;
@@ -186,8 +186,8 @@ async fn a_killed_query_stops_in_the_stores() -> Result<()> {
     let id = id.context("no connection id")?;
     let mut killer = db.connect("").await?;
     let long = "SELECT COUNT(*) FROM t a, t b, t c WHERE MD5(CONCAT(a.s, b.s, c.s)) = 'x'";
-    let begun = Instant::now();
-    let (killed, answer) = tokio::join!(
+    let start = Instant::now();
+    let (killed, result) = tokio::join!(
         async {
             loop {
                 let running: Option<i64> = killer
@@ -202,18 +202,18 @@ async fn a_killed_query_stops_in_the_stores() -> Result<()> {
         conn.query_drop(long)
     );
     killed?;
-    match answer {
+    match result {
         Err(mysql_async::Error::Server(error)) => ensure!(error.code == 1317, "{error}"),
         other => anyhow::bail!("the query was not killed: {other:?}"),
     }
-    ensure!(begun.elapsed() < Duration::from_secs(60), "killed after {:?}", begun.elapsed());
+    ensure!(start.elapsed() < Duration::from_secs(60), "killed after {:?}", start.elapsed());
     let counted: Option<i64> = conn.query_first("SELECT COUNT(*) FROM t").await?;
     ensure!(counted == Some(ROWS), "{counted:?}");
     Ok(())
 }
 
 #[tokio::test]
-async fn plans_within_plans_are_measured() -> Result<()> {
+async fn explain_analyze_measures_nested_plans() -> Result<()> {
     let db = Playground::start_with(&[])?;
     let mut conn = db.connect("").await?;
     fill(&mut conn).await?;
@@ -297,9 +297,9 @@ async fn repeated_scans_see_every_write() -> Result<()> {
         scans += 1;
     }
     conn.query_drop("SET rutile_result_cache = OFF").await?;
-    let info = gathered(&mut conn, sum).await?;
-    let (scanned, kept) = (number(&info, "scanned keys:")?, number(&info, "kept keys:")?);
-    ensure!(scanned == ROWS as u64 && kept > scanned / 2, "{info}");
+    let info = gather_info(&mut conn, sum).await?;
+    let (scanned, cached) = (number(&info, "scanned keys:")?, number(&info, "kept keys:")?);
+    ensure!(scanned == ROWS as u64 && cached > scanned / 2, "{info}");
     for writer in writers {
         ensure!(writer.await?? > 0);
     }
@@ -309,7 +309,7 @@ async fn repeated_scans_see_every_write() -> Result<()> {
 /// The coprocessor cache serves only requests that would get the same result, and the parts of a region
 /// arrive in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_are_kept_while_nothing_changes() -> Result<()> {
+async fn coprocessor_cache_is_used_until_data_changes() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     fill(&mut conn).await?;
@@ -318,16 +318,16 @@ async fn answers_are_kept_while_nothing_changes() -> Result<()> {
     let sum = "SELECT SUM(v) FROM u WHERE CRC32(id) >= 0";
     let mut older = Vec::new();
     for round in 0..5 {
-        let wanted = Some(ROWS * 10 + round);
+        let expected = Some(ROWS * 10 + round);
         // Background writes, such as leases and statistics, occasionally invalidate the region.
-        let mut tries = 0..100;
-        while number(&gathered(&mut conn, sum).await?, "kept answers:")? == 0 {
-            tries.next().context("the coprocessor cache was never hit")?;
+        let mut attempts = 0..100;
+        while number(&gather_info(&mut conn, sum).await?, "kept answers:")? == 0 {
+            attempts.next().context("the coprocessor cache was never hit")?;
         }
-        ensure!(conn.query_first(sum).await? == wanted, "round {round}");
+        ensure!(conn.query_first(sum).await? == expected, "round {round}");
         let mut reader = db.connect("c").await?;
         reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
-        older.push((reader, wanted));
+        older.push((reader, expected));
         for (reader, then) in &mut older {
             ensure!(reader.query_first(sum).await? == *then, "an older snapshot in round {round}");
         }

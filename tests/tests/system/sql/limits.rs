@@ -41,7 +41,7 @@ fn chain(operator: &str, step: &str, times: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn results_of_functions_have_a_limit() -> Result<()> {
+async fn function_result_size_is_limited() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     for call in [
@@ -78,7 +78,7 @@ async fn results_of_functions_have_a_limit() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deep_and_long_statements_work_or_are_refused() -> Result<()> {
+async fn deep_and_long_statements_succeed_or_are_rejected() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
@@ -101,9 +101,9 @@ async fn deep_and_long_statements_work_or_are_refused() -> Result<()> {
         (format!("SELECT {}", chain(",", "1", 4096)), "1"),
         (format!("SELECT SUM(n) FROM ({}) u", chain(" UNION ALL ", "SELECT 1 n", 1000)), "1000"),
     ] {
-        let begun = Instant::now();
+        let start = Instant::now();
         ensure!(value_of(&mut conn, &sql).await? == text(expected), "{}", &sql[..80]);
-        ensure!(begun.elapsed() < Duration::from_secs(20), "{:?}: {}", begun.elapsed(), &sql[..80]);
+        ensure!(start.elapsed() < Duration::from_secs(20), "{:?}: {}", start.elapsed(), &sql[..80]);
     }
     // Run the same expression as a prepared statement and through EXECUTE.
     let prepared: Option<i64> = conn.exec_first(format!("SELECT ? + {sum}"), (1,)).await?;
@@ -138,7 +138,7 @@ async fn fill(conn: &mut Conn) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_statement_out_of_memory_ends_alone() -> Result<()> {
+async fn exceeding_memory_quota_fails_only_that_statement() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let (mut conn, mut other) = (db.connect("").await?, db.connect("").await?);
@@ -194,20 +194,20 @@ async fn wait_until_executing(conn: &mut mysql_async::Conn, id: u32) -> Result<(
 }
 
 /// Starts a statement that would take hours, kills it with `stop` and returns its error number.
-async fn stopped(db: &Playground, sql: &'static str, stop: &str) -> Result<u16> {
+async fn run_and_kill(db: &Playground, sql: &'static str, stop: &str) -> Result<u16> {
     let (mut conn, mut other) = (db.connect("b").await?, db.connect("").await?);
     let id = conn.id();
     let running = tokio::spawn(async move { error_of(&mut conn, sql).await });
     wait_until_executing(&mut other, id).await?;
-    let begun = Instant::now();
+    let start = Instant::now();
     other.query_drop(format!("{stop} {id}")).await?;
     let ended = running.await?;
-    ensure!(begun.elapsed() < Duration::from_secs(5), "{sql} kept running for {:?}", begun.elapsed());
+    ensure!(start.elapsed() < Duration::from_secs(5), "{sql} kept running for {:?}", start.elapsed());
     // A killed connection may be closed before it receives the error.
     if stop == "KILL" { Ok(ended.unwrap_or(INTERRUPTED)) } else { ended }
 }
 
-const LONG: [&str; 5] = [
+const SLOW_STATEMENTS: [&str; 5] = [
     "SELECT COUNT(*) FROM t x, t y, t z WHERE x.a + y.a + z.a = 0",
     "SELECT COUNT(*) FROM t x JOIN t y ON x.a < y.a + 0 AND x.a + y.a = 0",
     "SELECT BENCHMARK(1000000000000, MD5('a'))",
@@ -216,41 +216,44 @@ const LONG: [&str; 5] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whatever_runs_can_be_stopped() -> Result<()> {
+async fn any_running_statement_can_be_cancelled() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     fill(&mut conn).await?;
-    for sql in LONG {
-        ensure!(stopped(&db, sql, "KILL QUERY").await? == INTERRUPTED, "{sql}");
-        ensure!(stopped(&db, sql, "KILL").await? == INTERRUPTED, "{sql}");
+    for sql in SLOW_STATEMENTS {
+        ensure!(run_and_kill(&db, sql, "KILL QUERY").await? == INTERRUPTED, "{sql}");
+        ensure!(run_and_kill(&db, sql, "KILL").await? == INTERRUPTED, "{sql}");
         if !sql.starts_with("SELECT") {
             continue;
         }
-        let begun = Instant::now();
+        let start = Instant::now();
         let hinted = sql.replacen("SELECT", "SELECT /*+ MAX_EXECUTION_TIME(200) */", 1);
         conn.query_drop("USE b").await?;
         ensure!(error_of(&mut conn, &hinted).await? == TIMED_OUT, "{hinted}");
-        ensure!(begun.elapsed() < Duration::from_secs(5), "{hinted} took {:?}", begun.elapsed());
+        ensure!(start.elapsed() < Duration::from_secs(5), "{hinted} took {:?}", start.elapsed());
     }
     conn.query_drop("SET max_execution_time = 200").await?;
-    ensure!(error_of(&mut conn, LONG[0]).await? == TIMED_OUT);
+    ensure!(error_of(&mut conn, SLOW_STATEMENTS[0]).await? == TIMED_OUT);
     conn.query_drop("SET max_execution_time = 0").await?;
     // A client disconnect cancels its statement.
-    for sql in LONG {
+    for sql in SLOW_STATEMENTS {
         let mut gone = db.connect("b").await?;
         let id = gone.id();
         let running = tokio::spawn(async move { gone.query_drop(sql).await });
         wait_until_executing(&mut conn, id).await?;
         running.abort();
         let _ = running.await;
-        let begun = Instant::now();
+        let start = Instant::now();
         loop {
             let count = "SELECT COUNT(*) FROM information_schema.processlist WHERE command = 'Query'";
             if value_of(&mut conn, count).await? == text("1") {
                 break;
             }
-            ensure!(begun.elapsed() < Duration::from_secs(5), "{sql} keeps running after its client disconnected");
+            ensure!(
+                start.elapsed() < Duration::from_secs(5),
+                "{sql} keeps running after its client disconnected"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -260,7 +263,7 @@ async fn whatever_runs_can_be_stopped() -> Result<()> {
 /// A server that was paused for longer than its schema lease recovers immediately. Only the pending commits
 /// on tables that were altered in the meantime fail.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_lost_touch_comes_back_by_itself() -> Result<()> {
+async fn server_recovers_after_schema_lease_expires() -> Result<()> {
     use nix::sys::signal::{Signal, kill};
     let mut db = Playground::start()?;
     let server = SqlServer::start(&db)?;
@@ -298,7 +301,7 @@ fn resident_mib(pid: u32) -> Result<u64> {
 /// Maximum-size rows are held only once or twice while they are streamed, and their memory is released
 /// afterwards.
 #[tokio::test(flavor = "multi_thread")]
-async fn long_rows_pass_through_and_their_memory_goes_back() -> Result<()> {
+async fn large_rows_are_streamed_and_memory_is_released() -> Result<()> {
     const ROWS: usize = 8;
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
@@ -336,7 +339,7 @@ async fn long_rows_pass_through_and_their_memory_goes_back() -> Result<()> {
 
 /// The server-wide memory quota applies even if each statement is far below its own.
 #[tokio::test(flavor = "multi_thread")]
-async fn all_statements_together_have_a_limit() -> Result<()> {
+async fn server_memory_quota_limits_all_statements() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start_configured("[sql]\nmemory_quota_total_bytes = 100000000\n")?;
     let mut conns = Vec::new();
@@ -348,14 +351,14 @@ async fn all_statements_together_have_a_limit() -> Result<()> {
     conns[0].query_drop("CREATE DATABASE b").await?;
     conns[0].query_drop("CREATE TABLE b.t (a INT PRIMARY KEY AUTO_INCREMENT, c LONGTEXT)").await?;
     let write = "INSERT INTO b.t (c) VALUES (REPEAT('x', 15000000))";
-    let mut refused = 0;
+    let mut rejected = 0;
     for conn in &mut conns {
         conn.query_drop("BEGIN").await?;
         for _ in 0..3 {
-            refused += u32::from(error_of(conn, write).await? == OUT_OF_MEMORY);
+            rejected += u32::from(error_of(conn, write).await? == OUT_OF_MEMORY);
         }
     }
-    ensure!(refused > 0, "135 MB of writes fit into 100 MB");
+    ensure!(rejected > 0, "135 MB of writes fit into 100 MB");
     for conn in &mut conns {
         conn.query_drop("ROLLBACK").await?;
     }
@@ -365,8 +368,8 @@ async fn all_statements_together_have_a_limit() -> Result<()> {
 }
 
 /// Returns the free space of the file system that holds `dir`, in MiB.
-fn free_mib(folder: &std::path::Path) -> Result<u64> {
-    let output = std::process::Command::new("df").args(["-m", "--output=avail"]).arg(folder).output()?;
+fn free_mib(dir: &std::path::Path) -> Result<u64> {
+    let output = std::process::Command::new("df").args(["-m", "--output=avail"]).arg(dir).output()?;
     let text = String::from_utf8(output.stdout)?;
     Ok(text.lines().last().unwrap_or_default().trim().parse()?)
 }
@@ -374,7 +377,7 @@ fn free_mib(folder: &std::path::Path) -> Result<u64> {
 /// A nearly full disk rejects writes that would fill it but accepts those that free space, also after a
 /// restart.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_takes_what_frees_it() -> Result<()> {
+async fn full_disk_still_accepts_deletes() -> Result<()> {
     let mut db = Playground::start_configured("")?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE b; USE b; CREATE TABLE t (a INT PRIMARY KEY); CREATE TABLE u (a INT)")

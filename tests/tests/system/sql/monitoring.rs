@@ -28,11 +28,11 @@ async fn run(conn: &mut Conn, statements: &[&str]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_statements_are_logged_as_mysql_does() -> Result<()> {
+async fn slow_log_matches_mysql_format() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
-    let folder = tempfile::tempdir()?;
-    let path = folder.path().join("slow.log");
+    let dir = tempfile::tempdir()?;
+    let path = dir.path().join("slow.log");
     let name_file = format!("SET GLOBAL slow_query_log_file = '{}'", path.display());
     let setup = ["CREATE DATABASE d", "CREATE TABLE d.t (a INT PRIMARY KEY, b INT)", &name_file];
     run(&mut conn, &setup).await?;
@@ -58,17 +58,17 @@ async fn slow_statements_are_logged_as_mysql_does() -> Result<()> {
     ensure!(log.matches("use d;").count() == 1, "{log}");
 
     // Rotation: the file is renamed, and a new one begins.
-    std::fs::rename(&path, folder.path().join("slow.log.1"))?;
+    std::fs::rename(&path, dir.path().join("slow.log.1"))?;
     run(&mut conn, &["FLUSH SLOW LOGS", "SELECT 'rotated'"]).await?;
     ensure!(!log_with(&path, "rotated").await?.contains("the end"));
 
     // An invalid path changes nothing and produces a helpful warning.
-    let refused = conn.query_drop("SET GLOBAL slow_query_log_file = '/no/such/folder/slow.log'").await;
-    ensure!(refused.is_err_and(|error| error.to_string().contains("1231")));
+    let rejected = conn.query_drop("SET GLOBAL slow_query_log_file = '/no/such/folder/slow.log'").await;
+    ensure!(rejected.is_err_and(|error| error.to_string().contains("1231")));
     let warnings: Vec<(String, u16, String)> = conn.query("SHOW WARNINGS").await?;
     ensure!(warnings[0].2.contains("No such file or directory"), "{warnings:?}");
     // Deleting the log's directory does not affect statements.
-    drop(folder);
+    drop(dir);
     run(&mut conn, &["FLUSH SLOW LOGS"]).await.unwrap_err();
     run(&mut conn, &["SELECT 1", "SET GLOBAL log_output = 'TABLE'", "SELECT 'in the table'"]).await?;
     let table: Vec<(String, String, u64)> =
@@ -81,7 +81,7 @@ async fn slow_statements_are_logged_as_mysql_does() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn statements_are_added_up_by_digest() -> Result<()> {
+async fn statements_are_summarized_by_digest() -> Result<()> {
     const SUMS: &str = "SELECT COUNT_STAR, SUM_ROWS_SENT, SUM_ROWS_EXAMINED, SUM_ERRORS, SUM_NO_INDEX_USED \
                         FROM performance_schema.events_statements_summary_by_digest \
                         WHERE SCHEMA_NAME = 'd' AND DIGEST_TEXT = ?";
@@ -131,15 +131,15 @@ async fn statements_are_added_up_by_digest() -> Result<()> {
     let options =
         mysql_async::OptsBuilder::from_opts(mysql_async::Opts::from_url(&db.url())?).user(Some("u"));
     let mut other = Conn::new(options).await?;
-    let refused =
+    let denied =
         other.query_drop("SELECT * FROM performance_schema.events_statements_summary_by_digest").await;
-    ensure!(refused.is_err_and(|error| error.to_string().contains("1142")));
+    ensure!(denied.is_err_and(|error| error.to_string().contains("1142")));
     drop((conn, other));
     db.stop()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_plan_of_a_running_statement_is_shown() -> Result<()> {
+async fn explain_for_connection_shows_running_plan() -> Result<()> {
     let mut db = Playground::start()?;
     let (mut conn, mut busy) = (db.connect("").await?, db.connect("").await?);
     run(

@@ -7,7 +7,7 @@ use mysql_async::{Conn, Row, Value};
 use rutile_tests::process::Playground;
 
 /// Returns the rows as text, and whether the plan came from the cache.
-async fn answer(conn: &mut Conn, sql: &str) -> Result<(Vec<String>, bool)> {
+async fn query_cached(conn: &mut Conn, sql: &str) -> Result<(Vec<String>, bool)> {
     let rows: Vec<Row> = conn.query(sql).await?;
     let cached: Option<i64> = conn.query_first("SELECT @@last_plan_from_cache").await?;
     let shown = |row: Row| -> String {
@@ -19,16 +19,16 @@ async fn answer(conn: &mut Conn, sql: &str) -> Result<(Vec<String>, bool)> {
 }
 
 /// Runs three statements of the same shape: a cache miss, a first hit and a hit with other literals.
-async fn three(conn: &mut Conn, sqls: [&str; 3]) -> Result<Vec<(Vec<String>, bool)>> {
-    let mut answers = Vec::new();
+async fn query_three(conn: &mut Conn, sqls: [&str; 3]) -> Result<Vec<(Vec<String>, bool)>> {
+    let mut results = Vec::new();
     for sql in sqls {
-        answers.push(answer(conn, sql).await?);
+        results.push(query_cached(conn, sql).await?);
     }
-    Ok(answers)
+    Ok(results)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn texts_that_differ_in_values_share_a_plan() -> Result<()> {
+async fn statements_differing_in_literals_share_a_plan() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     for sql in [
@@ -39,7 +39,7 @@ async fn texts_that_differ_in_values_share_a_plan() -> Result<()> {
     ] {
         conn.query_drop(sql).await?;
     }
-    let points = three(
+    let points = query_three(
         &mut conn,
         ["SELECT c, u FROM t WHERE id=1", "SELECT c, u FROM t WHERE id=3", "SELECT c, u FROM t WHERE id=9"],
     )
@@ -49,7 +49,7 @@ async fn texts_that_differ_in_values_share_a_plan() -> Result<()> {
     ensure!(points[0].0 == ["'one', '1'"], "{points:?}");
     ensure!(points[1].0 == ["NULL, '18446744073709551615'"] && points[2].0.is_empty(), "{points:?}");
 
-    let ranges = three(
+    let ranges = query_three(
         &mut conn,
         [
             "SELECT SUM(n) FROM t WHERE id BETWEEN 1 AND 2",
@@ -62,14 +62,14 @@ async fn texts_that_differ_in_values_share_a_plan() -> Result<()> {
     ensure!(sums == ["'30'", "'30'", "NULL"] && ranges[2].1, "{ranges:?}");
 
     // The literal's type and the LIMIT are part of the cache key.
-    ensure!(answer(&mut conn, "SELECT c FROM t WHERE id='2'").await?.0 == ["'two'"]);
-    ensure!(answer(&mut conn, "SELECT c FROM t WHERE id='2'").await?.0 == ["'two'"]);
-    ensure!(answer(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 1").await?.0.len() == 1);
-    ensure!(answer(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 2").await?.0.len() == 2);
-    ensure!(answer(&mut conn, "SELECT id FROM t WHERE id>1 LIMIT 2").await?.0.len() == 2);
+    ensure!(query_cached(&mut conn, "SELECT c FROM t WHERE id='2'").await?.0 == ["'two'"]);
+    ensure!(query_cached(&mut conn, "SELECT c FROM t WHERE id='2'").await?.0 == ["'two'"]);
+    ensure!(query_cached(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 1").await?.0.len() == 1);
+    ensure!(query_cached(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 2").await?.0.len() == 2);
+    ensure!(query_cached(&mut conn, "SELECT id FROM t WHERE id>1 LIMIT 2").await?.0.len() == 2);
     // Plans that depend on the literals are not cached.
     for n in [10, 20, 10] {
-        ensure!(!answer(&mut conn, &format!("SELECT id FROM t WHERE n={n}")).await?.1, "n={n}");
+        ensure!(!query_cached(&mut conn, &format!("SELECT id FROM t WHERE n={n}")).await?.1, "n={n}");
     }
 
     // DML statements.
@@ -90,25 +90,25 @@ async fn texts_that_differ_in_values_share_a_plan() -> Result<()> {
     // A plan is not reused under another schema or database.
     conn.query_drop("ALTER TABLE t DROP COLUMN u, ADD COLUMN w INT DEFAULT 5").await?;
     let sql = "SELECT * FROM t WHERE id=4";
-    let first = answer(&mut conn, sql).await?;
+    let first = query_cached(&mut conn, sql).await?;
     conn.query_drop("ALTER TABLE t DROP COLUMN w").await?;
-    ensure!(answer(&mut conn, sql).await?.0 == ["'4', 'v4', '4'"], "{first:?}");
+    ensure!(query_cached(&mut conn, sql).await?.0 == ["'4', 'v4', '4'"], "{first:?}");
     conn.query_drop("CREATE DATABASE e").await?;
     conn.query_drop("CREATE TABLE e.t (id INT PRIMARY KEY)").await?;
     conn.query_drop("USE e").await?;
-    ensure!(answer(&mut conn, sql).await?.0.is_empty());
+    ensure!(query_cached(&mut conn, sql).await?.0.is_empty());
     conn.query_drop("USE d").await?;
 
     // A transaction sees its own writes.
     conn.query_drop("BEGIN").await?;
     conn.query_drop("UPDATE t SET n=99 WHERE id=4").await?;
     for _ in 0..3 {
-        ensure!(answer(&mut conn, "SELECT n FROM t WHERE id=4").await?.0 == ["'99'"]);
+        ensure!(query_cached(&mut conn, "SELECT n FROM t WHERE id=4").await?.0 == ["'99'"]);
     }
     conn.query_drop("ROLLBACK").await?;
-    ensure!(answer(&mut conn, "SELECT n FROM t WHERE id=4").await?.0 == ["'4'"]);
+    ensure!(query_cached(&mut conn, "SELECT n FROM t WHERE id=4").await?.0 == ["'4'"]);
     conn.query_drop("SET rutile_text_plan_cache = OFF").await?;
-    ensure!(!answer(&mut conn, "SELECT n FROM t WHERE id=4").await?.1);
+    ensure!(!query_cached(&mut conn, "SELECT n FROM t WHERE id=4").await?.1);
     drop(conn);
     db.stop()
 }

@@ -12,20 +12,20 @@ const SLEEPERS: usize = 20;
 
 /// Waits until `count` connections are in `state`, and returns their ids.
 async fn wait_for_state(conn: &mut mysql_async::Conn, state: &str, count: usize) -> Result<Vec<u64>> {
-    let begun = Instant::now();
+    let start = Instant::now();
     loop {
         let query = "SELECT id FROM information_schema.processlist WHERE state = ?";
         let ids: Vec<u64> = conn.exec(query, (state,)).await?;
         if ids.len() == count {
             return Ok(ids);
         }
-        ensure!(begun.elapsed() < Duration::from_secs(20), "{} of {count} are in state {state}", ids.len());
+        ensure!(start.elapsed() < Duration::from_secs(20), "{} of {count} are in state {state}", ids.len());
     }
 }
 
 /// Sleeping connections do not block others, and KILL QUERY makes each SLEEP return 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sleepers_sleep_together_and_wake_when_killed() -> Result<()> {
+async fn sleep_runs_concurrently_and_is_interrupted_by_kill() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut other = db.connect("").await?;
@@ -50,7 +50,7 @@ async fn sleepers_sleep_together_and_wake_when_killed() -> Result<()> {
     for _ in 0..SLEEPERS {
         conns.push(db.connect("").await?);
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     let sleepers: Vec<_> = conns
         .into_iter()
         .map(|mut conn| tokio::spawn(async move { conn.query_first::<u8, _>("SELECT SLEEP(1)").await }))
@@ -58,7 +58,7 @@ async fn sleepers_sleep_together_and_wake_when_killed() -> Result<()> {
     for sleeper in sleepers {
         ensure!(sleeper.await?? == Some(0), "an uninterrupted SLEEP returns 0");
     }
-    ensure!(begun.elapsed() < Duration::from_secs(SLEEPERS as u64 / 2), "{:?}", begun.elapsed());
+    ensure!(start.elapsed() < Duration::from_secs(SLEEPERS as u64 / 2), "{:?}", start.elapsed());
     db.stop()
 }
 
@@ -117,7 +117,7 @@ async fn locked_tables_are_locked_on_every_server() -> Result<()> {
 /// Temporary tables are held in memory. One that exhausts the quota reports that it is full, without
 /// affecting other sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_temporary_table_can_be_full() -> Result<()> {
+async fn temporary_table_is_full_when_memory_quota_is_exhausted() -> Result<()> {
     const TABLE_FULL: u16 = 1114;
     const ROW_BYTES: usize = 200_000;
     let mut db = Playground::start_configured("[sql]\nmemory_quota_total_bytes = 67108864\n")?;

@@ -46,7 +46,7 @@ async fn fill(conn: &mut Conn) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn skewed_values_get_plans_of_their_own_everywhere() -> Result<()> {
+async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("SET GLOBAL rutile_auto_analyze = OFF").await?;
@@ -57,12 +57,12 @@ async fn skewed_values_get_plans_of_their_own_everywhere() -> Result<()> {
     // Without statistics, every value uses the index.
     ensure!(by_index(&plan(&mut conn, COMMON).await?));
 
-    let answer: Vec<(String, String, String, String)> = conn.query("ANALYZE TABLE d.t, d.nope").await?;
+    let result: Vec<(String, String, String, String)> = conn.query("ANALYZE TABLE d.t, d.nope").await?;
     let words: Vec<&str> =
-        answer.iter().flat_map(|(_, _, kind, text)| [kind.as_str(), text.as_str()]).collect();
+        result.iter().flat_map(|(_, _, kind, text)| [kind.as_str(), text.as_str()]).collect();
     ensure!(
         words == ["status", "OK", "Error", "Table 'd.nope' doesn't exist", "status", "Operation failed"],
-        "{answer:?}"
+        "{result:?}"
     );
     ensure!(plans_differ(&mut conn).await?, "{}", plan(&mut conn, COMMON).await?);
     until_async("the other server knows it", async || plans_differ(&mut elsewhere).await).await?;
@@ -103,14 +103,15 @@ async fn histograms(conn: &mut Conn) -> Result<()> {
         let rows: Vec<(String, String, String, String)> = conn.query(sql).await?;
         Ok(rows.into_iter().map(|(table, op, kind, text)| format!("{table} {op} {kind} {text}")).collect())
     };
-    let made = text(conn, "ANALYZE TABLE d.t UPDATE HISTOGRAM ON n, flag, nope WITH 10 BUCKETS").await?;
+    let created = text(conn, "ANALYZE TABLE d.t UPDATE HISTOGRAM ON n, flag, nope WITH 10 BUCKETS").await?;
     ensure!(
-        made == [
-            "d.t histogram Error The column 'nope' does not exist.",
-            "d.t histogram status Histogram statistics created for column 'n'.",
-            "d.t histogram status Histogram statistics created for column 'flag'."
-        ],
-        "{made:?}"
+        created
+            == [
+                "d.t histogram Error The column 'nope' does not exist.",
+                "d.t histogram status Histogram statistics created for column 'n'.",
+                "d.t histogram status Histogram statistics created for column 'flag'."
+            ],
+        "{created:?}"
     );
     let documents: Vec<(String, String)> = conn
         .query("SELECT column_name, histogram FROM information_schema.column_statistics ORDER BY 1")
@@ -134,7 +135,7 @@ async fn histograms(conn: &mut Conn) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tables_that_change_are_analyzed_unasked() -> Result<()> {
+async fn modified_tables_are_analyzed_automatically() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     fill(&mut conn).await?;

@@ -148,7 +148,7 @@ async fn run_and_kill(db: &mut Playground, next: &mut BTreeMap<u32, u32>, round:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn kill_nine_loses_nothing() -> Result<()> {
+async fn sigkill_loses_no_acknowledged_commit() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     prepare(&db).await?;

@@ -68,7 +68,7 @@ async fn work(port: u16, seed: u64, stop: Arc<AtomicBool>, next: Arc<AtomicU64>)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_child_is_left_without_its_parent() -> Result<()> {
+async fn concurrent_dml_leaves_no_orphans() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
@@ -80,8 +80,8 @@ async fn no_child_is_left_without_its_parent() -> Result<()> {
         let second = SqlServer::start(&db)?;
         let (stop, next) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let worker = |port, seed| tokio::spawn(work(port, seed, Arc::clone(&stop), Arc::clone(&next)));
-        let stays: Vec<_> = (0..3).map(|seed| worker(db.ports.sql, seed)).collect();
-        let goes: Vec<_> = (3..6).map(|seed| worker(second.port, seed)).collect();
+        let surviving: Vec<_> = (0..3).map(|seed| worker(db.ports.sql, seed)).collect();
+        let doomed: Vec<_> = (3..6).map(|seed| worker(second.port, seed)).collect();
         for round in 0..8 {
             tokio::time::sleep(Duration::from_millis(250)).await;
             let orphans: Option<i64> = conn.query_first(ORPHANS).await?;
@@ -92,10 +92,10 @@ async fn no_child_is_left_without_its_parent() -> Result<()> {
         }
         stop.store(true, Ordering::Relaxed);
         let mut done = 0;
-        for worker in stays {
+        for worker in surviving {
             done += worker.await??;
         }
-        for worker in goes {
+        for worker in doomed {
             worker.await??;
         }
         ensure!(done > 50, "{action}: {done} statements in two seconds");

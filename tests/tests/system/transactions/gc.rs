@@ -11,17 +11,17 @@ use tikv_client::{Timestamp, TransactionClient, TransactionOptions};
 const SETTINGS: &str = "[sql]\ngc_life_time_seconds = 1\n[kv.gc]\npoll-interval = '50ms'\n";
 
 /// Returns whether the stores reject reads at `ts`.
-async fn is_gone(kv: &TransactionClient, ts: &Timestamp) -> bool {
+async fn is_below_safe_point(kv: &TransactionClient, ts: &Timestamp) -> bool {
     let mut snapshot = kv.snapshot(ts.clone(), TransactionOptions::new_optimistic());
     snapshot.get("no such key".to_owned()).await.is_err()
 }
 
-async fn until_gone(kv: &TransactionClient, ts: &Timestamp) -> Result<()> {
-    until_async("the safe point advances", async || Ok(is_gone(kv, ts).await)).await
+async fn wait_for_safe_point(kv: &TransactionClient, ts: &Timestamp) -> Result<()> {
+    until_async("the safe point advances", async || Ok(is_below_safe_point(kv, ts).await)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_reads_its_snapshot_as_long_as_it_wants() -> Result<()> {
+async fn open_transaction_holds_back_safe_point() -> Result<()> {
     let mut db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
     let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
@@ -34,16 +34,16 @@ async fn a_session_reads_its_snapshot_as_long_as_it_wants() -> Result<()> {
     writer.query_drop("DELETE FROM g.t WHERE id = 2").await?;
     let after = kv.current_timestamp().await?;
 
-    until_gone(&kv, &before).await?;
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(3) {
-        ensure!(!is_gone(&kv, &after).await, "the safe point passed an open transaction");
+    wait_for_safe_point(&kv, &before).await?;
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_secs(3) {
+        ensure!(!is_below_safe_point(&kv, &after).await, "the safe point passed an open transaction");
         let rows: Vec<(i32, i32)> = reader.query("SELECT id, v FROM g.t ORDER BY id").await?;
         ensure!(rows == [(1, 10), (2, 20), (3, 30)], "{rows:?}");
     }
     reader.query_drop("COMMIT").await?;
     // An idle session without a transaction does not hold back GC.
-    until_gone(&kv, &after).await?;
+    wait_for_safe_point(&kv, &after).await?;
     let rows: Vec<(i32, i32)> = reader.query("SELECT id, v FROM g.t ORDER BY id").await?;
     ensure!(rows == [(1, 11), (3, 31)], "{rows:?}");
     drop((reader, writer));
@@ -57,7 +57,7 @@ async fn stored_keys(kv: &TransactionClient) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_tables_stay_until_nobody_can_read_them() -> Result<()> {
+async fn dropped_table_data_remains_until_safe_point_passes() -> Result<()> {
     let mut db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
     let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
@@ -80,7 +80,7 @@ async fn dropped_tables_stay_until_nobody_can_read_them() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dropped_table_comes_back_until_it_is_garbage() -> Result<()> {
+async fn dropped_table_is_recoverable_until_gc() -> Result<()> {
     let mut db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
     let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
@@ -105,7 +105,7 @@ async fn a_dropped_table_comes_back_until_it_is_garbage() -> Result<()> {
     reader.query_drop("COMMIT").await?;
     writer.query_drop("CREATE TABLE g.gone (id INT PRIMARY KEY)").await?;
     writer.query_drop("DROP TABLE g.gone").await?;
-    until_gone(&kv, &kv.current_timestamp().await?).await?;
+    wait_for_safe_point(&kv, &kv.current_timestamp().await?).await?;
     tokio::time::sleep(Duration::from_secs(3)).await;
     let late = writer.query_drop("RECOVER TABLE g.gone").await;
     ensure!(matches!(&late, Err(mysql_async::Error::Server(e)) if e.code == 1105), "{late:?}");

@@ -28,7 +28,7 @@ async fn by_index_and_rows(conn: &mut Conn, table: &str, index: &str, column: &s
 
 /// A row that a join matches twice is updated once, along with its index entry.
 #[tokio::test]
-async fn a_row_that_a_join_finds_twice_is_changed_once() -> Result<()> {
+async fn row_matched_twice_by_join_is_changed_once() -> Result<()> {
     let db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE j; USE j; CREATE TABLE u (id INT PRIMARY KEY, a INT, KEY (a))").await?;
@@ -52,7 +52,7 @@ async fn a_row_that_a_join_finds_twice_is_changed_once() -> Result<()> {
 /// A statement that writes while it reads does not see its own writes (the Halloween problem), whatever the
 /// transaction wrote before.
 #[tokio::test]
-async fn a_statement_does_not_meet_its_own_writes() -> Result<()> {
+async fn statement_does_not_see_its_own_writes() -> Result<()> {
     let db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE h; USE h; CREATE TABLE t (id INT PRIMARY KEY, k INT, KEY (k))").await?;
@@ -145,7 +145,7 @@ async fn a_job_queue_hands_out_each_job_once() -> Result<()> {
 
 /// Locked rows cause an error, are skipped or are waited for, also in autocommit statements.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn locked_rows_are_refused_or_skipped_as_asked() -> Result<()> {
+async fn nowait_and_skip_locked_handle_locked_rows() -> Result<()> {
     let db = Playground::start()?;
     let mut holder = db.connect("").await?;
     holder
@@ -193,7 +193,7 @@ async fn locked_rows_are_refused_or_skipped_as_asked() -> Result<()> {
 /// An UPDATE that waited for a row re-evaluates its whole condition, including the part covered by an index
 /// range.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_condition_is_judged_again_after_a_wait() -> Result<()> {
+async fn condition_is_reevaluated_after_lock_wait() -> Result<()> {
     let db = Playground::start()?;
     let mut first = db.connect("").await?;
     first
@@ -221,7 +221,7 @@ async fn a_condition_is_judged_again_after_a_wait() -> Result<()> {
 
 /// Under READ COMMITTED, a row that no longer matches after its lock is acquired is unlocked again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn read_committed_keeps_no_lock_of_rows_that_do_not_match() -> Result<()> {
+async fn read_committed_unlocks_non_matching_rows() -> Result<()> {
     let db = Playground::start()?;
     let mut first = db.connect("").await?;
     first
@@ -250,7 +250,7 @@ async fn read_committed_keeps_no_lock_of_rows_that_do_not_match() -> Result<()> 
 
 /// Several transactions can hold a shared lock on a row. A writer waits for all the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn for_share_shares() -> Result<()> {
+async fn for_share_locks_are_shared() -> Result<()> {
     let db = Playground::start()?;
     let mut first = db.connect("").await?;
     first.query_drop("CREATE DATABASE s; USE s; CREATE TABLE t (id INT PRIMARY KEY, v INT, KEY (v))").await?;
@@ -279,25 +279,25 @@ async fn for_share_shares() -> Result<()> {
 /// READ COMMITTED locks only existing rows, so others can insert a row that was not found. REPEATABLE READ
 /// blocks the insert. An autocommit statement has the same lock wait timeout as any other.
 #[tokio::test]
-async fn what_is_not_there_is_locked_under_repeatable_read_only() -> Result<()> {
+async fn missing_rows_are_locked_only_under_repeatable_read() -> Result<()> {
     let db = Playground::start()?;
-    let (mut asking, mut inserting) = (db.connect("").await?, db.connect("").await?);
+    let (mut locking, mut inserting) = (db.connect("").await?, db.connect("").await?);
     let table = "CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, name VARCHAR(10) UNIQUE)";
-    asking.query_drop(format!("CREATE DATABASE a; USE a; {table}")).await?;
+    locking.query_drop(format!("CREATE DATABASE a; USE a; {table}")).await?;
     inserting.query_drop("USE a; SET innodb_lock_wait_timeout = 1").await?;
-    for (isolation, refused) in [("READ COMMITTED", None), ("REPEATABLE READ", Some(1205))] {
-        asking.query_drop(format!("SET SESSION TRANSACTION ISOLATION LEVEL {isolation}")).await?;
-        for (wanted, column, value) in [("name = 'Ada'", "name", "'Ada'"), ("id = 77", "id", "77")] {
-            asking.query_drop("BEGIN").await?;
+    for (isolation, expected) in [("READ COMMITTED", None), ("REPEATABLE READ", Some(1205))] {
+        locking.query_drop(format!("SET SESSION TRANSACTION ISOLATION LEVEL {isolation}")).await?;
+        for (condition, column, value) in [("name = 'Ada'", "name", "'Ada'"), ("id = 77", "id", "77")] {
+            locking.query_drop("BEGIN").await?;
             let found: Option<i64> =
-                asking.query_first(format!("SELECT id FROM t WHERE {wanted} FOR UPDATE")).await?;
+                locking.query_first(format!("SELECT id FROM t WHERE {condition} FOR UPDATE")).await?;
             ensure!(found.is_none());
-            let begun = Instant::now();
+            let start = Instant::now();
             let insert = format!("INSERT INTO t ({column}) VALUES ({value})");
-            let answer = code(&inserting.query_drop(insert).await);
-            ensure!(answer == refused, "{isolation}, {wanted}: {answer:?}");
-            ensure!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
-            asking.query_drop("ROLLBACK; DELETE FROM t").await?;
+            let actual = code(&inserting.query_drop(insert).await);
+            ensure!(actual == expected, "{isolation}, {condition}: {actual:?}");
+            ensure!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
+            locking.query_drop("ROLLBACK; DELETE FROM t").await?;
         }
     }
     Ok(())
@@ -306,7 +306,7 @@ async fn what_is_not_there_is_locked_under_repeatable_read_only() -> Result<()> 
 /// A deadlock victim gets the error and its whole transaction is rolled back. Its last statement is not
 /// retried on its own.
 #[tokio::test]
-async fn the_victim_of_a_deadlock_leaves_nothing() -> Result<()> {
+async fn deadlock_victim_is_fully_rolled_back() -> Result<()> {
     let db = Playground::start()?;
     let (mut a, mut b) = (db.connect("").await?, db.connect("").await?);
     a.query_drop("CREATE DATABASE d; USE d; CREATE TABLE t (id INT PRIMARY KEY, v INT)").await?;
@@ -319,14 +319,14 @@ async fn the_victim_of_a_deadlock_leaves_nothing() -> Result<()> {
         b.query_drop("UPDATE t SET v = 21 WHERE id = 1").await
     };
     let (first, second) = tokio::join!(a.query_drop("UPDATE t SET v = 11 WHERE id = 2"), crossing);
-    let answers = (code(&first), code(&second));
+    let codes = (code(&first), code(&second));
     a.query_drop("COMMIT").await?;
     b.query_drop("COMMIT").await?;
     let found: Vec<i64> = a.query("SELECT v FROM t ORDER BY id").await?;
-    match answers {
+    match codes {
         (Some(1213), None) => ensure!(found == [21, 20], "{found:?}"),
         (None, Some(1213)) => ensure!(found == [10, 11], "{found:?}"),
-        _ => anyhow::bail!("{answers:?}, {found:?}"),
+        _ => anyhow::bail!("{codes:?}, {found:?}"),
     }
     Ok(())
 }

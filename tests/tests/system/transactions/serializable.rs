@@ -14,7 +14,7 @@ fn is_deadlock(error: &Error) -> bool {
 }
 
 /// Retries a transaction until it commits.
-async fn commit_at_last(conn: &mut Conn, statements: &[String]) -> Result<()> {
+async fn commit_with_retry(conn: &mut Conn, statements: &[String]) -> Result<()> {
     'again: for _ in 0..1000 {
         conn.query_drop("BEGIN").await?;
         for statement in statements.iter().map(String::as_str).chain(["COMMIT"]) {
@@ -41,7 +41,7 @@ async fn serializable(db: &Playground, database: &str) -> Result<Conn> {
 /// Each transaction counts the rows and inserts one that holds the count. In a serial order, all counts
 /// differ. The transactions conflict only through the range that they read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_inserts_into_what_was_counted() -> Result<()> {
+async fn no_phantoms_in_counted_range() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
@@ -55,11 +55,12 @@ async fn nobody_inserts_into_what_was_counted() -> Result<()> {
                 let id = client * ROUNDS + round;
                 let count = "SELECT COUNT(*) FROM seen WHERE at_a_time IS NOT NULL INTO @seen".to_owned();
                 let insert = format!("INSERT INTO seen VALUES ({id}, @seen, NULL)");
-                commit_at_last(&mut conn, &[count, insert]).await?;
+                commit_with_retry(&mut conn, &[count, insert]).await?;
                 // An autocommit statement is serializable too.
-                let lone = format!("INSERT INTO seen SELECT {}, NULL, COUNT(alone) FROM seen", 1000 + id);
-                while let Err(error) = conn.query_drop(&lone).await {
-                    ensure!(is_deadlock(&error), "{lone}: {error}");
+                let autocommit =
+                    format!("INSERT INTO seen SELECT {}, NULL, COUNT(alone) FROM seen", 1000 + id);
+                while let Err(error) = conn.query_drop(&autocommit).await {
+                    ensure!(is_deadlock(&error), "{autocommit}: {error}");
                 }
             }
             Ok(())
@@ -94,8 +95,8 @@ async fn no_write_skew() -> Result<()> {
     one.query_drop("SELECT * FROM a; INSERT INTO b VALUES (1)").await?;
     two.query_drop("SELECT * FROM b; INSERT INTO a VALUES (1)").await?;
     one.query_drop("COMMIT").await?;
-    let Err(refused) = two.query_drop("COMMIT").await else { bail!("both committed") };
-    ensure!(is_deadlock(&refused), "{refused}");
+    let Err(error) = two.query_drop("COMMIT").await else { bail!("both committed") };
+    ensure!(is_deadlock(&error), "{error}");
     reader.query_drop("COMMIT").await?;
     let rows: Vec<u64> = conn.query("SELECT COUNT(*) FROM s.a UNION ALL SELECT COUNT(*) FROM s.b").await?;
     ensure!(rows == [0, 1], "{rows:?}");

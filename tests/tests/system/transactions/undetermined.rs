@@ -15,58 +15,58 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// Fault injection state of the proxy, shared with the test.
 #[derive(Default)]
-struct Rules {
+struct ProxyFaults {
     /// Forward requests but drop responses. Set by the first request that contains the needle.
-    swallow: AtomicBool,
+    drop_responses: AtomicBool,
     /// Close all connections and reject new ones.
     down: AtomicBool,
     /// Number of forwarded requests that contained the needle.
     seen: AtomicUsize,
     /// Number of dropped response chunks.
-    swallowed: AtomicUsize,
+    dropped: AtomicUsize,
     /// Byte pattern that triggers dropping responses.
     needle: std::sync::Mutex<Option<Vec<u8>>>,
 }
 
-impl Rules {
+impl ProxyFaults {
     fn arm(&self, needle: &str) {
         *self.needle.lock().unwrap() = Some(needle.as_bytes().to_vec());
     }
 
     fn reset(&self) {
         *self.needle.lock().unwrap() = None;
-        self.swallow.store(false, Ordering::SeqCst);
+        self.drop_responses.store(false, Ordering::SeqCst);
         self.down.store(false, Ordering::SeqCst);
         self.seen.store(0, Ordering::SeqCst);
-        self.swallowed.store(0, Ordering::SeqCst);
+        self.dropped.store(0, Ordering::SeqCst);
     }
 
-    fn look(&self, request: &[u8]) {
+    fn inspect(&self, request: &[u8]) {
         let needle = self.needle.lock().unwrap();
         let found = |needle: &Vec<u8>| request.windows(needle.len()).any(|window| window == needle);
         if needle.as_ref().is_some_and(found) {
             self.seen.fetch_add(1, Ordering::SeqCst);
-            self.swallow.store(true, Ordering::SeqCst);
+            self.drop_responses.store(true, Ordering::SeqCst);
         }
     }
 }
 
 /// A TCP proxy between the SQL servers and a store.
-async fn proxy(listener: TcpListener, store: SocketAddr, rules: Arc<Rules>) {
+async fn proxy(listener: TcpListener, store: SocketAddr, faults: Arc<ProxyFaults>) {
     while let Ok((client, _)) = listener.accept().await {
-        if rules.down.load(Ordering::SeqCst) {
+        if faults.down.load(Ordering::SeqCst) {
             continue;
         }
-        tokio::spawn(pass(client, store, Arc::clone(&rules)));
+        tokio::spawn(forward(client, store, Arc::clone(&faults)));
     }
 }
 
-async fn pass(mut client: TcpStream, store: SocketAddr, rules: Arc<Rules>) -> std::io::Result<()> {
+async fn forward(mut client: TcpStream, store: SocketAddr, faults: Arc<ProxyFaults>) -> std::io::Result<()> {
     let mut store = TcpStream::connect(store).await?;
     client.set_nodelay(true)?;
     store.set_nodelay(true)?;
-    let (mut requests, mut answers) = (vec![0; 1 << 16], vec![0; 1 << 16]);
-    let mut look = tokio::time::interval(Duration::from_millis(20));
+    let (mut requests, mut responses) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+    let mut poll = tokio::time::interval(Duration::from_millis(20));
     loop {
         tokio::select! {
             read = client.read(&mut requests) => {
@@ -74,17 +74,17 @@ async fn pass(mut client: TcpStream, store: SocketAddr, rules: Arc<Rules>) -> st
                 if n == 0 {
                     return Ok(());
                 }
-                rules.look(&requests[..n]);
+                faults.inspect(&requests[..n]);
                 store.write_all(&requests[..n]).await?;
             }
-            read = store.read(&mut answers) => match read? {
+            read = store.read(&mut responses) => match read? {
                 0 => return Ok(()),
-                _ if rules.swallow.load(Ordering::SeqCst) => {
-                    rules.swallowed.fetch_add(1, Ordering::SeqCst);
+                _ if faults.drop_responses.load(Ordering::SeqCst) => {
+                    faults.dropped.fetch_add(1, Ordering::SeqCst);
                 }
-                n => client.write_all(&answers[..n]).await?,
+                n => client.write_all(&responses[..n]).await?,
             },
-            _ = look.tick() => if rules.down.load(Ordering::SeqCst) {
+            _ = poll.tick() => if faults.down.load(Ordering::SeqCst) {
                 return Ok(());
             },
         }
@@ -92,9 +92,9 @@ async fn pass(mut client: TcpStream, store: SocketAddr, rules: Arc<Rules>) -> st
 }
 
 /// Starts a store that advertises the proxy's address, and a SQL server with a table.
-async fn behind_proxy() -> Result<(Cluster, Arc<Rules>, Conn)> {
+async fn behind_proxy() -> Result<(Cluster, Arc<ProxyFaults>, Conn)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let (port, rules) = (listener.local_addr()?.port(), Arc::new(Rules::default()));
+    let (port, rules) = (listener.local_addr()?.port(), Arc::new(ProxyFaults::default()));
     let mut cluster = Cluster::start()?;
     cluster.add_store(|_| port)?;
     let store = SocketAddr::from(([127, 0, 0, 1], cluster.stores[0].port));
@@ -108,39 +108,45 @@ async fn behind_proxy() -> Result<(Cluster, Arc<Rules>, Conn)> {
 }
 
 /// Waits until the request with the needle has been forwarded and a response has been dropped.
-async fn swallowed(rules: &Rules) -> Result<()> {
-    let begun = Instant::now();
-    while rules.seen.load(Ordering::SeqCst) == 0 || rules.swallowed.load(Ordering::SeqCst) == 0 {
-        ensure!(begun.elapsed() < Duration::from_secs(60), "the commit was not sent");
+async fn wait_for_dropped_response(rules: &ProxyFaults) -> Result<()> {
+    let start = Instant::now();
+    while rules.seen.load(Ordering::SeqCst) == 0 || rules.dropped.load(Ordering::SeqCst) == 0 {
+        ensure!(start.elapsed() < Duration::from_secs(60), "the commit was not sent");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_that_never_comes_is_not_taken_for_a_failure() -> Result<()> {
+async fn lost_commit_response_is_reported_as_undetermined() -> Result<()> {
     let (cluster, rules, mut conn) = behind_proxy().await?;
     let mut explicit = cluster.connect("d").await?;
-    let mut lone = cluster.connect("d").await?;
+    let mut autocommit = cluster.connect("d").await?;
     explicit.query_drop("BEGIN").await?;
     explicit.query_drop("UPDATE t SET n = n + 1, note = 'needle in a transaction' WHERE id = 1").await?;
     rules.arm("needle");
     let commits = tokio::spawn(async move { (explicit.query_drop("COMMIT").await, explicit) });
-    let lone = tokio::spawn(async move {
-        (lone.query_drop("UPDATE t SET n = n + 1, note = 'needle of its own' WHERE id = 2").await, lone)
+    let autocommit = tokio::spawn(async move {
+        (
+            autocommit.query_drop("UPDATE t SET n = n + 1, note = 'needle of its own' WHERE id = 2").await,
+            autocommit,
+        )
     });
-    swallowed(&rules).await?;
+    wait_for_dropped_response(&rules).await?;
     rules.down.store(true, Ordering::SeqCst);
-    for (what, task) in [("COMMIT", commits), ("an autocommit UPDATE", lone)] {
+    for (what, task) in [("COMMIT", commits), ("an autocommit UPDATE", autocommit)] {
         let (result, mut conn) = task.await?;
         let error = result.err().with_context(|| format!("{what} reported success"))?;
-        let mysql_async::Error::Server(said) = &error else { anyhow::bail!("{what}: {error}") };
+        let mysql_async::Error::Server(server_error) = &error else { anyhow::bail!("{what}: {error}") };
         // A statement that was still reading when responses stopped has sent no commit, and reports that.
-        let unsent = what != "COMMIT" && said.code == 9005;
+        let unsent = what != "COMMIT" && server_error.code == 9005;
         if unsent {
             continue;
         }
-        ensure!(said.code == 1105 && said.message.contains("result undetermined"), "{what}: {error}");
+        ensure!(
+            server_error.code == 1105 && server_error.message.contains("result undetermined"),
+            "{what}: {error}"
+        );
         // The connection is closed.
         let next = conn.query_drop("SELECT 1").await;
         ensure!(
@@ -158,16 +164,16 @@ async fn an_answer_that_never_comes_is_not_taken_for_a_failure() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_network_that_comes_back_brings_the_true_result() -> Result<()> {
+async fn commit_returns_true_result_after_network_recovers() -> Result<()> {
     let (cluster, rules, mut conn) = behind_proxy().await?;
     let mut sum = 0;
     for round in 0..6 {
         rules.arm("needle");
         let mut other = cluster.connect("d").await?;
-        let lone = round % 2 == 0;
+        let autocommit = round % 2 == 0;
         let update = format!("UPDATE t SET n = n + 1, note = 'needle {round}' WHERE id = 1");
         let task = tokio::spawn(async move {
-            if lone {
+            if autocommit {
                 return (other.query_drop(update).await, other);
             }
             let result = async {
@@ -177,7 +183,7 @@ async fn a_network_that_comes_back_brings_the_true_result() -> Result<()> {
             };
             (result.await, other)
         });
-        swallowed(&rules).await?;
+        wait_for_dropped_response(&rules).await?;
         rules.down.store(true, Ordering::SeqCst);
         tokio::time::sleep(Duration::from_millis(300)).await;
         rules.reset();

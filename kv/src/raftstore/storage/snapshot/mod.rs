@@ -83,13 +83,13 @@ impl SnapshotSource {
 
     /// Returns an iterator that lazily reads the chunks in order.
     #[must_use]
-    pub fn chunks(self) -> Chunks {
-        Chunks { source: self, cf: 0, iter: None, counts: [0; 3], ended: false }
+    pub fn chunks(self) -> SnapshotChunks {
+        SnapshotChunks { source: self, cf: 0, iter: None, counts: [0; 3], ended: false }
     }
 }
 
 /// Iterator over the chunks of a snapshot.
-pub struct Chunks {
+pub struct SnapshotChunks {
     source: SnapshotSource,
     cf: usize,
     iter: Option<EngineIterator>,
@@ -97,8 +97,8 @@ pub struct Chunks {
     ended: bool,
 }
 
-impl Chunks {
-    fn fill(&mut self) -> Result<Option<Bytes>> {
+impl SnapshotChunks {
+    fn next_chunk(&mut self) -> Result<Option<Bytes>> {
         while let Some(cf) = self.source.cfs.get(self.cf).copied() {
             let mut iter = match self.iter.take() {
                 Some(iter) => iter,
@@ -121,7 +121,7 @@ impl Chunks {
                 self.cf += 1;
             }
             if chunk.len() > 5 {
-                return Ok(Some(sealed(chunk)));
+                return Ok(Some(with_checksum(chunk)));
             }
         }
         if self.ended {
@@ -130,15 +130,15 @@ impl Chunks {
         self.ended = true;
         let mut chunk = vec![0, 0, 0, 0, END];
         self.counts.iter().for_each(|n| chunk.extend_from_slice(&n.to_le_bytes()));
-        Ok(Some(sealed(chunk)))
+        Ok(Some(with_checksum(chunk)))
     }
 }
 
-impl Iterator for Chunks {
+impl Iterator for SnapshotChunks {
     type Item = Result<Bytes>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.fill().transpose()
+        self.next_chunk().transpose()
     }
 }
 
@@ -147,7 +147,7 @@ fn put_bytes(chunk: &mut Vec<u8>, bytes: &[u8]) {
     chunk.extend_from_slice(bytes);
 }
 
-fn sealed(mut chunk: Vec<u8>) -> Bytes {
+fn with_checksum(mut chunk: Vec<u8>) -> Bytes {
     let crc = crc32fast::hash(&chunk[4..]);
     chunk[..4].copy_from_slice(&crc.to_le_bytes());
     chunk.into()

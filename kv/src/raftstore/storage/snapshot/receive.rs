@@ -13,7 +13,7 @@ use super::{END, VERSION};
 use crate::engine::{Cf, Engine, Error, Result, SstOptions, SstWriter};
 
 /// Counter that makes temporary file names unique.
-static NEXT: AtomicU64 = AtomicU64::new(0);
+static NEXT_TEMP_ID: AtomicU64 = AtomicU64::new(0);
 
 /// The files of one received snapshot.
 #[derive(Clone, Debug)]
@@ -33,7 +33,7 @@ impl SnapshotFiles {
     }
 
     /// Returns the files of the non-empty column families, or an error if one is missing.
-    pub(crate) fn of(&self, data: &RaftSnapshotData) -> Result<Vec<(Cf, PathBuf)>> {
+    pub(crate) fn paths(&self, data: &RaftSnapshotData) -> Result<Vec<(Cf, PathBuf)>> {
         let file = |name: &String| {
             let path = self.path(name);
             let cf = Cf::from_name(name).filter(|cf| Cf::DATA.contains(cf));
@@ -59,8 +59,8 @@ impl SnapshotFiles {
         let Ok(entries) = std::fs::read_dir(dir(engine)) else { return };
         for entry in entries.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let kept = keep.iter().any(|k| name.split_once('.').is_some_and(|(stem, _)| stem == k.stem));
-            if !kept || !name.ends_with(".sst") {
+            let is_needed = keep.iter().any(|k| name.split_once('.').is_some_and(|(stem, _)| stem == k.stem));
+            if !is_needed || !name.ends_with(".sst") {
                 let _ = std::fs::remove_file(entry.path());
             }
         }
@@ -92,7 +92,7 @@ pub fn receive(
     }
     let files = SnapshotFiles::new(engine, message.region_id(), metadata.index, metadata.term);
     std::fs::create_dir_all(&files.dir).map_err(|e| e.to_string())?;
-    let unique = NEXT.fetch_add(1, Ordering::Relaxed);
+    let unique = NEXT_TEMP_ID.fetch_add(1, Ordering::Relaxed);
     let temporary = |cf: Cf| files.dir.join(format!("{}.{}.{unique}.tmp", files.stem, cf.name()));
     let result = write_files(engine, chunks, &temporary).and_then(|written| {
         let names: Vec<String> = written.iter().map(|cf| cf.name().to_owned()).collect();
@@ -125,7 +125,7 @@ fn write_files(
     let mut counts = [0u64; 3];
     let mut written = Vec::new();
     for mut chunk in chunks {
-        let family = open_chunk(&mut chunk)?;
+        let family = verify_chunk(&mut chunk)?;
         if family == END {
             let expected: Vec<u64> = (0..3).filter_map(|_| chunk.try_get_u64_le().ok()).collect();
             if expected != counts {
@@ -159,7 +159,7 @@ fn write_files(
 }
 
 /// Verifies a chunk's checksum and returns its column family byte.
-fn open_chunk(chunk: &mut Bytes) -> std::result::Result<u8, String> {
+fn verify_chunk(chunk: &mut Bytes) -> std::result::Result<u8, String> {
     if chunk.len() < 5 {
         return Err("a chunk of a snapshot is too short".to_owned());
     }

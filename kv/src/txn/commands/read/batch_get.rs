@@ -6,29 +6,29 @@ use rutile_proto::kvrpcpb::{BatchGetRequest, BatchGetResponse, KvPair};
 use super::bytes_max;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::PointGetter;
-use crate::mvcc::version_cache::{Miss, VersionCache};
+use crate::mvcc::version_cache::{CacheMiss, VersionCache};
 use crate::mvcc::{Error as MvccError, ReadOptions};
-use crate::raftstore::Flow;
+use crate::raftstore::FlowCounter;
 use crate::txn::commands::keys;
 use crate::txn::error::{Error, Result};
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::{Scheduler, key_not_in_region};
 
 /// Reads all keys from the version cache.
-fn known_pairs(
+fn cached_pairs(
     cache: &VersionCache,
-    flow: &Flow,
+    flow: &FlowCounter,
     keys: &[Key],
     ts: Timestamp,
     req: &BatchGetRequest,
-) -> std::result::Result<Vec<KvPair>, Miss> {
+) -> std::result::Result<Vec<KvPair>, CacheMiss> {
     let mut pairs = Vec::with_capacity(keys.len());
     let mut bytes = 0;
     for key in keys {
         let Some(version) = cache.get(key.encoded(), ts)? else { continue };
         bytes += key.raw().len() + version.value.len();
         if bytes >= bytes_max(req.max_bytes) {
-            return Err(Miss::Other);
+            return Err(CacheMiss::Other);
         }
         let commit_ts = if req.need_commit_ts { version.commit_ts.0 } else { 0 };
         pairs.push(KvPair { key: key.raw().clone(), value: version.value, commit_ts, error: None });
@@ -47,10 +47,10 @@ impl Scheduler {
         let ctx = req.context.clone().unwrap_or_default();
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         let keys = keys(&req.keys);
-        let mut known = self.known_read(&ctx, &options, ReadScope::Keys(&keys)).await?;
-        if let (Some(known), [first, ..]) = (&mut known, &keys[..])
-            && let Some(pairs) = known
-                .try_read(first.encoded(), |cache, flow| known_pairs(cache, flow, &keys, options.ts, req))
+        let mut cached = self.begin_cached_read(&ctx, &options, ReadScope::Keys(&keys)).await?;
+        if let (Some(cached_entry), [first, ..]) = (&mut cached, &keys[..])
+            && let Some(pairs) = cached_entry
+                .try_read(first.encoded(), |cache, flow| cached_pairs(cache, flow, &keys, options.ts, req))
         {
             self.check_safe_point(options.ts)?;
             return Ok(BatchGetResponse { pairs, ..BatchGetResponse::default() });
@@ -60,10 +60,10 @@ impl Scheduler {
         let mut getter = PointGetter::new(&snapshot, &options);
         let mut pairs = Vec::with_capacity(keys.len());
         let (mut bytes, bytes_max) = (0, bytes_max(req.max_bytes));
-        let mut left_off = 0;
+        let mut unread = 0;
         for (i, key) in keys.iter().enumerate() {
             if bytes >= bytes_max {
-                left_off = keys.len() - i;
+                unread = keys.len() - i;
                 break;
             }
             if !snapshot.contains(key.encoded()) {
@@ -87,8 +87,8 @@ impl Scheduler {
                 Err(e) => return Err(e.into()),
             }
         }
-        snapshot.count_read(keys.len() - left_off, bytes);
-        self.learn(&ctx, known);
-        Ok(BatchGetResponse { pairs, left_off: left_off as u32, ..BatchGetResponse::default() })
+        snapshot.count_read(keys.len() - unread, bytes);
+        self.fill_cache(&ctx, cached);
+        Ok(BatchGetResponse { pairs, left_off: unread as u32, ..BatchGetResponse::default() })
     }
 }

@@ -4,7 +4,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::kvrpcpb::{ExportRequest, ExportResponse};
 
-use super::scan::blocking;
+use super::scan::run_blocking;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::export::export;
 use crate::txn::error::{Error, Result};
@@ -36,14 +36,14 @@ impl Scheduler {
         if !snapshot.contains(&upper) {
             upper = snapshot.region().end_key.to_vec();
         }
-        let wants_changes = req.content() == Content::History && !req.whole;
-        let journal = if wants_changes { self.journal(&snapshot).await } else { None };
+        let is_incremental = req.content() == Content::History && !req.whole;
+        let journal = if is_incremental { self.journal(&snapshot).await } else { None };
         let req = req.clone();
         let work = move || {
-            let changed =
-                journal.and_then(|journal| journal.changed(&lower, &upper, Timestamp(req.since), usize::MAX));
+            let changed = journal
+                .and_then(|journal| journal.changed_since(&lower, &upper, Timestamp(req.since), usize::MAX));
             export(&snapshot, (&lower, &upper), changed, &options, &req)
         };
-        Ok(blocking(ctx.priority(), work).await??)
+        Ok(run_blocking(ctx.priority(), work).await??)
     }
 }

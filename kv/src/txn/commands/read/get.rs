@@ -5,7 +5,7 @@ use rutile_proto::kvrpcpb::{GetRequest, GetResponse};
 
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
-use crate::mvcc::point_getter::{PointGetter, Version};
+use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::txn::error::Result;
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::{Scheduler, key_not_in_region};
@@ -21,9 +21,9 @@ impl Scheduler {
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         let key = Key::from_raw(&req.key);
         let scope = || ReadScope::Keys(std::slice::from_ref(&key));
-        let mut known = self.known_read(&ctx, &options, scope()).await?;
-        let found = known.as_mut().and_then(|known| {
-            known.try_read(key.encoded(), |cache, flow| {
+        let mut cached = self.begin_cached_read(&ctx, &options, scope()).await?;
+        let found = cached.as_mut().and_then(|cached_entry| {
+            cached_entry.try_read(key.encoded(), |cache, flow| {
                 let found = cache.get(key.encoded(), options.ts)?;
                 flow.add(1, size(&key, found.as_ref()) as u64);
                 Ok(found)
@@ -41,16 +41,16 @@ impl Scheduler {
         self.check_safe_point(options.ts)?;
         let found = PointGetter::new(&snapshot, &options).get(&key)?;
         snapshot.count_read(1, size(&key, found.as_ref()));
-        self.learn(&ctx, known);
+        self.fill_cache(&ctx, cached);
         Ok(response(found, req))
     }
 }
 
-fn size(key: &Key, found: Option<&Version>) -> usize {
+fn size(key: &Key, found: Option<&VersionedValue>) -> usize {
     key.raw().len() + found.map_or(0, |version| version.value.len())
 }
 
-fn response(found: Option<Version>, req: &GetRequest) -> GetResponse {
+fn response(found: Option<VersionedValue>, req: &GetRequest) -> GetResponse {
     match found {
         Some(version) => GetResponse {
             value: version.value,

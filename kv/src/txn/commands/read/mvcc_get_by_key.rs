@@ -19,7 +19,7 @@ impl Scheduler {
     pub async fn mvcc_get_by_key(&self, req: &MvccGetByKeyRequest) -> Result<MvccGetByKeyResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let key = Key::from_raw(&req.key);
-        let mut reader = self.look(&ctx).await?;
+        let mut reader = self.unlatched_reader(&ctx).await?;
         if !reader.snapshot().contains(key.encoded()) {
             return Err(key_not_in_region(key.raw(), reader.snapshot().region()).into());
         }

@@ -10,11 +10,11 @@ use rutile_proto::kvrpcpb::{self, CommandPri, IsolationLevel, KvPair, ScanReques
 use super::{INLINE_SCAN_LIMIT, bytes_max};
 use crate::mvcc::changes::changed_since;
 use crate::mvcc::pair::{Arena, PairKey};
-use crate::mvcc::scanner::Scanner;
-use crate::mvcc::version_cache::{Miss, VersionCache};
+use crate::mvcc::scanner::MvccScanner;
+use crate::mvcc::version_cache::{CacheMiss, VersionCache};
 use crate::mvcc::{self, ReadOptions};
-use crate::raftstore::region::changed_key_index::Journal;
-use crate::raftstore::{Flow, RegionSnapshot};
+use crate::raftstore::region::changed_key_index::ChangeJournal;
+use crate::raftstore::{FlowCounter, RegionSnapshot};
 use crate::txn::error::{Error, Result};
 use crate::txn::read::encoded_bound;
 use crate::txn::read::replica::ReadScope;
@@ -23,8 +23,8 @@ use crate::txn::scheduler::Scheduler;
 impl Scheduler {
     /// Returns the change journal of the snapshot's region. A newly created journal covers commits from now
     /// on.
-    pub(super) async fn journal(&self, snapshot: &RegionSnapshot) -> Option<Arc<Journal>> {
-        let journal = snapshot.changed()?.journal();
+    pub(super) async fn journal(&self, snapshot: &RegionSnapshot) -> Option<Arc<ChangeJournal>> {
+        let journal = snapshot.changes()?.journal();
         if journal.is_new() {
             journal.open(self.timestamp().await.ok()?);
         }
@@ -44,17 +44,18 @@ impl Scheduler {
         let bounds = (&req.start_key, &req.end_key);
         let (start, end) = if req.reverse { (bounds.1, bounds.0) } else { bounds };
         let (lower, upper) = (encoded_bound(start), encoded_bound(end));
-        let page = Page { limit: req.limit as usize, bytes_max: bytes_max(req.max_bytes) };
+        let page = PageLimits { limit: req.limit as usize, bytes_max: bytes_max(req.max_bytes) };
         let reverse = req.reverse;
         let is_short = (1..=INLINE_SCAN_LIMIT).contains(&req.limit) && !reverse && req.changed_since == 0;
-        let mut known = match is_short {
-            true => self.known_read(&ctx, &options, ReadScope::Range(start, end)).await?,
+        let mut cached = match is_short {
+            true => self.begin_cached_read(&ctx, &options, ReadScope::Range(start, end)).await?,
             false => None,
         };
-        if let Some(known) = &mut known {
-            let read =
-                |cache: &VersionCache, flow: &Flow| known_pairs(cache, flow, &lower, &upper, &options, page);
-            if let Some((pairs, cut_short)) = known.try_read(&lower, read) {
+        if let Some(cached_entry) = &mut cached {
+            let read = |cache: &VersionCache, flow: &FlowCounter| {
+                cached_pairs(cache, flow, &lower, &upper, &options, page)
+            };
+            if let Some((pairs, cut_short)) = cached_entry.try_read(&lower, read) {
                 self.check_safe_point(options.ts)?;
                 return Ok(ScanResponse { pairs, cut_short, ..ScanResponse::default() });
             }
@@ -68,18 +69,18 @@ impl Scheduler {
         }
         let (pairs, cut_short) = if req.limit <= INLINE_SCAN_LIMIT {
             let pairs = scan_pairs(&snapshot, &lower, &upper, reverse, options, page)?;
-            self.learn(&ctx, known);
+            self.fill_cache(&ctx, cached);
             pairs
         } else {
             let work = move || scan_pairs(&snapshot, &lower, &upper, reverse, options, page);
-            blocking(ctx.priority(), work).await??
+            run_blocking(ctx.priority(), work).await??
         };
         Ok(ScanResponse { pairs, cut_short, ..ScanResponse::default() })
     }
 }
 
 /// Runs a long scan off the async threads.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     priority: CommandPri,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
@@ -93,7 +94,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 /// Returns the keys in a range that changed after a timestamp.
 async fn changed_keys(
     snapshot: RegionSnapshot,
-    journal: Option<Arc<Journal>>,
+    journal: Option<Arc<ChangeJournal>>,
     lower: Vec<u8>,
     upper: Vec<u8>,
     options: ReadOptions,
@@ -105,7 +106,7 @@ async fn changed_keys(
     let (since, limit) = (Timestamp(req.changed_since), req.limit as usize);
     let work = move || changed_since(&snapshot, journal.as_deref(), &lower, &upper, &options, since, limit);
     let priority = req.context.as_ref().map(kvrpcpb::Context::priority).unwrap_or_default();
-    match blocking(priority, work).await? {
+    match run_blocking(priority, work).await? {
         Ok(keys) => {
             let pairs = keys.into_iter().map(|key| KvPair { key, ..KvPair::default() }).collect();
             Ok(ScanResponse { pairs, ..ScanResponse::default() })
@@ -119,29 +120,29 @@ async fn changed_keys(
 
 /// The limits of one page of results.
 #[derive(Clone, Copy)]
-struct Page {
+struct PageLimits {
     limit: usize,
     bytes_max: usize,
 }
 
-impl Page {
+impl PageLimits {
     fn has_room(self, pairs: usize, bytes: usize) -> bool {
         pairs < self.limit && bytes < self.bytes_max
     }
 }
 
 /// A page of pairs, and whether the byte limit cut it short.
-type Pairs = (Vec<KvPair>, bool);
+type ScanPage = (Vec<KvPair>, bool);
 
 /// Reads a page from the version cache.
-fn known_pairs(
+fn cached_pairs(
     cache: &VersionCache,
-    flow: &Flow,
+    flow: &FlowCounter,
     lower: &[u8],
     upper: &[u8],
     options: &ReadOptions,
-    page: Page,
-) -> std::result::Result<Pairs, Miss> {
+    page: PageLimits,
+) -> std::result::Result<ScanPage, CacheMiss> {
     let mut pairs = Vec::with_capacity(page.limit.min(128));
     let mut bytes = 0;
     cache.scan(lower, upper, options.ts, &mut |key, value| {
@@ -156,17 +157,17 @@ fn known_pairs(
 }
 
 /// Reads a page on the fast path. Fails if the page covers a blocking lock.
-fn visited_pairs(
+fn scan_pairs_fast(
     snapshot: &RegionSnapshot,
     lower: &[u8],
     upper: &[u8],
     options: ReadOptions,
-    page: Page,
-) -> Result<Pairs> {
+    page: PageLimits,
+) -> Result<ScanPage> {
     let mut pairs = Vec::with_capacity(page.limit.min(1024));
     let mut bytes = 0;
     let mut arena = Arena::default();
-    let mut scanner = Scanner::new(snapshot, lower, upper, false, options);
+    let mut scanner = MvccScanner::new(snapshot, lower, upper, false, options);
     scanner.visit(&mut |key: PairKey<'_>, value: &[u8]| {
         let (key, value) = (arena.key(key)?, arena.value(value));
         bytes += key.len() + value.len();
@@ -184,20 +185,20 @@ fn scan_pairs(
     upper: &[u8],
     reverse: bool,
     options: ReadOptions,
-    page: Page,
-) -> Result<Pairs> {
+    page: PageLimits,
+) -> Result<ScanPage> {
     let mut pairs = Vec::with_capacity(page.limit.min(1024));
     if page.limit == 0 {
         return Ok((pairs, false));
     }
     if !reverse && options.isolation == IsolationLevel::Si {
-        match visited_pairs(snapshot, lower, upper, options.clone(), page) {
+        match scan_pairs_fast(snapshot, lower, upper, options.clone(), page) {
             Err(Error::Mvcc(mvcc::Error::KeyIsLocked(_))) => {}
             done => return done,
         }
     }
     let mut bytes = 0;
-    let mut scanner = Scanner::new(snapshot, lower, upper, reverse, options);
+    let mut scanner = MvccScanner::new(snapshot, lower, upper, reverse, options);
     while page.has_room(pairs.len(), bytes)
         && let Some((key, item)) = scanner.next()?
     {

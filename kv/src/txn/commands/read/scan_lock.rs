@@ -5,7 +5,7 @@ use rutile_proto::kvrpcpb::{ScanLockRequest, ScanLockResponse};
 
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::{Lock, info_of};
+use crate::mvcc::lock::{Lock, to_lock_info};
 use crate::txn::actions::reader::FoundLock;
 use crate::txn::error::Result;
 use crate::txn::read::encoded_bound;
@@ -22,12 +22,12 @@ impl Scheduler {
         let max_ts = Timestamp(req.max_version);
         let (lower, upper) = (encoded_bound(&req.start_key), encoded_bound(&req.end_key));
         self.begin_range_read(&lower, &upper, &ReadOptions::at(max_ts)).await?;
-        let reader = self.look(&ctx).await?;
+        let reader = self.unlatched_reader(&ctx).await?;
         let found = reader.find_locks(&lower, &upper, req.limit as usize, |l| l.start_ts <= max_ts)?;
         let same_key = |(a, _): &(Key, FoundLock), (b, _): &(Key, FoundLock)| a == b;
-        let info = |of_key: &[(Key, FoundLock)]| {
-            let locks: Vec<Lock> = of_key.iter().map(|(_, found)| found.lock.clone()).collect();
-            info_of(&locks, of_key[0].0.raw())
+        let info = |key_locks: &[(Key, FoundLock)]| {
+            let locks: Vec<Lock> = key_locks.iter().map(|(_, found)| found.lock.clone()).collect();
+            to_lock_info(&locks, key_locks[0].0.raw())
         };
         let locks = found.chunk_by(same_key).map(info).collect();
         Ok(ScanLockResponse { locks, ..ScanLockResponse::default() })

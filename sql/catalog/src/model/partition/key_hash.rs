@@ -169,11 +169,11 @@ fn width(ty: &FieldType) -> usize {
 /// point, with leftover digits in as few bytes as possible. Negative values have all bits inverted.
 fn decimal_bytes(value: &Decimal, ty: &FieldType) -> Vec<u8> {
     const BYTES: [usize; 10] = [0, 1, 1, 2, 2, 3, 3, 4, 4, 4];
-    let (whole, scale) = (ty.flen as usize - usize::from(ty.decimals), usize::from(ty.decimals));
+    let (integer_digits, scale) = (ty.flen as usize - usize::from(ty.decimals), usize::from(ty.decimals));
     let digits = value.rescale(ty.decimals).unscaled().unsigned_abs().to_string();
-    let digits = format!("{digits:0>width$}", width = whole + scale);
-    let (left, right) = digits.split_at(whole);
-    let (first, groups) = left.split_at(whole % 9);
+    let digits = format!("{digits:0>width$}", width = integer_digits + scale);
+    let (left, right) = digits.split_at(integer_digits);
+    let (first, groups) = left.split_at(integer_digits % 9);
     let mut bytes = Vec::with_capacity(16);
     let mut push = |digits: &str| {
         let number: u32 = digits.parse().unwrap_or_default();
@@ -183,9 +183,9 @@ fn decimal_bytes(value: &Decimal, ty: &FieldType) -> Vec<u8> {
     for group in [groups, right] {
         let mut rest = group;
         while !rest.is_empty() {
-            let (digits, behind) = rest.split_at(rest.len().min(9));
+            let (digits, tail) = rest.split_at(rest.len().min(9));
             push(digits);
-            rest = behind;
+            rest = tail;
         }
     }
     if value.is_negative() {

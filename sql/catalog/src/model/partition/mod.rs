@@ -19,41 +19,46 @@ pub use rutile_parser::ast::PartitionMethod;
 /// A table's partitions and partitioning function.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Partitioning {
-    pub function: PartitionFunction,
+    pub function: PartitionFunctionInfo,
     /// The subpartitioning function.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sub: Option<PartitionFunction>,
+    pub sub: Option<PartitionFunctionInfo>,
     pub partitions: Vec<PartitionInfo>,
-    pub written: Written,
+    #[serde(rename = "written")]
+    pub declaration: PartitionDeclaration,
     /// The form in which the subpartitions were declared.
     #[serde(default)]
-    pub sub_written: Written,
+    #[serde(rename = "sub_written")]
+    pub sub_declaration: PartitionDeclaration,
     /// The partition router, built on first use.
     #[serde(skip)]
-    pub router: Derived<Arc<Router>>,
+    pub router: LazyCache<Arc<Router>>,
 }
 
 /// The form in which partitions were declared, which SHOW CREATE TABLE reproduces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum Written {
+pub enum PartitionDeclaration {
     #[default]
-    Each,
+    #[serde(rename = "Each")]
+    Explicit,
     /// Only the count was given; the names are p0, p1, …
-    Number,
+    #[serde(rename = "Number")]
+    Count,
     /// Nothing was given, so there is one partition.
-    Nothing,
+    #[serde(rename = "Nothing")]
+    Implicit,
 }
 
 /// A partitioning method and its input.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartitionFunction {
+pub struct PartitionFunctionInfo {
     pub method: PartitionMethod,
-    pub by: PartitionBy,
+    pub by: PartitionInput,
 }
 
 /// The input of a partitioning function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PartitionBy {
+pub enum PartitionInput {
     /// SQL text of an integer expression.
     Expr(String),
     /// Column names. An empty list means the primary key columns.
@@ -75,7 +80,7 @@ pub struct PartitionInfo {
     pub subpartitions: Vec<PartitionInfo>,
     /// Cached physical table definition.
     #[serde(skip)]
-    table: Derived<TableInfo>,
+    table: LazyCache<TableInfo>,
 }
 
 /// The VALUES clause of a partition.
@@ -115,7 +120,7 @@ impl PartitionInfo {
             values,
             options: Vec::new(),
             subpartitions: Vec::new(),
-            table: Derived::default(),
+            table: LazyCache::default(),
         }
     }
 }
@@ -130,29 +135,29 @@ impl Partitioning {
     }
 
     /// Returns the number of subpartitions per partition, or 1 without subpartitioning.
-    pub fn parts_each(&self) -> usize {
+    pub fn subpartition_count(&self) -> usize {
         self.partitions.first().map_or(1, |partition| partition.subpartitions.len().max(1))
     }
 
     /// Returns the physical partition at `position`.
-    pub fn at(&self, place: usize) -> &PartitionInfo {
-        let partition = &self.partitions[place / self.parts_each()];
-        partition.subpartitions.get(place % self.parts_each()).unwrap_or(partition)
+    pub fn at(&self, position: usize) -> &PartitionInfo {
+        let partition = &self.partitions[position / self.subpartition_count()];
+        partition.subpartitions.get(position % self.subpartition_count()).unwrap_or(partition)
     }
 
     /// Returns the physical partition at `position`, mutably.
-    pub fn at_mut(&mut self, place: usize) -> &mut PartitionInfo {
-        let each = self.parts_each();
-        let partition = &mut self.partitions[place / each];
+    pub fn at_mut(&mut self, position: usize) -> &mut PartitionInfo {
+        let each = self.subpartition_count();
+        let partition = &mut self.partitions[position / each];
         match partition.subpartitions.len() {
             0 => partition,
-            _ => &mut partition.subpartitions[place % each],
+            _ => &mut partition.subpartitions[position % each],
         }
     }
 
     /// Returns the physical positions covered by the partition or subpartition with this name.
-    pub fn places_of(&self, name: &str) -> Option<std::ops::Range<usize>> {
-        let each = self.parts_each();
+    pub fn positions_of(&self, name: &str) -> Option<std::ops::Range<usize>> {
+        let each = self.subpartition_count();
         let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
         if let Some(at) = self.partitions.iter().position(same) {
             return Some(at * each..(at + 1) * each);
@@ -167,15 +172,15 @@ impl Partitioning {
             0 => std::slice::from_mut(partition),
             _ => partition.subpartitions.as_mut_slice(),
         });
-        for (place, partition) in physical.enumerate() {
-            partition.id = TableId(first + place as i64);
+        for (position, partition) in physical.enumerate() {
+            partition.id = TableId(first + position as i64);
         }
     }
 }
 
 impl TableInfo {
     /// Returns the number of IDs that the table needs: its own and one per physical partition.
-    pub fn ids_taken(&self) -> i64 {
+    pub fn id_count(&self) -> i64 {
         1 + self.partitioning.as_ref().map_or(0, |partitioning| partitioning.physical().count() as i64)
     }
 
@@ -188,10 +193,10 @@ impl TableInfo {
     }
 
     /// Assigns IDs to partitions that have none.
-    pub fn number_new_partitions(&mut self, mut next_id: impl FnMut() -> i64) {
+    pub fn assign_partition_ids(&mut self, mut next_id: impl FnMut() -> i64) {
         let Some(partitioning) = &mut self.partitioning else { return };
-        for place in 0..partitioning.physical().count() {
-            let partition = partitioning.at_mut(place);
+        for position in 0..partitioning.physical().count() {
+            let partition = partitioning.at_mut(position);
             if partition.id == TableId(0) {
                 partition.id = TableId(next_id());
             }
@@ -199,10 +204,10 @@ impl TableInfo {
     }
 
     /// Clears the IDs of the given partitions.
-    pub fn forget_partitions(&mut self, ids: &[TableId]) {
+    pub fn clear_partition_ids(&mut self, ids: &[TableId]) {
         let Some(partitioning) = &mut self.partitioning else { return };
-        for place in 0..partitioning.physical().count() {
-            let partition = partitioning.at_mut(place);
+        for position in 0..partitioning.physical().count() {
+            let partition = partitioning.at_mut(position);
             if ids.contains(&partition.id) {
                 partition.id = TableId(0);
             }
@@ -210,7 +215,7 @@ impl TableInfo {
     }
 
     /// Returns the physical IDs of this table that `other` does not have.
-    pub fn ids_beside(&self, other: &TableInfo) -> Vec<TableId> {
+    pub fn physical_ids_not_in(&self, other: &TableInfo) -> Vec<TableId> {
         let others = other.physical_ids();
         self.physical_ids().into_iter().filter(|id| !others.contains(id)).collect()
     }
@@ -233,19 +238,19 @@ impl TableInfo {
             return Ok(None);
         }
         let partitioning = self.partitioning.as_ref().ok_or(Error::PartitionsOfPlainTable)?;
-        let mut places = Vec::new();
+        let mut positions = Vec::new();
         for name in names {
             let unknown = || Error::UnknownPartition { partition: name.clone(), table: self.name.clone() };
-            places.extend(partitioning.places_of(name).ok_or_else(unknown)?);
+            positions.extend(partitioning.positions_of(name).ok_or_else(unknown)?);
         }
-        Ok(Some(places.into()))
+        Ok(Some(positions.into()))
     }
 
     /// Returns the physical tables: the table itself, or one per physical partition.
     pub fn physical_tables(&self) -> impl Iterator<Item = &TableInfo> {
-        let whole = self.partitioning.is_none().then_some(self);
+        let unpartitioned = self.partitioning.is_none().then_some(self);
         let parts = self.partitioning.iter().flat_map(Partitioning::physical);
-        whole.into_iter().chain(parts.map(|partition| self.physical(partition)))
+        unpartitioned.into_iter().chain(parts.map(|partition| self.physical(partition)))
     }
 
     /// Returns the physical table of a partition.
@@ -278,9 +283,9 @@ impl InfoSchema {
 
 /// A lazily computed value derived from its owner. A clone starts empty, because the cloned owner may be
 /// modified.
-pub struct Derived<T>(OnceLock<Box<T>>);
+pub struct LazyCache<T>(OnceLock<Box<T>>);
 
-impl<T> Derived<T> {
+impl<T> LazyCache<T> {
     /// Returns the value, computing it on first use.
     pub fn get_or_init(&self, compute: impl FnOnce() -> T) -> &T {
         self.0.get_or_init(|| Box::new(compute()))
@@ -292,25 +297,25 @@ impl<T> Derived<T> {
     }
 }
 
-impl<T> Default for Derived<T> {
+impl<T> Default for LazyCache<T> {
     fn default() -> Self {
-        Derived(OnceLock::new())
+        LazyCache(OnceLock::new())
     }
 }
 
-impl<T> Clone for Derived<T> {
+impl<T> Clone for LazyCache<T> {
     fn clone(&self) -> Self {
-        Derived::default()
+        LazyCache::default()
     }
 }
 
-impl<T> PartialEq for Derived<T> {
+impl<T> PartialEq for LazyCache<T> {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl<T> std::fmt::Debug for Derived<T> {
+impl<T> std::fmt::Debug for LazyCache<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("LazyCache")
     }

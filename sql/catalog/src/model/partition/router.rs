@@ -18,7 +18,7 @@ use crate::model::timestamp::to_storage;
 use rutile_error::{Error, Result};
 
 /// A byte that sorts after every key with the same prefix.
-const AFTER_ALL: u8 = 0xFF;
+const MAX_VALUE_BYTE: u8 = 0xFF;
 
 /// The input of a partitioning function, bound to the table's row layout.
 #[derive(Debug)]
@@ -31,14 +31,14 @@ pub enum PartitionKey {
 
 /// One level of partitioning: partitions or subpartitions.
 #[derive(Debug)]
-pub struct Division {
+pub struct PartitionLevel {
     pub key: PartitionKey,
-    pub places: Places,
+    pub mapping: PartitionMapping,
 }
 
 /// The mapping from a partition key to a partition position.
 #[derive(Debug)]
-pub enum Places {
+pub enum PartitionMapping {
     /// The exclusive upper bound of each partition.
     Range(Vec<Vec<u8>>),
     List(HashMap<Vec<u8>, usize>),
@@ -52,15 +52,15 @@ pub enum Places {
 /// in UTC).
 #[derive(Debug)]
 pub struct Router {
-    pub top: Division,
-    pub sub: Option<Division>,
+    pub top: PartitionLevel,
+    pub sub: Option<PartitionLevel>,
     /// Number of subpartitions per partition.
-    pub parts_each: usize,
+    pub subpartition_count: usize,
     /// Context for evaluating partition expressions. Invalid dates silently evaluate to NULL; the writer has
     /// already received a warning.
     pub eval: EvalContext,
     /// Offsets of the TIMESTAMP partitioning columns.
-    zoned: Vec<usize>,
+    timestamp_offsets: Vec<usize>,
 }
 
 impl PartitionKey {
@@ -81,7 +81,7 @@ impl PartitionKey {
     }
 
     /// Encodes the partition key of a row.
-    fn of(&self, eval: &EvalContext, row: &[Datum]) -> Result<Vec<u8>> {
+    fn encode(&self, eval: &EvalContext, row: &[Datum]) -> Result<Vec<u8>> {
         let mut key = Vec::with_capacity(16);
         match self {
             PartitionKey::Expr(expr) => {
@@ -132,7 +132,7 @@ fn integer(eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
     })
 }
 
-impl Division {
+impl PartitionLevel {
     /// Builds one partitioning level. `values` holds the VALUES clause of each partition, in order.
     ///
     /// # Errors
@@ -145,32 +145,32 @@ impl Division {
         values: &[&PartitionValues],
         count: usize,
         eval: &EvalContext,
-    ) -> Result<Division> {
+    ) -> Result<PartitionLevel> {
         let types = key.types();
-        let places = match method {
+        let mapping = match method {
             PartitionMethod::Range => {
                 let ends = values.iter().map(|values| match values {
                     PartitionValues::LessThan(end) => encode_all(end, &types, eval),
                     _ => Err(Error::internal("RANGE partition has no upper bound")),
                 });
-                Places::Range(ends.collect::<Result<_>>()?)
+                PartitionMapping::Range(ends.collect::<Result<_>>()?)
             }
             PartitionMethod::List => {
-                let mut places = HashMap::new();
-                for (place, values) in values.iter().enumerate() {
+                let mut positions = HashMap::new();
+                for (position, values) in values.iter().enumerate() {
                     if let PartitionValues::In(list) = values {
                         for value in list {
-                            places.insert(encode_all(value, &types, eval)?, place);
+                            positions.insert(encode_all(value, &types, eval)?, position);
                         }
                     }
                 }
-                Places::List(places)
+                PartitionMapping::List(positions)
             }
             PartitionMethod::Hash { linear } | PartitionMethod::Key { linear, .. } => {
-                Places::Hash { linear, count }
+                PartitionMapping::Hash { linear, count }
             }
         };
-        Ok(Division { key, places })
+        Ok(PartitionLevel { key, mapping })
     }
 
     /// Returns the position of the row's partition, or `None` if no partition matches.
@@ -178,18 +178,18 @@ impl Division {
     /// # Errors
     ///
     /// Fails if the partition key cannot be evaluated or encoded.
-    pub fn place(&self, eval: &EvalContext, row: &[Datum]) -> Result<Option<usize>> {
-        match &self.places {
-            Places::Range(ends) => {
-                let key = self.key.of(eval, row)?;
-                let place = ends.partition_point(|end| *end <= key);
-                Ok((place < ends.len()).then_some(place))
+    pub fn locate(&self, eval: &EvalContext, row: &[Datum]) -> Result<Option<usize>> {
+        match &self.mapping {
+            PartitionMapping::Range(ends) => {
+                let key = self.key.encode(eval, row)?;
+                let position = ends.partition_point(|end| *end <= key);
+                Ok((position < ends.len()).then_some(position))
             }
-            Places::List(places) => Ok(places.get(&self.key.of(eval, row)?).copied()),
-            Places::Hash { linear, count } => {
+            PartitionMapping::List(positions) => Ok(positions.get(&self.key.encode(eval, row)?).copied()),
+            PartitionMapping::Hash { linear, count } => {
                 let hash = self.key.hash(eval, row)?;
                 Ok(Some(if *linear {
-                    linear_place(hash, *count)
+                    linear_position(hash, *count)
                 } else {
                     (hash % *count as i64).unsigned_abs() as usize
                 }))
@@ -200,10 +200,10 @@ impl Division {
 
 /// LINEAR HASH: masks the hash with the next power of two, and folds positions beyond `count` back with half
 /// the mask.
-fn linear_place(hash: i64, count: usize) -> usize {
-    let places = count.next_power_of_two();
-    let place = hash as usize & (places - 1);
-    if place < count { place } else { hash as usize & (places / 2 - 1) }
+fn linear_position(hash: i64, count: usize) -> usize {
+    let slots = count.next_power_of_two();
+    let position = hash as usize & (slots - 1);
+    if position < count { position } else { hash as usize & (slots / 2 - 1) }
 }
 
 /// Encodes the values of a partition definition as a key.
@@ -217,7 +217,7 @@ pub fn encode_all(values: &[PartitionValue], types: &[FieldType], eval: &EvalCon
         match value_of(value, ty, eval)? {
             Some(value) => index_key::encode(&value, &KeyPart::new(ty), &mut key)?,
             None => {
-                key.push(AFTER_ALL);
+                key.push(MAX_VALUE_BYTE);
                 break;
             }
         }
@@ -241,16 +241,22 @@ pub fn value_of(value: &PartitionValue, ty: &FieldType, eval: &EvalContext) -> R
         }
     };
     let from = FieldType::varchar(text.len() as u32, rutile_expr::Collation::DEFAULT);
-    let target = assignment::Target { column: "", row: 1, field_type: ty };
+    let target = assignment::AssignTarget { column: "", row: 1, field_type: ty };
     Ok(Some(assignment::assign(eval, Datum::String(text.clone()), &from, &target)?))
 }
 
 impl Router {
     /// Creates the router for `table`.
-    pub fn new(table: &TableInfo, top: Division, sub: Option<Division>, parts_each: usize) -> Router {
+    pub fn new(
+        table: &TableInfo,
+        top: PartitionLevel,
+        sub: Option<PartitionLevel>,
+        subpartition_count: usize,
+    ) -> Router {
         let offsets = top.key.offsets().into_iter().chain(sub.iter().flat_map(|sub| sub.key.offsets()));
-        let zoned = offsets.filter(|offset| table.columns[*offset].ty.tp == MysqlType::Timestamp).collect();
-        Router { top, sub, parts_each, eval: EvalContext::default(), zoned }
+        let timestamp_offsets =
+            offsets.filter(|offset| table.columns[*offset].ty.tp == MysqlType::Timestamp).collect();
+        Router { top, sub, subpartition_count, eval: EvalContext::default(), timestamp_offsets }
     }
 
     /// Returns the offsets of the partitioning columns, without duplicates.
@@ -267,15 +273,15 @@ impl Router {
     /// # Errors
     ///
     /// Returns `NoPartitionForValue` if no partition matches.
-    pub fn place_of(&self, eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Result<usize> {
-        if self.zoned.is_empty() {
-            return self.place(row);
+    pub fn locate(&self, eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Result<usize> {
+        if self.timestamp_offsets.is_empty() {
+            return self.locate_stored(row);
         }
         let mut stored = row.to_vec();
-        for offset in &self.zoned {
+        for offset in &self.timestamp_offsets {
             stored[*offset] = to_storage(eval, &row[*offset], &table.columns[*offset].ty);
         }
-        self.place(&stored)
+        self.locate_stored(&stored)
     }
 
     /// Returns the physical table of the row's partition.
@@ -290,9 +296,9 @@ impl Router {
         table: &'t TableInfo,
         row: &[Datum],
     ) -> Result<&'t TableInfo> {
-        let place = self.place_of(eval, table, row)?;
+        let position = self.locate(eval, table, row)?;
         let partitioning = table.partitioning.as_ref().ok_or_else(|| Error::internal("no partitioning"))?;
-        Ok(table.physical(partitioning.at(place)))
+        Ok(table.physical(partitioning.at(position)))
     }
 
     /// Returns the position of the physical partition for a row in stored form. Only the partitioning columns
@@ -301,13 +307,13 @@ impl Router {
     /// # Errors
     ///
     /// Returns `NoPartitionForValue` if no partition matches.
-    pub fn place(&self, row: &[Datum]) -> Result<usize> {
-        let Some(top) = self.top.place(&self.eval, row)? else { return Err(self.no_partition(row)) };
+    pub fn locate_stored(&self, row: &[Datum]) -> Result<usize> {
+        let Some(top) = self.top.locate(&self.eval, row)? else { return Err(self.no_partition(row)) };
         let sub = match &self.sub {
-            Some(sub) => sub.place(&self.eval, row)?.unwrap_or_default(),
+            Some(sub) => sub.locate(&self.eval, row)?.unwrap_or_default(),
             None => 0,
         };
-        Ok(top * self.parts_each + sub)
+        Ok(top * self.subpartition_count + sub)
     }
 
     fn no_partition(&self, row: &[Datum]) -> Error {

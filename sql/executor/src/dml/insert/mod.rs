@@ -1,22 +1,22 @@
 //! INSERT, including IGNORE and ON DUPLICATE KEY UPDATE. REPLACE and LOAD DATA share its row construction.
 
-mod load;
+mod bulk_load;
 
-use self::load::Loading;
-use rutile_expr::context::Level;
+use self::bulk_load::BulkLoadState;
+use rutile_expr::context::WarningLevel;
 use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr, FieldType, OnBadValue, SqlMode};
 
-use super::candidates::{CHUNK_ROWS, Chunks};
+use super::candidates::{CHUNK_ROWS, RowChunks};
 use super::insert;
 use crate::dml;
 use crate::operator::ExecContext;
 use crate::writer::cascade::RowChange;
-use crate::writer::{Conflict, TableWriter};
+use crate::writer::{TableWriter, UniqueConflict};
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
 use rutile_catalog::table::constraint;
-use rutile_catalog::table::constraint::{RowAt, Slot};
+use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_catalog::table::{Handle, Row, auto_id, index};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
@@ -35,11 +35,11 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
     match &plan.source {
         InsertSource::Values(rows) => {
             for chunk in rows.chunks(CHUNK_ROWS) {
-                let mut news = Vec::with_capacity(chunk.len());
+                let mut new_rows = Vec::with_capacity(chunk.len());
                 for values in chunk {
-                    news.push(inserter.row_of_values(values, rows.len() == 1).await?);
+                    new_rows.push(inserter.row_of_values(values, rows.len() == 1).await?);
                 }
-                inserter.write(news).await?;
+                inserter.write(new_rows).await?;
             }
             inserter.finish_load().await?;
             if rows.len() > 1 {
@@ -48,14 +48,14 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
         }
         InsertSource::Query(query) => {
             let types: Vec<FieldType> = query.schema.columns.iter().map(|c| c.ty.clone()).collect();
-            let mut chunks = Chunks::open(query, ctx)?;
-            while !chunks.is_over() {
+            let mut chunks = RowChunks::open(query, ctx)?;
+            while !chunks.is_exhausted() {
                 let rows = chunks.next().await?;
-                let mut news = Vec::with_capacity(rows.len());
+                let mut new_rows = Vec::with_capacity(rows.len());
                 for source in rows {
-                    news.push(inserter.row_of_source(source, &types).await?);
+                    new_rows.push(inserter.row_of_source(source, &types).await?);
                 }
-                inserter.write(news).await?;
+                inserter.write(new_rows).await?;
             }
             inserter.finish_load().await?;
             inserter.set_info();
@@ -71,14 +71,14 @@ pub(crate) struct NewRow {
     /// The AUTO_INCREMENT value, if it was generated.
     pub generated: Option<u64>,
     /// The AUTO_INCREMENT value, if the statement supplied it.
-    given: Option<u64>,
+    explicit: Option<u64>,
     /// The source query's columns, for ON DUPLICATE KEY UPDATE.
     source: Row,
 }
 
 /// Counters for the info string of the OK packet.
 #[derive(Default)]
-pub(crate) struct Counts {
+pub(crate) struct InsertCounts {
     pub records: u64,
     pub inserted: u64,
     pub deleted: u64,
@@ -96,11 +96,11 @@ pub(crate) struct Inserter<'a> {
     /// The values that expressions see for columns that are not assigned yet; empty if no expression reads a
     /// column.
     unassigned: Row,
-    pub counts: Counts,
+    pub counts: InsertCounts,
     row_number: usize,
-    load: Loading,
+    load: BulkLoadState,
     /// Whether the AUTO_INCREMENT column's maximum value has been generated.
-    at_top: bool,
+    reached_max: bool,
 }
 
 /// Returns the columns' defaults if a VALUES expression reads columns. A missing default is not an error
@@ -129,7 +129,8 @@ impl<'a> Inserter<'a> {
         eval: &'a EvalContext,
     ) -> Result<Self> {
         let ctx = &exec.statement;
-        let writer = TableWriter::new(ctx, eval, &plan.table).await?.within(plan.partitions.as_deref());
+        let writer =
+            TableWriter::new(ctx, eval, &plan.table).await?.with_partitions(plan.partitions.as_deref());
         let defaults = vec![None; plan.table.columns.len()];
         Ok(Inserter {
             plan,
@@ -139,10 +140,10 @@ impl<'a> Inserter<'a> {
             writer,
             defaults,
             unassigned: unassigned(plan, eval),
-            counts: Counts::default(),
+            counts: InsertCounts::default(),
             row_number: 0,
-            load: Loading::of(plan),
-            at_top: false,
+            load: BulkLoadState::of(plan),
+            reached_max: false,
         })
     }
 
@@ -152,7 +153,7 @@ impl<'a> Inserter<'a> {
 
     /// `Records: 3  Duplicates: 0  Warnings: 0`
     pub(crate) fn set_info(&self) {
-        let Counts { records, inserted, deleted, updated } = self.counts;
+        let InsertCounts { records, inserted, deleted, updated } = self.counts;
         let duplicates = if self.plan.ignore { records - inserted } else { deleted + updated };
         let warnings = self.eval.warnings.count();
         self.ctx
@@ -165,16 +166,16 @@ impl<'a> Inserter<'a> {
         self.row_number += 1;
         let mut row = self.default_row()?;
         let mut auto_given = false;
-        let mut late = Vec::new();
+        let mut deferred = Vec::new();
         for (offset, value) in self.plan.columns.iter().zip(values) {
-            let slot = Slot {
+            let slot = ColumnSlot {
                 table: &self.table().name,
                 column: &self.table().columns[*offset],
                 row: self.row_number,
             };
             let InsertValue::Expr(expr) = value else {
                 if self.has_expression(*offset) {
-                    late.push(*offset);
+                    deferred.push(*offset);
                     continue;
                 }
                 row[*offset] = self.default_of(*offset)?;
@@ -182,9 +183,9 @@ impl<'a> Inserter<'a> {
             };
             let value = dml::value_of(self.eval, expr, &row)?;
             auto_given |= slot.column.auto_increment;
-            row[*offset] = self.accept(value, expr.field_type(), slot, single)?;
+            row[*offset] = self.convert_value(value, expr.field_type(), slot, single)?;
         }
-        self.compute_defaults(&mut row, &late, single)?;
+        self.compute_defaults(&mut row, &deferred, single)?;
         self.finish(row, auto_given, single, Vec::new()).await
     }
 
@@ -195,18 +196,18 @@ impl<'a> Inserter<'a> {
 
     /// Evaluates, in table order, the expression defaults of the columns that the statement omits or that are
     /// in `deferred`.
-    fn compute_defaults(&self, row: &mut Row, late: &[usize], single: bool) -> Result<()> {
+    fn compute_defaults(&self, row: &mut Row, deferred: &[usize], single: bool) -> Result<()> {
         for (offset, expr) in &self.plan.defaults {
-            if self.plan.columns.contains(offset) && !late.contains(offset) {
+            if self.plan.columns.contains(offset) && !deferred.contains(offset) {
                 continue;
             }
-            let slot = Slot {
+            let slot = ColumnSlot {
                 table: &self.table().name,
                 column: &self.table().columns[*offset],
                 row: self.row_number,
             };
             let value = dml::value_of(self.eval, expr, row)?;
-            row[*offset] = self.accept(value, expr.field_type(), slot, single)?;
+            row[*offset] = self.convert_value(value, expr.field_type(), slot, single)?;
         }
         Ok(())
     }
@@ -239,13 +240,13 @@ impl<'a> Inserter<'a> {
         let mut row = self.default_row()?;
         let mut auto_given = false;
         for ((offset, value), ty) in self.plan.columns.iter().zip(&source).zip(types) {
-            let slot = Slot {
+            let slot = ColumnSlot {
                 table: &self.table().name,
                 column: &self.table().columns[*offset],
                 row: self.row_number,
             };
             auto_given |= slot.column.auto_increment;
-            row[*offset] = self.accept(value.clone(), ty, slot, false)?;
+            row[*offset] = self.convert_value(value.clone(), ty, slot, false)?;
         }
         self.compute_defaults(&mut row, &[], false)?;
         let source = if self.plan.on_duplicate.is_empty() { Vec::new() } else { source };
@@ -253,11 +254,11 @@ impl<'a> Inserter<'a> {
     }
 
     /// Converts a value for its column. NULL for the AUTO_INCREMENT column requests a generated value.
-    pub(crate) fn accept(
+    pub(crate) fn convert_value(
         &self,
         value: Datum,
         from: &FieldType,
-        slot: Slot<'_>,
+        slot: ColumnSlot<'_>,
         single: bool,
     ) -> Result<Datum> {
         if value.is_null() && slot.column.auto_increment {
@@ -273,8 +274,8 @@ impl<'a> Inserter<'a> {
         let mut row = Vec::with_capacity(self.table().columns.len());
         for offset in 0..self.table().columns.len() {
             let named = self.plan.columns.contains(&offset);
-            let quiet = self.table().columns[offset].auto_increment;
-            row.push(if quiet || self.has_expression(offset) {
+            let is_auto_increment = self.table().columns[offset].auto_increment;
+            row.push(if is_auto_increment || self.has_expression(offset) {
                 Datum::Null
             } else if named {
                 self.unassigned.get(offset).cloned().unwrap_or_default()
@@ -314,21 +315,22 @@ impl<'a> Inserter<'a> {
         if self.eval.on_bad_value == OnBadValue::Fail {
             return Err(error);
         }
-        self.eval.warnings.push(Level::Warning, error.code(), error.to_string());
+        self.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
         Ok(implicit_default(&column.ty))
     }
 
     /// Returns whether a row satisfies the view's check option. Under IGNORE, a violating row is skipped with
     /// a warning.
-    async fn meets_view(&self, row: &[Datum]) -> Result<bool> {
+    async fn check_view(&self, row: &[Datum]) -> Result<bool> {
         let Some(view) = &self.plan.view else { return Ok(true) };
-        dml::meets(self.exec, self.eval, &view.checks, &view.name, row, self.plan.ignore).await
+        dml::check_view_conditions(self.exec, self.eval, &view.checks, &view.name, row, self.plan.ignore)
+            .await
     }
 
     /// Computes the row's AUTO_INCREMENT value, generated columns and handle.
     async fn finish(&mut self, mut row: Row, auto_given: bool, single: bool, source: Row) -> Result<NewRow> {
         let table = self.table();
-        let (mut generated, mut given) = (None, None);
+        let (mut generated, mut explicit) = (None, None);
         if let Some((offset, column)) = table.auto_column() {
             let zero_is_a_value = self.eval.sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO);
             let number = auto_number(&row[offset]);
@@ -340,58 +342,60 @@ impl<'a> Inserter<'a> {
                 generated = Some(value);
             } else if let Some(value) = number.filter(|v| *v > 0) {
                 auto_id::rebase(&self.ctx.client, table.id, value as u64).await?;
-                given = Some(value as u64);
+                explicit = Some(value as u64);
             }
         }
-        let at = RowAt { number: self.row_number, single, ignore: self.plan.ignore };
+        let at = RowContext { number: self.row_number, single_row: single, ignore: self.plan.ignore };
         constraint::generate(self.eval, table, self.ctx.generated_of(table.id), &mut row, at)?;
         let handle = match table.handle {
-            HandleKind::Hidden => Handle::of_i64(auto_id::next_row_id(&self.ctx.client, table.id).await?),
+            HandleKind::Hidden => Handle::from_i64(auto_id::next_row_id(&self.ctx.client, table.id).await?),
             HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(self.eval, table, &row)?
                 .ok_or_else(|| Error::internal("a row has no primary key"))?,
         };
-        Ok(NewRow { row, handle, generated, given, source })
+        Ok(NewRow { row, handle, generated, explicit, source })
     }
 
     /// Caps an AUTO_INCREMENT value at its type's maximum. The maximum is returned again, which is a
     /// duplicate in a unique key. It is an error if the same statement needs it twice or the table's counter
     /// was set above it.
     fn capped(&mut self, value: u64, ty: &FieldType) -> Result<u64> {
-        let top = auto_id::top_of(ty);
-        if value == u64::MAX || (value > top && (self.at_top || self.table().auto_increment > top)) {
+        let type_max = auto_id::max_value(ty);
+        if value == u64::MAX
+            || (value > type_max && (self.reached_max || self.table().auto_increment > type_max))
+        {
             return Err(Error::AutoIncrementFailed);
         }
-        self.at_top |= value >= top;
-        Ok(value.min(top))
+        self.reached_max |= value >= type_max;
+        Ok(value.min(type_max))
     }
 
     /// Writes rows, in order.
-    pub(crate) async fn write(&mut self, news: Vec<NewRow>) -> Result<()> {
-        if let Loading::Begun(_) = self.load {
-            return self.load_rows(news).await;
+    pub(crate) async fn write(&mut self, new_rows: Vec<NewRow>) -> Result<()> {
+        if let BulkLoadState::Active(_) = self.load {
+            return self.load_rows(new_rows).await;
         }
-        self.write_in_transaction(news).await?;
+        self.write_in_transaction(new_rows).await?;
         self.begin_load().await
     }
 
-    async fn write_in_transaction(&mut self, mut news: Vec<NewRow>) -> Result<()> {
+    async fn write_in_transaction(&mut self, mut new_rows: Vec<NewRow>) -> Result<()> {
         self.ctx.charge_writes()?;
         if self.plan.ignore {
-            for new in std::mem::take(&mut news) {
+            for new in std::mem::take(&mut new_rows) {
                 match dml::ignore_violation(self.eval, self.writer.check_partition(&new.row))? {
-                    true => news.push(new),
+                    true => new_rows.push(new),
                     false => self.counts.records += 1,
                 }
             }
         }
-        let resolves = self.plan.ignore || self.plan.replace || !self.plan.on_duplicate.is_empty();
+        let handles_duplicates = self.plan.ignore || self.plan.replace || !self.plan.on_duplicate.is_empty();
         let (keys, rest): (Vec<(Row, Handle)>, Vec<_>) =
-            news.into_iter().map(|n| ((n.row, n.handle), (n.generated, n.given, n.source))).unzip();
-        self.writer.prepare(&keys, resolves).await?;
-        for ((row, handle), (generated, given, source)) in keys.into_iter().zip(rest) {
+            new_rows.into_iter().map(|n| ((n.row, n.handle), (n.generated, n.explicit, n.source))).unzip();
+        self.writer.prepare(&keys, handles_duplicates).await?;
+        for ((row, handle), (generated, explicit, source)) in keys.into_iter().zip(rest) {
             self.counts.records += 1;
-            let new = NewRow { row, handle, generated, given, source };
-            if !self.meets_view(&new.row).await? {
+            let new = NewRow { row, handle, generated, explicit, source };
+            if !self.check_view(&new.row).await? {
                 continue;
             }
             if self.plan.replace {
@@ -425,7 +429,7 @@ impl<'a> Inserter<'a> {
         if let Some(id) = new.generated {
             self.ctx.effects.set_generated_id(id);
         }
-        if let Some(id) = new.given {
+        if let Some(id) = new.explicit {
             self.ctx.effects.set_stored_id(id);
         }
     }
@@ -455,15 +459,18 @@ impl<'a> Inserter<'a> {
 
     /// Applies ON DUPLICATE KEY UPDATE to the conflicting row. Counts 2 affected rows if it changes, and
     /// otherwise 0 (1 with `CLIENT_FOUND_ROWS`).
-    async fn update_existing(&mut self, new: &NewRow, conflict: Conflict<'a>) -> Result<()> {
+    async fn update_existing(&mut self, new: &NewRow, conflict: UniqueConflict<'a>) -> Result<()> {
         let table = self.table();
         let old = self.writer.row_of(&conflict.handle, &new.row).await?;
         let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
         let columns = table.columns.len();
         let mut input: Row = old.iter().chain(&new.row).chain(&new.source).cloned().collect();
         for assignment in &self.plan.on_duplicate {
-            let slot =
-                Slot { table: &table.name, column: &table.columns[assignment.column], row: self.row_number };
+            let slot = ColumnSlot {
+                table: &table.name,
+                column: &table.columns[assignment.column],
+                row: self.row_number,
+            };
             if slot.column.generated.is_some() {
                 continue;
             }
@@ -471,7 +478,7 @@ impl<'a> Inserter<'a> {
                 InsertValue::Default => self.default_of(assignment.column)?,
                 InsertValue::Expr(expr) => {
                     let value = dml::value_of(self.eval, expr, &input)?;
-                    dml::assigned(self.eval, value, expr.field_type(), slot, self.plan.ignore)?
+                    dml::convert_assigned(self.eval, value, expr.field_type(), slot, self.plan.ignore)?
                 }
             };
         }
@@ -488,14 +495,14 @@ impl<'a> Inserter<'a> {
             self.ctx.effects.set_stored_id(id as u64);
         }
         let assigned = |offset| self.plan.on_duplicate.iter().any(|a| a.column == offset);
-        let at = RowAt::changed(self.row_number, self.plan.ignore);
-        dml::complete(self.ctx, self.eval, table, &mut changed, assigned, at)?;
-        if !self.meets_view(&changed).await? {
+        let at = RowContext::for_update(self.row_number, self.plan.ignore);
+        dml::fill_automatic_columns(self.ctx, self.eval, table, &mut changed, assigned, at)?;
+        if !self.check_view(&changed).await? {
             return Ok(());
         }
         let new_handle = self.writer.handle_of(&changed, &conflict.handle)?;
         // A statement that resolves duplicates must detect them now rather than at commit.
-        self.writer.check_now();
+        self.writer.disable_lazy_check();
         let mut change = RowChange { old, old_handle: conflict.handle, new: changed, new_handle };
         change.new_handle = self.writer.handle_after(&change).await?;
         self.writer.prepare_changes(std::slice::from_ref(&change)).await?;
@@ -503,7 +510,7 @@ impl<'a> Inserter<'a> {
         let savepoint = txn.savepoint();
         let mut result = self.writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle);
         if result.is_ok() {
-            result = self.writer.settle().await;
+            result = self.writer.apply_referential_actions().await;
         }
         if self.plan.ignore {
             if !dml::ignore_violation(self.eval, result)? {
@@ -561,5 +568,5 @@ pub(crate) async fn write(inserter: &mut Inserter<'_>, new: &NewRow) -> Result<(
     }
     inserter.insert(new)?;
     inserter.writer.replaced_by(&new.row);
-    inserter.writer.settle().await
+    inserter.writer.apply_referential_actions().await
 }

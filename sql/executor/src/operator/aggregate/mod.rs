@@ -11,18 +11,18 @@ use arrow::datatypes::SchemaRef as ArrowSchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::row::{RowConverter, Rows, SortField};
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::store_plan::aggregate::{Grouping, Stage};
+use rutile_expr::store_plan::aggregate::{AggregatePhase, Grouping};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::{Expr, registry};
 
 use super::scan::gather;
 use super::small_input;
-use super::small_input::Read;
+use super::small_input::Buffered;
 use super::{ExecContext, RowStream};
 use super::{datafusion, filter};
 use crate::operator;
 use rutile_error::{Error, Result};
-use rutile_planner::plan::logical::AggregateCall;
+use rutile_planner::plan::logical::BoundAggregateCall;
 use rutile_planner::plan::physical::{AggregateNode, PhysicalNode, PhysicalPlan};
 
 pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
@@ -32,18 +32,18 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         let batch = filter::batch(&schema, Vec::new(), 1)?;
         return Ok(futures::stream::once(async move { Ok(batch) }).boxed());
     }
-    if node.stage == Stage::Final
+    if node.stage == AggregatePhase::Final
         && let PhysicalNode::Gather(gather) = &node.input.node
         && let PhysicalNode::Aggregate(partial) = &gather.input.node
-        && gather::runs_here(gather, ctx)?
+        && gather::runs_locally(gather, ctx)?
     {
         // The plan is not pushed down, so a single stage is enough.
-        let whole = AggregateNode { stage: Stage::Whole, ..partial.clone() };
-        return open(&whole, plan, ctx);
+        let single_stage = AggregateNode { stage: AggregatePhase::Complete, ..partial.clone() };
+        return open(&single_stage, plan, ctx);
     }
     // Positive and negative zero are equal, but the byte keys of the small-input path would distinguish them.
     let bytewise = node.group.iter().all(|expr| expr.field_type().family() != Family::Double);
-    if node.calls.is_empty() && node.stage == Stage::Whole && bytewise {
+    if node.calls.is_empty() && node.stage == AggregatePhase::Complete && bytewise {
         return distinct(node, plan, ctx);
     }
     grouped(node, plan, ctx, None)
@@ -55,12 +55,12 @@ fn distinct(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> Res
     let (node, plan, ctx) = (node.clone(), plan.clone(), ctx.clone());
     let rows = async move {
         match small_input::read(input).await? {
-            Read::All(batches) => {
+            Buffered::All(batches) => {
                 let batch = concat_batches(&node.input.schema.arrow(), &batches)?;
                 let distinct = distinct_of(&batch, &node, &plan, &ctx)?;
                 Ok(futures::stream::once(async move { Ok(distinct) }).boxed())
             }
-            Read::Many(rows) => grouped(&node, &plan, &ctx, Some(rows)),
+            Buffered::Many(rows) => grouped(&node, &plan, &ctx, Some(rows)),
         }
     };
     Ok(futures::stream::once(rows).try_flatten().boxed())
@@ -78,7 +78,7 @@ fn distinct_of(
     let rows = keys(&node.group, &values, batch, ctx)?;
     let mut seen = AHashSet::with_capacity(rows.num_rows());
     let first: UInt32Array =
-        (0..rows.num_rows()).filter(|at| seen.insert(rows.row(*at).data())).map(|at| at as u32).collect();
+        (0..rows.num_rows()).filter(|row| seen.insert(rows.row(*row).data())).map(|at| at as u32).collect();
     let columns = values.iter().map(|value| take(value, &first, None)).collect::<Result<Vec<_>, _>>()?;
     filter::batch(&plan.schema.arrow(), columns, first.len())
 }
@@ -112,28 +112,30 @@ fn grouped(
     let schema = plan.schema.arrow();
     let grouping = grouping(node, ctx)?;
     let input_schema = match node.stage {
-        Stage::Final => grouping.partial_schema()?,
-        Stage::Whole | Stage::Partial => node.input.schema.arrow(),
+        AggregatePhase::Final => grouping.partial_schema()?,
+        AggregatePhase::Complete | AggregatePhase::Partial => node.input.schema.arrow(),
     };
     let input = match input {
         Some(input) => input,
         None => operator::open(&node.input, ctx)?,
     };
     let order = grouping.order().to_vec();
-    let rows = match node.streams {
-        true => grouping.streamed(node.stage, datafusion::batches(input))?.map_err(Error::from).boxed(),
+    let rows = match node.is_streaming {
+        true => {
+            grouping.stream_aggregate(node.stage, datafusion::batches(input))?.map_err(Error::from).boxed()
+        }
         false => datafusion::run(
             grouping.operator(node.stage, datafusion::input(input, input_schema))?,
             ctx.task(),
         )?,
     };
-    if node.stage == Stage::Partial {
+    if node.stage == AggregatePhase::Partial {
         return Ok(rows);
     }
     Ok(rows
         .map(move |batch| {
             let batch = batch?;
-            let columns = order.iter().map(|place| Arc::clone(batch.column(*place))).collect();
+            let columns = order.iter().map(|position| Arc::clone(batch.column(*position))).collect();
             filter::batch(&schema, columns, batch.num_rows())
         })
         .boxed())
@@ -145,14 +147,14 @@ pub(crate) fn partial_schema(node: &AggregateNode, ctx: &ExecContext) -> Result<
 }
 
 fn grouping(node: &AggregateNode, ctx: &ExecContext) -> Result<Grouping> {
-    let calls: Vec<_> = node.calls.iter().map(AggregateCall::resolvable).collect();
-    let rows = rows_below(node)?.schema.arrow();
+    let calls: Vec<_> = node.calls.iter().map(BoundAggregateCall::to_agg_call).collect();
+    let rows = source_plan(node)?.schema.arrow();
     Ok(Grouping::new(&node.group, &calls, &rows, &ctx.eval)?)
 }
 
 /// Returns the plan that produces the rows to aggregate.
-fn rows_below(node: &AggregateNode) -> Result<&PhysicalPlan> {
-    if node.stage != Stage::Final {
+fn source_plan(node: &AggregateNode) -> Result<&PhysicalPlan> {
+    if node.stage != AggregatePhase::Final {
         return Ok(&node.input);
     }
     if let PhysicalNode::Gather(gather) = &node.input.node

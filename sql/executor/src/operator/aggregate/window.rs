@@ -14,7 +14,7 @@ use datafusion_execution::spill_file::SpillFile;
 use datafusion_physical_plan::SpillManager;
 use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
 use futures::StreamExt;
-use rutile_expr::window::{self, Before, Function, Reach, Rows};
+use rutile_expr::window::{self, Lookahead, PartitionProgress, WindowFunction, WindowRows};
 use rutile_expr::{EvalContext, Expr, Reservation, registry};
 
 use crate::operator;
@@ -22,17 +22,17 @@ use crate::operator::filter;
 use crate::operator::{ExecContext, RowStream};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::SchemaRef;
-use rutile_planner::plan::physical::Window;
+use rutile_planner::plan::physical::PhysicalWindow;
 
 /// Estimated bytes per row for one function's result and frame.
-const ANSWER_BYTES: usize = 32;
+const RESULT_BYTES: usize = 32;
 
-pub(crate) fn open(node: &Window, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+pub(crate) fn open(node: &PhysicalWindow, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let input = operator::open(&node.input, ctx)?;
-    let state = (Some(input), Partitions::new(node, schema, ctx)?);
+    let state = (Some(input), WindowState::new(node, schema, ctx)?);
     let rows = futures::stream::try_unfold(state, |(mut input, mut partitions)| async move {
         loop {
-            if let Some(batch) = partitions.next_answered().await? {
+            if let Some(batch) = partitions.next_output().await? {
                 return Ok(Some((batch, (input, partitions))));
             }
             let Some(rows) = &mut input else { return Ok(None) };
@@ -49,78 +49,78 @@ pub(crate) fn open(node: &Window, schema: &SchemaRef, ctx: &ExecContext) -> Resu
 }
 
 /// A slice of input rows, with the values that the window reads from them.
-struct Part {
+struct BufferedRows {
     count: usize,
     /// The rows, or `None` if they were spilled.
     rows: Option<RecordBatch>,
     values: Vec<ArrayRef>,
 }
 
-struct Partitions {
+struct WindowState {
     /// The expressions to evaluate: partition keys, order keys, then the functions' inputs.
-    read: Vec<Expr>,
+    exprs: Vec<Expr>,
     partition_keys: usize,
     order_keys: usize,
     /// How far ahead the functions look. `group_keys` is the number of leading keys that delimit the rows
     /// that must be evaluated together.
-    reach: Reach,
-    together: usize,
-    functions: Vec<Function>,
+    reach: Lookahead,
+    group_keys: usize,
+    functions: Vec<WindowFunction>,
     schema: SchemaRef,
     eval: Arc<EvalContext>,
     /// The buffered rows of partitions that may be incomplete.
-    open: Vec<Part>,
+    pending: Vec<BufferedRows>,
     disk: SpillManager,
     /// The spill files of the pending rows, in order.
-    written: Vec<Arc<dyn SpillFile>>,
-    answered: Answered,
+    spill_files: Vec<Arc<dyn SpillFile>>,
+    output: WindowOutput,
     /// The partition keys of the last evaluated row, and how much of that partition has been evaluated.
-    last: Option<(Vec<ArrayRef>, Before)>,
-    held: Reservation,
+    last: Option<(Vec<ArrayRef>, PartitionProgress)>,
+    reservation: Reservation,
 }
 
 /// Evaluated rows and their function results, waiting to be returned.
 #[derive(Default)]
-struct Answered {
-    parts: std::vec::IntoIter<Part>,
-    written: Option<RowStream>,
-    answers: Vec<ArrayRef>,
+struct WindowOutput {
+    parts: std::vec::IntoIter<BufferedRows>,
+    spilled: Option<RowStream>,
+    results: Vec<ArrayRef>,
     /// Number of rows already returned.
-    before: usize,
-    _held: Option<Reservation>,
+    returned: usize,
+    _reservation: Option<Reservation>,
 }
 
-impl Partitions {
-    fn new(node: &Window, schema: &SchemaRef, ctx: &ExecContext) -> Result<Partitions> {
+impl WindowState {
+    fn new(node: &PhysicalWindow, schema: &SchemaRef, ctx: &ExecContext) -> Result<WindowState> {
         let order_by = node.order_by.iter().map(|key| &key.expr);
         let keys = node.partition_by.iter().chain(order_by).cloned().map(registry::sort_key);
-        let mut read: Vec<Expr> = keys.collect();
+        let mut exprs: Vec<Expr> = keys.collect();
         let mut functions = Vec::with_capacity(node.calls.len());
         for call in &node.calls {
             let function = window::resolve(&ctx.eval, call.function.clone())?;
-            read.extend(function.inputs.iter().cloned());
+            exprs.extend(function.inputs.iter().cloned());
             functions.push(function);
         }
-        let reach = functions.iter().map(Function::reach).max().unwrap_or(Reach::Partition);
+        let reach = functions.iter().map(WindowFunction::lookahead).max().unwrap_or(Lookahead::Partition);
         let partition_keys = node.partition_by.len();
-        let together =
-            if reach == Reach::Partition { partition_keys } else { partition_keys + node.order_by.len() };
+        let group_keys =
+            if reach == Lookahead::Partition { partition_keys } else { partition_keys + node.order_by.len() };
         let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
-        Ok(Partitions {
-            read,
+        Ok(WindowState {
+            exprs,
             partition_keys,
             order_keys: node.order_by.len(),
             reach,
-            together,
+            group_keys,
             functions,
             schema: Arc::clone(schema),
             eval: Arc::clone(&ctx.eval),
-            open: Vec::new(),
+            pending: Vec::new(),
             disk: SpillManager::new(ctx.task().runtime_env(), metrics, node.input.schema.arrow()),
-            written: Vec::new(),
-            answered: Answered::default(),
+            spill_files: Vec::new(),
+            output: WindowOutput::default(),
             last: None,
-            held: ctx.eval.memory.reserve(),
+            reservation: ctx.eval.memory.reserve(),
         })
     }
 
@@ -131,118 +131,125 @@ impl Partitions {
             return Ok(());
         }
         let values: Vec<ArrayRef> =
-            self.read.iter().map(|expr| expr.eval(&self.eval, &batch)).collect::<Result<_, _>>()?;
-        let last = self.answerable(count, &values)?;
-        let part = |from: usize, to: usize| Part {
+            self.exprs.iter().map(|expr| expr.eval(&self.eval, &batch)).collect::<Result<_, _>>()?;
+        let last = self.complete_rows(count, &values)?;
+        let part = |from: usize, to: usize| BufferedRows {
             count: to - from,
             rows: Some(batch.slice(from, to - from)),
             values: values.iter().map(|value| value.slice(from, to - from)).collect(),
         };
         if last > 0 {
-            self.keep(part(0, last))?;
+            self.buffer(part(0, last))?;
             self.complete()?;
-        } else if let Some(open) = self.open.last()
-            && !follows(&self.last_of(open)?, &values)?
+        } else if let Some(pending) = self.pending.last()
+            && !continues_group(&self.last_of(pending)?, &values)?
         {
             self.complete()?;
         }
-        if last < count { self.keep(part(last, count)) } else { Ok(()) }
+        if last < count { self.buffer(part(last, count)) } else { Ok(()) }
     }
 
     /// Returns how many of the rows can be evaluated without seeing later rows.
-    fn answerable(&self, count: usize, values: &[ArrayRef]) -> Result<usize> {
-        if self.reach == Reach::Row {
+    fn complete_rows(&self, count: usize, values: &[ArrayRef]) -> Result<usize> {
+        if self.reach == Lookahead::Row {
             return Ok(count);
         }
-        let together = Rows::new(count, &values[..self.together], &[])?.partitions;
-        Ok(together.last().map_or(0, |last| last.start))
+        let groups = WindowRows::new(count, &values[..self.group_keys], &[])?.partitions;
+        Ok(groups.last().map_or(0, |last| last.start))
     }
 
     /// Returns the last row's values of the keys that delimit evaluation groups.
-    fn last_of(&self, part: &Part) -> Result<Vec<ArrayRef>> {
+    fn last_of(&self, part: &BufferedRows) -> Result<Vec<ArrayRef>> {
         let last = UInt32Array::from(vec![part.count as u32 - 1]);
-        let keys = part.values[..self.together].iter();
+        let keys = part.values[..self.group_keys].iter();
         Ok(keys.map(|key| take(key, &last, None)).collect::<Result<_, _>>()?)
     }
 
-    fn keep(&mut self, part: Part) -> Result<()> {
-        self.open.push(part);
-        let rows: usize = self.open.iter().map(Part::row_bytes).sum();
+    fn buffer(&mut self, part: BufferedRows) -> Result<()> {
+        self.pending.push(part);
+        let rows: usize = self.pending.iter().map(BufferedRows::row_bytes).sum();
         if rows > self.eval.memory.quota_bytes() / 4 {
-            let rows: Vec<RecordBatch> = self.open.iter_mut().filter_map(|part| part.rows.take()).collect();
-            self.written.extend(self.disk.spill_record_batch_and_finish(&rows, "rows of a window")?);
+            let rows: Vec<RecordBatch> =
+                self.pending.iter_mut().filter_map(|part| part.rows.take()).collect();
+            self.spill_files.extend(self.disk.spill_record_batch_and_finish(&rows, "rows of a window")?);
         }
-        Ok(self.held.resize(self.open.iter().map(|part| part.bytes(&self.read)).sum())?)
+        Ok(self.reservation.resize(self.pending.iter().map(|part| part.bytes(&self.exprs)).sum())?)
     }
 
     /// Evaluates the functions over the pending rows.
     fn complete(&mut self) -> Result<()> {
-        let parts = std::mem::take(&mut self.open);
+        let parts = std::mem::take(&mut self.pending);
         let count = parts.iter().map(|part| part.count).sum();
         if count == 0 {
             return Ok(());
         }
         let values: usize =
             parts.iter().flat_map(|part| &part.values).map(|v| v.get_array_memory_size()).sum();
-        let mut held = std::mem::replace(&mut self.held, self.eval.memory.reserve());
-        held.grow(values + count * ANSWER_BYTES * self.functions.len())?;
-        let whole = |place: usize| -> Result<ArrayRef> {
-            let values: Vec<_> = parts.iter().map(|part| &*part.values[place]).collect();
+        let mut reservation = std::mem::replace(&mut self.reservation, self.eval.memory.reserve());
+        reservation.grow(values + count * RESULT_BYTES * self.functions.len())?;
+        let concat_values = |position: usize| -> Result<ArrayRef> {
+            let values: Vec<_> = parts.iter().map(|part| &*part.values[position]).collect();
             Ok(concat(&values)?)
         };
-        let values = (0..self.read.len()).map(whole).collect::<Result<Vec<_>>>()?;
+        let values = (0..self.exprs.len()).map(concat_values).collect::<Result<Vec<_>>>()?;
         let (partition_by, values) = values.split_at(self.partition_keys);
         let (order_by, mut values) = values.split_at(self.order_keys);
-        let mut rows = Rows::new(count, partition_by, order_by)?;
+        let mut rows = WindowRows::new(count, partition_by, order_by)?;
         if let Some((keys, before)) = &self.last
-            && follows(keys, partition_by)?
+            && continues_group(keys, partition_by)?
         {
             rows.before = Some(*before);
         }
-        if self.reach < Reach::Partition {
+        if self.reach < Lookahead::Partition {
             let last = UInt32Array::from(vec![count as u32 - 1]);
             let keys = partition_by.iter().map(|key| take(key, &last, None)).collect::<Result<_, _>>()?;
-            self.last = Some((keys, rows.answered()));
+            self.last = Some((keys, rows.progress()));
         }
-        let mut answers = Vec::with_capacity(self.functions.len());
+        let mut results = Vec::with_capacity(self.functions.len());
         for function in &mut self.functions {
             let (inputs, others) = values.split_at(function.inputs.len());
-            answers.push(function.eval(&self.eval, inputs, &rows)?);
+            results.push(function.eval(&self.eval, inputs, &rows)?);
             values = others;
         }
-        let files = std::mem::take(&mut self.written).into_iter();
+        let files = std::mem::take(&mut self.spill_files).into_iter();
         let files =
             files.map(|file| self.disk.read_spill_as_stream(file, None)).collect::<Result<Vec<_>, _>>()?;
-        let written = futures::stream::iter(files).flatten().map(|batch| batch.map_err(Error::from));
-        let written = Some(written.boxed());
-        self.answered = Answered { parts: parts.into_iter(), written, answers, before: 0, _held: Some(held) };
+        let spilled = futures::stream::iter(files).flatten().map(|batch| batch.map_err(Error::from));
+        let spilled = Some(spilled.boxed());
+        self.output = WindowOutput {
+            parts: parts.into_iter(),
+            spilled,
+            results,
+            returned: 0,
+            _reservation: Some(reservation),
+        };
         Ok(())
     }
 
     /// Returns the next evaluated rows, with the function results appended.
-    async fn next_answered(&mut self) -> Result<Option<RecordBatch>> {
-        let Some(Part { count, rows, .. }) = self.answered.parts.next() else {
-            self.answered = Answered::default();
+    async fn next_output(&mut self) -> Result<Option<RecordBatch>> {
+        let Some(BufferedRows { count, rows, .. }) = self.output.parts.next() else {
+            self.output = WindowOutput::default();
             return Ok(None);
         };
-        let rows = match (rows, &mut self.answered.written) {
+        let rows = match (rows, &mut self.output.spilled) {
             (Some(rows), _) => rows,
-            (None, Some(written)) => {
-                let rows = written.next().await;
+            (None, Some(spilled)) => {
+                let rows = spilled.next().await;
                 rows.ok_or_else(|| Error::internal("spilled window rows ended early"))??
             }
             (None, None) => return Err(Error::internal("window rows are neither in memory nor spilled")),
         };
-        let before = self.answered.before as u32;
-        self.answered.before += count;
+        let before = self.output.returned as u32;
+        self.output.returned += count;
         let mut columns = rows.columns().to_vec();
-        for answer in &self.answered.answers {
+        for result in &self.output.results {
             // Copy the values, as a slice would retain and be charged for the whole array.
-            let places = || UInt32Array::from_iter_values(before..before + count as u32);
-            columns.push(if answer.len() == count {
-                Arc::clone(answer)
+            let indices = || UInt32Array::from_iter_values(before..before + count as u32);
+            columns.push(if result.len() == count {
+                Arc::clone(result)
             } else {
-                take(answer, &places(), None)?
+                take(result, &indices(), None)?
             });
         }
         filter::batch(&self.schema.arrow(), columns, count).map(Some)
@@ -250,24 +257,24 @@ impl Partitions {
 }
 
 /// Returns whether the first row of `values` has the same keys as the preceding row.
-fn follows(before: &[ArrayRef], values: &[ArrayRef]) -> Result<bool> {
+fn continues_group(before: &[ArrayRef], values: &[ArrayRef]) -> Result<bool> {
     let pairs = before.iter().zip(values).map(|(a, b)| concat(&[&**a, &*b.slice(0, 1)]));
     let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
-    Ok(Rows::new(2, &pairs, &[])?.partitions.len() == 1)
+    Ok(WindowRows::new(2, &pairs, &[])?.partitions.len() == 1)
 }
 
-impl Part {
+impl BufferedRows {
     fn row_bytes(&self) -> usize {
         self.rows.as_ref().map_or(0, RecordBatch::get_array_memory_size)
     }
 
     /// Returns the memory in use. Values that are plain columns share the rows' buffers while those are in
     /// memory.
-    fn bytes(&self, read: &[Expr]) -> usize {
+    fn bytes(&self, exprs: &[Expr]) -> usize {
         let own =
             |(expr, _): &(&Expr, &ArrayRef)| self.rows.is_none() || !matches!(expr, Expr::Column { .. });
         let values =
-            read.iter().zip(&self.values).filter(own).map(|(_, value)| value.get_array_memory_size());
+            exprs.iter().zip(&self.values).filter(own).map(|(_, value)| value.get_array_memory_size());
         values.sum::<usize>() + self.row_bytes()
     }
 }

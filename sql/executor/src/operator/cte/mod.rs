@@ -14,25 +14,25 @@ use super::{ExecContext, RowStream};
 use crate::operator;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::CteRows;
-use rutile_planner::plan::physical::CteRead;
+use rutile_planner::plan::physical::PhysicalCteRead;
 use rutile_planner::plan::{CtePlan, PhysicalPlan, SchemaRef};
 
 /// A common table expression's state in one execution.
-pub struct Cte {
+pub struct MaterializedCte {
     plan: Arc<PhysicalPlan>,
-    rows: OnceCell<Computed>,
+    rows: OnceCell<MaterializedRows>,
 }
 
-struct Computed {
+struct MaterializedRows {
     batches: Vec<RecordBatch>,
     /// The batches' share of the statement's memory quota, released when they are dropped.
     _memory: MemoryReservation,
 }
 
-impl Cte {
+impl MaterializedCte {
     /// Creates the state of a CTE that has not been read yet.
-    pub fn new(cte: &CtePlan) -> Cte {
-        Cte { plan: Arc::clone(&cte.plan), rows: OnceCell::new() }
+    pub fn new(cte: &CtePlan) -> MaterializedCte {
+        MaterializedCte { plan: Arc::clone(&cte.plan), rows: OnceCell::new() }
     }
 
     async fn rows(&self, ctx: &ExecContext) -> Result<&[RecordBatch]> {
@@ -46,17 +46,17 @@ impl Cte {
                 memory.try_grow(batch.get_array_memory_size())?;
                 batches.push(batch);
             }
-            Ok::<_, rutile_error::Error>(Computed { batches, _memory: memory })
+            Ok::<_, rutile_error::Error>(MaterializedRows { batches, _memory: memory })
         });
         Ok(&computed.await?.batches)
     }
 }
 
-pub(crate) fn open(read: &CteRead, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
+pub(crate) fn open(read: &PhysicalCteRead, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let (read, schema, ctx) = (read.clone(), schema.arrow(), ctx.clone());
     let batches = async move {
         let mut chosen = Vec::new();
-        let all = match read.rows_of {
+        let all = match read.source {
             CteRows::All(cte) => ctx.ctes[cte].rows(&ctx).await?,
             CteRows::New(number) => {
                 let new = ctx.new_rows.iter().find(|(other, _)| *other == number);
@@ -64,7 +64,7 @@ pub(crate) fn open(read: &CteRead, schema: &SchemaRef, ctx: &ExecContext) -> Row
             }
         };
         for batch in all {
-            let columns = read.places.iter().map(|place| Arc::clone(batch.column(*place))).collect();
+            let columns = read.positions.iter().map(|position| Arc::clone(batch.column(*position))).collect();
             chosen.push(filter::batch(&schema, columns, batch.num_rows()));
         }
         Ok::<_, rutile_error::Error>(futures::stream::iter(chosen))

@@ -12,9 +12,9 @@ use arrow::array::{Array, ArrayRef, BooleanArray};
 use arrow::compute::{concat_batches, filter_record_batch};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::array::{ColumnBuilder, Reader};
+use rutile_expr::array::{ColumnBuilder, DatumReader};
 use rutile_expr::convert::assignment;
-use rutile_expr::convert::assignment::Target;
+use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, OnBadValue, Reservation};
@@ -23,7 +23,7 @@ use crate::operator;
 use crate::operator::{ExecContext, RowStream};
 use crate::operator::{aggregate, filter, limit};
 use rutile_error::{Error, Result};
-use rutile_planner::plan::physical::Recursion;
+use rutile_planner::plan::physical::PhysicalRecursion;
 use rutile_planner::plan::schema::OutputColumn;
 use rutile_planner::plan::{PhysicalPlan, SchemaRef};
 
@@ -33,15 +33,15 @@ const SMALL_BATCHES_MAX: usize = 1024;
 /// Estimated overhead per row in the set of seen rows.
 const SEEN_ROW_BYTES: usize = 48;
 
-pub(crate) fn open(recursion: &Arc<Recursion>, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
+pub(crate) fn open(recursion: &Arc<PhysicalRecursion>, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let (recursion, schema, ctx) = (Arc::clone(recursion), Arc::clone(schema), ctx.clone());
     let rows = async move {
-        let mut found = Found::new(schema, &recursion, &ctx)?;
+        let mut found = RecursionRows::new(schema, &recursion, &ctx)?;
         found.run(&recursion, &ctx).await?;
-        let Found { done, recent, held, .. } = found;
+        let RecursionRows { processed, recent, reservation, .. } = found;
         // Keep the reservation alive until the last batch is dropped.
-        let rows = done.into_iter().chain(recent).map(move |batch| {
-            let _ = &held;
+        let rows = processed.into_iter().chain(recent).map(move |batch| {
+            let _ = &reservation;
             Ok(batch)
         });
         Ok::<_, Error>(futures::stream::iter(rows))
@@ -50,10 +50,10 @@ pub(crate) fn open(recursion: &Arc<Recursion>, schema: &SchemaRef, ctx: &ExecCon
 }
 
 /// The rows produced so far.
-struct Found {
+struct RecursionRows {
     schema: SchemaRef,
     /// The batches that every step has processed.
-    done: Vec<RecordBatch>,
+    processed: Vec<RecordBatch>,
     recent: Vec<RecordBatch>,
     rows: usize,
     rows_max: usize,
@@ -61,54 +61,53 @@ struct Found {
     seen: Option<HashSet<Box<[u8]>>>,
     /// The context in which values are converted to the CTE's column types.
     eval: Arc<EvalContext>,
-    held: Reservation,
+    reservation: Reservation,
 }
 
-impl Found {
-    fn new(schema: SchemaRef, recursion: &Recursion, ctx: &ExecContext) -> Result<Found> {
-        Ok(Found {
+impl RecursionRows {
+    fn new(schema: SchemaRef, recursion: &PhysicalRecursion, ctx: &ExecContext) -> Result<RecursionRows> {
+        Ok(RecursionRows {
             schema,
-            done: Vec::new(),
+            processed: Vec::new(),
             recent: Vec::new(),
             rows: 0,
             rows_max: limit::bounds(&recursion.limit, &ctx.eval)?.fetch(),
             seen: recursion.distinct.then(HashSet::new),
-            eval: storing(&ctx.eval),
-            held: ctx.statement.memory.reserve(),
+            eval: store_context(&ctx.eval),
+            reservation: ctx.statement.memory.reserve(),
         })
     }
 
-    async fn run(&mut self, recursion: &Recursion, ctx: &ExecContext) -> Result<()> {
+    async fn run(&mut self, recursion: &PhysicalRecursion, ctx: &ExecContext) -> Result<()> {
         let steps_max = ctx.statement.settings.recursion_depth_max;
-        self.take(&recursion.seed, ctx).await?;
+        self.append_rows(&recursion.seed, ctx).await?;
         // For each step, the number of recent batches it has processed and its iteration count.
         let mut progress = vec![(0, 0); recursion.steps.len()];
-        while self.rows < self.rows_max
-            && progress.iter().any(|(looked_at, _)| *looked_at < self.recent.len())
+        while self.rows < self.rows_max && progress.iter().any(|(consumed, _)| *consumed < self.recent.len())
         {
-            for (step, (looked_at, times)) in recursion.steps.iter().zip(&mut progress) {
-                while *looked_at < self.recent.len() && self.rows < self.rows_max {
-                    *times += 1;
-                    if *times > steps_max {
-                        return Err(Error::RecursionTooDeep { steps: *times });
+            for (step, (consumed, iterations)) in recursion.steps.iter().zip(&mut progress) {
+                while *consumed < self.recent.len() && self.rows < self.rows_max {
+                    *iterations += 1;
+                    if *iterations > steps_max {
+                        return Err(Error::RecursionTooDeep { steps: *iterations });
                     }
-                    let new = self.recent[*looked_at..].iter().cloned().collect();
-                    *looked_at = self.recent.len();
-                    self.take(step, &ctx.with_new_rows(recursion.number, new)).await?;
+                    let new = self.recent[*consumed..].iter().cloned().collect();
+                    *consumed = self.recent.len();
+                    self.append_rows(step, &ctx.with_new_rows(recursion.number, new)).await?;
                 }
             }
             if self.recent.len() > SMALL_BATCHES_MAX
-                && progress.iter().all(|(looked_at, _)| *looked_at == self.recent.len())
+                && progress.iter().all(|(consumed, _)| *consumed == self.recent.len())
             {
                 self.compact()?;
-                progress.iter_mut().for_each(|(looked_at, _)| *looked_at = 0);
+                progress.iter_mut().for_each(|(consumed, _)| *consumed = 0);
             }
         }
         Ok(())
     }
 
     /// Runs a plan and appends its rows.
-    async fn take(&mut self, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<()> {
+    async fn append_rows(&mut self, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<()> {
         let mut rows = operator::open(plan, ctx)?;
         while self.rows < self.rows_max
             && let Some(batch) = rows.next().await
@@ -118,7 +117,7 @@ impl Found {
                 batch = self.unseen(batch, ctx)?;
             }
             if batch.num_rows() > 0 {
-                self.held.grow(batch.get_array_memory_size())?;
+                self.reservation.grow(batch.get_array_memory_size())?;
                 self.rows += batch.num_rows();
                 self.recent.push(batch);
             }
@@ -128,8 +127,8 @@ impl Found {
 
     /// Converts a batch to the CTE's column types.
     fn converted(&self, batch: &RecordBatch, plan: &PhysicalPlan) -> Result<RecordBatch> {
-        let columns = self.schema.columns.iter().enumerate().map(|(place, column)| {
-            convert(batch.column(place), &plan.schema.columns[place].ty, column, &self.eval)
+        let columns = self.schema.columns.iter().enumerate().map(|(position, column)| {
+            convert(batch.column(position), &plan.schema.columns[position].ty, column, &self.eval)
         });
         filter::batch(&self.schema.arrow(), columns.collect::<Result<_>>()?, batch.num_rows())
     }
@@ -145,7 +144,7 @@ impl Found {
             new.push(!seen.contains(key.data()) && seen.insert(key.data().into()));
             bytes += if new.ends_with(&[true]) { key.data().len() + SEEN_ROW_BYTES } else { 0 };
         }
-        self.held.grow(bytes)?;
+        self.reservation.grow(bytes)?;
         Ok(filter_record_batch(&batch, &BooleanArray::from(new))?)
     }
 
@@ -153,16 +152,16 @@ impl Found {
     fn compact(&mut self) -> Result<()> {
         let batch = concat_batches(&self.schema.arrow(), &self.recent)?;
         let before: usize = self.recent.iter().map(RecordBatch::get_array_memory_size).sum();
-        let held = self.held.bytes() - before + batch.get_array_memory_size();
+        let reserved_bytes = self.reservation.bytes() - before + batch.get_array_memory_size();
         self.recent.clear();
-        self.done.push(batch);
-        Ok(self.held.resize(held)?)
+        self.processed.push(batch);
+        Ok(self.reservation.resize(reserved_bytes)?)
     }
 }
 
 /// Returns a context that converts values as INSERT does: a value that does not fit is an error in strict
 /// mode, and is otherwise adjusted without a warning.
-fn storing(eval: &Arc<EvalContext>) -> Arc<EvalContext> {
+fn store_context(eval: &Arc<EvalContext>) -> Arc<EvalContext> {
     let mut context = eval.for_folding();
     context.on_bad_value = OnBadValue::Warn;
     if eval.sql_mode.is_strict() {
@@ -178,11 +177,11 @@ fn convert(
     column: &OutputColumn,
     eval: &EvalContext,
 ) -> Result<ArrayRef> {
-    let reader = Reader::new(array.as_ref(), from);
+    let reader = DatumReader::new(array.as_ref(), from);
     if fits(&reader, array.len(), from, &column.ty) {
         return Ok(Arc::clone(array));
     }
-    let target = Target { column: &column.name, row: 1, field_type: &column.ty };
+    let target = AssignTarget { column: &column.name, row: 1, field_type: &column.ty };
     let mut converted = ColumnBuilder::new(&column.ty, array.len());
     for row in 0..array.len() {
         converted.push(&assignment::assign(eval, reader.get(row), from, &target)?)?;
@@ -191,7 +190,7 @@ fn convert(
 }
 
 /// Returns whether the values fit the column without conversion.
-fn fits(values: &Reader<'_>, rows: usize, from: &FieldType, to: &FieldType) -> bool {
+fn fits(values: &DatumReader<'_>, rows: usize, from: &FieldType, to: &FieldType) -> bool {
     if from.tp != to.tp && !(from.is_string() && to.is_string()) {
         return false;
     }

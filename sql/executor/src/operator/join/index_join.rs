@@ -40,24 +40,24 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
 /// only a few rows.
 fn chunks(outer: RowStream, schema: arrow::datatypes::SchemaRef) -> RowStream {
     let state = (outer.fuse(), Vec::<RecordBatch>::new(), OUTER_ROWS_MIN);
-    futures::stream::try_unfold(state, move |(mut outer, mut waiting, size)| {
+    futures::stream::try_unfold(state, move |(mut outer, mut buffered, size)| {
         let schema = Arc::clone(&schema);
         async move {
-            let mut rows: usize = waiting.iter().map(RecordBatch::num_rows).sum();
+            let mut rows: usize = buffered.iter().map(RecordBatch::num_rows).sum();
             while rows < size {
                 let Some(batch) = outer.next().await else { break };
                 let batch = batch?;
                 rows += batch.num_rows();
-                waiting.push(batch);
+                buffered.push(batch);
             }
             if rows == 0 {
                 return Ok(None);
             }
-            let all = arrow::compute::concat_batches(&schema, &waiting)?;
+            let all = arrow::compute::concat_batches(&schema, &buffered)?;
             let taken = size.min(rows);
             let rest = all.slice(taken, rows - taken);
-            let waiting = if rest.num_rows() > 0 { vec![rest] } else { Vec::new() };
-            Ok(Some((all.slice(0, taken), (outer, waiting, (size * 4).min(INDEX_JOIN_OUTER_ROWS_MAX)))))
+            let buffered = if rest.num_rows() > 0 { vec![rest] } else { Vec::new() };
+            Ok(Some((all.slice(0, taken), (outer, buffered, (size * 4).min(INDEX_JOIN_OUTER_ROWS_MAX)))))
         }
     })
     .boxed()
@@ -79,7 +79,7 @@ fn join_chunk(
     let outer = futures::stream::once(async move { Ok(chunk) }).boxed();
     let outer = datafusion::input(outer, node.outer.schema.arrow());
     let (of_outer, of_inner) = (node.outer.schema.arrow(), node.inner.schema.arrow());
-    let key = |expr: &Expr, names: &Schema| PhysicalExpression::over(expr.clone(), names, &ctx.eval);
+    let key = |expr: &Expr, names: &Schema| PhysicalExpression::with_schema(expr.clone(), names, &ctx.eval);
     let on = node
         .on
         .iter()

@@ -22,10 +22,10 @@ use futures::{StreamExt, TryStreamExt};
 use rutile_expr::Expr;
 use rutile_expr::physical::PhysicalExpression;
 
-use super::cooperative::by_turns;
+use super::cooperative::with_yielding;
 use super::explain::Originals;
 use super::small_input;
-use super::small_input::Read;
+use super::small_input::Buffered;
 use super::{ExecContext, RowStream};
 use super::{datafusion, filter};
 use crate::operator;
@@ -38,16 +38,16 @@ use rutile_planner::plan::physical::{HashJoin, LoopJoin, PhysicalPlan};
 const LOOP_ROWS_MAX: usize = 64;
 
 pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    if join.merges {
-        return merged(join, &plan.schema, ctx);
+    if join.is_merge_join {
+        return merge_join(join, &plan.schema, ctx);
     }
-    let (kept, read) = join.kept_and_read();
-    let kept = operator::open(kept, ctx)?;
-    if join.lookup.is_none() && join.key_sets.is_empty() {
-        return hashed(join, (kept, operator::open(read, ctx)?), &plan.schema, ctx);
+    let (build, probe) = join.build_and_probe();
+    let build = operator::open(build, ctx)?;
+    if join.lookup.is_none() && join.runtime_filters.is_empty() {
+        return run_hash_join(join, (build, operator::open(probe, ctx)?), &plan.schema, ctx);
     }
     // The best way to read the probe side is known only once the build side has been read.
-    let originals = ctx.profile.as_ref().map(|_| (Originals::of(read), Originals::root(read)));
+    let originals = ctx.profile.as_ref().map(|_| (Originals::of(probe), Originals::root(probe)));
     let (join, schema, ctx) = (Arc::new(join.clone()), plan.schema.clone(), ctx.clone());
     let joined = async move {
         let copied = |copy: &PhysicalPlan, root: bool| {
@@ -55,27 +55,27 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
                 profile.add_copy(if root { &originals.1 } else { &originals.0 }, copy);
             }
         };
-        let kept = match &join.lookup {
-            None => kept,
-            Some(lookup) => match small_input::read_up_to(lookup.rows_max, kept).await? {
-                Read::Many(kept) => kept,
-                Read::All(batches) => {
+        let build = match &join.lookup {
+            None => build,
+            Some(lookup) => match small_input::read_up_to(lookup.rows_max, build).await? {
+                Buffered::Many(build_rows) => build_rows,
+                Buffered::All(batches) => {
                     let mut side = (*lookup.plan).clone();
                     index_join::set_keys(&mut side, index_join::keys_of(&lookup.keys, &batches, &ctx)?)?;
                     copied(&side, true);
-                    let kept = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
-                    return hashed(&join, (kept, operator::open(&side, &ctx)?), &schema, &ctx);
+                    let build_rows = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
+                    return run_hash_join(&join, (build_rows, operator::open(&side, &ctx)?), &schema, &ctx);
                 }
             },
         };
-        copied(join.kept_and_read().1, false);
-        hashed(&join, runtime_filter::telling(&join, kept, &ctx)?, &schema, &ctx)
+        copied(join.build_and_probe().1, false);
+        run_hash_join(&join, runtime_filter::with_runtime_filters(&join, build, &ctx)?, &schema, &ctx)
     };
     Ok(futures::stream::once(joined).try_flatten().boxed())
 }
 
 /// Hash-joins the build and probe streams, spilling to disk if necessary.
-fn hashed(
+fn run_hash_join(
     join: &HashJoin,
     sides: (RowStream, RowStream),
     schema: &SchemaRef,
@@ -86,19 +86,19 @@ fn hashed(
         return in_memory(join, sides, schema, ctx);
     }
     let join = Arc::new(join.without_inputs());
-    Ok(spill::joined(join, sides, Arc::clone(schema), ctx.clone(), 0))
+    Ok(spill::run(join, sides, Arc::clone(schema), ctx.clone(), 0))
 }
 
 /// Hash-joins the build and probe streams with the whole build side in memory.
 pub(crate) fn in_memory(
     join: &HashJoin,
-    (kept, read): (RowStream, RowStream),
+    (build, probe): (RowStream, RowStream),
     schema: &SchemaRef,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
-    let (kept_plan, read_plan) = join.kept_and_read();
-    let kept = datafusion::input(kept, kept_plan.schema.arrow());
-    let read = datafusion::input(read, read_plan.schema.arrow());
+    let (build_plan, probe_plan) = join.build_and_probe();
+    let build = datafusion::input(build, build_plan.schema.arrow());
+    let probe = datafusion::input(probe, probe_plan.schema.arrow());
     let mut on = keys(join, ctx);
     let mut sides = [(&*join.left, JoinSide::Left), (&*join.right, JoinSide::Right)];
     let mut kind = join_type(join.kind);
@@ -115,7 +115,7 @@ pub(crate) fn in_memory(
     let null_aware = join.kind == JoinKind::NullAwareAnti;
     let mode = PartitionMode::CollectLeft;
     // DataFusion builds on the left side.
-    let operator = HashJoinExec::try_new(kept, read, on, residual, &kind, None, mode, nulls, null_aware)?;
+    let operator = HashJoinExec::try_new(build, probe, on, residual, &kind, None, mode, nulls, null_aware)?;
     output(Arc::new(operator), schema, ctx)
 }
 
@@ -123,13 +123,13 @@ pub(crate) fn in_memory(
 fn keys(join: &HashJoin, ctx: &ExecContext) -> JoinOn {
     // Bare columns take their names from their input schemas.
     let key = |expr: &Expr, side: &PhysicalPlan| {
-        PhysicalExpression::over(expr.clone(), &side.schema.arrow(), &ctx.eval)
+        PhysicalExpression::with_schema(expr.clone(), &side.schema.arrow(), &ctx.eval)
     };
     join.on.iter().map(|(l, r)| (key(l, &join.left), key(r, &join.right))).collect()
 }
 
 /// Merge-joins two inputs that are sorted by their keys.
-fn merged(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+fn merge_join(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let left = datafusion::input(operator::open(&join.left, ctx)?, join.left.schema.arrow());
     let right = datafusion::input(operator::open(&join.right, ctx)?, join.right.schema.arrow());
     let residual = join_filter(&join.filter, &join.left, &join.right, ctx);
@@ -141,7 +141,7 @@ fn merged(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowS
 
 pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let left = datafusion::input(operator::open(&join.left, ctx)?, join.left.schema.arrow());
-    let right = by_turns(in_slices(operator::open(&join.right, ctx)?), ctx);
+    let right = with_yielding(in_slices(operator::open(&join.right, ctx)?), ctx);
     let right = datafusion::input(right, join.right.schema.arrow());
     if join.kind == JoinKind::Inner && join.filter.is_empty() {
         return output(Arc::new(CrossJoinExec::new(left, right)), &plan.schema, ctx);
@@ -179,7 +179,7 @@ fn output(operator: Arc<dyn ExecutionPlan>, schema: &SchemaRef, ctx: &ExecContex
         if let Some(last) = columns.last_mut()
             && let Some(marks) = last.as_any().downcast_ref::<BooleanArray>()
         {
-            *last = rutile_expr::expr::eval::ints_of(marks);
+            *last = rutile_expr::expr::eval::bools_to_ints(marks);
         }
         filter::batch(&schema, columns, batch.num_rows())
     });
@@ -229,7 +229,7 @@ pub(crate) fn condition(
     let schema = ArrowSchema::new(used.iter().map(field).collect::<Vec<_>>());
     let columns = used.iter().map(column).collect();
     let compact =
-        all.map_columns(&|position| used.iter().position(|known| *known == position).unwrap_or(position));
+        all.map_columns(&|position| used.iter().position(|column| *column == position).unwrap_or(position));
     Some(JoinFilter::new(PhysicalExpression::predicate(compact, &ctx.eval), columns, Arc::new(schema)))
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use rutile_expr::func::compare::runtime_filter::KeySet;
+use rutile_expr::func::compare::runtime_filter::RuntimeFilterBuilder;
 use rutile_expr::types::Datum;
 use rutile_expr::{Expr, Reservation};
 
@@ -19,35 +19,35 @@ use rutile_planner::plan::physical::HashJoin;
 const KEYS_MAX: usize = 1 << 20;
 
 /// A runtime filter whose keys are being collected.
-struct Noted {
+struct FilterBuilder {
     key: Expr,
     slot: usize,
     /// The keys so far; `None` once there are too many.
-    keys: Option<KeySet>,
+    keys: Option<RuntimeFilterBuilder>,
 }
 
 /// Returns the build and probe streams of a join. The probe side is opened after all build keys have been
 /// collected.
-pub(crate) fn telling(
+pub(crate) fn with_runtime_filters(
     join: &Arc<HashJoin>,
-    kept: RowStream,
+    build: RowStream,
     ctx: &ExecContext,
 ) -> Result<(RowStream, RowStream)> {
-    if join.key_sets.is_empty() {
-        return Ok((kept, operator::open(join.kept_and_read().1, ctx)?));
+    if join.runtime_filters.is_empty() {
+        return Ok((build, operator::open(join.build_and_probe().1, ctx)?));
     }
-    let noted = |(place, slot): &(usize, usize)| {
-        let (left, right) = &join.on[*place];
+    let new_builder = |(index, slot): &(usize, usize)| {
+        let (left, right) = &join.on[*index];
         let key = if join.build_right { right } else { left };
-        Noted { key: key.clone(), slot: *slot, keys: Some(KeySet::default()) }
+        FilterBuilder { key: key.clone(), slot: *slot, keys: Some(RuntimeFilterBuilder::default()) }
     };
-    let sets: Vec<Noted> = join.key_sets.iter().map(noted).collect();
+    let sets: Vec<FilterBuilder> = join.runtime_filters.iter().map(new_builder).collect();
     let sets = Arc::new(Mutex::new((sets, ctx.statement.memory.reserve())));
-    let (noting, eval) = (Arc::clone(&sets), Arc::clone(&ctx.eval));
-    let kept = kept.map(move |batch| {
+    let (shared_sets, eval) = (Arc::clone(&sets), Arc::clone(&ctx.eval));
+    let build = build.map(move |batch| {
         let batch = batch?;
-        let (sets, memory) = &mut *noting.lock();
-        note(sets, memory, &batch, &eval)?;
+        let (sets, memory) = &mut *shared_sets.lock();
+        add_keys(sets, memory, &batch, &eval)?;
         Ok(batch)
     });
     let (join, ctx) = (Arc::clone(join), ctx.clone());
@@ -55,14 +55,14 @@ pub(crate) fn telling(
         let (sets, memory) = &mut *sets.lock();
         let sets = std::mem::take(sets).into_iter();
         memory.resize(0)?;
-        let values = sets.map(|set| (set.slot, set.keys.map_or(Datum::Null, KeySet::finish)));
-        operator::open(join.kept_and_read().1, &ctx.with_params(values))
+        let values = sets.map(|set| (set.slot, set.keys.map_or(Datum::Null, RuntimeFilterBuilder::finish)));
+        operator::open(join.build_and_probe().1, &ctx.with_params(values))
     };
-    Ok((kept.boxed(), futures::stream::once(opened).try_flatten().boxed()))
+    Ok((build.boxed(), futures::stream::once(opened).try_flatten().boxed()))
 }
 
-fn note(
-    sets: &mut [Noted],
+fn add_keys(
+    sets: &mut [FilterBuilder],
     memory: &mut Reservation,
     batch: &RecordBatch,
     eval: &rutile_expr::EvalContext,
@@ -74,6 +74,6 @@ fn note(
             set.keys = None;
         }
     }
-    memory.resize(sets.iter().filter_map(|set| set.keys.as_ref()).map(KeySet::bytes).sum())?;
+    memory.resize(sets.iter().filter_map(|set| set.keys.as_ref()).map(RuntimeFilterBuilder::bytes).sum())?;
     Ok(())
 }

@@ -26,9 +26,9 @@ use rutile_planner::plan::physical::HashJoin;
 
 /// The build side spills when it exceeds the remaining memory divided by this, which leaves room for its hash
 /// table.
-const MEMORY_PART: usize = 3;
+const MEMORY_DIVISOR: usize = 3;
 /// Number of partitions per side.
-const PARTS: usize = 32;
+const PARTITIONS: usize = 32;
 /// Maximum size of a spill file. Each file is deleted once it has been read.
 const FILE_BYTES_MAX: usize = 64 << 20;
 /// Maximum depth of repartitioning. More levels would not help, as rows with the same key cannot be
@@ -36,9 +36,9 @@ const FILE_BYTES_MAX: usize = 64 << 20;
 const DEPTH_MAX: u64 = 2;
 
 /// Joins the build and probe streams, spilling if necessary. `depth` is the current level of repartitioning.
-pub(crate) fn joined(
+pub(crate) fn run(
     join: Arc<HashJoin>,
-    (mut kept, read): (RowStream, RowStream),
+    (mut build, probe): (RowStream, RowStream),
     schema: PlanSchemaRef,
     ctx: ExecContext,
     depth: u64,
@@ -46,33 +46,33 @@ pub(crate) fn joined(
     let started = async move {
         let mut memory = ctx.statement.memory.reserve();
         let statement = &ctx.statement.memory;
-        let bytes_max = statement.quota_bytes().saturating_sub(statement.used_bytes()) / MEMORY_PART;
-        let (mut counter, mut bytes, mut first) = (RecordBatchMemoryCounter::new(), 0, Vec::new());
+        let bytes_max = statement.quota_bytes().saturating_sub(statement.used_bytes()) / MEMORY_DIVISOR;
+        let (mut counter, mut bytes, mut buffered) = (RecordBatchMemoryCounter::new(), 0, Vec::new());
         while bytes <= bytes_max || depth == DEPTH_MAX {
-            let Some(batch) = kept.next().await else {
+            let Some(batch) = build.next().await else {
                 drop(memory);
-                let kept = futures::stream::iter(first.into_iter().map(Ok)).boxed();
-                return join::in_memory(&join, (kept, read), &schema, &ctx);
+                let build_rows = futures::stream::iter(buffered.into_iter().map(Ok)).boxed();
+                return join::in_memory(&join, (build_rows, probe), &schema, &ctx);
             };
             let batch = batch?;
             bytes += counter.count_batch(&batch);
             memory.resize(bytes)?;
-            first.push(batch);
+            buffered.push(batch);
         }
-        let (kept_plan, read_plan) = join.kept_and_read();
-        let keys = |is_kept: bool| {
-            let of_left = is_kept != join.build_right;
+        let (build_plan, probe_plan) = join.build_and_probe();
+        let keys = |is_build: bool| {
+            let of_left = is_build != join.build_right;
             let key = |(left, right): &(Expr, Expr)| if of_left { left.clone() } else { right.clone() };
             join.on.iter().map(key).collect::<Vec<_>>()
         };
-        let kept = futures::stream::iter(first.into_iter().map(Ok)).chain(kept).boxed();
-        let kept = split(kept, keys(true), kept_plan.schema.arrow(), depth, &ctx).await?;
+        let build = futures::stream::iter(buffered.into_iter().map(Ok)).chain(build).boxed();
+        let build = split(build, keys(true), build_plan.schema.arrow(), depth, &ctx).await?;
         drop(memory);
-        let read = split(read, keys(false), read_plan.schema.arrow(), depth, &ctx).await?;
-        let parts = futures::stream::iter(kept.into_iter().zip(read));
-        let parts = parts.map(move |(kept, read)| {
+        let probe = split(probe, keys(false), probe_plan.schema.arrow(), depth, &ctx).await?;
+        let parts = futures::stream::iter(build.into_iter().zip(probe));
+        let parts = parts.map(move |(build, probe)| {
             let (join, schema, ctx) = (Arc::clone(&join), Arc::clone(&schema), ctx.clone());
-            joined(join, (kept, read), schema, ctx, depth + 1)
+            run(join, (build, probe), schema, ctx, depth + 1)
         });
         Ok(parts.flatten().boxed())
     };
@@ -89,10 +89,13 @@ async fn split(
 ) -> Result<Vec<RowStream>> {
     let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
     let manager = Arc::new(SpillManager::new(ctx.task().runtime_env(), metrics, Arc::clone(&schema)));
-    let (mut parts, mut readers) = (Vec::with_capacity(PARTS), Vec::with_capacity(PARTS));
-    for _ in 0..PARTS {
+    let (mut parts, mut readers) = (Vec::with_capacity(PARTITIONS), Vec::with_capacity(PARTITIONS));
+    for _ in 0..PARTITIONS {
         let (file, reader) = spill_pool::spsc_channel(FILE_BYTES_MAX, Arc::clone(&manager));
-        parts.push(Part { file, rows: BatchCoalescer::new(Arc::clone(&schema), BATCH_ROWS_MAX / 8) });
+        parts.push(SpillPartition {
+            file,
+            rows: BatchCoalescer::new(Arc::clone(&schema), BATCH_ROWS_MAX / 8),
+        });
         readers.push(reader.map(|batch| batch.map_err(Error::from)).boxed());
     }
     let state = RandomState::with_seed(depth + 1);
@@ -101,12 +104,12 @@ async fn split(
         let keys = keys.iter().map(|key| Ok(key.eval(&ctx.eval, &batch)?)).collect::<Result<Vec<_>>>()?;
         let mut hashes = vec![0; batch.num_rows()];
         create_hashes(&keys, &state, &mut hashes)?;
-        let mut places: Vec<Vec<u32>> = vec![Vec::new(); PARTS];
+        let mut row_indices: Vec<Vec<u32>> = vec![Vec::new(); PARTITIONS];
         for (row, hash) in hashes.iter().enumerate() {
-            places[(hash >> 32) as usize % PARTS].push(row as u32);
+            row_indices[(hash >> 32) as usize % PARTITIONS].push(row as u32);
         }
-        for (part, places) in parts.iter_mut().zip(places).filter(|(_, places)| !places.is_empty()) {
-            part.rows.push_batch(take_record_batch(&batch, &UInt32Array::from(places))?)?;
+        for (part, indices) in parts.iter_mut().zip(row_indices).filter(|(_, places)| !places.is_empty()) {
+            part.rows.push_batch(take_record_batch(&batch, &UInt32Array::from(indices))?)?;
             part.write()?;
         }
     }
@@ -118,12 +121,12 @@ async fn split(
 }
 
 /// One partition's spill file and the rows buffered for it.
-struct Part {
+struct SpillPartition {
     file: SpillPoolSink,
     rows: BatchCoalescer,
 }
 
-impl Part {
+impl SpillPartition {
     fn write(&mut self) -> Result<()> {
         while let Some(batch) = self.rows.next_completed_batch() {
             self.file.push_batch(&batch)?;

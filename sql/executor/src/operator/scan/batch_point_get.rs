@@ -21,10 +21,10 @@ use rutile_planner::plan::physical::BatchPointGet;
 
 pub(crate) fn open(get: &BatchPointGet, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let (get, schema, ctx) = (get.clone(), Arc::clone(schema), ctx.clone());
-    futures::stream::once(Reading::begin(get, schema, ctx)).try_flatten().boxed()
+    futures::stream::once(BatchPointGetState::begin(get, schema, ctx)).try_flatten().boxed()
 }
 
-struct Reading {
+struct BatchPointGetState {
     get: BatchPointGet,
     view: ReadView,
     decoder: BatchDecoder,
@@ -32,12 +32,12 @@ struct Reading {
     ctx: ExecContext,
 }
 
-impl Reading {
+impl BatchPointGetState {
     async fn begin(get: BatchPointGet, schema: SchemaRef, ctx: ExecContext) -> Result<RowStream> {
         let view = ctx.view(&get.access).await?;
         let decoder = BatchDecoder::of_rows(&get.access, schema.arrow(), &ctx.eval, get.keys.len())?;
         let fetch = RowFetch::of(row_keys(&get, &view, &ctx).await?);
-        let state = Reading { get, view, decoder, fetch, ctx };
+        let state = BatchPointGetState { get, view, decoder, fetch, ctx };
         Ok(futures::stream::try_unfold(state, |mut state| async move {
             Ok(state.next().await?.map(|batch| (batch, state)))
         })
@@ -55,10 +55,10 @@ async fn row_keys(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> Re
     let (mut keys, mut entries) = (Vec::with_capacity(get.keys.len()), Vec::new());
     let mut seen = HashSet::new();
     for key in &get.keys {
-        let whole = &get.access.table;
-        let Some(values) = point_get::key_values(whole, key, ctx)? else { continue };
-        let columns = point_get::key_columns(whole, key);
-        let Some(table) = partitions::of_values(&get.access, columns, &values)? else { continue };
+        let logical_table = &get.access.table;
+        let Some(values) = point_get::key_values(logical_table, key, ctx)? else { continue };
+        let columns = point_get::key_columns(logical_table, key);
+        let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { continue };
         let found = match &key.index {
             None => handle_of_values(table, &values)?.map(|handle| row_key(table.id, &handle)),
             Some(index) => unique_key(table, index, &values)?,

@@ -8,42 +8,42 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
-use rutile_client::{Computation, Computing, KeyRange, ReadView};
+use rutile_client::{CoprRequest, CoprStream, KeyRange, ReadView};
 use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanSpec};
-use rutile_expr::store_plan::{Step, StorePlan, wire};
+use rutile_expr::store_plan::{StorePlan, StoreStep, wire};
 use rutile_expr::{Expr, Warnings};
 use rutile_proto::copr;
 
 use super::row_batch::{entries_spec, rows_spec};
 use super::{key_ranges, partitions, table_reader};
 use crate::operator;
-use crate::operator::explain::{Originals, StoreWork};
+use crate::operator::explain::{CoprocessorStats, Originals};
 use crate::operator::{ExecContext, RowStream};
 use crate::operator::{aggregate, filter, limit};
 use rutile_catalog::model::HandleKind;
 use rutile_error::{Error, Result};
-use rutile_planner::plan::logical::{AggregateCall, LimitClause};
+use rutile_planner::plan::logical::{BoundAggregateCall, LimitClause};
 use rutile_planner::plan::physical::{Gather, PhysicalNode, PhysicalPlan, TableAccess};
 
 /// Number of rows in a region's first page if the query has a limit.
 const FIRST_PAGE_ROWS: u64 = 256;
 
 /// A chain that needs at most this many rows runs locally, however long its range is.
-const FIRST_ROWS_HERE_MAX: usize = 32;
+const LOCAL_ROWS_MAX: usize = 32;
 
 /// Ranges that span at most this many handles are read locally, whatever the plan estimated.
-const HANDLES_HERE_MAX: u64 = 512;
+const LOCAL_HANDLES_MAX: u64 = 512;
 
 /// Up to this many lookup ranges of unknown size are read locally, one after the other.
-const RANGES_HERE_MAX: usize = 4;
+const LOCAL_RANGES_MAX: usize = 4;
 
 /// Returns whether this execution runs the chain in the SQL server, as far as that can be decided before
 /// reading.
-pub(crate) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
-    if !ctx.statement.computes_in_stores() {
+pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
+    if !ctx.statement.uses_coprocessor() {
         return Ok(true);
     }
-    if first_rows(&gather.input, usize::MAX, ctx)? <= FIRST_ROWS_HERE_MAX {
+    if rows_scanned_max(&gather.input, usize::MAX, ctx)? <= LOCAL_ROWS_MAX {
         return Ok(true);
     }
     let mut leaf = &*gather.input;
@@ -55,7 +55,7 @@ pub(crate) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
         return Ok(true);
     }
     let ranges = match &leaf.node {
-        PhysicalNode::IndexReader(reader) if gather.looks_up => {
+        PhysicalNode::IndexReader(reader) if gather.is_lookup => {
             key_ranges::of_index(&reader.access, &reader.index, &reader.conditions, &ctx.eval)?
         }
         PhysicalNode::TableReader(reader) if !reader.conditions.is_full() => {
@@ -64,13 +64,13 @@ pub(crate) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
         _ => return Ok(false),
     };
     if let PhysicalNode::TableReader(reader) = &leaf.node
-        && ranges.len() as u64 <= HANDLES_HERE_MAX
+        && ranges.len() as u64 <= LOCAL_HANDLES_MAX
         && table_reader::single_rows(reader, &ranges).is_some()
     {
         return Ok(true);
     }
-    if gather.looks_up {
-        return Ok(!is_worth_asking(&ranges, ctx));
+    if gather.is_lookup {
+        return Ok(!should_use_coprocessor(&ranges, ctx));
     }
     if matches!(access_of(leaf)?.table.handle, HandleKind::Common) {
         return Ok(false);
@@ -82,19 +82,19 @@ pub(crate) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
         Some(end.saturating_sub(start).saturating_add(1))
     });
     let handles = spans.try_fold(0u64, |sum: u64, span| Some(sum.saturating_add(span?)));
-    Ok(handles.is_some_and(|handles| handles <= HANDLES_HERE_MAX))
+    Ok(handles.is_some_and(|handles| handles <= LOCAL_HANDLES_MAX))
 }
 
 /// Returns the number of rows that a chain scans to produce `needed` rows, or `usize::MAX` if that is
 /// unbounded.
-fn first_rows(plan: &PhysicalPlan, wanted: usize, ctx: &ExecContext) -> Result<usize> {
+fn rows_scanned_max(plan: &PhysicalPlan, needed: usize, ctx: &ExecContext) -> Result<usize> {
     let within = |clause: Option<&LimitClause>| match clause {
-        Some(clause) => Ok(wanted.min(limit::bounds(clause, &ctx.eval)?.fetch())),
-        None => Ok::<_, Error>(wanted),
+        Some(clause) => Ok(needed.min(limit::bounds(clause, &ctx.eval)?.fetch())),
+        None => Ok::<_, Error>(needed),
     };
     match &plan.node {
-        PhysicalNode::Project { input, .. } => first_rows(input, wanted, ctx),
-        PhysicalNode::Limit { input, limit } => first_rows(input, within(Some(limit))?, ctx),
+        PhysicalNode::Project { input, .. } => rows_scanned_max(input, needed, ctx),
+        PhysicalNode::Limit { input, limit } => rows_scanned_max(input, within(Some(limit))?, ctx),
         PhysicalNode::TableReader(reader) if reader.filter.is_empty() => within(reader.limit.as_ref()),
         PhysicalNode::IndexReader(reader) if reader.filter.is_empty() => within(reader.limit.as_ref()),
         _ => Ok(usize::MAX),
@@ -102,12 +102,12 @@ fn first_rows(plan: &PhysicalPlan, wanted: usize, ctx: &ExecContext) -> Result<u
 }
 
 /// Returns whether these small ranges are numerous enough to read with one coprocessor request.
-pub(crate) fn is_worth_asking(ranges: &VecDeque<KeyRange>, ctx: &ExecContext) -> bool {
-    ctx.statement.computes_in_stores() && ranges.len() > RANGES_HERE_MAX
+pub(crate) fn should_use_coprocessor(ranges: &VecDeque<KeyRange>, ctx: &ExecContext) -> bool {
+    ctx.statement.uses_coprocessor() && ranges.len() > LOCAL_RANGES_MAX
 }
 
 pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    if runs_here(gather, ctx)? {
+    if runs_locally(gather, ctx)? {
         return operator::open(&gather.input, ctx);
     }
     let schema = match &gather.input.node {
@@ -115,12 +115,12 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
         _ => plan.schema.arrow(),
     };
     let mut steps = Vec::new();
-    let Chain { spec, ranges, desc, wanted } = chain(&gather.input, &mut steps, ctx)?;
-    let mut job = computation(&StorePlan { scan: spec, desc, steps }, gather.keep_order, ctx);
-    if wanted.is_some() {
-        job.first_page_rows = FIRST_PAGE_ROWS;
+    let ChainScan { spec, ranges, desc, fetch_limit } = chain(&gather.input, &mut steps, ctx)?;
+    let mut request = build_request(&StorePlan { scan: spec, desc, steps }, gather.keep_order, ctx);
+    if fetch_limit.is_some() {
+        request.first_page_rows = FIRST_PAGE_ROWS;
         // An ordered query with a limit usually finds its rows in the first region.
-        job.concurrency = if gather.keep_order { 1 } else { job.concurrency };
+        request.concurrency = if gather.keep_order { 1 } else { request.concurrency };
     }
     let (ctx, input) = (ctx.clone(), (*gather.input).clone());
     let node = ctx.profile.as_ref().map_or(0, |profile| profile.key(plan));
@@ -130,7 +130,7 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
         let mut ranges: Vec<KeyRange> = ranges.into();
         // Partition order may differ from key order.
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
-        if view.is_known_here_only(&ranges) {
+        if view.has_local_data(&ranges) {
             // The ranges hold uncommitted or session-private data that the stores do not have, so run
             // locally.
             if let (Some(profile), Some(originals)) = (&ctx.profile, &originals) {
@@ -138,37 +138,37 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
             }
             return operator::open(&input, &ctx);
         }
-        Ok(computed(&view, ranges, job, schema, node, &ctx))
+        Ok(send_request(&view, ranges, request, schema, node, &ctx))
     };
     Ok(futures::stream::once(started).try_flatten().boxed())
 }
 
 /// Builds the coprocessor request for a plan.
-pub(crate) fn computation(plan: &StorePlan, keep_order: bool, ctx: &ExecContext) -> Computation {
+pub(crate) fn build_request(plan: &StorePlan, keep_order: bool, ctx: &ExecContext) -> CoprRequest {
     let settings = &ctx.statement.settings;
-    Computation {
+    CoprRequest {
         kind: wire::REQUEST_KIND,
         plan: wire::encode_plan(plan, &ctx.eval, settings.memory_quota_bytes as u64),
         desc: plan.desc,
         keep_order,
         concurrency: settings.scan_concurrency,
         first_page_rows: 0,
-        takes_kept_answers: settings.result_cache && plan.is_repeatable(),
+        use_cache: settings.result_cache && plan.is_deterministic(),
     }
 }
 
 /// Sends a coprocessor request for ranges in key order and returns the resulting rows. Statistics are
 /// attributed to `node`.
-pub(crate) fn computed(
+pub(crate) fn send_request(
     view: &ReadView,
     ranges: Vec<KeyRange>,
-    job: Computation,
+    request: CoprRequest,
     schema: SchemaRef,
     node: usize,
     ctx: &ExecContext,
 ) -> RowStream {
-    let computing = view.compute(ranges, job);
-    pages(Gathering { computing, schema, ctx: ctx.clone(), node, batches: VecDeque::new() })
+    let responses = view.coprocess(ranges, request);
+    pages(GatherState { responses, schema, ctx: ctx.clone(), node, batches: VecDeque::new() })
 }
 
 /// Returns the table that a chain reads.
@@ -182,89 +182,103 @@ fn access_of(plan: &PhysicalPlan) -> Result<&TableAccess> {
 }
 
 /// The scan at the bottom of a chain.
-struct Chain {
+struct ChainScan {
     spec: Arc<ScanSpec>,
     ranges: VecDeque<KeyRange>,
     desc: bool,
     /// Maximum number of rows that the reader must produce.
-    wanted: Option<usize>,
+    fetch_limit: Option<usize>,
 }
 
 /// Appends the coprocessor steps of a chain, starting with the reader's, and returns its scan.
-fn chain(plan: &PhysicalPlan, steps: &mut Vec<Step>, ctx: &ExecContext) -> Result<Chain> {
+fn chain(plan: &PhysicalPlan, steps: &mut Vec<StoreStep>, ctx: &ExecContext) -> Result<ChainScan> {
     let limit_of = |clause: &Option<LimitClause>| -> Result<Option<usize>> {
         let bounds = clause.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
         Ok(bounds.map(limit::Bounds::fetch).filter(|fetch| *fetch != usize::MAX))
     };
     let mut read = |predicates: &[Expr], limit: Option<usize>| {
         if !predicates.is_empty() {
-            steps.push(Step::Filter(predicates.to_vec()));
+            steps.push(StoreStep::Filter(predicates.to_vec()));
         }
-        steps.extend(limit.map(Step::Limit));
+        steps.extend(limit.map(StoreStep::Limit));
     };
     match &plan.node {
         PhysicalNode::TableReader(reader) => {
             let ranges = key_ranges::of_table(&reader.access, &reader.conditions, &ctx.eval)?;
-            let wanted = limit_of(&reader.limit)?;
-            read(&reader.filter, wanted);
-            Ok(Chain { spec: rows_spec(&reader.access, &ctx.eval)?, ranges, desc: reader.desc, wanted })
+            let fetch_limit = limit_of(&reader.limit)?;
+            read(&reader.filter, fetch_limit);
+            Ok(ChainScan {
+                spec: rows_spec(&reader.access, &ctx.eval)?,
+                ranges,
+                desc: reader.desc,
+                fetch_limit,
+            })
         }
         PhysicalNode::IndexReader(reader) => {
             let index = &reader.index;
             let ranges = key_ranges::of_index(&reader.access, index, &reader.conditions, &ctx.eval)?;
-            let wanted = limit_of(&reader.limit)?;
-            read(&reader.filter, wanted);
-            Ok(Chain { spec: entries_spec(&reader.access, index), ranges, desc: reader.desc, wanted })
+            let fetch_limit = limit_of(&reader.limit)?;
+            read(&reader.filter, fetch_limit);
+            Ok(ChainScan {
+                spec: entries_spec(&reader.access, index),
+                ranges,
+                desc: reader.desc,
+                fetch_limit,
+            })
         }
         PhysicalNode::Filter { input, predicates } => {
             let below = chain(input, steps, ctx)?;
-            steps.push(Step::Filter(predicates.clone()));
+            steps.push(StoreStep::Filter(predicates.clone()));
             Ok(below)
         }
         PhysicalNode::Project { input, exprs } => {
             let below = chain(input, steps, ctx)?;
-            steps.push(Step::Project(exprs.clone()));
+            steps.push(StoreStep::Project(exprs.clone()));
             Ok(below)
         }
         PhysicalNode::Aggregate(node) => {
             let below = chain(&node.input, steps, ctx)?;
-            let calls = node.calls.iter().map(AggregateCall::resolvable).collect();
-            steps.push(Step::Aggregate { group: node.group.clone(), calls, streams: node.streams });
+            let calls = node.calls.iter().map(BoundAggregateCall::to_agg_call).collect();
+            steps.push(StoreStep::Aggregate {
+                group: node.group.clone(),
+                calls,
+                streaming: node.is_streaming,
+            });
             Ok(below)
         }
         PhysicalNode::Sort { input, keys, limit } => {
             let below = chain(input, steps, ctx)?;
             let keys = keys.iter().map(|key| (key.expr.clone(), key.desc)).collect();
             let limit = limit_of(limit)?.unwrap_or(usize::MAX);
-            steps.push(Step::TopN { keys, limit });
+            steps.push(StoreStep::TopN { keys, limit });
             Ok(below)
         }
         PhysicalNode::Limit { input, limit } => {
             let below = chain(input, steps, ctx)?;
-            let wanted = limit_of(&Some(limit.clone()))?;
-            steps.extend(wanted.map(Step::Limit));
-            Ok(Chain { wanted, ..below })
+            let fetch_limit = limit_of(&Some(limit.clone()))?;
+            steps.extend(fetch_limit.map(StoreStep::Limit));
+            Ok(ChainScan { fetch_limit, ..below })
         }
         _ => Err(Error::internal("plan node cannot run in the coprocessor")),
     }
 }
 
-struct Gathering {
-    computing: Computing,
+struct GatherState {
+    responses: CoprStream,
     schema: SchemaRef,
     ctx: ExecContext,
     node: usize,
     batches: VecDeque<RecordBatch>,
 }
 
-fn pages(state: Gathering) -> RowStream {
+fn pages(state: GatherState) -> RowStream {
     futures::stream::try_unfold(state, |mut state| async move {
         Ok(state.next().await?.map(|batch| (batch, state)))
     })
     .boxed()
 }
 
-impl Gathering {
+impl GatherState {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         loop {
             if let Some(batch) = self.batches.pop_front() {
@@ -272,49 +286,49 @@ impl Gathering {
                 return filter::batch(&self.schema, columns, batch.num_rows()).map(Some);
             }
             self.ctx.statement.check_cancelled()?;
-            let page = self.computing.next_page().await?;
-            self.note(page.is_none());
+            let page = self.responses.next_page().await?;
+            self.record_stats(page.is_none());
             let Some(page) = page else { return Ok(None) };
-            let answer = copr::Answer::decode(page.data)
+            let response = copr::Answer::decode(page.data)
                 .map_err(|e| Error::internal(format!("failed to decode coprocessor response: {e}")))?;
-            self.take(answer, page.was_kept)?;
+            self.handle_response(response, page.cache_hit)?;
         }
     }
 
-    fn take(&mut self, answer: copr::Answer, was_kept: bool) -> Result<()> {
+    fn handle_response(&mut self, response: copr::Answer, is_cached: bool) -> Result<()> {
         let warnings: &Warnings = &self.ctx.eval.warnings;
-        wire::add_warnings(warnings, answer.warnings, answer.warning_count);
-        if let Some(error) = answer.error {
+        wire::add_warnings(warnings, response.warnings, response.warning_count);
+        if let Some(error) = response.error {
             return Err(wire::decode_error(error).into());
         }
-        if let Some(summary) = &answer.summary {
-            self.ctx.eval.stage.examine(summary.scanned_keys);
+        if let Some(summary) = &response.summary {
+            self.ctx.eval.stage.add_examined(summary.scanned_keys);
         }
-        if let (Some(profile), Some(summary)) = (&self.ctx.profile, answer.summary) {
-            profile.add_store_work(self.node, |work: &mut StoreWork| {
-                if was_kept {
-                    work.kept_answers += 1;
+        if let (Some(profile), Some(summary)) = (&self.ctx.profile, response.summary) {
+            profile.add_coprocessor_stats(self.node, |work: &mut CoprocessorStats| {
+                if is_cached {
+                    work.cache_hits += 1;
                     return;
                 }
                 work.scanned_keys += summary.scanned_keys;
-                work.filed_keys += summary.filed_keys;
+                work.file_keys += summary.filed_keys;
                 work.skipped_keys += summary.skipped_keys;
-                work.kept_keys += summary.kept_keys;
+                work.cached_keys += summary.kept_keys;
                 work.returned_rows += summary.returned_rows;
                 work.store_time_ns += summary.time_ns;
             });
         }
-        if !answer.rows.is_empty() {
-            self.batches.extend(wire::decode_batches(answer.rows)?);
+        if !response.rows.is_empty() {
+            self.batches.extend(wire::decode_batches(response.rows)?);
         }
         Ok(())
     }
 
     /// Records the request statistics for EXPLAIN ANALYZE at the end of the stream.
-    fn note(&self, at_end: bool) {
+    fn record_stats(&self, at_end: bool) {
         if let Some(profile) = self.ctx.profile.as_ref().filter(|_| at_end) {
-            let stats = self.computing.stats();
-            profile.add_store_work(self.node, |work: &mut StoreWork| {
+            let stats = self.responses.stats();
+            profile.add_coprocessor_stats(self.node, |work: &mut CoprocessorStats| {
                 work.regions += stats.regions.load(Ordering::Relaxed);
                 work.requests += stats.requests.load(Ordering::Relaxed);
                 work.retries += stats.retries.load(Ordering::Relaxed);

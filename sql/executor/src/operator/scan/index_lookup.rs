@@ -13,11 +13,11 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::{KeyRange, KvPair, ReadView};
 use rutile_expr::Reservation;
-use rutile_expr::store_plan::{Step, StorePlan, can_run_in_store};
+use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
 
 use super::row_batch::{BatchDecoder, row_keys_spec, rows_spec};
 use super::row_fetch::RowFetch;
-use super::table_reader::{Pages, left};
+use super::table_reader::{PagedScan, row_limit};
 use super::{gather, key_ranges};
 use crate::operator::{ExecContext, RowStream};
 use crate::operator::{filter, limit};
@@ -31,7 +31,7 @@ use rutile_planner::plan::range::AccessConditions;
 /// Number of row keys to collect before their rows are fetched.
 const FETCHED_MIN: usize = 8192;
 /// Minimum number of rows for a coprocessor request instead of batch gets.
-const COMPUTED_MIN: usize = 256;
+const COPROCESSOR_ROWS_MIN: usize = 256;
 /// Estimated overhead per key in the set of seen rows.
 const SEEN_BYTES: usize = 48;
 
@@ -40,15 +40,15 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
     let decoder = BatchDecoder::of_rows(&reader.access, plan.schema.arrow(), &ctx.eval, 64)?;
     let in_any_order = !reader.keep_order && bounds.is_none();
     let bounds_of_entries = bounds.filter(|_| reader.filter.is_empty());
-    let source = |index: Option<&Arc<IndexInfo>>, conditions: &AccessConditions| -> Result<Source> {
+    let source = |index: Option<&Arc<IndexInfo>>, conditions: &AccessConditions| -> Result<KeySource> {
         let ranges = match index {
             Some(index) => key_ranges::of_index(&reader.access, index, conditions, &ctx.eval)?,
             None => key_ranges::of_table(&reader.access, conditions, &ctx.eval)?,
         };
-        let asked = index.is_some() && in_any_order && gather::is_worth_asking(&ranges, ctx);
-        let entries = match asked {
-            true => Entries::Asked(ranges),
-            false => Entries::Read(Pages::new(
+        let use_coprocessor = index.is_some() && in_any_order && gather::should_use_coprocessor(&ranges, ctx);
+        let entries = match use_coprocessor {
+            true => Entries::PendingRequest(ranges),
+            false => Entries::Scan(PagedScan::new(
                 ranges,
                 reader.desc,
                 reader.keep_order,
@@ -56,26 +56,25 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
                 bounds_of_entries,
             )),
         };
-        Ok(Source { index: index.cloned(), entries })
+        Ok(KeySource { index: index.cloned(), entries })
     };
     let first = source(Some(&reader.index), &reader.conditions);
-    let also = reader.also.iter().map(|read| source(read.index.as_ref(), &read.conditions));
-    let sources = std::iter::once(first).chain(also).collect::<Result<VecDeque<_>>>()?;
+    let merged = reader.merged_reads.iter().map(|read| source(read.index.as_ref(), &read.conditions));
+    let sources = std::iter::once(first).chain(merged).collect::<Result<VecDeque<_>>>()?;
     // As in MySQL, the rows of a single range are returned in index order even if no order was requested.
-    let in_stores = sources.iter().all(|source| matches!(source.entries, Entries::Asked(_)))
-        || (in_any_order && reader.is_summed_up);
-    let in_stores =
-        in_stores && ctx.statement.computes_in_stores() && reader.filter.iter().all(can_run_in_store);
-    let state = Reading {
+    let in_stores = sources.iter().all(|source| matches!(source.entries, Entries::PendingRequest(_)))
+        || (in_any_order && reader.feeds_aggregate);
+    let in_stores = in_stores && ctx.statement.uses_coprocessor() && reader.filter.iter().all(can_push_down);
+    let state = IndexLookupState {
         reader: reader.clone(),
         decoder,
         sources,
         fetch: RowFetch::default(),
-        computed: None,
-        in_stores: in_stores.then(|| plan.schema.arrow()),
+        coprocessor_rows: None,
+        coprocessor_schema: in_stores.then(|| plan.schema.arrow()),
         node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
         ctx: ctx.clone(),
-        left: left(bounds),
+        remaining: row_limit(bounds),
         seen: HashSet::new(),
         seen_memory: ctx.statement.memory.reserve(),
     };
@@ -86,7 +85,7 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
 }
 
 /// Ranges of an index, or of the table, that yield row keys.
-struct Source {
+struct KeySource {
     /// The index, or `None` for ranges of the table itself.
     index: Option<Arc<IndexInfo>>,
     entries: Entries,
@@ -95,50 +94,50 @@ struct Source {
 /// The state of reading row keys from a source.
 enum Entries {
     /// A paged scan of index entries or row keys.
-    Read(Pages),
+    Scan(PagedScan),
     /// Many ranges, for which a coprocessor request has yet to be sent.
-    Asked(VecDeque<KeyRange>),
+    PendingRequest(VecDeque<KeyRange>),
     /// The responses to that request.
-    Found(RowStream),
+    Responses(RowStream),
 }
 
-struct Reading {
+struct IndexLookupState {
     reader: IndexLookup,
     decoder: BatchDecoder,
     /// The sources that are not exhausted.
-    sources: VecDeque<Source>,
+    sources: VecDeque<KeySource>,
     /// Fetches the rows of the last page of entries.
     fetch: RowFetch,
     /// The rows of the last page of entries, if the coprocessor reads them.
-    computed: Option<RowStream>,
+    coprocessor_rows: Option<RowStream>,
     /// The output schema if the coprocessor may read the rows, which requires that their order does not
     /// matter.
-    in_stores: Option<SchemaRef>,
+    coprocessor_schema: Option<SchemaRef>,
     /// The key of this node in the EXPLAIN ANALYZE profile.
     node: usize,
     ctx: ExecContext,
-    left: usize,
+    remaining: usize,
     /// Row keys already returned, if a row can be found more than once.
     seen: HashSet<Bytes>,
     seen_memory: Reservation,
 }
 
-impl Reading {
+impl IndexLookupState {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        while self.left > 0 {
+        while self.remaining > 0 {
             self.ctx.statement.check_cancelled()?;
-            if let Some(rows) = &mut self.computed {
+            if let Some(rows) = &mut self.coprocessor_rows {
                 match rows.try_next().await? {
-                    None => self.computed = None,
+                    None => self.coprocessor_rows = None,
                     batch => return Ok(batch),
                 }
             }
             let view = self.ctx.view(&self.reader.access).await?;
             let Some(rows) = self.fetch.next(&view).await? else {
                 let Some(keys) = self.next_keys(&view).await? else { return Ok(None) };
-                let keys = self.once(keys)?;
-                self.computed = self.ask_stores(&keys, &view)?;
-                if self.computed.is_none() {
+                let keys = self.dedup_keys(keys)?;
+                self.coprocessor_rows = self.read_via_coprocessor(&keys, &view)?;
+                if self.coprocessor_rows.is_none() {
                     self.fetch = RowFetch::of(keys);
                 }
                 continue;
@@ -146,8 +145,8 @@ impl Reading {
             let batch = self.decoder.decode(&rows)?;
             let batch = filter::filter(batch, &self.reader.filter, &self.ctx.eval)?;
             if batch.num_rows() > 0 {
-                let batch = batch.slice(0, batch.num_rows().min(self.left));
-                self.left -= batch.num_rows();
+                let batch = batch.slice(0, batch.num_rows().min(self.remaining));
+                self.remaining -= batch.num_rows();
                 return Ok(Some(batch));
             }
         }
@@ -156,8 +155,9 @@ impl Reading {
 
     /// Reads the rows of many keys with a coprocessor request. Returns `None` if they must be fetched with
     /// batch gets.
-    fn ask_stores(&self, keys: &[Bytes], view: &ReadView) -> Result<Option<RowStream>> {
-        let Some(schema) = self.in_stores.clone().filter(|_| keys.len() >= COMPUTED_MIN) else {
+    fn read_via_coprocessor(&self, keys: &[Bytes], view: &ReadView) -> Result<Option<RowStream>> {
+        let Some(schema) = self.coprocessor_schema.clone().filter(|_| keys.len() >= COPROCESSOR_ROWS_MIN)
+        else {
             return Ok(None);
         };
         let mut keys: Vec<&Bytes> = keys.iter().collect();
@@ -165,21 +165,22 @@ impl Reading {
         keys.dedup();
         let range = |key: &Bytes| KeyRange::new(key.clone(), [&key[..], &[0]].concat());
         let ranges: Vec<KeyRange> = keys.into_iter().map(range).collect();
-        if view.is_known_here_only(&ranges) {
+        if view.has_local_data(&ranges) {
             return Ok(None);
         }
         let scan = rows_spec(&self.reader.access, &self.ctx.eval)?;
-        let plan = StorePlan { scan, desc: false, steps: vec![Step::Filter(self.reader.filter.clone())] };
-        let job = gather::computation(&plan, true, &self.ctx);
-        Ok(Some(gather::computed(view, ranges, job, schema, self.node, &self.ctx)))
+        let plan =
+            StorePlan { scan, desc: false, steps: vec![StoreStep::Filter(self.reader.filter.clone())] };
+        let request = gather::build_request(&plan, true, &self.ctx);
+        Ok(Some(gather::send_request(view, ranges, request, schema, self.node, &self.ctx)))
     }
 
     /// Returns the row keys of the next page of entries.
     async fn next_keys(&mut self, view: &ReadView) -> Result<Option<Vec<Bytes>>> {
         let access = &self.reader.access;
-        while let Some(Source { index, entries }) = self.sources.front_mut() {
+        while let Some(KeySource { index, entries }) = self.sources.front_mut() {
             let keys = match entries {
-                Entries::Read(pages) => {
+                Entries::Scan(pages) => {
                     let key = |entry: KvPair| {
                         let Some(index) = &index else { return Ok(entry.key) };
                         let handle = handle_of_entry(&access.table, index, &entry.key, &entry.value)?;
@@ -188,7 +189,7 @@ impl Reading {
                     let page = pages.next(view).await?.unwrap_or_default();
                     page.into_iter().map(key).collect::<Result<Vec<Bytes>>>()?
                 }
-                Entries::Found(found) => {
+                Entries::Responses(found) => {
                     // A batch holds the keys of only one range, so collect several before fetching.
                     let mut keys = Vec::new();
                     while keys.len() < FETCHED_MIN
@@ -199,17 +200,19 @@ impl Reading {
                     }
                     keys
                 }
-                Entries::Asked(ranges) => {
+                Entries::PendingRequest(ranges) => {
                     let mut ranges: Vec<KeyRange> = std::mem::take(ranges).into();
                     ranges.sort_by(|a, b| a.start.cmp(&b.start));
-                    *entries = match index.as_ref().filter(|_| !view.is_known_here_only(&ranges)) {
-                        None => Entries::Read(Pages::new(ranges.into(), false, false, false, None)),
+                    *entries = match index.as_ref().filter(|_| !view.has_local_data(&ranges)) {
+                        None => Entries::Scan(PagedScan::new(ranges.into(), false, false, false, None)),
                         Some(index) => {
                             let scan = row_keys_spec(access, index);
                             let schema = scan.arrow();
                             let plan = StorePlan { scan, desc: false, steps: Vec::new() };
-                            let job = gather::computation(&plan, false, &self.ctx);
-                            Entries::Found(gather::computed(view, ranges, job, schema, self.node, &self.ctx))
+                            let request = gather::build_request(&plan, false, &self.ctx);
+                            Entries::Responses(gather::send_request(
+                                view, ranges, request, schema, self.node, &self.ctx,
+                            ))
                         }
                     };
                     continue;
@@ -224,10 +227,10 @@ impl Reading {
     }
 
     /// Removes the keys of rows that were already returned.
-    fn once(&mut self, mut keys: Vec<Bytes>) -> Result<Vec<Bytes>> {
+    fn dedup_keys(&mut self, mut keys: Vec<Bytes>) -> Result<Vec<Bytes>> {
         // A row repeats if it matches several elements of a multi-valued index or several branches of an
         // index merge.
-        if self.reader.index.is_multi_valued() || !self.reader.also.is_empty() {
+        if self.reader.index.is_multi_valued() || !self.reader.merged_reads.is_empty() {
             keys.retain(|key| self.seen.insert(key.clone()));
             self.seen_memory.grow(keys.iter().map(|key| key.len() + SEEN_BYTES).sum())?;
         }

@@ -4,7 +4,7 @@ use futures::StreamExt;
 
 use super::key_ranges;
 use super::row_batch::BatchDecoder;
-use super::table_reader::{Pages, left};
+use super::table_reader::{PagedScan, row_limit};
 use crate::operator::{ExecContext, RowStream};
 use crate::operator::{filter, limit};
 use rutile_error::Result;
@@ -16,21 +16,24 @@ pub(crate) fn open(reader: &IndexReader, schema: &SchemaRef, ctx: &ExecContext) 
     let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
     let decoder = BatchDecoder::of_entries(&reader.access, &reader.index, schema.arrow(), &ctx.eval);
     let bounds_of_pairs = bounds.filter(|_| reader.filter.is_empty());
-    let pages = Pages::new(ranges, reader.desc, reader.keep_order, false, bounds_of_pairs);
-    let state = (reader.clone(), decoder, pages, ctx.clone(), left(bounds));
-    Ok(futures::stream::try_unfold(state, |(reader, mut decoder, mut pages, ctx, mut left)| async move {
-        while left > 0 {
-            ctx.statement.check_cancelled()?;
-            let view = ctx.view(&reader.access).await?;
-            let Some(pairs) = pages.next(&view).await? else { return Ok(None) };
-            let batch = filter::filter(decoder.decode(&pairs)?, &reader.filter, &ctx.eval)?;
-            if batch.num_rows() > 0 {
-                let batch = batch.slice(0, batch.num_rows().min(left));
-                left -= batch.num_rows();
-                return Ok(Some((batch, (reader, decoder, pages, ctx, left))));
+    let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, false, bounds_of_pairs);
+    let state = (reader.clone(), decoder, pages, ctx.clone(), row_limit(bounds));
+    Ok(futures::stream::try_unfold(
+        state,
+        |(reader, mut decoder, mut pages, ctx, mut remaining)| async move {
+            while remaining > 0 {
+                ctx.statement.check_cancelled()?;
+                let view = ctx.view(&reader.access).await?;
+                let Some(pairs) = pages.next(&view).await? else { return Ok(None) };
+                let batch = filter::filter(decoder.decode(&pairs)?, &reader.filter, &ctx.eval)?;
+                if batch.num_rows() > 0 {
+                    let batch = batch.slice(0, batch.num_rows().min(remaining));
+                    remaining -= batch.num_rows();
+                    return Ok(Some((batch, (reader, decoder, pages, ctx, remaining))));
+                }
             }
-        }
-        Ok(None)
-    })
+            Ok(None)
+        },
+    )
     .boxed())
 }

@@ -25,6 +25,8 @@ async fn read(
     let rows = arrow::record_batch::RecordBatchOptions::new().with_row_count(Some(all.num_rows()));
     let columns = access.offsets.iter().map(|offset| all.column(*offset).clone()).collect();
     let batch = arrow::record_batch::RecordBatch::try_new_with_options(schema.arrow(), columns, &rows)
-        .map_err(|error| Error::internal(format!("system table does not match the plan's schema: {error}")))?;
+        .map_err(|error| {
+            Error::internal(format!("system table does not match the plan's schema: {error}"))
+        })?;
     filter::filter(batch, &table.filter, &ctx.eval)
 }

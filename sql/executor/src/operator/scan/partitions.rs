@@ -13,15 +13,15 @@ use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{EvalContext, Expr};
 
 use super::key_ranges;
-use rutile_catalog::model::partition::router::{Division, PartitionKey, Places};
+use rutile_catalog::model::partition::router::{PartitionKey, PartitionLevel, PartitionMapping};
 use rutile_catalog::model::timestamp::to_storage;
 use rutile_catalog::model::{TableId, TableInfo};
 use rutile_error::{Error, Result};
-use rutile_planner::plan::physical::{PartitionRead, TableAccess};
+use rutile_planner::plan::physical::{PartitionPruning, TableAccess};
 use rutile_planner::plan::range::{RangeExpr, RangeOp};
 
 /// Maximum number of value combinations on which the partitioning function is evaluated.
-const TRIALS_MAX: usize = 1024;
+const ENUMERATED_ROWS_MAX: usize = 1024;
 
 /// Returns the physical table ids to read, in partition order.
 ///
@@ -33,7 +33,7 @@ pub fn ids(access: &TableAccess, eval: &EvalContext) -> Result<Vec<TableId>> {
     let (Some(read), Some(partitioning)) = (&access.partitions, &table.partitioning) else {
         return Ok(vec![table.id]);
     };
-    Ok(places(read, table, eval)?.into_iter().map(|place| partitioning.at(place).id).collect())
+    Ok(prune(read, table, eval)?.into_iter().map(|index| partitioning.at(index).id).collect())
 }
 
 /// Returns the names of the partitions to read, as EXPLAIN shows them, or `None` if the table is not
@@ -41,21 +41,21 @@ pub fn ids(access: &TableAccess, eval: &EvalContext) -> Result<Vec<TableId>> {
 pub fn names(access: &TableAccess, eval: &EvalContext) -> Option<String> {
     let (read, partitioning) = (access.partitions.as_ref()?, access.table.partitioning.as_ref()?);
     // Pruning fails if it needs the result of a subquery that has not run.
-    let places = places(read, &access.table, eval).ok()?;
-    if places.len() == partitioning.physical().count() {
+    let indexes = prune(read, &access.table, eval).ok()?;
+    if indexes.len() == partitioning.physical().count() {
         return Some("all".to_owned());
     }
-    let name = |place: usize| {
-        let partition = &partitioning.partitions[place / partitioning.parts_each()].name;
+    let name = |index: usize| {
+        let partition = &partitioning.partitions[index / partitioning.subpartition_count()].name;
         match &partitioning.sub {
-            Some(_) => format!("{partition}_{}", partitioning.at(place).name),
+            Some(_) => format!("{partition}_{}", partitioning.at(index).name),
             None => partition.clone(),
         }
     };
-    Some(if places.is_empty() {
+    Some(if indexes.is_empty() {
         "none".to_owned()
     } else {
-        places.into_iter().map(name).collect::<Vec<_>>().join(",")
+        indexes.into_iter().map(name).collect::<Vec<_>>().join(",")
     })
 }
 
@@ -64,16 +64,16 @@ pub fn names(access: &TableAccess, eval: &EvalContext) -> Option<String> {
 /// # Errors
 ///
 /// Fails if a pruning condition or the partitioning function cannot be evaluated.
-pub fn places(read: &PartitionRead, table: &TableInfo, eval: &EvalContext) -> Result<Vec<usize>> {
+pub fn prune(read: &PartitionPruning, table: &TableInfo, eval: &EvalContext) -> Result<Vec<usize>> {
     let Some(partitioning) = &table.partitioning else { return Ok(vec![0]) };
-    let each = read.router.parts_each;
-    let choice = Choice { read, table, eval };
-    let top = choice.of(&read.router.top)?;
-    let sub = read.router.sub.as_ref().map(|sub| choice.of(sub)).transpose()?.flatten();
-    let is_read = |place: &usize| {
-        read.named.as_ref().is_none_or(|named| named.contains(place))
-            && top.as_ref().is_none_or(|top| top.contains(&(place / each)))
-            && sub.as_ref().is_none_or(|sub| sub.contains(&(place % each)))
+    let each = read.router.subpartition_count;
+    let pruner = Pruner { read, table, eval };
+    let top = pruner.prune_level(&read.router.top)?;
+    let sub = read.router.sub.as_ref().map(|sub| pruner.prune_level(sub)).transpose()?.flatten();
+    let is_read = |index: &usize| {
+        read.named.as_ref().is_none_or(|named| named.contains(index))
+            && top.as_ref().is_none_or(|top| top.contains(&(index / each)))
+            && sub.as_ref().is_none_or(|sub| sub.contains(&(index % each)))
     };
     Ok((0..partitioning.partitions.len() * each).filter(is_read).collect())
 }
@@ -85,7 +85,7 @@ pub fn places(read: &PartitionRead, table: &TableInfo, eval: &EvalContext) -> Re
 /// # Errors
 ///
 /// Fails if the partitioning function cannot be evaluated.
-pub fn of_values<'a>(
+pub fn physical_table<'a>(
     access: &'a TableAccess,
     columns: impl Iterator<Item = usize>,
     values: &[Datum],
@@ -96,9 +96,9 @@ pub fn of_values<'a>(
     };
     let mut row = vec![Datum::Null; table.columns.len()];
     columns.zip(values).for_each(|(offset, value)| row[offset] = value.clone());
-    match read.router.place(&row) {
-        Ok(place) if read.named.as_ref().is_none_or(|named| named.contains(&place)) => {
-            Ok(Some(table.physical(partitioning.at(place))))
+    match read.router.locate_stored(&row) {
+        Ok(index) if read.named.as_ref().is_none_or(|named| named.contains(&index)) => {
+            Ok(Some(table.physical(partitioning.at(index))))
         }
         Ok(_) | Err(Error::NoPartitionForValue { .. }) => Ok(None),
         Err(error) => Err(error),
@@ -106,7 +106,7 @@ pub fn of_values<'a>(
 }
 
 /// The partitions that can hold rows with a given value in one column.
-pub struct Home {
+pub struct PartitionCandidates {
     parts_each: usize,
     /// The partition index, or `None` if the value does not determine it. It is out of range if no partition
     /// accepts the value.
@@ -114,11 +114,11 @@ pub struct Home {
     sub: Option<usize>,
 }
 
-impl Home {
+impl PartitionCandidates {
     /// Returns whether such rows can be in the physical partition `index`.
-    pub fn may_be(&self, place: usize) -> bool {
-        self.top.is_none_or(|top| top == place / self.parts_each)
-            && self.sub.is_none_or(|sub| sub == place % self.parts_each)
+    pub fn contains(&self, index: usize) -> bool {
+        self.top.is_none_or(|top| top == index / self.parts_each)
+            && self.sub.is_none_or(|sub| sub == index % self.parts_each)
     }
 }
 
@@ -127,31 +127,36 @@ impl Home {
 /// # Errors
 ///
 /// Fails if the partitioning function cannot be evaluated.
-pub fn home_of(read: &PartitionRead, table: &TableInfo, offset: usize, value: Datum) -> Result<Home> {
+pub fn candidates_for(
+    read: &PartitionPruning,
+    table: &TableInfo,
+    offset: usize,
+    value: Datum,
+) -> Result<PartitionCandidates> {
     let router = &read.router;
     let mut row = vec![Datum::Null; table.columns.len()];
     row[offset] = value;
-    let place = |division: &Division| -> Result<Option<usize>> {
+    let locate = |division: &PartitionLevel| -> Result<Option<usize>> {
         match division.key.offsets().iter().all(|other| *other == offset) {
-            true => Ok(Some(division.place(&router.eval, &row)?.unwrap_or(usize::MAX))),
+            true => Ok(Some(division.locate(&router.eval, &row)?.unwrap_or(usize::MAX))),
             false => Ok(None),
         }
     };
-    let sub = router.sub.as_ref().map(place).transpose()?.flatten();
-    Ok(Home { parts_each: router.parts_each, top: place(&router.top)?, sub })
+    let sub = router.sub.as_ref().map(locate).transpose()?.flatten();
+    Ok(PartitionCandidates { parts_each: router.subpartition_count, top: locate(&router.top)?, sub })
 }
 
-struct Choice<'a> {
-    read: &'a PartitionRead,
+struct Pruner<'a> {
+    read: &'a PartitionPruning,
     table: &'a TableInfo,
     eval: &'a EvalContext,
 }
 
-impl Choice<'_> {
+impl Pruner<'_> {
     /// Returns the matching partitions of one level, or `None` for all.
-    fn of(&self, division: &Division) -> Result<Option<BTreeSet<usize>>> {
-        match self.by_trial(division)? {
-            Some(places) => Ok(Some(places)),
+    fn prune_level(&self, division: &PartitionLevel) -> Result<Option<BTreeSet<usize>>> {
+        match self.by_enumeration(division)? {
+            Some(indexes) => Ok(Some(indexes)),
             None => self.by_keys(division),
         }
     }
@@ -162,7 +167,7 @@ impl Choice<'_> {
     }
 
     /// Returns whether the conditions may select invalid dates, such as day 0 of a month.
-    fn may_select_no_dates(&self, offset: usize, conditions: &[RangeExpr]) -> Result<bool> {
+    fn may_select_invalid_dates(&self, offset: usize, conditions: &[RangeExpr]) -> Result<bool> {
         let ty = compared_type(&self.table.columns[offset].ty);
         let ranges = key_ranges::of_types(std::slice::from_ref(&ty), vec![conditions.to_vec()], self.eval)?;
         let month = |key: &[u8]| match index_key::decode(&mut &*key, &KeyPart::new(&ty)) {
@@ -177,7 +182,7 @@ impl Choice<'_> {
     }
 
     /// Prunes by evaluating the partitioning function on every value combination that the conditions allow.
-    fn by_trial(&self, division: &Division) -> Result<Option<BTreeSet<usize>>> {
+    fn by_enumeration(&self, division: &PartitionLevel) -> Result<Option<BTreeSet<usize>>> {
         let mut rows = vec![vec![Datum::Null; self.table.columns.len()]];
         let mut offsets = division.key.offsets();
         offsets.sort_unstable();
@@ -185,7 +190,8 @@ impl Choice<'_> {
         for offset in offsets {
             let ty = &self.table.columns[offset].ty;
             let values = key_ranges::points(&compared_type(ty), self.conditions(offset), self.eval)?;
-            let Some(values) = values.filter(|values| values.len() * rows.len() <= TRIALS_MAX) else {
+            let Some(values) = values.filter(|values| values.len() * rows.len() <= ENUMERATED_ROWS_MAX)
+            else {
                 return Ok(None);
             };
             let with = |row: &Vec<Datum>, value: &Datum| {
@@ -195,25 +201,26 @@ impl Choice<'_> {
             };
             rows = rows.iter().flat_map(|row| values.iter().map(|value| with(row, value))).collect();
         }
-        let mut places = BTreeSet::new();
+        let mut indexes = BTreeSet::new();
         for row in &rows {
-            places.extend(division.place(&self.read.router.eval, row)?);
+            indexes.extend(division.locate(&self.read.router.eval, row)?);
         }
-        Ok(Some(places))
+        Ok(Some(indexes))
     }
 
     /// Prunes by comparing the conditions' key ranges with the partition bounds.
-    fn by_keys(&self, division: &Division) -> Result<Option<BTreeSet<usize>>> {
+    fn by_keys(&self, division: &PartitionLevel) -> Result<Option<BTreeSet<usize>>> {
         let (conditions, or_null) = match &division.key {
             PartitionKey::Columns(columns) => {
                 (columns.iter().map(|(offset, _)| self.conditions(*offset).to_vec()).collect(), false)
             }
             PartitionKey::Expr(Expr::Column { index, .. }) => (vec![self.conditions(*index).to_vec()], false),
-            PartitionKey::Expr(expr) => match Growing::of(expr, self.table) {
-                Some(growing) => {
-                    let conditions = self.conditions(growing.offset);
-                    let or_null = growing.or_null && self.may_select_no_dates(growing.offset, conditions)?;
-                    (vec![growing.over(conditions, self)?], or_null)
+            PartitionKey::Expr(expr) => match MonotonicFunction::of(expr, self.table) {
+                Some(monotonic) => {
+                    let conditions = self.conditions(monotonic.offset);
+                    let or_null =
+                        monotonic.or_null && self.may_select_invalid_dates(monotonic.offset, conditions)?;
+                    (vec![monotonic.map_conditions(conditions, self)?], or_null)
                 }
                 None => return Ok(None),
             },
@@ -225,30 +232,30 @@ impl Choice<'_> {
         let within = |key: &[u8], range: &KeyRange| {
             range.start[..] <= *key && (range.end.is_empty() || *key < range.end[..])
         };
-        let mut places = BTreeSet::new();
-        match &division.places {
-            Places::Hash { .. } => return Ok(None),
-            Places::List(list) => {
+        let mut indexes = BTreeSet::new();
+        match &division.mapping {
+            PartitionMapping::Hash { .. } => return Ok(None),
+            PartitionMapping::List(list) => {
                 let is_in = |key: &Vec<u8>| ranges.iter().any(|range| within(key, range));
-                places.extend(list.iter().filter(|(key, _)| is_in(key)).map(|(_, place)| *place));
+                indexes.extend(list.iter().filter(|(key, _)| is_in(key)).map(|(_, index)| *index));
                 if or_null {
-                    places.extend(list.get(&NULL_KEY[..]));
+                    indexes.extend(list.get(&NULL_KEY[..]));
                 }
             }
-            Places::Range(ends) => {
+            PartitionMapping::Range(ends) => {
                 for range in ranges.iter().filter(|range| range.end.is_empty() || range.start < range.end) {
                     let first = ends.partition_point(|end| end[..] <= range.start[..]);
-                    let begins_before = |place: usize| {
-                        place == 0 || range.end.is_empty() || ends[place - 1][..] < range.end[..]
+                    let begins_before = |index: usize| {
+                        index == 0 || range.end.is_empty() || ends[index - 1][..] < range.end[..]
                     };
-                    places.extend((first..ends.len()).take_while(|place| begins_before(*place)));
+                    indexes.extend((first..ends.len()).take_while(|index| begins_before(*index)));
                 }
                 if or_null {
-                    places.insert(0);
+                    indexes.insert(0);
                 }
             }
         }
-        Ok(Some(places))
+        Ok(Some(indexes))
     }
 }
 
@@ -265,7 +272,7 @@ pub fn compared_type(ty: &FieldType) -> FieldType {
 }
 
 /// A monotonically non-decreasing function of one temporal column.
-struct Growing<'a> {
+struct MonotonicFunction<'a> {
     expr: &'a Expr,
     name: &'a str,
     offset: usize,
@@ -275,8 +282,8 @@ struct Growing<'a> {
     or_null: bool,
 }
 
-impl<'a> Growing<'a> {
-    fn of(expr: &'a Expr, table: &TableInfo) -> Option<Growing<'a>> {
+impl<'a> MonotonicFunction<'a> {
+    fn of(expr: &'a Expr, table: &TableInfo) -> Option<MonotonicFunction<'a>> {
         let (name, [argument]) = (expr.function_name()?, expr.args()) else { return None };
         // Skip the wrapper that allows dates with zero parts.
         let argument = match (argument.function_name(), argument.args()) {
@@ -289,24 +296,24 @@ impl<'a> Growing<'a> {
         }
         let by_day = table.columns[*index].ty.tp == MysqlType::Date;
         let or_null = matches!(name, "to_days" | "to_seconds");
-        Some(Growing { expr, name, offset: *index, strictly: by_day && or_null, or_null })
+        Some(MonotonicFunction { expr, name, offset: *index, strictly: by_day && or_null, or_null })
     }
 
     /// Converts conditions on the column to conditions on the function's result. Some are weakened or
     /// dropped.
-    fn over(&self, conditions: &[RangeExpr], choice: &Choice<'_>) -> Result<Vec<RangeExpr>> {
-        let mut taken = Vec::with_capacity(conditions.len());
+    fn map_conditions(&self, conditions: &[RangeExpr], pruner: &Pruner<'_>) -> Result<Vec<RangeExpr>> {
+        let mut mapped = Vec::with_capacity(conditions.len());
         for condition in conditions {
-            taken.extend(self.one(condition, choice)?);
+            mapped.extend(self.map_condition(condition, pruner)?);
         }
-        Ok(taken)
+        Ok(mapped)
     }
 
-    fn one(&self, condition: &RangeExpr, choice: &Choice<'_>) -> Result<Option<RangeExpr>> {
+    fn map_condition(&self, condition: &RangeExpr, pruner: &Pruner<'_>) -> Result<Option<RangeExpr>> {
         match condition {
             RangeExpr::Cmp { op, value } => {
-                let time = value.eval_scalar(choice.eval)?;
-                let Some(value) = self.value(&time, choice)? else { return Ok(None) };
+                let time = value.eval_scalar(pruner.eval)?;
+                let Some(value) = self.value(&time, pruner)? else { return Ok(None) };
                 let exact = self.is_exact(&time, *op);
                 let op = match op {
                     RangeOp::Lt if !exact => RangeOp::Le,
@@ -318,7 +325,7 @@ impl<'a> Growing<'a> {
             RangeExpr::In(list) => {
                 let mut values = Vec::with_capacity(list.len());
                 for value in list {
-                    let Some(value) = self.value(&value.eval_scalar(choice.eval)?, choice)? else {
+                    let Some(value) = self.value(&value.eval_scalar(pruner.eval)?, pruner)? else {
                         return Ok(None);
                     };
                     values.push(value);
@@ -330,7 +337,7 @@ impl<'a> Growing<'a> {
             RangeExpr::Or(alternatives) => {
                 let mut any = Vec::with_capacity(alternatives.len());
                 for alternative in alternatives {
-                    let all = self.over(alternative, choice)?;
+                    let all = self.map_conditions(alternative, pruner)?;
                     if all.is_empty() {
                         return Ok(None);
                     }
@@ -342,12 +349,12 @@ impl<'a> Growing<'a> {
     }
 
     /// Evaluates the function for a time in the session's time zone.
-    fn value(&self, time: &Datum, choice: &Choice<'_>) -> Result<Option<Expr>> {
-        let columns = &choice.table.columns;
+    fn value(&self, time: &Datum, pruner: &Pruner<'_>) -> Result<Option<Expr>> {
+        let columns = &pruner.table.columns;
         let mut row = vec![Datum::Null; columns.len()];
-        row[self.offset] = to_storage(choice.eval, time, &columns[self.offset].ty);
+        row[self.offset] = to_storage(pruner.eval, time, &columns[self.offset].ty);
         let ty = FieldType { unsigned: self.expr.field_type().unsigned, ..FieldType::bigint() };
-        Ok(match self.expr.eval_row(&choice.read.router.eval, &row)? {
+        Ok(match self.expr.eval_row(&pruner.read.router.eval, &row)? {
             Datum::Null => None,
             Datum::UInt(value) if !ty.unsigned => Some(Expr::literal(Datum::Int(value as i64), ty)),
             Datum::Int(value) if ty.unsigned => Some(Expr::literal(Datum::UInt(value as u64), ty)),

@@ -38,19 +38,19 @@ pub async fn run(
     get: &PointGet,
     schema: &SchemaRef,
     ctx: &ExecContext,
-    alone: bool,
+    is_whole_statement: bool,
 ) -> Result<Option<RecordBatch>> {
     let Some(values) = key_values(&get.access.table, &get.key, ctx)? else { return Ok(None) };
     let columns = key_columns(&get.access.table, &get.key);
-    let Some(table) = partitions::of_values(&get.access, columns, &values)? else { return Ok(None) };
+    let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { return Ok(None) };
     let source = match get.lock.filter(|_| lock::takes_locks(ctx)) {
-        Some(clause) => Source::Locked(clause),
+        Some(clause) => ReadMode::Locked(clause),
         None => {
-            let newest = match alone && get.key.index.is_none() && !get.access.current {
+            let newest = match is_whole_statement && get.key.index.is_none() && !get.access.current {
                 true => ctx.statement.txn.newest_view(),
                 false => None,
             };
-            Source::View(match newest {
+            ReadMode::View(match newest {
                 Some(view) => view,
                 None => ctx.view(&get.access).await?,
             })
@@ -76,17 +76,17 @@ pub async fn run(
 }
 
 /// The way a key is read.
-enum Source {
+enum ReadMode {
     View(ReadView),
     /// The key is locked, and its value is read under the lock.
     Locked(LockClause),
 }
 
-impl Source {
+impl ReadMode {
     async fn read(&self, key: &Bytes, ctx: &ExecContext) -> Result<Option<Bytes>> {
         match self {
-            Source::Locked(clause) => lock::lock_value(key.clone(), *clause, ctx).await,
-            Source::View(view) => match view.try_get(key) {
+            ReadMode::Locked(clause) => lock::lock_value(key.clone(), *clause, ctx).await,
+            ReadMode::View(view) => match view.try_get(key) {
                 Some(value) => Ok(value),
                 None => Ok(view.get(key).await?),
             },
@@ -99,7 +99,7 @@ async fn find_handle(
     table: &TableInfo,
     key: &PointKey,
     values: &[Datum],
-    source: &Source,
+    source: &ReadMode,
     ctx: &ExecContext,
 ) -> Result<Option<Handle>> {
     let Some(index) = &key.index else { return handle_of_values(table, values) };

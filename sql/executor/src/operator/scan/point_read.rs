@@ -51,7 +51,7 @@ impl PointRead {
         let PlanBody::Query(query) = &plan.body else { return None };
         let PhysicalNode::PointGet(get) = &query.node else { return None };
         let plain = plan.subqueries.is_empty()
-            && !plan.bound
+            && !plan.from_binding
             && get.filter.is_empty()
             && get.lock.is_none()
             && get.key.index.is_none()
@@ -88,7 +88,7 @@ impl PointRead {
     /// handle these parameters or this row, or the read would block.
     pub fn read(&self, params: &[Datum], view: &ReadView) -> Option<Option<PointRow>> {
         let handle = match (self.unsigned, params.get(self.param)?) {
-            (false, Datum::Int(value)) => Handle::of_i64(*value),
+            (false, Datum::Int(value)) => Handle::from_i64(*value),
             (true, Datum::UInt(value)) => Handle::Int(*value),
             (true, Datum::Int(value)) => Handle::Int(u64::try_from(*value).ok()?),
             _ => return None,
@@ -98,8 +98,8 @@ impl PointRead {
         // A row written before a column was added needs that column's default, which only the general path
         // supplies.
         let stored = RowView::new(&row.value).ok()?;
-        let whole = |id: &i64| matches!(stored.cell(*id), Ok(Cell::Null | Cell::Value(_)));
-        self.sources.iter().flatten().all(whole).then_some(Some(row))
+        let is_stored = |id: &i64| matches!(stored.cell(*id), Ok(Cell::Null | Cell::Value(_)));
+        self.sources.iter().flatten().all(is_stored).then_some(Some(row))
     }
 
     /// Calls `put` with each cell of a row and its column's type.
@@ -120,8 +120,8 @@ impl PointRead {
                 Some(id) => match stored.cell(*id)? {
                     Cell::Missing | Cell::Null => PointCell::Null,
                     Cell::Value(bytes) => match ty.family() {
-                        Family::Int if ty.unsigned => PointCell::UInt(rutile_expr::row::uint_of(bytes)?),
-                        Family::Int => PointCell::Int(rutile_expr::row::int_of(bytes)?),
+                        Family::Int if ty.unsigned => PointCell::UInt(rutile_expr::row::decode_uint(bytes)?),
+                        Family::Int => PointCell::Int(rutile_expr::row::decode_int(bytes)?),
                         _ => PointCell::Bytes(bytes),
                     },
                 },

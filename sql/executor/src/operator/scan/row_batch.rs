@@ -5,8 +5,10 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use rutile_client::KvPair;
-use rutile_expr::store_plan::scan::{ColumnFrom, IndexPart, ScanColumn, ScanDecoder, ScanSource, ScanSpec};
-use rutile_expr::{EvalContext, Reservation, Stage};
+use rutile_expr::store_plan::scan::{
+    ScanColumn, ScanColumnSource, ScanDecoder, ScanIndexPart, ScanSource, ScanSpec,
+};
+use rutile_expr::{EvalContext, ExecutionStage, Reservation};
 
 use crate::operator::filter;
 use rutile_catalog::model::timestamp::to_storage;
@@ -26,15 +28,15 @@ pub fn rows_spec(access: &TableAccess, eval: &EvalContext) -> Result<Arc<ScanSpe
     let mut columns = Vec::with_capacity(access.offsets.len());
     for &offset in &access.offsets {
         if offset == ROW_KEY_OFFSET {
-            columns.push(ScanColumn { field_type: row_key_type(), from: ColumnFrom::RowKey });
+            columns.push(ScanColumn { field_type: row_key_type(), from: ScanColumnSource::RowKey });
             continue;
         }
         let column = &table.columns[offset];
         let from = if table.handle == (HandleKind::Int { offset }) {
-            ColumnFrom::Handle
+            ScanColumnSource::Handle
         } else {
             let missing = to_storage(eval, &origin_default(eval, column)?, &column.ty);
-            ColumnFrom::Stored { id: column.id.0, missing }
+            ScanColumnSource::Stored { id: column.id.0, missing }
         };
         columns.push(ScanColumn { field_type: column.ty.clone(), from });
     }
@@ -47,7 +49,7 @@ pub fn entries_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
     let column = |offset: &usize| {
         let own = index.columns.iter().position(|c| c.offset == *offset && c.prefix.is_none());
         let field_type = table.columns[*offset].ty.clone();
-        ScanColumn { field_type, from: own.map_or(ColumnFrom::Handle, ColumnFrom::Part) }
+        ScanColumn { field_type, from: own.map_or(ScanColumnSource::Handle, ScanColumnSource::Part) }
     };
     let columns = access.offsets.iter().map(column).collect();
     Arc::new(ScanSpec { source: entries_of(table, index), columns })
@@ -55,12 +57,12 @@ pub fn entries_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
 
 /// Returns the specification for decoding row keys from index entries.
 pub fn row_keys_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
-    let key = ScanColumn { field_type: row_key_type(), from: ColumnFrom::RowKey };
+    let key = ScanColumn { field_type: row_key_type(), from: ScanColumnSource::RowKey };
     Arc::new(ScanSpec { source: entries_of(&access.table, index), columns: vec![key] })
 }
 
 fn entries_of(table: &TableInfo, index: &IndexInfo) -> ScanSource {
-    let part = |part: &IndexColumnInfo| IndexPart {
+    let part = |part: &IndexColumnInfo| ScanIndexPart {
         column_id: part.column.0,
         field_type: table.columns[part.offset].key_type().clone(),
         prefix_len: part.prefix,
@@ -74,9 +76,9 @@ pub struct BatchDecoder {
     decoder: ScanDecoder,
     schema: SchemaRef,
     /// Memory reserved for the last pairs and their batch, which the caller uses until the next call.
-    held: Reservation,
+    reservation: Reservation,
     /// Receives the count of examined rows.
-    stage: Arc<Stage>,
+    stage: Arc<ExecutionStage>,
 }
 
 impl BatchDecoder {
@@ -92,7 +94,12 @@ impl BatchDecoder {
         capacity: usize,
     ) -> Result<Self> {
         let decoder = ScanDecoder::new(rows_spec(access, eval)?, Arc::clone(eval), capacity);
-        Ok(BatchDecoder { decoder, schema, held: eval.memory.reserve(), stage: Arc::clone(&eval.stage) })
+        Ok(BatchDecoder {
+            decoder,
+            schema,
+            reservation: eval.memory.reserve(),
+            stage: Arc::clone(&eval.stage),
+        })
     }
 
     /// Creates a decoder for the entries of a covering index.
@@ -103,7 +110,7 @@ impl BatchDecoder {
         eval: &Arc<EvalContext>,
     ) -> Self {
         let decoder = ScanDecoder::new(entries_spec(access, index), Arc::clone(eval), 64);
-        BatchDecoder { decoder, schema, held: eval.memory.reserve(), stage: Arc::clone(&eval.stage) }
+        BatchDecoder { decoder, schema, reservation: eval.memory.reserve(), stage: Arc::clone(&eval.stage) }
     }
 
     /// Returns whether the keys alone are enough to decode the columns.
@@ -118,8 +125,8 @@ impl BatchDecoder {
     /// Fails if a pair is corrupt or the memory quota is exceeded.
     pub fn decode(&mut self, pairs: &[KvPair]) -> Result<RecordBatch> {
         let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
-        self.held.resize(2 * bytes)?;
-        self.stage.examine(pairs.len() as u64);
+        self.reservation.resize(2 * bytes)?;
+        self.stage.add_examined(pairs.len() as u64);
         for pair in pairs {
             self.decoder.push(&pair.key, &pair.value)?;
         }
@@ -133,7 +140,7 @@ impl BatchDecoder {
     ///
     /// Fails if the pair is corrupt.
     pub fn decode_one(&mut self, key: &[u8], value: &[u8]) -> Result<RecordBatch> {
-        self.stage.examine(1);
+        self.stage.add_examined(1);
         self.decoder.push(key, value)?;
         let arrays = self.decoder.finish();
         filter::batch(&self.schema, arrays, 1)

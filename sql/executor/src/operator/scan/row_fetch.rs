@@ -12,12 +12,12 @@ use rutile_error::Result;
 pub(crate) struct RowFetch {
     keys: VecDeque<Bytes>,
     /// Rows that arrived before those of earlier keys.
-    ahead: HashMap<Bytes, Bytes>,
+    prefetched: HashMap<Bytes, Bytes>,
 }
 
 impl RowFetch {
     pub(crate) fn of(keys: Vec<Bytes>) -> RowFetch {
-        RowFetch { keys: keys.into(), ahead: HashMap::new() }
+        RowFetch { keys: keys.into(), prefetched: HashMap::new() }
     }
 
     /// Returns the existing rows of the next keys, as many as fit in one response, or `None` when all keys
@@ -26,17 +26,17 @@ impl RowFetch {
         if self.keys.is_empty() {
             return Ok(None);
         }
-        let unread = self.keys.iter().filter(|key| !self.ahead.contains_key(*key)).cloned().collect();
-        let (found, left) = view.batch_get_page(unread).await?;
-        if self.ahead.is_empty() {
-            self.ahead = found;
+        let unread = self.keys.iter().filter(|key| !self.prefetched.contains_key(*key)).cloned().collect();
+        let (found, remaining) = view.batch_get_page(unread).await?;
+        if self.prefetched.is_empty() {
+            self.prefetched = found;
         } else {
-            self.ahead.extend(found);
+            self.prefetched.extend(found);
         }
-        let left: HashSet<Bytes> = left.into_iter().collect();
+        let remaining: HashSet<Bytes> = remaining.into_iter().collect();
         let mut rows = Vec::with_capacity(self.keys.len());
-        while let Some(key) = self.keys.pop_front_if(|key| !left.contains(key)) {
-            if let Some(value) = self.ahead.remove(&key) {
+        while let Some(key) = self.keys.pop_front_if(|key| !remaining.contains(key)) {
+            if let Some(value) = self.prefetched.remove(&key) {
                 rows.push(KvPair { key, value });
             }
         }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
-use rutile_client::{KeyRange, KvPair, ReadView, ScanOptions, Scanner};
+use rutile_client::{KeyRange, KvPair, ReadView, ScanOptions, TxnScanner};
 use rutile_expr::index_key;
 
 use super::key_ranges;
@@ -27,13 +27,25 @@ pub(crate) fn open(reader: &TableReader, schema: &SchemaRef, ctx: &ExecContext) 
     let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
     let decoder = BatchDecoder::of_rows(&reader.access, schema.arrow(), &ctx.eval, 64)?;
     let rows = match single_rows(reader, &ranges) {
-        Some(keys) => Rows::Keys(RowFetch::of(keys)),
+        Some(keys) => RowSource::Keys(RowFetch::of(keys)),
         None => {
             let bounds = bounds.filter(|_| reader.filter.is_empty());
-            Rows::Ranges(Pages::new(ranges, reader.desc, reader.keep_order, decoder.keys_only(), bounds))
+            RowSource::Ranges(PagedScan::new(
+                ranges,
+                reader.desc,
+                reader.keep_order,
+                decoder.keys_only(),
+                bounds,
+            ))
         }
     };
-    let state = Reading { reader: reader.clone(), decoder, rows, ctx: ctx.clone(), left: left(bounds) };
+    let state = TableScanState {
+        reader: reader.clone(),
+        decoder,
+        rows,
+        ctx: ctx.clone(),
+        remaining: row_limit(bounds),
+    };
     Ok(futures::stream::try_unfold(state, |mut state| async move {
         Ok(state.next().await?.map(|batch| (batch, state)))
     })
@@ -41,7 +53,7 @@ pub(crate) fn open(reader: &TableReader, schema: &SchemaRef, ctx: &ExecContext) 
 }
 
 /// Returns the maximum number of rows that a reader must produce.
-pub(crate) fn left(bounds: Option<Bounds>) -> usize {
+pub(crate) fn row_limit(bounds: Option<Bounds>) -> usize {
     bounds.map_or(usize::MAX, Bounds::fetch)
 }
 
@@ -74,34 +86,34 @@ pub(crate) fn single_rows(reader: &TableReader, ranges: &VecDeque<KeyRange>) -> 
 }
 
 /// The way the rows are read.
-enum Rows {
-    Ranges(Pages),
+enum RowSource {
+    Ranges(PagedScan),
     Keys(RowFetch),
 }
 
-struct Reading {
+struct TableScanState {
     reader: TableReader,
     decoder: BatchDecoder,
-    rows: Rows,
+    rows: RowSource,
     ctx: ExecContext,
-    left: usize,
+    remaining: usize,
 }
 
-impl Reading {
+impl TableScanState {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        while self.left > 0 {
+        while self.remaining > 0 {
             self.ctx.statement.check_cancelled()?;
             let view = self.ctx.view(&self.reader.access).await?;
             let pairs = match &mut self.rows {
-                Rows::Ranges(pages) => pages.next(&view).await?,
-                Rows::Keys(fetch) => fetch.next(&view).await?,
+                RowSource::Ranges(pages) => pages.next(&view).await?,
+                RowSource::Keys(fetch) => fetch.next(&view).await?,
             };
             let Some(pairs) = pairs else { return Ok(None) };
             let batch = self.decoder.decode(&pairs)?;
             let batch = filter::filter(batch, &self.reader.filter, &self.ctx.eval)?;
             if batch.num_rows() > 0 {
-                let batch = batch.slice(0, batch.num_rows().min(self.left));
-                self.left -= batch.num_rows();
+                let batch = batch.slice(0, batch.num_rows().min(self.remaining));
+                self.remaining -= batch.num_rows();
                 return Ok(Some(batch));
             }
         }
@@ -110,20 +122,20 @@ impl Reading {
 }
 
 /// A paged scan of several ranges, in order. Partitions are merged if key order is required.
-pub(crate) struct Pages {
-    sources: VecDeque<Source>,
+pub(crate) struct PagedScan {
+    sources: VecDeque<PartitionScan>,
     options: ScanOptions,
 }
 
 /// The scan of one table's or partition's ranges.
-struct Source {
+struct PartitionScan {
     ranges: VecDeque<KeyRange>,
-    scanner: Option<Scanner>,
+    scanner: Option<TxnScanner>,
     /// Pairs that were read but not returned yet.
-    ahead: VecDeque<KvPair>,
+    buffered: VecDeque<KvPair>,
 }
 
-impl Pages {
+impl PagedScan {
     /// Creates a scan. Pass `bounds` only if every pair becomes an output row.
     pub(crate) fn new(
         mut ranges: VecDeque<KeyRange>,
@@ -137,9 +149,9 @@ impl Pages {
         }
         let limit = bounds.map(Bounds::fetch).filter(|fetch| *fetch != usize::MAX);
         let options = ScanOptions { limit, reverse: desc, key_only, ..ScanOptions::default() };
-        let mut sources: VecDeque<Source> = VecDeque::new();
+        let mut sources: VecDeque<PartitionScan> = VecDeque::new();
         for range in ranges {
-            let same = |source: &Source| {
+            let same = |source: &PartitionScan| {
                 source
                     .ranges
                     .back()
@@ -149,18 +161,18 @@ impl Pages {
                 Some(last) if !keep_order || same(last) => last.ranges.push_back(range),
                 _ => {
                     let ranges = VecDeque::from([range]);
-                    sources.push_back(Source { ranges, scanner: None, ahead: VecDeque::new() });
+                    sources.push_back(PartitionScan { ranges, scanner: None, buffered: VecDeque::new() });
                 }
             }
         }
-        Pages { sources, options }
+        PagedScan { sources, options }
     }
 
     /// Returns the next page, or `None` at the end.
     pub(crate) async fn next(&mut self, view: &ReadView) -> Result<Option<Vec<KvPair>>> {
         match self.sources.len() {
             0 => Ok(None),
-            1 if self.sources[0].ahead.is_empty() => self.sources[0].next(view, self.options).await,
+            1 if self.sources[0].buffered.is_empty() => self.sources[0].next(view, self.options).await,
             _ => self.merged(view).await,
         }
     }
@@ -168,31 +180,31 @@ impl Pages {
     /// Merges the partitions' pairs in key order, until one partition's buffer is empty.
     async fn merged(&mut self, view: &ReadView) -> Result<Option<Vec<KvPair>>> {
         let options = self.options;
-        let unread = self.sources.iter_mut().filter(|source| source.ahead.is_empty());
+        let unread = self.sources.iter_mut().filter(|source| source.buffered.is_empty());
         let reads = unread.map(|source| async move {
             let page = source.next(view, options).await?;
-            source.ahead = page.unwrap_or_default().into();
+            source.buffered = page.unwrap_or_default().into();
             Ok::<_, Error>(())
         });
         futures::future::try_join_all(reads).await?;
-        self.sources.retain(|source| !source.ahead.is_empty());
+        self.sources.retain(|source| !source.buffered.is_empty());
         let mut page = Vec::new();
-        while self.sources.iter().all(|source| !source.ahead.is_empty()) {
+        while self.sources.iter().all(|source| !source.buffered.is_empty()) {
             // Keys are comparable after the partition id prefix.
             let order = |a: &usize, b: &usize| self.sources[*a].next_key().cmp(self.sources[*b].next_key());
-            let places = 0..self.sources.len();
-            let next = if options.reverse { places.max_by(order) } else { places.min_by(order) };
-            let Some(place) = next else { break };
-            page.extend(self.sources[place].ahead.pop_front());
+            let indexes = 0..self.sources.len();
+            let next = if options.reverse { indexes.max_by(order) } else { indexes.min_by(order) };
+            let Some(index) = next else { break };
+            page.extend(self.sources[index].buffered.pop_front());
         }
         Ok((!page.is_empty()).then_some(page))
     }
 }
 
-impl Source {
+impl PartitionScan {
     /// Returns the next pair's key without the partition id prefix.
     fn next_key(&self) -> &[u8] {
-        self.ahead.front().and_then(|pair| pair.key.get(PREFIX_LEN..)).unwrap_or_default()
+        self.buffered.front().and_then(|pair| pair.key.get(PREFIX_LEN..)).unwrap_or_default()
     }
 
     async fn next(&mut self, view: &ReadView, options: ScanOptions) -> Result<Option<Vec<KvPair>>> {

@@ -10,68 +10,68 @@ use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
 };
 
-use super::one_group::{Grouped, OneGroup};
-use super::strings::{self, Fold};
-use super::{Aggregate, AggregateCall};
+use super::single_group::{RetractableGroups, SingleGroup};
+use super::strings::{self, StringFold};
+use super::{AggregateCall, ResolvedAggregate};
 use crate::func::bits::is_bytes;
 use crate::func::registry;
 use crate::types::{Datum, FieldType};
 
 /// The operation of a bitwise aggregate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Op {
+pub enum BitOp {
     And,
     Or,
     Xor,
 }
 
-impl Op {
+impl BitOp {
     pub fn name(self) -> &'static str {
         match self {
-            Op::And => "bit_and",
-            Op::Or => "bit_or",
-            Op::Xor => "bit_xor",
+            BitOp::And => "bit_and",
+            BitOp::Or => "bit_or",
+            BitOp::Xor => "bit_xor",
         }
     }
 
-    pub fn neutral(self) -> u64 {
-        if self == Op::And { u64::MAX } else { 0 }
+    pub fn identity(self) -> u64 {
+        if self == BitOp::And { u64::MAX } else { 0 }
     }
 
     pub fn apply(self, a: u64, b: u64) -> u64 {
         match self {
-            Op::And => a & b,
-            Op::Or => a | b,
-            Op::Xor => a ^ b,
+            BitOp::And => a & b,
+            BitOp::Or => a | b,
+            BitOp::Xor => a ^ b,
         }
     }
 }
 
 /// Resolves BIT_AND, BIT_OR or BIT_XOR.
-pub fn resolve(call: AggregateCall) -> Aggregate {
+pub fn resolve(call: AggregateCall) -> ResolvedAggregate {
     let op = match call.name.to_ascii_lowercase().as_str() {
-        "bit_and" => Op::And,
-        "bit_or" => Op::Or,
-        _ => Op::Xor,
+        "bit_and" => BitOp::And,
+        "bit_or" => BitOp::Or,
+        _ => BitOp::Xor,
     };
     if let [arg] = call.args.as_slice()
         && is_bytes(arg)
     {
         let field_type = arg.field_type().clone().with_not_null(true);
-        let udaf = strings::udaf(Fold::Bits(op), &field_type);
-        let empty = Datum::Bytes(strings::neutral(op, &field_type));
-        return Aggregate { udaf, args: call.args, distinct: false, field_type, empty };
+        let udaf = strings::udaf(StringFold::Bits(op), &field_type);
+        let empty = Datum::Bytes(strings::identity_bytes(op, &field_type));
+        return ResolvedAggregate { udaf, args: call.args, distinct: false, field_type, empty };
     }
     let signature = Signature::variadic_any(Volatility::Immutable);
     let udaf = Arc::new(AggregateUDF::from(BitsUdaf { op, signature }));
     let args = call.args.into_iter().map(registry::to_int).collect();
     let field_type = FieldType::bigint_unsigned().with_not_null(true);
-    Aggregate { udaf, args, distinct: false, field_type, empty: Datum::UInt(op.neutral()) }
+    ResolvedAggregate { udaf, args, distinct: false, field_type, empty: Datum::UInt(op.identity()) }
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct BitsUdaf {
-    op: Op,
+    op: BitOp,
     signature: Signature,
 }
 
@@ -93,7 +93,7 @@ impl AggregateUDFImpl for BitsUdaf {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(OneGroup(Bits { op: self.op, groups: Vec::new() })))
+        Ok(Box::new(SingleGroup(BitsAccumulator { op: self.op, groups: Vec::new() })))
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
@@ -101,17 +101,17 @@ impl AggregateUDFImpl for BitsUdaf {
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(Bits { op: self.op, groups: Vec::new() }))
+        Ok(Box::new(BitsAccumulator { op: self.op, groups: Vec::new() }))
     }
 }
 
 #[derive(Debug, Clone)]
-struct Bits {
-    op: Op,
+struct BitsAccumulator {
+    op: BitOp,
     groups: Vec<u64>,
 }
 
-impl GroupsAccumulator for Bits {
+impl GroupsAccumulator for BitsAccumulator {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -119,7 +119,7 @@ impl GroupsAccumulator for Bits {
         filter: Option<&BooleanArray>,
         total_groups: usize,
     ) -> Result<()> {
-        self.groups.resize(total_groups.max(self.groups.len()), self.op.neutral());
+        self.groups.resize(total_groups.max(self.groups.len()), self.op.identity());
         let Some(array) = values.first() else { return Ok(()) };
         let unsigned = array.as_any().downcast_ref::<UInt64Array>();
         let signed = array.as_any().downcast_ref::<Int64Array>();
@@ -148,10 +148,10 @@ impl GroupsAccumulator for Bits {
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        let mut each = Bits { op: self.op, groups: Vec::new() };
+        let mut per_row = BitsAccumulator { op: self.op, groups: Vec::new() };
         let groups: Vec<usize> = (0..values[0].len()).collect();
-        each.update_batch(values, &groups, filter, groups.len())?;
-        each.state(EmitTo::All)
+        per_row.update_batch(values, &groups, filter, groups.len())?;
+        per_row.state(EmitTo::All)
     }
 
     fn size(&self) -> usize {
@@ -159,13 +159,13 @@ impl GroupsAccumulator for Bits {
     }
 }
 
-impl Grouped for Bits {
+impl RetractableGroups for BitsAccumulator {
     fn retract(&mut self, values: &[ArrayRef]) -> Result<()> {
         // Only XOR is its own inverse.
         self.update_batch(values, &vec![0; values[0].len()], None, 1)
     }
 
     fn can_retract(&self) -> bool {
-        self.op == Op::Xor
+        self.op == BitOp::Xor
     }
 }

@@ -9,8 +9,8 @@ use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::Accumulator;
 
-use super::one_group::{Grouped, OneGroup};
-use crate::array::{Reader, array_of};
+use super::single_group::{RetractableGroups, SingleGroup};
+use crate::array::{DatumReader, array_of};
 use crate::index_key::{self, KeyPart};
 use crate::types::{Datum, FieldType};
 
@@ -29,11 +29,11 @@ pub fn state_bytes(states: &[ArrayRef]) -> Vec<&[u8]> {
 pub struct Distinct<G> {
     field_type: FieldType,
     seen: AHashSet<Vec<u8>>,
-    inner: OneGroup<G>,
+    inner: SingleGroup<G>,
 }
 
-impl<G: Grouped> Distinct<G> {
-    pub fn new(field_type: FieldType, inner: OneGroup<G>) -> Distinct<G> {
+impl<G: RetractableGroups> Distinct<G> {
+    pub fn new(field_type: FieldType, inner: SingleGroup<G>) -> Distinct<G> {
         Distinct { field_type, seen: AHashSet::new(), inner }
     }
 
@@ -46,10 +46,10 @@ impl<G: Grouped> Distinct<G> {
     }
 }
 
-impl<G: Grouped> Accumulator for Distinct<G> {
+impl<G: RetractableGroups> Accumulator for Distinct<G> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let field_type = self.field_type.clone();
-        let reader = Reader::new(&values[0], &field_type);
+        let reader = DatumReader::new(&values[0], &field_type);
         for row in 0..values[0].len() {
             let value = reader.get(row);
             if value.is_null() {

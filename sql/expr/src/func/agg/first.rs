@@ -51,19 +51,23 @@ impl AggregateUDFImpl for FirstUdaf {
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(Firsts { pieces: vec![new_empty_array(&self.data_type)], groups: 0, bytes: 0 }))
+        Ok(Box::new(FirstRowAccumulator {
+            chunks: vec![new_empty_array(&self.data_type)],
+            groups: 0,
+            bytes: 0,
+        }))
     }
 }
 
 /// The first value of each group, in one array per input batch.
-struct Firsts {
+struct FirstRowAccumulator {
     /// Never empty.
-    pieces: Vec<ArrayRef>,
+    chunks: Vec<ArrayRef>,
     groups: usize,
     bytes: usize,
 }
 
-impl GroupsAccumulator for Firsts {
+impl GroupsAccumulator for FirstRowAccumulator {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -74,21 +78,21 @@ impl GroupsAccumulator for Firsts {
         if total_groups <= self.groups {
             return Ok(());
         }
-        let mut firsts = vec![0; total_groups - self.groups];
+        let mut first_rows = vec![0; total_groups - self.groups];
         for (row, group) in groups.iter().enumerate().rev() {
             if let Some(new) = group.checked_sub(self.groups) {
-                firsts[new] = row as u32;
+                first_rows[new] = row as u32;
             }
         }
-        let piece = take(&values[0], &UInt32Array::from(firsts), None)?;
-        self.bytes += piece.get_array_memory_size();
-        self.pieces.push(piece);
+        let chunk = take(&values[0], &UInt32Array::from(first_rows), None)?;
+        self.bytes += chunk.get_array_memory_size();
+        self.chunks.push(chunk);
         self.groups = total_groups;
         Ok(())
     }
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        let all = concat(&self.pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
+        let all = concat(&self.chunks.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
         let count = match emit {
             EmitTo::All => self.groups,
             EmitTo::First(count) => count,
@@ -97,7 +101,7 @@ impl GroupsAccumulator for Firsts {
         let rest =
             if self.groups == 0 { new_empty_array(all.data_type()) } else { all.slice(count, self.groups) };
         self.bytes = rest.get_array_memory_size();
-        self.pieces = vec![rest];
+        self.chunks = vec![rest];
         Ok(all.slice(0, count))
     }
 

@@ -11,8 +11,8 @@ use datafusion_common::{Result as DfResult, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
 
-use super::{Aggregate, AggregateCall, collected};
-use crate::array::Reader;
+use super::{AggregateCall, ResolvedAggregate, collected};
+use crate::array::DatumReader;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::Expr;
@@ -28,7 +28,7 @@ use crate::types::{Collation, Datum, FieldType};
 /// # Errors
 ///
 /// Fails if the arguments have an illegal mix of collations.
-pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<Aggregate> {
+pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAggregate> {
     let text = registry::resolve(ctx, "concat", call.args)?;
     let collation = text.field_type().collation;
     let field_type = FieldType::varchar(LENGTH_UNSPECIFIED, collation);
@@ -38,7 +38,7 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<Aggregate>
         args.push(key);
         descending.push(desc);
     }
-    let udaf = Concat {
+    let udaf = GroupConcatUdaf {
         types: args.iter().map(|a: &Expr| a.field_type().clone()).collect(),
         descending,
         distinct: call.distinct,
@@ -48,11 +48,11 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<Aggregate>
         signature: Signature::variadic_any(Volatility::Immutable),
     };
     let udaf = Arc::new(AggregateUDF::from(udaf));
-    Ok(Aggregate { udaf, args, distinct: false, field_type, empty: Datum::Null })
+    Ok(ResolvedAggregate { udaf, args, distinct: false, field_type, empty: Datum::Null })
 }
 
 #[derive(Debug, Clone)]
-struct Concat {
+struct GroupConcatUdaf {
     types: Vec<FieldType>,
     descending: Vec<bool>,
     distinct: bool,
@@ -62,8 +62,8 @@ struct Concat {
     signature: Signature,
 }
 
-impl PartialEq for Concat {
-    fn eq(&self, other: &Concat) -> bool {
+impl PartialEq for GroupConcatUdaf {
+    fn eq(&self, other: &GroupConcatUdaf) -> bool {
         self.types == other.types
             && self.descending == other.descending
             && self.distinct == other.distinct
@@ -71,15 +71,15 @@ impl PartialEq for Concat {
     }
 }
 
-impl Eq for Concat {}
+impl Eq for GroupConcatUdaf {}
 
-impl Hash for Concat {
+impl Hash for GroupConcatUdaf {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.types, &self.descending, self.distinct, &self.separator).hash(state);
     }
 }
 
-impl AggregateUDFImpl for Concat {
+impl AggregateUDFImpl for GroupConcatUdaf {
     fn name(&self) -> &str {
         "group_concat"
     }
@@ -97,20 +97,25 @@ impl AggregateUDFImpl for Concat {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> DfResult<Box<dyn Accumulator>> {
-        Ok(Box::new(Collector { spec: self.clone(), seen: AHashSet::new(), entries: Vec::new(), size: 0 }))
+        Ok(Box::new(GroupConcatAccumulator {
+            spec: self.clone(),
+            seen: AHashSet::new(),
+            entries: Vec::new(),
+            size: 0,
+        }))
     }
 }
 
 /// The strings of one group with their sort keys, in input order.
 #[derive(Debug)]
-struct Collector {
-    spec: Concat,
+struct GroupConcatAccumulator {
+    spec: GroupConcatUdaf,
     seen: AHashSet<Vec<u8>>,
     entries: Vec<Vec<Datum>>,
     size: usize,
 }
 
-impl Collector {
+impl GroupConcatAccumulator {
     fn add(&mut self, entry: Vec<Datum>) {
         let Some(text) = entry[0].as_bytes() else { return };
         self.size += text.len() + entry.len() * size_of::<Datum>();
@@ -153,10 +158,11 @@ impl Collector {
     }
 }
 
-impl Accumulator for Collector {
+impl Accumulator for GroupConcatAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> DfResult<()> {
         let types = self.spec.types.clone();
-        let readers: Vec<Reader<'_>> = values.iter().zip(&types).map(|(v, t)| Reader::new(v, t)).collect();
+        let readers: Vec<DatumReader<'_>> =
+            values.iter().zip(&types).map(|(v, t)| DatumReader::new(v, t)).collect();
         for row in 0..values[0].len() {
             self.add(readers.iter().map(|r| r.get(row)).collect());
         }

@@ -6,19 +6,19 @@ use datafusion_common::{Result as DfResult, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
 
-use super::{Aggregate, AggregateCall, collected};
-use crate::array::Reader;
+use super::{AggregateCall, ResolvedAggregate, collected};
+use crate::array::DatumReader;
 use crate::func::json::member_name;
-use crate::types::json::{Json, View};
+use crate::types::json::{Json, JsonView};
 use crate::types::{Datum, FieldType, MysqlType};
 
 /// Resolves a JSON aggregate. One argument builds an array, and two build an object.
-pub fn resolve(call: AggregateCall) -> Aggregate {
-    let udaf = Documents {
+pub fn resolve(call: AggregateCall) -> ResolvedAggregate {
+    let udaf = JsonAggUdaf {
         types: call.args.iter().map(|arg| arg.field_type().clone()).collect(),
         signature: Signature::variadic_any(Volatility::Immutable),
     };
-    Aggregate {
+    ResolvedAggregate {
         udaf: std::sync::Arc::new(AggregateUDF::from(udaf)),
         args: call.args,
         distinct: false,
@@ -28,12 +28,12 @@ pub fn resolve(call: AggregateCall) -> Aggregate {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Documents {
+struct JsonAggUdaf {
     types: Vec<FieldType>,
     signature: Signature,
 }
 
-impl AggregateUDFImpl for Documents {
+impl AggregateUDFImpl for JsonAggUdaf {
     fn name(&self) -> &str {
         if self.types.len() == 1 { "json_arrayagg" } else { "json_objectagg" }
     }
@@ -51,20 +51,25 @@ impl AggregateUDFImpl for Documents {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> DfResult<Box<dyn Accumulator>> {
-        Ok(Box::new(Collector { types: self.types.clone(), names: Vec::new(), values: Vec::new(), size: 0 }))
+        Ok(Box::new(JsonAggAccumulator {
+            types: self.types.clone(),
+            names: Vec::new(),
+            values: Vec::new(),
+            size: 0,
+        }))
     }
 }
 
 /// The values of one group in input order, with their member names when building an object.
 #[derive(Debug)]
-struct Collector {
+struct JsonAggAccumulator {
     types: Vec<FieldType>,
     names: Vec<String>,
     values: Vec<Json>,
     size: usize,
 }
 
-impl Collector {
+impl JsonAggAccumulator {
     fn document(&self) -> Option<Json> {
         if self.values.is_empty() {
             return None;
@@ -78,10 +83,11 @@ impl Collector {
     }
 }
 
-impl Accumulator for Collector {
+impl Accumulator for JsonAggAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> DfResult<()> {
         let types = self.types.clone();
-        let readers: Vec<Reader<'_>> = values.iter().zip(&types).map(|(v, t)| Reader::new(v, t)).collect();
+        let readers: Vec<DatumReader<'_>> =
+            values.iter().zip(&types).map(|(v, t)| DatumReader::new(v, t)).collect();
         let last = readers.len() - 1;
         for row in 0..values[0].len() {
             if last == 1 {
@@ -89,7 +95,7 @@ impl Accumulator for Collector {
             }
             let value = readers[last].get(row);
             self.size += size_of::<Json>() + value.as_bytes().map_or(0, <[u8]>::len);
-            self.values.push(Json::of(&value, &types[last]));
+            self.values.push(Json::from_datum(&value, &types[last]));
         }
         Ok(())
     }
@@ -97,7 +103,7 @@ impl Accumulator for Collector {
     fn merge_batch(&mut self, states: &[ArrayRef]) -> DfResult<()> {
         for state in collected::state_bytes(states) {
             self.size += state.len();
-            match View::new(state).to_tree() {
+            match JsonView::new(state).to_tree() {
                 Json::Array(values) => self.values.extend(values),
                 Json::Object(members) => members.into_iter().for_each(|(name, value)| {
                     self.names.push(name);

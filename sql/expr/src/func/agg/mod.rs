@@ -7,7 +7,7 @@ mod collected;
 pub(crate) mod first;
 mod group_concat;
 mod json;
-mod one_group;
+mod single_group;
 mod strings;
 mod sum;
 
@@ -41,7 +41,7 @@ pub struct AggregateCall {
 /// A resolved aggregate. Pass it to DataFusion with `AggregateExprBuilder::new(udaf, args…)` and
 /// `.with_distinct(distinct)`.
 #[derive(Debug, Clone)]
-pub struct Aggregate {
+pub struct ResolvedAggregate {
     pub udaf: Arc<AggregateUDF>,
     /// The converted arguments. Their number may differ from that of the call.
     pub args: Vec<Expr>,
@@ -86,20 +86,20 @@ pub fn is_aggregate(name: &str) -> bool {
 ///
 /// Returns `FunctionDoesNotExist`, `WrongParamCount` or `WrongArguments`, or a collation error for
 /// GROUP_CONCAT.
-pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<Aggregate> {
+pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAggregate> {
     let name = call.name.to_ascii_lowercase();
-    let many = matches!(name.as_str(), "count" | "group_concat" | "json_objectagg");
+    let is_multi_arg = matches!(name.as_str(), "count" | "group_concat" | "json_objectagg");
     if !is_aggregate(&name) {
         return Err(Error::FunctionDoesNotExist { function: call.name });
     }
-    if (!many && call.args.len() != 1) || (name == "group_concat" && call.args.is_empty()) {
+    if (!is_multi_arg && call.args.len() != 1) || (name == "group_concat" && call.args.is_empty()) {
         return Err(Error::WrongParamCount { function: call.name });
     }
     registry::check_vector_args(&name, &call.args)?;
     match name.as_str() {
         "count" => resolve_count(call),
         "sum" | "avg" => Ok(sum::resolve(ctx, call)),
-        "min" | "max" => Ok(resolve_extreme(ctx, call)),
+        "min" | "max" => Ok(resolve_min_max(ctx, call)),
         "group_concat" => group_concat::resolve(ctx, call),
         "bit_and" | "bit_or" | "bit_xor" => Ok(bits::resolve(call)),
         "any_value" => Ok(resolve_any_value(call)),
@@ -109,7 +109,7 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<Aggregate>
     }
 }
 
-fn resolve_count(call: AggregateCall) -> Result<Aggregate> {
+fn resolve_count(call: AggregateCall) -> Result<ResolvedAggregate> {
     let field_type = FieldType::bigint().with_flen(21).with_not_null(true);
     let empty = Datum::Int(0);
     let udaf = count::count_udaf();
@@ -122,14 +122,14 @@ fn resolve_count(call: AggregateCall) -> Result<Aggregate> {
         let args = vec![
             registry::lookup("row_key").map_or_else(Expr::null, |e| e.call(args, key, Collation::Binary)),
         ];
-        return Ok(Aggregate { udaf, args, distinct: true, field_type, empty });
+        return Ok(ResolvedAggregate { udaf, args, distinct: true, field_type, empty });
     }
     let arg = call.args.into_iter().next().unwrap_or_else(|| Expr::int(1));
     let arg = if call.distinct { registry::sort_key(arg) } else { arg };
-    Ok(Aggregate { udaf, args: vec![arg], distinct: call.distinct, field_type, empty })
+    Ok(ResolvedAggregate { udaf, args: vec![arg], distinct: call.distinct, field_type, empty })
 }
 
-fn resolve_extreme(ctx: &EvalContext, call: AggregateCall) -> Aggregate {
+fn resolve_min_max(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
     let is_max = call.name.eq_ignore_ascii_case("max");
     let arg = call.args.into_iter().next().unwrap_or_else(Expr::null);
     // ENUM and SET values are compared as strings.
@@ -141,19 +141,19 @@ fn resolve_extreme(ctx: &EvalContext, call: AggregateCall) -> Aggregate {
         _ => FieldType { zerofill: false, ..arg.field_type().clone().with_not_null(false) },
     };
     let udaf = if field_type.is_string() && !field_type.collation.is_bytewise() {
-        let fold = if is_max { strings::Fold::Max } else { strings::Fold::Min };
+        let fold = if is_max { strings::StringFold::Max } else { strings::StringFold::Min };
         strings::udaf(fold, &field_type)
     } else if is_max {
         min_max::max_udaf()
     } else {
         min_max::min_udaf()
     };
-    Aggregate { udaf, args: vec![arg], distinct: false, field_type, empty: Datum::Null }
+    ResolvedAggregate { udaf, args: vec![arg], distinct: false, field_type, empty: Datum::Null }
 }
 
-fn resolve_any_value(call: AggregateCall) -> Aggregate {
+fn resolve_any_value(call: AggregateCall) -> ResolvedAggregate {
     let field_type = call.args[0].field_type().clone().with_not_null(false);
-    Aggregate {
+    ResolvedAggregate {
         udaf: first_last::first_value_udaf(),
         args: call.args,
         distinct: false,
@@ -162,7 +162,7 @@ fn resolve_any_value(call: AggregateCall) -> Aggregate {
     }
 }
 
-fn resolve_deviation(call: AggregateCall) -> Aggregate {
+fn resolve_deviation(call: AggregateCall) -> ResolvedAggregate {
     let udaf = match call.name.to_ascii_lowercase().as_str() {
         "stddev_samp" => stddev::stddev_udaf(),
         "variance" | "var_pop" => variance::var_pop_udaf(),
@@ -171,7 +171,7 @@ fn resolve_deviation(call: AggregateCall) -> Aggregate {
     };
     let args = call.args.into_iter().map(|a| registry::to_double(registry::to_number(a))).collect();
     let field_type = FieldType::double().with_decimals(NOT_FIXED_DECIMALS);
-    Aggregate { udaf, args, distinct: false, field_type, empty: Datum::Null }
+    ResolvedAggregate { udaf, args, distinct: false, field_type, empty: Datum::Null }
 }
 
 /// Returns the argument precision from which the result precision of SUM and AVG is derived.

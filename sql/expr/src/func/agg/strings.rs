@@ -12,50 +12,50 @@ use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
 };
 
-use super::bits::Op;
-use super::one_group::{Grouped, OneGroup};
+use super::bits::BitOp;
+use super::single_group::{RetractableGroups, SingleGroup};
 use crate::array::array_of;
-use crate::func::compare::Bytes;
+use crate::func::compare::ByteArrayView;
 use crate::types::{Datum, FieldType};
 
 /// The operation that combines a group's state with the next string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Fold {
+pub enum StringFold {
     Min,
     Max,
-    Bits(Op),
+    Bits(BitOp),
 }
 
 /// Creates the aggregate for a string type.
-pub fn udaf(fold: Fold, field_type: &FieldType) -> Arc<AggregateUDF> {
+pub fn udaf(fold: StringFold, field_type: &FieldType) -> Arc<AggregateUDF> {
     let signature = Signature::variadic_any(Volatility::Immutable);
     Arc::new(AggregateUDF::from(StringUdaf { fold, field_type: field_type.clone(), signature }))
 }
 
 /// Returns the result of a bitwise aggregate for an empty input.
-pub fn neutral(op: Op, field_type: &FieldType) -> Vec<u8> {
-    vec![op.neutral() as u8; field_type.flen.min(511) as usize]
+pub fn identity_bytes(op: BitOp, field_type: &FieldType) -> Vec<u8> {
+    vec![op.identity() as u8; field_type.flen.min(511) as usize]
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct StringUdaf {
-    fold: Fold,
+    fold: StringFold,
     field_type: FieldType,
     signature: Signature,
 }
 
 impl StringUdaf {
-    fn state(&self) -> Strings {
-        Strings { fold: self.fold, field_type: self.field_type.clone(), groups: Vec::new() }
+    fn state(&self) -> StringAccumulator {
+        StringAccumulator { fold: self.fold, field_type: self.field_type.clone(), groups: Vec::new() }
     }
 }
 
 impl AggregateUDFImpl for StringUdaf {
     fn name(&self) -> &str {
         match self.fold {
-            Fold::Min => "min",
-            Fold::Max => "max",
-            Fold::Bits(op) => op.name(),
+            StringFold::Min => "min",
+            StringFold::Max => "max",
+            StringFold::Bits(op) => op.name(),
         }
     }
 
@@ -72,7 +72,7 @@ impl AggregateUDFImpl for StringUdaf {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(OneGroup(self.state())))
+        Ok(Box::new(SingleGroup(self.state())))
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
@@ -85,40 +85,40 @@ impl AggregateUDFImpl for StringUdaf {
 }
 
 #[derive(Debug, Clone)]
-struct Strings {
-    fold: Fold,
+struct StringAccumulator {
+    fold: StringFold,
     field_type: FieldType,
     /// `None` until the group has received a value.
     groups: Vec<Option<Vec<u8>>>,
 }
 
-impl Strings {
+impl StringAccumulator {
     fn add(&mut self, group: usize, value: &[u8]) -> Result<()> {
         let Some(state) = &mut self.groups[group] else {
             self.groups[group] = Some(value.to_vec());
             return Ok(());
         };
-        let wanted = match self.fold {
-            Fold::Min => Ordering::Less,
-            Fold::Max => Ordering::Greater,
-            Fold::Bits(_) if state.len() != value.len() => {
+        let replace_if = match self.fold {
+            StringFold::Min => Ordering::Less,
+            StringFold::Max => Ordering::Greater,
+            StringFold::Bits(_) if state.len() != value.len() => {
                 return Err(crate::Error::UnequalBinaryOperands.into());
             }
-            Fold::Bits(op) => {
+            StringFold::Bits(op) => {
                 for (a, b) in state.iter_mut().zip(value) {
                     *a = op.apply((*a).into(), (*b).into()) as u8;
                 }
                 return Ok(());
             }
         };
-        if self.field_type.collation.compare(value, state) == wanted {
+        if self.field_type.collation.compare(value, state) == replace_if {
             *state = value.to_vec();
         }
         Ok(())
     }
 }
 
-impl GroupsAccumulator for Strings {
+impl GroupsAccumulator for StringAccumulator {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -128,7 +128,7 @@ impl GroupsAccumulator for Strings {
     ) -> Result<()> {
         self.groups.resize(total_groups.max(self.groups.len()), None);
         let Some(array) = values.first() else { return Ok(()) };
-        let Some(strings) = Bytes::of(array) else { return Ok(()) };
+        let Some(strings) = ByteArrayView::of(array) else { return Ok(()) };
         for (row, group) in groups.iter().enumerate() {
             if array.is_valid(row) && filter.is_none_or(|f| f.is_valid(row) && f.value(row)) {
                 self.add(*group, strings.get(row))?;
@@ -139,8 +139,8 @@ impl GroupsAccumulator for Strings {
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
         let empty = match self.fold {
-            Fold::Min | Fold::Max => None,
-            Fold::Bits(op) => Some(neutral(op, &self.field_type)),
+            StringFold::Min | StringFold::Max => None,
+            StringFold::Bits(op) => Some(identity_bytes(op, &self.field_type)),
         };
         let groups = emit.take_needed(&mut self.groups).into_iter();
         let values: Vec<Datum> = groups.map(|state| Datum::from(state.or_else(|| empty.clone()))).collect();
@@ -158,10 +158,10 @@ impl GroupsAccumulator for Strings {
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        let mut each = Strings { groups: Vec::new(), ..self.clone() };
+        let mut per_row = StringAccumulator { groups: Vec::new(), ..self.clone() };
         let groups: Vec<usize> = (0..values[0].len()).collect();
-        each.update_batch(values, &groups, filter, groups.len())?;
-        each.state(EmitTo::All)
+        per_row.update_batch(values, &groups, filter, groups.len())?;
+        per_row.state(EmitTo::All)
     }
 
     fn size(&self) -> usize {
@@ -169,7 +169,7 @@ impl GroupsAccumulator for Strings {
     }
 }
 
-impl Grouped for Strings {
+impl RetractableGroups for StringAccumulator {
     fn retract(&mut self, _: &[ArrayRef]) -> Result<()> {
         Err(crate::Error::NotSupported { what: "this aggregate of strings over a sliding window".into() }
             .into())

@@ -14,8 +14,8 @@ use datafusion_expr::{
 };
 use ethnum::I256;
 
-use super::one_group::{Grouped, OneGroup};
-use super::{Aggregate, AggregateCall, collected, exact_precision};
+use super::single_group::{RetractableGroups, SingleGroup};
+use super::{AggregateCall, ResolvedAggregate, collected, exact_precision};
 use crate::array::{ColumnBuilder, from_arrow_i256, to_arrow_i256};
 use crate::context::EvalContext;
 use crate::error::Error;
@@ -28,7 +28,7 @@ use crate::types::{Datum, Decimal, FieldType};
 const STATE_PRECISION: u8 = 76;
 
 /// Builds SUM or AVG.
-pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> Aggregate {
+pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
     let is_avg = call.name.eq_ignore_ascii_case("avg");
     let arg = call.args.into_iter().next().map_or_else(Expr::null, registry::to_number);
     let from = arg.field_type().clone();
@@ -52,7 +52,7 @@ pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> Aggregate {
         signature: Signature::variadic_any(Volatility::Immutable),
     };
     let udaf = Arc::new(AggregateUDF::from(inner));
-    Aggregate { udaf, args: vec![arg], distinct: false, field_type, empty: Datum::Null }
+    ResolvedAggregate { udaf, args: vec![arg], distinct: false, field_type, empty: Datum::Null }
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -65,8 +65,8 @@ struct SumUdaf {
 }
 
 impl SumUdaf {
-    fn sums(&self) -> Sums {
-        Sums {
+    fn sums(&self) -> SumAccumulator {
+        SumAccumulator {
             is_avg: self.is_avg,
             scale: self.from.decimal_scale(),
             to: self.to.clone(),
@@ -111,9 +111,9 @@ impl AggregateUDFImpl for SumUdaf {
     fn accumulator(&self, _: AccumulatorArgs) -> DfResult<Box<dyn Accumulator>> {
         let sums = self.sums();
         if self.distinct {
-            return Ok(Box::new(collected::Distinct::new(self.from.clone(), OneGroup(sums))));
+            return Ok(Box::new(collected::Distinct::new(self.from.clone(), SingleGroup(sums))));
         }
-        Ok(Box::new(OneGroup(sums)))
+        Ok(Box::new(SingleGroup(sums)))
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
@@ -138,7 +138,7 @@ enum Totals {
 
 /// Sums and counts of every group.
 #[derive(Debug, Clone)]
-struct Sums {
+struct SumAccumulator {
     is_avg: bool,
     scale: u8,
     to: FieldType,
@@ -159,15 +159,16 @@ fn each_row(
 ) -> DfResult<()> {
     let plain = array.null_count() == 0 && filter.is_none();
     for (row, group) in groups.iter().enumerate() {
-        let counts = plain || (array.is_valid(row) && filter.is_none_or(|f| f.is_valid(row) && f.value(row)));
-        if counts {
+        let is_included =
+            plain || (array.is_valid(row) && filter.is_none_or(|f| f.is_valid(row) && f.value(row)));
+        if is_included {
             add(row, *group)?;
         }
     }
     Ok(())
 }
 
-impl Sums {
+impl SumAccumulator {
     fn name(&self) -> &'static str {
         if self.is_avg { "avg" } else { "sum" }
     }
@@ -292,7 +293,7 @@ impl Sums {
     }
 }
 
-impl GroupsAccumulator for Sums {
+impl GroupsAccumulator for SumAccumulator {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -374,12 +375,12 @@ impl GroupsAccumulator for Sums {
         values: &[ArrayRef],
         filter: Option<&BooleanArray>,
     ) -> DfResult<Vec<ArrayRef>> {
-        let mut each = self.clone();
-        each.take(EmitTo::All);
+        let mut per_row = self.clone();
+        per_row.take(EmitTo::All);
         let rows = values[0].len();
         let groups: Vec<usize> = (0..rows).collect();
-        each.update_batch(values, &groups, filter, rows)?;
-        each.state(EmitTo::All)
+        per_row.update_batch(values, &groups, filter, rows)?;
+        per_row.state(EmitTo::All)
     }
 
     fn size(&self) -> usize {
@@ -392,7 +393,7 @@ impl GroupsAccumulator for Sums {
     }
 }
 
-impl Grouped for Sums {
+impl RetractableGroups for SumAccumulator {
     fn retract(&mut self, values: &[ArrayRef]) -> DfResult<()> {
         self.apply(&values[0], &vec![0; values[0].len()], None, -1)
     }

@@ -13,39 +13,51 @@ use arrow::array::{
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type, UInt64Type};
 
-use self::types::{resolve_between, resolve_comparison, resolve_extreme, resolve_in};
-use super::registry::{Arg, Entry, MANY, ret};
+use self::types::{resolve_between, resolve_comparison, resolve_greatest_least, resolve_in};
+use super::registry::{Arg, FunctionEntry, VARIADIC, ret};
 use crate::error::{Error, Result};
-use crate::expr::eval::Value;
-use crate::expr::{Function, Scope};
+use crate::expr::eval::EvalValue;
+use crate::expr::{CallContext, ScalarFunction};
 use crate::types::{Collation, Datum};
 
 /// Computes the collation sort key of a string.
-pub static SORT_KEY: Function = Function::strict("sort_key", sort_key).vectorized(sort_key_vector);
+pub static SORT_KEY: ScalarFunction =
+    ScalarFunction::strict("sort_key", sort_key).vectorized(sort_key_vector);
 
 /// Registry entries for the comparison functions.
-pub static ENTRIES: &[Entry] = &[
-    Entry::custom(Function::strict("=", eq).vectorized(vector), 2, 2, resolve_comparison),
-    Entry::custom(Function::with_nulls("<=>", null_safe_eq), 2, 2, resolve_comparison),
-    Entry::custom(Function::strict("<>", ne).vectorized(vector), 2, 2, resolve_comparison),
-    Entry::custom(Function::strict("<", lt).vectorized(vector), 2, 2, resolve_comparison),
-    Entry::custom(Function::strict("<=", le).vectorized(vector), 2, 2, resolve_comparison),
-    Entry::custom(Function::strict(">", gt).vectorized(vector), 2, 2, resolve_comparison),
-    Entry::custom(Function::strict(">=", ge).vectorized(vector), 2, 2, resolve_comparison),
-    Entry::custom(Function::with_nulls("between", between), 3, 3, resolve_between),
-    Entry::custom(Function::with_nulls("in", is_in).vectorized(in_vector), 2, MANY, resolve_in),
-    Entry::custom(Function::strict("greatest", greatest), 2, MANY, resolve_extreme),
-    Entry::custom(Function::strict("least", least), 2, MANY, resolve_extreme),
-    Entry::fixed(Function::strict("strcmp", strcmp), 2, 2, &[Arg::Str], ret::int),
-    Entry::fixed(Function::with_nulls("interval", interval), 2, MANY, &[Arg::Number], ret::int),
-    Entry::fixed(
-        Function::strict("sort_key", sort_key).vectorized(sort_key_vector),
+pub static ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::custom(ScalarFunction::strict("=", eq).vectorized(vector), 2, 2, resolve_comparison),
+    FunctionEntry::custom(ScalarFunction::with_nulls("<=>", null_safe_eq), 2, 2, resolve_comparison),
+    FunctionEntry::custom(ScalarFunction::strict("<>", ne).vectorized(vector), 2, 2, resolve_comparison),
+    FunctionEntry::custom(ScalarFunction::strict("<", lt).vectorized(vector), 2, 2, resolve_comparison),
+    FunctionEntry::custom(ScalarFunction::strict("<=", le).vectorized(vector), 2, 2, resolve_comparison),
+    FunctionEntry::custom(ScalarFunction::strict(">", gt).vectorized(vector), 2, 2, resolve_comparison),
+    FunctionEntry::custom(ScalarFunction::strict(">=", ge).vectorized(vector), 2, 2, resolve_comparison),
+    FunctionEntry::custom(ScalarFunction::with_nulls("between", between), 3, 3, resolve_between),
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("in", is_in).vectorized(in_vector),
+        2,
+        VARIADIC,
+        resolve_in,
+    ),
+    FunctionEntry::custom(ScalarFunction::strict("greatest", greatest), 2, VARIADIC, resolve_greatest_least),
+    FunctionEntry::custom(ScalarFunction::strict("least", least), 2, VARIADIC, resolve_greatest_least),
+    FunctionEntry::fixed(ScalarFunction::strict("strcmp", strcmp), 2, 2, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("interval", interval),
+        2,
+        VARIADIC,
+        &[Arg::Number],
+        ret::int,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("sort_key", sort_key).vectorized(sort_key_vector),
         1,
         1,
         &[Arg::Str],
         ret::binary,
     ),
-    Entry::fixed(Function::strict("row_key", row_key), 1, MANY, &[Arg::Any], ret::binary),
+    FunctionEntry::fixed(ScalarFunction::strict("row_key", row_key), 1, VARIADIC, &[Arg::Any], ret::binary),
 ];
 
 /// Compares two values of the same type; integers may differ in signedness. NULL sorts first.
@@ -80,35 +92,35 @@ fn as_number(value: &Datum) -> f64 {
     }
 }
 
-fn order(scope: &Scope<'_>, args: &[Datum]) -> Ordering {
+fn order(scope: &CallContext<'_>, args: &[Datum]) -> Ordering {
     compare_datums(&args[0], &args[1], scope.collation())
 }
 
-fn eq(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn eq(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(order(scope, args).is_eq()))
 }
 
-fn ne(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn ne(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(order(scope, args).is_ne()))
 }
 
-fn lt(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn lt(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(order(scope, args).is_lt()))
 }
 
-fn le(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn le(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(order(scope, args).is_le()))
 }
 
-fn gt(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn gt(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(order(scope, args).is_gt()))
 }
 
-fn ge(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn ge(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(order(scope, args).is_ge()))
 }
 
-fn null_safe_eq(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn null_safe_eq(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(match (args[0].is_null(), args[1].is_null()) {
         (true, true) => true,
         (false, false) => order(scope, args).is_eq(),
@@ -116,11 +128,11 @@ fn null_safe_eq(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }))
 }
 
-fn between(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn between(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Err(Error::Internal("BETWEEN is resolved into two comparisons".into()))
 }
 
-fn is_in(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn is_in(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
@@ -135,7 +147,7 @@ fn is_in(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(if has_null { Datum::Null } else { Datum::bool(false) })
 }
 
-fn extreme(scope: &Scope<'_>, args: &[Datum], keep: Ordering) -> Result<Datum> {
+fn min_or_max(scope: &CallContext<'_>, args: &[Datum], keep: Ordering) -> Result<Datum> {
     let mut best = &args[0];
     for value in &args[1..] {
         if compare_datums(value, best, scope.collation()) == keep {
@@ -145,20 +157,20 @@ fn extreme(scope: &Scope<'_>, args: &[Datum], keep: Ordering) -> Result<Datum> {
     Ok(best.clone())
 }
 
-fn greatest(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    extreme(scope, args, Ordering::Greater)
+fn greatest(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    min_or_max(scope, args, Ordering::Greater)
 }
 
-fn least(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    extreme(scope, args, Ordering::Less)
+fn least(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    min_or_max(scope, args, Ordering::Less)
 }
 
-fn strcmp(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn strcmp(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(order(scope, args) as i64))
 }
 
 /// INTERVAL(n, a, b, …): returns the number of ascending values that are less than or equal to `n`.
-fn interval(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn interval(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Int(-1));
     }
@@ -167,15 +179,15 @@ fn interval(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(above.unwrap_or(args.len() - 1) as i64))
 }
 
-fn sort_key(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn sort_key(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(args[0].as_bytes().map(|b| scope.collation().sort_key(b)).into())
 }
 
-fn sort_key_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
-    let Value::Array(array) = &args[0] else { return None };
+fn sort_key_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
+    let EvalValue::Array(array) = &args[0] else { return None };
     let strings = array.as_any().downcast_ref::<StringArray>()?;
     let bytes = strings.value_data().len() * 2;
-    if let Err(error) = scope.ctx.memory.has_room(bytes) {
+    if let Err(error) = scope.ctx.memory.check_available(bytes) {
         return Some(Err(error));
     }
     let mut builder = BinaryBuilder::with_capacity(rows, bytes);
@@ -190,10 +202,10 @@ fn sort_key_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Res
             }
         }
     }
-    Some(Ok(Value::Array(Arc::new(builder.finish()))))
+    Some(Ok(EvalValue::Array(Arc::new(builder.finish()))))
 }
 
-fn test_of(name: &str) -> fn(Ordering) -> bool {
+fn ordering_test(name: &str) -> fn(Ordering) -> bool {
     match name {
         "=" => Ordering::is_eq,
         "<>" => Ordering::is_ne,
@@ -204,33 +216,33 @@ fn test_of(name: &str) -> fn(Ordering) -> bool {
     }
 }
 
-fn ints(values: Vec<i64>, nulls: Option<NullBuffer>) -> Value {
-    Value::Array(Arc::new(Int64Array::new(values.into(), nulls)))
+fn ints(values: Vec<i64>, nulls: Option<NullBuffer>) -> EvalValue {
+    EvalValue::Array(Arc::new(Int64Array::new(values.into(), nulls)))
 }
 
 /// Compares arrays of one primitive type with an operation known at compile time, so that the loop is branch-free.
 fn primitive<T: ArrowPrimitiveType>(
     name: &str,
     a: &PrimitiveArray<T>,
-    b: &Value,
+    b: &EvalValue,
     scalar: impl Fn(&Datum) -> Option<T::Native>,
-) -> Option<Value>
+) -> Option<EvalValue>
 where
     T::Native: PartialOrd,
 {
     fn run<T: ArrowPrimitiveType>(
         a: &PrimitiveArray<T>,
-        b: &Value,
+        b: &EvalValue,
         scalar: Option<T::Native>,
         test: impl Fn(T::Native, T::Native) -> bool,
-    ) -> Option<Value> {
+    ) -> Option<EvalValue> {
         if let Some(y) = scalar {
             return Some(ints(
                 a.values().iter().map(|x| i64::from(test(*x, y))).collect(),
                 a.nulls().cloned(),
             ));
         }
-        let Value::Array(b) = b else { return None };
+        let EvalValue::Array(b) = b else { return None };
         let b = b.as_any().downcast_ref::<PrimitiveArray<T>>()?;
         let values = a.values().iter().zip(b.values()).map(|(x, y)| i64::from(test(*x, *y))).collect();
         Some(ints(values, NullBuffer::union(a.nulls(), b.nulls())))
@@ -260,26 +272,28 @@ pub(super) fn mirrored(name: &'static str) -> &'static str {
     }
 }
 
-fn vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
+fn vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
     let name = scope.call.func.name;
     match (&args[0], &args[1]) {
-        (Value::Scalar(Datum::Null), _) | (_, Value::Scalar(Datum::Null)) => {
-            Some(Ok(Value::Scalar(Datum::Null)))
+        (EvalValue::Scalar(Datum::Null), _) | (_, EvalValue::Scalar(Datum::Null)) => {
+            Some(Ok(EvalValue::Scalar(Datum::Null)))
         }
-        (Value::Array(a), _) => compare_array(scope, name, a, &args[1], 1, rows),
-        (Value::Scalar(_), Value::Array(b)) => compare_array(scope, mirrored(name), b, &args[0], 0, rows),
+        (EvalValue::Array(a), _) => compare_array(scope, name, a, &args[1], 1, rows),
+        (EvalValue::Scalar(_), EvalValue::Array(b)) => {
+            compare_array(scope, mirrored(name), b, &args[0], 0, rows)
+        }
         _ => None,
     }
 }
 
 fn compare_array(
-    scope: &Scope<'_>,
+    scope: &CallContext<'_>,
     name: &str,
     a: &ArrayRef,
-    b: &Value,
+    b: &EvalValue,
     b_index: usize,
     rows: usize,
-) -> Option<Result<Value>> {
+) -> Option<Result<EvalValue>> {
     let any = a.as_any();
     let found = if let Some(x) = any.downcast_ref::<Int64Array>() {
         primitive::<Int64Type>(name, x, b, |v| match v {
@@ -312,10 +326,16 @@ fn compare_array(
     found.map(Ok)
 }
 
-fn strings(scope: &Scope<'_>, name: &str, a: &ArrayRef, b: &Value, rows: usize) -> Option<Result<Value>> {
+fn strings(
+    scope: &CallContext<'_>,
+    name: &str,
+    a: &ArrayRef,
+    b: &EvalValue,
+    rows: usize,
+) -> Option<Result<EvalValue>> {
     let collation = scope.collation();
-    let test = test_of(name);
-    let left = Bytes::of(a)?;
+    let test = ordering_test(name);
+    let left = ByteArrayView::of(a)?;
     let compare = |x: &[u8], y: &[u8]| -> i64 {
         match name {
             "=" => i64::from(collation.equal(x, y)),
@@ -324,13 +344,13 @@ fn strings(scope: &Scope<'_>, name: &str, a: &ArrayRef, b: &Value, rows: usize) 
         }
     };
     match b {
-        Value::Scalar(scalar) => {
+        EvalValue::Scalar(scalar) => {
             let y = scalar.as_bytes()?;
             let values = (0..rows).map(|row| compare(left.get(row), y)).collect();
             Some(Ok(ints(values, a.nulls().cloned())))
         }
-        Value::Array(b) => {
-            let right = Bytes::of(b)?;
+        EvalValue::Array(b) => {
+            let right = ByteArrayView::of(b)?;
             let values = (0..rows).map(|row| compare(left.get(row), right.get(row))).collect();
             Some(Ok(ints(values, NullBuffer::union(a.nulls(), b.nulls()))))
         }
@@ -338,33 +358,33 @@ fn strings(scope: &Scope<'_>, name: &str, a: &ArrayRef, b: &Value, rows: usize) 
 }
 
 /// Byte-level access to a `Utf8` or `Binary` array.
-pub(super) enum Bytes<'a> {
+pub(super) enum ByteArrayView<'a> {
     String(&'a StringArray),
     Binary(&'a BinaryArray),
 }
 
-impl<'a> Bytes<'a> {
-    pub(super) fn of(array: &'a ArrayRef) -> Option<Bytes<'a>> {
+impl<'a> ByteArrayView<'a> {
+    pub(super) fn of(array: &'a ArrayRef) -> Option<ByteArrayView<'a>> {
         let any = array.as_any();
-        let string = any.downcast_ref::<StringArray>().map(Bytes::String);
-        string.or_else(|| any.downcast_ref::<BinaryArray>().map(Bytes::Binary))
+        let string = any.downcast_ref::<StringArray>().map(ByteArrayView::String);
+        string.or_else(|| any.downcast_ref::<BinaryArray>().map(ByteArrayView::Binary))
     }
 
     pub(super) fn get(&self, row: usize) -> &'a [u8] {
         match self {
-            Bytes::String(a) => a.value(row).as_bytes(),
-            Bytes::Binary(a) => a.value(row),
+            ByteArrayView::String(a) => a.value(row).as_bytes(),
+            ByteArrayView::Binary(a) => a.value(row),
         }
     }
 }
 
 /// Maximum number of distinct strings per batch whose IN result is cached.
-const KNOWN_VALUES_MAX: usize = 256;
+const CACHED_RESULTS_MAX: usize = 256;
 
 /// Vectorized `column IN (constants)` for integers and strings.
-fn in_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
-    let Value::Array(array) = &args[0] else { return None };
-    let list: Vec<&Datum> = args[1..].iter().map(Value::as_scalar).collect::<Option<_>>()?;
+fn in_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
+    let EvalValue::Array(array) = &args[0] else { return None };
+    let list: Vec<&Datum> = args[1..].iter().map(EvalValue::as_scalar).collect::<Option<_>>()?;
     let has_null = list.iter().any(|v| v.is_null());
     let list: Vec<&Datum> = list.into_iter().filter(|v| !v.is_null()).collect();
     let hits: Vec<bool> = if let Some(column) = array.as_any().downcast_ref::<Int64Array>() {
@@ -377,22 +397,22 @@ fn in_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Va
         let set: ahash::AHashSet<i64> =
             set.collect::<Option<Vec<_>>>()?.into_iter().filter_map(|v| v.try_into().ok()).collect();
         column.values().iter().map(|v| set.contains(v)).collect()
-    } else if let Some(column) = Bytes::of(array) {
+    } else if let Some(column) = ByteArrayView::of(array) {
         let collation = scope.collation();
         let set: ahash::AHashSet<Vec<u8>> =
             list.iter().map(|v| v.as_bytes().map(|b| collation.sort_key(b))).collect::<Option<_>>()?;
         let mut key = Vec::new();
         // Columns tested with IN often have low cardinality, so cache the result per value.
-        let mut known: ahash::AHashMap<&[u8], bool> = ahash::AHashMap::new();
+        let mut cache: ahash::AHashMap<&[u8], bool> = ahash::AHashMap::new();
         let mut contains = |bytes| {
-            if let Some(hit) = known.get(bytes) {
+            if let Some(hit) = cache.get(bytes) {
                 return *hit;
             }
             key.clear();
             collation.sort_key_into(bytes, &mut key);
             let hit = set.contains(&key);
-            if known.len() < KNOWN_VALUES_MAX {
-                known.insert(bytes, hit);
+            if cache.len() < CACHED_RESULTS_MAX {
+                cache.insert(bytes, hit);
             }
             hit
         };
@@ -405,12 +425,12 @@ fn in_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Va
         let is_null = column_nulls.is_some_and(|n| n.is_null(row)) || (!hit && has_null);
         (!is_null).then_some(i64::from(*hit))
     });
-    Some(Ok(Value::Array(Arc::new(values.collect::<Int64Array>()))))
+    Some(Ok(EvalValue::Array(Arc::new(values.collect::<Int64Array>()))))
 }
 
 /// Encodes the arguments as one memcomparable key. The result is NULL if any argument is NULL, as
 /// COUNT(DISTINCT a, b) requires.
-fn row_key(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn row_key(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mut key = Vec::new();
     for (index, value) in args.iter().enumerate() {
         crate::index_key::encode(value, &crate::index_key::KeyPart::new(scope.arg_type(index)), &mut key)?;

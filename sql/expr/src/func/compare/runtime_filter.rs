@@ -12,11 +12,11 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
 
-use super::Bytes;
+use super::ByteArrayView;
 use crate::array::repeat;
 use crate::error::Result;
-use crate::expr::eval::{Input, Value};
-use crate::expr::{Call, Expr, Function, Scope};
+use crate::expr::eval::{EvalInput, EvalValue};
+use crate::expr::{Call, CallContext, Expr, ScalarFunction};
 use crate::types::{Collation, Datum, FieldType};
 
 const KEYS_PER_BLOCK: usize = 4;
@@ -24,32 +24,32 @@ const BLOCK_BYTES: usize = size_of::<u64>();
 
 /// Internal function `in_key_set(key, filter)`: tests whether the filter may contain the key. A NULL filter
 /// matches all keys.
-pub static IN_KEY_SET: Function =
-    Function::with_nulls("in_key_set", scalar).vectorized(vector).lazily(in_place);
+pub static IN_RUNTIME_FILTER: ScalarFunction =
+    ScalarFunction::with_nulls("in_key_set", scalar).vectorized(vector).lazily(in_place);
 
 /// Builds an expression that tests `key` against the filter that `filter` evaluates to.
 #[must_use]
-pub fn is_in(key: Expr, set: Expr) -> Expr {
-    let (args, field_type) = (vec![key, set], FieldType::boolean());
-    Expr::Call(Box::new(Call { func: &IN_KEY_SET, args, field_type, collation: Collation::Binary }))
+pub fn may_contain(key: Expr, filter: Expr) -> Expr {
+    let (args, field_type) = (vec![key, filter], FieldType::boolean());
+    Expr::Call(Box::new(Call { func: &IN_RUNTIME_FILTER, args, field_type, collation: Collation::Binary }))
 }
 
 /// Returns the field type of a serialized filter.
 #[must_use]
-pub fn set_type() -> FieldType {
+pub fn filter_type() -> FieldType {
     FieldType::varchar(u32::MAX, Collation::Binary)
 }
 
 /// Collects key hashes and builds a runtime filter from them.
 #[derive(Debug, Default)]
-pub struct KeySet {
+pub struct RuntimeFilterBuilder {
     hashes: Vec<u64>,
 }
 
-impl KeySet {
+impl RuntimeFilterBuilder {
     /// Returns true if keys of this type can be hashed by their bytes.
     #[must_use]
-    pub fn holds(ty: &DataType) -> bool {
+    pub fn supports(ty: &DataType) -> bool {
         matches!(
             ty,
             DataType::Int64 | DataType::UInt64 | DataType::Decimal128(..) | DataType::Binary | DataType::Utf8
@@ -103,7 +103,7 @@ fn bits_of(hash: u64) -> u64 {
 }
 
 /// Mixes the bits of `value` with the SplitMix64 finalizer.
-fn mixed(mut value: u64) -> u64 {
+fn mix(mut value: u64) -> u64 {
     value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     value ^ (value >> 31)
@@ -114,9 +114,9 @@ fn hash_of_bytes(bytes: &[u8]) -> u64 {
     for chunk in bytes.chunks(8) {
         let mut word = [0; 8];
         word[..chunk.len()].copy_from_slice(chunk);
-        hash = mixed(hash.rotate_left(5) ^ u64::from_le_bytes(word)).wrapping_add(0x9E37_79B9_7F4A_7C15);
+        hash = mix(hash.rotate_left(5) ^ u64::from_le_bytes(word)).wrapping_add(0x9E37_79B9_7F4A_7C15);
     }
-    mixed(hash)
+    mix(hash)
 }
 
 /// Calls `visit` with the row and hash of each non-NULL key. Returns `None` for an unsupported type.
@@ -126,18 +126,18 @@ fn for_each_hash(keys: &ArrayRef, mut visit: impl FnMut(usize, u64)) -> Option<(
     match keys.data_type() {
         DataType::Int64 => {
             let values = keys.as_primitive::<Int64Type>().values();
-            rows.for_each(|row| visit(row, mixed(values[row] as u64)));
+            rows.for_each(|row| visit(row, mix(values[row] as u64)));
         }
         DataType::UInt64 => {
             let values = keys.as_primitive::<UInt64Type>().values();
-            rows.for_each(|row| visit(row, mixed(values[row])));
+            rows.for_each(|row| visit(row, mix(values[row])));
         }
         DataType::Decimal128(..) => {
             let values = keys.as_primitive::<Decimal128Type>().values();
             rows.for_each(|row| visit(row, hash_of_bytes(&values[row].to_le_bytes())));
         }
         _ => {
-            let values = Bytes::of(keys)?;
+            let values = ByteArrayView::of(keys)?;
             rows.for_each(|row| visit(row, hash_of_bytes(values.get(row))));
         }
     }
@@ -145,39 +145,39 @@ fn for_each_hash(keys: &ArrayRef, mut visit: impl FnMut(usize, u64)) -> Option<(
 }
 
 /// Evaluates the filter directly from the parameter list, to avoid copying what may be megabytes.
-fn in_place(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
-    let Scope { ctx, call } = scope;
+fn in_place(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
+    let CallContext { ctx, call } = scope;
     let key = call.args[0].eval_value(ctx, input)?;
-    if let (Value::Array(keys), Expr::Param { index, .. }) = (&key, &call.args[1])
-        && let Some(found) = ctx.params.get(*index).and_then(|set| test(keys, set, input.rows()))
+    if let (EvalValue::Array(keys), Expr::Param { index, .. }) = (&key, &call.args[1])
+        && let Some(found) = ctx.params.get(*index).and_then(|set| probe(keys, set, input.rows()))
     {
         return found;
     }
     call.apply(ctx, &[key, call.args[1].eval_value(ctx, input)?], input.rows())
 }
 
-fn vector(_: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
-    let (Value::Array(keys), Value::Scalar(set)) = (&args[0], &args[1]) else { return None };
-    test(keys, set, rows)
+fn vector(_: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
+    let (EvalValue::Array(keys), EvalValue::Scalar(set)) = (&args[0], &args[1]) else { return None };
+    probe(keys, set, rows)
 }
 
-fn test(keys: &ArrayRef, set: &Datum, rows: usize) -> Option<Result<Value>> {
-    if set.is_null() {
-        return Some(Ok(Value::Scalar(Datum::bool(true))));
+fn probe(keys: &ArrayRef, filter: &Datum, rows: usize) -> Option<Result<EvalValue>> {
+    if filter.is_null() {
+        return Some(Ok(EvalValue::Scalar(Datum::bool(true))));
     }
-    let (blocks, _) = set.as_bytes()?.as_chunks::<BLOCK_BYTES>();
+    let (blocks, _) = filter.as_bytes()?.as_chunks::<BLOCK_BYTES>();
     let mut found = vec![0i64; rows];
     for_each_hash(keys, |row, hash| {
         let block = blocks.get(block_of(hash, blocks.len())).map_or(0, |block| u64::from_le_bytes(*block));
         found[row] = i64::from(block & bits_of(hash) == bits_of(hash));
     })?;
-    Some(Ok(Value::Array(Arc::new(Int64Array::from(found)))))
+    Some(Ok(EvalValue::Array(Arc::new(Int64Array::from(found)))))
 }
 
-fn scalar(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let key = Value::Array(repeat(scope.arg_type(0), &args[0], 1)?);
-    let found = match vector(scope, &[key, Value::Scalar(args[1].clone())], 1) {
-        Some(Ok(Value::Array(found))) => found.as_primitive::<Int64Type>().value(0) != 0,
+fn scalar(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let key = EvalValue::Array(repeat(scope.arg_type(0), &args[0], 1)?);
+    let found = match vector(scope, &[key, EvalValue::Scalar(args[1].clone())], 1) {
+        Some(Ok(EvalValue::Array(found))) => found.as_primitive::<Int64Type>().value(0) != 0,
         // An unsupported key type always matches.
         _ => true,
     };
@@ -193,10 +193,10 @@ mod tests {
     use crate::EvalContext;
 
     /// Returns how many of `keys` pass a filter built from `set`.
-    fn passing(set: ArrayRef, keys: ArrayRef, ty: FieldType) -> usize {
-        let mut known = KeySet::default();
-        known.add(&set);
-        let test = is_in(Expr::column(0, "k", ty), Expr::literal(known.finish(), set_type()));
+    fn count_matches(set: ArrayRef, keys: ArrayRef, ty: FieldType) -> usize {
+        let mut builder = RuntimeFilterBuilder::default();
+        builder.add(&set);
+        let test = may_contain(Expr::column(0, "k", ty), Expr::literal(builder.finish(), filter_type()));
         let schema = Schema::new(vec![Field::new("k", keys.data_type().clone(), true)]);
         let batch = RecordBatch::try_new(Arc::new(schema), vec![keys]).expect("batch is valid");
         let found = test.eval_predicate(&EvalContext::default(), &batch).expect("predicate evaluates");
@@ -204,25 +204,31 @@ mod tests {
     }
 
     #[test]
-    fn its_own_keys_pass_and_few_others() {
+    fn no_false_negatives_and_few_false_positives() {
         let ints =
             |range: std::ops::Range<i64>| -> ArrayRef { Arc::new(Int64Array::from_iter_values(range)) };
-        assert_eq!(passing(ints(0..5000), ints(0..5000), FieldType::bigint()), 5000);
-        let foreign = passing(ints(0..5000), ints(5000..105_000), FieldType::bigint());
-        assert!(foreign < 3000, "{foreign} of 100000");
+        assert_eq!(count_matches(ints(0..5000), ints(0..5000), FieldType::bigint()), 5000);
+        let false_positives = count_matches(ints(0..5000), ints(5000..105_000), FieldType::bigint());
+        assert!(false_positives < 3000, "{false_positives} of 100000");
         let texts = |range: std::ops::Range<u64>| -> ArrayRef {
             let text = |n: u64| format!("customer number {n}").into_bytes();
             Arc::new(BinaryArray::from_iter_values(range.map(text)))
         };
-        assert_eq!(passing(texts(0..999), texts(0..999), FieldType::varchar(40, Collation::Binary)), 999);
-        assert!(passing(texts(0..999), texts(1000..11_000), FieldType::varchar(40, Collation::Binary)) < 300);
+        assert_eq!(
+            count_matches(texts(0..999), texts(0..999), FieldType::varchar(40, Collation::Binary)),
+            999
+        );
+        assert!(
+            count_matches(texts(0..999), texts(1000..11_000), FieldType::varchar(40, Collation::Binary))
+                < 300
+        );
     }
 
     #[test]
-    fn nothing_is_in_an_empty_set_and_null_in_none() {
+    fn empty_filter_and_null_keys_never_match() {
         let keys = || -> ArrayRef { Arc::new(UInt64Array::from(vec![Some(1), None, Some(u64::MAX)])) };
         let none: ArrayRef = Arc::new(UInt64Array::from(Vec::<u64>::new()));
-        assert_eq!(passing(none, keys(), FieldType::bigint_unsigned()), 0);
-        assert_eq!(passing(keys(), keys(), FieldType::bigint_unsigned()), 2);
+        assert_eq!(count_matches(none, keys(), FieldType::bigint_unsigned()), 0);
+        assert_eq!(count_matches(keys(), keys(), FieldType::bigint_unsigned()), 2);
     }
 }

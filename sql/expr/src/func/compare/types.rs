@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::expr::Expr;
 use crate::func::coercion;
 use crate::func::registry;
-use crate::func::registry::Entry;
+use crate::func::registry::FunctionEntry;
 use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED};
 use crate::types::time::parse::{DateRules, parse_datetime, parse_duration};
 use crate::types::{Collation, Datum, Decimal, FieldType, MysqlType, Time};
@@ -45,7 +45,7 @@ fn is_number(expr: &Expr) -> bool {
 fn compare_as(ctx: &EvalContext, a: &Expr, b: &Expr, name: &str) -> Result<CompareAs> {
     let (fa, fb) = (a.field_type().family(), b.field_type().family());
     let fsp = a.field_type().fsp().max(b.field_type().fsp());
-    let texts = |f: Family| matches!(f, Family::String | Family::Enum);
+    let is_text = |f: Family| matches!(f, Family::String | Family::Enum);
     let pair = (fa, fb);
     if fa == Family::Json || fb == Family::Json {
         return Ok(CompareAs::Json);
@@ -66,7 +66,7 @@ fn compare_as(ctx: &EvalContext, a: &Expr, b: &Expr, name: &str) -> Result<Compa
     }
     Ok(match pair {
         (Family::Enum, Family::Enum) if a.field_type().elems == b.field_type().elems => CompareAs::Int,
-        (x, y) if texts(x) && texts(y) => {
+        (x, y) if is_text(x) && is_text(y) => {
             CompareAs::String(coercion::aggregate_to_compare(ctx, &[a, b], name)?)
         }
         (Family::Time, Family::Time | Family::Duration | Family::String | Family::Enum)
@@ -96,64 +96,73 @@ fn compare_as(ctx: &EvalContext, a: &Expr, b: &Expr, name: &str) -> Result<Compa
 
 fn decimal_type(exprs: &[&Expr]) -> FieldType {
     let scale = exprs.iter().map(|e| e.field_type().decimal_scale()).max().unwrap_or(0);
-    let whole =
+    let int_digits =
         |e: &&Expr| coercion::precision_of(e).saturating_sub(u32::from(e.field_type().decimal_scale()));
-    let whole = exprs.iter().map(whole).max().unwrap_or(0);
-    FieldType::decimal(whole + u32::from(scale), scale)
+    let max_int_digits = exprs.iter().map(int_digits).max().unwrap_or(0);
+    FieldType::decimal(max_int_digits + u32::from(scale), scale)
 }
 
 /// Returns true if no DECIMAL type can hold both operands and one of them is constant. Each then keeps its
 /// own scale.
-fn is_beyond_decimal(a: &Expr, b: &Expr) -> bool {
+fn exceeds_decimal_precision(a: &Expr, b: &Expr) -> bool {
     let scale = |e: &Expr| u32::from(e.field_type().decimal_scale());
-    let whole = |e: &Expr| coercion::precision_of(e).saturating_sub(scale(e));
-    let digits = whole(a).max(whole(b)) + scale(a).max(scale(b));
+    let int_digits = |e: &Expr| coercion::precision_of(e).saturating_sub(scale(e));
+    let digits = int_digits(a).max(int_digits(b)) + scale(a).max(scale(b));
     digits > DECIMAL_PRECISION_MAX && (a.columns().is_empty() || b.columns().is_empty())
 }
 
 /// Converts to a DECIMAL of the operand's own scale. A column is wrapped in a cast so that no index is used,
 /// because an index cannot represent the other operand's scale.
 fn as_own_decimal(ctx: &EvalContext, expr: Expr) -> Expr {
-    let own = decimal_type(&[&expr]);
+    let own_type = decimal_type(&[&expr]);
     match &expr {
-        Expr::Column { .. } => registry::conversion(&crate::func::cast::CAST, expr, own),
-        _ => fold_constant(ctx, convert_to(ctx, expr, &CompareAs::Decimal, &own)),
+        Expr::Column { .. } => registry::conversion(&crate::func::cast::CAST, expr, own_type),
+        _ => fold_constant(ctx, convert_to(ctx, expr, &CompareAs::Decimal, &own_type)),
     }
 }
 
 /// How to handle a string constant that is compared with a date but is not a valid date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum NoDate {
+enum OnInvalidDate {
     /// Fail with error 1525. Used for plain comparisons.
-    Refused,
+    Fail,
     /// Use the zero date. Used for BETWEEN and IN.
     Zero,
 }
 
 /// Validates a string constant that is compared with a date. Parameters are not checked.
-fn date_constant(ctx: &EvalContext, expr: Expr, with: &FieldType, otherwise: NoDate) -> Result<Expr> {
-    if !expr.field_type().is_string() || !with.is_temporal_with_date() || is_hex_literal(&expr) {
+fn date_constant(
+    ctx: &EvalContext,
+    expr: Expr,
+    other_type: &FieldType,
+    on_invalid: OnInvalidDate,
+) -> Result<Expr> {
+    if !expr.field_type().is_string() || !other_type.is_temporal_with_date() || is_hex_literal(&expr) {
         return Ok(expr);
     }
-    let mut is_given = true;
+    let mut is_constant = true;
     expr.visit(&mut |part| {
-        is_given &= !matches!(part, Expr::Param { .. } | Expr::Column { .. });
-        is_given
+        is_constant &= !matches!(part, Expr::Param { .. } | Expr::Column { .. });
+        is_constant
     });
-    let value = if is_given { expr.clone().fold(ctx, true) } else { return Ok(expr) };
+    let value = if is_constant { expr.clone().fold(ctx, true) } else { return Ok(expr) };
     let Expr::Literal { value, .. } = &value else { return Ok(expr) };
-    let rules = if otherwise == NoDate::Refused { DateRules::of(ctx.sql_mode) } else { DateRules::fuzzy() };
+    let rules = if on_invalid == OnInvalidDate::Fail {
+        DateRules::from_sql_mode(ctx.sql_mode)
+    } else {
+        DateRules::fuzzy()
+    };
     let Some(text) = value.as_str().filter(|text| parse_datetime(text, rules).is_none()) else {
         return Ok(expr);
     };
-    let kind = match with.tp {
+    let kind = match other_type.tp {
         MysqlType::Date => "DATE",
         MysqlType::Timestamp => "TIMESTAMP",
         _ => "DATETIME",
     };
-    match otherwise {
-        NoDate::Refused => Err(Error::WrongLiteral { kind, value: text.to_string() }),
-        NoDate::Zero => Ok(Expr::literal(Datum::Time(Time(0)), FieldType::datetime(0))),
+    match on_invalid {
+        OnInvalidDate::Fail => Err(Error::WrongLiteral { kind, value: text.to_string() }),
+        OnInvalidDate::Zero => Ok(Expr::literal(Datum::Time(Time(0)), FieldType::datetime(0))),
     }
 }
 
@@ -248,20 +257,21 @@ fn int_bound(name: &'static str, number: &Decimal) -> Option<(&'static str, i128
     const MIN: i128 = i64::MIN as i128;
     const MAX: i128 = u64::MAX as i128;
     let floor = number.floor().rescale(0);
-    let whole = floor.unscaled_i128().unwrap_or(if number.is_negative() { i128::MIN } else { i128::MAX });
+    let floor_value =
+        floor.unscaled_i128().unwrap_or(if number.is_negative() { i128::MIN } else { i128::MAX });
     match name {
-        _ if floor == *number && (MIN..=MAX).contains(&whole) => Some((name, whole)),
-        "<" | "<=" if whole < MIN => Some(("<", MIN)),
-        ">" | ">=" if whole < MIN => Some((">=", MIN)),
-        "<" | "<=" => Some(("<=", whole.min(MAX))),
-        ">" | ">=" => Some((">", whole.min(MAX))),
+        _ if floor == *number && (MIN..=MAX).contains(&floor_value) => Some((name, floor_value)),
+        "<" | "<=" if floor_value < MIN => Some(("<", MIN)),
+        ">" | ">=" if floor_value < MIN => Some((">=", MIN)),
+        "<" | "<=" => Some(("<=", floor_value.min(MAX))),
+        ">" | ">=" => Some((">", floor_value.min(MAX))),
         _ => None,
     }
 }
 
 /// Converts a constant that is compared with a column to the column's type if this is lossless, so that the
 /// comparison is exact and can use an index. Returns the possibly adjusted operator with it.
-fn stored_constant(
+fn refine_constant(
     ctx: &EvalContext,
     name: &'static str,
     constant: Expr,
@@ -310,9 +320,9 @@ fn without_warning(
     ctx: &EvalContext,
     convert: impl FnOnce(&EvalContext) -> Result<Option<Expr>>,
 ) -> Option<Expr> {
-    let aside = ctx.for_folding();
-    let converted = convert(&aside).ok().flatten();
-    converted.filter(|_| aside.warnings.count() == 0)
+    let fold_ctx = ctx.for_folding();
+    let converted = convert(&fold_ctx).ok().flatten();
+    converted.filter(|_| fold_ctx.warnings.count() == 0)
 }
 
 fn decimal_literal(number: Decimal) -> Expr {
@@ -325,22 +335,26 @@ fn fold_constant(ctx: &EvalContext, expr: Expr) -> Expr {
     if expr.args().iter().all(|a| matches!(a, Expr::Literal { .. })) { expr.fold(ctx, false) } else { expr }
 }
 
-pub(crate) fn resolve_comparison(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+pub(crate) fn resolve_comparison(
+    ctx: &EvalContext,
+    entry: &'static FunctionEntry,
+    args: Vec<Expr>,
+) -> Result<Expr> {
     let [a, b] = <[Expr; 2]>::try_from(args).map_err(|_| Error::WrongParamCount { function: "=".into() })?;
-    compare(ctx, entry.function.name, a, b, NoDate::Refused)
+    compare(ctx, entry.function.name, a, b, OnInvalidDate::Fail)
 }
 
 /// Replaces a parameter with its value if it is compared with a numeric column and holds a number of a
 /// different type. The comparison then uses the column's type and can use an index.
-fn embedded_param(ctx: &EvalContext, expr: Expr, column: &Expr) -> Expr {
+fn embed_param(ctx: &EvalContext, expr: Expr, column: &Expr) -> Expr {
     let (Expr::Param { index, field_type }, Expr::Column { field_type: to, .. }) = (&expr, column) else {
         return expr;
     };
-    let other_form = matches!(field_type.family(), Family::String | Family::Double | Family::Decimal)
+    let is_other_type = matches!(field_type.family(), Family::String | Family::Double | Family::Decimal)
         && matches!(to.family(), Family::Int | Family::Decimal)
         && field_type.family() != to.family();
     match ctx.params.get(*index) {
-        Some(value) if other_form && exact_number(value).is_some() => {
+        Some(value) if is_other_type && exact_number(value).is_some() => {
             ctx.param_embedded.store(true, Ordering::Relaxed);
             Expr::literal(value.clone(), field_type.clone())
         }
@@ -348,26 +362,32 @@ fn embedded_param(ctx: &EvalContext, expr: Expr, column: &Expr) -> Expr {
     }
 }
 
-fn compare(ctx: &EvalContext, name: &'static str, a: Expr, b: Expr, no_date: NoDate) -> Result<Expr> {
-    let (a, b) = (embedded_param(ctx, a.clone(), &b), embedded_param(ctx, b, &a));
+fn compare(
+    ctx: &EvalContext,
+    name: &'static str,
+    a: Expr,
+    b: Expr,
+    on_invalid: OnInvalidDate,
+) -> Result<Expr> {
+    let (a, b) = (embed_param(ctx, a.clone(), &b), embed_param(ctx, b, &a));
     let (name, a, b) = match (&a, &b) {
         (Expr::Column { field_type, .. }, Expr::Literal { .. }) => {
-            let (name, b) = stored_constant(ctx, name, b, field_type);
+            let (name, b) = refine_constant(ctx, name, b, field_type);
             (name, a, b)
         }
         (Expr::Literal { .. }, Expr::Column { field_type, .. }) => {
-            let (name, a) = stored_constant(ctx, mirrored(name), a, field_type);
+            let (name, a) = refine_constant(ctx, mirrored(name), a, field_type);
             (mirrored(name), a, b)
         }
         _ => (name, literal_as_int(a.clone(), &b), literal_as_int(b, &a)),
     };
-    let a = date_constant(ctx, a, b.field_type(), no_date)?;
-    let b = date_constant(ctx, b, a.field_type(), no_date)?;
+    let a = date_constant(ctx, a, b.field_type(), on_invalid)?;
+    let b = date_constant(ctx, b, a.field_type(), on_invalid)?;
     let kind = compare_as(ctx, &a, &b, name)?;
     let decimal = if kind == CompareAs::Decimal { decimal_type(&[&a, &b]) } else { FieldType::null() };
     let collation = if let CompareAs::String(collation) = kind { collation } else { Collation::Binary };
-    let apart = kind == CompareAs::Decimal && is_beyond_decimal(&a, &b);
-    let convert = |e: Expr| match apart {
+    let separate_scales = kind == CompareAs::Decimal && exceeds_decimal_precision(&a, &b);
+    let convert = |e: Expr| match separate_scales {
         true => as_own_decimal(ctx, e),
         false => fold_constant(ctx, convert_to(ctx, e, &kind, &decimal)),
     };
@@ -413,7 +433,7 @@ fn unify(ctx: &EvalContext, args: Vec<Expr>, name: &str) -> Result<(Vec<Expr>, C
 
 /// Rewrites `x BETWEEN a AND b` as `x >= a AND x <= b`. Each comparison has its own type, except that a mix
 /// of strings and numbers is compared numerically.
-pub(crate) fn resolve_between(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+pub(crate) fn resolve_between(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let families: Vec<Family> = args.iter().map(|arg| arg.field_type().family()).collect();
     let is_text = |family: &Family| matches!(family, Family::String | Family::Enum);
     let is_number = |family: &Family| matches!(family, Family::Int | Family::Decimal | Family::Double);
@@ -421,8 +441,8 @@ pub(crate) fn resolve_between(ctx: &EvalContext, _: &'static Entry, args: Vec<Ex
     if texts == args.len() {
         coercion::aggregate_to_compare(ctx, &args.iter().collect::<Vec<_>>(), "between")?;
     }
-    let is_stored = is_column(&args[0]) && is_number(&families[0]);
-    let mixed = texts > 0 && families.iter().any(is_number) && !is_stored;
+    let is_numeric_column = is_column(&args[0]) && is_number(&families[0]);
+    let mixed = texts > 0 && families.iter().any(is_number) && !is_numeric_column;
     let as_number = mixed && families.iter().all(|family| is_text(family) || is_number(family));
     let args: Vec<Expr> = match as_number {
         true => args.into_iter().map(|arg| registry::to_double(registry::to_number(arg))).collect(),
@@ -430,26 +450,26 @@ pub(crate) fn resolve_between(ctx: &EvalContext, _: &'static Entry, args: Vec<Ex
     };
     let [x, low, high] =
         <[Expr; 3]>::try_from(args).map_err(|_| Error::WrongParamCount { function: "between".into() })?;
-    let from = compare(ctx, ">=", x.clone(), low, NoDate::Zero)?;
-    let to = compare(ctx, "<=", x, high, NoDate::Zero)?;
+    let from = compare(ctx, ">=", x.clone(), low, OnInvalidDate::Zero)?;
+    let to = compare(ctx, "<=", x, high, OnInvalidDate::Zero)?;
     registry::resolve(ctx, "and", vec![from, to])
 }
 
-pub(crate) fn resolve_in(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+pub(crate) fn resolve_in(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let mut args = args;
     if let [_, _] = args.as_slice() {
         return resolve_comparison(ctx, registry::lookup("=").unwrap_or(entry), args);
     }
     let first = args[0].clone();
     for arg in args.iter_mut().skip(1) {
-        let item = embedded_param(ctx, std::mem::replace(arg, Expr::null()), &first);
+        let item = embed_param(ctx, std::mem::replace(arg, Expr::null()), &first);
         let item = match &first {
             Expr::Column { field_type, .. } if field_type.tp != MysqlType::Year => {
-                stored_constant(ctx, "=", item, field_type).1
+                refine_constant(ctx, "=", item, field_type).1
             }
             _ => literal_as_int(item, &first),
         };
-        *arg = date_constant(ctx, item, first.field_type(), NoDate::Zero)?;
+        *arg = date_constant(ctx, item, first.field_type(), OnInvalidDate::Zero)?;
     }
     let as_int = |arg: &Expr| is_hex_literal(arg) && is_number(&first);
     let family = |arg: &Expr| if as_int(arg) { Family::Int } else { arg.field_type().family() };
@@ -458,7 +478,7 @@ pub(crate) fn resolve_in(ctx: &EvalContext, entry: &'static Entry, args: Vec<Exp
         && !args.iter().all(|a| is_number(a) || a.field_type().family() == Family::Null);
     if mixed {
         // The values have different types, so each is compared separately.
-        let tests = args.drain(1..).map(|value| compare(ctx, "=", first.clone(), value, NoDate::Zero));
+        let tests = args.drain(1..).map(|value| compare(ctx, "=", first.clone(), value, OnInvalidDate::Zero));
         let tests = tests.collect::<Result<Vec<Expr>>>()?;
         return registry::resolve(ctx, "or", tests);
     }
@@ -467,17 +487,21 @@ pub(crate) fn resolve_in(ctx: &EvalContext, entry: &'static Entry, args: Vec<Exp
 }
 
 /// Resolves GREATEST and LEAST. If any argument is a date, all are converted to dates.
-pub(crate) fn resolve_extreme(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+pub(crate) fn resolve_greatest_least(
+    ctx: &EvalContext,
+    entry: &'static FunctionEntry,
+    args: Vec<Expr>,
+) -> Result<Expr> {
     let families: Vec<Family> = args.iter().map(|arg| arg.field_type().family()).collect();
     let fsp =
         args.iter().map(|arg| if is_number(arg) { 0 } else { registry::fsp_of(arg) }).max().unwrap_or(0);
     let numbers = |family: &Family| matches!(family, Family::Int | Family::Decimal | Family::Double);
     let field_type = if families.contains(&Family::Time) {
-        let has_clock = args.iter().any(|arg| {
+        let has_time_part = args.iter().any(|arg| {
             let tp = arg.field_type().tp;
             matches!(tp, MysqlType::DateTime | MysqlType::Timestamp | MysqlType::Time)
         });
-        if has_clock { FieldType::datetime(fsp) } else { FieldType::date() }
+        if has_time_part { FieldType::datetime(fsp) } else { FieldType::date() }
     } else if families.contains(&Family::Duration) && families.iter().any(numbers) {
         FieldType::varchar(LENGTH_UNSPECIFIED, ctx.connection_collation)
     } else {

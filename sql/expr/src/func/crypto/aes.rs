@@ -1,8 +1,8 @@
 //! AES_ENCRYPT and AES_DECRYPT: `(text, key [, iv [, kdf [, salt [, info or iterations]]]])`.
 
 use crate::error::{Error, Result};
-use crate::expr::{Function, Scope, Volatility};
-use crate::func::registry::{Arg, Entry, Typing};
+use crate::expr::{CallContext, ScalarFunction, Volatility};
+use crate::func::registry::{Arg, FunctionEntry, TypeContext};
 use crate::func::string::{bytes, text};
 use crate::types::cipher::{self, BLOCK_BYTES, Chaining, CipherMode};
 use crate::types::field_type::LENGTH_UNSPECIFIED;
@@ -15,21 +15,21 @@ const ITERATIONS_DEFAULT: u32 = 1000;
 
 /// Defines a cipher function. It depends on the session's `block_encryption_mode`, so it cannot be pushed
 /// down.
-const fn cipher(name: &'static str, scalar: crate::expr::ScalarFn) -> Function {
-    Function::with_nulls(name, scalar).volatility(Volatility::Stable)
+const fn cipher(name: &'static str, scalar: crate::expr::ScalarFn) -> ScalarFunction {
+    ScalarFunction::with_nulls(name, scalar).volatility(Volatility::Stable)
 }
 
-pub(crate) const ENTRIES: &[Entry] = &[
-    Entry::fixed(cipher("aes_encrypt", encrypt), 2, 6, ARGS, ret_encrypted),
-    Entry::fixed(cipher("aes_decrypt", decrypt), 2, 6, ARGS, ret_decrypted),
+pub(crate) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(cipher("aes_encrypt", encrypt), 2, 6, ARGS, ret_encrypted),
+    FunctionEntry::fixed(cipher("aes_decrypt", decrypt), 2, 6, ARGS, ret_decrypted),
 ];
 
-fn byte_length(t: &Typing<'_>) -> u32 {
+fn byte_length(t: &TypeContext<'_>) -> u32 {
     let ty = t.args[0].field_type();
     ty.flen.saturating_mul(ty.collation.charset().char_bytes_max())
 }
 
-fn ret_encrypted(t: &Typing<'_>) -> FieldType {
+fn ret_encrypted(t: &TypeContext<'_>) -> FieldType {
     let block = BLOCK_BYTES as u32;
     let length = match byte_length(t) {
         LENGTH_UNSPECIFIED => LENGTH_UNSPECIFIED,
@@ -39,41 +39,42 @@ fn ret_encrypted(t: &Typing<'_>) -> FieldType {
     FieldType::varchar(length, Collation::Binary)
 }
 
-fn ret_decrypted(t: &Typing<'_>) -> FieldType {
+fn ret_decrypted(t: &TypeContext<'_>) -> FieldType {
     FieldType::varchar(byte_length(t), Collation::Binary)
 }
 
 /// Returns an argument encoded in its own character set.
-pub(crate) fn raw(scope: &Scope<'_>, args: &[Datum], at: usize) -> Vec<u8> {
-    match &args[at] {
-        Datum::String(text) => scope.arg_type(at).collation.charset().encode(text).into_owned(),
+pub(crate) fn encoded_arg(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Vec<u8> {
+    match &args[index] {
+        Datum::String(text) => scope.arg_type(index).collation.charset().encode(text).into_owned(),
         other => bytes(other).to_vec(),
     }
 }
 
-fn option(scope: &Scope<'_>, args: &[Datum], at: usize) -> Result<Vec<u8>> {
-    let Some(value) = args.get(at) else { return Ok(Vec::new()) };
-    let option = raw(scope, args, at);
+fn kdf_option(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<Vec<u8>> {
+    let Some(value) = args.get(index) else { return Ok(Vec::new()) };
+    let option = encoded_arg(scope, args, index);
     if value.is_null() || option.len() > OPTION_BYTES_MAX {
         let message = "KDF option size is invalid, please provide valid size < 256 bytes and not NULL";
-        return Err(Error::refused(3238, message));
+        return Err(Error::function(3238, message));
     }
     Ok(option)
 }
 
 /// Derives the encryption key from the key and KDF arguments.
-fn key(scope: &Scope<'_>, args: &[Datum], length: usize) -> Result<Vec<u8>> {
-    let key = raw(scope, args, 1);
+fn derive_key(scope: &CallContext<'_>, args: &[Datum], length: usize) -> Result<Vec<u8>> {
+    let key = encoded_arg(scope, args, 1);
     if args.len() < 4 {
         if key.len() > length {
             let message = format!(
                 "AES key size should be {length} bytes length or secure KDF methods hkdf or pbkdf2_hmac should be used, please provide exact AES key size or use KDF methods for better security."
             );
-            scope.ctx.warn(&Error::refused(3237, message));
+            scope.ctx.warn(&Error::function(3237, message));
         }
         return Ok(cipher::folded_key(&key, length));
     }
-    let (method, salt, extra) = (option(scope, args, 3)?, option(scope, args, 4)?, option(scope, args, 5)?);
+    let (method, salt, extra) =
+        (kdf_option(scope, args, 3)?, kdf_option(scope, args, 4)?, kdf_option(scope, args, 5)?);
     match &method[..] {
         b"hkdf" => Ok(cipher::hkdf(&key, &salt, &extra, length)),
         b"pbkdf2_hmac" => {
@@ -83,55 +84,55 @@ fn key(scope: &Scope<'_>, args: &[Datum], length: usize) -> Result<Vec<u8>> {
             };
             let Some(iterations) = iterations else {
                 let message = "For KDF method pbkdf2_hmac iterations value less than 1000 or more than 65535 is not allowed due to security reasons. Please provide iterations >= 1000 and iterations < 65535";
-                return Err(Error::refused(3236, message));
+                return Err(Error::function(3236, message));
             };
             Ok(cipher::pbkdf2(&key, &salt, iterations, length))
         }
         _ => {
             let message = "KDF method name is not valid. Please use hkdf or pbkdf2_hmac method name";
-            Err(Error::refused(3235, message))
+            Err(Error::function(3235, message))
         }
     }
 }
 
 /// Returns the initialization vector, which ECB ignores.
-fn vector(scope: &Scope<'_>, args: &[Datum], mode: CipherMode) -> Result<[u8; BLOCK_BYTES]> {
+fn init_vector(scope: &CallContext<'_>, args: &[Datum], mode: CipherMode) -> Result<[u8; BLOCK_BYTES]> {
     let function = scope.call.func.name;
     if mode.chaining == Chaining::Ecb {
         if args.len() == 3 {
-            scope.ctx.warn(&Error::refused(1618, "<IV> option ignored"));
+            scope.ctx.warn(&Error::function(1618, "<IV> option ignored"));
         }
         return Ok([0; BLOCK_BYTES]);
     }
     if args.len() < 3 {
         return Err(Error::WrongParamCount { function: function.to_owned() });
     }
-    let given = raw(scope, args, 2);
-    let vector = given.get(..BLOCK_BYTES).and_then(|vector| vector.try_into().ok());
-    vector.ok_or_else(|| {
+    let iv_arg = encoded_arg(scope, args, 2);
+    let iv = iv_arg.get(..BLOCK_BYTES).and_then(|vector| vector.try_into().ok());
+    iv.ok_or_else(|| {
         let message = format!(
             "The initialization vector supplied to {function} is too short. Must be at least {BLOCK_BYTES} bytes long"
         );
-        Error::refused(1882, message)
+        Error::function(1882, message)
     })
 }
 
-fn encrypt(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn encrypt(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mode = scope.ctx.cipher_mode;
-    let vector = vector(scope, args, mode)?;
+    let iv = init_vector(scope, args, mode)?;
     if args[..2].iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
-    let key = key(scope, args, mode.key_bytes)?;
-    Ok(Datum::Bytes(cipher::encrypt(mode, &key, vector, &raw(scope, args, 0))))
+    let key = derive_key(scope, args, mode.key_bytes)?;
+    Ok(Datum::Bytes(cipher::encrypt(mode, &key, iv, &encoded_arg(scope, args, 0))))
 }
 
-fn decrypt(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn decrypt(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mode = scope.ctx.cipher_mode;
-    let vector = vector(scope, args, mode)?;
+    let iv = init_vector(scope, args, mode)?;
     if args[..2].iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
-    let key = key(scope, args, mode.key_bytes)?;
-    Ok(cipher::decrypt(mode, &key, vector, &raw(scope, args, 0)).into())
+    let key = derive_key(scope, args, mode.key_bytes)?;
+    Ok(cipher::decrypt(mode, &key, iv, &encoded_arg(scope, args, 0)).into())
 }

@@ -7,63 +7,69 @@ use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 
-use super::aes::raw;
+use super::aes::encoded_arg;
 use crate::error::{Error, Result};
-use crate::expr::{Function, Scope};
-use crate::func::registry::{Arg, Entry, ret};
+use crate::expr::{CallContext, ScalarFunction};
+use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::types::Datum;
 
-pub(crate) const ENTRIES: &[Entry] = &[
-    Entry::fixed(Function::strict("compress", compress), 1, 1, &[Arg::Str], ret::binary),
-    Entry::fixed(Function::strict("uncompress", uncompress), 1, 1, &[Arg::Str], ret::binary),
-    Entry::fixed(Function::strict("uncompressed_length", uncompressed_length), 1, 1, &[Arg::Str], ret::int),
+pub(crate) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(ScalarFunction::strict("compress", compress), 1, 1, &[Arg::Str], ret::binary),
+    FunctionEntry::fixed(ScalarFunction::strict("uncompress", uncompress), 1, 1, &[Arg::Str], ret::binary),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("uncompressed_length", uncompressed_length),
+        1,
+        1,
+        &[Arg::Str],
+        ret::int,
+    ),
 ];
 
 const LENGTH_BYTES: usize = 4;
 /// MySQL ignores the top two bits of the length.
 const LENGTH_MASK: u32 = 0x3FFF_FFFF;
 
-fn compress(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let text = raw(scope, args, 0);
+fn compress(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let text = encoded_arg(scope, args, 0);
     if text.is_empty() {
         return Ok(Datum::Bytes(Vec::new()));
     }
     let mut encoder = ZlibEncoder::new((text.len() as u32).to_le_bytes().to_vec(), Compression::default());
     // Writing to memory cannot fail.
     let _ = encoder.write_all(&text);
-    let mut packed = encoder.finish().unwrap_or_default();
-    if packed.last() == Some(&b' ') {
+    let mut compressed = encoder.finish().unwrap_or_default();
+    if compressed.last() == Some(&b' ') {
         // A CHAR column would strip the trailing space.
-        packed.push(b'.');
+        compressed.push(b'.');
     }
-    Ok(Datum::Bytes(packed))
+    Ok(Datum::Bytes(compressed))
 }
 
-fn uncompress(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let packed = raw(scope, args, 0);
-    if packed.is_empty() {
+fn uncompress(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let compressed = encoded_arg(scope, args, 0);
+    if compressed.is_empty() {
         return Ok(Datum::Bytes(Vec::new()));
     }
-    let Some(length) = length_of(&packed) else { return Ok(corrupted(scope)) };
+    let Some(length) = header_length(&compressed) else { return Ok(corrupted(scope)) };
     let limit = scope.ctx.max_allowed_packet;
     if u64::from(length) > limit {
         let message = format!(
             "Uncompressed data size too large; the maximum size is {limit} (probably, length of uncompressed data was corrupted)"
         );
-        scope.ctx.warn(&Error::refused(1256, message));
+        scope.ctx.warn(&Error::function(1256, message));
         return Ok(Datum::Null);
     }
     let mut text = Vec::new();
-    let mut decoder = ZlibDecoder::new(&packed[LENGTH_BYTES..]).take(u64::from(length) + 1);
+    let mut decoder = ZlibDecoder::new(&compressed[LENGTH_BYTES..]).take(u64::from(length) + 1);
     match decoder.read_to_end(&mut text) {
         Ok(read) if read <= length as usize => Ok(Datum::Bytes(text)),
         _ => Ok(corrupted(scope)),
     }
 }
 
-fn uncompressed_length(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let packed = raw(scope, args, 0);
-    let length = if packed.is_empty() { Some(0) } else { length_of(&packed) };
+fn uncompressed_length(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let compressed = encoded_arg(scope, args, 0);
+    let length = if compressed.is_empty() { Some(0) } else { header_length(&compressed) };
     if length.is_none() {
         corrupted(scope);
     }
@@ -71,12 +77,12 @@ fn uncompressed_length(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// Reads the uncompressed length from the header.
-fn length_of(packed: &[u8]) -> Option<u32> {
-    let (length, _) = packed.split_first_chunk::<LENGTH_BYTES>().filter(|(_, rest)| !rest.is_empty())?;
+fn header_length(compressed: &[u8]) -> Option<u32> {
+    let (length, _) = compressed.split_first_chunk::<LENGTH_BYTES>().filter(|(_, rest)| !rest.is_empty())?;
     Some(u32::from_le_bytes(*length) & LENGTH_MASK)
 }
 
-fn corrupted(scope: &Scope<'_>) -> Datum {
-    scope.ctx.warn(&Error::refused(1259, "ZLIB: Input data corrupted"));
+fn corrupted(scope: &CallContext<'_>) -> Datum {
+    scope.ctx.warn(&Error::function(1259, "ZLIB: Input data corrupted"));
     Datum::Null
 }

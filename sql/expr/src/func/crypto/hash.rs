@@ -11,67 +11,97 @@ use sha1::Sha1;
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 
 use crate::error::{Error, Result};
-use crate::expr::{Function, Scope, Volatility};
-use crate::func::registry::{Arg, Entry, ret};
+use crate::expr::{CallContext, ScalarFunction, Volatility};
+use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::func::string::{bytes, int, text};
 use crate::types::Datum;
 
-pub(crate) const ENTRIES: &[Entry] = &[
-    Entry::fixed(Function::strict("md5", md5_hex), 1, 1, &[Arg::Str], ret::text),
-    Entry::fixed(Function::strict("sha1", sha1_hex), 1, 1, &[Arg::Str], ret::text),
-    Entry::fixed(Function::with_nulls("sha2", sha2_hex), 2, 2, &[Arg::Str, Arg::Int], ret::text),
-    Entry::fixed(Function::strict("crc32", crc32), 1, 1, &[Arg::Str], ret::uint),
-    Entry::fixed(
-        Function::strict("random_bytes", random_bytes).volatility(Volatility::Volatile),
+pub(crate) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(ScalarFunction::strict("md5", md5_hex), 1, 1, &[Arg::Str], ret::text),
+    FunctionEntry::fixed(ScalarFunction::strict("sha1", sha1_hex), 1, 1, &[Arg::Str], ret::text),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("sha2", sha2_hex),
+        2,
+        2,
+        &[Arg::Str, Arg::Int],
+        ret::text,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("crc32", crc32), 1, 1, &[Arg::Str], ret::uint),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("random_bytes", random_bytes).volatility(Volatility::Volatile),
         1,
         1,
         &[Arg::Int],
         ret::binary,
     ),
-    Entry::fixed(
-        Function::strict("uuid", uuid_text).volatility(Volatility::Volatile),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("uuid", uuid_text).volatility(Volatility::Volatile),
         0,
         0,
         &[],
         ret::system_text,
     ),
-    Entry::fixed(
-        Function::strict("uuid_short", uuid_short).volatility(Volatility::Volatile),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("uuid_short", uuid_short).volatility(Volatility::Volatile),
         0,
         0,
         &[],
         ret::uint,
     ),
-    Entry::fixed(Function::strict("is_uuid", is_uuid), 1, 1, &[Arg::Str], ret::boolean),
-    Entry::fixed(Function::strict("uuid_to_bin", uuid_to_bin), 1, 2, &[Arg::Str, Arg::Int], ret::binary),
-    Entry::fixed(Function::strict("bin_to_uuid", bin_to_uuid), 1, 2, &[Arg::Str, Arg::Int], ret::text),
-    Entry::fixed(Function::strict("inet_aton", inet_aton), 1, 1, &[Arg::Str], ret::uint),
-    Entry::fixed(Function::strict("inet_ntoa", inet_ntoa), 1, 1, &[Arg::Int], ret::text),
-    Entry::fixed(Function::strict("inet6_aton", inet6_aton), 1, 1, &[Arg::Str], ret::binary),
-    Entry::fixed(Function::strict("inet6_ntoa", inet6_ntoa), 1, 1, &[Arg::Str], ret::text),
-    Entry::fixed(Function::strict("is_ipv4", is_ipv4), 1, 1, &[Arg::Str], ret::boolean),
-    Entry::fixed(Function::strict("is_ipv6", is_ipv6), 1, 1, &[Arg::Str], ret::boolean),
-    Entry::fixed(Function::with_nulls("is_ipv4_compat", is_ipv4_compat), 1, 1, &[Arg::Any], ret::boolean),
-    Entry::fixed(Function::with_nulls("is_ipv4_mapped", is_ipv4_mapped), 1, 1, &[Arg::Any], ret::boolean),
+    FunctionEntry::fixed(ScalarFunction::strict("is_uuid", is_uuid), 1, 1, &[Arg::Str], ret::boolean),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("uuid_to_bin", uuid_to_bin),
+        1,
+        2,
+        &[Arg::Str, Arg::Int],
+        ret::binary,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("bin_to_uuid", bin_to_uuid),
+        1,
+        2,
+        &[Arg::Str, Arg::Int],
+        ret::text,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("inet_aton", inet_aton), 1, 1, &[Arg::Str], ret::uint),
+    FunctionEntry::fixed(ScalarFunction::strict("inet_ntoa", inet_ntoa), 1, 1, &[Arg::Int], ret::text),
+    FunctionEntry::fixed(ScalarFunction::strict("inet6_aton", inet6_aton), 1, 1, &[Arg::Str], ret::binary),
+    FunctionEntry::fixed(ScalarFunction::strict("inet6_ntoa", inet6_ntoa), 1, 1, &[Arg::Str], ret::text),
+    FunctionEntry::fixed(ScalarFunction::strict("is_ipv4", is_ipv4), 1, 1, &[Arg::Str], ret::boolean),
+    FunctionEntry::fixed(ScalarFunction::strict("is_ipv6", is_ipv6), 1, 1, &[Arg::Str], ret::boolean),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("is_ipv4_compat", is_ipv4_compat),
+        1,
+        1,
+        &[Arg::Any],
+        ret::boolean,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("is_ipv4_mapped", is_ipv4_mapped),
+        1,
+        1,
+        &[Arg::Any],
+        ret::boolean,
+    ),
 ];
 
 /// Returns the first argument encoded in its own character set.
-fn raw(scope: &Scope<'_>, args: &[Datum]) -> Vec<u8> {
+fn encoded_input(scope: &CallContext<'_>, args: &[Datum]) -> Vec<u8> {
     match &args[0] {
         Datum::String(s) => scope.arg_type(0).collation.charset().encode(s).into_owned(),
         other => bytes(other).to_vec(),
     }
 }
 
-fn md5_hex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(Datum::String(hex::encode(Md5::digest(raw(scope, args)))))
+fn md5_hex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::String(hex::encode(Md5::digest(encoded_input(scope, args)))))
 }
 
-fn sha1_hex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(Datum::String(hex::encode(Sha1::digest(raw(scope, args)))))
+fn sha1_hex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::String(hex::encode(Sha1::digest(encoded_input(scope, args)))))
 }
 
-fn sha2_hex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn sha2_hex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[1].is_null() || ![0, 224, 256, 384, 512].contains(&int(&args[1])) {
         scope.ctx.warn(&Error::WrongParametersToNative { function: "sha2" });
         return Ok(Datum::Null);
@@ -79,7 +109,7 @@ fn sha2_hex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
-    let input = raw(scope, args);
+    let input = encoded_input(scope, args);
     Ok(Datum::String(match int(&args[1]) {
         224 => hex::encode(Sha224::digest(input)),
         384 => hex::encode(Sha384::digest(input)),
@@ -88,30 +118,30 @@ fn sha2_hex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }))
 }
 
-fn crc32(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(Datum::UInt(u64::from(crc32fast::hash(&raw(scope, args)))))
+fn crc32(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::UInt(u64::from(crc32fast::hash(&encoded_input(scope, args)))))
 }
 
-fn random_bytes(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn random_bytes(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let len = int(&args[0]);
     if !(1..=1024).contains(&len) {
-        return Err(Error::refused(1690, "length value is out of range in 'random_bytes'"));
+        return Err(Error::function(1690, "length value is out of range in 'random_bytes'"));
     }
     Ok(Datum::Bytes((0..len).map(|_| rand::random()).collect()))
 }
 
-fn uuid_text(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn uuid_text(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     let node: [u8; 6] = rand::random();
     Ok(Datum::String(uuid::Uuid::now_v1(&node).to_string()))
 }
 
 /// UUID_SHORT: a random per-process byte, the Unix time of the first call in seconds, and a 24-bit counter
 /// that may carry into the time.
-fn uuid_short(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn uuid_short(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| {
         let started = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
-        let own: u8 = rand::random();
-        AtomicU64::new(u64::from(own) << 56 | (started & 0xFFFF_FFFF) << 24)
+        let server_byte: u8 = rand::random();
+        AtomicU64::new(u64::from(server_byte) << 56 | (started & 0xFFFF_FFFF) << 24)
     });
     Ok(Datum::UInt(NEXT.fetch_add(1, Ordering::Relaxed)))
 }
@@ -127,7 +157,7 @@ fn parse_uuid(text: &str) -> Option<uuid::Uuid> {
     }
 }
 
-fn is_uuid(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn is_uuid(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(i64::from(parse_uuid(text(&args[0])).is_some())))
 }
 
@@ -144,7 +174,7 @@ fn is_swap(args: &[Datum]) -> bool {
     args.get(1).is_some_and(|a| int(a) != 0)
 }
 
-fn uuid_to_bin(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn uuid_to_bin(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let value = text(&args[0]);
     let Some(parsed) = parse_uuid(value) else {
         return Err(Error::WrongValueForFunction {
@@ -157,7 +187,7 @@ fn uuid_to_bin(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Bytes(if is_swap(args) { swapped(raw) } else { raw }.to_vec()))
 }
 
-fn bin_to_uuid(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn bin_to_uuid(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let Ok(raw) = <[u8; 16]>::try_from(bytes(&args[0])) else {
         return Err(Error::WrongValueForFunction {
             kind: "string",
@@ -170,16 +200,16 @@ fn bin_to_uuid(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// Returns NULL for an invalid argument, with a warning that shows the argument expression.
-pub(crate) fn bad_argument(scope: &Scope<'_>, kind: &'static str) -> Result<Datum> {
+pub(crate) fn bad_argument(scope: &CallContext<'_>, kind: &'static str) -> Result<Datum> {
     let arg = &scope.call.args[0];
-    let written = if arg.function_name() == Some("cast") { &arg.args()[0] } else { arg };
+    let original = if arg.function_name() == Some("cast") { &arg.args()[0] } else { arg };
     let function = scope.call.func.name;
-    scope.ctx.bad_value(Error::WrongValueForFunction { kind, value: written.to_string(), function })?;
+    scope.ctx.bad_value(Error::WrongValueForFunction { kind, value: original.to_string(), function })?;
     Ok(Datum::Null)
 }
 
 /// Parses `a.b.c.d`, or a short form whose last part is the low-order byte.
-fn inet_aton(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn inet_aton(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let parts: Option<Vec<u64>> = text(&args[0])
         .split('.')
         .map(|p| p.parse().ok().filter(|v| *v <= 255 && !p.starts_with('+')))
@@ -194,7 +224,7 @@ fn inet_aton(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-fn inet_ntoa(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn inet_ntoa(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     match u32::try_from(int(&args[0])) {
         Ok(address) => Ok(Datum::String(Ipv4Addr::from(address).to_string())),
         Err(_) => bad_argument(scope, "integer"),
@@ -202,7 +232,7 @@ fn inet_ntoa(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// Parses `a.b.c.d` with up to three digits per part. Leading zeros are allowed.
-fn ipv4_of(text: &str) -> Option<[u8; 4]> {
+fn parse_ipv4(text: &str) -> Option<[u8; 4]> {
     let byte = |part: &str| {
         let plain = (1..=3).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit());
         part.parse::<u8>().ok().filter(|_| plain)
@@ -211,24 +241,25 @@ fn ipv4_of(text: &str) -> Option<[u8; 4]> {
     bytes.try_into().ok()
 }
 
-fn inet6_aton(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn inet6_aton(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let value = text(&args[0]);
-    if let Some(v4) = ipv4_of(value) {
+    if let Some(v4) = parse_ipv4(value) {
         return Ok(Datum::Bytes(v4.to_vec()));
     }
-    ipv6_of(value).map_or_else(|| bad_argument(scope, "string"), |v6| Ok(Datum::Bytes(v6.octets().to_vec())))
+    parse_ipv6(value)
+        .map_or_else(|| bad_argument(scope, "string"), |v6| Ok(Datum::Bytes(v6.octets().to_vec())))
 }
 
-fn ipv6_of(value: &str) -> Option<Ipv6Addr> {
+fn parse_ipv6(value: &str) -> Option<Ipv6Addr> {
     // The last two groups may be written as an IPv4 address.
     let groups = value.rsplit_once(':').and_then(|(head, last)| {
-        let [a, b, c, d] = ipv4_of(last)?;
+        let [a, b, c, d] = parse_ipv4(last)?;
         Some(format!("{head}:{:x}:{:x}", u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d])))
     });
     Ipv6Addr::from_str(groups.as_deref().unwrap_or(value)).ok()
 }
 
-fn inet6_ntoa(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn inet6_ntoa(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let raw = bytes(&args[0]);
     if !scope.arg_type(0).is_binary_string() {
         return bad_argument(scope, "string");
@@ -245,15 +276,15 @@ fn inet6_ntoa(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 fn ipv6_text(address: Ipv6Addr) -> String {
     let groups = address.segments();
     let (mut best, mut run) = (0..0, 0..0);
-    for (place, group) in groups.iter().enumerate() {
-        run = if *group != 0 { place + 1..place + 1 } else { run.start..place + 1 };
+    for (index, group) in groups.iter().enumerate() {
+        run = if *group != 0 { index + 1..index + 1 } else { run.start..index + 1 };
         if run.len() > best.len() {
             best = run.clone();
         }
     }
-    let holds_v4 = best.start == 0 && (best.len() == 6 || (best.len() == 5 && groups[5] == 0xFFFF));
+    let embeds_v4 = best.start == 0 && (best.len() == 6 || (best.len() == 5 && groups[5] == 0xFFFF));
     let write = |groups: &[u16]| groups.iter().map(|g| format!("{g:x}")).collect::<Vec<_>>().join(":");
-    if holds_v4 {
+    if embeds_v4 {
         let [.., a, b, c, d] = address.octets();
         let prefix = if best.len() == 5 { "::ffff:" } else { "::" };
         return format!("{prefix}{}", Ipv4Addr::new(a, b, c, d));
@@ -264,16 +295,16 @@ fn ipv6_text(address: Ipv6Addr) -> String {
     format!("{}::{}", write(&groups[..best.start]), write(&groups[best.end..]))
 }
 
-fn is_ipv4(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(Datum::Int(i64::from(ipv4_of(text(&args[0])).is_some())))
+fn is_ipv4(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Int(i64::from(parse_ipv4(text(&args[0])).is_some())))
 }
 
-fn is_ipv6(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(Datum::Int(i64::from(ipv6_of(text(&args[0])).is_some())))
+fn is_ipv6(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Int(i64::from(parse_ipv6(text(&args[0])).is_some())))
 }
 
 /// Tests whether an IPv6 address consists of `prefix` followed by an IPv4 address.
-fn holds_ipv4(scope: &Scope<'_>, args: &[Datum], prefix: [u8; 12]) -> Result<Datum> {
+fn embeds_ipv4(scope: &CallContext<'_>, args: &[Datum], prefix: [u8; 12]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
@@ -282,15 +313,15 @@ fn holds_ipv4(scope: &Scope<'_>, args: &[Datum], prefix: [u8; 12]) -> Result<Dat
     Ok(Datum::bool(is_address && address.starts_with(&prefix)))
 }
 
-fn is_ipv4_compat(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn is_ipv4_compat(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     // `::` and `::1` are not IPv4-compatible addresses.
-    let is_own = bytes(&args[0]).get(12..).is_some_and(|last| last[..3] == [0; 3] && last[3] < 2);
-    Ok(match holds_ipv4(scope, args, [0; 12])? {
-        Datum::Int(1) if is_own => Datum::Int(0),
+    let is_reserved = bytes(&args[0]).get(12..).is_some_and(|last| last[..3] == [0; 3] && last[3] < 2);
+    Ok(match embeds_ipv4(scope, args, [0; 12])? {
+        Datum::Int(1) if is_reserved => Datum::Int(0),
         other => other,
     })
 }
 
-fn is_ipv4_mapped(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    holds_ipv4(scope, args, [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xFF, 0xFF])
+fn is_ipv4_mapped(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    embeds_ipv4(scope, args, [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xFF, 0xFF])
 }

@@ -1,26 +1,28 @@
 //! JSON functions that modify documents. Paths are applied from left to right, each to the result of the
 //! previous one.
 
-use super::{json_error, null_after, part, plain_path, ret_json, stored, tree};
+use super::{
+    arg_to_json, document_tree, json_error, ret_json, single_value_path, to_datum, validate_then_null,
+};
 use crate::error::{Error, Result};
-use crate::expr::{Function, ScalarFn, Scope};
-use crate::func::registry::{Arg, Entry, MANY};
+use crate::expr::{CallContext, ScalarFn, ScalarFunction};
+use crate::func::registry::{Arg, FunctionEntry, VARIADIC};
 use crate::types::Datum;
 use crate::types::json::{Index, Json, Leg, name_order};
 
-const fn changes(name: &'static str, scalar: ScalarFn) -> Function {
-    Function::with_nulls(name, scalar)
+const fn modifier(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
+    ScalarFunction::with_nulls(name, scalar)
 }
 
-pub(crate) const ENTRIES: &[Entry] = &[
-    Entry::fixed(changes("json_set", set), 3, MANY, &[Arg::Any], ret_json),
-    Entry::fixed(changes("json_insert", insert), 3, MANY, &[Arg::Any], ret_json),
-    Entry::fixed(changes("json_replace", replace), 3, MANY, &[Arg::Any], ret_json),
-    Entry::fixed(changes("json_remove", remove), 2, MANY, &[Arg::Any], ret_json),
-    Entry::fixed(changes("json_array_append", append), 3, MANY, &[Arg::Any], ret_json),
-    Entry::fixed(changes("json_array_insert", insert_cell), 3, MANY, &[Arg::Any], ret_json),
-    Entry::fixed(changes("json_merge_preserve", merge_preserve), 2, MANY, &[Arg::Any], ret_json),
-    Entry::fixed(changes("json_merge_patch", merge_patch), 2, MANY, &[Arg::Any], ret_json),
+pub(crate) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(modifier("json_set", set), 3, VARIADIC, &[Arg::Any], ret_json),
+    FunctionEntry::fixed(modifier("json_insert", insert), 3, VARIADIC, &[Arg::Any], ret_json),
+    FunctionEntry::fixed(modifier("json_replace", replace), 3, VARIADIC, &[Arg::Any], ret_json),
+    FunctionEntry::fixed(modifier("json_remove", remove), 2, VARIADIC, &[Arg::Any], ret_json),
+    FunctionEntry::fixed(modifier("json_array_append", append), 3, VARIADIC, &[Arg::Any], ret_json),
+    FunctionEntry::fixed(modifier("json_array_insert", insert_cell), 3, VARIADIC, &[Arg::Any], ret_json),
+    FunctionEntry::fixed(modifier("json_merge_preserve", merge_preserve), 2, VARIADIC, &[Arg::Any], ret_json),
+    FunctionEntry::fixed(modifier("json_merge_patch", merge_patch), 2, VARIADIC, &[Arg::Any], ret_json),
 ];
 
 /// Returns the value at a path without wildcards. A non-array is autowrapped as a one-element array.
@@ -28,22 +30,22 @@ fn find<'j>(value: &'j mut Json, legs: &[Leg]) -> Option<&'j mut Json> {
     let Some((leg, rest)) = legs.split_first() else { return Some(value) };
     let next = match (leg, value) {
         (Leg::Member(name), Json::Object(members)) => {
-            members.iter_mut().find(|(known, _)| known == name).map(|(_, value)| value)
+            members.iter_mut().find(|(key, _)| key == name).map(|(_, value)| value)
         }
         (Leg::Cell(index), Json::Array(elements)) => {
-            let place = index.place(elements.len())?;
-            elements.get_mut(place)
+            let position = index.resolve(elements.len())?;
+            elements.get_mut(position)
         }
-        (Leg::Cell(index), scalar) => (index.place(1) == Some(0)).then_some(scalar),
+        (Leg::Cell(index), scalar) => (index.resolve(1) == Some(0)).then_some(scalar),
         _ => None,
     };
     find(next?, rest)
 }
 
 fn set_member(members: &mut Vec<(String, Json)>, name: &str, value: Json) {
-    match members.binary_search_by(|(known, _)| name_order(known, name)) {
-        Ok(place) => members[place].1 = value,
-        Err(place) => members.insert(place, (name.to_owned(), value)),
+    match members.binary_search_by(|(key, _)| name_order(key, name)) {
+        Ok(position) => members[position].1 = value,
+        Err(position) => members.insert(position, (name.to_owned(), value)),
     }
 }
 
@@ -70,7 +72,7 @@ fn add(document: &mut Json, legs: &[Leg], value: Json) {
 
 /// Applies `change` to the document for each path-value pair.
 fn each_pair(
-    scope: &Scope<'_>,
+    scope: &CallContext<'_>,
     args: &[Datum],
     mut change: impl FnMut(&mut Json, &[Leg], Json) -> Result<()>,
 ) -> Result<Datum> {
@@ -78,16 +80,16 @@ fn each_pair(
         return Err(Error::WrongParamCount { function: scope.call.func.name.to_owned() });
     }
     if args[0].is_null() || args.iter().skip(1).step_by(2).any(Datum::is_null) {
-        return null_after(scope, args, 1);
+        return validate_then_null(scope, args, 1);
     }
-    let mut document = tree(scope, args, 0)?;
+    let mut document = document_tree(scope, args, 0)?;
     for at in (1..args.len()).step_by(2) {
-        change(&mut document, &plain_path(&args[at])?.0, part(scope, args, at + 1))?;
+        change(&mut document, &single_value_path(&args[at])?.0, arg_to_json(scope, args, at + 1))?;
     }
-    Ok(stored(&document))
+    Ok(to_datum(&document))
 }
 
-fn set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     each_pair(scope, args, |document, legs, value| {
         match find(document, legs) {
             Some(found) => *found = value,
@@ -97,7 +99,7 @@ fn set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-fn insert(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn insert(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     each_pair(scope, args, |document, legs, value| {
         if find(document, legs).is_none() {
             add(document, legs, value);
@@ -106,7 +108,7 @@ fn insert(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     each_pair(scope, args, |document, legs, value| {
         if let Some(found) = find(document, legs) {
             *found = value;
@@ -115,7 +117,7 @@ fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-fn append(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn append(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     each_pair(scope, args, |document, legs, value| {
         match find(document, legs) {
             Some(Json::Array(elements)) => elements.push(value),
@@ -130,58 +132,58 @@ fn append(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// JSON_ARRAY_INSERT(): shifts the following elements to the right.
-fn insert_cell(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn insert_cell(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     each_pair(scope, args, |document, legs, value| {
         let Some((Leg::Cell(index), parents)) = legs.split_last() else {
             return Err(json_error(3165, "A path expression is not a path to a cell in an array."));
         };
         if let Some(Json::Array(elements)) = find(document, parents) {
-            let place = index.place(elements.len()).unwrap_or(0).min(elements.len());
-            elements.insert(place, value);
+            let position = index.resolve(elements.len()).unwrap_or(0).min(elements.len());
+            elements.insert(position, value);
         }
         Ok(())
     })
 }
 
-fn remove(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn remove(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args.iter().any(Datum::is_null) {
-        return null_after(scope, args, 1);
+        return validate_then_null(scope, args, 1);
     }
-    let mut document = tree(scope, args, 0)?;
+    let mut document = document_tree(scope, args, 0)?;
     for value in &args[1..] {
-        let path = plain_path(value)?;
+        let path = single_value_path(value)?;
         let Some((last, parents)) = path.0.split_last() else {
             return Err(json_error(3153, "The path expression '$' is not allowed in this context."));
         };
         match (last, find(&mut document, parents)) {
-            (Leg::Member(name), Some(Json::Object(members))) => members.retain(|(known, _)| known != name),
+            (Leg::Member(name), Some(Json::Object(members))) => members.retain(|(key, _)| key != name),
             (Leg::Cell(index), Some(Json::Array(elements))) => {
-                if let Some(place) = index.place(elements.len()).filter(|place| *place < elements.len()) {
+                if let Some(place) = index.resolve(elements.len()).filter(|place| *place < elements.len()) {
                     elements.remove(place);
                 }
             }
             _ => {}
         }
     }
-    Ok(stored(&document))
+    Ok(to_datum(&document))
 }
 
-fn merged(scope: &Scope<'_>, args: &[Datum], merge: fn(Json, Json) -> Json) -> Result<Datum> {
+fn merged(scope: &CallContext<'_>, args: &[Datum], merge: fn(Json, Json) -> Json) -> Result<Datum> {
     if args.iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
-    let mut document = tree(scope, args, 0)?;
+    let mut document = document_tree(scope, args, 0)?;
     for at in 1..args.len() {
-        document = merge(document, tree(scope, args, at)?);
+        document = merge(document, document_tree(scope, args, at)?);
     }
-    Ok(stored(&document))
+    Ok(to_datum(&document))
 }
 
-fn merge_preserve(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn merge_preserve(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     merged(scope, args, preserve)
 }
 
-fn merge_patch(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn merge_patch(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     merged(scope, args, patch)
 }
 
@@ -190,7 +192,7 @@ fn preserve(a: Json, b: Json) -> Json {
     match (a, b) {
         (Json::Object(mut members), Json::Object(others)) => {
             for (name, value) in others {
-                match members.iter_mut().find(|(known, _)| *known == name) {
+                match members.iter_mut().find(|(key, _)| *key == name) {
                     Some((_, old)) => *old = preserve(std::mem::replace(old, Json::Null), value),
                     None => set_member(&mut members, &name, value),
                 }
@@ -217,7 +219,7 @@ fn patch(target: Json, with: Json) -> Json {
         _ => Vec::new(),
     };
     for (name, value) in changes {
-        let old = members.iter().position(|(known, _)| *known == name).map(|place| members.remove(place).1);
+        let old = members.iter().position(|(key, _)| *key == name).map(|position| members.remove(position).1);
         if value != Json::Null {
             set_member(&mut members, &name, patch(old.unwrap_or(Json::Null), value));
         }

@@ -4,38 +4,44 @@ use crate::context::EvalContext;
 use crate::convert;
 use crate::convert::assignment::year_of_number;
 use crate::error::{Error, Result};
-use crate::expr::{Expr, Function, Scope};
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::json;
-use crate::func::registry::Entry;
+use crate::func::registry::FunctionEntry;
 use crate::types::field_type::Family;
-use crate::types::json::{Json, View, scalar};
+use crate::types::json::{Json, JsonView, scalar};
 use crate::types::time::parse;
 use crate::types::time::parse::DateRules;
 use crate::types::{Collation, Datum, FieldType, MysqlType};
 
 /// The action of an ON EMPTY or ON ERROR clause.
-pub enum Returning {
+pub enum JsonValueFallback {
     Null,
     Error,
     Default(Datum),
 }
 
-pub(crate) const ENTRIES: &[Entry] =
-    &[Entry::custom(Function::with_nulls("json_value", value), 6, 6, unresolvable)];
+pub(crate) const ENTRIES: &[FunctionEntry] =
+    &[FunctionEntry::custom(ScalarFunction::with_nulls("json_value", value), 6, 6, unresolvable)];
 
-fn unresolvable(_: &EvalContext, entry: &'static Entry, _: Vec<Expr>) -> Result<Expr> {
+fn unresolvable(_: &EvalContext, entry: &'static FunctionEntry, _: Vec<Expr>) -> Result<Expr> {
     Err(Error::WrongParamCount { function: entry.function.name.to_owned() })
 }
 
 /// Builds a JSON_VALUE call. Its arguments are the document, the path and, for each of ON EMPTY and ON ERROR,
 /// a raise-error flag and a default value.
 #[must_use]
-pub fn call(document: Expr, path: &str, ty: FieldType, on_empty: Returning, on_error: Returning) -> Expr {
+pub fn call(
+    document: Expr,
+    path: &str,
+    ty: FieldType,
+    on_empty: JsonValueFallback,
+    on_error: JsonValueFallback,
+) -> Expr {
     let mut args = vec![document, Expr::string(path, Collation::Utf8mb4Bin)];
-    for what in [on_empty, on_error] {
-        args.push(Expr::bool(matches!(what, Returning::Error)));
-        args.push(match what {
-            Returning::Default(value) => Expr::literal(value, ty.clone()),
+    for fallback in [on_empty, on_error] {
+        args.push(Expr::bool(matches!(fallback, JsonValueFallback::Error)));
+        args.push(match fallback {
+            JsonValueFallback::Default(value) => Expr::literal(value, ty.clone()),
             _ => Expr::literal(Datum::Null, ty.clone()),
         });
     }
@@ -43,11 +49,11 @@ pub fn call(document: Expr, path: &str, ty: FieldType, on_empty: Returning, on_e
     ENTRIES[0].call(args, ty, collation)
 }
 
-fn value(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn value(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
-    let otherwise = |at: usize, error: Error| match &args[at] {
+    let fallback = |at: usize, error: Error| match &args[at] {
         Datum::Int(0) => Ok(args[at + 1].clone()),
         _ => Err(error),
     };
@@ -59,11 +65,11 @@ fn value(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         }
         Err(error) => return Err(error),
     };
-    let found = json::path(&args[1])?.find(View::new(&document));
+    let found = json::path(&args[1])?.find(JsonView::new(&document));
     let value = match found.as_slice() {
         [] => {
             let message = "No value was found by 'json_value' on the specified path.".to_owned();
-            return otherwise(2, Error::Json { code: 3966, message });
+            return fallback(2, Error::Json { code: 3966, message });
         }
         [one] => one.to_tree(),
         many => Json::Array(many.iter().map(|value| value.to_tree()).collect()),
@@ -73,9 +79,10 @@ fn value(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }
     match converted(scope, &value) {
         Some(value) => Ok(value),
-        None => {
-            otherwise(4, Error::DataOutOfRange { kind: kind(scope.ret()), expr: "json_value".to_owned() })
-        }
+        None => fallback(
+            4,
+            Error::DataOutOfRange { kind: kind(scope.return_type()), expr: "json_value".to_owned() },
+        ),
     }
 }
 
@@ -97,8 +104,8 @@ fn kind(ty: &FieldType) -> &'static str {
     }
 }
 
-fn converted(scope: &Scope<'_>, value: &Json) -> Option<Datum> {
-    let (ctx, to) = (scope.ctx, scope.ret());
+fn converted(scope: &CallContext<'_>, value: &Json) -> Option<Datum> {
+    let (ctx, to) = (scope.ctx, scope.return_type());
     match to.family() {
         Family::Json => Some(Datum::Bytes(value.to_bytes())),
         Family::Int if to.tp == MysqlType::Year => match scalar::to_integer(value)? {
@@ -141,8 +148,8 @@ fn temporal(ctx: &EvalContext, value: &Json, to: &FieldType) -> Option<Datum> {
         Json::DateTime(value) => (Datum::Time(*value), FieldType::datetime(6)),
         Json::Time(value) => (Datum::Duration(*value), FieldType::time(6)),
         Json::String(text) => {
-            let is_date =
-                parse::parse_datetime(text, DateRules::of(ctx.sql_mode)).is_some_and(|p| !p.truncated);
+            let is_date = parse::parse_datetime(text, DateRules::from_sql_mode(ctx.sql_mode))
+                .is_some_and(|p| !p.truncated);
             let is_value = match to.tp {
                 MysqlType::Date => is_date,
                 MysqlType::Time => {

@@ -2,7 +2,7 @@
 //!
 //! PCRE2 has no sets of sets: they become alternatives and look-aheads, each matching one character.
 
-use super::syntax::{DEPTH_MAX, Refusal, Translation, push_literal};
+use super::syntax::{DEPTH_MAX, RegexError, Translator, push_literal};
 use crate::error::Result;
 
 /// A union of set items: those that fit in one PCRE2 bracket expression, and those that need a separate
@@ -30,25 +30,25 @@ impl Union {
 
 /// The set operation that combines a union with the preceding ones.
 #[derive(Clone, Copy)]
-enum Operator {
+enum SetOperator {
     And,
     Minus,
 }
 
-impl Translation {
+impl Translator {
     /// Translates a bracket expression whose `[` has been consumed.
     pub(crate) fn set(&mut self, depth: usize) -> Result<String> {
         if depth >= DEPTH_MAX {
-            return Err(Refusal::TooBig.into());
+            return Err(RegexError::TooBig.into());
         }
-        let negated = self.takes("^");
-        let mut before: Option<(String, Operator)> = None;
+        let negated = self.eat("^");
+        let mut before: Option<(String, SetOperator)> = None;
         let mut union = Union::default();
         // The preceding single character, which may start a range.
         let mut from: Option<char> = None;
         let mut first = true;
         loop {
-            let c = self.take().ok_or(Refusal::UnclosedBracket)?;
+            let c = self.next_char().ok_or(RegexError::UnclosedBracket)?;
             let mut single = None;
             match c {
                 ']' if !first => break,
@@ -61,15 +61,15 @@ impl Translation {
                     union.others.push(inner);
                 }
                 '&' | '-' if !first && self.peek() == Some(c) => {
-                    self.at += 1;
-                    let whole = combined(before.take(), std::mem::take(&mut union).pattern());
-                    before = Some((whole, if c == '&' { Operator::And } else { Operator::Minus }));
+                    self.pos += 1;
+                    let merged = combined(before.take(), std::mem::take(&mut union).pattern());
+                    before = Some((merged, if c == '&' { SetOperator::And } else { SetOperator::Minus }));
                 }
                 '-' if from.is_some() && !matches!(self.peek(), None | Some(']' | '[')) => {
                     self.range(from, &mut union.plain)?;
                 }
                 '\\' => {
-                    let c = self.take().ok_or(Refusal::BadEscape)?;
+                    let c = self.next_char().ok_or(RegexError::BadEscape)?;
                     match self.class_escape(c)? {
                         Some(class) => union.plain.push_str(&class),
                         None => single = Some(self.escaped_char(c)?),
@@ -85,20 +85,20 @@ impl Translation {
         if negated && before.is_none() && union.others.is_empty() {
             return Ok(format!("[^{}]", union.plain));
         }
-        let whole = combined(before, union.pattern());
-        Ok(if negated { format!("(?:(?!{whole})(?s:.))") } else { whole })
+        let merged = combined(before, union.pattern());
+        Ok(if negated { format!("(?:(?!{merged})(?s:.))") } else { merged })
     }
 
     fn closes_posix(&self) -> bool {
-        self.chars[self.at..].windows(2).any(|two| two == [':', ']'])
+        self.chars[self.pos..].windows(2).any(|two| two == [':', ']'])
     }
 
     /// Translates the end of a range whose `-` has been consumed. If a class follows, the `-` is a literal.
     fn range(&mut self, from: Option<char>, out: &mut String) -> Result<()> {
-        let c = self.take().ok_or(Refusal::UnclosedBracket)?;
+        let c = self.next_char().ok_or(RegexError::UnclosedBracket)?;
         let to = match c {
             '\\' => {
-                let c = self.take().ok_or(Refusal::BadEscape)?;
+                let c = self.next_char().ok_or(RegexError::BadEscape)?;
                 if let Some(class) = self.class_escape(c)? {
                     out.push_str(&format!("\\-{class}"));
                     return Ok(());
@@ -108,7 +108,7 @@ impl Translation {
             c => c,
         };
         if from.is_some_and(|from| from > to) {
-            return Err(Refusal::BadRange.into());
+            return Err(RegexError::BadRange.into());
         }
         out.push('-');
         push_literal(out, to);
@@ -117,9 +117,9 @@ impl Translation {
 
     /// Translates `[:name:]` after its `[` has been consumed.
     fn posix_class(&mut self) -> Result<String> {
-        let rest: String = self.chars[self.at + 1..].iter().collect();
+        let rest: String = self.chars[self.pos + 1..].iter().collect();
         let name = rest.split(":]").next().unwrap_or_default();
-        self.at += 1 + name.chars().count() + 2;
+        self.pos += 1 + name.chars().count() + 2;
         let (negated, name) = name.strip_prefix('^').map_or((false, name), |name| (true, name));
         let class = match name.to_ascii_lowercase().as_str() {
             "alpha" => r"\p{L}\p{Nl}",
@@ -138,16 +138,16 @@ impl Translation {
             "graph" => return Ok(r"[^\s\p{Cc}\p{Cn}]".to_string()),
             "print" if negated => return Ok(r"[\p{Cc}\p{Cn}\p{Zl}\p{Zp}]".to_string()),
             "print" => return Ok(r"[^\p{Cc}\p{Cn}\p{Zl}\p{Zp}]".to_string()),
-            _ => return Err(Refusal::IllegalArgument.into()),
+            _ => return Err(RegexError::IllegalArgument.into()),
         };
         Ok(if negated { format!("[^{class}]") } else { format!("[{class}]") })
     }
 }
 
-fn combined(before: Option<(String, Operator)>, next: String) -> String {
+fn combined(before: Option<(String, SetOperator)>, next: String) -> String {
     match before {
         None => next,
-        Some((before, Operator::And)) => format!("(?:(?={next}){before})"),
-        Some((before, Operator::Minus)) => format!("(?:(?!{next}){before})"),
+        Some((before, SetOperator::And)) => format!("(?:(?={next}){before})"),
+        Some((before, SetOperator::Minus)) => format!("(?:(?!{next}){before})"),
     }
 }

@@ -8,32 +8,32 @@ use std::sync::Arc;
 
 use pcre2::bytes::{CaptureLocations, Regex, RegexBuilder};
 
-use self::syntax::{Options, Refusal, translate};
-use super::registry::{Arg, Entry, ret};
+use self::syntax::{RegexError, RegexOptions, translate};
+use super::registry::{Arg, FunctionEntry, ret};
 use super::string::{int, text};
 use crate::error::{Error, Result};
-use crate::expr::{Function, Scope};
+use crate::expr::{CallContext, ScalarFunction};
 use crate::types::Datum;
 
-pub(super) const ENTRIES: &[Entry] = &[
-    Entry::fixed(Function::strict("regexp", like), 2, 2, &[Arg::Str], ret::boolean),
-    Entry::fixed(Function::strict("regexp_like", like), 2, 3, &[Arg::Str], ret::boolean),
-    Entry::fixed(
-        Function::strict("regexp_instr", instr),
+pub(super) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(ScalarFunction::strict("regexp", like), 2, 2, &[Arg::Str], ret::boolean),
+    FunctionEntry::fixed(ScalarFunction::strict("regexp_like", like), 2, 3, &[Arg::Str], ret::boolean),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("regexp_instr", instr),
         2,
         6,
         &[Arg::Str, Arg::Str, Arg::Int, Arg::Int, Arg::Int, Arg::Str],
         ret::int,
     ),
-    Entry::fixed(
-        Function::strict("regexp_substr", substr),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("regexp_substr", substr),
         2,
         5,
         &[Arg::Str, Arg::Str, Arg::Int, Arg::Int, Arg::Str],
         ret::string,
     ),
-    Entry::fixed(
-        Function::strict("regexp_replace", replace),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("regexp_replace", replace),
         3,
         6,
         &[Arg::Str, Arg::Str, Arg::Str, Arg::Int, Arg::Int, Arg::Str],
@@ -46,60 +46,61 @@ const CACHE_ENTRIES_MAX: usize = 64;
 const LIMITS: &str = "(*LIMIT_MATCH=5000000)(*LIMIT_HEAP=16384)";
 const JIT_STACK_BYTES_MAX: usize = 1 << 20;
 /// PCRE2 error codes for an exceeded memory limit.
-const NO_MORE_MEMORY: [i32; 3] = [-46, -48, -63];
+const MEMORY_LIMIT_ERRORS: [i32; 3] = [-46, -48, -63];
 
 /// Cache key: a pattern and its compilation options.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Key {
+struct PatternKey {
     pattern: String,
     insensitive: bool,
-    options: Options,
+    options: RegexOptions,
 }
 
 thread_local! {
     /// LRU cache of compiled patterns, most recently used last.
-    static CACHE: RefCell<Vec<(Key, Arc<Regex>)>> = const { RefCell::new(Vec::new()) };
+    static CACHE: RefCell<Vec<(PatternKey, Arc<Regex>)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Maps a PCRE2 match error to a MySQL error.
-fn given_up(error: pcre2::Error) -> Error {
-    if NO_MORE_MEMORY.contains(&error.code()) { Refusal::StackOverflow } else { Refusal::Timeout }.into()
+fn match_error(error: pcre2::Error) -> Error {
+    if MEMORY_LIMIT_ERRORS.contains(&error.code()) { RegexError::StackOverflow } else { RegexError::Timeout }
+        .into()
 }
 
 /// Maps a PCRE2 compilation error, for a pattern that passed the ICU syntax check, to a MySQL error.
-fn refusal(error: &pcre2::Error) -> Error {
+fn compile_error(error: &pcre2::Error) -> Error {
     match error.code() {
         // Errors about the length of a lookbehind assertion.
-        125 | 136 | 187 => Refusal::UnboundedLookBehind,
-        115 => Refusal::BadBackReference,
-        120 | 186 | 202 => Refusal::TooBig,
-        _ => Refusal::IllegalArgument,
+        125 | 136 | 187 => RegexError::UnboundedLookBehind,
+        115 => RegexError::BadBackReference,
+        120 | 186 | 202 => RegexError::TooBig,
+        _ => RegexError::IllegalArgument,
     }
     .into()
 }
 
 /// Compiles a pattern with MySQL's `match_type` flags: `c`, `i`, `m`, `n` and `u`.
-fn compile(scope: &Scope<'_>, pattern: &str, match_type: &str) -> Result<Arc<Regex>> {
+fn compile(scope: &CallContext<'_>, pattern: &str, match_type: &str) -> Result<Arc<Regex>> {
     if pattern.is_empty() {
-        return Err(Refusal::IllegalArgument.into());
+        return Err(RegexError::IllegalArgument.into());
     }
     let mut insensitive = !scope.collation().is_case_sensitive();
-    let mut options = Options::default();
+    let mut options = RegexOptions::default();
     for flag in match_type.chars() {
         match flag {
             'c' => insensitive = false,
             'i' => insensitive = true,
-            'm' => options.lines = true,
+            'm' => options.multiline = true,
             'n' => options.dot_all = true,
             'u' => options.unix_lines = true,
             _ => return Err(Error::WrongArguments { function: scope.call.func.name.to_string() }),
         }
     }
     CACHE.with_borrow_mut(|cache| {
-        let is_known = |(key, _): &(Key, Arc<Regex>)| {
+        let is_cached = |(key, _): &(PatternKey, Arc<Regex>)| {
             key.pattern == pattern && key.insensitive == insensitive && key.options == options
         };
-        if let Some(at) = cache.iter().position(is_known) {
+        if let Some(at) = cache.iter().position(is_cached) {
             let hit = cache.remove(at);
             let regex = hit.1.clone();
             cache.push(hit);
@@ -112,22 +113,22 @@ fn compile(scope: &Scope<'_>, pattern: &str, match_type: &str) -> Result<Arc<Reg
             .jit_if_available(true)
             .max_jit_stack_size(Some(JIT_STACK_BYTES_MAX))
             .build(&format!("{LIMITS}{}", translate(pattern, options)?));
-        let regex = Arc::new(built.map_err(|error| refusal(&error))?);
+        let regex = Arc::new(built.map_err(|error| compile_error(&error))?);
         if cache.len() == CACHE_ENTRIES_MAX {
             cache.remove(0);
         }
-        cache.push((Key { pattern: pattern.to_string(), insensitive, options }, regex.clone()));
+        cache.push((PatternKey { pattern: pattern.to_string(), insensitive, options }, regex.clone()));
         Ok(regex)
     })
 }
 
-fn regex_of(scope: &Scope<'_>, args: &[Datum], match_type: usize) -> Result<Arc<Regex>> {
+fn regex_of(scope: &CallContext<'_>, args: &[Datum], match_type: usize) -> Result<Arc<Regex>> {
     compile(scope, text(&args[1]), args.get(match_type).map_or("", text))
 }
 
-fn like(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn like(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let regex = regex_of(scope, args, 2)?;
-    Ok(Datum::Int(i64::from(regex.is_match(text(&args[0]).as_bytes()).map_err(given_up)?)))
+    Ok(Datum::Int(i64::from(regex.is_match(text(&args[0]).as_bytes()).map_err(match_error)?)))
 }
 
 /// Converts a 1-based character position to a byte offset. The end of the string is a valid position.
@@ -148,43 +149,43 @@ fn occurrence(value: Option<&Datum>) -> usize {
 }
 
 /// A match and its capture groups, as byte ranges of the subject.
-struct Found<'t> {
+struct RegexMatch<'t> {
     subject: &'t str,
-    whole: (usize, usize),
+    span: (usize, usize),
     groups: CaptureLocations,
 }
 
-impl<'t> Found<'t> {
+impl<'t> RegexMatch<'t> {
     fn group(&self, number: usize) -> &'t str {
         self.groups.get(number).and_then(|(start, end)| self.subject.get(start..end)).unwrap_or_default()
     }
 }
 
 /// Iterates over the matches from byte offset `from`. Lookbehind can see the text before that offset.
-fn matches<'t>(regex: &Regex, subject: &'t str, from: usize) -> impl Iterator<Item = Result<Found<'t>>> {
+fn matches<'t>(regex: &Regex, subject: &'t str, from: usize) -> impl Iterator<Item = Result<RegexMatch<'t>>> {
     let mut next = Some(from);
     std::iter::from_fn(move || {
         let mut groups = regex.capture_locations();
         match regex.captures_read_at(&mut groups, subject.as_bytes(), next?) {
             Err(error) => {
                 next = None;
-                Some(Err(given_up(error)))
+                Some(Err(match_error(error)))
             }
             Ok(found) => {
                 let found = found?;
-                let whole = (found.start(), found.end());
+                let span = (found.start(), found.end());
                 // After an empty match, advance by one character.
-                next = match whole.1 > whole.0 {
-                    true => Some(whole.1),
-                    false => subject[whole.1..].chars().next().map(|c| whole.1 + c.len_utf8()),
+                next = match span.1 > span.0 {
+                    true => Some(span.1),
+                    false => subject[span.1..].chars().next().map(|c| span.1 + c.len_utf8()),
                 };
-                Some(Ok(Found { subject, whole, groups }))
+                Some(Ok(RegexMatch { subject, span, groups }))
             }
         }
     })
 }
 
-fn instr(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn instr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let regex = regex_of(scope, args, 5)?;
     let subject = text(&args[0]);
     let from = offset(subject, args.get(2))?;
@@ -201,11 +202,11 @@ fn instr(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     };
     // Unlike the other REGEXP functions, this one treats the start position as the beginning of the string.
     let hit = matches(&regex, &subject[from..], 0).nth(occurrence(args.get(3)) - 1).transpose()?;
-    let at = hit.map(|found| from + if after { found.whole.1 } else { found.whole.0 });
+    let at = hit.map(|found| from + if after { found.span.1 } else { found.span.0 });
     Ok(Datum::Int(at.map_or(0, |at| subject[..at].chars().count() as i64 + 1)))
 }
 
-fn substr(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn substr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let regex = regex_of(scope, args, 4)?;
     let subject = text(&args[0]);
     if args.get(2).is_some_and(|position| int(position) < 1) {
@@ -216,12 +217,12 @@ fn substr(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(hit.map_or(Datum::Null, |found| super::string::output(scope, found.group(0).as_bytes().to_vec())))
 }
 
-fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let regex = regex_of(scope, args, 5)?;
-    let (subject, with) = (text(&args[0]), text(&args[2]));
+    let (subject, replacement) = (text(&args[0]), text(&args[2]));
     let from = offset(subject, args.get(3))?;
     // A negative occurrence means the first.
-    let wanted = args.get(4).map_or(0, |wanted| if int(wanted) < 0 { 1 } else { int(wanted) });
+    let target_occurrence = args.get(4).map_or(0, |wanted| if int(wanted) < 0 { 1 } else { int(wanted) });
     let mut out = String::with_capacity(subject.len());
     let mut last = 0;
     if subject.is_empty() {
@@ -229,17 +230,17 @@ fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }
     for (i, found) in matches(&regex, subject, from).enumerate() {
         let found = found?;
-        if wanted > 0 && i as i64 + 1 != wanted {
+        if target_occurrence > 0 && i as i64 + 1 != target_occurrence {
             continue;
         }
-        out.push_str(&subject[last..found.whole.0]);
-        expand(with, &regex, &found, &mut out)?;
-        last = found.whole.1;
+        out.push_str(&subject[last..found.span.0]);
+        expand(replacement, &regex, &found, &mut out)?;
+        last = found.span.1;
         if out.len() as u64 > scope.ctx.max_allowed_packet {
             let message = "The result string is larger than the result buffer.".to_string();
             return Err(Error::Regexp { code: 3684, message });
         }
-        if wanted > 0 {
+        if target_occurrence > 0 {
             break;
         }
     }
@@ -249,11 +250,11 @@ fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// Appends the replacement for a match. `$1` and `${name}` refer to groups, and a backslash escapes the next
 /// character.
-fn expand(with: &str, regex: &Regex, found: &Found<'_>, out: &mut String) -> Result<()> {
+fn expand(replacement: &str, regex: &Regex, found: &RegexMatch<'_>, out: &mut String) -> Result<()> {
     let count = regex.captures_len();
     let bad_name =
         || Error::Regexp { code: 3887, message: "A capture group has an invalid name.".to_string() };
-    let mut chars = with.chars().peekable();
+    let mut chars = replacement.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
             '\\' => out.extend(chars.next()),
@@ -262,8 +263,8 @@ fn expand(with: &str, regex: &Regex, found: &Found<'_>, out: &mut String) -> Res
                     Some('{') => {
                         let name: String = chars.by_ref().take_while(|c| *c != '}').collect();
                         let names = regex.capture_names();
-                        let place = names.iter().position(|known| known.as_deref() == Some(&name));
-                        place.or_else(|| name.parse().ok()).ok_or_else(bad_name)?
+                        let index = names.iter().position(|group_name| group_name.as_deref() == Some(&name));
+                        index.or_else(|| name.parse().ok()).ok_or_else(bad_name)?
                     }
                     Some(digit @ '0'..='9') => {
                         let mut number = digit as usize - '0' as usize;

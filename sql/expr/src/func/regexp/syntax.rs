@@ -7,9 +7,9 @@ use crate::error::{Error, Result};
 
 /// Match options of a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Options {
+pub struct RegexOptions {
     /// `^` and `$` match at line boundaries.
-    pub lines: bool,
+    pub multiline: bool,
     /// `.` matches line terminators.
     pub dot_all: bool,
     /// Only `\n` ends a line.
@@ -21,7 +21,7 @@ pub(crate) const DEPTH_MAX: usize = 250;
 
 /// A regular expression error, corresponding to MySQL errors 3685 to 3700.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RegexError {
     IllegalArgument,
     Syntax { at: usize },
     BadEscape,
@@ -38,10 +38,10 @@ pub enum Refusal {
     TooBig,
 }
 
-impl From<Refusal> for Error {
-    fn from(refusal: Refusal) -> Error {
-        use Refusal as R;
-        let (code, message) = match refusal {
+impl From<RegexError> for Error {
+    fn from(error: RegexError) -> Error {
+        use RegexError as R;
+        let (code, message) = match error {
             R::IllegalArgument => (3685, "Illegal argument to a regular expression."),
             R::Syntax { at } => {
                 let message = format!("Syntax error in regular expression on line 1, character {}.", at + 1);
@@ -74,7 +74,7 @@ impl From<Refusal> for Error {
 /// Flags that inline modifiers can change within a pattern.
 #[derive(Debug, Clone, Copy)]
 struct Flags {
-    lines: bool,
+    multiline: bool,
     dot_all: bool,
     unix_lines: bool,
     free_spacing: bool,
@@ -87,9 +87,9 @@ struct Group {
     look_behind: bool,
 }
 
-pub(crate) struct Translation {
+pub(crate) struct Translator {
     pub(crate) chars: Vec<char>,
-    pub(crate) at: usize,
+    pub(crate) pos: usize,
     pub(crate) out: String,
     flags: Flags,
     groups: Vec<Group>,
@@ -104,25 +104,25 @@ pub(crate) struct Translation {
 /// # Errors
 ///
 /// Returns `Error::Regexp` with MySQL's error number if the pattern is invalid or unsupported.
-pub fn translate(pattern: &str, options: Options) -> Result<String> {
+pub fn translate(pattern: &str, options: RegexOptions) -> Result<String> {
     let chars: Vec<char> = pattern.chars().collect();
-    let Options { lines, dot_all, unix_lines } = options;
-    let mut translation = Translation {
+    let RegexOptions { multiline: lines, dot_all, unix_lines } = options;
+    let mut translator = Translator {
         captures: count_captures(&chars),
         chars,
-        at: 0,
+        pos: 0,
         out: String::with_capacity(pattern.len() + 16),
-        flags: Flags { lines, dot_all, unix_lines, free_spacing: false },
+        flags: Flags { multiline: lines, dot_all, unix_lines, free_spacing: false },
         groups: Vec::new(),
         can_repeat: false,
     };
-    while let Some(c) = translation.take() {
-        translation.item(c)?;
+    while let Some(c) = translator.next_char() {
+        translator.item(c)?;
     }
-    if translation.groups.is_empty() {
-        Ok(translation.out)
+    if translator.groups.is_empty() {
+        Ok(translator.out)
     } else {
-        Err(Refusal::MismatchedParenthesis.into())
+        Err(RegexError::MismatchedParenthesis.into())
     }
 }
 
@@ -146,25 +146,25 @@ fn count_captures(chars: &[char]) -> usize {
     count
 }
 
-impl Translation {
+impl Translator {
     pub(crate) fn peek(&self) -> Option<char> {
-        self.chars.get(self.at).copied()
+        self.chars.get(self.pos).copied()
     }
 
-    pub(crate) fn take(&mut self) -> Option<char> {
+    pub(crate) fn next_char(&mut self) -> Option<char> {
         let c = self.peek()?;
-        self.at += 1;
+        self.pos += 1;
         Some(c)
     }
 
-    pub(crate) fn takes(&mut self, text: &str) -> bool {
-        let found = text.chars().enumerate().all(|(i, c)| self.chars.get(self.at + i) == Some(&c));
-        self.at += if found { text.chars().count() } else { 0 };
+    pub(crate) fn eat(&mut self, text: &str) -> bool {
+        let found = text.chars().enumerate().all(|(i, c)| self.chars.get(self.pos + i) == Some(&c));
+        self.pos += if found { text.chars().count() } else { 0 };
         found
     }
 
-    fn syntax(&self) -> Error {
-        Refusal::Syntax { at: self.at.saturating_sub(1) }.into()
+    fn syntax_error(&self) -> Error {
+        RegexError::Syntax { at: self.pos.saturating_sub(1) }.into()
     }
 
     fn atom(&mut self, text: &str) {
@@ -185,7 +185,7 @@ impl Translation {
     fn item(&mut self, c: char) -> Result<()> {
         match c {
             c if self.flags.free_spacing && c.is_whitespace() => {}
-            '#' if self.flags.free_spacing => while !matches!(self.take(), None | Some('\n')) {},
+            '#' if self.flags.free_spacing => while !matches!(self.next_char(), None | Some('\n')) {},
             '\\' => self.escape()?,
             '[' => {
                 let set = self.set(0)?;
@@ -193,7 +193,7 @@ impl Translation {
             }
             '(' => self.open()?,
             ')' => {
-                let group = self.groups.pop().ok_or(Refusal::MismatchedParenthesis)?;
+                let group = self.groups.pop().ok_or(RegexError::MismatchedParenthesis)?;
                 self.out.push(')');
                 (self.flags, self.can_repeat) = (group.flags, group.can_repeat);
             }
@@ -201,19 +201,19 @@ impl Translation {
             '.' if self.flags.dot_all => self.atom("(?s:.)"),
             '.' if self.flags.unix_lines => self.atom(r"[^\n]"),
             '.' => self.atom(r"[^\v]"),
-            '^' if self.flags.lines => self.atom("(?m:^)"),
+            '^' if self.flags.multiline => self.atom("(?m:^)"),
             '^' => self.atom(r"(?:\A)"),
-            '$' if self.flags.lines => self.assertion("(?m:$)"),
+            '$' if self.flags.multiline => self.assertion("(?m:$)"),
             '$' => self.end_of_text(),
             '*' | '+' | '?' => {
                 if !self.can_repeat {
-                    return Err(self.syntax());
+                    return Err(self.syntax_error());
                 }
                 self.out.push(c);
-                self.repeated(c != '?')?;
+                self.quantifier_suffix(c != '?')?;
             }
             '{' => self.interval()?,
-            '}' => return Err(self.syntax()),
+            '}' => return Err(self.syntax_error()),
             c => self.literal(c),
         }
         Ok(())
@@ -225,51 +225,51 @@ impl Translation {
     }
 
     /// Handles the optional lazy or possessive suffix of a quantifier.
-    fn repeated(&mut self, unbounded: bool) -> Result<()> {
+    fn quantifier_suffix(&mut self, unbounded: bool) -> Result<()> {
         if unbounded && self.groups.iter().any(|group| group.look_behind) {
-            return Err(Refusal::UnboundedLookBehind.into());
+            return Err(RegexError::UnboundedLookBehind.into());
         }
         if let Some(c @ ('?' | '+')) = self.peek() {
             self.out.push(c);
-            self.at += 1;
+            self.pos += 1;
         }
         self.can_repeat = false;
         Ok(())
     }
 
     fn number(&mut self) -> Option<u32> {
-        let from = self.at;
+        let from = self.pos;
         while self.peek().is_some_and(|c| c.is_ascii_digit()) {
-            self.at += 1;
+            self.pos += 1;
         }
-        self.chars[from..self.at].iter().collect::<String>().parse().ok()
+        self.chars[from..self.pos].iter().collect::<String>().parse().ok()
     }
 
     fn interval(&mut self) -> Result<()> {
         if !self.can_repeat {
-            return Err(self.syntax());
+            return Err(self.syntax_error());
         }
-        let min = self.number().ok_or(Refusal::BadInterval)?;
+        let min = self.number().ok_or(RegexError::BadInterval)?;
         let (mut max, mut bounded) = (min, true);
-        if self.takes(",") {
+        if self.eat(",") {
             match self.number() {
                 Some(number) => max = number,
                 None => bounded = false,
             }
         }
-        if !self.takes("}") {
-            return Err(Refusal::BadInterval.into());
+        if !self.eat("}") {
+            return Err(RegexError::BadInterval.into());
         }
         if bounded && max < min {
-            return Err(Refusal::MaxBelowMin.into());
+            return Err(RegexError::MaxBelowMin.into());
         }
         self.out.push_str(&if bounded { format!("{{{min},{max}}}") } else { format!("{{{min},}}") });
-        self.repeated(!bounded)
+        self.quantifier_suffix(!bounded)
     }
 
     fn push_group(&mut self, text: &str, can_repeat: bool, look_behind: bool) -> Result<()> {
         if self.groups.len() >= DEPTH_MAX {
-            return Err(Refusal::TooBig.into());
+            return Err(RegexError::TooBig.into());
         }
         self.groups.push(Group { flags: self.flags, can_repeat, look_behind });
         self.assertion(text);
@@ -277,48 +277,48 @@ impl Translation {
     }
 
     fn open(&mut self) -> Result<()> {
-        if !self.takes("?") {
+        if !self.eat("?") {
             return self.push_group("(", true, false);
         }
         for text in ["?<=", "?<!"] {
-            if self.takes(&text[1..]) {
+            if self.eat(&text[1..]) {
                 return self.push_group(&format!("({text}"), false, true);
             }
         }
         for text in ["=", "!"] {
-            if self.takes(text) {
+            if self.eat(text) {
                 return self.push_group(&format!("(?{text}"), false, false);
             }
         }
         for text in [":", ">"] {
-            if self.takes(text) {
+            if self.eat(text) {
                 return self.push_group(&format!("(?{text}"), true, false);
             }
         }
-        match self.take() {
+        match self.next_char() {
             Some('#') => {
-                while let Some(c) = self.take() {
+                while let Some(c) = self.next_char() {
                     if c == ')' {
                         return Ok(());
                     }
                 }
-                Err(Refusal::MismatchedParenthesis.into())
+                Err(RegexError::MismatchedParenthesis.into())
             }
             Some('<') => {
-                let from = self.at;
+                let from = self.pos;
                 while self.peek().is_some_and(|c| c.is_ascii_alphanumeric()) {
-                    self.at += 1;
+                    self.pos += 1;
                 }
-                let name: String = self.chars[from..self.at].iter().collect();
-                if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) || !self.takes(">") {
-                    return Err(self.syntax());
+                let name: String = self.chars[from..self.pos].iter().collect();
+                if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) || !self.eat(">") {
+                    return Err(self.syntax_error());
                 }
                 self.push_group(&format!("(?<{name}>"), true, false)
             }
-            Some('{' | '(') => Err(Refusal::NotImplemented.into()),
+            Some('{' | '(') => Err(RegexError::NotImplemented.into()),
             Some(c @ ('i' | 'm' | 's' | 'x' | 'w' | 'u' | '-')) => self.inline_flags(c),
-            None => Err(Refusal::MismatchedParenthesis.into()),
-            Some(_) => Err(self.syntax()),
+            None => Err(RegexError::MismatchedParenthesis.into()),
+            Some(_) => Err(self.syntax_error()),
         }
     }
 
@@ -330,15 +330,15 @@ impl Translation {
             match next {
                 Some('-') => on = false,
                 Some('i') => insensitive = Some(on),
-                Some('m') => flags.lines = on,
+                Some('m') => flags.multiline = on,
                 Some('s') => flags.dot_all = on,
                 Some('x') => flags.free_spacing = on,
                 Some('u') => flags.unix_lines = on,
-                Some('w') => return Err(Refusal::NotImplemented.into()),
+                Some('w') => return Err(RegexError::NotImplemented.into()),
                 Some(':' | ')') => break,
-                _ => return Err(self.syntax()),
+                _ => return Err(self.syntax_error()),
             }
-            next = self.take();
+            next = self.next_char();
         }
         let letters = match insensitive {
             None => "",
@@ -355,21 +355,21 @@ impl Translation {
     }
 
     fn escape(&mut self) -> Result<()> {
-        let c = self.take().ok_or(Refusal::BadEscape)?;
+        let c = self.next_char().ok_or(RegexError::BadEscape)?;
         match c {
             'Q' => {
-                while self.at < self.chars.len() && !self.takes(r"\E") {
-                    let c = self.chars[self.at];
-                    self.at += 1;
+                while self.pos < self.chars.len() && !self.eat(r"\E") {
+                    let c = self.chars[self.pos];
+                    self.pos += 1;
                     self.literal(c);
                 }
             }
             'b' | 'B' | 'A' | 'z' | 'G' => self.assertion(&format!("\\{c}")),
             'Z' => self.end_of_text(),
             'R' | 'X' => self.atom(&format!("\\{c}")),
-            'k' if self.takes("<") => {
-                let name: String = self.chars[self.at..].iter().take_while(|c| **c != '>').collect();
-                self.at += name.chars().count() + 1;
+            'k' if self.eat("<") => {
+                let name: String = self.chars[self.pos..].iter().take_while(|c| **c != '>').collect();
+                self.pos += name.chars().count() + 1;
                 self.atom(&format!(r"\k<{name}>"));
             }
             '1'..='9' => {
@@ -380,10 +380,10 @@ impl Translation {
                         break;
                     }
                     group = longer;
-                    self.at += 1;
+                    self.pos += 1;
                 }
                 if group > self.captures {
-                    return Err(Refusal::BadBackReference.into());
+                    return Err(RegexError::BadBackReference.into());
                 }
                 self.atom(&format!(r"\g{{{group}}}"));
             }
@@ -404,13 +404,13 @@ impl Translation {
         match c {
             'd' | 'D' | 'w' | 'W' | 's' | 'S' | 'h' | 'H' | 'v' | 'V' => Ok(Some(format!("\\{c}"))),
             'p' | 'P' => {
-                if !self.takes("{") {
-                    return Err(Refusal::BadEscape.into());
+                if !self.eat("{") {
+                    return Err(RegexError::BadEscape.into());
                 }
-                let name: String = self.chars[self.at..].iter().take_while(|c| **c != '}').collect();
-                self.at += name.chars().count();
-                if !self.takes("}") {
-                    return Err(Refusal::BadEscape.into());
+                let name: String = self.chars[self.pos..].iter().take_while(|c| **c != '}').collect();
+                self.pos += name.chars().count();
+                if !self.eat("}") {
+                    return Err(RegexError::BadEscape.into());
                 }
                 Ok(Some(format!("\\{c}{{{name}}}")))
             }
@@ -427,22 +427,22 @@ impl Translation {
             'n' => 0x0A,
             'r' => 0x0D,
             't' => 0x09,
-            'c' => self.take().ok_or(Refusal::BadEscape)? as u32 & 0x1F,
+            'c' => self.next_char().ok_or(RegexError::BadEscape)? as u32 & 0x1F,
             '0' => self.digits(8, 1, 3)?,
             'u' => self.digits(16, 4, 4)?,
             'U' => self.digits(16, 8, 8)?,
-            'x' if self.takes("{") => {
+            'x' if self.eat("{") => {
                 let code = self.digits(16, 1, 6)?;
-                if !self.takes("}") {
-                    return Err(Refusal::BadEscape.into());
+                if !self.eat("}") {
+                    return Err(RegexError::BadEscape.into());
                 }
                 code
             }
             'x' => self.digits(16, 1, 2)?,
-            'N' => return Err(Refusal::BadEscape.into()),
+            'N' => return Err(RegexError::BadEscape.into()),
             other => other as u32,
         };
-        char::from_u32(code).ok_or_else(|| Refusal::BadEscape.into())
+        char::from_u32(code).ok_or_else(|| RegexError::BadEscape.into())
     }
 
     fn digits(&mut self, radix: u32, min: usize, max: usize) -> Result<u32> {
@@ -450,9 +450,9 @@ impl Translation {
         while let Some(digit) = self.peek().filter(|_| count < max).and_then(|c| c.to_digit(radix)) {
             code = code * radix + digit;
             count += 1;
-            self.at += 1;
+            self.pos += 1;
         }
-        if count < min { Err(Refusal::BadEscape.into()) } else { Ok(code) }
+        if count < min { Err(RegexError::BadEscape.into()) } else { Ok(code) }
     }
 }
 
@@ -468,14 +468,15 @@ mod tests {
     use super::*;
 
     fn matches(pattern: &str, text: &str) -> bool {
-        let translated = translate(pattern, Options::default()).unwrap_or_else(|e| panic!("{pattern}: {e}"));
+        let translated =
+            translate(pattern, RegexOptions::default()).unwrap_or_else(|e| panic!("{pattern}: {e}"));
         let regex = pcre2::bytes::RegexBuilder::new().utf(true).ucp(true).build(&translated);
         let regex = regex.unwrap_or_else(|e| panic!("{pattern}: {e}"));
         regex.is_match(text.as_bytes()).expect("no limit is reached")
     }
 
     #[test]
-    fn icu_syntax_is_understood() {
+    fn translates_icu_syntax() {
         for (pattern, text) in [
             ("a[]]b", "a]b"),
             ("[a-[:digit:]]", "-"),
@@ -509,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_icus() {
+    fn errors_match_icu() {
         for (pattern, code) in [
             ("a**", 3688),
             ("(?=a)*", 3688),
@@ -527,7 +528,7 @@ mod tests {
             ("[b-a]", 3697),
             ("[[:foo:]]", 3685),
         ] {
-            let error = translate(pattern, Options::default()).expect_err(pattern);
+            let error = translate(pattern, RegexOptions::default()).expect_err(pattern);
             assert_eq!(error.code(), code, "{pattern}");
         }
     }

@@ -2,32 +2,32 @@
 
 use std::borrow::Cow;
 
-use super::{bytes, int, limited, output, text};
+use super::{bytes, int, output, output_within_limit, text};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::{Expr, Function, Scope};
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::registry;
-use crate::func::registry::{Arg, Entry, MANY, ret};
+use crate::func::registry::{Arg, FunctionEntry, VARIADIC, ret};
 use crate::types::field_type::Family;
 use crate::types::{Datum, FieldType, Locale};
 
-pub(crate) const ENTRIES: &[Entry] = &[
-    Entry::custom(Function::strict("hex", hex), 1, 1, resolve_hex),
-    Entry::fixed(Function::strict("unhex", unhex), 1, 1, &[Arg::Str], ret::binary),
-    Entry::custom(Function::strict("bin", conv), 1, 1, resolve_conv),
-    Entry::custom(Function::strict("oct", conv), 1, 1, resolve_conv),
-    Entry::custom(Function::strict("conv", conv), 3, 3, resolve_conv),
-    Entry::fixed(Function::strict("ascii", ascii), 1, 1, &[Arg::Str], ret::int),
-    Entry::fixed(Function::strict("ord", ord), 1, 1, &[Arg::Str], ret::int),
-    Entry::fixed(Function::with_nulls("char", char_of), 1, MANY, &[Arg::Int], ret::binary),
-    Entry::custom(Function::with_nulls("format", format), 2, 3, resolve_format),
-    Entry::fixed(Function::strict("to_base64", to_base64), 1, 1, &[Arg::Str], ret::text),
-    Entry::fixed(Function::strict("from_base64", from_base64), 1, 1, &[Arg::Str], ret::binary),
-    Entry::fixed(Function::with_nulls("quote", quote), 1, 1, &[Arg::Str], ret::string),
-    Entry::fixed(Function::strict("soundex", soundex), 1, 1, &[Arg::Str], ret::string),
+pub(crate) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::custom(ScalarFunction::strict("hex", hex), 1, 1, resolve_hex),
+    FunctionEntry::fixed(ScalarFunction::strict("unhex", unhex), 1, 1, &[Arg::Str], ret::binary),
+    FunctionEntry::custom(ScalarFunction::strict("bin", conv), 1, 1, resolve_conv),
+    FunctionEntry::custom(ScalarFunction::strict("oct", conv), 1, 1, resolve_conv),
+    FunctionEntry::custom(ScalarFunction::strict("conv", conv), 3, 3, resolve_conv),
+    FunctionEntry::fixed(ScalarFunction::strict("ascii", ascii), 1, 1, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(ScalarFunction::strict("ord", ord), 1, 1, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(ScalarFunction::with_nulls("char", char_of), 1, VARIADIC, &[Arg::Int], ret::binary),
+    FunctionEntry::custom(ScalarFunction::with_nulls("format", format), 2, 3, resolve_format),
+    FunctionEntry::fixed(ScalarFunction::strict("to_base64", to_base64), 1, 1, &[Arg::Str], ret::text),
+    FunctionEntry::fixed(ScalarFunction::strict("from_base64", from_base64), 1, 1, &[Arg::Str], ret::binary),
+    FunctionEntry::fixed(ScalarFunction::with_nulls("quote", quote), 1, 1, &[Arg::Str], ret::string),
+    FunctionEntry::fixed(ScalarFunction::strict("soundex", soundex), 1, 1, &[Arg::Str], ret::string),
 ];
 
-fn resolve_hex(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Result<Expr> {
+fn resolve_hex(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<Expr>) -> Result<Expr> {
     let arg = args.swap_remove(0);
     let arg = match arg.field_type().family() {
         Family::Int | Family::Decimal | Family::Double => registry::to_int(arg),
@@ -41,7 +41,7 @@ fn resolve_hex(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) ->
     Ok(entry.call(vec![arg], FieldType::varchar(flen, collation), collation))
 }
 
-fn hex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn hex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(match &args[0] {
         Datum::Int(v) => format!("{v:X}"),
         Datum::UInt(v) => format!("{v:X}"),
@@ -50,7 +50,7 @@ fn hex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }))
 }
 
-fn unhex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn unhex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let digits = bytes(&args[0]);
     let padded = if digits.len() % 2 == 1 { [b"0", digits].concat() } else { digits.to_vec() };
     hex::decode(padded).map_or_else(
@@ -71,7 +71,7 @@ fn in_base(mut value: u64, base: u64) -> String {
 }
 
 /// BIN and OCT are CONV from base 10.
-fn resolve_conv(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_conv(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let mut args = args.into_iter();
     let number = args.next().unwrap_or_else(Expr::null);
     // A hexadecimal literal is treated as a number.
@@ -87,7 +87,7 @@ fn resolve_conv(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Re
     Ok(entry.call(all, FieldType::varchar(64, collation), collation))
 }
 
-fn conv(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn conv(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (from, to) = (int(&args[1]), int(&args[2]));
     let in_range = |base: i64| (2..=36).contains(&base.abs());
     if !in_range(from) || !in_range(to) || bytes(&args[0]).is_empty() {
@@ -118,19 +118,19 @@ fn conv(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(in_base(value, to as u64)))
 }
 
-fn ascii(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn ascii(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(encoded(scope, args).first().map_or(0, |b| i64::from(*b))))
 }
 
 /// Returns the first argument encoded in its own character set.
-fn encoded<'a>(scope: &Scope<'_>, args: &'a [Datum]) -> Cow<'a, [u8]> {
+fn encoded<'a>(scope: &CallContext<'_>, args: &'a [Datum]) -> Cow<'a, [u8]> {
     match &args[0] {
         Datum::String(text) => scope.arg_type(0).collation.charset().encode(text),
         other => Cow::Borrowed(bytes(other)),
     }
 }
 
-fn ord(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn ord(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let first = match &args[0] {
         Datum::String(s) => {
             let first: String = s.chars().take(1).collect();
@@ -141,7 +141,7 @@ fn ord(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(first.iter().fold(0, |sum, b| sum << 8 | i64::from(*b))))
 }
 
-fn char_of(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn char_of(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mut out = Vec::new();
     for arg in args.iter().filter(|a| !a.is_null()) {
         let code = (int(arg) as u32).to_be_bytes();
@@ -151,7 +151,7 @@ fn char_of(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Bytes(out))
 }
 
-fn resolve_format(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_format(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let mut args = args.into_iter();
     let value = registry::to_number(args.next().unwrap_or_else(Expr::null));
     let digits = registry::to_int(args.next().unwrap_or_else(Expr::null));
@@ -172,10 +172,10 @@ fn shortest_fixed(value: f64, digits: u8) -> String {
     match rounded.parse::<f64>() {
         Ok(same) if same == value => {
             let shortest = value.to_string();
-            let written = shortest.split_once('.').map_or(0, |(_, fraction)| fraction.len());
-            let point = if written == 0 && digits > 0 { "." } else { "" };
-            let zeros = usize::from(digits).saturating_sub(written);
-            if written > usize::from(digits) {
+            let fraction_len = shortest.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+            let point = if fraction_len == 0 && digits > 0 { "." } else { "" };
+            let zeros = usize::from(digits).saturating_sub(fraction_len);
+            if fraction_len > usize::from(digits) {
                 rounded
             } else {
                 format!("{shortest}{point}{}", "0".repeat(zeros))
@@ -185,7 +185,7 @@ fn shortest_fixed(value: f64, digits: u8) -> String {
     }
 }
 
-fn format(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn format(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[..2].iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
@@ -193,12 +193,12 @@ fn format(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let locale = match args.get(2) {
         None => Locale::english(),
         Some(name) => {
-            let known = name.as_str().and_then(Locale::find);
-            if known.is_none() {
+            let locale = name.as_str().and_then(Locale::find);
+            if locale.is_none() {
                 let name = name.as_str().unwrap_or("NULL");
-                scope.ctx.warn(&Error::refused(1649, format!("Unknown locale: '{name}'")));
+                scope.ctx.warn(&Error::function(1649, format!("Unknown locale: '{name}'")));
             }
-            known.unwrap_or(Locale::english())
+            locale.unwrap_or(Locale::english())
         }
     };
     let plain = match &args[0] {
@@ -209,33 +209,33 @@ fn format(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         }
     };
     let (sign, plain) = plain.strip_prefix('-').map_or(("", plain.as_str()), |rest| ("-", rest));
-    let whole = locale.grouped(plain.split('.').next().unwrap_or_default());
+    let int_part = locale.grouped(plain.split('.').next().unwrap_or_default());
     let fraction = plain.split_once('.').map(|(_, fraction)| format!("{}{fraction}", locale.point));
-    Ok(Datum::String(format!("{sign}{whole}{}", fraction.unwrap_or_default())))
+    Ok(Datum::String(format!("{sign}{int_part}{}", fraction.unwrap_or_default())))
 }
 
-const BASE64_LINE: usize = 76;
+const BASE64_LINE_CHARS: usize = 76;
 
-fn to_base64(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn to_base64(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     use base64::Engine;
     let plain = encoded(scope, args);
     let digits = plain.len().div_ceil(3) * 4;
-    let breaks = digits.div_ceil(BASE64_LINE).saturating_sub(1);
-    limited(scope, "to_base64", digits + breaks, || {
+    let breaks = digits.div_ceil(BASE64_LINE_CHARS).saturating_sub(1);
+    output_within_limit(scope, "to_base64", digits + breaks, || {
         let encoded = base64::engine::general_purpose::STANDARD.encode(&plain);
-        let lines: Vec<&[u8]> = encoded.as_bytes().chunks(BASE64_LINE).collect();
+        let lines: Vec<&[u8]> = encoded.as_bytes().chunks(BASE64_LINE_CHARS).collect();
         lines.join(&b"\n"[..])
     })
 }
 
-fn from_base64(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn from_base64(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     use base64::Engine;
     let compact: Vec<u8> = bytes(&args[0]).iter().copied().filter(|b| !b.is_ascii_whitespace()).collect();
     let decoded = base64::engine::general_purpose::STANDARD.decode(compact);
     Ok(decoded.map_or(Datum::Null, Datum::Bytes))
 }
 
-fn quote(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn quote(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(output(scope, b"NULL".to_vec()));
     }
@@ -249,7 +249,7 @@ fn quote(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         }
     }
     out.push(b'\'');
-    limited(scope, "quote", out.len(), || out)
+    output_within_limit(scope, "quote", out.len(), || out)
 }
 
 fn soundex_code(c: char) -> Option<char> {
@@ -265,7 +265,7 @@ fn soundex_code(c: char) -> Option<char> {
 }
 
 /// MySQL's SOUNDEX: vowels are dropped before duplicates, and the code is not truncated to 4 characters.
-fn soundex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn soundex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mut letters = text(&args[0]).chars().filter(|c| c.is_alphabetic()).map(|c| c.to_ascii_uppercase());
     let Some(first) = letters.next() else { return Ok(output(scope, Vec::new())) };
     let mut out = String::from(first);

@@ -5,20 +5,25 @@ use std::sync::Arc;
 use arrow::array::{Array, Int64Array};
 
 use crate::error::{Error, Result};
-use crate::expr::eval::Value;
-use crate::expr::{Function, Scope};
-use crate::func::compare::Bytes;
-use crate::func::registry::{Arg, Entry, ret};
+use crate::expr::eval::EvalValue;
+use crate::expr::{CallContext, ScalarFunction};
+use crate::func::compare::ByteArrayView;
+use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::types::{Collation, Datum};
 
 /// Registry entries for LIKE.
-pub static ENTRIES: &[Entry] =
-    &[Entry::fixed(Function::strict("like", like).vectorized(vector), 2, 3, &[Arg::Str], ret::boolean)];
+pub static ENTRIES: &[FunctionEntry] = &[FunctionEntry::fixed(
+    ScalarFunction::strict("like", like).vectorized(vector),
+    2,
+    3,
+    &[Arg::Str],
+    ret::boolean,
+)];
 
 /// Minimum batch size for which prefiltering by a required substring pays off.
-const WORD_ROWS_MIN: usize = 256;
+const PREFILTER_ROWS_MIN: usize = 256;
 /// Number of leading pattern tokens searched for the required substring.
-const WORD_TOKENS_MAX: usize = 32;
+const PREFILTER_TOKENS_MAX: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Token {
@@ -120,17 +125,19 @@ impl Pattern {
 
     /// Returns the longest alphanumeric run of the pattern, in lower case. An ASCII string that does not
     /// contain it cannot match.
-    fn needed_word(&self) -> Vec<u8> {
+    fn required_substring(&self) -> Vec<u8> {
         if self.literal.is_some() || self.tokens.first() != Some(&Token::Many) {
             return Vec::new();
         }
-        let is_apart =
+        let differs_from_symbols =
             |c: char| (0..128u8).all(|b| b.is_ascii_alphanumeric() || !self.equal(c, char::from(b)));
         let letter = |token: &Token| match *token {
-            Token::Char(c) if c.is_ascii_alphanumeric() && is_apart(c) => c.to_ascii_lowercase() as u8,
+            Token::Char(c) if c.is_ascii_alphanumeric() && differs_from_symbols(c) => {
+                c.to_ascii_lowercase() as u8
+            }
             _ => 0,
         };
-        let letters: Vec<u8> = self.tokens.iter().take(WORD_TOKENS_MAX).map(letter).collect();
+        let letters: Vec<u8> = self.tokens.iter().take(PREFILTER_TOKENS_MAX).map(letter).collect();
         letters.split(|letter| *letter == 0).max_by_key(|word| word.len()).unwrap_or_default().to_vec()
     }
 
@@ -191,29 +198,29 @@ fn escape_of(value: Option<&Datum>) -> Result<Option<char>> {
     }
 }
 
-fn pattern_of(scope: &Scope<'_>, pattern: &Datum, escape: Option<&Datum>) -> Result<Pattern> {
+fn pattern_of(scope: &CallContext<'_>, pattern: &Datum, escape: Option<&Datum>) -> Result<Pattern> {
     Ok(Pattern::new(pattern.as_bytes().unwrap_or_default(), escape_of(escape)?, scope.collation()))
 }
 
-fn like(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn like(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let pattern = pattern_of(scope, &args[1], args.get(2))?;
     Ok(Datum::bool(pattern.matches(args[0].as_bytes().unwrap_or_default())))
 }
 
 /// A constant pattern is compiled once.
-fn vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
-    let Value::Array(array) = &args[0] else { return None };
+fn vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
+    let EvalValue::Array(array) = &args[0] else { return None };
     let pattern = args[1].as_scalar().filter(|p| !p.is_null())?;
     let escape = match args.get(2) {
         None => None,
         Some(value) => Some(value.as_scalar().filter(|e| !e.is_null())?),
     };
-    let texts = Bytes::of(array)?;
+    let texts = ByteArrayView::of(array)?;
     let pattern = match pattern_of(scope, pattern, escape) {
         Ok(pattern) => pattern,
         Err(e) => return Some(Err(e)),
     };
-    let word = if rows >= WORD_ROWS_MIN { pattern.needed_word() } else { Vec::new() };
+    let word = if rows >= PREFILTER_ROWS_MIN { pattern.required_substring() } else { Vec::new() };
     let (finder, mut lower) = (memchr::memmem::Finder::new(&word), Vec::new());
     let mut matches = |text: &[u8]| {
         if !word.is_empty() && text.is_ascii() {
@@ -226,5 +233,5 @@ fn vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value
         pattern.matches(text)
     };
     let values: Vec<i64> = (0..rows).map(|row| i64::from(matches(texts.get(row)))).collect();
-    Some(Ok(Value::Array(Arc::new(Int64Array::new(values.into(), array.nulls().cloned())))))
+    Some(Ok(EvalValue::Array(Arc::new(Int64Array::new(values.into(), array.nulls().cloned())))))
 }

@@ -5,60 +5,108 @@ pub mod encode;
 pub mod like;
 pub(crate) mod weight_string;
 
-use super::registry::{Arg, Entry, MANY, ret};
+use super::registry::{Arg, FunctionEntry, VARIADIC, ret};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::{Expr, Function, Scope};
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::types::{Collation, Datum, FieldType};
 
-pub(super) const ENTRIES: &[Entry] = &[
-    Entry::fixed(Function::strict("concat", concat), 1, MANY, &[Arg::Str], ret::string),
-    Entry::fixed(Function::with_nulls("concat_ws", concat_ws), 2, MANY, &[Arg::Str], ret::string),
-    Entry::fixed(Function::strict("length", length), 1, 1, &[Arg::Str], ret::int),
-    Entry::fixed(Function::strict("bit_length", bit_length), 1, 1, &[Arg::Str], ret::int),
-    Entry::fixed(Function::strict("char_length", char_length), 1, 1, &[Arg::Str], ret::int),
-    Entry::fixed(Function::strict("upper", upper), 1, 1, &[Arg::Str], ret::first_string),
-    Entry::fixed(Function::strict("lower", lower), 1, 1, &[Arg::Str], ret::first_string),
-    Entry::fixed(Function::strict("left", left), 2, 2, &[Arg::Str, Arg::Int], ret::first_string),
-    Entry::fixed(Function::strict("right", right), 2, 2, &[Arg::Str, Arg::Int], ret::first_string),
-    Entry::fixed(
-        Function::strict("substring", substring),
+pub(super) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(ScalarFunction::strict("concat", concat), 1, VARIADIC, &[Arg::Str], ret::string),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("concat_ws", concat_ws),
+        2,
+        VARIADIC,
+        &[Arg::Str],
+        ret::string,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("length", length), 1, 1, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(ScalarFunction::strict("bit_length", bit_length), 1, 1, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(ScalarFunction::strict("char_length", char_length), 1, 1, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(ScalarFunction::strict("upper", upper), 1, 1, &[Arg::Str], ret::first_string),
+    FunctionEntry::fixed(ScalarFunction::strict("lower", lower), 1, 1, &[Arg::Str], ret::first_string),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("left", left),
+        2,
+        2,
+        &[Arg::Str, Arg::Int],
+        ret::first_string,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("right", right),
+        2,
+        2,
+        &[Arg::Str, Arg::Int],
+        ret::first_string,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("substring", substring),
         2,
         3,
         &[Arg::Str, Arg::Int, Arg::Int],
         ret::first_string,
     ),
-    Entry::fixed(
-        Function::strict("substring_index", substring_index),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("substring_index", substring_index),
         3,
         3,
         &[Arg::Str, Arg::Str, Arg::Int],
         ret::first_string,
     ),
-    Entry::fixed(Function::strict("ltrim", ltrim), 1, 1, &[Arg::Str], ret::first_string),
-    Entry::fixed(Function::strict("rtrim", rtrim), 1, 1, &[Arg::Str], ret::first_string),
-    Entry::custom(Function::strict("trim", trim), 1, 3, resolve_trim),
-    Entry::fixed(Function::strict("lpad", lpad), 3, 3, &[Arg::Str, Arg::Int, Arg::Str], ret::string),
-    Entry::fixed(Function::strict("rpad", rpad), 3, 3, &[Arg::Str, Arg::Int, Arg::Str], ret::string),
-    Entry::fixed(Function::strict("replace", replace), 3, 3, &[Arg::Str], ret::string),
-    Entry::fixed(
-        Function::strict("insert", insert),
+    FunctionEntry::fixed(ScalarFunction::strict("ltrim", ltrim), 1, 1, &[Arg::Str], ret::first_string),
+    FunctionEntry::fixed(ScalarFunction::strict("rtrim", rtrim), 1, 1, &[Arg::Str], ret::first_string),
+    FunctionEntry::custom(ScalarFunction::strict("trim", trim), 1, 3, resolve_trim),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("lpad", lpad),
+        3,
+        3,
+        &[Arg::Str, Arg::Int, Arg::Str],
+        ret::string,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("rpad", rpad),
+        3,
+        3,
+        &[Arg::Str, Arg::Int, Arg::Str],
+        ret::string,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("replace", replace), 3, 3, &[Arg::Str], ret::string),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("insert", insert),
         4,
         4,
         &[Arg::Str, Arg::Int, Arg::Int, Arg::Str],
         ret::string,
     ),
-    Entry::fixed(Function::strict("instr", instr), 2, 2, &[Arg::Str], ret::int),
-    Entry::fixed(Function::strict("locate", locate), 2, 3, &[Arg::Str, Arg::Str, Arg::Int], ret::int),
-    Entry::fixed(Function::strict("reverse", reverse), 1, 1, &[Arg::Str], ret::first_string),
-    Entry::fixed(Function::strict("repeat", repeat), 2, 2, &[Arg::Str, Arg::Int], ret::string),
-    Entry::fixed(Function::strict("space", space), 1, 1, &[Arg::Int], ret::text),
-    Entry::fixed(Function::strict("find_in_set", find_in_set), 2, 2, &[Arg::Str], ret::int),
-    Entry::custom(Function::with_nulls("field", field), 2, MANY, resolve_field),
-    Entry::fixed(Function::with_nulls("elt", elt), 2, MANY, &[Arg::Int, Arg::Str], ret::string),
-    Entry::fixed(Function::with_nulls("make_set", make_set), 2, MANY, &[Arg::Int, Arg::Str], ret::string),
-    Entry::fixed(
-        Function::strict("export_set", export_set),
+    FunctionEntry::fixed(ScalarFunction::strict("instr", instr), 2, 2, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("locate", locate),
+        2,
+        3,
+        &[Arg::Str, Arg::Str, Arg::Int],
+        ret::int,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("reverse", reverse), 1, 1, &[Arg::Str], ret::first_string),
+    FunctionEntry::fixed(ScalarFunction::strict("repeat", repeat), 2, 2, &[Arg::Str, Arg::Int], ret::string),
+    FunctionEntry::fixed(ScalarFunction::strict("space", space), 1, 1, &[Arg::Int], ret::text),
+    FunctionEntry::fixed(ScalarFunction::strict("find_in_set", find_in_set), 2, 2, &[Arg::Str], ret::int),
+    FunctionEntry::custom(ScalarFunction::with_nulls("field", field), 2, VARIADIC, resolve_field),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("elt", elt),
+        2,
+        VARIADIC,
+        &[Arg::Int, Arg::Str],
+        ret::string,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("make_set", make_set),
+        2,
+        VARIADIC,
+        &[Arg::Int, Arg::Str],
+        ret::string,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("export_set", export_set),
         3,
         5,
         &[Arg::Int, Arg::Str, Arg::Str, Arg::Str, Arg::Int],
@@ -67,7 +115,11 @@ pub(super) const ENTRIES: &[Entry] = &[
 ];
 
 /// Converts the arguments to strings with a common collation.
-pub(super) fn agree(ctx: &EvalContext, args: Vec<Expr>, operation: &str) -> Result<(Vec<Expr>, Collation)> {
+pub(super) fn unify_strings(
+    ctx: &EvalContext,
+    args: Vec<Expr>,
+    operation: &str,
+) -> Result<(Vec<Expr>, Collation)> {
     let all: Vec<&Expr> = args.iter().collect();
     let collation = super::coercion::aggregate(ctx, &all, operation)?.collation;
     let args = args.into_iter().map(|arg| super::registry::to_string(ctx, arg, Some(collation))).collect();
@@ -93,8 +145,8 @@ pub(super) fn int(value: &Datum) -> i64 {
 }
 
 /// Wraps result bytes in a datum of the call's result type.
-pub(super) fn output(scope: &Scope<'_>, value: Vec<u8>) -> Datum {
-    if scope.ret().is_binary_string() {
+pub(super) fn output(scope: &CallContext<'_>, value: Vec<u8>) -> Datum {
+    if scope.return_type().is_binary_string() {
         return Datum::Bytes(value);
     }
     match String::from_utf8(value) {
@@ -105,8 +157,8 @@ pub(super) fn output(scope: &Scope<'_>, value: Vec<u8>) -> Datum {
 
 /// Builds a result of `len` bytes with `make`, or returns NULL with a warning if it would exceed
 /// `max_allowed_packet`.
-pub(super) fn limited(
-    scope: &Scope<'_>,
+pub(super) fn output_within_limit(
+    scope: &CallContext<'_>,
     function: &'static str,
     len: usize,
     make: impl FnOnce() -> Vec<u8>,
@@ -120,7 +172,7 @@ pub(super) fn limited(
 }
 
 /// Length in characters, or in bytes for a binary string.
-fn count(value: &Datum) -> usize {
+fn char_count(value: &Datum) -> usize {
     match value {
         Datum::String(s) if s.is_ascii() => s.len(),
         Datum::String(s) => s.chars().count(),
@@ -129,7 +181,7 @@ fn count(value: &Datum) -> usize {
 }
 
 /// Returns `len` characters starting at the 0-based position `from`.
-fn part(value: &Datum, from: usize, len: usize) -> &[u8] {
+fn char_slice(value: &Datum, from: usize, len: usize) -> &[u8] {
     match value {
         Datum::String(s) if !s.is_ascii() => {
             let at = |n: usize| s.char_indices().nth(n).map_or(s.len(), |(i, _)| i);
@@ -150,12 +202,12 @@ fn size(value: &Datum) -> usize {
     usize::try_from(int(value).max(0)).unwrap_or(usize::MAX)
 }
 
-fn concat(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn concat(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let len = args.iter().map(|a| bytes(a).len()).sum();
-    limited(scope, "concat", len, || args.iter().flat_map(bytes).copied().collect())
+    output_within_limit(scope, "concat", len, || args.iter().flat_map(bytes).copied().collect())
 }
 
-fn concat_ws(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn concat_ws(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
@@ -163,13 +215,18 @@ fn concat_ws(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     joined(scope, "concat_ws", &parts, bytes(&args[0]))
 }
 
-fn joined(scope: &Scope<'_>, function: &'static str, parts: &[&[u8]], separator: &[u8]) -> Result<Datum> {
+fn joined(
+    scope: &CallContext<'_>,
+    function: &'static str,
+    parts: &[&[u8]],
+    separator: &[u8],
+) -> Result<Datum> {
     let separators = separator.len() * parts.len().saturating_sub(1);
     let len = parts.iter().map(|part| part.len()).sum::<usize>() + separators;
-    limited(scope, function, len, || parts.join(separator))
+    output_within_limit(scope, function, len, || parts.join(separator))
 }
 
-fn length(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn length(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let charset = scope.arg_type(0).collation.charset();
     let len = match &args[0] {
         Datum::String(s) => charset.encode(s).len(),
@@ -178,12 +235,12 @@ fn length(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(len as i64))
 }
 
-fn bit_length(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn bit_length(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(int(&length(scope, args)?) * 8))
 }
 
-fn char_length(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(Datum::Int(count(&args[0]) as i64))
+fn char_length(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Int(char_count(&args[0]) as i64))
 }
 
 /// Maps case one character at a time. As in MySQL, a character with a multi-character mapping such as 'ß' is
@@ -195,31 +252,31 @@ fn change_case(value: &Datum, change: fn(char) -> Option<char>) -> Datum {
     }
 }
 
-fn only<I: Iterator<Item = char>>(mut chars: I) -> Option<char> {
+fn single_char<I: Iterator<Item = char>>(mut chars: I) -> Option<char> {
     let first = chars.next();
     if chars.next().is_none() { first } else { None }
 }
 
-fn upper(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(change_case(&args[0], |c| only(c.to_uppercase())))
+fn upper(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(change_case(&args[0], |c| single_char(c.to_uppercase())))
 }
 
-fn lower(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(change_case(&args[0], |c| only(c.to_lowercase())))
+fn lower(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(change_case(&args[0], |c| single_char(c.to_lowercase())))
 }
 
-fn left(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(output(scope, part(&args[0], 0, size(&args[1])).to_vec()))
+fn left(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(output(scope, char_slice(&args[0], 0, size(&args[1])).to_vec()))
 }
 
-fn right(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn right(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let len = size(&args[1]);
-    let from = count(&args[0]).saturating_sub(len);
-    Ok(output(scope, part(&args[0], from, len).to_vec()))
+    let from = char_count(&args[0]).saturating_sub(len);
+    Ok(output(scope, char_slice(&args[0], from, len).to_vec()))
 }
 
-fn substring(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let total = count(&args[0]);
+fn substring(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let total = char_count(&args[0]);
     let position = int(&args[1]);
     let len = args.get(2).map_or(usize::MAX, size);
     let from = match position {
@@ -233,21 +290,21 @@ fn substring(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     if from >= total {
         return Ok(output(scope, Vec::new()));
     }
-    Ok(output(scope, part(&args[0], from, len).to_vec()))
+    Ok(output(scope, char_slice(&args[0], from, len).to_vec()))
 }
 
 fn find(haystack: &[u8], needle: &[u8], from: usize) -> Option<usize> {
     memchr::memmem::find(haystack.get(from..)?, needle).map(|at| at + from)
 }
 
-fn substring_index(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let (all, delimiter, wanted) = (bytes(&args[0]), bytes(&args[1]), int(&args[2]));
-    if delimiter.is_empty() || wanted == 0 {
+fn substring_index(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let (all, delimiter, count) = (bytes(&args[0]), bytes(&args[1]), int(&args[2]));
+    if delimiter.is_empty() || count == 0 {
         return Ok(output(scope, Vec::new()));
     }
-    let steps = wanted.unsigned_abs();
+    let steps = count.unsigned_abs();
     let mut found = 0;
-    if wanted > 0 {
+    if count > 0 {
         let mut from = 0;
         while let Some(at) = find(all, delimiter, from) {
             found += 1;
@@ -269,83 +326,83 @@ fn substring_index(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(output(scope, all.to_vec()))
 }
 
-fn trim_bytes<'a>(mut value: &'a [u8], what: &[u8], leading: bool, trailing: bool) -> &'a [u8] {
-    if what.is_empty() {
+fn trim_bytes<'a>(mut value: &'a [u8], pattern: &[u8], leading: bool, trailing: bool) -> &'a [u8] {
+    if pattern.is_empty() {
         return value;
     }
-    while leading && value.starts_with(what) {
-        value = &value[what.len()..];
+    while leading && value.starts_with(pattern) {
+        value = &value[pattern.len()..];
     }
-    while trailing && value.ends_with(what) {
-        value = &value[..value.len() - what.len()];
+    while trailing && value.ends_with(pattern) {
+        value = &value[..value.len() - pattern.len()];
     }
     value
 }
 
-fn ltrim(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn ltrim(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(output(scope, trim_bytes(bytes(&args[0]), b" ", true, false).to_vec()))
 }
 
-fn rtrim(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn rtrim(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(output(scope, trim_bytes(bytes(&args[0]), b" ", false, true).to_vec()))
 }
 
-fn trim(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let what = args.get(1).map_or(&b" "[..], bytes);
+fn trim(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let pattern = args.get(1).map_or(&b" "[..], bytes);
     let mode = args.get(2).map_or("BOTH", text);
-    let trimmed = trim_bytes(bytes(&args[0]), what, mode != "TRAILING", mode != "LEADING");
+    let trimmed = trim_bytes(bytes(&args[0]), pattern, mode != "TRAILING", mode != "LEADING");
     Ok(output(scope, trimmed.to_vec()))
 }
 
 /// Resolves TRIM. The mode argument does not take part in collation aggregation.
-fn resolve_trim(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Result<Expr> {
+fn resolve_trim(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<Expr>) -> Result<Expr> {
     let mode = (args.len() == 3).then(|| args.pop()).flatten();
-    let (mut args, collation) = agree(ctx, args, "trim")?;
+    let (mut args, collation) = unify_strings(ctx, args, "trim")?;
     let flen = args[0].field_type().flen;
     args.extend(mode);
     Ok(entry.call(args, FieldType::varchar(flen, collation), collation))
 }
 
 /// Returns `missing` characters of padding, made by repeating `pad_str`.
-fn filling(with: &Datum, missing: usize) -> Vec<u8> {
-    let period = count(with);
-    let mut fill = bytes(with).repeat(missing / period);
-    fill.extend_from_slice(part(with, 0, missing % period));
+fn padding(pad_str: &Datum, missing: usize) -> Vec<u8> {
+    let period = char_count(pad_str);
+    let mut fill = bytes(pad_str).repeat(missing / period);
+    fill.extend_from_slice(char_slice(pad_str, 0, missing % period));
     fill
 }
 
-fn pad(scope: &Scope<'_>, args: &[Datum], function: &'static str, before: bool) -> Result<Datum> {
-    let wanted = int(&args[1]);
-    if wanted < 0 {
+fn pad(scope: &CallContext<'_>, args: &[Datum], function: &'static str, before: bool) -> Result<Datum> {
+    let requested = int(&args[1]);
+    if requested < 0 {
         return Ok(Datum::Null);
     }
-    let (wanted, have) = (size(&args[1]), count(&args[0]));
-    if wanted <= have {
-        return Ok(output(scope, part(&args[0], 0, wanted).to_vec()));
+    let (target_len, current_len) = (size(&args[1]), char_count(&args[0]));
+    if target_len <= current_len {
+        return Ok(output(scope, char_slice(&args[0], 0, target_len).to_vec()));
     }
-    if count(&args[2]) == 0 {
+    if char_count(&args[2]) == 0 {
         return Ok(output(scope, bytes(&args[0]).to_vec()));
     }
     // Upper bound of the result size in bytes.
-    let bytes_max = match scope.ret().is_binary_string() {
-        true => wanted,
-        false => wanted.saturating_mul(scope.collation().charset().char_bytes_max() as usize),
+    let bytes_max = match scope.return_type().is_binary_string() {
+        true => target_len,
+        false => target_len.saturating_mul(scope.collation().charset().char_bytes_max() as usize),
     };
-    limited(scope, function, bytes_max, || {
-        let (fill, value) = (filling(&args[2], wanted - have), bytes(&args[0]));
+    output_within_limit(scope, function, bytes_max, || {
+        let (fill, value) = (padding(&args[2], target_len - current_len), bytes(&args[0]));
         if before { [&fill, value].concat() } else { [value, &fill].concat() }
     })
 }
 
-fn lpad(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn lpad(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     pad(scope, args, "lpad", true)
 }
 
-fn rpad(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn rpad(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     pad(scope, args, "rpad", false)
 }
 
-fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (all, from, to) = (bytes(&args[0]), bytes(&args[1]), bytes(&args[2]));
     if from.is_empty() {
         return Ok(output(scope, all.to_vec()));
@@ -355,7 +412,7 @@ fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         return Ok(output(scope, all.to_vec()));
     }
     let len = (all.len() - hits * from.len()).saturating_add(hits.saturating_mul(to.len()));
-    limited(scope, "replace", len, || {
+    output_within_limit(scope, "replace", len, || {
         let mut out = Vec::with_capacity(len);
         let mut at = 0;
         while let Some(hit) = find(all, from, at) {
@@ -368,30 +425,31 @@ fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-fn insert(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let (position, len, total) = (int(&args[1]), int(&args[2]), count(&args[0]));
+fn insert(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let (position, len, total) = (int(&args[1]), int(&args[2]), char_count(&args[0]));
     if position < 1 || position as u64 > total as u64 {
         return Ok(output(scope, bytes(&args[0]).to_vec()));
     }
     let from = position as usize - 1;
     let len = usize::try_from(len).unwrap_or(usize::MAX).min(total - from);
-    let pieces = [part(&args[0], 0, from), bytes(&args[3]), part(&args[0], from + len, usize::MAX)];
+    let pieces =
+        [char_slice(&args[0], 0, from), bytes(&args[3]), char_slice(&args[0], from + len, usize::MAX)];
     joined(scope, "insert", &pieces, b"")
 }
 
 /// Returns the 1-based character position of `needle` at or after the 0-based position `from`, or 0 if it is
 /// not found.
 fn position(collation: Collation, needle: &Datum, haystack: &Datum, from: usize) -> i64 {
-    let total = count(haystack);
+    let total = char_count(haystack);
     if from > total {
         return 0;
     }
-    let width = count(needle);
+    let width = char_count(needle);
     if width == 0 {
         return from as i64 + 1;
     }
     if collation.is_bin() || collation == Collation::Binary {
-        let start = part(haystack, 0, from).len();
+        let start = char_slice(haystack, 0, from).len();
         let Some(at) = find(bytes(haystack), bytes(needle), start) else { return 0 };
         let before = &bytes(haystack)[..at];
         let chars = if haystack.as_str().is_some() && matches!(haystack, Datum::String(_)) {
@@ -401,17 +459,17 @@ fn position(collation: Collation, needle: &Datum, haystack: &Datum, from: usize)
         };
         return chars as i64 + 1;
     }
-    let wanted = bytes(needle);
-    let hit =
-        (from..=total.saturating_sub(width)).find(|at| collation.equal(part(haystack, *at, width), wanted));
+    let needle_bytes = bytes(needle);
+    let hit = (from..=total.saturating_sub(width))
+        .find(|at| collation.equal(char_slice(haystack, *at, width), needle_bytes));
     hit.map_or(0, |at| at as i64 + 1)
 }
 
-fn instr(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn instr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(position(scope.collation(), &args[1], &args[0], 0)))
 }
 
-fn locate(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn locate(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let from = args.get(2).map_or(1, int);
     if from < 1 {
         return Ok(Datum::Int(0));
@@ -419,36 +477,36 @@ fn locate(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(position(scope.collation(), &args[0], &args[1], from as usize - 1)))
 }
 
-fn reverse(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn reverse(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(match &args[0] {
         Datum::String(s) => Datum::String(s.chars().rev().collect()),
         other => output(scope, bytes(other).iter().rev().copied().collect()),
     })
 }
 
-fn repeat(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn repeat(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let times = size(&args[1]);
     let len = bytes(&args[0]).len().saturating_mul(times);
-    limited(scope, "repeat", len, || bytes(&args[0]).repeat(times))
+    output_within_limit(scope, "repeat", len, || bytes(&args[0]).repeat(times))
 }
 
-fn space(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn space(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let times = size(&args[0]);
-    limited(scope, "space", times, || vec![b' '; times])
+    output_within_limit(scope, "space", times, || vec![b' '; times])
 }
 
-fn find_in_set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let (wanted, list) = (bytes(&args[0]), bytes(&args[1]));
+fn find_in_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let (needle, list) = (bytes(&args[0]), bytes(&args[1]));
     if list.is_empty() {
         return Ok(Datum::Int(0));
     }
-    let at = list.split(|b| *b == b',').position(|item| scope.collation().equal(item, wanted));
+    let at = list.split(|b| *b == b',').position(|item| scope.collation().equal(item, needle));
     Ok(Datum::Int(at.map_or(0, |i| i as i64 + 1)))
 }
 
-fn resolve_field(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_field(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     if args.iter().all(|arg| !arg.field_type().is_numeric()) {
-        let (args, collation) = agree(ctx, args, "field")?;
+        let (args, collation) = unify_strings(ctx, args, "field")?;
         return Ok(entry.call(args, FieldType::bigint(), collation));
     }
     let all_int = args.iter().all(|a| a.field_type().is_integer() && !a.field_type().unsigned);
@@ -456,25 +514,25 @@ fn resolve_field(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> R
     Ok(entry.call(args.into_iter().map(convert).collect(), FieldType::bigint(), Collation::Binary))
 }
 
-fn field(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let wanted = &args[0];
-    if wanted.is_null() {
+fn field(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let needle = &args[0];
+    if needle.is_null() {
         return Ok(Datum::Int(0));
     }
-    let same = |other: &Datum| match (wanted.as_bytes(), other.as_bytes()) {
+    let same = |other: &Datum| match (needle.as_bytes(), other.as_bytes()) {
         (Some(a), Some(b)) => scope.collation().equal(a, b),
-        _ => wanted == other,
+        _ => needle == other,
     };
     let at = args[1..].iter().position(same);
     Ok(Datum::Int(at.map_or(0, |i| i as i64 + 1)))
 }
 
-fn elt(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn elt(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let chosen = usize::try_from(int(&args[0])).ok().filter(|n| *n >= 1 && !args[0].is_null());
     Ok(chosen.and_then(|n| args.get(n)).cloned().unwrap_or_default())
 }
 
-fn make_set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn make_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
@@ -484,12 +542,12 @@ fn make_set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(output(scope, parts.join(&b","[..])))
 }
 
-fn export_set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn export_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let bits = int(&args[0]) as u64;
     let (on, off) = (bytes(&args[1]), bytes(&args[2]));
     let separator = args.get(3).map_or(&b","[..], bytes);
-    let wanted = args.get(4).map_or(64, int);
-    let wanted = if (0..=64).contains(&wanted) { wanted as usize } else { 64 };
-    let parts: Vec<&[u8]> = (0..wanted).map(|i| if bits >> i & 1 == 1 { on } else { off }).collect();
+    let requested = args.get(4).map_or(64, int);
+    let bit_count = if (0..=64).contains(&requested) { requested as usize } else { 64 };
+    let parts: Vec<&[u8]> = (0..bit_count).map(|i| if bits >> i & 1 == 1 { on } else { off }).collect();
     joined(scope, "export_set", &parts, separator)
 }

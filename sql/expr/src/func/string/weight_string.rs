@@ -2,21 +2,21 @@
 
 use crate::context::EvalContext;
 use crate::error::Result;
-use crate::expr::{Expr, Function, Scope};
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::registry;
-use crate::func::registry::Entry;
+use crate::func::registry::FunctionEntry;
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
 use crate::types::{Collation, Datum, FieldType, MysqlType, Time};
 
-pub(crate) const ENTRIES: &[Entry] =
-    &[Entry::custom(Function::strict("weight_string", weight_string), 1, 4, resolve)];
+pub(crate) const ENTRIES: &[FunctionEntry] =
+    &[FunctionEntry::custom(ScalarFunction::strict("weight_string", weight_string), 1, 4, resolve)];
 
 /// Flag: pad the result to the requested length with the weight of a space, or with zeros.
 const PAD_TO_LENGTH: i64 = 0x80;
 
 /// Resolves WEIGHT_STRING. With two arguments, the second is the `n` of `AS CHAR(n)`. With four, the last
 /// three are the result length in bytes, the number of characters and the flags.
-fn resolve(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Result<Expr> {
+fn resolve(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<Expr>) -> Result<Expr> {
     let text = args.remove(0);
     let text = match text.field_type().family() {
         Family::Int | Family::Double | Family::Decimal | Family::Null | Family::Time | Family::Duration => {
@@ -38,7 +38,7 @@ fn packed_date(time: Time) -> i64 {
     i64::from(parts.year) << 9 | i64::from(parts.month) << 5 | i64::from(parts.day)
 }
 
-fn weight_string(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn weight_string(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let collation = scope.collation();
     let text = match &args[0] {
         Datum::String(text) => text.as_str(),
@@ -71,13 +71,13 @@ fn weight_string(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let mut text: String = text.chars().take(characters).collect();
     if collation.pads_space() {
         let missing = characters - text.chars().count();
-        scope.ctx.memory.has_room(missing)?;
+        scope.ctx.memory.check_available(missing)?;
         text.extend(std::iter::repeat_n(' ', missing));
     }
     let mut weights = collation.weight_string(text.as_bytes());
     if let Some(bytes) = bytes.filter(|bytes| *bytes > 0) {
         if matches!(args[3], Datum::Int(flags) if flags & PAD_TO_LENGTH != 0) && weights.len() < bytes {
-            scope.ctx.memory.has_room(bytes)?;
+            scope.ctx.memory.check_available(bytes)?;
             let padding = if collation.pads_space() { collation.weight_string(b" ") } else { vec![0] };
             weights.extend(padding.into_iter().cycle().take(bytes - weights.len()));
         }

@@ -7,23 +7,29 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::info::pause;
+use super::info::interruptible_sleep;
 use crate::error::{Error, Result};
-use crate::expr::{Function, Scope, Volatility};
-use crate::func::registry::{Arg, Entry, ret};
+use crate::expr::{CallContext, ScalarFunction, Volatility};
+use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::func::string::text;
 use crate::types::Datum;
 
-const fn waits(name: &'static str, scalar: crate::expr::ScalarFn) -> Function {
-    Function::with_nulls(name, scalar).volatility(Volatility::Volatile)
+const fn volatile(name: &'static str, scalar: crate::expr::ScalarFn) -> ScalarFunction {
+    ScalarFunction::with_nulls(name, scalar).volatility(Volatility::Volatile)
 }
 
-pub(crate) const ENTRIES: &[Entry] = &[
-    Entry::fixed(Function::strict("gtid_subset", subset), 2, 2, &[Arg::Str], ret::int),
-    Entry::fixed(Function::strict("gtid_subtract", subtract), 2, 2, &[Arg::Str], ret::text),
-    Entry::fixed(waits("wait_for_executed_gtid_set", wait_for_set), 1, 2, &[Arg::Str, Arg::Real], ret::int),
-    Entry::fixed(waits("source_pos_wait", wait_for_source), 2, 4, SOURCE_ARGS, ret::int),
-    Entry::fixed(waits("master_pos_wait", wait_for_source), 2, 4, SOURCE_ARGS, ret::int),
+pub(crate) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(ScalarFunction::strict("gtid_subset", subset), 2, 2, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(ScalarFunction::strict("gtid_subtract", subtract), 2, 2, &[Arg::Str], ret::text),
+    FunctionEntry::fixed(
+        volatile("wait_for_executed_gtid_set", wait_for_set),
+        1,
+        2,
+        &[Arg::Str, Arg::Real],
+        ret::int,
+    ),
+    FunctionEntry::fixed(volatile("source_pos_wait", wait_for_source), 2, 4, SOURCE_ARGS, ret::int),
+    FunctionEntry::fixed(volatile("master_pos_wait", wait_for_source), 2, 4, SOURCE_ARGS, ret::int),
 ];
 
 const SOURCE_ARGS: &[Arg] = &[Arg::Str, Arg::Int, Arg::Real, Arg::Str];
@@ -31,48 +37,48 @@ const SOURCE_ARGS: &[Arg] = &[Arg::Str, Arg::Int, Arg::Real, Arg::Str];
 const NUMBER_MAX: i64 = i64::MAX - 1;
 const TAG_BYTES_MAX: usize = 32;
 /// Number of characters that an error message shows before and after the error position.
-const SHOWN_BEFORE: usize = 11;
-const SHOWN_AFTER: usize = 25;
+const CONTEXT_CHARS_BEFORE: usize = 11;
+const CONTEXT_CHARS_AFTER: usize = 25;
 
 /// Sorted, disjoint, inclusive intervals by source UUID and tag.
-type Set = BTreeMap<(String, String), Vec<(i64, i64)>>;
+type GtidSet = BTreeMap<(String, String), Vec<(i64, i64)>>;
 
-struct Parser<'a> {
+struct GtidParser<'a> {
     text: &'a str,
-    at: usize,
+    pos: usize,
 }
 
-impl<'a> Parser<'a> {
+impl<'a> GtidParser<'a> {
     fn rest(&self) -> &'a str {
-        &self.text[self.at..]
+        &self.text[self.pos..]
     }
 
-    fn skip_blanks(&mut self) {
-        self.at += self.rest().len() - self.rest().trim_start().len();
+    fn skip_whitespace(&mut self) {
+        self.pos += self.rest().len() - self.rest().trim_start().len();
     }
 
     fn eat(&mut self, byte: char) -> bool {
         let found = self.rest().starts_with(byte);
-        self.at += usize::from(found);
+        self.pos += usize::from(found);
         if found {
-            self.skip_blanks();
+            self.skip_whitespace();
         }
         found
     }
 
-    fn wrong<T>(&self, what: &str) -> Result<T> {
-        let (before, after) = self.text.split_at(self.at);
-        let after = match after.char_indices().nth(SHOWN_AFTER) {
+    fn syntax_error<T>(&self, what: &str) -> Result<T> {
+        let (before, after) = self.text.split_at(self.pos);
+        let after = match after.char_indices().nth(CONTEXT_CHARS_AFTER) {
             Some((end, _)) => format!("{}...", &after[..end]),
             None => after.to_owned(),
         };
-        let message = match before.char_indices().rev().nth(SHOWN_BEFORE - 1) {
+        let message = match before.char_indices().rev().nth(CONTEXT_CHARS_BEFORE - 1) {
             _ if before.is_empty() => format!("{what} at the beginning of the string: \"{after}\""),
-            place => {
-                let start = place.map_or(0, |(start, _)| start);
-                let cut = if start > 0 { "..." } else { "" };
-                let shown = format!("{cut}{}[HERE]{after}", &before[start..]);
-                format!("{what} after {} characters, marked by [HERE] in: \"{shown}\"", self.at)
+            context_start => {
+                let start = context_start.map_or(0, |(start, _)| start);
+                let ellipsis = if start > 0 { "..." } else { "" };
+                let shown = format!("{ellipsis}{}[HERE]{after}", &before[start..]);
+                format!("{what} after {} characters, marked by [HERE] in: \"{shown}\"", self.pos)
             }
         };
         malformed(&format!("{message}."))
@@ -80,7 +86,7 @@ impl<'a> Parser<'a> {
 
     fn source(&mut self) -> Result<String> {
         let in_braces = self.rest().starts_with('{');
-        self.at += usize::from(in_braces);
+        self.pos += usize::from(in_braces);
         let mut digits = String::with_capacity(36);
         let mut has_dashes = true;
         while digits.len() < 36 {
@@ -89,9 +95,9 @@ impl<'a> Parser<'a> {
                 let dash = self.rest().starts_with('-');
                 has_dashes = dash || digits.len() > 8;
                 if has_dashes && !dash {
-                    return self.wrong("Expected \"-\"");
+                    return self.syntax_error("Expected \"-\"");
                 }
-                self.at += usize::from(dash);
+                self.pos += usize::from(dash);
             }
             if is_gap {
                 digits.push('-');
@@ -99,23 +105,23 @@ impl<'a> Parser<'a> {
             match self.rest().chars().next().filter(char::is_ascii_hexdigit) {
                 Some(digit) => digits.push(digit.to_ascii_lowercase()),
                 None if digits.len() < 2 || digits.len().is_multiple_of(2) && digits.len() < 8 => {
-                    return self.wrong("Expected at least two hex digits");
+                    return self.syntax_error("Expected at least two hex digits");
                 }
-                None => return self.wrong("Expected hex digit"),
+                None => return self.syntax_error("Expected hex digit"),
             }
-            self.at += 1;
+            self.pos += 1;
         }
         if in_braces && !self.eat('}') {
-            return self.wrong("Expected \"}\"");
+            return self.syntax_error("Expected \"}\"");
         }
-        self.skip_blanks();
+        self.skip_whitespace();
         Ok(digits)
     }
 
     fn number(&mut self) -> Option<i64> {
         let length = self.rest().bytes().take_while(u8::is_ascii_digit).count();
         let digits = &self.rest()[..length];
-        self.at += length;
+        self.pos += length;
         (length > 0).then(|| digits.parse().unwrap_or(i64::MAX))
     }
 
@@ -123,33 +129,33 @@ impl<'a> Parser<'a> {
         let starts = self.rest().starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
         let length = self.rest().bytes().take_while(|b| b.is_ascii_alphanumeric() || *b == b'_').count();
         let tag = (starts && length <= TAG_BYTES_MAX).then(|| self.rest()[..length].to_ascii_lowercase())?;
-        self.at += length;
+        self.pos += length;
         Some(tag)
     }
 
     /// Parses the tags and intervals that follow a source UUID.
-    fn intervals(&mut self, source: &str, set: &mut Set) -> Result<()> {
+    fn intervals(&mut self, source: &str, set: &mut GtidSet) -> Result<()> {
         let mut tag = String::new();
         while self.eat(':') {
             if let Some(found) = self.tag() {
-                self.skip_blanks();
+                self.skip_whitespace();
                 tag = found;
                 continue;
             }
-            let start = self.at;
-            let Some(first) = self.number() else { return self.wrong("Expected number") };
+            let start = self.pos;
+            let Some(first) = self.number() else { return self.syntax_error("Expected number") };
             if !(1..=NUMBER_MAX).contains(&first) {
-                self.at = start;
-                return self.wrong("Interval start out of range");
+                self.pos = start;
+                return self.syntax_error("Interval start out of range");
             }
-            self.skip_blanks();
+            self.skip_whitespace();
             let mut last = first;
             if self.eat('-') {
-                let Some(number) = self.number() else { return self.wrong("Expected number") };
+                let Some(number) = self.number() else { return self.syntax_error("Expected number") };
                 if number > NUMBER_MAX {
-                    return self.wrong("Interval end out of range");
+                    return self.syntax_error("Interval end out of range");
                 }
-                self.skip_blanks();
+                self.skip_whitespace();
                 last = number;
             }
             if first <= last {
@@ -161,14 +167,14 @@ impl<'a> Parser<'a> {
 }
 
 fn malformed<T>(what: &str) -> Result<T> {
-    Err(Error::refused(1772, format!("Malformed GTID set specification '{what}'.")))
+    Err(Error::function(1772, format!("Malformed GTID set specification '{what}'.")))
 }
 
-fn parse(text: &str) -> Result<Set> {
-    let mut parser = Parser { text, at: 0 };
-    let mut set = Set::new();
+fn parse(text: &str) -> Result<GtidSet> {
+    let mut parser = GtidParser { text, pos: 0 };
+    let mut set = GtidSet::new();
     loop {
-        parser.skip_blanks();
+        parser.skip_whitespace();
         while parser.eat(',') {}
         if parser.rest().is_empty() {
             break;
@@ -176,7 +182,7 @@ fn parse(text: &str) -> Result<Set> {
         let source = parser.source()?;
         parser.intervals(&source, &mut set)?;
         if !parser.rest().is_empty() && !parser.rest().starts_with(',') {
-            return parser.wrong("Expected \",\"");
+            return parser.syntax_error("Expected \",\"");
         }
     }
     for intervals in set.values_mut() {
@@ -194,7 +200,7 @@ fn parse(text: &str) -> Result<Set> {
 }
 
 /// Returns the set difference `set - other`.
-fn without(mut set: Set, other: &Set) -> Set {
+fn difference(mut set: GtidSet, other: &GtidSet) -> GtidSet {
     for (key, intervals) in &mut set {
         for (first, last) in other.get(key).into_iter().flatten().copied() {
             let cut = |(start, end): (i64, i64)| {
@@ -207,7 +213,7 @@ fn without(mut set: Set, other: &Set) -> Set {
     set
 }
 
-fn to_text(set: &Set) -> String {
+fn to_text(set: &GtidSet) -> String {
     let mut out = String::new();
     let mut current = None;
     for ((source, tag), intervals) in set {
@@ -227,17 +233,17 @@ fn to_text(set: &Set) -> String {
     out
 }
 
-fn subset(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let (wanted, all) = (parse(text(&args[0]))?, parse(text(&args[1]))?);
-    Ok(Datum::bool(without(wanted, &all).is_empty()))
+fn subset(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let (candidate, all) = (parse(text(&args[0]))?, parse(text(&args[1]))?);
+    Ok(Datum::bool(difference(candidate, &all).is_empty()))
 }
 
-fn subtract(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    let (from, what) = (parse(text(&args[0]))?, parse(text(&args[1]))?);
-    Ok(Datum::String(to_text(&without(from, &what))))
+fn subtract(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    let (from, removed) = (parse(text(&args[0]))?, parse(text(&args[1]))?);
+    Ok(Datum::String(to_text(&difference(from, &removed))))
 }
 
-fn wait_for_set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn wait_for_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return malformed("NULL");
     }
@@ -251,14 +257,14 @@ fn wait_for_set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         _ => f64::MAX,
     };
     if !set.is_empty() {
-        pause(scope, Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
+        interruptible_sleep(scope, Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
         scope.ctx.check_killed()?;
     }
     Ok(Datum::Int(i64::from(!set.is_empty())))
 }
 
 /// Returns NULL, because there is no replication source.
-fn wait_for_source(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn wait_for_source(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if matches!(args.get(2), Some(Datum::Double(seconds)) if *seconds < 0.0) {
         let function = format!("{}.", scope.call.func.name.to_ascii_uppercase());
         return Err(Error::WrongArguments { function });
@@ -273,18 +279,19 @@ mod tests {
     const SOURCE: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 
     #[test]
-    fn sets_are_written_in_one_form() {
-        let written = |text: &str| to_text(&parse(&text.replace('S', SOURCE)).unwrap()).replace(SOURCE, "S");
-        assert_eq!(written("S : 1 - 5 : 7:6:9-8,, S:tag:2"), "S:1-7:tag:2");
-        assert_eq!(written("{3E11FA47-71CA-11E1-9E33-C80AA9429562}:1"), "S:1");
-        assert_eq!(written("3E11FA4771CA11E19E33C80AA9429562:1"), "S:1");
-        assert_eq!(written("S"), "");
+    fn sets_are_normalized() {
+        let normalize =
+            |text: &str| to_text(&parse(&text.replace('S', SOURCE)).unwrap()).replace(SOURCE, "S");
+        assert_eq!(normalize("S : 1 - 5 : 7:6:9-8,, S:tag:2"), "S:1-7:tag:2");
+        assert_eq!(normalize("{3E11FA47-71CA-11E1-9E33-C80AA9429562}:1"), "S:1");
+        assert_eq!(normalize("3E11FA4771CA11E19E33C80AA9429562:1"), "S:1");
+        assert_eq!(normalize("S"), "");
     }
 
     #[test]
-    fn differences_cut_intervals() {
+    fn difference_splits_intervals() {
         let set = |text: &str| parse(&text.replace('S', SOURCE)).unwrap();
-        let left = without(set("S:21-57:60:3"), &set("S:20-25:30"));
+        let left = difference(set("S:21-57:60:3"), &set("S:20-25:30"));
         assert_eq!(to_text(&left).replace(SOURCE, "S"), "S:3:26-29:31-57:60");
     }
 }

@@ -6,62 +6,62 @@ use std::time::Duration;
 
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::eval::{Input, Value, type_of};
-use crate::expr::{Expr, Function, Scope, Volatility};
-use crate::func::registry::{Arg, Entry, Typing, ret};
+use crate::expr::eval::{EvalInput, EvalValue, type_of};
+use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
+use crate::func::registry::{Arg, FunctionEntry, TypeContext, ret};
 use crate::func::string::{int, text};
 use crate::types::field_type::LENGTH_UNSPECIFIED;
 use crate::types::{Collation, Datum, FieldType, format};
 
-const fn stable(name: &'static str, scalar: crate::expr::ScalarFn) -> Function {
-    Function::with_nulls(name, scalar).volatility(Volatility::Stable)
+const fn stable(name: &'static str, scalar: crate::expr::ScalarFn) -> ScalarFunction {
+    ScalarFunction::with_nulls(name, scalar).volatility(Volatility::Stable)
 }
 
-pub(crate) const ENTRIES: &[Entry] = &[
-    Entry::fixed(stable("database", database), 0, 0, &[], ret::system_text),
-    Entry::fixed(stable("user", user), 0, 0, &[], ret::system_text),
-    Entry::fixed(stable("current_user", current_user), 0, 0, &[], ret::system_text),
-    Entry::fixed(stable("current_role", current_role), 0, 0, &[], ret::system_text),
-    Entry::fixed(stable("version", version), 0, 0, &[], ret::system_text),
-    Entry::fixed(
+pub(crate) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(stable("database", database), 0, 0, &[], ret::system_text),
+    FunctionEntry::fixed(stable("user", user), 0, 0, &[], ret::system_text),
+    FunctionEntry::fixed(stable("current_user", current_user), 0, 0, &[], ret::system_text),
+    FunctionEntry::fixed(stable("current_role", current_role), 0, 0, &[], ret::system_text),
+    FunctionEntry::fixed(stable("version", version), 0, 0, &[], ret::system_text),
+    FunctionEntry::fixed(
         stable("mysql_query_attribute_string", query_attribute),
         1,
         1,
         &[Arg::Str],
         query_attribute_type,
     ),
-    Entry::fixed(stable("connection_id", connection_id), 0, 0, &[], ret::uint),
-    Entry::fixed(stable("found_rows", found_rows), 0, 0, &[], ret::int),
-    Entry::fixed(stable("row_count", row_count), 0, 0, &[], ret::int),
-    Entry::fixed(
-        Function::with_nulls("last_insert_id", last_insert_id).volatility(Volatility::Volatile),
+    FunctionEntry::fixed(stable("connection_id", connection_id), 0, 0, &[], ret::uint),
+    FunctionEntry::fixed(stable("found_rows", found_rows), 0, 0, &[], ret::int),
+    FunctionEntry::fixed(stable("row_count", row_count), 0, 0, &[], ret::int),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("last_insert_id", last_insert_id).volatility(Volatility::Volatile),
         0,
         1,
         &[Arg::Int],
         ret::uint,
     ),
-    Entry::custom(stable("getvar", getvar), 1, 1, resolve_getvar),
-    Entry::custom(
-        Function::with_nulls("getvar_now", getvar).volatility(Volatility::Volatile),
+    FunctionEntry::custom(stable("getvar", getvar), 1, 1, resolve_getvar),
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("getvar_now", getvar).volatility(Volatility::Volatile),
         1,
         2,
         resolve_getvar_now,
     ),
-    Entry::custom(
-        Function::with_nulls("setvar", setvar).volatility(Volatility::Volatile),
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("setvar", setvar).volatility(Volatility::Volatile),
         2,
         2,
         resolve_setvar,
     ),
-    Entry::fixed(
-        Function::with_nulls("sleep", sleep).volatility(Volatility::Volatile),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("sleep", sleep).volatility(Volatility::Volatile),
         1,
         1,
         &[Arg::Real],
         ret::int,
     ),
-    Entry::fixed(
-        Function::with_nulls("benchmark", |_, _| Ok(Datum::Int(0)))
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("benchmark", |_, _| Ok(Datum::Int(0)))
             .lazily(benchmark)
             .volatility(Volatility::Volatile),
         2,
@@ -71,55 +71,55 @@ pub(crate) const ENTRIES: &[Entry] = &[
     ),
 ];
 
-fn database(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn database(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(scope.ctx.connection.database.clone().map_or(Datum::Null, Datum::String))
 }
 
-fn user(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn user(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(scope.ctx.connection.user.clone()))
 }
 
-fn current_user(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn current_user(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(scope.ctx.connection.current_user.clone()))
 }
 
-fn current_role(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn current_role(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     let role = scope.ctx.connection.current_role.clone();
     Ok(Datum::String(role.unwrap_or_else(|| "NONE".to_string())))
 }
 
-fn version(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn version(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(scope.ctx.connection.version.clone()))
 }
 
-fn connection_id(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn connection_id(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::UInt(scope.ctx.connection.connection_id))
 }
 
 /// Column length reported for a query attribute value.
 const ATTRIBUTE_CHARS: u32 = 1024;
 
-fn query_attribute_type(_: &Typing<'_>) -> FieldType {
+fn query_attribute_type(_: &TypeContext<'_>) -> FieldType {
     FieldType::varchar(ATTRIBUTE_CHARS, Collation::DEFAULT)
 }
 
 /// Returns the value of the named query attribute.
-fn query_attribute(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn query_attribute(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let name = text(&args[0]).to_lowercase();
-    let found = scope.ctx.query_attributes.iter().find(|(own, _)| own.to_lowercase() == name);
+    let found = scope.ctx.query_attributes.iter().find(|(attribute, _)| attribute.to_lowercase() == name);
     let value = found.map(|(_, value)| value).filter(|value| !value.is_null());
     Ok(value.map_or(Datum::Null, |value| Datum::String(format::to_text(value, &type_of(value)))))
 }
 
-fn found_rows(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn found_rows(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(scope.ctx.found_rows as i64))
 }
 
-fn row_count(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn row_count(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(scope.ctx.row_count))
 }
 
-fn last_insert_id(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn last_insert_id(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let id = &scope.ctx.last_insert_id;
     let Some(value) = args.first() else { return Ok(Datum::UInt(id.load(Ordering::Relaxed))) };
     let value = match value {
@@ -139,7 +139,7 @@ fn variable_name(ctx: &EvalContext, arg: &Expr) -> Result<String> {
 }
 
 /// Resolves a user variable read to the type of the last assigned value. An unset variable is NULL.
-fn resolve_getvar(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_getvar(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let name = variable_name(ctx, &args[0])?;
     let field_type = match ctx.user_vars.get(&name) {
         Some((_, field_type)) => field_type.with_not_null(false),
@@ -151,7 +151,7 @@ fn resolve_getvar(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> 
 
 /// Resolves a per-row read of a user variable, for statements that also assign variables. The optional second
 /// argument determines the type.
-fn resolve_getvar_now(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_getvar_now(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let name = variable_name(ctx, &args[0])?;
     let field_type = match (args.get(1), ctx.user_vars.get(&name)) {
         (Some(sample), _) => sample.field_type().clone(),
@@ -168,59 +168,61 @@ fn resolve_getvar_now(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>)
 }
 
 /// Returns the variable's current value, converted to the planned type.
-fn getvar(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn getvar(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     match scope.ctx.user_vars.get(text(&args[0])) {
         None => Ok(Datum::Null),
-        Some((value, field_type)) if field_type == *scope.ret() || value.is_null() => Ok(value),
-        Some((value, field_type)) => crate::convert::cast(scope.ctx, &value, &field_type, scope.ret()),
+        Some((value, field_type)) if field_type == *scope.return_type() || value.is_null() => Ok(value),
+        Some((value, field_type)) => {
+            crate::convert::cast(scope.ctx, &value, &field_type, scope.return_type())
+        }
     }
 }
 
-fn resolve_setvar(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_setvar(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let field_type = args[1].field_type().clone().with_not_null(false);
     let collation = field_type.collation;
     Ok(entry.call(args, field_type, collation))
 }
 
-fn setvar(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    scope.ctx.user_vars.set(text(&args[0]), args[1].clone(), scope.ret().clone());
+fn setvar(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    scope.ctx.user_vars.set(text(&args[0]), args[1].clone(), scope.return_type().clone());
     Ok(args[1].clone())
 }
 
-const SLEEP_STEP: Duration = Duration::from_millis(10);
+const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// SLEEP: returns 1 if interrupted by KILL, and 0 otherwise.
-fn sleep(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn sleep(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let seconds = match &args[0] {
         Datum::Double(v) if *v >= 0.0 => *v,
         _ => return Err(Error::WrongArguments { function: "sleep".to_string() }),
     };
     let _stage = scope.ctx.stage.enter("User sleep");
-    let slept = pause(scope, Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
+    let slept = interruptible_sleep(scope, Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
     Ok(Datum::Int(i64::from(!slept)))
 }
 
 /// Sleeps in short steps. Returns false if the statement was killed.
-pub(crate) fn pause(scope: &Scope<'_>, mut left: Duration) -> bool {
-    while !left.is_zero() {
+pub(crate) fn interruptible_sleep(scope: &CallContext<'_>, mut remaining: Duration) -> bool {
+    while !remaining.is_zero() {
         if scope.ctx.killed.load(Ordering::Relaxed) {
             return false;
         }
-        let step = left.min(SLEEP_STEP);
+        let step = remaining.min(KILL_CHECK_INTERVAL);
         std::thread::sleep(step);
-        left -= step;
+        remaining -= step;
     }
     true
 }
 
-fn benchmark(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
+fn benchmark(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
     let times = match scope.call.args[0].eval_value(scope.ctx, input)? {
-        Value::Scalar(times) => int(&times),
-        Value::Array(_) => return Err(Error::WrongArguments { function: "benchmark".to_string() }),
+        EvalValue::Scalar(times) => int(&times),
+        EvalValue::Array(_) => return Err(Error::WrongArguments { function: "benchmark".to_string() }),
     };
     for _ in 0..times {
         scope.ctx.check_killed()?;
         scope.call.args[1].eval_value(scope.ctx, input)?;
     }
-    Ok(Value::Scalar(Datum::Int(0)))
+    Ok(EvalValue::Scalar(Datum::Int(0)))
 }

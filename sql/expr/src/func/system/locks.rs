@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use crate::context::NamedLocks;
 use crate::error::{Error, Result};
-use crate::expr::{Function, ScalarFn, Scope, Volatility};
-use crate::func::registry::{Arg, Entry, ret};
+use crate::expr::{CallContext, ScalarFn, ScalarFunction, Volatility};
+use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::func::string::{int, text};
 use crate::types::Datum;
 
 const NAME_CHARS_MAX: usize = 64;
 
-const fn volatile(name: &'static str, scalar: ScalarFn) -> Function {
-    Function::with_nulls(name, scalar).volatility(Volatility::Volatile)
+const fn volatile(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
+    ScalarFunction::with_nulls(name, scalar).volatility(Volatility::Volatile)
 }
 
-pub(crate) const ENTRIES: &[Entry] = &[
-    Entry::fixed(volatile("get_lock", get), 2, 2, &[Arg::Str, Arg::Int], ret::int),
-    Entry::fixed(volatile("release_lock", release), 1, 1, &[Arg::Str], ret::int),
-    Entry::fixed(volatile("release_all_locks", release_all), 0, 0, &[], ret::uint),
-    Entry::fixed(volatile("is_free_lock", is_free), 1, 1, &[Arg::Str], ret::int),
-    Entry::fixed(volatile("is_used_lock", holder), 1, 1, &[Arg::Str], ret::uint),
+pub(crate) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(volatile("get_lock", get), 2, 2, &[Arg::Str, Arg::Int], ret::int),
+    FunctionEntry::fixed(volatile("release_lock", release), 1, 1, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(volatile("release_all_locks", release_all), 0, 0, &[], ret::uint),
+    FunctionEntry::fixed(volatile("is_free_lock", is_free), 1, 1, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(volatile("is_used_lock", holder), 1, 1, &[Arg::Str], ret::uint),
 ];
 
-fn locks<'a>(scope: &Scope<'a>) -> Result<&'a dyn NamedLocks> {
+fn locks<'a>(scope: &CallContext<'a>) -> Result<&'a dyn NamedLocks> {
     let unknown = || Error::FunctionDoesNotExist { function: "GET_LOCK".to_owned() };
     scope.ctx.named_locks.as_deref().ok_or_else(unknown)
 }
@@ -43,30 +43,30 @@ fn name(arg: &Datum) -> Result<String> {
 }
 
 /// GET_LOCK: returns 1 if the lock was acquired, 0 on timeout and NULL if the statement was killed.
-fn get(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn get(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let name = name(&args[0])?;
     let seconds = if args[1].is_null() { 0 } else { int(&args[1]) };
     let wait = u64::try_from(seconds).ok().map(Duration::from_secs);
     let _stage = scope.ctx.stage.enter("User lock");
-    let got = locks(scope)?.acquire(&name, wait, &scope.ctx.killed)?;
-    Ok(got.map_or(Datum::Null, |got| Datum::Int(got.into())))
+    let acquired = locks(scope)?.acquire(&name, wait, &scope.ctx.killed)?;
+    Ok(acquired.map_or(Datum::Null, |got| Datum::Int(got.into())))
 }
 
-fn release(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn release(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let released = locks(scope)?.release(&name(&args[0])?)?;
     Ok(released.map_or(Datum::Null, |released| Datum::Int(released.into())))
 }
 
-fn release_all(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn release_all(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::UInt(locks(scope)?.release_all()?))
 }
 
-fn is_free(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn is_free(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let holder = locks(scope)?.holder(&name(&args[0])?)?;
     Ok(Datum::Int(holder.is_none().into()))
 }
 
-fn holder(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn holder(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let holder = locks(scope)?.holder(&name(&args[0])?)?;
     Ok(holder.map_or(Datum::Null, Datum::UInt))
 }

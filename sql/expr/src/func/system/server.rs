@@ -1,31 +1,36 @@
 //! Functions that need server facilities (see `ServerContext`), and the names that MySQL reserves for its
 //! data dictionary views.
 
-use crate::context::{EvalContext, Server};
+use crate::context::{EvalContext, ServerContext};
 use crate::error::{Error, Result};
-use crate::expr::{Expr, Function, ScalarFn, Scope, Volatility};
-use crate::func::registry::{Arg, Entry, ret};
+use crate::expr::{CallContext, Expr, ScalarFn, ScalarFunction, Volatility};
+use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::func::string::{int, text};
 use crate::types::Datum;
 
-const fn volatile(name: &'static str, scalar: ScalarFn) -> Function {
-    Function::strict(name, scalar).volatility(Volatility::Volatile)
+const fn volatile(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
+    ScalarFunction::strict(name, scalar).volatility(Volatility::Volatile)
 }
 
-const fn internal(name: &'static str) -> Entry {
-    Entry::custom(Function::strict(name, |_, _| Ok(Datum::Null)), 0, usize::MAX, refuse)
+const fn internal(name: &'static str) -> FunctionEntry {
+    FunctionEntry::custom(
+        ScalarFunction::strict(name, |_, _| Ok(Datum::Null)),
+        0,
+        usize::MAX,
+        reject_internal,
+    )
 }
 
-pub(crate) const ENTRIES: &[Entry] = &[
-    Entry::fixed(volatile("load_file", load_file), 1, 1, &[Arg::Str], ret::binary),
-    Entry::fixed(volatile("ps_thread_id", thread_id), 1, 1, &[Arg::Int], ret::uint),
-    Entry::fixed(volatile("ps_current_thread_id", own_thread_id), 0, 0, &[], ret::uint),
-    Entry::fixed(volatile("statement_digest", digest), 1, 1, &[Arg::Str], ret::text),
-    Entry::fixed(volatile("statement_digest_text", digest_text), 1, 1, &[Arg::Str], ret::text),
-    Entry::fixed(volatile("roles_graphml", roles_graph), 0, 0, &[], ret::system_text),
-    Entry::fixed(Function::strict("icu_version", icu_version), 0, 0, &[], ret::system_text),
-    Entry::fixed(
-        Function::strict("validate_password_strength", password_strength),
+pub(crate) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(volatile("load_file", load_file), 1, 1, &[Arg::Str], ret::binary),
+    FunctionEntry::fixed(volatile("ps_thread_id", thread_id), 1, 1, &[Arg::Int], ret::uint),
+    FunctionEntry::fixed(volatile("ps_current_thread_id", current_thread_id), 0, 0, &[], ret::uint),
+    FunctionEntry::fixed(volatile("statement_digest", digest), 1, 1, &[Arg::Str], ret::text),
+    FunctionEntry::fixed(volatile("statement_digest_text", digest_text), 1, 1, &[Arg::Str], ret::text),
+    FunctionEntry::fixed(volatile("roles_graphml", roles_graph), 0, 0, &[], ret::system_text),
+    FunctionEntry::fixed(ScalarFunction::strict("icu_version", icu_version), 0, 0, &[], ret::system_text),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("validate_password_strength", password_strength),
         1,
         1,
         &[Arg::Str],
@@ -62,49 +67,49 @@ pub(crate) const ENTRIES: &[Entry] = &[
     internal("is_visible_dd_object"),
 ];
 
-fn refuse(_: &EvalContext, entry: &'static Entry, _: Vec<Expr>) -> Result<Expr> {
+fn reject_internal(_: &EvalContext, entry: &'static FunctionEntry, _: Vec<Expr>) -> Result<Expr> {
     let name = entry.function.name.to_ascii_uppercase();
-    Err(Error::refused(3566, format!("Access to native function '{name}' is rejected.")))
+    Err(Error::function(3566, format!("Access to native function '{name}' is rejected.")))
 }
 
-fn server<'a>(scope: &Scope<'a>) -> Result<&'a dyn Server> {
+fn server<'a>(scope: &CallContext<'a>) -> Result<&'a dyn ServerContext> {
     let unknown = || Error::Internal(format!("{} requires a server context", scope.call.func.name));
     scope.ctx.server.as_deref().ok_or_else(unknown)
 }
 
-fn load_file(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(server(scope)?.file(text(&args[0]), scope.ctx.max_allowed_packet).into())
+fn load_file(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(server(scope)?.read_file(text(&args[0]), scope.ctx.max_allowed_packet).into())
 }
 
 /// PS_THREAD_ID: thread ids are equal to connection ids.
-fn thread_id(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn thread_id(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let connection = u64::try_from(int(&args[0])).ok();
     let server = server(scope)?;
     Ok(connection.filter(|connection| server.is_connected(*connection)).into())
 }
 
-fn own_thread_id(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn current_thread_id(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::UInt(scope.ctx.connection.connection_id))
 }
 
-fn digest_text(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn digest_text(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(server(scope)?.digest(text(&args[0]))?.1))
 }
 
-fn digest(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn digest(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(hex::encode(server(scope)?.digest(text(&args[0]))?.0)))
 }
 
-fn roles_graph(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn roles_graph(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(server(scope)?.roles_graph()))
 }
 
 /// Returns the ICU version whose regular expression syntax is supported.
-fn icu_version(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn icu_version(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::from("78.3"))
 }
 
 /// Returns 0, as MySQL does without the `validate_password` component.
-fn password_strength(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn password_strength(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(0))
 }

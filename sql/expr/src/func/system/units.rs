@@ -1,13 +1,25 @@
 //! FORMAT_BYTES and FORMAT_PICO_TIME: human-readable sizes and durations.
 
 use crate::error::Result;
-use crate::expr::{Function, Scope};
-use crate::func::registry::{Arg, Entry, Typing};
+use crate::expr::{CallContext, ScalarFunction};
+use crate::func::registry::{Arg, FunctionEntry, TypeContext};
 use crate::types::{Datum, FieldType};
 
-pub(crate) const ENTRIES: &[Entry] = &[
-    Entry::fixed(Function::strict("format_bytes", format_bytes), 1, 1, &[Arg::Real], ret_quantity),
-    Entry::fixed(Function::strict("format_pico_time", format_time), 1, 1, &[Arg::Real], ret_quantity),
+pub(crate) const ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::fixed(
+        ScalarFunction::strict("format_bytes", format_bytes),
+        1,
+        1,
+        &[Arg::Real],
+        ret_quantity,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("format_pico_time", format_time),
+        1,
+        1,
+        &[Arg::Real],
+        ret_quantity,
+    ),
 ];
 
 const BYTES: &[(f64, &str)] = &[
@@ -21,13 +33,13 @@ const BYTES: &[(f64, &str)] = &[
 const PICOSECONDS: &[(f64, &str)] =
     &[(8.64e16, "d"), (3.6e15, "h"), (6e13, "min"), (1e12, "s"), (1e9, "ms"), (1e6, "us"), (1e3, "ns")];
 
-fn ret_quantity(t: &Typing<'_>) -> FieldType {
+fn ret_quantity(t: &TypeContext<'_>) -> FieldType {
     FieldType::varchar(11, t.ctx.connection_collation)
 }
 
 /// Formats a value in the largest unit that does not exceed it. Smaller values are printed as right-aligned
 /// integers.
-fn shown(value: &Datum, units: &[(f64, &str)], smallest: &str, width: usize) -> Datum {
+fn format_quantity(value: &Datum, units: &[(f64, &str)], smallest: &str, width: usize) -> Datum {
     let Datum::Double(value) = value else { return Datum::Null };
     Datum::String(match units.iter().find(|(unit, _)| value.abs() >= *unit) {
         None => format!("{:>width$} {smallest}", value.trunc()),
@@ -45,10 +57,10 @@ fn shown(value: &Datum, units: &[(f64, &str)], smallest: &str, width: usize) -> 
     })
 }
 
-fn format_bytes(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(shown(&args[0], BYTES, "bytes", 4))
+fn format_bytes(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(format_quantity(&args[0], BYTES, "bytes", 4))
 }
 
-fn format_time(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(shown(&args[0], PICOSECONDS, "ps", 3))
+fn format_time(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(format_quantity(&args[0], PICOSECONDS, "ps", 3))
 }

@@ -5,9 +5,9 @@ use super::{as_duration, as_time, unit_of};
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::{Error, Result};
-use crate::expr::{Expr, Function, Scope, Volatility};
+use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
 use crate::func::registry;
-use crate::func::registry::{Arg, Entry, Typing, ret};
+use crate::func::registry::{Arg, FunctionEntry, TypeContext, ret};
 use crate::func::string::int;
 use crate::sql_mode::SqlMode;
 use crate::types::field_type::Family;
@@ -18,48 +18,59 @@ use crate::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Ti
 use Arg::{Int, Number, Str};
 
 /// Registry entries for these functions.
-pub static ENTRIES: &[Entry] = &[
-    Entry::custom(Function::strict("date_add", date_add), 2, 3, resolve_date_add),
-    Entry::custom(Function::strict("date_sub", date_add), 2, 3, resolve_date_add),
-    Entry::custom(Function::strict("timestampadd", unreachable), 3, 3, resolve_timestampadd),
-    Entry::custom(Function::strict("timestampdiff", timestampdiff), 3, 3, resolve_timestampdiff),
-    Entry::fixed(Function::strict("datediff", datediff), 2, 2, &[Arg::WholeDate], ret::int),
-    Entry::custom(Function::strict("timediff", timediff), 2, 2, resolve_timediff),
-    Entry::custom(Function::strict("addtime", addtime), 2, 2, resolve_addtime),
-    Entry::custom(Function::strict("subtime", addtime), 2, 2, resolve_addtime),
-    Entry::custom(Function::strict("timestamp", timestamp), 1, 2, resolve_timestamp),
-    Entry::fixed(Function::strict("makedate", makedate), 2, 2, &[Int], ret::date),
-    Entry::fixed(Function::strict("maketime", maketime), 3, 3, &[Int, Int, Number], third_fsp),
-    Entry::fixed(Function::strict("sec_to_time", sec_to_time), 1, 1, &[Number], first_fsp),
-    Entry::fixed(Function::strict("time_to_sec", time_to_sec), 1, 1, &[Arg::Duration], ret::int),
-    Entry::fixed(Function::strict("period_add", period_add), 2, 2, &[Int], ret::int),
-    Entry::fixed(Function::strict("period_diff", period_diff), 2, 2, &[Int], ret::int),
-    Entry::fixed(
-        Function::strict("convert_tz", convert_tz),
+pub static ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::custom(ScalarFunction::strict("date_add", date_add), 2, 3, resolve_date_add),
+    FunctionEntry::custom(ScalarFunction::strict("date_sub", date_add), 2, 3, resolve_date_add),
+    FunctionEntry::custom(ScalarFunction::strict("timestampadd", unreachable), 3, 3, resolve_timestampadd),
+    FunctionEntry::custom(
+        ScalarFunction::strict("timestampdiff", timestampdiff),
         3,
         3,
-        &[Arg::WholeTime, Str, Str],
+        resolve_timestampdiff,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("datediff", datediff), 2, 2, &[Arg::CompleteDate], ret::int),
+    FunctionEntry::custom(ScalarFunction::strict("timediff", timediff), 2, 2, resolve_timediff),
+    FunctionEntry::custom(ScalarFunction::strict("addtime", addtime), 2, 2, resolve_addtime),
+    FunctionEntry::custom(ScalarFunction::strict("subtime", addtime), 2, 2, resolve_addtime),
+    FunctionEntry::custom(ScalarFunction::strict("timestamp", timestamp), 1, 2, resolve_timestamp),
+    FunctionEntry::fixed(ScalarFunction::strict("makedate", makedate), 2, 2, &[Int], ret::date),
+    FunctionEntry::fixed(ScalarFunction::strict("maketime", maketime), 3, 3, &[Int, Int, Number], third_fsp),
+    FunctionEntry::fixed(ScalarFunction::strict("sec_to_time", sec_to_time), 1, 1, &[Number], first_fsp),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("time_to_sec", time_to_sec),
+        1,
+        1,
+        &[Arg::Duration],
+        ret::int,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("period_add", period_add), 2, 2, &[Int], ret::int),
+    FunctionEntry::fixed(ScalarFunction::strict("period_diff", period_diff), 2, 2, &[Int], ret::int),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("convert_tz", convert_tz),
+        3,
+        3,
+        &[Arg::CompleteTime, Str, Str],
         ret::datetime,
     ),
-    Entry::custom(
-        Function::with_nulls("unix_timestamp", unix_timestamp).volatility(Volatility::Stable),
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("unix_timestamp", unix_timestamp).volatility(Volatility::Stable),
         0,
         1,
         resolve_unix_timestamp,
     ),
-    Entry::custom(
-        Function::strict("from_unixtime", from_unixtime).volatility(Volatility::Stable),
+    FunctionEntry::custom(
+        ScalarFunction::strict("from_unixtime", from_unixtime).volatility(Volatility::Stable),
         1,
         2,
         resolve_from_unixtime,
     ),
 ];
 
-fn unreachable(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn unreachable(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Err(Error::Internal(format!("{} should have been rewritten during resolution", scope.call.func.name)))
 }
 
-fn resolve_date_add(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Result<Expr> {
+fn resolve_date_add(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<Expr>) -> Result<Expr> {
     if args.len() == 2 {
         // ADDDATE(d, n) counts days.
         args.push(Expr::string("DAY", Collation::Utf8mb4Bin));
@@ -103,7 +114,7 @@ fn resolve_date_add(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr
     Ok(entry.call(vec![base, amount, unit], field_type, Collation::Binary))
 }
 
-fn interval_of(scope: &Scope<'_>, amount: &Datum) -> Result<Interval> {
+fn interval_of(scope: &CallContext<'_>, amount: &Datum) -> Result<Interval> {
     let unit = unit_of(&scope.call.args[2])?;
     let interval = match (unit.fields(), amount) {
         (Some(fields), text) => Interval::parse(text.as_str().unwrap_or_default(), fields),
@@ -117,12 +128,12 @@ fn interval_of(scope: &Scope<'_>, amount: &Datum) -> Result<Interval> {
     Ok(if scope.call.func.name == "date_sub" { interval.negate() } else { interval })
 }
 
-fn overflow(scope: &Scope<'_>) -> Result<Datum> {
+fn overflow(scope: &CallContext<'_>) -> Result<Datum> {
     scope.ctx.bad_value(Error::DatetimeOverflow { function: "datetime" })?;
     Ok(Datum::Null)
 }
 
-fn date_add(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn date_add(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let interval = interval_of(scope, &args[1])?;
     match &args[0] {
         Datum::Time(time) if time.has_zero_in_date() => Ok(Datum::Null),
@@ -143,11 +154,11 @@ fn date_add(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// Adds an interval to a string. The result is a string, formatted as a date if neither the input nor the
 /// unit has a time part.
-fn add_to_text(scope: &Scope<'_>, base: &Datum, interval: Interval) -> Result<Datum> {
+fn add_to_text(scope: &CallContext<'_>, base: &Datum, interval: Interval) -> Result<Datum> {
     let text = base.as_str().unwrap_or_default();
     let number = || text.parse::<i64>().ok().and_then(|n| datetime_of_number(n, DateRules::fuzzy()));
     let parsed = parse_datetime(text, DateRules::fuzzy()).or_else(number);
-    convert::note_delimiter(scope.ctx, text, parsed.as_ref());
+    convert::warn_deprecated_delimiter(scope.ctx, text, parsed.as_ref());
     let Some(parsed) = parsed.filter(|p| !p.parts.pack().has_zero_in_date()) else {
         scope.ctx.bad_value(Error::IncorrectValue { kind: "datetime", value: text.to_string() })?;
         return Ok(Datum::Null);
@@ -162,18 +173,18 @@ fn add_to_text(scope: &Scope<'_>, base: &Datum, interval: Interval) -> Result<Da
 }
 
 /// TIMESTAMPADD(unit, n, d) is DATE_ADD(d, INTERVAL n unit).
-fn resolve_timestampadd(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_timestampadd(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let [unit, amount, base] = <[Expr; 3]>::try_from(args)
         .map_err(|_| Error::WrongParamCount { function: "timestampadd".into() })?;
     registry::resolve(ctx, "date_add", vec![base, amount, unit])
 }
 
-fn resolve_timestampdiff(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_timestampdiff(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let [unit, a, b] = <[Expr; 3]>::try_from(args)
         .map_err(|_| Error::WrongParamCount { function: "timestampdiff".into() })?;
     unit_of(&unit)?;
-    let moment = |arg| registry::convert_arg(ctx, arg, Arg::WholeTime, Collation::Binary);
-    let args = vec![unit, moment(a), moment(b)];
+    let to_datetime = |arg| registry::convert_arg(ctx, arg, Arg::CompleteTime, Collation::Binary);
+    let args = vec![unit, to_datetime(a), to_datetime(b)];
     Ok(entry.call(args, FieldType::bigint(), Collation::Binary))
 }
 
@@ -186,7 +197,7 @@ fn months_between(a: Time, b: Time) -> i64 {
     sign * (index(late) - index(early) - incomplete)
 }
 
-fn timestampdiff(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn timestampdiff(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let unit = unit_of(&scope.call.args[0])?;
     let (a, b) = (as_time(&args[1]), as_time(&args[2]));
     if a.has_zero_in_date() || b.has_zero_in_date() {
@@ -200,7 +211,7 @@ fn timestampdiff(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }))
 }
 
-fn datediff(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn datediff(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (a, b) = (as_time(&args[0]), as_time(&args[1]));
     if a.has_zero_in_date() || b.has_zero_in_date() {
         return Ok(Datum::Null);
@@ -219,15 +230,15 @@ fn is_datetime_text(text: &str) -> bool {
     is_date && parse_datetime(text, DateRules::fuzzy()).is_some()
 }
 
-fn resolve_timediff(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_timediff(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let fsp = args.iter().map(registry::fsp_of).max().unwrap_or(0);
-    let args = args.into_iter().map(|arg| moment_or_text(ctx, arg)).collect();
+    let args = args.into_iter().map(|arg| temporal_arg(ctx, arg)).collect();
     Ok(entry.call(args, FieldType::time(fsp), Collation::Binary))
 }
 
 /// Converts a non-temporal, non-numeric argument to a string. Whether a string or number is a datetime or a
 /// time depends on its value.
-fn moment_or_text(ctx: &EvalContext, arg: Expr) -> Expr {
+fn temporal_arg(ctx: &EvalContext, arg: Expr) -> Expr {
     let ty = arg.field_type();
     if ty.is_temporal() || ty.is_numeric() { arg } else { registry::to_string(ctx, arg, None) }
 }
@@ -236,14 +247,14 @@ fn moment_or_text(ctx: &EvalContext, arg: Expr) -> Expr {
 const TIME_NUMBER_MAX: i64 = 8_385_959;
 
 /// Returns an argument in microseconds, and whether it is a datetime (counted from day 0) rather than a TIME.
-fn micros_of(scope: &Scope<'_>, args: &[Datum], at: usize) -> Result<Option<(i64, bool)>> {
-    let (value, ty) = (&args[at], scope.arg_type(at));
+fn micros_of(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<Option<(i64, bool)>> {
+    let (value, ty) = (&args[index], scope.arg_type(index));
     Ok(match value {
         Datum::Duration(d) => Some((d.0, false)),
         Datum::Time(t) => Some((t.to_micros(), true)),
         number if ty.is_numeric() => {
-            let whole = convert::to_decimal(scope.ctx, number, ty)?.truncate(0).to_i64().0;
-            match whole > TIME_NUMBER_MAX {
+            let int_part = convert::to_decimal(scope.ctx, number, ty)?.truncate(0).to_i64().0;
+            match int_part > TIME_NUMBER_MAX {
                 true => convert::to_time(scope.ctx, number, ty, 6, DateRules::fuzzy())?
                     .map(|time| (time.to_micros(), true)),
                 false => convert::to_duration(scope.ctx, number, ty, 6)?.map(|time| (time.0, false)),
@@ -263,7 +274,7 @@ fn micros_of(scope: &Scope<'_>, args: &[Datum], at: usize) -> Result<Option<(i64
     })
 }
 
-fn clamp_duration(scope: &Scope<'_>, micros: i64) -> Result<Datum> {
+fn clamp_duration(scope: &CallContext<'_>, micros: i64) -> Result<Datum> {
     let (value, exact) = Duration(micros).clamp();
     if !exact {
         scope.ctx.bad_value(Error::TruncatedWrong { kind: "time", value: Duration(micros).format(0) })?;
@@ -271,7 +282,7 @@ fn clamp_duration(scope: &Scope<'_>, micros: i64) -> Result<Datum> {
     Ok(value.into())
 }
 
-fn timediff(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn timediff(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (Some((a, a_date)), Some((b, b_date))) = (micros_of(scope, args, 0)?, micros_of(scope, args, 1)?)
     else {
         return Ok(Datum::Null);
@@ -279,7 +290,7 @@ fn timediff(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     if a_date != b_date { Ok(Datum::Null) } else { clamp_duration(scope, a - b) }
 }
 
-fn resolve_addtime(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_addtime(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let [base, amount] = <[Expr; 2]>::try_from(args)
         .map_err(|_| Error::WrongParamCount { function: entry.function.name.into() })?;
     let amount_fsp = registry::fsp_of(&amount);
@@ -291,7 +302,7 @@ fn resolve_addtime(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) ->
         Family::Duration => FieldType::time(fsp),
         _ => FieldType::varchar(29, ctx.connection_collation),
     };
-    Ok(entry.call(vec![moment_or_text(ctx, base), amount], field_type, Collation::Binary))
+    Ok(entry.call(vec![temporal_arg(ctx, base), amount], field_type, Collation::Binary))
 }
 
 /// Returns true for a date with a zero month or day.
@@ -305,11 +316,11 @@ fn is_incomplete(value: &Datum) -> bool {
     }
 }
 
-fn addtime(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn addtime(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let Some((base, is_date)) = micros_of(scope, args, 0)? else { return Ok(Datum::Null) };
     let amount = as_duration(&args[1]).0;
     let sum = if scope.call.func.name == "subtime" { base - amount } else { base + amount };
-    let as_text = scope.ret().is_string();
+    let as_text = scope.return_type().is_string();
     if is_date && is_incomplete(&args[0]) {
         return Ok(Datum::Null);
     }
@@ -325,7 +336,7 @@ fn addtime(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-fn resolve_timestamp(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_timestamp(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let fsp = args.iter().map(registry::fsp_of).max().unwrap_or(0);
     let mut args = args.into_iter();
     let base = args.next().unwrap_or_else(Expr::null);
@@ -334,13 +345,13 @@ fn resolve_timestamp(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) ->
     Ok(entry.call(converted, FieldType::datetime(fsp), Collation::Binary))
 }
 
-fn timestamp(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn timestamp(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let base = as_time(&args[0]);
     let amount = args.get(1).map_or(0, |a| as_duration(a).0);
     Ok(if amount == 0 { base.into() } else { base.add_micros(amount).into() })
 }
 
-fn makedate(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn makedate(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (year, day) = (int(&args[0]), int(&args[1]));
     if day < 1 || !(0..=9999).contains(&year) {
         return Ok(Datum::Null);
@@ -355,16 +366,16 @@ fn makedate(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(if m == 0 { Datum::Null } else { Time::date(y, m, d).into() })
 }
 
-fn first_fsp(t: &Typing<'_>) -> FieldType {
+fn first_fsp(t: &TypeContext<'_>) -> FieldType {
     FieldType::time(t.args[0].field_type().fsp())
 }
 
-fn third_fsp(t: &Typing<'_>) -> FieldType {
+fn third_fsp(t: &TypeContext<'_>) -> FieldType {
     FieldType::time(t.args[2].field_type().fsp())
 }
 
-fn seconds_as_micros(scope: &Scope<'_>, value: &Datum) -> i64 {
-    let cut = scope.ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
+fn seconds_as_micros(scope: &CallContext<'_>, value: &Datum) -> i64 {
+    let truncates = scope.ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
     let decimal = match value {
         Datum::Int(v) => Decimal::from(*v),
         Datum::UInt(v) => Decimal::from(*v),
@@ -373,14 +384,14 @@ fn seconds_as_micros(scope: &Scope<'_>, value: &Datum) -> i64 {
         _ => Decimal::ZERO,
     };
     let limit = 100_000_000_000_000_000;
-    let decimal = if cut { decimal.truncate(6) } else { decimal };
+    let decimal = if truncates { decimal.truncate(6) } else { decimal };
     decimal
         .rescale(6)
         .unscaled_i128()
         .map_or(limit, |v| v.clamp(-i128::from(limit), i128::from(limit)) as i64)
 }
 
-fn maketime(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn maketime(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (hour, minute, micros) = (int(&args[0]), int(&args[1]), seconds_as_micros(scope, &args[2]));
     // Fractional seconds may round up to a full minute.
     let is_minute = micros == 60_000_000 && !matches!(args[2], Datum::Int(_) | Datum::UInt(_));
@@ -392,16 +403,16 @@ fn maketime(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     clamp_duration(scope, if hour < 0 { hour_micros - rest } else { hour_micros + rest })
 }
 
-fn sec_to_time(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn sec_to_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     clamp_duration(scope, seconds_as_micros(scope, &args[0]))
 }
 
-fn time_to_sec(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn time_to_sec(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(as_duration(&args[0]).0 / 1_000_000))
 }
 
 /// Converts a YYMM or YYYYMM period to months since year 0.
-fn period_months(scope: &Scope<'_>, value: &Datum) -> Result<i64> {
+fn period_months(scope: &CallContext<'_>, value: &Datum) -> Result<i64> {
     let period = int(value);
     let (mut year, month) = (period / 100, period % 100);
     if period <= 0 || period > i64::from(u32::MAX) || !(1..=12).contains(&month) {
@@ -415,16 +426,16 @@ fn period_months(scope: &Scope<'_>, value: &Datum) -> Result<i64> {
     Ok(year * 12 + month - 1)
 }
 
-fn period_add(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn period_add(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let months = period_months(scope, &args[0])? + int(&args[1]);
     Ok(Datum::Int(months / 12 * 100 + months % 12 + 1))
 }
 
-fn period_diff(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn period_diff(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(period_months(scope, &args[0])? - period_months(scope, &args[1])?))
 }
 
-fn convert_tz(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn convert_tz(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let time = as_time(&args[0]);
     let zone = |value: &Datum| TimeZone::parse(value.as_str().unwrap_or_default()).ok();
     let (Some(from), Some(to)) = (zone(&args[1]), zone(&args[2])) else { return Ok(Datum::Null) };
@@ -438,7 +449,7 @@ fn convert_tz(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(to.from_unix_micros(micros).into())
 }
 
-fn resolve_unix_timestamp(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_unix_timestamp(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let Some(arg) = args.into_iter().next() else {
         return Ok(entry.call(Vec::new(), FieldType::bigint(), Collation::Binary));
     };
@@ -453,7 +464,7 @@ fn resolve_unix_timestamp(_: &EvalContext, entry: &'static Entry, args: Vec<Expr
     Ok(entry.call(vec![arg], field_type, Collation::Binary))
 }
 
-fn unix_timestamp(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn unix_timestamp(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let micros = match args.first() {
         None => scope.ctx.now_micros,
         Some(Datum::Null) => return Ok(Datum::Null),
@@ -464,13 +475,13 @@ fn unix_timestamp(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         },
     };
     let micros = if (0..=UNIX_SECONDS_MAX * 1_000_000 + 999_999).contains(&micros) { micros } else { 0 };
-    if scope.ret().family() == Family::Int {
+    if scope.return_type().family() == Family::Int {
         return Ok(Datum::Int(micros / 1_000_000));
     }
-    Ok(Decimal::from_i128(i128::from(micros), 6).truncate(i64::from(scope.ret().decimals)).into())
+    Ok(Decimal::from_i128(i128::from(micros), 6).truncate(i64::from(scope.return_type().decimals)).into())
 }
 
-fn resolve_from_unixtime(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_from_unixtime(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let mut args = args.into_iter();
     let seconds = registry::to_number(args.next().unwrap_or_else(Expr::null));
     let fsp = seconds.field_type().fsp();
@@ -481,11 +492,11 @@ fn resolve_from_unixtime(ctx: &EvalContext, entry: &'static Entry, args: Vec<Exp
     }
 }
 
-fn from_unixtime(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn from_unixtime(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let micros = seconds_as_micros(scope, &args[0]);
     if !(0..=UNIX_SECONDS_MAX * 1_000_000 + 999_999).contains(&micros) {
         return Ok(Datum::Null);
     }
-    let time = scope.ctx.time_zone.from_unix_micros(micros).and_then(|t| t.round(scope.ret().fsp()));
+    let time = scope.ctx.time_zone.from_unix_micros(micros).and_then(|t| t.round(scope.return_type().fsp()));
     Ok(time.into())
 }

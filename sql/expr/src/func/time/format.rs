@@ -5,20 +5,26 @@ use std::fmt::Write as _;
 use super::{WeekMode, as_duration, as_time, locale_of, week_of, weekday_of, with_locale};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::{Expr, Function, Scope};
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::registry;
-use crate::func::registry::{Arg, Entry, ret};
+use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::types::field_type::LENGTH_UNSPECIFIED;
 use crate::types::time::parse::DateRules;
 use crate::types::time::{Parts, date_of_day_number, day_number};
 use crate::types::{Collation, Datum, Duration, FieldType, Locale, MysqlType, Time};
 
 /// Registry entries for these functions.
-pub static ENTRIES: &[Entry] = &[
-    Entry::custom(Function::strict("date_format", date_format), 2, 3, resolve_date_format),
-    Entry::fixed(Function::strict("time_format", time_format), 2, 2, &[Arg::Duration, Arg::Str], ret::text),
-    Entry::custom(Function::strict("str_to_date", str_to_date), 2, 2, resolve_str_to_date),
-    Entry::fixed(Function::strict("get_format", get_format), 2, 2, &[Arg::Str], ret::text),
+pub static ENTRIES: &[FunctionEntry] = &[
+    FunctionEntry::custom(ScalarFunction::strict("date_format", date_format), 2, 3, resolve_date_format),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("time_format", time_format),
+        2,
+        2,
+        &[Arg::Duration, Arg::Str],
+        ret::text,
+    ),
+    FunctionEntry::custom(ScalarFunction::strict("str_to_date", str_to_date), 2, 2, resolve_str_to_date),
+    FunctionEntry::fixed(ScalarFunction::strict("get_format", get_format), 2, 2, &[Arg::Str], ret::text),
 ];
 
 fn ordinal(day: u32) -> &'static str {
@@ -45,7 +51,7 @@ impl Fields {
         (self.hour % 24 + 11) % 12 + 1
     }
 
-    fn half(&self) -> &'static str {
+    fn am_pm(&self) -> &'static str {
         if self.hour % 24 < 12 { "AM" } else { "PM" }
     }
 
@@ -74,8 +80,8 @@ impl Fields {
             'l' => write!(out, "{}", self.hour12()),
             'M' => write!(out, "{}", self.locale.months()[needs_month(d.month())?]),
             'm' => write!(out, "{:02}", d.month()),
-            'p' => write!(out, "{}", self.half()),
-            'r' => write!(out, "{:02}:{:02}:{:02} {}", self.hour12(), self.minute, self.second, self.half()),
+            'p' => write!(out, "{}", self.am_pm()),
+            'r' => write!(out, "{:02}:{:02}:{:02} {}", self.hour12(), self.minute, self.second, self.am_pm()),
             'S' | 's' => write!(out, "{:02}", self.second),
             'T' => write!(out, "{:02}:{:02}:{:02}", self.hour, self.minute, self.second),
             'U' => write!(out, "{:02}", self.week(0, false).0),
@@ -113,7 +119,7 @@ fn text(value: &Datum) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn resolve_date_format(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_date_format(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let [time, pattern] =
         <[Expr; 2]>::try_from(args).map_err(|_| Error::WrongParamCount { function: "date_format".into() })?;
     let collation = ctx.connection_collation;
@@ -122,7 +128,7 @@ fn resolve_date_format(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>
     Ok(entry.call(with_locale(ctx, args), field_type, collation))
 }
 
-fn date_format(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn date_format(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let date = as_time(&args[0]);
     let Parts { hour, minute, second, micros, .. } = date.parts();
     let fields = Fields { date, hour, minute, second, micros, locale: locale_of(args.get(2)) };
@@ -132,7 +138,7 @@ fn date_format(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(fields.format(text(&args[1])).into())
 }
 
-fn time_format(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn time_format(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let d = as_duration(&args[0]);
     let fields = Fields {
         date: Time::ZERO,
@@ -146,7 +152,7 @@ fn time_format(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(formatted.map(|f| if d.is_negative() { format!("-{f}") } else { f }).into())
 }
 
-fn get_format(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn get_format(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let kind = text(&args[0]).to_ascii_uppercase();
     let region = text(&args[1]).to_ascii_uppercase();
     let found = match (kind.as_str(), region.as_str()) {
@@ -168,7 +174,7 @@ fn get_format(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// Infers the result type from the format: DATE, TIME or DATETIME, with fractional seconds if it contains
 /// `%f`.
-fn resolve_str_to_date(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_str_to_date(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let pattern = match &args[1] {
         Expr::Literal { value, .. } => value.as_str().map(str::to_string),
         _ => None,
@@ -192,11 +198,11 @@ fn resolve_str_to_date(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>
 }
 
 /// A cursor over the STR_TO_DATE input.
-struct Input<'a> {
+struct DateScanner<'a> {
     rest: &'a str,
 }
 
-impl Input<'_> {
+impl DateScanner<'_> {
     fn number(&mut self, width: usize) -> Option<u32> {
         let digits = self.rest.bytes().take(width).take_while(u8::is_ascii_digit).count();
         let value = self.rest[..digits].parse().ok()?;
@@ -219,7 +225,7 @@ impl Input<'_> {
 }
 
 #[derive(Default)]
-struct Collected {
+struct ParsedFields {
     parts: Parts,
     afternoon: Option<bool>,
     twelve_hours: bool,
@@ -229,14 +235,14 @@ struct Collected {
     week_year: Option<u32>,
 }
 
-fn two_digit_year(input: &mut Input<'_>, width: usize) -> Option<u32> {
+fn two_digit_year(input: &mut DateScanner<'_>, width: usize) -> Option<u32> {
     let before = input.rest.len();
     let year = input.number(width)?;
     let digits = before - input.rest.len();
     Some(if digits <= 2 { year + if year < 70 { 2000 } else { 1900 } } else { year })
 }
 
-fn read(specifier: char, input: &mut Input<'_>, c: &mut Collected) -> Option<()> {
+fn read(specifier: char, input: &mut DateScanner<'_>, c: &mut ParsedFields) -> Option<()> {
     let p = &mut c.parts;
     match specifier {
         'Y' => p.year = two_digit_year(input, 4)?,
@@ -285,7 +291,12 @@ fn read(specifier: char, input: &mut Input<'_>, c: &mut Collected) -> Option<()>
     Some(())
 }
 
-fn read_or_match(c: char, is_specifier: bool, input: &mut Input<'_>, into: &mut Collected) -> Option<()> {
+fn read_or_match(
+    c: char,
+    is_specifier: bool,
+    input: &mut DateScanner<'_>,
+    into: &mut ParsedFields,
+) -> Option<()> {
     if is_specifier {
         return read(c, input, into);
     }
@@ -299,8 +310,8 @@ fn read_or_match(c: char, is_specifier: bool, input: &mut Input<'_>, into: &mut 
 
 /// Parses `text` by a format. The flag is true if unparsed text remains.
 fn parse(text: &str, pattern: &str) -> Option<(Parts, bool)> {
-    let mut input = Input { rest: text };
-    let mut c = Collected::default();
+    let mut input = DateScanner { rest: text };
+    let mut c = ParsedFields::default();
     let mut chars = pattern.chars();
     while let Some(p) = chars.next() {
         input.skip_spaces();
@@ -343,28 +354,28 @@ fn day_of_week(year: u32, week: u32, monday_first: bool, weekday: u32) -> i64 {
     }
 }
 
-fn str_to_date(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn str_to_date(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let source = text(&args[0]);
-    let wrong = |kind: &'static str| -> Result<Datum> {
+    let invalid = |kind: &'static str| -> Result<Datum> {
         let value = source.to_string();
         scope.ctx.bad_value(Error::WrongValueForFunction { kind, value, function: "str_to_date" })?;
         Ok(Datum::Null)
     };
-    let Some((parts, leftover)) = parse(source, text(&args[1])) else { return wrong("datetime") };
+    let Some((parts, leftover)) = parse(source, text(&args[1])) else { return invalid("datetime") };
     if leftover {
-        let kind = if scope.ret().tp == MysqlType::Date { "date" } else { "datetime" };
+        let kind = if scope.return_type().tp == MysqlType::Date { "date" } else { "datetime" };
         scope.ctx.bad_value(Error::TruncatedWrong { kind, value: source.to_string() })?;
     }
-    if scope.ret().tp == MysqlType::Time {
+    if scope.return_type().tp == MysqlType::Time {
         let d = Duration::from_parts(false, u64::from(parts.hour), parts.minute, parts.second, parts.micros);
-        return match d.filter(|_| parts.clock_is_valid()) {
+        return match d.filter(|_| parts.is_time_of_day_valid()) {
             Some(d) => Ok(d.into()),
-            None => wrong("time"),
+            None => invalid("time"),
         };
     }
-    if !parts.clock_is_valid() || !DateRules::of(scope.ctx.sql_mode).accept(&parts) {
-        return wrong("datetime");
+    if !parts.is_time_of_day_valid() || !DateRules::from_sql_mode(scope.ctx.sql_mode).accept(&parts) {
+        return invalid("datetime");
     }
     let time = parts.pack();
-    Ok(if scope.ret().tp == MysqlType::Date { time.to_date() } else { time }.into())
+    Ok(if scope.return_type().tp == MysqlType::Date { time.to_date() } else { time }.into())
 }

@@ -10,12 +10,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use arrow::array::{Array, Int64Array, UInt64Array};
 
 use self::unit::Unit;
-use super::registry::{self, Arg, Entry, Typing, ret};
+use super::registry::{self, Arg, FunctionEntry, TypeContext, ret};
 use super::string::int;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::eval::Value;
-use crate::expr::{Expr, Function, Scope, Volatility};
+use crate::expr::eval::EvalValue;
+use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
 use crate::types::field_type::LENGTH_UNSPECIFIED;
 use crate::types::time::parse::{DateRules, parse_datetime, parse_duration};
 use crate::types::time::{Parts, day_number};
@@ -23,76 +23,145 @@ use crate::types::{Collation, Datum, Duration, FieldType, Locale, Time, TimeZone
 
 use Arg::{Date as Day, Int};
 
-const fn now_like(name: &'static str, scalar: crate::expr::ScalarFn, ret: registry::RetFn) -> Entry {
-    Entry::fixed(Function::strict(name, scalar).volatility(Volatility::Stable), 0, 1, &[Int], ret)
+const fn now_like(name: &'static str, scalar: crate::expr::ScalarFn, ret: registry::RetFn) -> FunctionEntry {
+    FunctionEntry::fixed(
+        ScalarFunction::strict(name, scalar).volatility(Volatility::Stable),
+        0,
+        1,
+        &[Int],
+        ret,
+    )
 }
 
 /// Registry entries for these functions.
-pub static ENTRIES: &[Entry] = &[
+pub static ENTRIES: &[FunctionEntry] = &[
     now_like("now", now, fsp_datetime),
     now_like("utc_timestamp", utc_timestamp, fsp_datetime),
     now_like("curtime", curtime, fsp_time),
     now_like("utc_time", utc_time, fsp_time),
     now_like("curdate", curdate, ret::date),
     now_like("utc_date", utc_date, ret::date),
-    Entry::fixed(
-        Function::strict("sysdate", sysdate).volatility(Volatility::Volatile),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("sysdate", sysdate).volatility(Volatility::Volatile),
         0,
         1,
         &[Int],
         fsp_datetime,
     ),
-    Entry::fixed(
-        Function::strict("year", |_, a| part(a, |p| p.year)).vectorized(|_, a, _| bulk(&a[0], Time::year)),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("year", |_, a| part(a, |p| p.year))
+            .vectorized(|_, a, _| extract_field_vector(&a[0], Time::year)),
         1,
         1,
         &[Day],
         ret::int,
     ),
-    Entry::fixed(
-        Function::strict("month", |_, a| part(a, |p| p.month)).vectorized(|_, a, _| bulk(&a[0], Time::month)),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("month", |_, a| part(a, |p| p.month))
+            .vectorized(|_, a, _| extract_field_vector(&a[0], Time::month)),
         1,
         1,
         &[Day],
         ret::int,
     ),
-    Entry::fixed(Function::strict("dayofmonth", |_, a| part(a, |p| p.day)), 1, 1, &[Day], ret::int),
-    Entry::fixed(
-        Function::strict("quarter", |_, a| part(a, |p| p.month.div_ceil(3))),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("dayofmonth", |_, a| part(a, |p| p.day)),
         1,
         1,
         &[Day],
         ret::int,
     ),
-    Entry::custom(Function::strict("hour", |_, a| clock(a, Duration::hours)), 1, 1, resolve_clock),
-    Entry::custom(Function::strict("minute", |_, a| clock(a, Duration::minutes)), 1, 1, resolve_clock),
-    Entry::custom(Function::strict("second", |_, a| clock(a, Duration::seconds)), 1, 1, resolve_clock),
-    Entry::custom(Function::strict("microsecond", |_, a| clock(a, Duration::micros)), 1, 1, resolve_clock),
-    Entry::fixed(Function::strict("dayofweek", dayofweek), 1, 1, &[Arg::WholeDate], ret::int),
-    Entry::fixed(Function::strict("weekday", weekday), 1, 1, &[Arg::WholeDate], ret::int),
-    Entry::fixed(Function::strict("dayofyear", dayofyear), 1, 1, &[Arg::WholeDate], ret::int),
-    Entry::fixed(Function::strict("week", week), 1, 2, &[Arg::WholeDate, Int], ret::int),
-    Entry::fixed(Function::strict("weekofyear", weekofyear), 1, 1, &[Arg::WholeDate], ret::int),
-    Entry::fixed(Function::strict("yearweek", yearweek), 1, 2, &[Arg::WholeDate, Int], ret::int),
-    Entry::fixed(Function::strict("to_days", to_days), 1, 1, &[Arg::WholeDate], ret::int),
-    Entry::fixed(Function::strict("to_seconds", to_seconds), 1, 1, &[Arg::WholeTime], ret::int),
-    Entry::fixed(Function::strict("from_days", from_days), 1, 1, &[Int], ret::date),
-    Entry::fixed(Function::strict("last_day", last_day), 1, 1, &[Day], ret::date),
-    Entry::custom(Function::strict("dayname", dayname), 1, 2, resolve_name),
-    Entry::custom(Function::strict("monthname", monthname), 1, 2, resolve_name),
-    Entry::custom(Function::strict("date", date), 1, 1, resolve_date),
-    Entry::fixed(Function::strict("time", time), 1, 1, &[Arg::Duration], ret::time),
-    Entry::custom(Function::strict("extract", extract).vectorized(extract_vector), 2, 2, resolve_extract),
-    Entry::custom(Function::strict("date_literal", time), 1, 1, resolve_date_literal),
-    Entry::custom(Function::strict("time_literal", time), 1, 1, resolve_time_literal),
-    Entry::custom(Function::strict("timestamp_literal", time), 1, 1, resolve_timestamp_literal),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("quarter", |_, a| part(a, |p| p.month.div_ceil(3))),
+        1,
+        1,
+        &[Day],
+        ret::int,
+    ),
+    FunctionEntry::custom(
+        ScalarFunction::strict("hour", |_, a| time_part(a, Duration::hours)),
+        1,
+        1,
+        resolve_time_part,
+    ),
+    FunctionEntry::custom(
+        ScalarFunction::strict("minute", |_, a| time_part(a, Duration::minutes)),
+        1,
+        1,
+        resolve_time_part,
+    ),
+    FunctionEntry::custom(
+        ScalarFunction::strict("second", |_, a| time_part(a, Duration::seconds)),
+        1,
+        1,
+        resolve_time_part,
+    ),
+    FunctionEntry::custom(
+        ScalarFunction::strict("microsecond", |_, a| time_part(a, Duration::micros)),
+        1,
+        1,
+        resolve_time_part,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("dayofweek", dayofweek),
+        1,
+        1,
+        &[Arg::CompleteDate],
+        ret::int,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("weekday", weekday), 1, 1, &[Arg::CompleteDate], ret::int),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("dayofyear", dayofyear),
+        1,
+        1,
+        &[Arg::CompleteDate],
+        ret::int,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("week", week), 1, 2, &[Arg::CompleteDate, Int], ret::int),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("weekofyear", weekofyear),
+        1,
+        1,
+        &[Arg::CompleteDate],
+        ret::int,
+    ),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("yearweek", yearweek),
+        1,
+        2,
+        &[Arg::CompleteDate, Int],
+        ret::int,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("to_days", to_days), 1, 1, &[Arg::CompleteDate], ret::int),
+    FunctionEntry::fixed(
+        ScalarFunction::strict("to_seconds", to_seconds),
+        1,
+        1,
+        &[Arg::CompleteTime],
+        ret::int,
+    ),
+    FunctionEntry::fixed(ScalarFunction::strict("from_days", from_days), 1, 1, &[Int], ret::date),
+    FunctionEntry::fixed(ScalarFunction::strict("last_day", last_day), 1, 1, &[Day], ret::date),
+    FunctionEntry::custom(ScalarFunction::strict("dayname", dayname), 1, 2, resolve_name),
+    FunctionEntry::custom(ScalarFunction::strict("monthname", monthname), 1, 2, resolve_name),
+    FunctionEntry::custom(ScalarFunction::strict("date", date), 1, 1, resolve_date),
+    FunctionEntry::fixed(ScalarFunction::strict("time", time), 1, 1, &[Arg::Duration], ret::time),
+    FunctionEntry::custom(
+        ScalarFunction::strict("extract", extract).vectorized(extract_vector),
+        2,
+        2,
+        resolve_extract,
+    ),
+    FunctionEntry::custom(ScalarFunction::strict("date_literal", time), 1, 1, resolve_date_literal),
+    FunctionEntry::custom(ScalarFunction::strict("time_literal", time), 1, 1, resolve_time_literal),
+    FunctionEntry::custom(ScalarFunction::strict("timestamp_literal", time), 1, 1, resolve_timestamp_literal),
 ];
 
 /// Rejects a fractional seconds precision above 6, as in NOW(7).
-pub(super) fn check_digits(name: &str, args: &[Expr]) -> Result<()> {
-    let tells_time = matches!(name, "now" | "curtime" | "utc_time" | "utc_timestamp" | "sysdate");
+pub(super) fn check_fsp(name: &str, args: &[Expr]) -> Result<()> {
+    let is_clock_function = matches!(name, "now" | "curtime" | "utc_time" | "utc_timestamp" | "sysdate");
     match args {
-        [Expr::Literal { value: Datum::Int(digits @ 7..), .. }] if tells_time => {
+        [Expr::Literal { value: Datum::Int(digits @ 7..), .. }] if is_clock_function => {
             Err(Error::TooBigPrecision { precision: *digits as u64, column: name.to_string(), max: 6 })
         }
         _ => Ok(()),
@@ -100,61 +169,61 @@ pub(super) fn check_digits(name: &str, args: &[Expr]) -> Result<()> {
 }
 
 /// Returns the fractional seconds precision given by a literal argument.
-fn fsp_of(t: &Typing<'_>) -> u8 {
+fn fsp_of(t: &TypeContext<'_>) -> u8 {
     match t.args.first() {
         Some(Expr::Literal { value, .. }) => int(value).clamp(0, 6) as u8,
         _ => 0,
     }
 }
 
-fn fsp_datetime(t: &Typing<'_>) -> FieldType {
+fn fsp_datetime(t: &TypeContext<'_>) -> FieldType {
     FieldType::datetime(fsp_of(t))
 }
 
-fn fsp_time(t: &Typing<'_>) -> FieldType {
+fn fsp_time(t: &TypeContext<'_>) -> FieldType {
     FieldType::time(fsp_of(t))
 }
 
-fn moment(scope: &Scope<'_>, zone: &TimeZone, micros: i64) -> Time {
-    zone.from_unix_micros(micros).unwrap_or(Time::ZERO).truncate(scope.ret().fsp())
+fn time_in_zone(scope: &CallContext<'_>, zone: &TimeZone, micros: i64) -> Time {
+    zone.from_unix_micros(micros).unwrap_or(Time::ZERO).truncate(scope.return_type().fsp())
 }
 
-fn local_now(scope: &Scope<'_>) -> Time {
-    moment(scope, &scope.ctx.time_zone, scope.ctx.now_micros)
+fn local_now(scope: &CallContext<'_>) -> Time {
+    time_in_zone(scope, &scope.ctx.time_zone, scope.ctx.now_micros)
 }
 
-fn utc_now(scope: &Scope<'_>) -> Time {
-    moment(scope, &TimeZone::utc(), scope.ctx.now_micros)
+fn utc_now(scope: &CallContext<'_>) -> Time {
+    time_in_zone(scope, &TimeZone::utc(), scope.ctx.now_micros)
 }
 
-fn now(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn now(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(local_now(scope).into())
 }
 
-fn utc_timestamp(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn utc_timestamp(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(utc_now(scope).into())
 }
 
-fn curtime(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn curtime(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(local_now(scope).time_of_day().into())
 }
 
-fn utc_time(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn utc_time(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(utc_now(scope).time_of_day().into())
 }
 
-fn curdate(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn curdate(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(local_now(scope).to_date().into())
 }
 
-fn utc_date(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn utc_date(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(utc_now(scope).to_date().into())
 }
 
 /// SYSDATE: returns the time of evaluation rather than the statement's start time.
-fn sysdate(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+fn sysdate(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Ok(moment(scope, &scope.ctx.time_zone, elapsed.as_micros() as i64).into())
+    Ok(time_in_zone(scope, &scope.ctx.time_zone, elapsed.as_micros() as i64).into())
 }
 
 pub(super) fn as_time(value: &Datum) -> Time {
@@ -174,35 +243,35 @@ fn part(args: &[Datum], get: fn(Parts) -> u32) -> Result<Datum> {
 }
 
 /// Extracts one field from an array of dates.
-fn bulk(value: &Value, get: fn(Time) -> u32) -> Option<Result<Value>> {
-    let Value::Array(array) = value else { return None };
+fn extract_field_vector(value: &EvalValue, get: fn(Time) -> u32) -> Option<Result<EvalValue>> {
+    let EvalValue::Array(array) = value else { return None };
     let times = array.as_any().downcast_ref::<UInt64Array>()?;
     let fields: Vec<i64> = times.values().iter().map(|v| i64::from(get(Time(*v)))).collect();
-    Some(Ok(Value::Array(Arc::new(Int64Array::new(fields.into(), times.nulls().cloned())))))
+    Some(Ok(EvalValue::Array(Arc::new(Int64Array::new(fields.into(), times.nulls().cloned())))))
 }
 
-fn extract_vector(scope: &Scope<'_>, args: &[Value], _: usize) -> Option<Result<Value>> {
+fn extract_vector(scope: &CallContext<'_>, args: &[EvalValue], _: usize) -> Option<Result<EvalValue>> {
     match unit_of(&scope.call.args[0]).ok()? {
-        Unit::Year => bulk(&args[1], Time::year),
-        Unit::Month => bulk(&args[1], Time::month),
-        Unit::Day => bulk(&args[1], Time::day),
+        Unit::Year => extract_field_vector(&args[1], Time::year),
+        Unit::Month => extract_field_vector(&args[1], Time::month),
+        Unit::Day => extract_field_vector(&args[1], Time::day),
         _ => None,
     }
 }
 
-fn clock(args: &[Datum], get: fn(Duration) -> u32) -> Result<Datum> {
+fn time_part(args: &[Datum], get: fn(Duration) -> u32) -> Result<Datum> {
     Ok(Datum::Int(i64::from(get(as_duration(&args[0])))))
 }
 
 /// Resolves HOUR and similar functions, which take a TIME or the time of day of a datetime.
-fn resolve_clock(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_time_part(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let arg = args.into_iter().next().unwrap_or_else(Expr::null);
     let arg = if arg.field_type().is_temporal() { arg } else { registry::cast(arg, FieldType::time(6)) };
     Ok(entry.call(vec![arg], FieldType::bigint(), Collation::Binary))
 }
 
 /// Returns the date argument, or `None` if its month or day is zero.
-fn whole_date(args: &[Datum]) -> Option<Time> {
+fn complete_date(args: &[Datum]) -> Option<Time> {
     Some(as_time(&args[0])).filter(|t| !t.has_zero_in_date())
 }
 
@@ -211,16 +280,16 @@ pub(super) fn weekday_of(day: i64) -> i64 {
     (day + 5).rem_euclid(7)
 }
 
-fn dayofweek(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(whole_date(args).map(|t| (weekday_of(t.day_number()) + 1) % 7 + 1).into())
+fn dayofweek(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(complete_date(args).map(|t| (weekday_of(t.day_number()) + 1) % 7 + 1).into())
 }
 
-fn weekday(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(whole_date(args).map(|t| weekday_of(t.day_number())).into())
+fn weekday(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(complete_date(args).map(|t| weekday_of(t.day_number())).into())
 }
 
-fn dayofyear(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(whole_date(args).map(|t| t.day_number() - day_number(t.year(), 1, 1) + 1).into())
+fn dayofyear(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(complete_date(args).map(|t| t.day_number() - day_number(t.year(), 1, 1) + 1).into())
 }
 
 /// The flags of the `mode` argument of WEEK().
@@ -276,18 +345,18 @@ pub fn week_of(time: Time, mode: WeekMode) -> (u32, u32) {
     ((days / 7 + 1) as u32, year)
 }
 
-fn week(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn week(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mode = args.get(1).map_or(i64::from(scope.ctx.default_week_format), int);
-    Ok(whole_date(args).map(|t| i64::from(week_of(t, WeekMode::of(mode)).0)).into())
+    Ok(complete_date(args).map(|t| i64::from(week_of(t, WeekMode::of(mode)).0)).into())
 }
 
-fn weekofyear(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(whole_date(args).map(|t| i64::from(week_of(t, WeekMode::of(3)).0)).into())
+fn weekofyear(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(complete_date(args).map(|t| i64::from(week_of(t, WeekMode::of(3)).0)).into())
 }
 
-fn yearweek(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn yearweek(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mode = WeekMode { year: true, ..WeekMode::of(args.get(1).map_or(0, int)) };
-    Ok(whole_date(args)
+    Ok(complete_date(args)
         .map(|t| {
             let (week, year) = week_of(t, mode);
             i64::from(year) * 100 + i64::from(week)
@@ -295,22 +364,22 @@ fn yearweek(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         .into())
 }
 
-fn to_days(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(whole_date(args).map(Time::day_number).into())
+fn to_days(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(complete_date(args).map(Time::day_number).into())
 }
 
-fn to_seconds(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(whole_date(args).map(|t| t.to_micros() / 1_000_000).into())
+fn to_seconds(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(complete_date(args).map(|t| t.to_micros() / 1_000_000).into())
 }
 
 /// Day number of 9999-12-31.
 const DAY_NUMBER_MAX: i64 = 3_652_424;
 
-fn from_days(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn from_days(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let number = int(&args[0]);
     if !(1..=DAY_NUMBER_MAX).contains(&number) {
         let message = format!("DATE value is out of range in 'from_days({number})'");
-        scope.ctx.warn(&Error::refused(6527, message));
+        scope.ctx.warn(&Error::function(6527, message));
         return Ok(Datum::Null);
     }
     // Year 0 is treated as having 365 days.
@@ -320,7 +389,7 @@ fn from_days(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Time::date(year, month, day).into())
 }
 
-fn last_day(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn last_day(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let time = as_time(&args[0]);
     if time.month() == 0 {
         return Ok(Datum::Null);
@@ -343,7 +412,7 @@ pub(super) fn locale_of(arg: Option<&Datum>) -> &'static Locale {
     arg.and_then(Datum::as_str).and_then(Locale::find).unwrap_or(Locale::english())
 }
 
-fn resolve_name(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_name(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let [date] = <[Expr; 1]>::try_from(args)
         .map_err(|_| Error::WrongParamCount { function: entry.function.name.into() })?;
     let collation = ctx.connection_collation;
@@ -352,27 +421,27 @@ fn resolve_name(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Re
     Ok(entry.call(with_locale(ctx, vec![date]), field_type, collation))
 }
 
-fn dayname(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn dayname(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let days = locale_of(args.get(1)).days();
-    Ok(whole_date(args).map(|t| days[weekday_of(t.day_number()) as usize].to_string()).into())
+    Ok(complete_date(args).map(|t| days[weekday_of(t.day_number()) as usize].to_string()).into())
 }
 
-fn monthname(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn monthname(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let month = as_time(&args[0]).month() as usize;
     Ok(month.checked_sub(1).map(|m| locale_of(args.get(1)).months()[m].to_string()).into())
 }
 
 /// DATE() is a cast.
-fn resolve_date(_: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_date(_: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let arg = args.into_iter().next().unwrap_or_else(Expr::null);
     Ok(registry::explicit_cast(arg, FieldType::date()))
 }
 
-fn date(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn date(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(as_time(&args[0]).to_date().into())
 }
 
-fn time(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn time(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(as_duration(&args[0]).into())
 }
 
@@ -382,7 +451,7 @@ pub(super) fn unit_of(expr: &Expr) -> Result<Unit> {
     name.and_then(Unit::parse).ok_or_else(|| Error::WrongArguments { function: "INTERVAL".into() })
 }
 
-fn resolve_extract(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_extract(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let [unit, arg] =
         <[Expr; 2]>::try_from(args).map_err(|_| Error::WrongParamCount { function: "extract".into() })?;
     let kind = unit_of(&unit)?;
@@ -414,7 +483,7 @@ fn looks_like_datetime(arg: &Expr) -> bool {
     }
 }
 
-fn extract(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let unit = unit_of(&scope.call.args[0])?;
     let (sign, fields) = match &args[1] {
         Datum::Duration(d) => {
@@ -432,7 +501,7 @@ fn extract(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         Unit::Year => fields[0],
         Unit::Quarter => (fields[1] + 2) / 3,
         Unit::Month => fields[1],
-        Unit::Week => match whole_date(&args[1..]) {
+        Unit::Week => match complete_date(&args[1..]) {
             Some(t) => i64::from(week_of(t, WeekMode::of(i64::from(scope.ctx.default_week_format))).0),
             None => return Ok(Datum::Null),
         },
@@ -458,35 +527,38 @@ fn literal_text(args: &[Expr]) -> &str {
     }
 }
 
-fn resolve_date_literal(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_date_literal(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let text = literal_text(&args);
-    let parsed = parse_datetime(text, DateRules::of(ctx.sql_mode)).filter(|p| !p.truncated && !p.has_time);
-    let wrong = || Error::WrongLiteral { kind: "DATE", value: text.to_string() };
-    crate::convert::note_delimiter(ctx, text, parsed.as_ref());
-    let value = parsed.ok_or_else(wrong)?.parts.pack();
+    let parsed =
+        parse_datetime(text, DateRules::from_sql_mode(ctx.sql_mode)).filter(|p| !p.truncated && !p.has_time);
+    let invalid = || Error::WrongLiteral { kind: "DATE", value: text.to_string() };
+    crate::convert::warn_deprecated_delimiter(ctx, text, parsed.as_ref());
+    let value = parsed.ok_or_else(invalid)?.parts.pack();
     Ok(Expr::literal(value.into(), FieldType::date().with_not_null(true)))
 }
 
-fn resolve_time_literal(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_time_literal(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let text = literal_text(&args);
     let parsed = parse_duration(text).filter(|p| !p.truncated && !p.out_of_range);
     // A leading date part must be valid.
     let has_date = parse_datetime(text, DateRules::fuzzy()).is_some_and(|p| p.has_time) && text.contains('-');
-    let parsed = parsed.filter(|_| !has_date || parse_datetime(text, DateRules::of(ctx.sql_mode)).is_some());
+    let parsed = parsed
+        .filter(|_| !has_date || parse_datetime(text, DateRules::from_sql_mode(ctx.sql_mode)).is_some());
     let parsed = parsed.ok_or_else(|| Error::WrongLiteral { kind: "TIME", value: text.to_string() })?;
     Ok(Expr::literal(parsed.round(6, false).into(), FieldType::time(parsed.fsp).with_not_null(true)))
 }
 
-fn resolve_timestamp_literal(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+fn resolve_timestamp_literal(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let text = literal_text(&args);
-    let wrong = || Error::WrongLiteral { kind: "DATETIME", value: text.to_string() };
-    let parsed = parse_datetime(text, DateRules::of(ctx.sql_mode)).filter(|p| !p.truncated && p.has_time);
-    crate::convert::note_delimiter(ctx, text, parsed.as_ref());
-    let parsed = parsed.ok_or_else(wrong)?;
-    let time = parsed.round(6, false).ok_or_else(wrong)?;
+    let invalid = || Error::WrongLiteral { kind: "DATETIME", value: text.to_string() };
+    let parsed =
+        parse_datetime(text, DateRules::from_sql_mode(ctx.sql_mode)).filter(|p| !p.truncated && p.has_time);
+    crate::convert::warn_deprecated_delimiter(ctx, text, parsed.as_ref());
+    let parsed = parsed.ok_or_else(invalid)?;
+    let time = parsed.round(6, false).ok_or_else(invalid)?;
     let time = match parsed.offset {
         Some(offset) => {
-            let utc = time.add_micros(-i64::from(offset) * 1_000_000).ok_or_else(wrong)?;
+            let utc = time.add_micros(-i64::from(offset) * 1_000_000).ok_or_else(invalid)?;
             ctx.time_zone.utc_to_local(utc)
         }
         None => time,

@@ -135,9 +135,9 @@ impl Interval {
     pub fn parse(text: &str, fields: std::ops::RangeInclusive<usize>) -> Interval {
         let text = text.trim_start();
         let (negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
-        let wanted = fields.end() - fields.start() + 1;
+        let field_count = fields.end() - fields.start() + 1;
         let groups: Vec<&str> =
-            text.split(|c: char| !c.is_ascii_digit()).filter(|g| !g.is_empty()).take(wanted).collect();
+            text.split(|c: char| !c.is_ascii_digit()).filter(|g| !g.is_empty()).take(field_count).collect();
         let mut parts = [0i128; 7];
         for (group, field) in groups.iter().rev().zip(fields.clone().rev()) {
             let digits = if field == 6 {

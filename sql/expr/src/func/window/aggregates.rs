@@ -15,28 +15,28 @@ use datafusion_physical_expr::aggregate::AggregateExprBuilder;
 use datafusion_physical_expr::expressions::Column;
 use ethnum::I256;
 
-use super::Carried;
-use super::frame::Span;
-use super::slide::Fold;
+use super::CarryState;
+use super::frame::FrameSpan;
+use super::slide::WindowFold;
 use crate::array::{ColumnBuilder, from_arrow_i256};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::Expr;
-use crate::func::agg::{Aggregate, AggregateCall};
+use crate::func::agg::{AggregateCall, ResolvedAggregate};
 use crate::func::registry;
 use crate::types::field_type::Family;
 use crate::types::{Datum, Decimal, FieldType};
 
 /// The implementation of an aggregate used as a window function.
 #[derive(Debug)]
-pub enum Kind {
+pub enum WindowAggregate {
     Count,
     Sum {
         average: bool,
         scale: u8,
     },
     /// MIN or MAX. The arguments are the values and their sort keys.
-    Extreme {
+    MinMax {
         max: bool,
     },
     Bits(fn(u64, u64) -> u64, u64),
@@ -51,34 +51,39 @@ pub enum Kind {
 }
 
 /// Returns the implementation, the input expressions and the result type of a window aggregate.
-pub fn resolve(aggregate: Aggregate, call: &AggregateCall) -> (Kind, Vec<Expr>, FieldType) {
-    let Aggregate { udaf, mut args, field_type, .. } = aggregate;
+pub fn resolve(
+    aggregate: ResolvedAggregate,
+    call: &AggregateCall,
+) -> (WindowAggregate, Vec<Expr>, FieldType) {
+    let ResolvedAggregate { udaf, mut args, field_type, .. } = aggregate;
     let numeric = field_type.is_numeric();
     let kind = match call.name.as_str() {
-        "count" => Kind::Count,
+        "count" => WindowAggregate::Count,
         "sum" | "avg" => {
-            Kind::Sum { average: call.name == "avg", scale: args[0].field_type().decimal_scale() }
+            WindowAggregate::Sum { average: call.name == "avg", scale: args[0].field_type().decimal_scale() }
         }
         "min" | "max" => {
             args.push(registry::sort_key(args[0].clone()));
-            Kind::Extreme { max: call.name == "max" }
+            WindowAggregate::MinMax { max: call.name == "max" }
         }
-        "bit_and" if numeric => Kind::Bits(|a, b| a & b, u64::MAX),
-        "bit_or" if numeric => Kind::Bits(|a, b| a | b, 0),
-        "bit_xor" if numeric => Kind::Bits(|a, b| a ^ b, 0),
-        "std" | "stddev" | "stddev_pop" => Kind::Deviation { sample: false, root: true },
-        "stddev_samp" => Kind::Deviation { sample: true, root: true },
-        "variance" | "var_pop" => Kind::Deviation { sample: false, root: false },
-        "var_samp" => Kind::Deviation { sample: true, root: false },
-        _ => Kind::Other { udaf, types: args.iter().map(|arg| arg.field_type().clone()).collect() },
+        "bit_and" if numeric => WindowAggregate::Bits(|a, b| a & b, u64::MAX),
+        "bit_or" if numeric => WindowAggregate::Bits(|a, b| a | b, 0),
+        "bit_xor" if numeric => WindowAggregate::Bits(|a, b| a ^ b, 0),
+        "std" | "stddev" | "stddev_pop" => WindowAggregate::Deviation { sample: false, root: true },
+        "stddev_samp" => WindowAggregate::Deviation { sample: true, root: true },
+        "variance" | "var_pop" => WindowAggregate::Deviation { sample: false, root: false },
+        "var_samp" => WindowAggregate::Deviation { sample: true, root: false },
+        _ => {
+            WindowAggregate::Other { udaf, types: args.iter().map(|arg| arg.field_type().clone()).collect() }
+        }
     };
     (kind, args, field_type)
 }
 
-impl Kind {
+impl WindowAggregate {
     /// Returns true if evaluation can resume from the state of earlier rows.
     pub fn can_carry(&self) -> bool {
-        !matches!(self, Kind::Other { .. })
+        !matches!(self, WindowAggregate::Other { .. })
     }
 
     /// Computes one result per frame.
@@ -90,44 +95,44 @@ impl Kind {
         &self,
         ctx: &EvalContext,
         args: &[ArrayRef],
-        spans: &[Span],
+        spans: &[FrameSpan],
         field_type: &FieldType,
-        carried: &mut Carried,
+        carry: &mut CarryState,
     ) -> Result<ArrayRef> {
-        let mut answers = ColumnBuilder::new(field_type, spans.len());
+        let mut results = ColumnBuilder::new(field_type, spans.len());
         match self {
-            Kind::Count => {
+            WindowAggregate::Count => {
                 let one = |row: usize| i64::from(args[0].is_valid(row));
-                let fold = Fold { empty: 0, one, join: |a, b| a + b };
+                let fold = WindowFold { empty: 0, lift: one, combine: |a, b| a + b };
                 let sum =
-                    fold.slide(carried.take().unwrap_or(0), spans, |count| answers.push(&Datum::Int(count)))?;
-                carried.put(sum);
+                    fold.slide(carry.take().unwrap_or(0), spans, |count| results.push(&Datum::Int(count)))?;
+                carry.put(sum);
             }
-            Kind::Sum { average, .. } if field_type.family() == Family::Double => {
+            WindowAggregate::Sum { average, .. } if field_type.family() == Family::Double => {
                 let values = args[0].as_primitive::<Float64Type>();
                 let one = |row: usize| if values.is_valid(row) { (values.value(row), 1) } else { (0.0, 0) };
-                let fold = Fold {
+                let fold = WindowFold {
                     empty: (0.0, 0),
-                    one,
-                    join: |a: (f64, i64), b: (f64, i64)| (a.0 + b.0, a.1 + b.1),
+                    lift: one,
+                    combine: |a: (f64, i64), b: (f64, i64)| (a.0 + b.0, a.1 + b.1),
                 };
-                let sums = fold.slide(carried.take().unwrap_or(fold.empty), spans, |(sum, count)| {
+                let sums = fold.slide(carry.take().unwrap_or(fold.empty), spans, |(sum, count)| {
                     let sum = if *average { sum / count as f64 } else { sum };
-                    answers.push(&if count == 0 { Datum::Null } else { Datum::Double(sum) })
+                    results.push(&if count == 0 { Datum::Null } else { Datum::Double(sum) })
                 })?;
-                carried.put(sums);
+                carry.put(sums);
             }
-            Kind::Sum { average, scale } => {
+            WindowAggregate::Sum { average, scale } => {
                 let value = exact(&args[0]);
                 let one = |row: usize| if args[0].is_valid(row) { (value(row), 1) } else { (I256::ZERO, 0) };
-                let fold = Fold {
+                let fold = WindowFold {
                     empty: (I256::ZERO, 0),
-                    one,
-                    join: |a: (I256, i64), b: (I256, i64)| (a.0 + b.0, a.1 + b.1),
+                    lift: one,
+                    combine: |a: (I256, i64), b: (I256, i64)| (a.0 + b.0, a.1 + b.1),
                 };
-                let sums = fold.slide(carried.take().unwrap_or(fold.empty), spans, |(sum, count)| {
+                let sums = fold.slide(carry.take().unwrap_or(fold.empty), spans, |(sum, count)| {
                     let sum = Decimal::new(sum, *scale);
-                    let answer = match (count, average) {
+                    let result = match (count, average) {
                         (0, _) => Datum::Null,
                         (_, false) => Datum::Decimal(sum),
                         (_, true) => {
@@ -137,26 +142,27 @@ impl Kind {
                             Datum::Decimal(average.ok_or_else(overflow)?)
                         }
                     };
-                    answers.push(&answer)
+                    results.push(&result)
                 })?;
-                carried.put(sums);
+                carry.put(sums);
             }
-            Kind::Extreme { max } => return extreme(*max, args, spans, carried),
-            Kind::Bits(join, empty) => {
+            WindowAggregate::MinMax { max } => return min_max(*max, args, spans, carry),
+            WindowAggregate::Bits(join, empty) => {
                 let value = integers(&args[0]);
                 let one = |row: usize| if args[0].is_valid(row) { value(row) as u64 } else { *empty };
-                let fold = Fold { empty: *empty, one, join };
-                let bits = fold.slide(carried.take().unwrap_or(*empty), spans, |bits| {
-                    answers.push(&Datum::UInt(bits))
-                })?;
-                carried.put(bits);
+                let fold = WindowFold { empty: *empty, lift: one, combine: join };
+                let bits = fold
+                    .slide(carry.take().unwrap_or(*empty), spans, |bits| results.push(&Datum::UInt(bits)))?;
+                carry.put(bits);
             }
-            Kind::Deviation { sample, root } => {
-                deviation(*sample, *root, &args[0], spans, &mut answers, carried)?;
+            WindowAggregate::Deviation { sample, root } => {
+                deviation(*sample, *root, &args[0], spans, &mut results, carry)?;
             }
-            Kind::Other { udaf, types } => return accumulated(ctx, udaf, types, args, spans, field_type),
+            WindowAggregate::Other { udaf, types } => {
+                return eval_with_accumulator(ctx, udaf, types, args, spans, field_type);
+            }
         }
-        Ok(answers.finish())
+        Ok(results.finish())
     }
 }
 
@@ -190,34 +196,34 @@ fn integers(array: &ArrayRef) -> Box<dyn Fn(usize) -> i64 + '_> {
 
 /// Computes MIN or MAX by selecting row indexes. The value carried over from earlier rows is prepended to the
 /// input.
-fn extreme(max: bool, args: &[ArrayRef], spans: &[Span], carried: &mut Carried) -> Result<ArrayRef> {
-    let before: Vec<ArrayRef> = carried.take().unwrap_or_default();
-    let with_before = |place: usize| match before.get(place) {
-        Some(before) => concat(&[&**before, &*args[place]]),
-        None => Ok(Arc::clone(&args[place])),
+fn min_max(max: bool, args: &[ArrayRef], spans: &[FrameSpan], carry: &mut CarryState) -> Result<ArrayRef> {
+    let carried_rows: Vec<ArrayRef> = carry.take().unwrap_or_default();
+    let with_carried = |index: usize| match carried_rows.get(index) {
+        Some(before) => concat(&[&**before, &*args[index]]),
+        None => Ok(Arc::clone(&args[index])),
     };
-    let (values, keys) = (with_before(0)?, with_before(1)?);
+    let (values, keys) = (with_carried(0)?, with_carried(1)?);
     let shift = values.len() - args[0].len();
     let compare = make_comparator(&keys, &keys, SortOptions::default())?;
     let better = |a: usize, b: usize| if max { compare(b, a).is_gt() } else { compare(b, a).is_lt() };
-    let fold = Fold {
+    let fold = WindowFold {
         empty: None,
-        one: |row: usize| Some(row + shift).filter(|at| values.is_valid(*at)),
-        join: |a: Option<usize>, b: Option<usize>| match (a, b) {
+        lift: |row: usize| Some(row + shift).filter(|at| values.is_valid(*at)),
+        combine: |a: Option<usize>, b: Option<usize>| match (a, b) {
             (Some(a), Some(b)) => Some(if better(a, b) { b } else { a }),
             (a, b) => a.or(b),
         },
     };
-    let mut places = Vec::with_capacity(spans.len());
-    let last = fold.slide((shift > 0).then_some(0), spans, |place| -> Result<()> {
-        places.push(place.map(|place| place as u32));
+    let mut indices = Vec::with_capacity(spans.len());
+    let last = fold.slide((shift > 0).then_some(0), spans, |index| -> Result<()> {
+        indices.push(index.map(|place| place as u32));
         Ok(())
     })?;
     if let Some(last) = last {
         let last = UInt32Array::from(vec![last as u32]);
-        carried.put(vec![take(&values, &last, None)?, take(&keys, &last, None)?]);
+        carry.put(vec![take(&values, &last, None)?, take(&keys, &last, None)?]);
     }
-    Ok(take(&values, &UInt32Array::from(places), None)?)
+    Ok(take(&values, &UInt32Array::from(indices), None)?)
 }
 
 /// Count, mean and sum of squared deviations from the mean.
@@ -229,9 +235,9 @@ fn deviation(
     sample: bool,
     root: bool,
     values: &ArrayRef,
-    spans: &[Span],
-    answers: &mut ColumnBuilder,
-    carried: &mut Carried,
+    spans: &[FrameSpan],
+    results: &mut ColumnBuilder,
+    carry: &mut CarryState,
 ) -> Result<()> {
     let values: &Float64Array = values.as_primitive();
     let join = |a: Moments, b: Moments| {
@@ -247,26 +253,26 @@ fn deviation(
         }
     };
     let one = |row: usize| if values.is_valid(row) { (1.0, values.value(row), 0.0) } else { (0.0, 0.0, 0.0) };
-    let fold = Fold { empty: (0.0, 0.0, 0.0), one, join };
-    let moments = fold.slide(carried.take().unwrap_or(fold.empty), spans, |(count, _, squares)| {
+    let fold = WindowFold { empty: (0.0, 0.0, 0.0), lift: one, combine: join };
+    let moments = fold.slide(carry.take().unwrap_or(fold.empty), spans, |(count, _, squares)| {
         let count = if sample { count - 1.0 } else { count };
         let variance = squares / count;
-        answers.push(&match count > 0.0 {
+        results.push(&match count > 0.0 {
             true => Datum::Double(if root { variance.sqrt() } else { variance }),
             false => Datum::Null,
         })
     })?;
-    carried.put(moments);
+    carry.put(moments);
     Ok(())
 }
 
 /// Evaluates with a DataFusion accumulator, which is recreated whenever rows leave the frame.
-fn accumulated(
+fn eval_with_accumulator(
     ctx: &EvalContext,
     udaf: &Arc<AggregateUDF>,
     types: &[FieldType],
     args: &[ArrayRef],
-    spans: &[Span],
+    spans: &[FrameSpan],
     field_type: &FieldType,
 ) -> Result<ArrayRef> {
     let fields: Vec<Field> =
@@ -276,16 +282,16 @@ fn accumulated(
         .schema(Arc::new(Schema::new(fields)))
         .alias("window")
         .build()?;
-    let mut held = ctx.memory.reserve();
-    let mut answers: Vec<ScalarValue> = Vec::with_capacity(spans.len());
-    let mut accumulator: Option<(Span, Box<dyn Accumulator>)> = None;
+    let mut reservation = ctx.memory.reserve();
+    let mut results: Vec<ScalarValue> = Vec::with_capacity(spans.len());
+    let mut accumulator: Option<(FrameSpan, Box<dyn Accumulator>)> = None;
     for span in spans {
         ctx.check_killed()?;
         let (seen, mut state) = match accumulator.take() {
             Some((seen, state)) if seen.from == span.from && seen.to <= span.to => (seen, state),
-            _ => (Span { from: span.from, to: span.from }, function.create_accumulator()?),
+            _ => (FrameSpan { from: span.from, to: span.from }, function.create_accumulator()?),
         };
-        let answer = match answers.last() {
+        let result = match results.last() {
             Some(last) if seen == *span && seen.from < seen.to => last.clone(),
             _ => {
                 let new: Vec<ArrayRef> = args
@@ -296,12 +302,12 @@ fn accumulated(
                 state.evaluate()?
             }
         };
-        held.grow(answer.size())?;
-        answers.push(answer);
+        reservation.grow(result.size())?;
+        results.push(result);
         accumulator = Some((*span, state));
     }
-    if answers.is_empty() {
+    if results.is_empty() {
         return Ok(ColumnBuilder::new(field_type, 0).finish());
     }
-    Ok(ScalarValue::iter_to_array(answers)?)
+    Ok(ScalarValue::iter_to_array(results)?)
 }

@@ -14,30 +14,30 @@ use crate::expr::Expr;
 
 /// Partition and peer boundaries of a batch of rows. The first partition may continue from an earlier batch.
 #[derive(Debug)]
-pub struct Rows {
+pub struct WindowRows {
     pub count: usize,
     pub partitions: Vec<Range<usize>>,
     /// Peer groups: rows of one partition with equal ORDER BY keys.
     pub peers: Vec<Range<usize>>,
-    pub before: Option<Before>,
+    pub before: Option<PartitionProgress>,
 }
 
 /// The part of a partition that was output in earlier batches.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Before {
+pub struct PartitionProgress {
     pub rows: usize,
     /// Number of peer groups.
     pub peers: usize,
 }
 
-impl Rows {
+impl WindowRows {
     /// Computes the boundaries from the sort keys of PARTITION BY and ORDER BY.
     ///
     /// # Errors
     ///
     /// Returns `Internal` if Arrow cannot compare the keys.
-    pub fn new(count: usize, partition_by: &[ArrayRef], order_by: &[ArrayRef]) -> Result<Rows> {
-        let keys: Vec<ArrayRef> = partition_by.iter().chain(order_by).map(with_one_zero).collect();
+    pub fn new(count: usize, partition_by: &[ArrayRef], order_by: &[ArrayRef]) -> Result<WindowRows> {
+        let keys: Vec<ArrayRef> = partition_by.iter().chain(order_by).map(normalize_zero).collect();
         let equal = |keys: &[ArrayRef]| -> Result<Vec<Range<usize>>> {
             match keys {
                 [] if count == 0 => Ok(Vec::new()),
@@ -46,21 +46,21 @@ impl Rows {
             }
         };
         let partitions = equal(&keys[..partition_by.len()])?;
-        Ok(Rows { count, partitions, peers: equal(&keys)?, before: None })
+        Ok(WindowRows { count, partitions, peers: equal(&keys)?, before: None })
     }
 
     /// Returns the progress of the last partition after all these rows have been output.
     #[must_use]
-    pub fn answered(&self) -> Before {
+    pub fn progress(&self) -> PartitionProgress {
         let Some(last) = self.partitions.last() else { return self.before.unwrap_or_default() };
         let before = self.before.filter(|_| last.start == 0).unwrap_or_default();
         let peers = self.peers.iter().rev().take_while(|peers| peers.start >= last.start).count();
-        Before { rows: before.rows + last.len(), peers: before.peers + peers }
+        PartitionProgress { rows: before.rows + last.len(), peers: before.peers + peers }
     }
 }
 
 /// Normalizes -0.0 to 0.0 so that they compare equal.
-fn with_one_zero(key: &ArrayRef) -> ArrayRef {
+fn normalize_zero(key: &ArrayRef) -> ArrayRef {
     match key.data_type() {
         DataType::Float64 => {
             let values: Float64Array = key.as_primitive::<Float64Type>().unary(|value| value + 0.0);
@@ -75,15 +75,15 @@ fn with_one_zero(key: &ArrayRef) -> ArrayRef {
 pub struct Frame {
     /// True for RANGE, whose bounds are based on peer groups rather than on single rows.
     pub range: bool,
-    pub start: Bound,
-    pub end: Bound,
+    pub start: WindowBound,
+    pub end: WindowBound,
     /// Window name, for error messages.
     pub window: Arc<str>,
 }
 
 /// One bound of a frame.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Bound {
+pub enum WindowBound {
     /// The first or last row of the partition.
     Unbounded,
     CurrentRow,
@@ -100,27 +100,27 @@ pub enum Bound {
     },
 }
 
-impl Bound {
+impl WindowBound {
     pub(super) fn exprs(&self) -> Vec<&Expr> {
         match self {
-            Bound::Range { key, limit, .. } => vec![key, limit],
-            Bound::Rows { count, .. } => vec![count],
-            Bound::Unbounded | Bound::CurrentRow => Vec::new(),
+            WindowBound::Range { key, limit, .. } => vec![key, limit],
+            WindowBound::Rows { count, .. } => vec![count],
+            WindowBound::Unbounded | WindowBound::CurrentRow => Vec::new(),
         }
     }
 
     pub(super) fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         match self {
-            Bound::Range { key, limit, .. } => vec![key, limit],
-            Bound::Rows { count, .. } => vec![count],
-            Bound::Unbounded | Bound::CurrentRow => Vec::new(),
+            WindowBound::Range { key, limit, .. } => vec![key, limit],
+            WindowBound::Rows { count, .. } => vec![count],
+            WindowBound::Unbounded | WindowBound::CurrentRow => Vec::new(),
         }
     }
 }
 
 /// The frame of one row, as the half-open row range `from..to`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Span {
+pub struct FrameSpan {
     pub from: u32,
     pub to: u32,
 }
@@ -128,59 +128,68 @@ pub struct Span {
 impl Frame {
     /// Returns the per-row expressions that the bounds depend on.
     pub(super) fn inputs(&self) -> Vec<&Expr> {
-        let by_row = |bound: &&Bound| matches!(bound, Bound::Range { .. });
-        [&self.start, &self.end].into_iter().filter(by_row).flat_map(Bound::exprs).collect()
+        let by_row = |bound: &&WindowBound| matches!(bound, WindowBound::Range { .. });
+        [&self.start, &self.end].into_iter().filter(by_row).flat_map(WindowBound::exprs).collect()
     }
 
     /// Computes the frame of each row. Within a partition, both bounds only move forward.
-    pub(super) fn spans(&self, ctx: &EvalContext, inputs: &[ArrayRef], rows: &Rows) -> Result<Vec<Span>> {
+    pub(super) fn spans(
+        &self,
+        ctx: &EvalContext,
+        inputs: &[ArrayRef],
+        rows: &WindowRows,
+    ) -> Result<Vec<FrameSpan>> {
         let (first, last) = match self.start {
-            Bound::Range { .. } => inputs.split_at(2),
+            WindowBound::Range { .. } => inputs.split_at(2),
             _ => (&[][..], inputs),
         };
         let starts = self.edges(&self.start, false, ctx, first, rows)?;
         let ends = self.edges(&self.end, true, ctx, last, rows)?;
-        Ok(starts.into_iter().zip(ends).map(|(from, to)| Span { from, to: to.max(from) }).collect())
+        Ok(starts.into_iter().zip(ends).map(|(from, to)| FrameSpan { from, to: to.max(from) }).collect())
     }
 
     /// Computes one bound for each row: the frame start, or the exclusive end if `end` is set.
     fn edges(
         &self,
-        bound: &Bound,
+        bound: &WindowBound,
         end: bool,
         ctx: &EvalContext,
         inputs: &[ArrayRef],
-        rows: &Rows,
+        rows: &WindowRows,
     ) -> Result<Vec<u32>> {
         let edge = |range: &Range<usize>| if end { range.end } else { range.start } as u32;
         let mut edges = Vec::with_capacity(rows.count);
         match bound {
-            Bound::Unbounded => {
-                rows.partitions.iter().for_each(|all| edges.resize(all.end, edge(all)));
+            WindowBound::Unbounded => {
+                rows.partitions
+                    .iter()
+                    .for_each(|partition_rows| edges.resize(partition_rows.end, edge(partition_rows)));
             }
-            Bound::CurrentRow if self.range => {
+            WindowBound::CurrentRow if self.range => {
                 rows.peers.iter().for_each(|peers| edges.resize(peers.end, edge(peers)));
             }
-            Bound::CurrentRow => edges.extend((0..rows.count).map(|row| (row + usize::from(end)) as u32)),
-            Bound::Rows { count, following } => {
+            WindowBound::CurrentRow => {
+                edges.extend((0..rows.count).map(|row| (row + usize::from(end)) as u32))
+            }
+            WindowBound::Rows { count, following } => {
                 let count = self.distance(ctx, count)?;
-                for all in &rows.partitions {
-                    edges.extend(all.clone().map(|row| {
+                for partition_rows in &rows.partitions {
+                    edges.extend(partition_rows.clone().map(|row| {
                         let row = row + usize::from(end);
                         let moved =
                             if *following { row.saturating_add(count) } else { row.saturating_sub(count) };
-                        moved.clamp(all.start, all.end) as u32
+                        moved.clamp(partition_rows.start, partition_rows.end) as u32
                     }));
                 }
             }
-            Bound::Range { desc, .. } => {
+            WindowBound::Range { desc, .. } => {
                 // NULLs compare equal, so the frame of a row with a NULL key ends at its peers.
                 let options = SortOptions { descending: *desc, nulls_first: !desc };
                 let compare = make_comparator(&inputs[0], &inputs[1], options)?;
-                for all in &rows.partitions {
-                    let mut at = all.start;
-                    for row in all.clone() {
-                        while at < all.end
+                for partition_rows in &rows.partitions {
+                    let mut at = partition_rows.start;
+                    for row in partition_rows.clone() {
+                        while at < partition_rows.end
                             && match compare(at, row) {
                                 Ordering::Less => true,
                                 Ordering::Equal => end,

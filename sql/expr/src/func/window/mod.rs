@@ -23,7 +23,7 @@ use crate::expr::Expr;
 use crate::types::field_type::{Family, NOT_FIXED_DECIMALS};
 use crate::types::{FieldType, MysqlType};
 
-pub use frame::{Before, Bound, Frame, Rows};
+pub use frame::{Frame, PartitionProgress, WindowBound, WindowRows};
 
 /// Display width of INT. Integers at least this wide become BIGINT.
 const INT_LENGTH: u32 = 11;
@@ -52,20 +52,20 @@ impl WindowCall {
 
 /// A resolved window function.
 #[derive(Debug)]
-pub struct Function {
-    kind: Kind,
+pub struct WindowFunction {
+    kind: WindowKind,
     frame: Frame,
     /// Per-row inputs: the arguments, followed by the expressions of the frame bounds.
     pub inputs: Vec<Expr>,
     pub field_type: FieldType,
-    carried: Carried,
+    carry: CarryState,
 }
 
 /// State carried over from the rows of a partition that have already been output.
 #[derive(Debug, Default)]
-struct Carried(Option<Box<dyn Any + Send>>);
+struct CarryState(Option<Box<dyn Any + Send>>);
 
-impl Carried {
+impl CarryState {
     fn take<S: 'static>(&mut self) -> Option<S> {
         self.0.take()?.downcast().ok().map(|carried| *carried)
     }
@@ -77,7 +77,7 @@ impl Carried {
 
 /// The rows that must be buffered before a function can produce the result for a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reach {
+pub enum Lookahead {
     /// Only the row itself.
     Row,
     /// All peers of the row.
@@ -87,12 +87,12 @@ pub enum Reach {
 }
 
 #[derive(Debug)]
-enum Kind {
+enum WindowKind {
     Rank(ranks::Ranking),
     /// NTILE with its constant number of buckets.
     Ntile(Expr),
-    Value(values::Value),
-    Aggregate(aggregates::Kind),
+    Value(values::ValueFunction),
+    Aggregate(aggregates::WindowAggregate),
 }
 
 /// Resolves a window function call.
@@ -100,31 +100,35 @@ enum Kind {
 /// # Errors
 ///
 /// Fails if the function is unknown or its arguments are invalid.
-pub fn resolve(ctx: &Arc<EvalContext>, call: WindowCall) -> Result<Function> {
+pub fn resolve(ctx: &Arc<EvalContext>, call: WindowCall) -> Result<WindowFunction> {
     let WindowCall { name, args, frame } = call;
     let (kind, mut inputs, field_type) = match name.as_str() {
         "ntile" => {
             let groups = args.into_iter().next().unwrap_or_else(Expr::null);
-            (Kind::Ntile(groups), Vec::new(), rank_type())
+            (WindowKind::Ntile(groups), Vec::new(), rank_type())
         }
         "first_value" | "last_value" | "nth_value" | "lag" | "lead" => resolve_value(ctx, &name, args)?,
         _ => match ranks::Ranking::from_name(&name) {
             Some(rank) => {
-                let field_type = if rank.is_share() { share_type() } else { rank_type() };
-                (Kind::Rank(rank), Vec::new(), field_type)
+                let field_type = if rank.is_fraction() { fraction_type() } else { rank_type() };
+                (WindowKind::Rank(rank), Vec::new(), field_type)
             }
             None => {
                 let call = AggregateCall { name, args, ..AggregateCall::default() };
                 let (kind, inputs, field_type) = aggregates::resolve(agg::resolve(ctx, call.clone())?, &call);
-                (Kind::Aggregate(kind), inputs, shown(field_type))
+                (WindowKind::Aggregate(kind), inputs, materialized_type(field_type))
             }
         },
     };
     inputs.extend(frame.inputs().into_iter().cloned());
-    Ok(Function { kind, frame, inputs, field_type, carried: Carried::default() })
+    Ok(WindowFunction { kind, frame, inputs, field_type, carry: CarryState::default() })
 }
 
-fn resolve_value(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<(Kind, Vec<Expr>, FieldType)> {
+fn resolve_value(
+    ctx: &EvalContext,
+    name: &str,
+    args: Vec<Expr>,
+) -> Result<(WindowKind, Vec<Expr>, FieldType)> {
     let mut args = args.into_iter();
     let value = args.next().ok_or_else(|| Error::WrongParamCount { function: name.to_owned() })?;
     let value = match value.field_type().family() {
@@ -141,31 +145,31 @@ fn resolve_value(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<(Kind
     };
     let not_null =
         default.as_ref().is_some_and(|default| default.field_type().not_null) && value.field_type().not_null;
-    let field_type = shown(value.field_type().clone().with_not_null(not_null));
+    let field_type = materialized_type(value.field_type().clone().with_not_null(not_null));
     let number = number.unwrap_or_else(|| Expr::int(1));
     let kind = match name {
-        "first_value" => values::Value::First,
-        "last_value" => values::Value::Last,
-        "nth_value" => values::Value::Nth(number),
-        "lag" => values::Value::Lag(number),
-        _ => values::Value::Lead(number),
+        "first_value" => values::ValueFunction::First,
+        "last_value" => values::ValueFunction::Last,
+        "nth_value" => values::ValueFunction::Nth(number),
+        "lag" => values::ValueFunction::Lag(number),
+        _ => values::ValueFunction::Lead(number),
     };
-    Ok((Kind::Value(kind), [Some(value), default].into_iter().flatten().collect(), field_type))
+    Ok((WindowKind::Value(kind), [Some(value), default].into_iter().flatten().collect(), field_type))
 }
 
-impl Function {
+impl WindowFunction {
     /// Returns which rows must be buffered before a result can be produced.
     #[must_use]
-    pub fn reach(&self) -> Reach {
+    pub fn lookahead(&self) -> Lookahead {
         match &self.kind {
-            Kind::Rank(ranks::Ranking::RowNumber) => Reach::Row,
-            Kind::Rank(ranks::Ranking::Rank | ranks::Ranking::DenseRank) => Reach::Peers,
-            Kind::Aggregate(kind) if kind.can_carry() => match (&self.frame.start, &self.frame.end) {
-                (Bound::Unbounded, Bound::CurrentRow) if self.frame.range => Reach::Peers,
-                (Bound::Unbounded, Bound::CurrentRow) => Reach::Row,
-                _ => Reach::Partition,
+            WindowKind::Rank(ranks::Ranking::RowNumber) => Lookahead::Row,
+            WindowKind::Rank(ranks::Ranking::Rank | ranks::Ranking::DenseRank) => Lookahead::Peers,
+            WindowKind::Aggregate(kind) if kind.can_carry() => match (&self.frame.start, &self.frame.end) {
+                (WindowBound::Unbounded, WindowBound::CurrentRow) if self.frame.range => Lookahead::Peers,
+                (WindowBound::Unbounded, WindowBound::CurrentRow) => Lookahead::Row,
+                _ => Lookahead::Partition,
             },
-            _ => Reach::Partition,
+            _ => Lookahead::Partition,
         }
     }
 
@@ -176,18 +180,18 @@ impl Function {
     ///
     /// Returns `WrongArguments` or `IllegalFrame` for an invalid count or offset. Also fails on overflow, if
     /// the memory quota is exceeded or if the statement is killed.
-    pub fn eval(&mut self, ctx: &EvalContext, inputs: &[ArrayRef], rows: &Rows) -> Result<ArrayRef> {
+    pub fn eval(&mut self, ctx: &EvalContext, inputs: &[ArrayRef], rows: &WindowRows) -> Result<ArrayRef> {
         if rows.before.is_none() {
-            self.carried = Carried::default();
+            self.carry = CarryState::default();
         }
         let (args, bounds) = inputs.split_at(inputs.len() - self.frame.inputs().len());
         match &self.kind {
-            Kind::Rank(rank) => Ok(rank.eval(rows)),
-            Kind::Ntile(groups) => ranks::ntile(positive(ctx, groups, "ntile")?, rows),
-            Kind::Value(value) => value.eval(ctx, args, rows, || self.frame.spans(ctx, bounds, rows)),
-            Kind::Aggregate(kind) => {
+            WindowKind::Rank(rank) => Ok(rank.eval(rows)),
+            WindowKind::Ntile(groups) => ranks::ntile(positive(ctx, groups, "ntile")?, rows),
+            WindowKind::Value(value) => value.eval(ctx, args, rows, || self.frame.spans(ctx, bounds, rows)),
+            WindowKind::Aggregate(kind) => {
                 let spans = self.frame.spans(ctx, bounds, rows)?;
-                kind.eval(ctx, args, &spans, &self.field_type, &mut self.carried)
+                kind.eval(ctx, args, &spans, &self.field_type, &mut self.carry)
             }
         }
     }
@@ -203,12 +207,12 @@ fn rank_type() -> FieldType {
     FieldType::bigint_unsigned().with_flen(21).with_not_null(true)
 }
 
-fn share_type() -> FieldType {
+fn fraction_type() -> FieldType {
     FieldType::double().with_decimals(NOT_FIXED_DECIMALS).with_not_null(true)
 }
 
 /// Widens a result type as MySQL's temporary table does: small integers become INT, and CHAR becomes VARCHAR.
-fn shown(mut field_type: FieldType) -> FieldType {
+fn materialized_type(mut field_type: FieldType) -> FieldType {
     if field_type.is_integer() && field_type.tp != MysqlType::Bit {
         field_type.tp = if field_type.flen < INT_LENGTH { MysqlType::Long } else { MysqlType::LongLong };
         field_type.zerofill = false;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, UInt64Array};
 
-use super::frame::{Before, Rows};
+use super::frame::{PartitionProgress, WindowRows};
 use crate::error::Result;
 
 /// A ranking window function.
@@ -30,54 +30,59 @@ impl Ranking {
     }
 
     /// Returns true if the result is a fraction between 0 and 1.
-    pub fn is_share(self) -> bool {
+    pub fn is_fraction(self) -> bool {
         matches!(self, Ranking::PercentRank | Ranking::CumeDist)
     }
 
-    pub fn eval(self, rows: &Rows) -> ArrayRef {
+    pub fn eval(self, rows: &WindowRows) -> ArrayRef {
         match self {
             Ranking::RowNumber => {
                 let before = rows.before.unwrap_or_default().rows as u64;
-                let numbers = rows.partitions.iter().flat_map(|all| {
-                    let before = if all.start == 0 { before } else { 0 };
-                    before + 1..=before + all.len() as u64
+                let numbers = rows.partitions.iter().flat_map(|partition| {
+                    let before = if partition.start == 0 { before } else { 0 };
+                    before + 1..=before + partition.len() as u64
                 });
                 Arc::new(UInt64Array::from_iter_values(numbers))
             }
-            Ranking::Rank => Arc::new(UInt64Array::from(by_peers(rows, |place| place.first as u64 + 1))),
-            Ranking::DenseRank => Arc::new(UInt64Array::from(by_peers(rows, |place| place.number as u64))),
-            Ranking::PercentRank => Arc::new(Float64Array::from(by_peers(rows, |place| match place.all {
-                1 => 0.0,
-                all => place.first as f64 / (all - 1) as f64,
-            }))),
-            Ranking::CumeDist => {
-                Arc::new(Float64Array::from(by_peers(rows, |place| place.end as f64 / place.all as f64)))
+            Ranking::Rank => Arc::new(UInt64Array::from(by_peers(rows, |group| group.first as u64 + 1))),
+            Ranking::DenseRank => Arc::new(UInt64Array::from(by_peers(rows, |group| group.number as u64))),
+            Ranking::PercentRank => {
+                Arc::new(Float64Array::from(by_peers(rows, |group| match group.partition_len {
+                    1 => 0.0,
+                    total => group.first as f64 / (total - 1) as f64,
+                })))
             }
+            Ranking::CumeDist => Arc::new(Float64Array::from(by_peers(rows, |group| {
+                group.end as f64 / group.partition_len as f64
+            }))),
         }
     }
 }
 
 /// The position of a peer group within its partition.
-struct Place {
+struct PeerGroup {
     first: usize,
     end: usize,
     /// 1-based number of the peer group.
     number: usize,
     /// Number of rows in the partition.
-    all: usize,
+    partition_len: usize,
 }
 
 /// Computes one value per peer group and repeats it for each row of the group.
-fn by_peers<T: Clone>(rows: &Rows, value: impl Fn(&Place) -> T) -> Vec<T> {
+fn by_peers<T: Clone>(rows: &WindowRows, value: impl Fn(&PeerGroup) -> T) -> Vec<T> {
     let mut values = Vec::with_capacity(rows.count);
     let mut peers = rows.peers.iter().peekable();
-    for all in &rows.partitions {
-        let Before { rows: before, peers: mut number } =
-            rows.before.filter(|_| all.start == 0).unwrap_or_default();
-        while let Some(peers) = peers.next_if(|peers| peers.start < all.end) {
+    for partition in &rows.partitions {
+        let PartitionProgress { rows: before, peers: mut number } =
+            rows.before.filter(|_| partition.start == 0).unwrap_or_default();
+        while let Some(peers) = peers.next_if(|peers| peers.start < partition.end) {
             number += 1;
-            let (first, end) = (before + peers.start - all.start, before + peers.end - all.start);
-            values.resize(peers.end, value(&Place { first, end, number, all: before + all.len() }));
+            let (first, end) = (before + peers.start - partition.start, before + peers.end - partition.start);
+            values.resize(
+                peers.end,
+                value(&PeerGroup { first, end, number, partition_len: before + partition.len() }),
+            );
         }
     }
     values
@@ -89,11 +94,11 @@ fn by_peers<T: Clone>(rows: &Rows, value: impl Fn(&Place) -> T) -> Vec<T> {
 /// # Errors
 ///
 /// Currently never fails.
-pub fn ntile(groups: usize, rows: &Rows) -> Result<ArrayRef> {
+pub fn ntile(groups: usize, rows: &WindowRows) -> Result<ArrayRef> {
     let mut values: Vec<u64> = Vec::with_capacity(rows.count);
-    for all in &rows.partitions {
-        let (size, larger) = (all.len() / groups, all.len() % groups);
-        for group in 0..groups.min(all.len()) {
+    for partition in &rows.partitions {
+        let (size, larger) = (partition.len() / groups, partition.len() % groups);
+        for group in 0..groups.min(partition.len()) {
             values.resize(values.len() + size + usize::from(group < larger), group as u64 + 1);
         }
     }

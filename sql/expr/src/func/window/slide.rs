@@ -1,19 +1,19 @@
 //! Sliding window aggregation with the two-stacks algorithm. Frames only move forward, so each row is visited
 //! a constant number of times regardless of the frame size.
 
-use super::frame::Span;
+use super::frame::FrameSpan;
 
 /// Frames up to this size are recomputed row by row, so that DOUBLE sums round as in MySQL.
-const SHORT_ROWS_MAX: u32 = 16;
+const RECOMPUTE_ROWS_MAX: u32 = 16;
 
 /// A monoid over rows: `lift` maps a row to a state, `combine` is associative, and `empty` is its identity.
-pub struct Fold<S, One, Join> {
+pub struct WindowFold<S, One, Join> {
     pub empty: S,
-    pub one: One,
-    pub join: Join,
+    pub lift: One,
+    pub combine: Join,
 }
 
-impl<S: Copy, One: Fn(usize) -> S, Join: Fn(S, S) -> S> Fold<S, One, Join> {
+impl<S: Copy, One: Fn(usize) -> S, Join: Fn(S, S) -> S> WindowFold<S, One, Join> {
     /// Emits the aggregate of each frame and returns the last one. `carried` is the aggregate of earlier rows
     /// that precede row 0 in the frames starting there.
     ///
@@ -25,22 +25,22 @@ impl<S: Copy, One: Fn(usize) -> S, Join: Fn(S, S) -> S> Fold<S, One, Join> {
     /// Propagates the first error returned by `emit`.
     pub fn slide<E>(
         &self,
-        before: S,
-        spans: &[Span],
-        mut answer: impl FnMut(S) -> Result<(), E>,
+        carried: S,
+        spans: &[FrameSpan],
+        mut emit: impl FnMut(S) -> Result<(), E>,
     ) -> Result<S, E> {
         let (mut from, mut middle, mut to) = (0, 0, 0);
-        let (mut front, mut back): (Vec<S>, S) = (Vec::new(), before);
-        let mut last = (Span { from: 0, to: 0 }, before);
+        let (mut front, mut back): (Vec<S>, S) = (Vec::new(), carried);
+        let mut last = (FrameSpan { from: 0, to: 0 }, carried);
         for span in spans {
             if *span == last.0 {
-                answer(last.1)?;
+                emit(last.1)?;
                 continue;
             }
             let continues = span.from == from && front.is_empty() && span.to >= to;
-            if !continues && span.to - span.from <= SHORT_ROWS_MAX {
+            if !continues && span.to - span.from <= RECOMPUTE_ROWS_MAX {
                 last = (*span, self.fold(span.from..span.to, self.empty));
-                answer(last.1)?;
+                emit(last.1)?;
                 continue;
             }
             if !continues && (span.from < from || span.from >= to) {
@@ -54,22 +54,22 @@ impl<S: Copy, One: Fn(usize) -> S, Join: Fn(S, S) -> S> Fold<S, One, Join> {
                 front.clear();
                 let mut sum = self.empty;
                 for row in (span.from..to).rev() {
-                    sum = (self.join)((self.one)(row as usize), sum);
+                    sum = (self.combine)((self.lift)(row as usize), sum);
                     front.push(sum);
                 }
                 (middle, back) = (to, self.empty);
             }
             from = span.from;
             front.truncate((middle - from) as usize);
-            let sum = front.last().map_or(back, |front| (self.join)(*front, back));
+            let sum = front.last().map_or(back, |front| (self.combine)(*front, back));
             last = (*span, sum);
-            answer(sum)?;
+            emit(sum)?;
         }
         Ok(last.1)
     }
 
     fn fold(&self, rows: std::ops::Range<u32>, start: S) -> S {
-        rows.fold(start, |sum, row| (self.join)(sum, (self.one)(row as usize)))
+        rows.fold(start, |sum, row| (self.combine)(sum, (self.lift)(row as usize)))
     }
 }
 
@@ -81,13 +81,13 @@ mod tests {
     fn sums(spans: &[(u32, u32)]) -> (Vec<(u32, u32)>, usize) {
         let calls = std::cell::Cell::new(0);
         // The aggregate of consecutive rows is their range.
-        let fold = Fold {
+        let fold = WindowFold {
             empty: None,
-            one: |row: usize| {
+            lift: |row: usize| {
                 calls.set(calls.get() + 1);
                 Some((row as u32, row as u32 + 1))
             },
-            join: |a: Option<(u32, u32)>, b: Option<(u32, u32)>| match (a, b) {
+            combine: |a: Option<(u32, u32)>, b: Option<(u32, u32)>| match (a, b) {
                 (Some(a), Some(b)) => {
                     assert_eq!(a.1, b.0, "rows are joined in order");
                     Some((a.0, b.1))
@@ -95,7 +95,8 @@ mod tests {
                 (a, b) => a.or(b),
             },
         };
-        let spans: Vec<Span> = spans.iter().map(|(from, to)| Span { from: *from, to: *to }).collect();
+        let spans: Vec<FrameSpan> =
+            spans.iter().map(|(from, to)| FrameSpan { from: *from, to: *to }).collect();
         let mut found = Vec::new();
         fold.slide(None, &spans, |sum| -> Result<(), ()> {
             found.push(sum.unwrap_or_default());
@@ -106,10 +107,10 @@ mod tests {
     }
 
     #[test]
-    fn running_frames_go_on_where_they_stopped() {
-        let fold = Fold { empty: 0, one: |row: usize| row as u64, join: |a, b| a + b };
-        let running = |rows: u32| (0..rows).map(|row| Span { from: 0, to: row + 1 }).collect::<Vec<_>>();
-        let sums = |before: u64, spans: &[Span]| {
+    fn running_frames_resume_from_carried_state() {
+        let fold = WindowFold { empty: 0, lift: |row: usize| row as u64, combine: |a, b| a + b };
+        let running = |rows: u32| (0..rows).map(|row| FrameSpan { from: 0, to: row + 1 }).collect::<Vec<_>>();
+        let sums = |before: u64, spans: &[FrameSpan]| {
             let mut sums = Vec::new();
             let last = fold.slide(before, spans, |sum| -> Result<(), ()> {
                 sums.push(sum);
@@ -120,12 +121,13 @@ mod tests {
         assert_eq!(sums(0, &running(4)), (vec![0, 1, 3, 6], 6));
         assert_eq!(sums(100, &running(4)), (vec![100, 101, 103, 106], 106));
         // The carried state does not apply to the next partition.
-        let spans = [Span { from: 0, to: 1 }, Span { from: 1, to: 2 }, Span { from: 1, to: 3 }];
+        let spans =
+            [FrameSpan { from: 0, to: 1 }, FrameSpan { from: 1, to: 2 }, FrameSpan { from: 1, to: 3 }];
         assert_eq!(sums(100, &spans), (vec![100, 1, 3], 3));
     }
 
     #[test]
-    fn every_frame_has_its_own_rows_and_no_more_work_than_rows() {
+    fn frames_are_exact_and_work_is_linear() {
         let n = 5000;
         let frames: [Vec<(u32, u32)>; 6] = [
             (0..n).map(|row| (0, row + 1)).collect(),
@@ -141,8 +143,8 @@ mod tests {
         ];
         for spans in frames {
             let (found, calls) = sums(&spans);
-            let wanted: Vec<_> = spans.iter().map(|s| if s.0 == s.1 { (0, 0) } else { *s }).collect();
-            assert_eq!(found, wanted);
+            let expected: Vec<_> = spans.iter().map(|s| if s.0 == s.1 { (0, 0) } else { *s }).collect();
+            assert_eq!(found, expected);
             assert!(calls < 20 * n as usize, "{calls}");
         }
     }

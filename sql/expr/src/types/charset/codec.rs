@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 use smallvec::SmallVec;
 
 use super::Charset;
-use crate::types::archive::Reader;
+use crate::types::archive::ArchiveReader;
 
 static TABLES: &[u8] = include_bytes!("../weights/charsets.bin");
 
@@ -32,14 +32,14 @@ struct Run {
 /// The mapping tables of one character set.
 pub struct Codec {
     /// Runs sorted by byte code.
-    reading: Vec<Run>,
+    decode_runs: Vec<Run>,
     /// Runs sorted by character.
-    writing: Vec<Run>,
+    encode_runs: Vec<Run>,
     char_bytes_max: usize,
 }
 
 /// Returns the tables of a table-driven character set, loading them on first use.
-pub fn of(charset: Charset) -> &'static Codec {
+pub fn for_charset(charset: Charset) -> &'static Codec {
     static CODECS: [OnceLock<Codec>; Charset::ALL.len()] = [const { OnceLock::new() }; Charset::ALL.len()];
     CODECS[charset as usize].get_or_init(|| Codec::read(charset))
 }
@@ -51,30 +51,32 @@ const FOUR_BYTES: u32 = 1 << 24;
 fn number(bytes: &[u8]) -> u32 {
     match *bytes {
         [a, b, c, d] => {
-            let place = |byte: u8, first: u8| u32::from(byte.wrapping_sub(first));
-            FOUR_BYTES + ((place(a, 0x81) * 10 + place(b, 0x30)) * 126 + place(c, 0x81)) * 10 + place(d, 0x30)
+            let offset = |byte: u8, first: u8| u32::from(byte.wrapping_sub(first));
+            FOUR_BYTES
+                + ((offset(a, 0x81) * 10 + offset(b, 0x30)) * 126 + offset(c, 0x81)) * 10
+                + offset(d, 0x30)
         }
         _ => bytes.iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte)),
     }
 }
 
 fn bytes_of(number: u32) -> SmallVec<[u8; 4]> {
-    let Some(place) = number.checked_sub(FOUR_BYTES) else {
+    let Some(index) = number.checked_sub(FOUR_BYTES) else {
         let bytes = number.to_be_bytes();
         return SmallVec::from_slice(&bytes[bytes.iter().position(|b| *b != 0).unwrap_or(3)..]);
     };
     let digit = |value: u32, first: u8| first + value as u8;
-    let (rest, d) = (place / 10, digit(place % 10, 0x30));
+    let (rest, d) = (index / 10, digit(index % 10, 0x30));
     let (rest, c) = (rest / 126, digit(rest % 126, 0x81));
     SmallVec::from_slice(&[digit(rest / 10, 0x81), digit(rest % 10, 0x30), c, d])
 }
 
 /// Returns the linear index of a character among the four-byte GB18030 sequences, if it is one.
-pub fn gb18030_place(c: char) -> Option<u32> {
-    of(Charset::Gb18030).number_of(c)?.checked_sub(FOUR_BYTES)
+pub fn gb18030_four_byte_index(c: char) -> Option<u32> {
+    for_charset(Charset::Gb18030).number_of(c)?.checked_sub(FOUR_BYTES)
 }
 
-fn runs(reader: &mut Reader) -> Vec<Run> {
+fn runs(reader: &mut ArchiveReader) -> Vec<Run> {
     let (mut bytes, mut char) = (0, 0);
     let count = reader.varint();
     let one = |_| {
@@ -93,18 +95,18 @@ fn runs(reader: &mut Reader) -> Vec<Run> {
 
 impl Codec {
     fn read(charset: Charset) -> Codec {
-        let mut reader = Reader::find(TABLES, charset.name());
+        let mut reader = ArchiveReader::find(TABLES, charset.name());
         let both = runs(&mut reader);
-        let mut reading = [both.clone(), runs(&mut reader)].concat();
-        let mut writing = [both, runs(&mut reader)].concat();
-        reading.sort_unstable_by_key(|run| run.bytes);
-        writing.sort_unstable_by_key(|run| run.char);
-        Codec { reading, writing, char_bytes_max: charset.char_bytes_max() as usize }
+        let mut decode_runs = [both.clone(), runs(&mut reader)].concat();
+        let mut encode_runs = [both, runs(&mut reader)].concat();
+        decode_runs.sort_unstable_by_key(|run| run.bytes);
+        encode_runs.sort_unstable_by_key(|run| run.char);
+        Codec { decode_runs, encode_runs, char_bytes_max: charset.char_bytes_max() as usize }
     }
 
     fn number_of(&self, c: char) -> Option<u32> {
         let code = c as u32;
-        let run = self.writing[..self.writing.partition_point(|run| run.char <= code)].last()?;
+        let run = self.encode_runs[..self.encode_runs.partition_point(|run| run.char <= code)].last()?;
         (code - run.char < run.length).then(|| run.bytes + code - run.char)
     }
 
@@ -115,7 +117,7 @@ impl Codec {
 
     fn char_of(&self, bytes: &[u8]) -> Option<char> {
         let number = number(bytes);
-        let run = self.reading[..self.reading.partition_point(|run| run.bytes <= number)].last()?;
+        let run = self.decode_runs[..self.decode_runs.partition_point(|run| run.bytes <= number)].last()?;
         if number - run.bytes >= run.length { None } else { char::from_u32(run.char + number - run.bytes) }
     }
 
@@ -144,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn four_bytes_are_counted() {
+    fn byte_codes_round_trip_and_are_contiguous() {
         for bytes in [
             &[0x41][..],
             &[0xA1, 0x40],

@@ -142,9 +142,9 @@ impl Charset {
     /// Returns how many leading bytes a scanner must consume as a unit, because one of them could be mistaken
     /// for an ASCII character. Otherwise bytes can be scanned individually.
     #[must_use]
-    pub fn bound_bytes(self, bytes: &[u8]) -> usize {
-        let least = self.char_bytes_min();
-        let hides_ascii = least == 1 && self.char_bytes_max() > 1 && !self.is_utf8();
+    pub fn scan_unit_len(self, bytes: &[u8]) -> usize {
+        let min_len = self.char_bytes_min();
+        let hides_ascii = min_len == 1 && self.char_bytes_max() > 1 && !self.is_utf8();
         match bytes {
             [first, second, ..]
                 if hides_ascii
@@ -154,7 +154,7 @@ impl Charset {
             {
                 2
             }
-            _ => least.min(bytes.len()),
+            _ => min_len.min(bytes.len()),
         }
     }
 
@@ -172,20 +172,20 @@ impl Charset {
     }
 
     /// Returns true if ASCII characters are encoded as the same single bytes.
-    fn keeps_ascii(self) -> bool {
+    fn is_ascii_compatible(self) -> bool {
         // Shift-JIS has a yen sign in place of the backslash.
         self.char_bytes_min() == 1 && !matches!(self, Charset::Swe7 | Charset::Sjis)
     }
 
     /// Returns true if the character set can represent `c`.
     #[must_use]
-    pub fn can_hold(self, c: char) -> bool {
+    pub fn can_encode(self, c: char) -> bool {
         match self {
             Charset::Utf8mb4 | Charset::Binary | Charset::Utf16 | Charset::Utf16le | Charset::Utf32 => true,
             Charset::Utf8mb3 | Charset::Ucs2 => (c as u32) < 0x10000,
             Charset::Latin1 => latin1_byte(c).is_some(),
             Charset::Ascii => c.is_ascii(),
-            _ => (c.is_ascii() && self.keeps_ascii()) || codec::of(self).encode(c).is_some(),
+            _ => (c.is_ascii() && self.is_ascii_compatible()) || codec::for_charset(self).encode(c).is_some(),
         }
     }
 
@@ -194,7 +194,7 @@ impl Charset {
     pub fn encode(self, text: &str) -> Cow<'_, [u8]> {
         match self {
             Charset::Utf8mb4 | Charset::Binary => Cow::Borrowed(text.as_bytes()),
-            _ if text.is_ascii() && self.keeps_ascii() => Cow::Borrowed(text.as_bytes()),
+            _ if text.is_ascii() && self.is_ascii_compatible() => Cow::Borrowed(text.as_bytes()),
             _ => {
                 let mut out = Vec::with_capacity(text.len() * self.char_bytes_min());
                 text.chars().for_each(|c| self.encode_char(c, &mut out));
@@ -208,7 +208,7 @@ impl Charset {
         let code = c as u32;
         let utf8 = |c: char| c.encode_utf8(&mut [0; 4]).bytes().collect::<SmallVec<[u8; 4]>>();
         match self {
-            _ if c.is_ascii() && self.keeps_ascii() => out.extend([c as u8]),
+            _ if c.is_ascii() && self.is_ascii_compatible() => out.extend([c as u8]),
             Charset::Utf8mb4 | Charset::Binary => out.extend(utf8(c)),
             Charset::Utf8mb3 if code < 0x10000 => out.extend(utf8(c)),
             Charset::Latin1 => out.extend([latin1_byte(c).unwrap_or(b'?')]),
@@ -221,7 +221,7 @@ impl Charset {
                 c.encode_utf16(&mut [0; 2]).iter().for_each(|unit| out.extend(unit.to_le_bytes()))
             }
             Charset::Utf32 => out.extend(code.to_be_bytes()),
-            _ => match codec::of(self).encode(c) {
+            _ => match codec::for_charset(self).encode(c) {
                 Some(bytes) => out.extend(bytes),
                 None => out.extend([b'?']),
             },
@@ -243,7 +243,7 @@ impl Charset {
             }
             Charset::Latin1 => Some(Cow::Owned(bytes.iter().map(|b| latin1_char(*b)).collect())),
             Charset::Ascii => None,
-            _ => codec::of(self).decode(bytes).map(Cow::Owned),
+            _ => codec::for_charset(self).decode(bytes).map(Cow::Owned),
         }
     }
 
@@ -271,11 +271,11 @@ impl Charset {
 /// Formats the first bytes of a value for an error message.
 #[must_use]
 pub fn printable(bytes: &[u8]) -> String {
-    let shown = bytes.iter().take(6).map(|byte| match *byte {
+    let escaped = bytes.iter().take(6).map(|byte| match *byte {
         0x20..=0x7E => char::from(*byte).to_string(),
         _ => format!("\\x{byte:02X}"),
     });
-    shown.collect::<String>() + if bytes.len() > 6 { "..." } else { "" }
+    escaped.collect::<String>() + if bytes.len() > 6 { "..." } else { "" }
 }
 
 /// Bytes 0x80 to 0x9F of MySQL's latin1, which is cp1252 with its five unassigned bytes mapped to control

@@ -3,11 +3,11 @@
 //! Invariant: for every collation, `compare(a, b)` equals the bytewise order of `sort_key(a)` and
 //! `sort_key(b)`.
 
+pub(crate) mod contextual_weights;
 pub(crate) mod list;
 pub(crate) mod tailoring;
 pub mod uca;
 pub(crate) mod weight_string;
-pub(crate) mod whole_text;
 
 use std::cmp::Ordering;
 use std::hash::Hasher;
@@ -146,7 +146,7 @@ impl Collation {
         let text = match self.algorithm() {
             // A multi-level padded key has no usable prefix, so match any string.
             Algorithm::Weights(table) if self.pads_space() && table.levels() > 1 => return Vec::new(),
-            Algorithm::Weights(table) => table.weighed_for_good(text),
+            Algorithm::Weights(table) => table.stable_prefix(text),
             _ => text,
         };
         match self.algorithm() {

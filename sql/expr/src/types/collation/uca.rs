@@ -8,14 +8,14 @@
 use std::cmp::Ordering;
 use std::sync::OnceLock;
 
+use super::contextual_weights;
 use super::tailoring::Tailoring;
-use super::whole_text;
 use crate::types::charset::Charset;
 use crate::types::charset::codec;
 
 /// The weight table of a collation.
 #[derive(Debug, Clone, Copy)]
-pub enum Table {
+pub enum WeightTable {
     /// UCA 9.0.0, primary weights.
     Uca900Ai,
     /// UCA 9.0.0, primary and secondary weights.
@@ -41,7 +41,7 @@ pub enum Table {
     /// The encoded bytes in this character set, two per weight.
     Encoded(Charset),
     /// GB18030 bytes, with four-byte characters sorted after all others.
-    Gb18030Places,
+    Gb18030Ordered,
     /// Thai: vowels and tone marks sort after their consonants.
     Thai,
     /// latin2_czech_cs: letters, then accents, then case, then punctuation and spaces.
@@ -68,18 +68,18 @@ static LATIN1_SPANISH: &[u8; 256] = include_bytes!("../weights/latin1_spanish.bi
 const LEVELS: usize = 3;
 
 #[derive(Clone, Copy)]
-struct Entry {
+struct WeightEntry {
     offset: u32,
     counts: [u8; LEVELS],
 }
 
-const NO_ENTRY: Entry = Entry { offset: u32::MAX, counts: [0; LEVELS] };
+const NO_ENTRY: WeightEntry = WeightEntry { offset: u32::MAX, counts: [0; LEVELS] };
 
 /// Code points below this limit, which covers the Latin letters, have a direct lookup table.
 pub(crate) const COMMON_CODES: usize = 0x300;
 
-struct Loaded {
-    entries: Vec<Entry>,
+struct LoadedTable {
+    entries: Vec<WeightEntry>,
     weights: Vec<u16>,
     /// Primary weight of each common character, or 0 if it has none or several.
     common: [u16; COMMON_CODES],
@@ -98,8 +98,8 @@ pub(crate) fn varint(data: &[u8], at: &mut usize) -> u32 {
     }
 }
 
-fn load(data: &[u8]) -> Loaded {
-    let mut loaded = Loaded { entries: Vec::new(), weights: Vec::new(), common: [0; COMMON_CODES] };
+fn load(data: &[u8]) -> LoadedTable {
+    let mut loaded = LoadedTable { entries: Vec::new(), weights: Vec::new(), common: [0; COMMON_CODES] };
     let (mut at, mut code) = (0, 0usize);
     while at < data.len() {
         code += varint(data, &mut at) as usize;
@@ -111,7 +111,7 @@ fn load(data: &[u8]) -> Loaded {
             loaded.weights.push(weight);
         }
         loaded.entries.resize(code, NO_ENTRY);
-        loaded.entries.push(Entry { offset, counts });
+        loaded.entries.push(WeightEntry { offset, counts });
         if code < COMMON_CODES && counts[0] == 1 {
             loaded.common[code] = loaded.weights[offset as usize];
         }
@@ -119,23 +119,23 @@ fn load(data: &[u8]) -> Loaded {
     loaded
 }
 
-fn uca900() -> &'static Loaded {
-    static TABLE: OnceLock<Loaded> = OnceLock::new();
+fn uca900() -> &'static LoadedTable {
+    static TABLE: OnceLock<LoadedTable> = OnceLock::new();
     TABLE.get_or_init(|| load(UCA900))
 }
 
-fn uca520() -> &'static Loaded {
-    static TABLE: OnceLock<Loaded> = OnceLock::new();
+fn uca520() -> &'static LoadedTable {
+    static TABLE: OnceLock<LoadedTable> = OnceLock::new();
     TABLE.get_or_init(|| load(UCA520))
 }
 
-fn uca400() -> &'static Loaded {
-    static TABLE: OnceLock<Loaded> = OnceLock::new();
+fn uca400() -> &'static LoadedTable {
+    static TABLE: OnceLock<LoadedTable> = OnceLock::new();
     TABLE.get_or_init(|| load(UCA400))
 }
 
-fn general() -> &'static Loaded {
-    static TABLE: OnceLock<Loaded> = OnceLock::new();
+fn general() -> &'static LoadedTable {
+    static TABLE: OnceLock<LoadedTable> = OnceLock::new();
     TABLE.get_or_init(|| {
         let mut loaded = load(GENERAL);
         for code in 0..COMMON_CODES {
@@ -151,7 +151,7 @@ fn general() -> &'static Loaded {
 
 /// Returns the single weight of a common character at the start of `text`, and the character's length.
 #[inline]
-fn weigh_first(common: &[u16; COMMON_CODES], text: &[u8]) -> Option<(u16, usize)> {
+fn first_common_weight(common: &[u16; COMMON_CODES], text: &[u8]) -> Option<(u16, usize)> {
     let (code, length) = match *text {
         [byte @ 0..=0x7F, ..] => (usize::from(byte), 1),
         [first @ 0xC2..=0xCB, second, ..] => (usize::from(first & 0x1F) << 6 | usize::from(second & 0x3F), 2),
@@ -178,7 +178,7 @@ pub(crate) fn next_char(text: &[u8]) -> (u32, usize) {
     }
 }
 
-impl Loaded {
+impl LoadedTable {
     /// Returns the explicit weights of one level.
     fn explicit(&self, code: u32, level: usize) -> Option<&[u16]> {
         let entry = self.entries.get(code as usize).filter(|e| e.offset != u32::MAX)?;
@@ -222,7 +222,7 @@ fn implicit520(code: u32, push: &mut dyn FnMut(u16)) {
     push((code & 0x7FFF | 0x8000) as u16);
 }
 
-fn hangul900(table: &Loaded, code: u32, level: usize, push: &mut dyn FnMut(u16)) {
+fn hangul900(table: &LoadedTable, code: u32, level: usize, push: &mut dyn FnMut(u16)) {
     let syllable = code - 0xAC00;
     let jamos = [0x1100 + syllable / 588, 0x1161 + syllable % 588 / 28, 0x11A7 + syllable % 28];
     let count = if jamos[2] == 0x11A7 { 2 } else { 3 };
@@ -249,51 +249,53 @@ fn kana(code: u32) -> Option<u16> {
     }
 }
 
-impl Table {
+impl WeightTable {
     pub(crate) fn levels(self) -> usize {
         match self {
-            Table::Uca900AsCi => 2,
-            Table::Uca900AsCs => 3,
-            Table::Tailored(tailoring) | Table::CzechOfLatin2(tailoring) => tailoring.levels,
-            Table::KanaSensitive(tailoring) => tailoring.levels + 1,
+            WeightTable::Uca900AsCi => 2,
+            WeightTable::Uca900AsCs => 3,
+            WeightTable::Tailored(tailoring) | WeightTable::CzechOfLatin2(tailoring) => tailoring.levels,
+            WeightTable::KanaSensitive(tailoring) => tailoring.levels + 1,
             _ => 1,
         }
     }
 
     /// Returns true if the weights are the encoded bytes of the character set.
-    pub(crate) fn weighs_bytes(self) -> bool {
+    pub(crate) fn has_encoded_weights(self) -> bool {
         match self {
-            Table::Encoded(_) | Table::Gb18030Places | Table::Thai => true,
-            Table::PrimaryOf(tailoring) | Table::Tailored(tailoring) => tailoring.base.weighs_bytes(),
+            WeightTable::Encoded(_) | WeightTable::Gb18030Ordered | WeightTable::Thai => true,
+            WeightTable::PrimaryOf(tailoring) | WeightTable::Tailored(tailoring) => {
+                tailoring.base.has_encoded_weights()
+            }
             _ => false,
         }
     }
 
     /// Returns true if each weight is a single byte.
-    pub(crate) fn weighs_latin1(self) -> bool {
-        matches!(self, Table::Latin1Bytes | Table::AsciiUpper) || self.latin1().is_some()
+    pub(crate) fn has_single_byte_weights(self) -> bool {
+        matches!(self, WeightTable::Latin1Bytes | WeightTable::AsciiUpper) || self.latin1().is_some()
     }
 
     /// Returns the primary weights of common characters, with 0 for those that have none or several.
     fn common(self) -> Option<&'static [u16; COMMON_CODES]> {
         match self {
-            Table::Uca900Ai => Some(&uca900().common),
-            Table::Uca520 => Some(&uca520().common),
-            Table::Uca400 => Some(&uca400().common),
-            Table::General => Some(&general().common),
-            Table::PrimaryOf(tailoring) => Some(&tailoring.common().weights),
+            WeightTable::Uca900Ai => Some(&uca900().common),
+            WeightTable::Uca520 => Some(&uca520().common),
+            WeightTable::Uca400 => Some(&uca400().common),
+            WeightTable::General => Some(&general().common),
+            WeightTable::PrimaryOf(tailoring) => Some(&tailoring.common().weights),
             _ => None,
         }
     }
 
     fn latin1(self) -> Option<&'static [u8; 256]> {
         match self {
-            Table::Latin1Swedish => Some(LATIN1_SWEDISH),
-            Table::Latin1General => Some(LATIN1_GENERAL),
-            Table::Latin1GeneralCs => Some(LATIN1_GENERAL_CS),
-            Table::Latin1Danish => Some(LATIN1_DANISH),
-            Table::Latin1German1 => Some(LATIN1_GERMAN1),
-            Table::Latin1Spanish => Some(LATIN1_SPANISH),
+            WeightTable::Latin1Swedish => Some(LATIN1_SWEDISH),
+            WeightTable::Latin1General => Some(LATIN1_GENERAL),
+            WeightTable::Latin1GeneralCs => Some(LATIN1_GENERAL_CS),
+            WeightTable::Latin1Danish => Some(LATIN1_DANISH),
+            WeightTable::Latin1German1 => Some(LATIN1_GERMAN1),
+            WeightTable::Latin1Spanish => Some(LATIN1_SPANISH),
             _ => None,
         }
     }
@@ -301,17 +303,17 @@ impl Table {
     /// Returns the tailoring that applies at `level`.
     fn tailoring(self, level: usize) -> Option<&'static Tailoring> {
         match self {
-            Table::PrimaryOf(tailoring) | Table::Tailored(tailoring) => Some(tailoring),
-            Table::CzechOfLatin2(tailoring) => Some(tailoring).filter(|_| level < 3),
-            Table::KanaSensitive(tailoring) => Some(tailoring).filter(|t| level < t.levels),
+            WeightTable::PrimaryOf(tailoring) | WeightTable::Tailored(tailoring) => Some(tailoring),
+            WeightTable::CzechOfLatin2(tailoring) => Some(tailoring).filter(|_| level < 3),
+            WeightTable::KanaSensitive(tailoring) => Some(tailoring).filter(|t| level < t.levels),
             _ => None,
         }
     }
 
     /// Returns the prefix of `text` whose weights cannot change when more text follows, by removing trailing
     /// characters that may start a contraction.
-    pub(crate) fn weighed_for_good(self, text: &[u8]) -> &[u8] {
-        if matches!(self, Table::Thai) {
+    pub(crate) fn stable_prefix(self, text: &[u8]) -> &[u8] {
+        if matches!(self, WeightTable::Thai) {
             return &text[..text.iter().position(|b| !b.is_ascii()).unwrap_or(text.len())];
         }
         let (Some(tailoring), Ok(text)) = (self.tailoring(0), std::str::from_utf8(text)) else { return text };
@@ -324,21 +326,23 @@ impl Table {
             return tailoring.char_weights(code, level, push);
         }
         match self {
-            Table::PrimaryOf(_) | Table::Tailored(_) | Table::CzechOfLatin2(_) => {}
-            Table::Encoded(charset) => encoded(charset, code, push),
-            Table::Gb18030Places => match char::from_u32(code).and_then(codec::gb18030_place) {
-                Some(place) => {
-                    push(0xFF00 | (place >> 16) as u16);
-                    push(place as u16);
+            WeightTable::PrimaryOf(_) | WeightTable::Tailored(_) | WeightTable::CzechOfLatin2(_) => {}
+            WeightTable::Encoded(charset) => encoded(charset, code, push),
+            WeightTable::Gb18030Ordered => {
+                match char::from_u32(code).and_then(codec::gb18030_four_byte_index) {
+                    Some(index) => {
+                        push(0xFF00 | (index >> 16) as u16);
+                        push(index as u16);
+                    }
+                    None => encoded(Charset::Gb18030, code, push),
                 }
-                None => encoded(Charset::Gb18030, code, push),
-            },
-            Table::Thai => {
-                let text = char::from_u32(code).map_or_else(String::new, String::from);
-                whole_text::thai(&text).into_iter().for_each(push);
             }
-            Table::KanaSensitive(_) => kana(code).into_iter().for_each(push),
-            Table::Uca900Ai | Table::Uca900AsCi | Table::Uca900AsCs => {
+            WeightTable::Thai => {
+                let text = char::from_u32(code).map_or_else(String::new, String::from);
+                contextual_weights::thai(&text).into_iter().for_each(push);
+            }
+            WeightTable::KanaSensitive(_) => kana(code).into_iter().for_each(push),
+            WeightTable::Uca900Ai | WeightTable::Uca900AsCi | WeightTable::Uca900AsCs => {
                 let table = uca900();
                 match table.explicit(code, level) {
                     Some(weights) => weights.iter().for_each(|w| push(*w)),
@@ -346,28 +350,28 @@ impl Table {
                     None => implicit900(code, level, push),
                 }
             }
-            Table::Uca400 => match uca400().explicit(code, 0) {
+            WeightTable::Uca400 => match uca400().explicit(code, 0) {
                 Some(weights) => weights.iter().for_each(|w| push(*w)),
                 None if code > 0xFFFF => push(0xFFFD),
                 None => implicit520(code, push),
             },
-            Table::Uca520 => match uca520().explicit(code, 0) {
+            WeightTable::Uca520 => match uca520().explicit(code, 0) {
                 Some(weights) => weights.iter().for_each(|w| push(*w)),
                 None => implicit520(code, push),
             },
-            Table::General if code > 0xFFFF => push(0xFFFD),
-            Table::General => match general().explicit(code, 0) {
+            WeightTable::General if code > 0xFFFF => push(0xFFFD),
+            WeightTable::General => match general().explicit(code, 0) {
                 Some(weights) => weights.iter().for_each(|w| push(*w)),
                 None => push(code as u16),
             },
-            Table::AsciiUpper => push(u16::from((code as u8).to_ascii_uppercase())),
-            Table::Latin1Bytes
-            | Table::Latin1Swedish
-            | Table::Latin1General
-            | Table::Latin1GeneralCs
-            | Table::Latin1Danish
-            | Table::Latin1German1
-            | Table::Latin1Spanish => {
+            WeightTable::AsciiUpper => push(u16::from((code as u8).to_ascii_uppercase())),
+            WeightTable::Latin1Bytes
+            | WeightTable::Latin1Swedish
+            | WeightTable::Latin1General
+            | WeightTable::Latin1GeneralCs
+            | WeightTable::Latin1Danish
+            | WeightTable::Latin1German1
+            | WeightTable::Latin1Spanish => {
                 let byte = char::from_u32(code).and_then(crate::types::charset::latin1_byte).unwrap_or(b'?');
                 push(u16::from(self.latin1().map_or(byte, |table| table[usize::from(byte)])));
             }
@@ -384,7 +388,7 @@ impl Table {
     /// Returns true if a PAD SPACE collation pads the shorter string with spaces, rather than stripping
     /// trailing spaces.
     pub(crate) fn pads(self) -> bool {
-        !matches!(self, Table::CzechOfLatin2(_))
+        !matches!(self, WeightTable::CzechOfLatin2(_))
     }
 
     /// Compares two strings.
@@ -395,7 +399,7 @@ impl Table {
         if let Some(common) = self.common() {
             // Fast path: compare while both strings have common characters with a single weight.
             while let (Some((x, x_length)), Some((y, y_length))) =
-                (weigh_first(common, a), weigh_first(common, b))
+                (first_common_weight(common, a), first_common_weight(common, b))
             {
                 if x != y {
                     // Later characters cannot change this result: characters that start a contraction have no
@@ -418,8 +422,8 @@ impl Table {
     }
 
     fn compare_level(self, a: &[u8], b: &[u8], level: usize, pad: bool) -> Ordering {
-        let mut left = Weights::new(self, level, a);
-        let mut right = Weights::new(self, level, b);
+        let mut left = WeightIter::new(self, level, a);
+        let mut right = WeightIter::new(self, level, b);
         let space = if pad { self.space(level) } else { 0 };
         loop {
             match (left.next(), right.next()) {
@@ -440,7 +444,7 @@ impl Table {
         if pad && self.pads() {
             for level in 0..self.levels() {
                 let push = |weight: u16, out: &mut Vec<u8>| out.extend_from_slice(&weight.to_be_bytes());
-                super::push_padded(Weights::new(self, level, text), self.space(level), out, push);
+                super::push_padded(WeightIter::new(self, level, text), self.space(level), out, push);
             }
             return;
         }
@@ -460,10 +464,10 @@ impl Table {
                 let start = out.len();
                 out.resize(start + 2 * text.len(), 0);
                 let mut has_ignored = false;
-                for (place, byte) in out[start..].chunks_exact_mut(2).zip(text) {
+                for (slot, byte) in out[start..].chunks_exact_mut(2).zip(text) {
                     let weight = common[usize::from(*byte & 0x7f)];
                     has_ignored |= weight == 0;
-                    place.copy_from_slice(&weight.to_be_bytes());
+                    slot.copy_from_slice(&weight.to_be_bytes());
                 }
                 if has_ignored {
                     out.truncate(start);
@@ -471,14 +475,14 @@ impl Table {
                     weights.filter(|w| *w != 0).for_each(|w| out.extend_from_slice(&w.to_be_bytes()));
                 }
             }
-            _ => Weights::new(self, level, text).for_each(|w| out.extend_from_slice(&w.to_be_bytes())),
+            _ => WeightIter::new(self, level, text).for_each(|w| out.extend_from_slice(&w.to_be_bytes())),
         }
     }
 }
 
 /// Iterator over the weights of a string at one level.
-struct Weights<'a> {
-    table: Table,
+struct WeightIter<'a> {
+    table: WeightTable,
     tailoring: Option<&'static Tailoring>,
     level: usize,
     text: &'a [u8],
@@ -486,9 +490,9 @@ struct Weights<'a> {
     at: usize,
 }
 
-impl<'a> Weights<'a> {
-    fn new(table: Table, level: usize, text: &'a [u8]) -> Weights<'a> {
-        let whole = |pending: Vec<u16>| Weights {
+impl<'a> WeightIter<'a> {
+    fn new(table: WeightTable, level: usize, text: &'a [u8]) -> WeightIter<'a> {
+        let precomputed = |pending: Vec<u16>| WeightIter {
             table,
             tailoring: None,
             level,
@@ -498,11 +502,13 @@ impl<'a> Weights<'a> {
         };
         let utf8 = || std::str::from_utf8(text).unwrap_or_default();
         match table {
-            Table::Thai => return whole(whole_text::thai(utf8())),
-            Table::CzechOfLatin2(tailoring) => return whole(whole_text::czech(tailoring, utf8(), level)),
+            WeightTable::Thai => return precomputed(contextual_weights::thai(utf8())),
+            WeightTable::CzechOfLatin2(tailoring) => {
+                return precomputed(contextual_weights::czech(tailoring, utf8(), level));
+            }
             _ => {}
         }
-        Weights {
+        WeightIter {
             table,
             tailoring: table.tailoring(level),
             level,
@@ -513,7 +519,7 @@ impl<'a> Weights<'a> {
     }
 }
 
-impl Iterator for Weights<'_> {
+impl Iterator for WeightIter<'_> {
     type Item = u16;
 
     fn next(&mut self) -> Option<u16> {
@@ -542,7 +548,7 @@ impl Iterator for Weights<'_> {
 
 /// Returns true if two characters have the same weights at every level.
 #[must_use]
-pub fn char_weights_equal(table: Table, a: char, b: char) -> bool {
+pub fn char_weights_equal(table: WeightTable, a: char, b: char) -> bool {
     (0..table.levels()).all(|level| {
         let weights = |c: char| {
             let mut found = smallvec::SmallVec::<[u16; 8]>::new();

@@ -2,7 +2,7 @@
 
 use super::Collation;
 use super::list::Algorithm;
-use super::uca::{Table, next_char};
+use super::uca::{WeightTable, next_char};
 use crate::types::charset::Charset;
 
 impl Collation {
@@ -32,7 +32,7 @@ impl Collation {
     }
 }
 
-impl Table {
+impl WeightTable {
     fn weight_string(self, text: &[u8], charset: Charset) -> Vec<u8> {
         let is_chinese = matches!(charset, Charset::Gbk | Charset::Gb18030);
         let mut out = Vec::with_capacity(text.len() * 2);
@@ -40,14 +40,14 @@ impl Table {
             let mut key = Vec::new();
             self.level_key_into(text, level, &mut key);
             match self {
-                Table::CzechOfLatin2(_) => {
+                WeightTable::CzechOfLatin2(_) => {
                     out.extend(key.chunks(2).map(|weight| weight[1]));
                     out.push(u8::from(level < 3));
                 }
-                _ if self.weighs_bytes() && charset.char_bytes_max() == 1 => {
+                _ if self.has_encoded_weights() && charset.char_bytes_max() == 1 => {
                     out.extend(key.chunks(2).map(|weight| weight[0]));
                 }
-                _ if self.weighs_bytes() => {
+                _ if self.has_encoded_weights() => {
                     let mut is_first_of_two = false;
                     for weight in key.chunks(2) {
                         out.push(weight[0]);
@@ -60,7 +60,7 @@ impl Table {
                         }
                     }
                 }
-                _ if self.weighs_latin1() => out.extend(key.chunks(2).map(|weight| weight[1])),
+                _ if self.has_single_byte_weights() => out.extend(key.chunks(2).map(|weight| weight[1])),
                 _ => {
                     // A string without Kana has no fourth level.
                     if level > 0 && !(level == 3 && key.is_empty()) {

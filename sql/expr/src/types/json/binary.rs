@@ -35,9 +35,9 @@ const ARRAY: u8 = 12;
 const OBJECT: u8 = 13;
 
 /// Size of the header that precedes the offset table of an array or object.
-const HEADER: usize = 9;
-const ELEMENT: usize = 4;
-const MEMBER: usize = 12;
+const HEADER_BYTES: usize = 9;
+const ELEMENT_ENTRY_BYTES: usize = 4;
+const MEMBER_ENTRY_BYTES: usize = 12;
 
 fn push_u32(out: &mut Vec<u8>, value: usize) {
     out.extend_from_slice(&(value as u32).to_le_bytes());
@@ -77,26 +77,26 @@ pub fn encode(value: &Json, out: &mut Vec<u8>) {
             out.extend_from_slice(bytes);
         }
         Json::Array(elements) => {
-            let start = begin(out, ARRAY, elements.len(), ELEMENT);
-            for (place, element) in elements.iter().enumerate() {
+            let start = begin(out, ARRAY, elements.len(), ELEMENT_ENTRY_BYTES);
+            for (index, element) in elements.iter().enumerate() {
                 let offset = out.len() - start;
-                set_u32(out, start + HEADER + place * ELEMENT, offset);
+                set_u32(out, start + HEADER_BYTES + index * ELEMENT_ENTRY_BYTES, offset);
                 encode(element, out);
             }
             end(out, start);
         }
         Json::Object(members) => {
-            let start = begin(out, OBJECT, members.len(), MEMBER);
-            let entry = |place: usize| start + HEADER + place * MEMBER;
-            for (place, (name, _)) in members.iter().enumerate() {
+            let start = begin(out, OBJECT, members.len(), MEMBER_ENTRY_BYTES);
+            let entry = |index: usize| start + HEADER_BYTES + index * MEMBER_ENTRY_BYTES;
+            for (index, (name, _)) in members.iter().enumerate() {
                 let offset = out.len() - start;
-                set_u32(out, entry(place), offset);
-                set_u32(out, entry(place) + 8, name.len());
+                set_u32(out, entry(index), offset);
+                set_u32(out, entry(index) + 8, name.len());
                 out.extend_from_slice(name.as_bytes());
             }
-            for (place, (_, value)) in members.iter().enumerate() {
+            for (index, (_, value)) in members.iter().enumerate() {
                 let offset = out.len() - start;
-                set_u32(out, entry(place) + 4, offset);
+                set_u32(out, entry(index) + 4, offset);
                 encode(value, out);
             }
             end(out, start);
@@ -120,13 +120,13 @@ fn end(out: &mut [u8], start: usize) {
 
 /// A zero-copy view of a binary JSON value. Corrupt data reads as null.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct View<'a>(&'a [u8]);
+pub struct JsonView<'a>(&'a [u8]);
 
-impl<'a> View<'a> {
+impl<'a> JsonView<'a> {
     /// Creates a view of the value at the start of `stored`.
     #[must_use]
-    pub fn new(stored: &'a [u8]) -> View<'a> {
-        View(stored)
+    pub fn new(stored: &'a [u8]) -> JsonView<'a> {
+        JsonView(stored)
     }
 
     fn tag(self) -> u8 {
@@ -144,7 +144,7 @@ impl<'a> View<'a> {
 
     /// Returns the value's address, which identifies it within its document.
     #[must_use]
-    pub fn place(self) -> *const u8 {
+    pub fn as_ptr(self) -> *const u8 {
         self.0.as_ptr()
     }
 
@@ -177,28 +177,28 @@ impl<'a> View<'a> {
         if self.is_array() || self.is_object() { self.u32_at(5) } else { 0 }
     }
 
-    fn value_at(self, offset: usize) -> View<'a> {
-        View(if offset == 0 { &[] } else { self.0.get(offset..).unwrap_or_default() })
+    fn value_at(self, offset: usize) -> JsonView<'a> {
+        JsonView(if offset == 0 { &[] } else { self.0.get(offset..).unwrap_or_default() })
     }
 
     /// Returns the array element at `index`.
     #[must_use]
-    pub fn element(self, place: usize) -> Option<View<'a>> {
-        let known = self.is_array() && place < self.count();
-        known.then(|| self.value_at(self.u32_at(HEADER + place * ELEMENT)))
+    pub fn element(self, index: usize) -> Option<JsonView<'a>> {
+        let exists = self.is_array() && index < self.count();
+        exists.then(|| self.value_at(self.u32_at(HEADER_BYTES + index * ELEMENT_ENTRY_BYTES)))
     }
 
     /// Returns the name and value of the member at `index`.
     #[must_use]
-    pub fn member_at(self, place: usize) -> (&'a str, View<'a>) {
-        let entry = HEADER + place * MEMBER;
+    pub fn member_at(self, index: usize) -> (&'a str, JsonView<'a>) {
+        let entry = HEADER_BYTES + index * MEMBER_ENTRY_BYTES;
         let name = self.part(self.u32_at(entry), self.u32_at(entry + 8));
         (std::str::from_utf8(name).unwrap_or_default(), self.value_at(self.u32_at(entry + 4)))
     }
 
     /// Looks up a member by name.
     #[must_use]
-    pub fn member(self, name: &str) -> Option<View<'a>> {
+    pub fn member(self, name: &str) -> Option<JsonView<'a>> {
         if !self.is_object() {
             return None;
         }
@@ -216,11 +216,11 @@ impl<'a> View<'a> {
     }
 
     /// Iterates over the elements of an array or the member values of an object.
-    pub fn children(self) -> impl Iterator<Item = View<'a>> {
+    pub fn children(self) -> impl Iterator<Item = JsonView<'a>> {
         let is_object = self.is_object();
-        (0..self.count()).map(move |place| match is_object {
-            true => self.member_at(place).1,
-            false => self.element(place).unwrap_or(View(&[])),
+        (0..self.count()).map(move |index| match is_object {
+            true => self.member_at(index).1,
+            false => self.element(index).unwrap_or(JsonView(&[])),
         })
     }
 
@@ -244,9 +244,9 @@ impl<'a> View<'a> {
                 self.part(1, 1).first().copied().unwrap_or(0),
                 self.part(6, self.u32_at(2)).to_vec(),
             ),
-            ARRAY => Json::Array(self.children().map(View::to_tree).collect()),
+            ARRAY => Json::Array(self.children().map(JsonView::to_tree).collect()),
             OBJECT => {
-                let members = (0..self.count()).map(|place| self.member_at(place));
+                let members = (0..self.count()).map(|index| self.member_at(index));
                 Json::Object(members.map(|(name, value)| (name.to_owned(), value.to_tree())).collect())
             }
             _ => Json::Null,
@@ -260,21 +260,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_found_without_the_rest() {
+    fn view_supports_random_access() {
         let text = r#"{"a": 1, "bb": [true, null, "x"], "cc": {"d": -2.5, "long name": {}}}"#;
         let document = parse(text).unwrap();
         let stored = document.to_bytes();
-        let view = View::new(&stored);
+        let view = JsonView::new(&stored);
         assert_eq!(view.to_tree(), document);
         assert_eq!(document.to_string(), text);
         let inner = view.member("cc").and_then(|inner| inner.member("d")).unwrap();
-        assert_eq!(View::new(inner.bytes()).to_tree(), Json::Double(-2.5));
+        assert_eq!(JsonView::new(inner.bytes()).to_tree(), Json::Double(-2.5));
         let last = view.member("bb").and_then(|array| array.element(2)).unwrap();
         assert_eq!(last.to_tree(), Json::String("x".into()));
         assert!(view.member("b").is_none() && view.element(0).is_none());
         for length in 0..stored.len() {
             // Reading a truncated document must not panic.
-            let _ = View::new(&stored[..length]).to_tree();
+            let _ = JsonView::new(&stored[..length]).to_tree();
         }
     }
 }

@@ -12,10 +12,10 @@ pub mod size;
 
 use std::cmp::Ordering;
 
-pub use binary::View;
+pub use binary::JsonView;
 pub use order::sort_key;
-pub use parse::{BadText, parse, parse_as_written};
-pub use path::{Index, Leg, Path};
+pub use parse::{JsonParseError, parse, parse_preserving_order};
+pub use path::{Index, JsonPath, Leg};
 pub use print::{pretty, quoted};
 
 use crate::error::{Error, Result};
@@ -52,19 +52,19 @@ impl Json {
     #[must_use]
     pub fn object(mut members: Vec<(String, Json)>) -> Json {
         members.sort_by(|a, b| name_order(&a.0, &b.0));
-        let mut kept: Vec<(String, Json)> = Vec::with_capacity(members.len());
+        let mut unique: Vec<(String, Json)> = Vec::with_capacity(members.len());
         for member in members {
-            match kept.last_mut() {
+            match unique.last_mut() {
                 Some(last) if last.0 == member.0 => *last = member,
-                _ => kept.push(member),
+                _ => unique.push(member),
             }
         }
-        Json::Object(kept)
+        Json::Object(unique)
     }
 
     /// Converts a SQL value to a JSON value. A string becomes a JSON string and is not parsed.
     #[must_use]
-    pub fn of(value: &Datum, ty: &FieldType) -> Json {
+    pub fn from_datum(value: &Datum, ty: &FieldType) -> Json {
         match value {
             Datum::Null => Json::Null,
             Datum::Int(v) if ty.boolean => Json::Bool(*v != 0),
@@ -77,7 +77,7 @@ impl Json {
             Datum::Double(v) => Json::Double(*v),
             Datum::Decimal(v) => Json::Decimal(*v),
             Datum::String(v) => Json::String(v.clone()),
-            Datum::Bytes(v) if ty.tp == MysqlType::Json => View::new(v).to_tree(),
+            Datum::Bytes(v) if ty.tp == MysqlType::Json => JsonView::new(v).to_tree(),
             Datum::Bytes(v) => Json::Opaque(type_number(ty.tp), v.clone()),
             Datum::Time(v) if ty.tp == MysqlType::Date => Json::Date(*v),
             Datum::Time(v) => Json::DateTime(*v),
@@ -139,12 +139,12 @@ impl Json {
 
 /// Converts a JSON parse error to a MySQL error.
 #[must_use]
-pub fn bad_text(bad: BadText, argument: usize, function: &'static str) -> Error {
-    match bad {
-        BadText::At(message, position) => {
+pub fn invalid_json_error(error: JsonParseError, argument: usize, function: &'static str) -> Error {
+    match error {
+        JsonParseError::Syntax(message, position) => {
             Error::InvalidJson { argument, function, message: message.to_owned(), position }
         }
-        BadText::TooDeep => {
+        JsonParseError::TooDeep => {
             Error::Json { code: 3157, message: "The JSON document exceeds the maximum depth.".to_owned() }
         }
     }
@@ -152,7 +152,7 @@ pub fn bad_text(bad: BadText, argument: usize, function: &'static str) -> Error 
 
 /// Returns the error for an invalid path expression at the given position.
 #[must_use]
-pub fn bad_path(position: usize) -> Error {
+pub fn invalid_path_error(position: usize) -> Error {
     let message = "Invalid JSON path expression. The error is around character position";
     Error::Json { code: 3143, message: format!("{message} {position}.") }
 }
@@ -165,9 +165,9 @@ pub fn bad_path(position: usize) -> Error {
 pub fn cast(value: &Datum, from: &FieldType) -> Result<Datum> {
     let document = match value {
         Datum::String(text) if from.is_string() => {
-            parse(text).map_err(|bad| bad_text(bad, 1, "cast_as_json"))?
+            parse(text).map_err(|bad| invalid_json_error(bad, 1, "cast_as_json"))?
         }
-        other => Json::of(other, from),
+        other => Json::from_datum(other, from),
     };
     Ok(Datum::Bytes(document.to_bytes()))
 }
@@ -175,7 +175,7 @@ pub fn cast(value: &Datum, from: &FieldType) -> Result<Datum> {
 /// Formats a binary document as text.
 #[must_use]
 pub fn to_string(stored: &[u8]) -> String {
-    View::new(stored).to_tree().to_string()
+    JsonView::new(stored).to_tree().to_string()
 }
 
 /// Returns the MySQL type code for an opaque value.

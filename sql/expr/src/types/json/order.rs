@@ -68,7 +68,7 @@ fn push_bytes(bytes: &[u8], out: &mut Vec<u8>) {
 fn push_number(text: &str, out: &mut Vec<u8>) {
     let (negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
-    let whole = mantissa.split('.').next().unwrap_or_default().len() as i32;
+    let int_digits = mantissa.split('.').next().unwrap_or_default().len() as i32;
     let digits: Vec<u8> = mantissa.bytes().filter(u8::is_ascii_digit).collect();
     let zeros = digits.iter().take_while(|digit| **digit == b'0').count();
     let end = digits.iter().rposition(|digit| *digit != b'0').map_or(0, |last| last + 1);
@@ -76,7 +76,7 @@ fn push_number(text: &str, out: &mut Vec<u8>) {
     if zeros >= end {
         return out.push(1);
     }
-    let power = exponent.parse::<i32>().unwrap_or(0) + whole - zeros as i32;
+    let power = exponent.parse::<i32>().unwrap_or(0) + int_digits - zeros as i32;
     let start = out.len();
     out.push(2);
     out.extend_from_slice(&(power as u32 ^ 1 << 31).to_be_bytes());

@@ -7,13 +7,13 @@ pub const DEPTH_MAX: usize = 100;
 
 /// An error in JSON text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BadText {
+pub enum JsonParseError {
     /// A syntax error, with its message and byte offset.
-    At(&'static str, usize),
+    Syntax(&'static str, usize),
     TooDeep,
 }
 
-type Result<T> = std::result::Result<T, BadText>;
+type Result<T> = std::result::Result<T, JsonParseError>;
 
 /// Parses a JSON document.
 ///
@@ -29,123 +29,125 @@ pub fn parse(text: &str) -> Result<Json> {
 /// # Errors
 ///
 /// Fails on a syntax error or if the document is nested too deeply.
-pub fn parse_as_written(text: &str) -> Result<Json> {
+pub fn parse_preserving_order(text: &str) -> Result<Json> {
     parse_with(text, Json::Object)
 }
 
 fn parse_with(text: &str, object: fn(Vec<(String, Json)>) -> Json) -> Result<Json> {
-    let mut parser = Parser { text: text.as_bytes(), at: 0, object };
-    parser.skip_blanks();
+    let mut parser = JsonParser { text: text.as_bytes(), pos: 0, object };
+    parser.skip_whitespace();
     if parser.peek().is_none() {
-        return Err(BadText::At("The document is empty.", parser.at));
+        return Err(JsonParseError::Syntax("The document is empty.", parser.pos));
     }
     let value = parser.value(1)?;
-    parser.skip_blanks();
+    parser.skip_whitespace();
     match parser.peek() {
         None => Ok(value),
-        Some(_) => Err(BadText::At("The document root must not be followed by other values.", parser.at)),
+        Some(_) => {
+            Err(JsonParseError::Syntax("The document root must not be followed by other values.", parser.pos))
+        }
     }
 }
 
-struct Parser<'a> {
+struct JsonParser<'a> {
     text: &'a [u8],
-    at: usize,
+    pos: usize,
     object: fn(Vec<(String, Json)>) -> Json,
 }
 
-impl Parser<'_> {
+impl JsonParser<'_> {
     fn peek(&self) -> Option<u8> {
-        self.text.get(self.at).copied()
+        self.text.get(self.pos).copied()
     }
 
     fn eat(&mut self, byte: u8) -> bool {
         let found = self.peek() == Some(byte);
-        self.at += usize::from(found);
+        self.pos += usize::from(found);
         found
     }
 
-    fn skip_blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         while matches!(self.peek(), Some(b' ' | b'\t' | b'\n' | b'\r')) {
-            self.at += 1;
+            self.pos += 1;
         }
     }
 
-    fn bad<T>(&self, message: &'static str) -> Result<T> {
-        Err(BadText::At(message, self.at))
+    fn syntax_error<T>(&self, message: &'static str) -> Result<T> {
+        Err(JsonParseError::Syntax(message, self.pos))
     }
 
     fn value(&mut self, depth: usize) -> Result<Json> {
         if depth > DEPTH_MAX && matches!(self.peek(), Some(b'{' | b'[')) {
-            return Err(BadText::TooDeep);
+            return Err(JsonParseError::TooDeep);
         }
         match self.peek() {
             Some(b'{') => self.object(depth),
             Some(b'[') => self.array(depth),
             Some(b'"') => {
-                self.at += 1;
+                self.pos += 1;
                 self.string().map(Json::String)
             }
             Some(b'n') => self.word("null", Json::Null),
             Some(b't') => self.word("true", Json::Bool(true)),
             Some(b'f') => self.word("false", Json::Bool(false)),
             Some(b'-' | b'0'..=b'9') => self.number(),
-            _ => self.bad("Invalid value."),
+            _ => self.syntax_error("Invalid value."),
         }
     }
 
     fn word(&mut self, word: &str, value: Json) -> Result<Json> {
         match word.bytes().all(|byte| self.eat(byte)) {
             true => Ok(value),
-            false => self.bad("Invalid value."),
+            false => self.syntax_error("Invalid value."),
         }
     }
 
     fn array(&mut self, depth: usize) -> Result<Json> {
-        self.at += 1;
-        self.skip_blanks();
+        self.pos += 1;
+        self.skip_whitespace();
         let mut elements = Vec::new();
         if self.eat(b']') {
             return Ok(Json::Array(elements));
         }
         loop {
             elements.push(self.value(depth + 1)?);
-            self.skip_blanks();
+            self.skip_whitespace();
             if self.eat(b']') {
                 return Ok(Json::Array(elements));
             }
             if !self.eat(b',') {
-                return self.bad("Missing a comma or ']' after an array element.");
+                return self.syntax_error("Missing a comma or ']' after an array element.");
             }
-            self.skip_blanks();
+            self.skip_whitespace();
         }
     }
 
     fn object(&mut self, depth: usize) -> Result<Json> {
-        self.at += 1;
-        self.skip_blanks();
+        self.pos += 1;
+        self.skip_whitespace();
         let mut members = Vec::new();
         if self.eat(b'}') {
             return Ok(Json::Object(members));
         }
         loop {
             if !self.eat(b'"') {
-                return self.bad("Missing a name for object member.");
+                return self.syntax_error("Missing a name for object member.");
             }
             let name = self.string()?;
-            self.skip_blanks();
+            self.skip_whitespace();
             if !self.eat(b':') {
-                return self.bad("Missing a colon after a name of object member.");
+                return self.syntax_error("Missing a colon after a name of object member.");
             }
-            self.skip_blanks();
+            self.skip_whitespace();
             members.push((name, self.value(depth + 1)?));
-            self.skip_blanks();
+            self.skip_whitespace();
             if self.eat(b'}') {
                 return Ok((self.object)(members));
             }
             if !self.eat(b',') {
-                return self.bad("Missing a comma or '}' after an object member.");
+                return self.syntax_error("Missing a comma or '}' after an object member.");
             }
-            self.skip_blanks();
+            self.skip_whitespace();
         }
     }
 
@@ -153,15 +155,15 @@ impl Parser<'_> {
     fn string(&mut self) -> Result<String> {
         let mut out = Vec::new();
         loop {
-            let start = self.at;
+            let start = self.pos;
             let Some(byte) = self.peek() else {
-                return self.bad("Missing a closing quotation mark in string.");
+                return self.syntax_error("Missing a closing quotation mark in string.");
             };
-            self.at += 1;
+            self.pos += 1;
             match byte {
                 b'"' => break,
                 b'\\' => self.escape(start, &mut out)?,
-                0..=0x1F => return Err(BadText::At("Invalid encoding in string.", start)),
+                0..=0x1F => return Err(JsonParseError::Syntax("Invalid encoding in string.", start)),
                 _ => out.push(byte),
             }
         }
@@ -171,7 +173,7 @@ impl Parser<'_> {
 
     fn escape(&mut self, start: usize, out: &mut Vec<u8>) -> Result<()> {
         let escaped = self.peek();
-        self.at += 1;
+        self.pos += 1;
         out.push(match escaped {
             Some(byte @ (b'"' | b'\\' | b'/')) => byte,
             Some(b'b') => 8,
@@ -184,13 +186,13 @@ impl Parser<'_> {
                 out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
                 return Ok(());
             }
-            _ => return Err(BadText::At("Invalid escape character in string.", start)),
+            _ => return Err(JsonParseError::Syntax("Invalid escape character in string.", start)),
         });
         Ok(())
     }
 
     fn unicode(&mut self, start: usize) -> Result<char> {
-        let unpaired = BadText::At("The surrogate pair in string is invalid.", start);
+        let unpaired = JsonParseError::Syntax("The surrogate pair in string is invalid.", start);
         let first = self.hex(start)?;
         let code = match first {
             0xD800..=0xDBFF => {
@@ -209,47 +211,47 @@ impl Parser<'_> {
     }
 
     fn hex(&mut self, start: usize) -> Result<u32> {
-        let digits = self.text.get(self.at..self.at + 4);
+        let digits = self.text.get(self.pos..self.pos + 4);
         let digits = digits.filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
         let number =
             digits.and_then(|digits| u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
-        self.at += 4;
-        number.ok_or(BadText::At("Incorrect hex digit after \\u escape in string.", start))
+        self.pos += 4;
+        number.ok_or(JsonParseError::Syntax("Incorrect hex digit after \\u escape in string.", start))
     }
 
     fn digits(&mut self) -> bool {
-        let start = self.at;
+        let start = self.pos;
         while matches!(self.peek(), Some(b'0'..=b'9')) {
-            self.at += 1;
+            self.pos += 1;
         }
-        self.at > start
+        self.pos > start
     }
 
     fn number(&mut self) -> Result<Json> {
-        let start = self.at;
+        let start = self.pos;
         self.eat(b'-');
         // A leading zero cannot be followed by more digits.
         if !self.eat(b'0') && !self.digits() {
-            return self.bad("Invalid value.");
+            return self.syntax_error("Invalid value.");
         }
-        let mut is_whole = true;
+        let mut is_integer = true;
         if self.eat(b'.') {
-            is_whole = false;
+            is_integer = false;
             if !self.digits() {
-                return self.bad("Miss fraction part in number.");
+                return self.syntax_error("Miss fraction part in number.");
             }
         }
         if self.eat(b'e') || self.eat(b'E') {
-            is_whole = false;
+            is_integer = false;
             if !self.eat(b'+') {
                 self.eat(b'-');
             }
             if !self.digits() {
-                return self.bad("Miss exponent in number.");
+                return self.syntax_error("Miss exponent in number.");
             }
         }
-        let text = std::str::from_utf8(&self.text[start..self.at]).unwrap_or_default();
-        if is_whole {
+        let text = std::str::from_utf8(&self.text[start..self.pos]).unwrap_or_default();
+        if is_integer {
             if let Ok(number) = text.parse() {
                 return Ok(Json::Int(number));
             }
@@ -259,7 +261,7 @@ impl Parser<'_> {
         }
         match text.parse::<f64>() {
             Ok(number) if number.is_finite() => Ok(Json::Double(number)),
-            _ => Err(BadText::At("Number too big to be stored in double.", start)),
+            _ => Err(JsonParseError::Syntax("Number too big to be stored in double.", start)),
         }
     }
 }

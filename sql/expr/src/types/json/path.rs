@@ -1,6 +1,6 @@
 //! JSON path expressions, such as `$.a[0].*`, `$[1 to last]` and `$**.b`.
 
-use super::View;
+use super::JsonView;
 use super::parse;
 use super::{Json, print::quoted};
 
@@ -13,7 +13,7 @@ pub enum Leg {
     Cells(Index, Index),
     AnyCell,
     /// `**`: the value and all its descendants.
-    Anywhere,
+    Ellipsis,
 }
 
 /// An array index in a path.
@@ -28,9 +28,9 @@ impl Index {
     /// Resolves the index for an array of this length. The result may be past the end; `None` means before
     /// the start.
     #[must_use]
-    pub fn place(self, length: usize) -> Option<usize> {
+    pub fn resolve(self, length: usize) -> Option<usize> {
         match self {
-            Index::FromStart(place) => Some(place),
+            Index::FromStart(index) => Some(index),
             Index::FromEnd(back) => length.checked_sub(back + 1),
         }
     }
@@ -38,25 +38,25 @@ impl Index {
 
 /// A JSON path from the root of a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Path(pub Vec<Leg>);
+pub struct JsonPath(pub Vec<Leg>);
 
-struct Parser<'a> {
+struct PathParser<'a> {
     text: &'a str,
-    at: usize,
+    pos: usize,
 }
 
-impl Parser<'_> {
+impl PathParser<'_> {
     fn rest(&self) -> &str {
-        &self.text[self.at..]
+        &self.text[self.pos..]
     }
 
-    fn skip_blanks(&mut self) {
-        self.at += self.rest().len() - self.rest().trim_start().len();
+    fn skip_whitespace(&mut self) {
+        self.pos += self.rest().len() - self.rest().trim_start().len();
     }
 
     fn eat(&mut self, word: &str) -> bool {
         let found = self.rest().starts_with(word);
-        self.at += if found { word.len() } else { 0 };
+        self.pos += if found { word.len() } else { 0 };
         found
     }
 
@@ -66,42 +66,42 @@ impl Parser<'_> {
                 |at: usize| self.rest()[..at].bytes().rev().take_while(|b| *b == b'\\').count() % 2 == 1;
             let end = self.rest().match_indices('"').skip(1).find(|(at, _)| !escaped(*at))?.0 + 1;
             let name = parse(&self.rest()[..end]).ok()?;
-            self.at += end;
+            self.pos += end;
             return match name {
                 Json::String(name) => Some(name),
                 _ => None,
             };
         }
-        let is_part = |(place, c): (usize, char)| {
+        let is_part = |(offset, c): (usize, char)| {
             c.is_alphabetic()
                 || c == '_'
                 || c == '$'
-                || (place > 0 && (c.is_alphanumeric() || c == '\u{200c}'))
+                || (offset > 0 && (c.is_alphanumeric() || c == '\u{200c}'))
         };
         let length =
             self.rest().char_indices().take_while(|part| is_part(*part)).map(|(_, c)| c.len_utf8()).sum();
         let name = self.rest()[..length].to_owned();
-        self.at += length;
+        self.pos += length;
         (!name.is_empty()).then_some(name)
     }
 
     fn number(&mut self) -> Option<usize> {
         let length = self.rest().bytes().take_while(u8::is_ascii_digit).count();
         let number = self.rest()[..length].parse::<u32>().ok()?;
-        self.at += length;
+        self.pos += length;
         Some(number as usize)
     }
 
     fn index(&mut self) -> Option<Index> {
-        self.skip_blanks();
+        self.skip_whitespace();
         if !self.eat("last") {
             return self.number().map(Index::FromStart);
         }
-        self.skip_blanks();
+        self.skip_whitespace();
         if !self.eat("-") {
             return Some(Index::FromEnd(0));
         }
-        self.skip_blanks();
+        self.skip_whitespace();
         self.number().map(Index::FromEnd)
     }
 
@@ -109,69 +109,69 @@ impl Parser<'_> {
         if self.eat("**") {
             // `**` must be followed by another leg.
             return (!self.rest().trim_start().is_empty() && !self.rest().starts_with('*'))
-                .then_some(Leg::Anywhere);
+                .then_some(Leg::Ellipsis);
         }
         if self.eat(".") {
-            self.skip_blanks();
+            self.skip_whitespace();
             return if self.eat("*") { Some(Leg::AnyMember) } else { self.name().map(Leg::Member) };
         }
         if !self.eat("[") {
             return None;
         }
-        self.skip_blanks();
+        self.skip_whitespace();
         let leg = if self.eat("*") {
             Leg::AnyCell
         } else {
             let from = self.index()?;
-            let before = self.at;
-            self.skip_blanks();
-            if self.at > before && self.eat("to ") {
+            let before = self.pos;
+            self.skip_whitespace();
+            if self.pos > before && self.eat("to ") {
                 Leg::Cells(from, self.index()?)
             } else {
                 Leg::Cell(from)
             }
         };
-        self.skip_blanks();
+        self.skip_whitespace();
         self.eat("]").then_some(leg)
     }
 }
 
-impl Path {
+impl JsonPath {
     /// Parses a path expression.
     ///
     /// # Errors
     ///
     /// Returns the approximate position of the syntax error.
-    pub fn parse(text: &str) -> Result<Path, usize> {
-        let mut parser = Parser { text, at: 0 };
-        parser.skip_blanks();
+    pub fn parse(text: &str) -> Result<JsonPath, usize> {
+        let mut parser = PathParser { text, pos: 0 };
+        parser.skip_whitespace();
         if !parser.eat("$") {
             return Err(1);
         }
         let mut legs = Vec::new();
         loop {
-            parser.skip_blanks();
+            parser.skip_whitespace();
             if parser.rest().is_empty() {
-                return Ok(Path(legs));
+                return Ok(JsonPath(legs));
             }
-            legs.push(parser.leg().ok_or(parser.at)?);
+            legs.push(parser.leg().ok_or(parser.pos)?);
         }
     }
 
     /// Returns true if the path has a wildcard or range and can match several values.
     #[must_use]
-    pub fn is_wild(&self) -> bool {
+    pub fn has_wildcard(&self) -> bool {
         let is_plain = |leg: &Leg| matches!(leg, Leg::Member(_) | Leg::Cell(_));
         !self.0.iter().all(is_plain)
     }
 
     /// Returns the values matched in `document`, without duplicates.
     #[must_use]
-    pub fn find<'a>(&self, document: View<'a>) -> Vec<View<'a>> {
-        let mut found: Vec<View<'a>> = Vec::new();
-        let repeats = self.0.contains(&Leg::Anywhere);
+    pub fn find<'a>(&self, document: JsonView<'a>) -> Vec<JsonView<'a>> {
+        let mut found: Vec<JsonView<'a>> = Vec::new();
+        let repeats = self.0.contains(&Leg::Ellipsis);
         follow(&self.0, document, &mut |value| {
-            if !repeats || found.iter().all(|known| known.place() != value.place()) {
+            if !repeats || found.iter().all(|earlier| earlier.as_ptr() != value.as_ptr()) {
                 found.push(value);
             }
         });
@@ -179,36 +179,36 @@ impl Path {
     }
 }
 
-fn follow<'a>(legs: &[Leg], value: View<'a>, each: &mut dyn FnMut(View<'a>)) {
-    let Some((leg, rest)) = legs.split_first() else { return each(value) };
+fn follow<'a>(legs: &[Leg], value: JsonView<'a>, visit: &mut dyn FnMut(JsonView<'a>)) {
+    let Some((leg, rest)) = legs.split_first() else { return visit(value) };
     // A non-array is autowrapped as a one-element array.
     let length = if value.is_array() { value.count() } else { 1 };
-    let cell = |place: usize| if value.is_array() { value.element(place) } else { Some(value) };
+    let cell = |position: usize| if value.is_array() { value.element(position) } else { Some(value) };
     match leg {
-        Leg::Member(name) => value.member(name).into_iter().for_each(|value| follow(rest, value, each)),
-        Leg::AnyMember if value.is_object() => value.children().for_each(|value| follow(rest, value, each)),
-        Leg::AnyCell if value.is_array() => value.children().for_each(|value| follow(rest, value, each)),
+        Leg::Member(name) => value.member(name).into_iter().for_each(|value| follow(rest, value, visit)),
+        Leg::AnyMember if value.is_object() => value.children().for_each(|value| follow(rest, value, visit)),
+        Leg::AnyCell if value.is_array() => value.children().for_each(|value| follow(rest, value, visit)),
         Leg::AnyMember | Leg::AnyCell => {}
         Leg::Cell(index) => {
-            let place = index.place(length).filter(|place| *place < length);
-            place.and_then(cell).into_iter().for_each(|value| follow(rest, value, each));
+            let position = index.resolve(length).filter(|place| *place < length);
+            position.and_then(cell).into_iter().for_each(|value| follow(rest, value, visit));
         }
         Leg::Cells(from, to) => {
-            let from = from.place(length).unwrap_or(0);
-            let Some(to) = to.place(length) else { return };
-            (from..length.min(to + 1)).filter_map(cell).for_each(|value| follow(rest, value, each));
+            let from = from.resolve(length).unwrap_or(0);
+            let Some(to) = to.resolve(length) else { return };
+            (from..length.min(to + 1)).filter_map(cell).for_each(|value| follow(rest, value, visit));
         }
-        Leg::Anywhere => {
-            follow(rest, value, each);
-            value.children().for_each(|child| follow(legs, child, each));
+        Leg::Ellipsis => {
+            follow(rest, value, visit);
+            value.children().for_each(|child| follow(legs, child, visit));
         }
     }
 }
 
-impl std::fmt::Display for Path {
+impl std::fmt::Display for JsonPath {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let index = |index: &Index| match index {
-            Index::FromStart(place) => place.to_string(),
+            Index::FromStart(position) => position.to_string(),
             Index::FromEnd(0) => "last".to_owned(),
             Index::FromEnd(back) => format!("last-{back}"),
         };
@@ -216,14 +216,15 @@ impl std::fmt::Display for Path {
         for leg in &self.0 {
             match leg {
                 Leg::Member(name) => {
-                    let plain = Path::parse(&format!("$.{name}")).is_ok_and(|path| path.0 == [leg.clone()]);
+                    let plain =
+                        JsonPath::parse(&format!("$.{name}")).is_ok_and(|path| path.0 == [leg.clone()]);
                     write!(f, ".{}", if plain { name.clone() } else { quoted(name) })?;
                 }
                 Leg::AnyMember => f.write_str(".*")?,
-                Leg::Cell(place) => write!(f, "[{}]", index(place))?,
+                Leg::Cell(cell) => write!(f, "[{}]", index(cell))?,
                 Leg::Cells(from, to) => write!(f, "[{} to {}]", index(from), index(to))?,
                 Leg::AnyCell => f.write_str("[*]")?,
-                Leg::Anywhere => f.write_str("**")?,
+                Leg::Ellipsis => f.write_str("**")?,
             }
         }
         Ok(())
@@ -235,10 +236,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_find_what_mysql_finds() {
+    fn path_matches_agree_with_mysql() {
         let stored = parse(r#"[1,[2,3],{"a":4,"b":[5]}]"#).unwrap().to_bytes();
         let found = |path: &str| {
-            let found = Path::parse(path).unwrap().find(View::new(&stored));
+            let found = JsonPath::parse(path).unwrap().find(JsonView::new(&stored));
             found.into_iter().map(|value| value.to_tree().to_string()).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(found("$[1 to 2]"), r#"[2, 3] {"a": 4, "b": [5]}"#);
@@ -251,9 +252,9 @@ mod tests {
     }
 
     #[test]
-    fn errors_tell_the_place() {
-        for (path, place) in [("$[", 2), ("a", 1), ("$.a b", 4), ("$**", 3), ("$.", 2), ("$[1", 3)] {
-            assert_eq!(Path::parse(path), Err(place), "{path}");
+    fn errors_report_the_position() {
+        for (path, position) in [("$[", 2), ("a", 1), ("$.a b", 4), ("$**", 3), ("$.", 2), ("$[1", 3)] {
+            assert_eq!(JsonPath::parse(path), Err(position), "{path}");
         }
     }
 }

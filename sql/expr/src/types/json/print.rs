@@ -12,15 +12,15 @@ impl fmt::Display for Json {
         match self {
             Json::Array(elements) => {
                 f.write_char('[')?;
-                for (place, element) in elements.iter().enumerate() {
-                    write!(f, "{}{element}", if place > 0 { ", " } else { "" })?;
+                for (index, element) in elements.iter().enumerate() {
+                    write!(f, "{}{element}", if index > 0 { ", " } else { "" })?;
                 }
                 f.write_char(']')
             }
             Json::Object(members) => {
                 f.write_char('{')?;
-                for (place, (name, value)) in members.iter().enumerate() {
-                    f.write_str(if place > 0 { ", " } else { "" })?;
+                for (index, (name, value)) in members.iter().enumerate() {
+                    f.write_str(if index > 0 { ", " } else { "" })?;
                     write_quoted(name, f)?;
                     write!(f, ": {value}")?;
                 }
@@ -110,8 +110,8 @@ pub fn pretty(value: &Json) -> String {
 }
 
 fn write_pretty(value: &Json, level: usize, out: &mut String) {
-    let line = |out: &mut String, place: usize, level: usize| {
-        out.push_str(if place > 0 { ",\n" } else { "\n" });
+    let line = |out: &mut String, index: usize, level: usize| {
+        out.push_str(if index > 0 { ",\n" } else { "\n" });
         out.push_str(&"  ".repeat(level));
     };
     let (open, close, length) = match value {
@@ -121,12 +121,12 @@ fn write_pretty(value: &Json, level: usize, out: &mut String) {
     };
     out.push(open);
     match value {
-        Json::Array(elements) => elements.iter().enumerate().for_each(|(place, element)| {
-            line(out, place, level + 1);
+        Json::Array(elements) => elements.iter().enumerate().for_each(|(index, element)| {
+            line(out, index, level + 1);
             write_pretty(element, level + 1, out);
         }),
-        Json::Object(members) => members.iter().enumerate().for_each(|(place, (name, value))| {
-            line(out, place, level + 1);
+        Json::Object(members) => members.iter().enumerate().for_each(|(index, (name, value))| {
+            line(out, index, level + 1);
             out.push_str(&quoted(name));
             out.push_str(": ");
             write_pretty(value, level + 1, out);

@@ -1,7 +1,7 @@
 //! Converts JSON scalars to SQL values. This is stricter than CAST: a string must be valid in its entirety.
 
 use super::Json;
-use crate::types::number::{self, Used};
+use crate::types::number::{self, Consumed};
 use crate::types::{Datum, Decimal, Time};
 
 /// Converts to `Datum::Int` if the value fits, and to `Datum::UInt` otherwise.
@@ -22,7 +22,7 @@ pub fn to_integer(value: &Json) -> Option<Datum> {
             let digits = text.trim_start();
             let plain = digits.trim_start_matches(['+', '-']).bytes().all(|byte| byte.is_ascii_digit());
             let (number, used) = number::parse_decimal(digits);
-            (plain && used == Used::All).then(|| of_decimal(number)).flatten()
+            (plain && used == Consumed::All).then(|| of_decimal(number)).flatten()
         }
         _ => None,
     }
@@ -38,7 +38,7 @@ pub fn to_decimal(value: &Json) -> Option<Decimal> {
         Json::Decimal(value) => Some(*value),
         Json::Double(value) => Decimal::from_f64(*value),
         Json::String(text) => match number::parse_decimal(text) {
-            (number, Used::All) => Some(number),
+            (number, Consumed::All) => Some(number),
             _ => None,
         },
         _ => None,
@@ -52,7 +52,7 @@ pub fn to_double(value: &Json) -> Option<f64> {
         Json::Double(value) => Some(*value),
         Json::String(text) if text.is_empty() => Some(0.0),
         Json::String(text) => match number::parse_f64(text) {
-            (number, Used::All) => Some(number),
+            (number, Consumed::All) => Some(number),
             _ => None,
         },
         other => to_decimal(other).map(|value| value.to_f64()),

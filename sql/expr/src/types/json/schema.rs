@@ -11,20 +11,20 @@ use pcre2::bytes::Regex;
 use super::{Json, sort_key};
 
 /// Maximum depth of a schema, including referenced subschemas.
-const LEVELS_MAX: usize = 500;
+const DEPTH_MAX: usize = 500;
 
 /// The reason that a schema is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BadSchema {
+pub enum JsonSchemaError {
     /// The schema references an external document.
-    Reference,
+    RemoteReference,
     /// The schema is recursive or nested too deeply.
     TooDeep,
 }
 
 /// The first schema requirement that a document violates.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct SchemaViolation {
     pub keyword: &'static str,
     /// Location in the schema, as a URI fragment such as `#/properties/a`. `document` has the same form.
     pub schema: String,
@@ -33,7 +33,7 @@ pub struct Failure {
 
 /// A compiled JSON Schema.
 #[derive(Debug)]
-pub struct Schema {
+pub struct JsonSchema {
     document: Json,
     patterns: HashMap<String, Regex>,
 }
@@ -42,7 +42,7 @@ type Members = [(String, Json)];
 
 /// Returns the first member with this name. A schema may contain duplicate names.
 fn get<'j>(members: &'j Members, name: &str) -> Option<&'j Json> {
-    members.iter().find(|(known, _)| known == name).map(|(_, value)| value)
+    members.iter().find(|(member_name, _)| member_name == name).map(|(_, value)| value)
 }
 
 fn array<'j>(members: &'j Members, name: &str) -> &'j [Json] {
@@ -81,7 +81,7 @@ fn reference(members: &Members) -> Option<&str> {
 }
 
 /// Parses a JSON Pointer in URI fragment form. Returns `None` if it is malformed.
-fn steps(pointer: &str) -> Option<Vec<String>> {
+fn parse_pointer(pointer: &str) -> Option<Vec<String>> {
     let mut bytes = Vec::with_capacity(pointer.len());
     let mut rest = pointer.strip_prefix('#')?.as_bytes();
     while let [first, after @ ..] = rest {
@@ -102,14 +102,14 @@ fn steps(pointer: &str) -> Option<Vec<String>> {
 
 /// A location in the schema or the document. It is formatted only when validation fails.
 #[derive(Clone, Copy)]
-enum Place<'a> {
+enum Location<'a> {
     Root,
     Steps(&'a [String]),
-    Member(&'a Place<'a>, &'a str),
-    Element(&'a Place<'a>, usize),
+    Member(&'a Location<'a>, &'a str),
+    Element(&'a Location<'a>, usize),
 }
 
-impl std::fmt::Display for Place<'_> {
+impl std::fmt::Display for Location<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let step = |f: &mut std::fmt::Formatter<'_>, name: &str| {
             f.write_str("/")?;
@@ -124,47 +124,47 @@ impl std::fmt::Display for Place<'_> {
             Ok(())
         };
         match self {
-            Place::Root => f.write_str("#"),
-            Place::Steps(steps) => {
+            Location::Root => f.write_str("#"),
+            Location::Steps(steps) => {
                 f.write_str("#")?;
                 steps.iter().try_for_each(|name| step(f, name))
             }
-            Place::Member(parent, name) => {
+            Location::Member(parent, name) => {
                 write!(f, "{parent}")?;
                 step(f, name)
             }
-            Place::Element(parent, index) => write!(f, "{parent}/{index}"),
+            Location::Element(parent, index) => write!(f, "{parent}/{index}"),
         }
     }
 }
 
-impl Schema {
+impl JsonSchema {
     /// Compiles a schema. `document` must have its members in source order.
     ///
     /// # Errors
     ///
     /// Fails if the schema has a remote reference, is recursive or is nested too deeply.
-    pub fn new(document: Json) -> Result<Schema, BadSchema> {
-        let mut schema = Schema { document, patterns: HashMap::new() };
+    pub fn new(document: Json) -> Result<JsonSchema, JsonSchemaError> {
+        let mut schema = JsonSchema { document, patterns: HashMap::new() };
         let mut patterns = HashMap::new();
-        schema.levels(&schema.document, &mut HashMap::new(), &mut patterns)?;
+        schema.depth(&schema.document, &mut HashMap::new(), &mut patterns)?;
         schema.patterns = patterns;
         Ok(schema)
     }
 
     /// Returns the depth of a subschema and compiles its patterns. `ref_depths` caches the depth of each
     /// reference target, with `None` for targets being visited.
-    fn levels<'s>(
+    fn depth<'s>(
         &'s self,
         part: &'s Json,
-        known: &mut HashMap<Vec<String>, Option<usize>>,
+        ref_depths: &mut HashMap<Vec<String>, Option<usize>>,
         patterns: &mut HashMap<String, Regex>,
-    ) -> Result<usize, BadSchema> {
-        let mut levels = 0;
+    ) -> Result<usize, JsonSchemaError> {
+        let mut max_depth = 0;
         match part {
             Json::Array(elements) => {
                 for element in elements {
-                    levels = levels.max(self.levels(element, known, patterns)?);
+                    max_depth = max_depth.max(self.depth(element, ref_depths, patterns)?);
                 }
             }
             Json::Object(members) => {
@@ -179,40 +179,40 @@ impl Schema {
                     }
                 }
                 for (_, value) in members {
-                    levels = levels.max(self.levels(value, known, patterns)?);
+                    max_depth = max_depth.max(self.depth(value, ref_depths, patterns)?);
                 }
                 if let Some(pointer) = reference(members) {
-                    levels = levels.max(self.levels_behind(pointer, known, patterns)?);
+                    max_depth = max_depth.max(self.reference_depth(pointer, ref_depths, patterns)?);
                 }
             }
             _ => {}
         }
-        if levels < LEVELS_MAX { Ok(levels + 1) } else { Err(BadSchema::TooDeep) }
+        if max_depth < DEPTH_MAX { Ok(max_depth + 1) } else { Err(JsonSchemaError::TooDeep) }
     }
 
-    fn levels_behind(
+    fn reference_depth(
         &self,
         pointer: &str,
-        known: &mut HashMap<Vec<String>, Option<usize>>,
+        ref_depths: &mut HashMap<Vec<String>, Option<usize>>,
         patterns: &mut HashMap<String, Regex>,
-    ) -> Result<usize, BadSchema> {
+    ) -> Result<usize, JsonSchemaError> {
         if !pointer.starts_with('#') {
-            return Err(BadSchema::Reference);
+            return Err(JsonSchemaError::RemoteReference);
         }
-        let Some(steps) = steps(pointer) else { return Ok(0) };
-        let Some(target) = self.part(&steps) else { return Ok(0) };
-        match known.get(&steps) {
+        let Some(steps) = parse_pointer(pointer) else { return Ok(0) };
+        let Some(target) = self.subschema(&steps) else { return Ok(0) };
+        match ref_depths.get(&steps) {
             Some(Some(levels)) => return Ok(*levels),
-            Some(None) => return Err(BadSchema::TooDeep),
+            Some(None) => return Err(JsonSchemaError::TooDeep),
             None => {}
         }
-        known.insert(steps.clone(), None);
-        let levels = self.levels(target, known, patterns)?;
-        known.insert(steps, Some(levels));
+        ref_depths.insert(steps.clone(), None);
+        let levels = self.depth(target, ref_depths, patterns)?;
+        ref_depths.insert(steps, Some(levels));
         Ok(levels)
     }
 
-    fn part(&self, steps: &[String]) -> Option<&Json> {
+    fn subschema(&self, steps: &[String]) -> Option<&Json> {
         steps.iter().try_fold(&self.document, |part, step| match part {
             Json::Object(members) => get(members, step),
             Json::Array(elements) => elements.get(step.parse::<usize>().ok()?),
@@ -225,36 +225,48 @@ impl Schema {
     /// # Errors
     ///
     /// Returns the first violated requirement.
-    pub fn check(&self, document: &Json) -> Result<(), Failure> {
-        self.check_by(&self.document, Place::Root, document, Place::Root)
+    pub fn validate(&self, document: &Json) -> Result<(), SchemaViolation> {
+        self.validate_against(&self.document, Location::Root, document, Location::Root)
     }
 
-    fn check_by(&self, part: &Json, by: Place<'_>, value: &Json, at: Place<'_>) -> Result<(), Failure> {
+    fn validate_against(
+        &self,
+        part: &Json,
+        schema_path: Location<'_>,
+        value: &Json,
+        document_path: Location<'_>,
+    ) -> Result<(), SchemaViolation> {
         let Json::Object(schema) = part else { return Ok(()) };
         if let Some(pointer) = reference(schema) {
-            let steps = steps(pointer).unwrap_or_default();
-            return match self.part(&steps) {
-                Some(target) => self.check_by(target, Place::Steps(&steps), value, at),
+            let steps = parse_pointer(pointer).unwrap_or_default();
+            return match self.subschema(&steps) {
+                Some(target) => self.validate_against(target, Location::Steps(&steps), value, document_path),
                 None => Ok(()),
             };
         }
-        let fail = |keyword| Err(Failure { keyword, schema: by.to_string(), document: at.to_string() });
+        let fail = |keyword| {
+            Err(SchemaViolation {
+                keyword,
+                schema: schema_path.to_string(),
+                document: document_path.to_string(),
+            })
+        };
         if !has_type(schema, value) {
             return fail("type");
         }
-        let broken = match value {
+        let violated = match value {
             Json::Object(members) => {
-                self.check_members(schema, by, members, at)?;
-                self.broken_by_object(schema, by, value, members, at)
+                self.check_members(schema, schema_path, members, document_path)?;
+                self.object_violation(schema, schema_path, value, members, document_path)
             }
             Json::Array(elements) => {
-                self.check_elements(schema, by, elements, at)?;
+                self.check_elements(schema, schema_path, elements, document_path)?;
                 let outside = |size: u64| bounds(schema, "minItems", "maxItems", size);
                 outside(elements.len() as u64)
             }
             Json::Null | Json::Bool(_) => None,
             Json::Int(_) | Json::UInt(_) | Json::Double(_) | Json::Decimal(_) => {
-                broken_by_number(schema, value)
+                number_violation(schema, value)
             }
             // All remaining types are represented as JSON strings.
             other => {
@@ -268,7 +280,7 @@ impl Schema {
                 })
             }
         };
-        match broken.or_else(|| self.broken_by_all(schema, by, value, at)) {
+        match violated.or_else(|| self.generic_violation(schema, schema_path, value, document_path)) {
             Some(keyword) => fail(keyword),
             None => Ok(()),
         }
@@ -280,19 +292,19 @@ impl Schema {
     }
 
     /// Checks the keywords that apply to values of any type and returns the first one violated.
-    fn broken_by_all(
+    fn generic_violation(
         &self,
         schema: &Members,
-        by: Place<'_>,
+        schema_path: Location<'_>,
         value: &Json,
-        at: Place<'_>,
+        document_path: Location<'_>,
     ) -> Option<&'static str> {
         let members = array(schema, "enum");
         let key = (!members.is_empty()).then(|| key(value));
-        if key.is_some_and(|wanted| members.iter().all(|member| self::key(member) != wanted)) {
+        if key.is_some_and(|value_key| members.iter().all(|member| self::key(member) != value_key)) {
             return Some("enum");
         }
-        let accepts = |part: &Json| self.check_by(part, by, value, at).is_ok();
+        let accepts = |part: &Json| self.validate_against(part, schema_path, value, document_path).is_ok();
         let (all, any, one) = (array(schema, "allOf"), array(schema, "anyOf"), array(schema, "oneOf"));
         if !all.iter().all(accepts) {
             return Some("allOf");
@@ -309,59 +321,62 @@ impl Schema {
     fn check_members(
         &self,
         schema: &Members,
-        by: Place<'_>,
+        schema_path: Location<'_>,
         members: &Members,
-        at: Place<'_>,
-    ) -> Result<(), Failure> {
+        document_path: Location<'_>,
+    ) -> Result<(), SchemaViolation> {
         let (properties, patterns) = (object(schema, "properties"), object(schema, "patternProperties"));
         let is_known = |name: &String| {
             array(schema, "required").iter().any(|required| *required == Json::String(name.clone()))
                 || get(object(schema, "dependencies"), name).is_some()
         };
-        let properties_at = Place::Member(&by, "properties");
+        let properties_at = Location::Member(&schema_path, "properties");
         for (name, value) in members {
-            let at = Place::Member(&at, name);
+            let at = Location::Member(&document_path, name);
             let mut by_pattern =
                 patterns.iter().filter(|(pattern, _)| self.matches(pattern, name) == Some(true)).peekable();
-            let named = get(properties, name).map(|part| (part, Place::Member(&properties_at, name)));
+            let named = get(properties, name).map(|part| (part, Location::Member(&properties_at, name)));
             let is_named = named.is_some() || is_known(name);
             let other = match get(schema, "additionalProperties") {
                 _ if is_named => named,
-                Some(part @ Json::Object(_)) => Some((part, Place::Member(&by, "additionalProperties"))),
+                Some(part @ Json::Object(_)) => {
+                    Some((part, Location::Member(&schema_path, "additionalProperties")))
+                }
                 Some(Json::Bool(false)) if by_pattern.peek().is_none() => {
-                    let (schema, document) = (by.to_string(), at.to_string());
-                    return Err(Failure { keyword: "additionalProperties", schema, document });
+                    let (schema, document) = (schema_path.to_string(), at.to_string());
+                    return Err(SchemaViolation { keyword: "additionalProperties", schema, document });
                 }
                 _ => None,
             };
             if by_pattern.peek().is_none() {
                 if let Some((part, by)) = other {
-                    self.check_by(part, by, value, at)?;
+                    self.validate_against(part, by, value, at)?;
                 }
                 continue;
             }
-            let by_pattern = by_pattern.all(|(_, part)| self.check_by(part, Place::Root, value, at).is_ok());
-            let by_other = other.map(|(part, by)| self.check_by(part, by, value, at).is_ok());
+            let by_pattern =
+                by_pattern.all(|(_, part)| self.validate_against(part, Location::Root, value, at).is_ok());
+            let by_other = other.map(|(part, by)| self.validate_against(part, by, value, at).is_ok());
             // Matching `additionalProperties` is an alternative to matching the patterns.
-            let is_right = match by_other {
+            let is_valid = match by_other {
                 Some(by_other) if !is_named => by_pattern || by_other,
                 by_other => by_pattern && by_other.unwrap_or(true),
             };
-            if !is_right {
-                let (schema, document) = (Place::Root.to_string(), at.to_string());
-                return Err(Failure { keyword: "patternProperties", schema, document });
+            if !is_valid {
+                let (schema, document) = (Location::Root.to_string(), at.to_string());
+                return Err(SchemaViolation { keyword: "patternProperties", schema, document });
             }
         }
         Ok(())
     }
 
-    fn broken_by_object(
+    fn object_violation(
         &self,
         schema: &Members,
-        by: Place<'_>,
+        schema_path: Location<'_>,
         value: &Json,
         members: &Members,
-        at: Place<'_>,
+        document_path: Location<'_>,
     ) -> Option<&'static str> {
         let has = |name: &Json| matches!(name, Json::String(name) if get(members, name).is_some());
         let has_default = |name: &Json| match name {
@@ -378,10 +393,10 @@ impl Schema {
         }
         let size = bounds(schema, "minProperties", "maxProperties", members.len() as u64);
         size.or_else(|| {
-            let met = |(name, wanted): &(String, Json)| match wanted {
+            let met = |(name, dependency): &(String, Json)| match dependency {
                 _ if get(members, name).is_none() => true,
                 Json::Array(names) => names.iter().all(has),
-                part => self.check_by(part, by, value, at).is_ok(),
+                part => self.validate_against(part, schema_path, value, document_path).is_ok(),
             };
             (!object(schema, "dependencies").iter().all(met)).then_some("dependencies")
         })
@@ -390,26 +405,31 @@ impl Schema {
     fn check_elements(
         &self,
         schema: &Members,
-        by: Place<'_>,
+        schema_path: Location<'_>,
         elements: &[Json],
-        at: Place<'_>,
-    ) -> Result<(), Failure> {
-        let (items_at, additional_at) = (Place::Member(&by, "items"), Place::Member(&by, "additionalItems"));
-        let mut known = is_true(schema, "uniqueItems").then(HashSet::new);
+        document_path: Location<'_>,
+    ) -> Result<(), SchemaViolation> {
+        let (items_at, additional_at) =
+            (Location::Member(&schema_path, "items"), Location::Member(&schema_path, "additionalItems"));
+        let mut seen = is_true(schema, "uniqueItems").then(HashSet::new);
         for (index, value) in elements.iter().enumerate() {
-            let at = Place::Element(&at, index);
-            let fail = |keyword| Err(Failure { keyword, schema: by.to_string(), document: at.to_string() });
+            let at = Location::Element(&document_path, index);
+            let fail = |keyword| {
+                Err(SchemaViolation { keyword, schema: schema_path.to_string(), document: at.to_string() })
+            };
             match get(schema, "items") {
-                Some(part @ Json::Object(_)) => self.check_by(part, items_at, value, at)?,
+                Some(part @ Json::Object(_)) => self.validate_against(part, items_at, value, at)?,
                 Some(Json::Array(parts)) => match (parts.get(index), get(schema, "additionalItems")) {
-                    (Some(part), _) => self.check_by(part, Place::Element(&items_at, index), value, at)?,
+                    (Some(part), _) => {
+                        self.validate_against(part, Location::Element(&items_at, index), value, at)?
+                    }
                     (None, Some(Json::Bool(false))) => return fail("additionalItems"),
-                    (None, Some(part)) => self.check_by(part, additional_at, value, at)?,
+                    (None, Some(part)) => self.validate_against(part, additional_at, value, at)?,
                     (None, None) => {}
                 },
                 _ => {}
             }
-            if known.as_mut().is_some_and(|known| !known.insert(key(value))) {
+            if seen.as_mut().is_some_and(|known| !known.insert(key(value))) {
                 return fail("uniqueItems");
             }
         }
@@ -418,7 +438,7 @@ impl Schema {
 }
 
 fn has_type(schema: &Members, value: &Json) -> bool {
-    let own: &[&str] = match value {
+    let type_names: &[&str] = match value {
         Json::Null => &["null"],
         Json::Bool(_) => &["boolean"],
         Json::Int(_) | Json::UInt(_) => &["integer", "number"],
@@ -427,7 +447,7 @@ fn has_type(schema: &Members, value: &Json) -> bool {
         Json::Object(_) => &["object"],
         _ => &["string"],
     };
-    let is = |name: &Json| matches!(name, Json::String(name) if own.contains(&name.as_str()));
+    let is = |name: &Json| matches!(name, Json::String(name) if type_names.contains(&name.as_str()));
     match get(schema, "type") {
         None => true,
         Some(Json::Array(names)) => names.iter().any(is),
@@ -443,7 +463,7 @@ fn bounds(schema: &Members, min: &'static str, max: &'static str, size: u64) -> 
     count(schema, max).filter(|most| size > *most).map(|_| max)
 }
 
-fn whole(value: &Json) -> Option<i128> {
+fn as_integer(value: &Json) -> Option<i128> {
     match value {
         Json::Int(value) => Some((*value).into()),
         Json::UInt(value) => Some((*value).into()),
@@ -461,10 +481,10 @@ fn number(value: &Json) -> Option<f64> {
     }
 }
 
-fn broken_by_number(schema: &Members, value: &Json) -> Option<&'static str> {
+fn number_violation(schema: &Members, value: &Json) -> Option<&'static str> {
     let compare = |name| {
         let bound = get(schema, name)?;
-        match (whole(value), whole(bound)) {
+        match (as_integer(value), as_integer(bound)) {
             (Some(value), Some(bound)) => Some(value.cmp(&bound)),
             _ => number(value)?.partial_cmp(&number(bound)?),
         }
@@ -481,7 +501,7 @@ fn broken_by_number(schema: &Members, value: &Json) -> Option<&'static str> {
     }
     let factor =
         get(schema, "multipleOf").filter(|factor| number(factor).is_some_and(|factor| factor > 0.0))?;
-    let is_multiple = match (whole(value), whole(factor)) {
+    let is_multiple = match (as_integer(value), as_integer(factor)) {
         (Some(value), Some(factor)) => value % factor == 0,
         _ => {
             let times = (number(value)? / number(factor)?).abs();
@@ -510,19 +530,19 @@ fn key(value: &Json) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parse_as_written;
+    use super::super::parse_preserving_order;
     use super::*;
 
     fn failure(schema: &str, document: &str) -> String {
-        let schema = Schema::new(parse_as_written(schema).unwrap()).unwrap();
-        match schema.check(&parse_as_written(document).unwrap()) {
+        let schema = JsonSchema::new(parse_preserving_order(schema).unwrap()).unwrap();
+        match schema.validate(&parse_preserving_order(document).unwrap()) {
             Ok(()) => String::new(),
             Err(failure) => format!("{} {} {}", failure.keyword, failure.schema, failure.document),
         }
     }
 
     #[test]
-    fn failures_name_their_places() {
+    fn violations_report_their_locations() {
         let schema = r##"{"properties": {"a": {"items": {"$ref": "#/definitions/%C3%A4"}}}, "definitions": {"ä": {"type": "integer"}}}"##;
         assert_eq!(failure(schema, r#"{"a": [1, "x"]}"#), "type #/definitions/%C3%A4 #/a/1");
         assert_eq!(
@@ -537,14 +557,17 @@ mod tests {
     }
 
     #[test]
-    fn references_end() {
-        let bad = |schema| Schema::new(parse_as_written(schema).unwrap()).err();
-        assert_eq!(bad(r##"{"properties": {"a": {"$ref": "#"}}}"##), Some(BadSchema::TooDeep));
+    fn recursive_and_remote_references_are_rejected() {
+        let bad = |schema| JsonSchema::new(parse_preserving_order(schema).unwrap()).err();
+        assert_eq!(bad(r##"{"properties": {"a": {"$ref": "#"}}}"##), Some(JsonSchemaError::TooDeep));
         assert_eq!(
             bad(r##"{"a": {"$ref": "#/b"}, "b": {"not": {"$ref": "#/a"}}}"##),
-            Some(BadSchema::TooDeep)
+            Some(JsonSchemaError::TooDeep)
         );
-        assert_eq!(bad(r##"{"x": {"$ref": "http://example.org/"}}"##), Some(BadSchema::Reference));
+        assert_eq!(
+            bad(r##"{"x": {"$ref": "http://example.org/"}}"##),
+            Some(JsonSchemaError::RemoteReference)
+        );
         assert_eq!(bad(r##"{"a": {"$ref": "#/b"}, "b": {}, "c": {"$ref": "#/b"}}"##), None);
     }
 }

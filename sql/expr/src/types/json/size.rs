@@ -8,12 +8,12 @@ const SMALL_BYTES_MAX: usize = 0xFFFF;
 
 /// Returns the size of the type tag plus the value.
 #[must_use]
-pub fn stored(value: &Json) -> usize {
+pub fn storage_size(value: &Json) -> usize {
     1 + body(value)
 }
 
 /// Returns the size of `length` bytes of data plus their variable-length (7 bits per byte) prefix.
-fn text(length: usize) -> usize {
+fn length_prefixed(length: usize) -> usize {
     let groups = (usize::BITS - length.leading_zeros()).div_ceil(7).max(1);
     groups as usize + length
 }
@@ -34,14 +34,14 @@ fn body(value: &Json) -> usize {
         Json::Int(value) => integer([i16::try_from(*value).is_ok(), i32::try_from(*value).is_ok()]),
         Json::UInt(value) => integer([u16::try_from(*value).is_ok(), u32::try_from(*value).is_ok()]),
         Json::Double(_) => 8,
-        Json::String(value) => text(value.len()),
-        Json::Date(_) | Json::DateTime(_) | Json::Time(_) => 1 + text(8),
+        Json::String(value) => length_prefixed(value.len()),
+        Json::Date(_) | Json::DateTime(_) | Json::Time(_) => 1 + length_prefixed(8),
         Json::Decimal(value) => {
             let scale = usize::from(value.scale());
-            let whole = (value.precision() as usize).saturating_sub(scale);
-            1 + text(2 + digits(whole) + digits(scale))
+            let int_digits = (value.precision() as usize).saturating_sub(scale);
+            1 + length_prefixed(2 + digits(int_digits) + digits(scale))
         }
-        Json::Opaque(_, bytes) => 1 + text(bytes.len()),
+        Json::Opaque(_, bytes) => 1 + length_prefixed(bytes.len()),
         Json::Array(elements) => container(elements.iter(), 0, 0),
         Json::Object(members) => {
             let names = members.iter().map(|(name, _)| name.len()).sum();
@@ -53,13 +53,13 @@ fn body(value: &Json) -> usize {
 fn container<'j>(values: impl Iterator<Item = &'j Json> + Clone, names: usize, members: usize) -> usize {
     let sized = |offset: usize| {
         // Small values are inlined in the offset table.
-        let beside = |value: &&Json| match value {
+        let is_out_of_line = |value: &&Json| match value {
             Json::Null | Json::Bool(_) => false,
             Json::Int(_) | Json::UInt(_) => body(value) > offset,
             _ => true,
         };
         let table = values.clone().count() * (1 + offset) + members * (offset + 2);
-        2 * offset + table + names + values.clone().filter(beside).map(body).sum::<usize>()
+        2 * offset + table + names + values.clone().filter(is_out_of_line).map(body).sum::<usize>()
     };
     match sized(2) {
         size if size <= SMALL_BYTES_MAX => size,
@@ -73,8 +73,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_those_of_mysql() {
-        let size = |text: &str| stored(&parse(text).unwrap());
+    fn sizes_match_mysql() {
+        let size = |text: &str| storage_size(&parse(text).unwrap());
         assert_eq!(["1", "100000", "1.5", "\"abc\"", "null", "[]"].map(size), [3, 5, 9, 5, 2, 5]);
         assert_eq!(size(r#"{"a": [1, {"b": 2.5}]}"#), 43);
         assert_eq!(size(&format!("[\"{}\"]", "a".repeat(70_000))), 70_017);

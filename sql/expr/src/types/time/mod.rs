@@ -52,12 +52,12 @@ impl Parts {
             && self.month <= 12
             && self.day >= 1
             && self.day <= days_in_month(self.year, self.month)
-            && self.clock_is_valid()
+            && self.is_time_of_day_valid()
     }
 
     /// Returns true if the time of day is valid.
     #[must_use]
-    pub fn clock_is_valid(&self) -> bool {
+    pub fn is_time_of_day_valid(&self) -> bool {
         self.hour < 24 && self.minute < 60 && self.second < 60 && self.micros < 1_000_000
     }
 }

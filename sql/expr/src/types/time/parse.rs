@@ -15,7 +15,7 @@ pub struct DateRules {
 impl DateRules {
     /// Returns the rules implied by `sql_mode`.
     #[must_use]
-    pub fn of(mode: SqlMode) -> DateRules {
+    pub fn from_sql_mode(mode: SqlMode) -> DateRules {
         DateRules {
             no_zero_date: mode.contains(SqlMode::NO_ZERO_DATE),
             no_zero_in_date: mode.contains(SqlMode::NO_ZERO_IN_DATE),
@@ -46,7 +46,7 @@ impl DateRules {
 
 /// A deprecated delimiter between the parts of a date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OddDelimiter {
+pub struct DeprecatedDelimiter {
     pub sign: char,
     /// 0-based position in the string.
     pub position: usize,
@@ -54,16 +54,16 @@ pub struct OddDelimiter {
     pub standard: Option<char>,
 }
 
-impl OddDelimiter {
+impl DeprecatedDelimiter {
     /// Returns the code and message of MySQL's deprecation warning.
     #[must_use]
     pub fn warning(self, value: &str, row: u64) -> (u16, String) {
-        let OddDelimiter { sign, position, standard } = self;
-        let place =
+        let DeprecatedDelimiter { sign, position, standard } = self;
+        let context =
             format!("Delimiter '{sign}' in position {position} in datetime value '{value}' at row {row}");
         match standard {
-            Some(standard) => (4095, format!("{place} is deprecated. Prefer the standard '{standard}'.")),
-            None => (4096, format!("{place} is superfluous and is deprecated. Please remove.")),
+            Some(standard) => (4095, format!("{context} is deprecated. Prefer the standard '{standard}'.")),
+            None => (4096, format!("{context} is superfluous and is deprecated. Please remove.")),
         }
     }
 }
@@ -83,7 +83,7 @@ pub struct ParsedTime {
     /// Time zone offset in seconds east of UTC, if the input had one.
     pub offset: Option<i32>,
     /// The first deprecated delimiter.
-    pub odd: Option<OddDelimiter>,
+    pub deprecated_delimiter: Option<DeprecatedDelimiter>,
 }
 
 impl ParsedTime {
@@ -129,18 +129,25 @@ fn parse_offset(bytes: &[u8]) -> Option<i32> {
     Some(if *sign == b'-' { -seconds } else { seconds })
 }
 
-struct Fields {
+struct ScannedFields {
     values: [u32; 7],
     lengths: [usize; 7],
     count: usize,
     end: usize,
     offset: Option<i32>,
-    odd: Option<OddDelimiter>,
+    deprecated_delimiter: Option<DeprecatedDelimiter>,
 }
 
 /// Splits a string into its fields, from year to microseconds.
-fn scan_fields(bytes: &[u8], internal: bool, year_length: usize) -> Option<Fields> {
-    let mut f = Fields { values: [0; 7], lengths: [0; 7], count: 0, end: 0, offset: None, odd: None };
+fn scan_fields(bytes: &[u8], internal: bool, year_length: usize) -> Option<ScannedFields> {
+    let mut f = ScannedFields {
+        values: [0; 7],
+        lengths: [0; 7],
+        count: 0,
+        end: 0,
+        offset: None,
+        deprecated_delimiter: None,
+    };
     let mut width = year_length;
     let mut at = 0;
     while f.count < 7 && digit(bytes.get(at)).is_some() {
@@ -195,13 +202,14 @@ fn scan_fields(bytes: &[u8], internal: bool, year_length: usize) -> Option<Field
             DAY => ' ',
             _ => ':',
         };
-        let odd = bytes[delimiters..at]
+        let nonstandard = bytes[delimiters..at]
             .iter()
             .enumerate()
-            .find(|(place, sign)| *place > 0 || char::from(**sign) != standard);
-        if let (None, Some((place, sign)), false) = (f.odd, odd, at == bytes.len()) {
-            let standard = (place == 0).then_some(standard);
-            f.odd = Some(OddDelimiter { sign: char::from(*sign), position: delimiters + place, standard });
+            .find(|(index, sign)| *index > 0 || char::from(**sign) != standard);
+        if let (None, Some((index, sign)), false) = (f.deprecated_delimiter, nonstandard, at == bytes.len()) {
+            let standard = (index == 0).then_some(standard);
+            f.deprecated_delimiter =
+                Some(DeprecatedDelimiter { sign: char::from(*sign), position: delimiters + index, standard });
         }
         f.end = at;
     }
@@ -242,13 +250,21 @@ pub fn parse_datetime(text: &str, rules: DateRules) -> Option<ParsedTime> {
     let truncated = offset.is_none() && bytes[end..].iter().any(|b| !is_space(*b));
     let fsp = f.lengths[MICROS].min(6) as u8;
     let skipped = text.len() - bytes.len();
-    let blank = |position| OddDelimiter { sign: ' ', position, standard: None };
-    let odd = match f.odd {
+    let blank = |position| DeprecatedDelimiter { sign: ' ', position, standard: None };
+    let deprecated_delimiter = match f.deprecated_delimiter {
         _ if skipped > 0 => Some(blank(0)),
         Some(odd) => Some(odd),
         None => (!truncated && offset.is_none() && end < bytes.len()).then(|| blank(end)),
     };
-    Some(ParsedTime { parts, seventh_digit, fsp, truncated, has_time: f.count > 3, offset, odd })
+    Some(ParsedTime {
+        parts,
+        seventh_digit,
+        fsp,
+        truncated,
+        has_time: f.count > 3,
+        offset,
+        deprecated_delimiter,
+    })
 }
 
 /// Parses a date given as a number: YYMMDD, YYYYMMDD, YYMMDDhhmmss or YYYYMMDDhhmmss.
@@ -276,9 +292,17 @@ pub fn datetime_of_number(number: i64, rules: DateRules) -> Option<ParsedTime> {
         second: (clock % 100) as u32,
         micros: 0,
     };
-    let ok = parts.clock_is_valid() && rules.accept(&parts);
+    let ok = parts.is_time_of_day_valid() && rules.accept(&parts);
     let (seventh_digit, fsp, truncated) = (0, 0, false);
-    ok.then_some(ParsedTime { parts, seventh_digit, fsp, truncated, has_time, offset: None, odd: None })
+    ok.then_some(ParsedTime {
+        parts,
+        seventh_digit,
+        fsp,
+        truncated,
+        has_time,
+        offset: None,
+        deprecated_delimiter: None,
+    })
 }
 
 /// A TIME parsed from a string.
@@ -358,10 +382,10 @@ pub fn parse_duration(text: &str) -> Option<ParsedDuration> {
     }
     let truncated = bytes[at..].iter().any(|b| !is_space(*b));
     let hours = days.saturating_mul(24).saturating_add(hours);
-    let whole = Duration::from_parts(negative, hours, minutes as u32, seconds as u32, micros);
+    let in_range = Duration::from_parts(negative, hours, minutes as u32, seconds as u32, micros);
     let limit = Duration(if negative { -DURATION_MICROS_MAX } else { DURATION_MICROS_MAX });
-    let out_of_range = whole.is_none();
-    let value = whole.unwrap_or(limit);
+    let out_of_range = in_range.is_none();
+    let value = in_range.unwrap_or(limit);
     Some(ParsedDuration { value, seventh_digit, fsp: fsp.min(6) as u8, truncated, out_of_range })
 }
 
@@ -415,8 +439,8 @@ pub fn duration_of_number(number: i64) -> Option<ParsedDuration> {
         return None;
     }
     let limit = Duration(if negative { -DURATION_MICROS_MAX } else { DURATION_MICROS_MAX });
-    let whole = Duration::from_parts(negative, magnitude / 10_000, minutes as u32, seconds as u32, 0);
-    let out_of_range = whole.is_none();
-    let value = whole.unwrap_or(limit);
+    let in_range = Duration::from_parts(negative, magnitude / 10_000, minutes as u32, seconds as u32, 0);
+    let out_of_range = in_range.is_none();
+    let value = in_range.unwrap_or(limit);
     Some(ParsedDuration { value, seventh_digit: 0, fsp: 0, truncated: false, out_of_range })
 }

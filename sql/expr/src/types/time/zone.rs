@@ -17,11 +17,11 @@ pub const UNIX_SECONDS_MAX: i64 = 32_536_771_199;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimeZone {
     name: String,
-    kind: Kind,
+    kind: ZoneKind,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Kind {
+enum ZoneKind {
     /// Seconds east of UTC.
     Fixed(i32),
     Named(chrono_tz::Tz),
@@ -42,13 +42,13 @@ impl TimeZone {
     /// UTC, named '+00:00'.
     #[must_use]
     pub fn utc() -> TimeZone {
-        TimeZone { name: "+00:00".into(), kind: Kind::Fixed(0) }
+        TimeZone { name: "+00:00".into(), kind: ZoneKind::Fixed(0) }
     }
 
     /// Returns the operating system's time zone.
     #[must_use]
     pub fn system() -> TimeZone {
-        TimeZone { name: "SYSTEM".into(), kind: Kind::System }
+        TimeZone { name: "SYSTEM".into(), kind: ZoneKind::System }
     }
 
     /// Parses `SYSTEM`, an offset from `-13:59` to `+14:00`, or a tz database name.
@@ -73,13 +73,13 @@ impl TimeZone {
                 return Err(unknown());
             }
             let name = format!("{sign}{hours:02}:{minutes:02}");
-            return Ok(TimeZone { name, kind: Kind::Fixed(seconds) });
+            return Ok(TimeZone { name, kind: ZoneKind::Fixed(seconds) });
         }
         let tz = chrono_tz::TZ_VARIANTS
             .iter()
             .find(|tz| tz.name().eq_ignore_ascii_case(name))
             .ok_or_else(unknown)?;
-        Ok(TimeZone { name: tz.name().to_string(), kind: Kind::Named(*tz) })
+        Ok(TimeZone { name: tz.name().to_string(), kind: ZoneKind::Named(*tz) })
     }
 
     /// Returns the name shown by `@@time_zone`.
@@ -93,7 +93,7 @@ impl TimeZone {
     #[must_use]
     pub fn portable_name(&self) -> String {
         match &self.kind {
-            Kind::System => system_zone_name().unwrap_or_else(|| self.name.clone()),
+            ZoneKind::System => system_zone_name().unwrap_or_else(|| self.name.clone()),
             _ => self.name.clone(),
         }
     }
@@ -103,9 +103,9 @@ impl TimeZone {
     pub fn offset_at(&self, unix_seconds: i64) -> i32 {
         let utc = || chrono::DateTime::from_timestamp(unix_seconds, 0).unwrap_or_default().naive_utc();
         match &self.kind {
-            Kind::Fixed(seconds) => *seconds,
-            Kind::Named(tz) => tz.offset_from_utc_datetime(&utc()).fix().local_minus_utc(),
-            Kind::System => chrono::Local.offset_from_utc_datetime(&utc()).fix().local_minus_utc(),
+            ZoneKind::Fixed(seconds) => *seconds,
+            ZoneKind::Named(tz) => tz.offset_from_utc_datetime(&utc()).fix().local_minus_utc(),
+            ZoneKind::System => chrono::Local.offset_from_utc_datetime(&utc()).fix().local_minus_utc(),
         }
     }
 
@@ -122,16 +122,16 @@ impl TimeZone {
     pub fn to_unix_micros(&self, time: Time) -> i64 {
         let local_micros = time.to_micros() - EPOCH_DAY * 86_400_000_000;
         match &self.kind {
-            Kind::Fixed(seconds) => local_micros - i64::from(*seconds) * 1_000_000,
-            Kind::Named(tz) => local_to_utc(tz, local_micros),
-            Kind::System => local_to_utc(&chrono::Local, local_micros),
+            ZoneKind::Fixed(seconds) => local_micros - i64::from(*seconds) * 1_000_000,
+            ZoneKind::Named(tz) => local_to_utc(tz, local_micros),
+            ZoneKind::System => local_to_utc(&chrono::Local, local_micros),
         }
     }
 
     /// Converts UTC to local time. Dates with zero parts are unchanged.
     #[must_use]
     pub fn utc_to_local(&self, utc: Time) -> Time {
-        if utc.has_zero_in_date() || matches!(self.kind, Kind::Fixed(0)) {
+        if utc.has_zero_in_date() || matches!(self.kind, ZoneKind::Fixed(0)) {
             return utc;
         }
         let micros = utc.to_micros() - EPOCH_DAY * 86_400_000_000;
@@ -141,7 +141,7 @@ impl TimeZone {
     /// Converts local time to UTC. Dates with zero parts are unchanged.
     #[must_use]
     pub fn local_to_utc(&self, local: Time) -> Time {
-        if local.has_zero_in_date() || matches!(self.kind, Kind::Fixed(0)) {
+        if local.has_zero_in_date() || matches!(self.kind, ZoneKind::Fixed(0)) {
             return local;
         }
         Time::from_micros(self.to_unix_micros(local) + EPOCH_DAY * 86_400_000_000).unwrap_or(local)

@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
-use super::{BinaryOp, Expr, Names, Printer, quoted, quoted_name};
+use super::{BinaryOp, Expr, NameStyle, Printer, quoted, quoted_name};
 use crate::ast::{
-    DataType, Frame, FrameBound, FrameUnit, Function, IntervalUnit, JsonOtherwise, Literal, OrderItem, Over,
+    DataType, Frame, FrameBound, FrameUnit, Function, IntervalUnit, JsonFallback, Literal, OrderItem, Over,
     TrimSide, TypeName, Window,
 };
 
 /// Function synonyms and their canonical names.
-const OTHER_NAMES: &[(&str, &str)] = &[
+const SYNONYMS: &[(&str, &str)] = &[
     ("current_date", "curdate"),
     ("current_time", "curtime"),
     ("current_timestamp", "now"),
@@ -49,7 +49,7 @@ impl Printer<'_> {
             Expr::Extract { unit, expr } => {
                 format!("extract({} from {})", unit.name().to_lowercase(), self.expr(expr)?)
             }
-            Expr::Trim { side, what, from } => {
+            Expr::Trim { side, remove: what, from } => {
                 let side = match side {
                     TrimSide::Both => "",
                     TrimSide::Leading => "leading ",
@@ -69,15 +69,18 @@ impl Printer<'_> {
                 format!("{} member of ({})", self.expr(expr)?, self.expr(array)?)
             }
             Expr::JsonValue(value) => {
-                let mut text =
-                    format!("json_value({}, {}", self.expr(&value.document)?, self.text(&value.path));
+                let mut text = format!(
+                    "json_value({}, {}",
+                    self.expr(&value.document)?,
+                    self.string_literal(&value.path)
+                );
                 let returning = match &value.returning {
                     Some(ty) => self.cast_type(ty, false)?,
                     None => "char(512)".to_owned(),
                 };
                 let _ = write!(text, " returning {returning}");
-                text.push_str(&self.otherwise(&value.on_empty, "empty")?);
-                text.push_str(&self.otherwise(&value.on_error, "error")?);
+                text.push_str(&self.json_fallback(&value.on_empty, "empty")?);
+                text.push_str(&self.json_fallback(&value.on_error, "error")?);
                 text.push(')');
                 text
             }
@@ -88,16 +91,16 @@ impl Printer<'_> {
     }
 
     /// Prints `text` as a string literal.
-    pub(super) fn text(&self, text: &str) -> String {
+    pub(super) fn string_literal(&self, text: &str) -> String {
         self.literal(&Literal::str(text))
     }
 
     /// Prints an `ON EMPTY` or `ON ERROR` clause; the default, NULL, prints nothing.
-    pub(super) fn otherwise(&self, otherwise: &JsonOtherwise, on: &str) -> Option<String> {
+    pub(super) fn json_fallback(&self, otherwise: &JsonFallback, on: &str) -> Option<String> {
         Some(match otherwise {
-            JsonOtherwise::Null => String::new(),
-            JsonOtherwise::Error => format!(" error on {on}"),
-            JsonOtherwise::Default(value) => format!(" default {} on {on}", self.expr(value)?),
+            JsonFallback::Null => String::new(),
+            JsonFallback::Error => format!(" error on {on}"),
+            JsonFallback::Default(value) => format!(" default {} on {on}", self.expr(value)?),
         })
     }
 
@@ -112,12 +115,11 @@ impl Printer<'_> {
         let written = function.name.to_lowercase();
         if function.over.is_none()
             && !function.distinct
-            && let Some(text) = self.other_form(&written, function)
+            && let Some(text) = self.rewritten_function(&written, function)
         {
             return text;
         }
-        let name =
-            OTHER_NAMES.iter().find(|(other, _)| *other == written).map_or(&*written, |(_, name)| name);
+        let name = SYNONYMS.iter().find(|(other, _)| *other == written).map_or(&*written, |(_, name)| name);
         let mut text = format!("{name}(");
         if function.distinct && !matches!(name, "min" | "max") {
             text.push_str("distinct ");
@@ -127,7 +129,7 @@ impl Printer<'_> {
             false => text.push_str(&self.list(&function.args)?),
         }
         if name == "group_concat" {
-            self.concatenation(function, &mut text)?;
+            self.group_concat_clauses(function, &mut text)?;
         }
         text.push(')');
         match &function.over {
@@ -143,10 +145,10 @@ impl Printer<'_> {
     }
 
     /// Prints a function that MySQL rewrites to another expression. Returns `None` for all other functions.
-    fn other_form(&self, name: &str, function: &Function) -> Option<Option<String>> {
+    fn rewritten_function(&self, name: &str, function: &Function) -> Option<Option<String>> {
         let args = &function.args[..];
         let digits = match self.names {
-            Names::Resolved(meanings) => meanings.digits(function),
+            NameStyle::Resolved(resolved) => resolved.fsp(function),
             _ => Some(0),
         };
         let digits = digits.map(|digits| if digits == 0 { String::new() } else { format!("({digits})") });
@@ -199,9 +201,9 @@ impl Printer<'_> {
     }
 
     /// Appends the ORDER BY and SEPARATOR clauses of GROUP_CONCAT.
-    fn concatenation(&self, function: &Function, text: &mut String) -> Option<()> {
-        for (place, key) in function.order_by.iter().enumerate() {
-            let before = if place == 0 { " order by " } else { "," };
+    fn group_concat_clauses(&self, function: &Function, text: &mut String) -> Option<()> {
+        for (position, key) in function.order_by.iter().enumerate() {
+            let before = if position == 0 { " order by " } else { "," };
             let order = if key.desc { "DESC" } else { "ASC" };
             let _ = write!(text, "{before}{} {order}", self.expr(&key.expr)?);
         }

@@ -10,11 +10,12 @@ mod query;
 use std::fmt::Write;
 
 use super::{
-    BinaryOp, ColumnName, Expr, Ident, Literal, Meaning, Meanings, Query, TemporalKind, Truth, UnaryOp,
+    BinaryOp, ColumnName, Expr, Ident, Literal, Query, ResolvedColumn, ResolvedNames, TemporalKind, Truth,
+    UnaryOp,
 };
 
 /// Functions that return a boolean.
-const TRUTH_FUNCTIONS: [&str; 12] = [
+const BOOLEAN_FUNCTIONS: [&str; 12] = [
     "is_ipv4",
     "is_ipv4_compat",
     "is_ipv4_mapped",
@@ -33,11 +34,11 @@ impl Expr {
     /// Returns the canonical text of an expression over the columns of one table, or `None` if the expression
     /// has no canonical form. `charset` applies to literals without an introducer.
     pub fn canonical(&self, charset: &str) -> Option<String> {
-        Printer { charset, introduces: true, names: Names::OfOneTable }.expr(self)
+        Printer { charset, adds_introducer: true, names: NameStyle::Unqualified }.expr(self)
     }
 
     /// Returns whether the expression is syntactically boolean.
-    fn is_truth(&self) -> bool {
+    fn is_boolean(&self) -> bool {
         match self {
             Expr::Unary { op: UnaryOp::Not, .. }
             | Expr::IsNull { .. }
@@ -56,7 +57,7 @@ impl Expr {
                     || matches!(op, BinaryOp::And | BinaryOp::Or | BinaryOp::Xor | BinaryOp::SoundsLike)
             }
             Expr::Function(function) => {
-                TRUTH_FUNCTIONS.iter().any(|name| function.name.eq_ignore_ascii_case(name))
+                BOOLEAN_FUNCTIONS.iter().any(|name| function.name.eq_ignore_ascii_case(name))
             }
             _ => false,
         }
@@ -66,28 +67,29 @@ impl Expr {
 impl Query {
     /// Returns the canonical text of a query whose names are resolved. `titles` are its column titles, and
     /// `charset` is the character set for casts to CHAR.
-    pub fn resolved_text(&self, meanings: &Meanings, titles: &[Ident], charset: &str) -> Option<String> {
-        Printer { charset, introduces: false, names: Names::Resolved(meanings) }.whole(self, Some(titles))
+    pub fn resolved_text(&self, resolved: &ResolvedNames, titles: &[Ident], charset: &str) -> Option<String> {
+        Printer { charset, adds_introducer: false, names: NameStyle::Resolved(resolved) }
+            .top_level_query(self, Some(titles))
     }
 
     /// Prints a query that is already in canonical form, omitting the database qualifier of objects in
     /// `database`.
-    pub fn text_within(&self, database: Option<&str>) -> Option<String> {
-        Printer { charset: "utf8mb4", introduces: false, names: Names::AsWritten { database } }
-            .whole(self, None)
+    pub fn text_relative_to(&self, database: Option<&str>) -> Option<String> {
+        Printer { charset: "utf8mb4", adds_introducer: false, names: NameStyle::AsWritten { database } }
+            .top_level_query(self, None)
     }
 }
 
 /// The way names are qualified in the output.
 #[derive(Clone, Copy)]
-enum Names<'a> {
+enum NameStyle<'a> {
     /// Bare column names.
-    OfOneTable,
+    Unqualified,
     /// Names as written, except that the qualifier `database` is omitted.
     AsWritten {
         database: Option<&'a str>,
     },
-    Resolved(&'a Meanings),
+    Resolved(&'a ResolvedNames),
 }
 
 #[derive(Clone, Copy)]
@@ -95,8 +97,8 @@ struct Printer<'a> {
     /// The character set of strings that do not specify one.
     charset: &'a str,
     /// Whether string literals get `charset` as an introducer.
-    introduces: bool,
-    names: Names<'a>,
+    adds_introducer: bool,
+    names: NameStyle<'a>,
 }
 
 fn not(negated: bool) -> &'static str {
@@ -113,7 +115,7 @@ impl Printer<'_> {
             Expr::Unary { op: UnaryOp::Plus, expr } => self.expr(expr)?,
             Expr::Unary { op: UnaryOp::BitNot, expr } => format!("~({})", self.expr(expr)?),
             Expr::Unary { op: UnaryOp::Not, expr } => self.negation(expr)?,
-            Expr::Binary { op: BinaryOp::And | BinaryOp::Or, .. } => self.logic(expr, false)?,
+            Expr::Binary { op: BinaryOp::And | BinaryOp::Or, .. } => self.logical_chain(expr, false)?,
             Expr::Binary { op, left, right } => self.binary(*op, left, right)?,
             Expr::IsNull { expr, negated } => format!("({} is {}null)", self.expr(expr)?, not(*negated)),
             Expr::IsTruth { expr, truth: Truth::Unknown, negated } => {
@@ -139,7 +141,7 @@ impl Printer<'_> {
                     format!("{} {} {quantifier} {}", self.expr(left)?, op.symbol(), self.subquery(query)?)
                 }
             },
-            Expr::Exists(query) => format!("exists{}", self.existence(query)?),
+            Expr::Exists(query) => format!("exists{}", self.exists_subquery(query)?),
             Expr::Subquery(query) => self.subquery(query)?,
             Expr::Like { expr, pattern, escape, negated } => {
                 let mut text = format!("({} like {}", self.expr(expr)?, self.expr(pattern)?);
@@ -147,11 +149,11 @@ impl Printer<'_> {
                     let _ = write!(text, " escape {}", self.expr(escape)?);
                 }
                 text.push(')');
-                self.denied_if(*negated, text)
+                self.negate_if(*negated, text)
             }
             Expr::Regexp { expr, pattern, negated } => {
                 let text = format!("regexp_like({},{})", self.expr(expr)?, self.expr(pattern)?);
-                self.denied_if(*negated, text)
+                self.negate_if(*negated, text)
             }
             Expr::Row(items) => format!("({})", self.list(items)?),
             Expr::Case { operand, whens, else_ } => self.case(operand.as_deref(), whens, else_.as_deref())?,
@@ -159,7 +161,7 @@ impl Printer<'_> {
         })
     }
 
-    fn denied_if(&self, negated: bool, text: String) -> String {
+    fn negate_if(&self, negated: bool, text: String) -> String {
         if negated { format!("(not({text}))") } else { text }
     }
 
@@ -172,11 +174,11 @@ impl Printer<'_> {
             return Some(format!("{} in {} is false", self.expr(left)?, self.subquery(query)?));
         }
         let text = self.expr(expr)?;
-        Some(if expr.is_truth() { text } else { format!("(0 <> {text})") })
+        Some(if expr.is_boolean() { text } else { format!("(0 <> {text})") })
     }
 
     /// Prints the negation of `expr` as a condition.
-    fn denied_condition(&self, expr: &Expr) -> Option<String> {
+    fn negated_condition(&self, expr: &Expr) -> Option<String> {
         match expr {
             Expr::InSubquery { expr, query, negated: false } => {
                 Some(format!("{} in {} is false", self.expr(expr)?, self.subquery(query)?))
@@ -190,7 +192,7 @@ impl Printer<'_> {
         use BinaryOp as B;
         match expr {
             Expr::Unary { op: UnaryOp::Not, expr } => self.condition(expr),
-            Expr::Binary { op: B::And | B::Or, .. } => self.logic(expr, true),
+            Expr::Binary { op: B::And | B::Or, .. } => self.logical_chain(expr, true),
             Expr::Binary { op, left, right } => {
                 let opposite = match op {
                     B::Eq => B::Ne,
@@ -202,7 +204,7 @@ impl Printer<'_> {
                     B::Xor => {
                         return Some(format!("({} xor {})", self.negation(left)?, self.condition(right)?));
                     }
-                    _ if !expr.is_truth() => return Some(format!("(0 = {})", self.expr(expr)?)),
+                    _ if !expr.is_boolean() => return Some(format!("(0 = {})", self.expr(expr)?)),
                     _ => return Some(format!("(not({}))", self.expr(expr)?)),
                 };
                 self.binary(opposite, left, right)
@@ -219,20 +221,20 @@ impl Printer<'_> {
             Expr::InSubquery { expr, query, negated } => {
                 Some(format!("{} {}in {}", self.expr(expr)?, not(!negated), self.subquery(query)?))
             }
-            Expr::Exists(query) => Some(format!("(not exists{})", self.existence(query)?)),
-            expr if expr.is_truth() => Some(format!("(not({}))", self.expr(expr)?)),
+            Expr::Exists(query) => Some(format!("(not exists{})", self.exists_subquery(query)?)),
+            expr if expr.is_boolean() => Some(format!("(not({}))", self.expr(expr)?)),
             expr => Some(format!("(0 = {})", self.expr(expr)?)),
         }
     }
 
     /// Prints a chain of AND or OR. If `negated`, prints its negation by De Morgan's laws.
-    fn logic(&self, expr: &Expr, denied: bool) -> Option<String> {
+    fn logical_chain(&self, expr: &Expr, negated: bool) -> Option<String> {
         let Expr::Binary { op, .. } = expr else { return None };
-        let is_and = (*op == BinaryOp::And) != denied;
+        let is_and = (*op == BinaryOp::And) != negated;
         let mut parts = Vec::new();
-        operands(expr, is_and, denied, &mut parts);
-        let part = |(part, denied): (&Expr, bool)| {
-            if denied { self.denied_condition(part) } else { self.condition(part) }
+        operands(expr, is_and, negated, &mut parts);
+        let part = |(part, negated): (&Expr, bool)| {
+            if negated { self.negated_condition(part) } else { self.condition(part) }
         };
         let parts: Option<Vec<_>> = parts.into_iter().map(part).collect();
         Some(format!("({})", parts?.join(if is_and { " and " } else { " or " })))
@@ -303,7 +305,7 @@ impl Printer<'_> {
             Literal::Decimal(text) if text.starts_with('.') => format!("0{text}"),
             Literal::Decimal(text) | Literal::Float(text) => text.clone(),
             Literal::Str { value, charset } => {
-                let introduced = charset.as_deref().or(self.introduces.then_some(self.charset));
+                let introduced = charset.as_deref().or(self.adds_introducer.then_some(self.charset));
                 match (std::str::from_utf8(value), introduced) {
                     (Ok(text), Some(charset)) => format!("_{charset}{}", quoted(text)),
                     (Ok(text), None) => quoted(text),
@@ -330,40 +332,40 @@ impl Printer<'_> {
 
     fn column(&self, name: &ColumnName) -> Option<String> {
         match self.names {
-            Names::OfOneTable => Some(quoted_name(&name.name)),
-            Names::AsWritten { .. } => Some(self.qualified(name)),
-            Names::Resolved(meanings) => match meanings.column(name)? {
-                Meaning::Column(column) => Some(self.qualified(column)),
-                Meaning::Title(title) => Some(quoted_name(title)),
+            NameStyle::Unqualified => Some(quoted_name(&name.name)),
+            NameStyle::AsWritten { .. } => Some(self.qualified(name)),
+            NameStyle::Resolved(resolved) => match resolved.column(name)? {
+                ResolvedColumn::Column(column) => Some(self.qualified(column)),
+                ResolvedColumn::Title(title) => Some(quoted_name(title)),
                 // Only the caller that prints the select list can resolve this.
-                Meaning::Item(_) => None,
+                ResolvedColumn::Item(_) => None,
             },
         }
     }
 
     fn qualified(&self, name: &ColumnName) -> String {
-        let schema = name.schema.as_deref().filter(|schema| !self.is_understood(schema));
+        let schema = name.schema.as_deref().filter(|schema| !self.is_default_database(schema));
         let parts = [schema, name.table.as_deref(), Some(name.name.as_str())];
         parts.into_iter().flatten().map(quoted_name).collect::<Vec<_>>().join(".")
     }
 
     /// Returns whether the qualifier `schema` is omitted from the output.
-    fn is_understood(&self, schema: &str) -> bool {
-        matches!(self.names, Names::AsWritten { database: Some(database) } if database == schema)
+    fn is_default_database(&self, schema: &str) -> bool {
+        matches!(self.names, NameStyle::AsWritten { database: Some(database) } if database == schema)
     }
 }
 
 /// Collects the operands of a chain of AND (or OR), each with a flag that says whether it is negated.
-fn operands<'e>(expr: &'e Expr, is_and: bool, denied: bool, found: &mut Vec<(&'e Expr, bool)>) {
+fn operands<'e>(expr: &'e Expr, is_and: bool, negated: bool, found: &mut Vec<(&'e Expr, bool)>) {
     match expr {
-        Expr::Unary { op: UnaryOp::Not, expr } => operands(expr, is_and, !denied, found),
+        Expr::Unary { op: UnaryOp::Not, expr } => operands(expr, is_and, !negated, found),
         Expr::Binary { op: op @ (BinaryOp::And | BinaryOp::Or), left, right }
-            if ((*op == BinaryOp::And) != denied) == is_and =>
+            if ((*op == BinaryOp::And) != negated) == is_and =>
         {
-            operands(left, is_and, denied, found);
-            operands(right, is_and, denied, found);
+            operands(left, is_and, negated, found);
+            operands(right, is_and, negated, found);
         }
-        expr => found.push((expr, denied)),
+        expr => found.push((expr, negated)),
     }
 }
 

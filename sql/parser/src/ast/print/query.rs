@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
-use super::{Expr, Literal, Meaning, Names, Printer, quoted_name};
+use super::{Expr, Literal, NameStyle, Printer, ResolvedColumn, quoted_name};
 use crate::ast::{
     Ident, IndexHintKind, IndexHintScope, Join, JoinConstraint, JoinKind, JsonColumn, JsonTable, Limit,
     OrderItem, Query, Select, SelectItem, SetExpr, SetOp, TableFactor, TableRef,
 };
 
 /// One printed item of a select list, after `*` is expanded.
-struct Shown {
+struct PrintedItem {
     text: String,
     title: Ident,
     /// The title was derived from the expression.
@@ -18,35 +18,35 @@ struct Shown {
 
 /// The way a select list is printed.
 #[derive(Clone, Copy, PartialEq)]
-enum List<'a> {
+enum ListStyle<'a> {
     /// Every column with its title, for queries whose columns are referenced by name. `Some` overrides the
     /// query's own titles.
     Titled(Option<&'a [Ident]>),
     /// Explicit aliases only, for subqueries in expressions.
     Bare,
     /// The subquery of EXISTS, where `*` is printed as `1`.
-    Existence,
+    Exists,
 }
 
 impl Printer<'_> {
     /// Prints a complete query, including its WITH clause. `titles` overrides its column titles.
-    pub(super) fn whole(&self, query: &Query, titles: Option<&[Ident]>) -> Option<String> {
-        self.query(query, List::Titled(titles))
+    pub(super) fn top_level_query(&self, query: &Query, titles: Option<&[Ident]>) -> Option<String> {
+        self.query(query, ListStyle::Titled(titles))
     }
 
     /// Prints a subquery in an expression: `(select …)`.
     pub(super) fn subquery(&self, query: &Query) -> Option<String> {
-        Some(format!("({})", self.query(query, List::Bare)?))
+        Some(format!("({})", self.query(query, ListStyle::Bare)?))
     }
 
     /// Prints the subquery of EXISTS.
-    pub(super) fn existence(&self, query: &Query) -> Option<String> {
-        Some(format!("({})", self.query(query, List::Existence)?))
+    pub(super) fn exists_subquery(&self, query: &Query) -> Option<String> {
+        Some(format!("({})", self.query(query, ListStyle::Exists)?))
     }
 
-    fn query(&self, query: &Query, list: List<'_>) -> Option<String> {
+    fn query(&self, query: &Query, list: ListStyle<'_>) -> Option<String> {
         let query = match self.names {
-            Names::Resolved(meanings) => meanings.resolved(query),
+            NameStyle::Resolved(resolved) => resolved.resolved(query),
             _ => query,
         };
         let mut text = String::new();
@@ -54,7 +54,7 @@ impl Printer<'_> {
             let mut ctes = Vec::with_capacity(with.ctes.len());
             for cte in &with.ctes {
                 let columns = names_in_parens(&cte.columns);
-                let inner = self.query(&cte.query, List::Titled(None))?;
+                let inner = self.query(&cte.query, ListStyle::Titled(None))?;
                 ctes.push(format!("{}{columns} as ({inner})", quoted_name(&cte.name)));
             }
             let recursive = if with.recursive { "recursive " } else { "" };
@@ -62,9 +62,9 @@ impl Printer<'_> {
         }
         let order = match &query.body {
             SetExpr::Select(select) => {
-                let shown = self.shown(select)?;
-                text.push_str(&self.select(select, &shown, list)?);
-                self.order_by(&query.order_by, &shown)?
+                let items = self.select_items(select)?;
+                text.push_str(&self.select(select, &items, list)?);
+                self.order_by(&query.order_by, &items)?
             }
             body => {
                 text.push_str(&self.set_expr(body, list)?);
@@ -78,9 +78,9 @@ impl Printer<'_> {
         Some(text)
     }
 
-    fn set_expr(&self, body: &SetExpr, list: List<'_>) -> Option<String> {
+    fn set_expr(&self, body: &SetExpr, list: ListStyle<'_>) -> Option<String> {
         Some(match body {
-            SetExpr::Select(select) => self.select(select, &self.shown(select)?, list)?,
+            SetExpr::Select(select) => self.select(select, &self.select_items(select)?, list)?,
             SetExpr::Values(rows) => {
                 let rows: Option<Vec<_>> =
                     rows.iter().map(|row| Some(format!("row({})", self.list(row)?))).collect();
@@ -107,25 +107,25 @@ impl Printer<'_> {
                     Some(if other { format!("({text})") } else { text })
                 };
                 let all = if *all { " all" } else { "" };
-                let right_list = if let List::Titled(_) = list { List::Titled(None) } else { list };
+                let right_list = if let ListStyle::Titled(_) = list { ListStyle::Titled(None) } else { list };
                 format!("{} {word}{all} {}", side(left, list)?, side(right, right_list)?)
             }
         })
     }
 
     /// Prints each item of a select list.
-    fn shown(&self, select: &Select) -> Option<Vec<Shown>> {
-        let mut shown = Vec::with_capacity(select.items.len());
+    fn select_items(&self, select: &Select) -> Option<Vec<PrintedItem>> {
+        let mut items = Vec::with_capacity(select.items.len());
         for item in &select.items {
             match item {
-                SelectItem::Expr { expr, alias, title } => shown.push(Shown {
+                SelectItem::Expr { expr, alias, title } => items.push(PrintedItem {
                     text: self.expr(expr)?,
                     title: title.clone(),
                     derived: alias.is_none(),
                 }),
                 SelectItem::Wildcard | SelectItem::TableWildcard(_) => {
-                    let Names::Resolved(meanings) = self.names else { return None };
-                    shown.extend(meanings.list(item).iter().map(|column| Shown {
+                    let NameStyle::Resolved(resolved) = self.names else { return None };
+                    items.extend(resolved.wildcard(item).iter().map(|column| PrintedItem {
                         text: self.qualified(column),
                         title: column.name.clone(),
                         derived: true,
@@ -133,10 +133,10 @@ impl Printer<'_> {
                 }
             }
         }
-        Some(shown)
+        Some(items)
     }
 
-    fn select(&self, select: &Select, shown: &[Shown], list: List<'_>) -> Option<String> {
+    fn select(&self, select: &Select, items: &[PrintedItem], list: ListStyle<'_>) -> Option<String> {
         let mut text = "select ".to_owned();
         if select.straight_join {
             text.push_str("straight_join ");
@@ -144,17 +144,17 @@ impl Printer<'_> {
         if select.distinct {
             text.push_str("distinct ");
         }
-        if list == List::Existence && matches!(select.items[..], [SelectItem::Wildcard]) {
+        if list == ListStyle::Exists && matches!(select.items[..], [SelectItem::Wildcard]) {
             text.push('1');
         } else {
-            for (place, item) in shown.iter().enumerate() {
-                if place > 0 {
+            for (position, item) in items.iter().enumerate() {
+                if position > 0 {
                     text.push(',');
                 }
                 text.push_str(&item.text);
                 let title = match list {
-                    List::Titled(Some(titles)) => titles.get(place)?,
-                    List::Titled(None) => &item.title,
+                    ListStyle::Titled(Some(titles)) => titles.get(position)?,
+                    ListStyle::Titled(None) => &item.title,
                     _ if item.derived => continue,
                     _ => &item.title,
                 };
@@ -172,9 +172,9 @@ impl Printer<'_> {
         if let Some(condition) = &select.where_ {
             let _ = write!(text, " where {}", self.condition(condition)?);
         }
-        for (place, key) in select.group_by.iter().enumerate() {
-            let before = if place == 0 { " group by " } else { "," };
-            let _ = write!(text, "{before}{}", self.key(&key.expr, shown)?);
+        for (position, key) in select.group_by.iter().enumerate() {
+            let before = if position == 0 { " group by " } else { "," };
+            let _ = write!(text, "{before}{}", self.key(&key.expr, items)?);
         }
         if select.with_rollup {
             text.push_str(" with rollup");
@@ -182,32 +182,32 @@ impl Printer<'_> {
         if let Some(condition) = &select.having {
             let _ = write!(text, " having {}", self.condition(condition)?);
         }
-        for (place, (name, window)) in select.windows.iter().enumerate() {
-            let before = if place == 0 { " window " } else { "," };
+        for (position, (name, window)) in select.windows.iter().enumerate() {
+            let before = if position == 0 { " window " } else { "," };
             let _ = write!(text, "{before}{} AS {} ", quoted_name(name), self.window(window)?);
         }
         Some(text)
     }
 
     /// Prints a key of GROUP BY or ORDER BY. An ordinal or a name may refer to a select list item.
-    fn key(&self, expr: &Expr, shown: &[Shown]) -> Option<String> {
+    fn key(&self, expr: &Expr, items: &[PrintedItem]) -> Option<String> {
         let item = match (expr, self.names) {
             (Expr::Literal(Literal::Int(number)), _) => Some(usize::try_from(*number).ok()?.checked_sub(1)?),
-            (Expr::Column(name), Names::Resolved(meanings)) => match meanings.column(name)? {
-                Meaning::Item(place) => Some(*place),
+            (Expr::Column(name), NameStyle::Resolved(resolved)) => match resolved.column(name)? {
+                ResolvedColumn::Item(position) => Some(*position),
                 _ => None,
             },
             _ => None,
         };
         let Some(item) = item else { return self.expr(expr) };
-        let text = &shown.get(item)?.text;
+        let text = &items.get(item)?.text;
         // A bare number would be parsed as an ordinal again.
         Some(if text.bytes().all(|byte| byte.is_ascii_digit()) { "''".to_owned() } else { text.clone() })
     }
 
-    fn order_by(&self, keys: &[OrderItem], shown: &[Shown]) -> Option<String> {
-        let keys = keys.iter().map(|key| Some((self.key(&key.expr, shown)?, key.desc)));
-        Some(ordered(&keys.collect::<Option<Vec<_>>>()?))
+    fn order_by(&self, keys: &[OrderItem], items: &[PrintedItem]) -> Option<String> {
+        let keys = keys.iter().map(|key| Some((self.key(&key.expr, items)?, key.desc)));
+        Some(order_by_clause(&keys.collect::<Option<Vec<_>>>()?))
     }
 
     /// Prints the ORDER BY of a set operation, whose columns take their titles from the first query.
@@ -225,18 +225,18 @@ impl Printer<'_> {
             };
             Some((text, key.desc))
         };
-        Some(ordered(&keys.iter().map(key).collect::<Option<Vec<_>>>()?))
+        Some(order_by_clause(&keys.iter().map(key).collect::<Option<Vec<_>>>()?))
     }
 
     fn titles(&self, body: &SetExpr) -> Option<Vec<Ident>> {
         match body {
             SetExpr::Select(select) => {
-                Some(self.shown(select)?.into_iter().map(|shown| shown.title).collect())
+                Some(self.select_items(select)?.into_iter().map(|item| item.title).collect())
             }
             SetExpr::SetOp { left, .. } => self.titles(left),
             SetExpr::Query(query) => self.titles(&query.body),
             SetExpr::Values(rows) => {
-                Some((0..rows.first()?.len()).map(|place| format!("column_{place}")).collect())
+                Some((0..rows.first()?.len()).map(|position| format!("column_{position}")).collect())
             }
             SetExpr::Table(_) => None,
         }
@@ -255,7 +255,7 @@ impl Printer<'_> {
             TableRef::Table(factor) => self.table(factor)?,
             TableRef::Derived { query, alias, columns, lateral } => {
                 let lateral = if *lateral { "lateral " } else { "" };
-                let inner = self.query(query, List::Titled(None))?;
+                let inner = self.query(query, ListStyle::Titled(None))?;
                 format!("{lateral}({inner}) {}{}", quoted_name(alias), names_in_parens(columns))
             }
             TableRef::JsonTable(table) => self.json_table(table)?,
@@ -272,10 +272,10 @@ impl Printer<'_> {
 
     fn table(&self, factor: &TableFactor) -> Option<String> {
         let name = match self.names {
-            Names::Resolved(meanings) => meanings.table(factor).unwrap_or(&factor.name),
+            NameStyle::Resolved(resolved) => resolved.table(factor).unwrap_or(&factor.name),
             _ => &factor.name,
         };
-        let schema = name.schema.as_deref().filter(|schema| !self.is_understood(schema));
+        let schema = name.schema.as_deref().filter(|schema| !self.is_default_database(schema));
         let mut text = schema.map(|schema| format!("{}.", quoted_name(schema))).unwrap_or_default()
             + &quoted_name(&name.name);
         if !factor.partitions.is_empty() {
@@ -320,9 +320,9 @@ impl Printer<'_> {
         let condition = match (&join.constraint, self.names) {
             (JoinConstraint::None, _) => None,
             (JoinConstraint::On(condition), _) => Some(self.condition(condition)?),
-            (JoinConstraint::Using(_) | JoinConstraint::Natural, Names::Resolved(meanings)) => {
-                let equal = meanings
-                    .pairs(join)
+            (JoinConstraint::Using(_) | JoinConstraint::Natural, NameStyle::Resolved(resolved)) => {
+                let equal = resolved
+                    .join_columns(join)
                     .iter()
                     .map(|(left, right)| format!("({} = {})", self.qualified(left), self.qualified(right)));
                 let equal: Vec<String> = equal.collect();
@@ -340,7 +340,7 @@ impl Printer<'_> {
 
     fn json_table(&self, table: &JsonTable) -> Option<String> {
         let columns = self.json_columns(&table.columns)?;
-        let (document, path) = (self.expr(&table.document)?, self.text(&table.path));
+        let (document, path) = (self.expr(&table.document)?, self.string_literal(&table.path));
         Some(format!("json_table({document}, {path} columns ({columns})) {}", quoted_name(&table.alias)))
     }
 
@@ -350,17 +350,21 @@ impl Printer<'_> {
                 JsonColumn::Ordinality(name) => format!("{} for ordinality", quoted_name(name)),
                 JsonColumn::Exists { name, ty, path } => {
                     let ty = self.column_type(ty)?;
-                    format!("{} {ty} exists path {}", quoted_name(name), self.text(path))
+                    format!("{} {ty} exists path {}", quoted_name(name), self.string_literal(path))
                 }
                 JsonColumn::Value { name, ty, path, on_empty, on_error } => {
                     let ty = self.column_type(ty)?;
-                    let mut text = format!("{} {ty} path {}", quoted_name(name), self.text(path));
-                    text.push_str(&self.otherwise(on_empty, "empty")?);
-                    text.push_str(&self.otherwise(on_error, "error")?);
+                    let mut text = format!("{} {ty} path {}", quoted_name(name), self.string_literal(path));
+                    text.push_str(&self.json_fallback(on_empty, "empty")?);
+                    text.push_str(&self.json_fallback(on_error, "error")?);
                     text
                 }
                 JsonColumn::Nested { path, columns } => {
-                    format!("nested path {} columns ({})", self.text(path), self.json_columns(columns)?)
+                    format!(
+                        "nested path {} columns ({})",
+                        self.string_literal(path),
+                        self.json_columns(columns)?
+                    )
                 }
             })
         };
@@ -378,10 +382,10 @@ fn names_in_parens(names: &[Ident]) -> String {
 }
 
 /// Returns ` order by a,b desc`, or an empty string if there are no keys.
-fn ordered(keys: &[(String, bool)]) -> String {
+fn order_by_clause(keys: &[(String, bool)]) -> String {
     let mut text = String::new();
-    for (place, (key, desc)) in keys.iter().enumerate() {
-        let before = if place == 0 { " order by " } else { "," };
+    for (position, (key, desc)) in keys.iter().enumerate() {
+        let before = if position == 0 { " order by " } else { "," };
         let _ = write!(text, "{before}{key}{}", if *desc { " desc" } else { "" });
     }
     text

@@ -3,8 +3,8 @@
 use rutile_error::{Error, Result};
 
 use crate::ast::{
-    Account, AuthOption, CreateUser, Grant, GrantLevel, ObjectName, PasswordOption, Privilege, Requirement,
-    Revoke, SetRole, Statement, UserLimit,
+    AccountRef, AuthOption, CreateUser, Grant, GrantLevel, ObjectName, PasswordOption, Privilege, Revoke,
+    SetRole, Statement, TlsRequirement, UserLimit,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -15,13 +15,13 @@ impl Parser<'_> {
     /// # Errors
     ///
     /// Returns a syntax error if the input does not match this rule.
-    pub fn account(&mut self) -> Result<Account> {
+    pub fn account(&mut self) -> Result<AccountRef> {
         if self.is_kw("USER") && self.peek().kind == Tok::LParen || self.is_kw("CURRENT_USER") {
             self.bump();
             if self.eat(Tok::LParen) {
                 self.expect(Tok::RParen)?;
             }
-            return Ok(Account { user: String::new(), host: String::new(), current: true });
+            return Ok(AccountRef { user: String::new(), host: String::new(), current: true });
         }
         let user = self.ident_or_string()?;
         let mut host = "%".to_string();
@@ -32,7 +32,7 @@ impl Parser<'_> {
                 host = self.ident_or_string()?;
             }
         }
-        Ok(Account { user, host: host.to_lowercase(), current: false })
+        Ok(AccountRef { user, host: host.to_lowercase(), current: false })
     }
 
     /// Parses CREATE USER or ALTER USER, starting at the USER keyword.
@@ -105,20 +105,20 @@ impl Parser<'_> {
     }
 
     /// `NONE | SSL | X509 | CIPHER 'c' [AND] ISSUER 'i' [AND] SUBJECT 's'`
-    fn requirements(&mut self) -> Result<Vec<Requirement>> {
+    fn requirements(&mut self) -> Result<Vec<TlsRequirement>> {
         match self.eat_any(&["NONE", "SSL", "X509"]) {
             Some("NONE") => return Ok(Vec::new()),
-            Some("SSL") => return Ok(vec![Requirement::Ssl]),
-            Some(_) => return Ok(vec![Requirement::X509]),
+            Some("SSL") => return Ok(vec![TlsRequirement::Ssl]),
+            Some(_) => return Ok(vec![TlsRequirement::X509]),
             None => {}
         }
         let mut requirements = Vec::new();
         while let Some(word) = self.eat_any(&["CIPHER", "ISSUER", "SUBJECT"]) {
             let text = self.string()?;
             requirements.push(match word {
-                "CIPHER" => Requirement::Cipher(text),
-                "ISSUER" => Requirement::Issuer(text),
-                _ => Requirement::Subject(text),
+                "CIPHER" => TlsRequirement::Cipher(text),
+                "ISSUER" => TlsRequirement::Issuer(text),
+                _ => TlsRequirement::Subject(text),
             });
             self.eat_kw("AND");
         }
@@ -257,8 +257,8 @@ impl Parser<'_> {
         }
         let privileges = self.privileges()?;
         // `REVOKE ALL, GRANT OPTION FROM …` applies to all levels and has no ON clause.
-        let takes_all = matches!(privileges.as_slice(), [first, _] if first.name == "ALL");
-        let level = match takes_all {
+        let revokes_all = matches!(privileges.as_slice(), [first, _] if first.name == "ALL");
+        let level = match revokes_all {
             true => None,
             false => {
                 self.expect_kw("ON")?;
@@ -272,7 +272,7 @@ impl Parser<'_> {
     }
 
     /// Parses a role list followed by the keyword `end`. Consumes nothing if the input is a privilege list.
-    fn role_list(&mut self, end: &str) -> Option<Vec<Account>> {
+    fn role_list(&mut self, end: &str) -> Option<Vec<AccountRef>> {
         let mark = self.mark();
         if let Ok(roles) = self.comma_list(Self::account)
             && self.eat_kw(end)
@@ -308,9 +308,9 @@ impl Parser<'_> {
                 name.push(' ');
                 name.push_str(&p.upper_word()?);
             }
-            let of_columns = matches!(name.as_str(), "SELECT" | "INSERT" | "UPDATE" | "REFERENCES");
+            let allows_columns = matches!(name.as_str(), "SELECT" | "INSERT" | "UPDATE" | "REFERENCES");
             let columns =
-                if of_columns && p.is(Tok::LParen) { p.paren_list(Self::ident)? } else { Vec::new() };
+                if allows_columns && p.is(Tok::LParen) { p.paren_list(Self::ident)? } else { Vec::new() };
             Ok(Privilege { name, columns })
         })
     }

@@ -1,6 +1,6 @@
 //! Parses BACKUP and RESTORE, following TiDB's syntax where the features overlap.
 
-use crate::ast::{Backup, BackupKind, BackupOf, BackupOptions, BackupVerb, Statement};
+use crate::ast::{Backup, BackupAction, BackupKind, BackupObjects, BackupOptions, Statement};
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 use rutile_error::Result;
@@ -11,30 +11,31 @@ impl Parser<'_> {
     /// # Errors
     ///
     /// Returns a syntax error if the input does not match this rule.
-    pub fn backup(&mut self, restores: bool) -> Result<Statement> {
+    pub fn backup(&mut self, is_restore: bool) -> Result<Statement> {
         self.bump();
         let mut options = BackupOptions::default();
-        if !restores && self.eat_kw("STOP") {
+        if !is_restore && self.eat_kw("STOP") {
             return Ok(Statement::Backup(Box::new(Backup {
-                verb: BackupVerb::Stop,
-                of: BackupOf::Everything,
+                action: BackupAction::Stop,
+                objects: BackupObjects::AllDatabases,
                 url: self.string()?,
                 options,
             })));
         }
         let of = match self.eat_any(&["DATABASE", "SCHEMA", "TABLE"]) {
-            Some("TABLE") => BackupOf::Tables(self.object_names()?),
-            Some(_) if self.eat(Tok::Star) => BackupOf::Everything,
-            Some(_) => BackupOf::Databases(self.comma_list(Self::ident)?),
+            Some("TABLE") => BackupObjects::Tables(self.object_names()?),
+            Some(_) if self.eat(Tok::Star) => BackupObjects::AllDatabases,
+            Some(_) => BackupObjects::Databases(self.comma_list(Self::ident)?),
             None => return Err(self.error()),
         };
-        let renamed = if restores && self.eat_kw("AS") { Some(self.object_name()?) } else { None };
-        self.expect_kw(if restores { "FROM" } else { "TO" })?;
+        let renamed = if is_restore && self.eat_kw("AS") { Some(self.object_name()?) } else { None };
+        self.expect_kw(if is_restore { "FROM" } else { "TO" })?;
         let (url, mut kind, mut as_of) = (self.string()?, BackupKind::Full, None);
-        let own: &[_] =
-            if restores { &["AS", "WITHOUT"] } else { &["INCREMENTAL", "CONTINUOUS", "KEEP_VERSIONS"] };
-        while let Some(option) =
-            self.eat_any(own).or_else(|| self.eat_any(&["RATE_LIMIT", "CONCURRENCY", "ENCRYPTION_PASSWORD"]))
+        let verb_options: &[_] =
+            if is_restore { &["AS", "WITHOUT"] } else { &["INCREMENTAL", "CONTINUOUS", "KEEP_VERSIONS"] };
+        while let Some(option) = self
+            .eat_any(verb_options)
+            .or_else(|| self.eat_any(&["RATE_LIMIT", "CONCURRENCY", "ENCRYPTION_PASSWORD"]))
         {
             self.eat(Tok::Eq);
             match option {
@@ -62,7 +63,8 @@ impl Parser<'_> {
                 }
             }
         }
-        let verb = if restores { BackupVerb::Restore { renamed, as_of } } else { BackupVerb::Take(kind) };
-        Ok(Statement::Backup(Box::new(Backup { verb, of, url, options })))
+        let verb =
+            if is_restore { BackupAction::Restore { renamed, as_of } } else { BackupAction::Create(kind) };
+        Ok(Statement::Backup(Box::new(Backup { action: verb, objects: of, url, options })))
     }
 }

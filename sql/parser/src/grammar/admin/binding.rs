@@ -1,7 +1,7 @@
 //! Parses TiDB's plan binding statements: `CREATE | DROP [GLOBAL | SESSION] BINDING` and `SET BINDING ENABLED
 //! | DISABLED`.
 
-use crate::ast::{Bind, BindVerb, Statement};
+use crate::ast::{BindingAction, BindingStatement, Statement};
 use crate::grammar::cursor::Parser;
 use rutile_error::Result;
 
@@ -30,7 +30,13 @@ impl Parser<'_> {
         let original = if self.eat_kw("FOR") { Some(self.statement_text()?) } else { None };
         self.expect_kw("USING")?;
         let hinted = Some(self.statement_text()?);
-        Ok(Statement::Bind(Bind { global, verb: BindVerb::Create, original, hinted, digest: None }))
+        Ok(Statement::Bind(BindingStatement {
+            global,
+            action: BindingAction::Create,
+            original,
+            hinted,
+            digest: None,
+        }))
     }
 
     /// Parses the target of a binding statement: `FOR statement [USING statement]` or `FOR SQL DIGEST
@@ -39,17 +45,23 @@ impl Parser<'_> {
     /// # Errors
     ///
     /// Returns a syntax error if the input does not match this rule.
-    pub fn bound(&mut self, global: bool, verb: BindVerb) -> Result<Statement> {
+    pub fn binding_target(&mut self, global: bool, verb: BindingAction) -> Result<Statement> {
         self.expect_kw("FOR")?;
         if self.eat_kws(&["SQL", "DIGEST"]) {
             let digest = Some(self.string()?);
-            return Ok(Statement::Bind(Bind { global, verb, original: None, hinted: None, digest }));
+            return Ok(Statement::Bind(BindingStatement {
+                global,
+                action: verb,
+                original: None,
+                hinted: None,
+                digest,
+            }));
         }
         let original = Some(self.statement_text()?);
         if self.eat_kw("USING") {
             self.statement_text()?;
         }
-        Ok(Statement::Bind(Bind { global, verb, original, hinted: None, digest: None }))
+        Ok(Statement::Bind(BindingStatement { global, action: verb, original, hinted: None, digest: None }))
     }
 
     /// Parses an explainable statement and returns its text.

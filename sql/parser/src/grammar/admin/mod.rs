@@ -6,7 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod binding;
 
 use super::cursor::Parser;
-use crate::ast::{Admin, JobVerb, RecoverTable, Show, ShowWhat, Statement};
+use crate::ast::{Admin, JobAction, RecoverTable, Show, ShowTarget, Statement};
 use crate::lexer::Tok;
 use rutile_error::Result;
 
@@ -16,11 +16,11 @@ impl Parser<'_> {
     /// # Errors
     ///
     /// Returns a syntax error if the input does not match this rule.
-    pub fn recover_table(&mut self, renames: bool) -> Result<Statement> {
+    pub fn recover_table(&mut self, allows_rename: bool) -> Result<Statement> {
         self.bump();
         self.expect_kw("TABLE")?;
         let table = self.object_name()?;
-        let to = if renames && self.eat_kw("TO") { Some(self.ident()?) } else { None };
+        let to = if allows_rename && self.eat_kw("TO") { Some(self.ident()?) } else { None };
         Ok(Statement::RecoverTable(RecoverTable { table, to }))
     }
 
@@ -35,7 +35,7 @@ impl Parser<'_> {
             self.expect_kws(&["DDL", "JOBS"])?;
             let limit = if self.is(Tok::Int) { Some(self.unsigned()?) } else { None };
             let filter = self.show_filter()?;
-            return Ok(Statement::Show(Show { what: ShowWhat::DdlJobs { limit }, filter }));
+            return Ok(Statement::Show(Show { target: ShowTarget::DdlJobs { limit }, filter }));
         }
         if self.eat_kws(&["NOTE", "IMPORT"]) {
             let (id, subject, done) = (self.unsigned()?, self.string()?, self.unsigned()?);
@@ -58,15 +58,15 @@ impl Parser<'_> {
         self.expect_kws(&["DDL", "JOBS"])?;
         let ids = self.comma_list(|parser| parser.unsigned())?;
         let verb = match verb {
-            "CANCEL" => JobVerb::Cancel,
-            "PAUSE" => JobVerb::Pause,
-            "RESUME" => JobVerb::Resume,
+            "CANCEL" => JobAction::Cancel,
+            "PAUSE" => JobAction::Pause,
+            "RESUME" => JobAction::Resume,
             _ => {
                 self.expect_kw("MAX_ROWS_PER_SECOND")?;
                 self.eat(Tok::Eq);
-                JobVerb::Limit(self.unsigned()?)
+                JobAction::Limit(self.unsigned()?)
             }
         };
-        Ok(Statement::Admin(Admin::Jobs { verb, ids }))
+        Ok(Statement::Admin(Admin::Jobs { action: verb, ids }))
     }
 }

@@ -3,7 +3,7 @@
 use rutile_error::Result;
 
 use crate::ast::{
-    AlterAction, AlterTable, BindVerb, ColumnPosition, DropDatabase, DropIndex, DropTable, Statement,
+    AlterAction, AlterTable, BindingAction, ColumnPosition, DropDatabase, DropIndex, DropTable, Statement,
     ViewAction,
 };
 use crate::grammar::cursor::Parser;
@@ -153,8 +153,8 @@ impl Parser<'_> {
                 Ok(AlterAction::Keys { enable: word == "ENABLE" })
             }
             Some("FORCE") => Ok(AlterAction::Force),
-            Some("ALGORITHM") => Ok(AlterAction::Algorithm(self.assigned_word()?)),
-            Some("LOCK") => Ok(AlterAction::Lock(self.assigned_word()?)),
+            Some("ALGORITHM") => Ok(AlterAction::Algorithm(self.algorithm_or_lock_value()?)),
+            Some("LOCK") => Ok(AlterAction::Lock(self.algorithm_or_lock_value()?)),
             Some(word) => {
                 self.expect_kw("VALIDATION")?;
                 Ok(AlterAction::Validation(word == "WITH"))
@@ -171,7 +171,7 @@ impl Parser<'_> {
     /// # Errors
     ///
     /// Returns a syntax error if the input does not match this rule.
-    pub fn assigned_word(&mut self) -> Result<String> {
+    pub fn algorithm_or_lock_value(&mut self) -> Result<String> {
         self.eat(Tok::Eq);
         if self.eat_kw("DEFAULT") { Ok("DEFAULT".to_owned()) } else { self.ident() }
     }
@@ -278,7 +278,7 @@ impl Parser<'_> {
     pub fn drop(&mut self) -> Result<Statement> {
         self.expect_kw("DROP")?;
         if let Some(global) = self.eat_binding() {
-            return self.bound(global, BindVerb::Drop);
+            return self.binding_target(global, BindingAction::Drop);
         }
         if self.eat_kw("DATABASE") || self.eat_kw("SCHEMA") {
             let if_exists = self.eat_if_exists()?;

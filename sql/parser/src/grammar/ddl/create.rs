@@ -4,8 +4,8 @@ use rutile_error::Result;
 
 use crate::ast::{
     AlterAction, AlterDatabase, ColumnDef, ColumnOption, CreateDatabase, CreateIndex, CreateSelect,
-    CreateTable, DatabaseOptions, Expr, Function, Ident, IndexColumn, IndexDef, IndexKind, IndexOptions,
-    IndexPart, Literal, Reference, ReferenceAction, Statement, TableConstraint, UnaryOp,
+    CreateTable, DatabaseOptions, Expr, Function, Ident, IndexColumn, IndexDef, IndexKeyPart, IndexKind,
+    IndexOptions, Literal, Reference, ReferenceOption, Statement, TableConstraint, UnaryOp,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -386,11 +386,11 @@ impl Parser<'_> {
             self.bump();
             let delete = self.upper_word()? == "DELETE";
             let action = match self.eat_any(&["RESTRICT", "CASCADE", "SET", "NO"]) {
-                Some("RESTRICT") => ReferenceAction::Restrict,
-                Some("CASCADE") => ReferenceAction::Cascade,
-                Some("SET") if self.eat_kw("NULL") => ReferenceAction::SetNull,
-                Some("SET") if self.eat_kw("DEFAULT") => ReferenceAction::SetDefault,
-                Some("NO") if self.eat_kw("ACTION") => ReferenceAction::NoAction,
+                Some("RESTRICT") => ReferenceOption::Restrict,
+                Some("CASCADE") => ReferenceOption::Cascade,
+                Some("SET") if self.eat_kw("NULL") => ReferenceOption::SetNull,
+                Some("SET") if self.eat_kw("DEFAULT") => ReferenceOption::SetDefault,
+                Some("NO") if self.eat_kw("ACTION") => ReferenceOption::NoAction,
                 _ => return Err(self.error()),
             };
             if delete {
@@ -476,7 +476,7 @@ impl Parser<'_> {
             let expr = Box::new(self.expr()?);
             let text = self.text_from(start);
             self.expect(Tok::RParen)?;
-            IndexPart::Expr { expr, text }
+            IndexKeyPart::Expr { expr, text }
         } else {
             let name = self.ident()?;
             let length = if self.eat(Tok::LParen) {
@@ -486,7 +486,7 @@ impl Parser<'_> {
             } else {
                 None
             };
-            IndexPart::Column { name, length }
+            IndexKeyPart::Column { name, length }
         };
         let desc = self.eat_any(&["ASC", "DESC"]) == Some("DESC");
         Ok(IndexColumn { part, desc })
@@ -563,7 +563,7 @@ impl Parser<'_> {
     pub fn algorithm_and_lock(&mut self) -> Result<Vec<AlterAction>> {
         let mut actions = Vec::new();
         while let Some(word) = self.eat_any(&["ALGORITHM", "LOCK"]) {
-            let value = self.assigned_word()?;
+            let value = self.algorithm_or_lock_value()?;
             actions.push(if word == "LOCK" {
                 AlterAction::Lock(value)
             } else {

@@ -3,8 +3,8 @@
 use rutile_error::{Error, Result};
 
 use crate::ast::{
-    MaintenanceVerb, PartitionAction, PartitionBy, PartitionClause, PartitionDef, PartitionFunction,
-    PartitionMethod, PartitionNames, PartitionValue, PartitionValues,
+    MaintenanceOp, PartitionAction, PartitionClause, PartitionDef, PartitionFunctionDef, PartitionKeyDef,
+    PartitionMethod, PartitionNames, PartitionValueDef, PartitionValuesDef,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -16,7 +16,7 @@ const ROWS: &str = "Row expressions in VALUES IN only allowed for multi-field co
 
 /// The constraints that the partitioning function places on the partition definitions.
 #[derive(Clone, Copy)]
-struct Wanted {
+struct PartitionShape {
     method: Option<PartitionMethod>,
     /// Number of partitioning columns. `None` for an expression, or if it depends on the existing table.
     columns: Option<usize>,
@@ -24,7 +24,7 @@ struct Wanted {
 }
 
 impl Parser<'_> {
-    fn error_because(&self, reason: &str, at: usize) -> Error {
+    fn error_with_reason(&self, reason: &str, at: usize) -> Error {
         match self.error_at(at) {
             Error::Parse { near, line } => Error::ParseReason { reason: reason.to_owned(), near, line },
             error => error,
@@ -49,14 +49,14 @@ impl Parser<'_> {
             }
         }
         let columns = match &function.by {
-            PartitionBy::Expr(..) => None,
-            PartitionBy::Columns(columns) => Some(columns.len()),
+            PartitionKeyDef::Expr(..) => None,
+            PartitionKeyDef::Columns(columns) => Some(columns.len()),
         };
-        let wanted = Wanted { method: Some(function.method), columns, has_sub: sub.is_some() };
+        let shape = PartitionShape { method: Some(function.method), columns, has_sub: sub.is_some() };
         let start = self.tok.start;
-        let partitions = if self.is(Tok::LParen) { self.partition_defs(wanted)? } else { Vec::new() };
+        let partitions = if self.is(Tok::LParen) { self.partition_defs(shape)? } else { Vec::new() };
         if count.is_some_and(|count| !partitions.is_empty() && count != partitions.len() as u64) {
-            return Err(self.error_because(MISMATCH, start));
+            return Err(self.error_with_reason(MISMATCH, start));
         }
         self.check_values(function.method, &partitions, start)?;
         Ok(PartitionClause { function, count, sub, sub_count, partitions })
@@ -64,7 +64,7 @@ impl Parser<'_> {
 
     /// Checks that every partition has a VALUES clause if the method requires one.
     fn check_values(&self, method: PartitionMethod, partitions: &[PartitionDef], start: usize) -> Result<()> {
-        if partitions.iter().all(|partition| partition.values != PartitionValues::None) {
+        if partitions.iter().all(|partition| partition.values != PartitionValuesDef::None) {
             return Ok(());
         }
         let values = match method {
@@ -76,7 +76,7 @@ impl Parser<'_> {
         let reason = format!(
             "Syntax error: {name} PARTITIONING requires definition of VALUES {values} for each partition"
         );
-        Err(self.error_because(&reason, start))
+        Err(self.error_with_reason(&reason, start))
     }
 
     fn partition_count(&mut self) -> Result<u64> {
@@ -86,7 +86,7 @@ impl Parser<'_> {
         self.unsigned()
     }
 
-    fn partition_function(&mut self, top: bool) -> Result<PartitionFunction> {
+    fn partition_function(&mut self, top: bool) -> Result<PartitionFunctionDef> {
         let linear = self.eat_kw("LINEAR");
         let method = match self.eat_any(&["HASH", "KEY"]) {
             Some("HASH") => PartitionMethod::Hash { linear },
@@ -109,7 +109,7 @@ impl Parser<'_> {
                     false => self.paren_list(Self::ident)?,
                 };
                 let method = PartitionMethod::Key { linear, algorithm };
-                return Ok(PartitionFunction { method, by: PartitionBy::Columns(columns) });
+                return Ok(PartitionFunctionDef { method, by: PartitionKeyDef::Columns(columns) });
             }
             None if linear || !top => return Err(self.error()),
             None => match self.eat_any(&["RANGE", "LIST"]) {
@@ -121,7 +121,7 @@ impl Parser<'_> {
         let with_columns = matches!(method, PartitionMethod::Range | PartitionMethod::List);
         if with_columns && self.eat_kw("COLUMNS") {
             let columns = self.paren_list(Self::ident)?;
-            return Ok(PartitionFunction { method, by: PartitionBy::Columns(columns) });
+            return Ok(PartitionFunctionDef { method, by: PartitionKeyDef::Columns(columns) });
         }
         self.expect(Tok::LParen)?;
         let start = self.tok.start;
@@ -131,39 +131,43 @@ impl Parser<'_> {
         let expr = Box::new(self.expr()?);
         let text = self.text_from(start);
         self.expect(Tok::RParen)?;
-        Ok(PartitionFunction { method, by: PartitionBy::Expr(expr, text) })
+        Ok(PartitionFunctionDef { method, by: PartitionKeyDef::Expr(expr, text) })
     }
 
     fn next_is_end_of_list(&self) -> bool {
         self.is(Tok::LParen) && self.peek().kind == Tok::RParen
     }
 
-    fn partition_defs(&mut self, wanted: Wanted) -> Result<Vec<PartitionDef>> {
-        let mut each = None;
-        self.paren_list(|p| p.partition_def(wanted, &mut each))
+    fn partition_defs(&mut self, shape: PartitionShape) -> Result<Vec<PartitionDef>> {
+        let mut subpartition_count = None;
+        self.paren_list(|p| p.partition_def(shape, &mut subpartition_count))
     }
 
     /// Parses one partition definition. `subpartition_count` is the count that the previous partitions had.
-    fn partition_def(&mut self, wanted: Wanted, each: &mut Option<usize>) -> Result<PartitionDef> {
+    fn partition_def(
+        &mut self,
+        shape: PartitionShape,
+        subpartition_count: &mut Option<usize>,
+    ) -> Result<PartitionDef> {
         self.expect_kw("PARTITION")?;
         let name = self.ident()?;
-        let values = self.partition_values(wanted)?;
+        let values = self.partition_values(shape)?;
         let options = self.partition_options()?;
         let start = self.tok.start;
         let subpartitions = match self.is(Tok::LParen) {
-            true if wanted.method.is_some() && !wanted.has_sub => {
+            true if shape.method.is_some() && !shape.has_sub => {
                 return Err(Error::Subpartition);
             }
             true => self.paren_list(Self::subpartition_def)?,
             false => Vec::new(),
         };
         // All partitions must define the same number of subpartitions.
-        match *each {
+        match *subpartition_count {
             Some(count) if count != subpartitions.len() => {
                 let at = if subpartitions.is_empty() { self.tok.start } else { start };
-                return Err(self.error_because(SUB_MISMATCH, at));
+                return Err(self.error_with_reason(SUB_MISMATCH, at));
             }
-            _ => *each = Some(subpartitions.len()),
+            _ => *subpartition_count = Some(subpartitions.len()),
         }
         Ok(PartitionDef { name, values, options, subpartitions })
     }
@@ -172,51 +176,51 @@ impl Parser<'_> {
         self.expect_kw("SUBPARTITION")?;
         let name = self.ident_or_string()?;
         let options = self.partition_options()?;
-        Ok(PartitionDef { name, values: PartitionValues::None, options, subpartitions: Vec::new() })
+        Ok(PartitionDef { name, values: PartitionValuesDef::None, options, subpartitions: Vec::new() })
     }
 
-    fn partition_values(&mut self, wanted: Wanted) -> Result<PartitionValues> {
+    fn partition_values(&mut self, shape: PartitionShape) -> Result<PartitionValuesDef> {
         let start = self.tok.start;
         if !self.eat_kw("VALUES") {
-            return Ok(PartitionValues::None);
+            return Ok(PartitionValuesDef::None);
         }
         let only = |name: &str, values: &str| {
             Err(Error::PartitionWrongValues { method: name.to_owned(), values: values.to_owned() })
         };
         if self.eat_kws(&["LESS", "THAN"]) {
-            if wanted.method.is_some_and(|method| method != PartitionMethod::Range) {
+            if shape.method.is_some_and(|method| method != PartitionMethod::Range) {
                 return only("RANGE", "LESS THAN");
             }
             if self.eat_kw("MAXVALUE") {
-                if wanted.columns.is_some_and(|columns| columns > 1) {
-                    return Err(self.error_because(COLUMN_LISTS, start));
+                if shape.columns.is_some_and(|columns| columns > 1) {
+                    return Err(self.error_with_reason(COLUMN_LISTS, start));
                 }
-                return Ok(PartitionValues::LessThan(vec![PartitionValue::MaxValue]));
+                return Ok(PartitionValuesDef::LessThan(vec![PartitionValueDef::MaxValue]));
             }
             self.expect(Tok::LParen)?;
             let values = self.comma_list(Self::partition_value)?;
-            if values.len() < wanted.columns.unwrap_or(1) {
-                return Err(self.error_because(COLUMN_LISTS, self.tok.start));
+            if values.len() < shape.columns.unwrap_or(1) {
+                return Err(self.error_with_reason(COLUMN_LISTS, self.tok.start));
             }
             self.expect(Tok::RParen)?;
-            return Ok(PartitionValues::LessThan(values));
+            return Ok(PartitionValuesDef::LessThan(values));
         }
         self.expect_kw("IN")?;
-        if wanted.method.is_some_and(|method| method != PartitionMethod::List) {
+        if shape.method.is_some_and(|method| method != PartitionMethod::List) {
             return only("LIST", "IN");
         }
         let start = self.tok.start;
         self.expect(Tok::LParen)?;
-        let rows = self.is(Tok::LParen) && wanted.columns != Some(1);
+        let rows = self.is(Tok::LParen) && shape.columns != Some(1);
         let list = self.comma_list(|p| match p.is(Tok::LParen) {
             true => {
                 p.bump();
                 let row = p.comma_list(Self::value_in_list)?;
-                if wanted.method.is_some() && wanted.columns.is_none_or(|columns| columns == 1) {
-                    return Err(p.error_because(ROWS, p.tok.start));
+                if shape.method.is_some() && shape.columns.is_none_or(|columns| columns == 1) {
+                    return Err(p.error_with_reason(ROWS, p.tok.start));
                 }
-                if wanted.columns.is_some_and(|columns| columns != row.len()) {
-                    return Err(p.error_because(COLUMN_LISTS, p.tok.start));
+                if shape.columns.is_some_and(|columns| columns != row.len()) {
+                    return Err(p.error_with_reason(COLUMN_LISTS, p.tok.start));
                 }
                 p.expect(Tok::RParen)?;
                 Ok(row)
@@ -224,24 +228,24 @@ impl Parser<'_> {
             false => Ok(vec![p.value_in_list()?]),
         })?;
         self.expect(Tok::RParen)?;
-        if wanted.columns.is_some_and(|columns| columns > 1) && !rows {
-            return Err(self.error_because(COLUMN_LISTS, start));
+        if shape.columns.is_some_and(|columns| columns > 1) && !rows {
+            return Err(self.error_with_reason(COLUMN_LISTS, start));
         }
-        Ok(PartitionValues::In(list))
+        Ok(PartitionValuesDef::In(list))
     }
 
-    fn value_in_list(&mut self) -> Result<PartitionValue> {
+    fn value_in_list(&mut self) -> Result<PartitionValueDef> {
         if self.is_kw("MAXVALUE") {
-            return Err(self.error_because("Cannot use MAXVALUE as value in VALUES IN", self.tok.start));
+            return Err(self.error_with_reason("Cannot use MAXVALUE as value in VALUES IN", self.tok.start));
         }
         self.partition_value()
     }
 
-    fn partition_value(&mut self) -> Result<PartitionValue> {
+    fn partition_value(&mut self) -> Result<PartitionValueDef> {
         if self.eat_kw("MAXVALUE") {
-            return Ok(PartitionValue::MaxValue);
+            return Ok(PartitionValueDef::MaxValue);
         }
-        Ok(PartitionValue::Expr(self.expr()?))
+        Ok(PartitionValueDef::Expr(self.expr()?))
     }
 
     fn partition_options(&mut self) -> Result<Vec<(String, String)>> {
@@ -267,14 +271,14 @@ impl Parser<'_> {
 
     /// Parses partition definitions for an existing table, whose partitioning function is not known here.
     fn more_partitions(&mut self) -> Result<Vec<PartitionDef>> {
-        self.partition_defs(Wanted { method: None, columns: None, has_sub: false })
+        self.partition_defs(PartitionShape { method: None, columns: None, has_sub: false })
     }
 
     fn names_or_all(&mut self) -> Result<PartitionNames> {
         if self.eat_kw("ALL") {
             return Ok(PartitionNames::All);
         }
-        Ok(PartitionNames::These(self.comma_list(Self::ident)?))
+        Ok(PartitionNames::Named(self.comma_list(Self::ident)?))
     }
 
     /// Parses a partition operation of ALTER TABLE. Returns `None` if the next action is not one.
@@ -344,9 +348,9 @@ impl Parser<'_> {
             }
             "REBUILD" => A::Rebuild(self.names_or_all()?),
             "ANALYZE" => A::Analyze(self.names_or_all()?),
-            "OPTIMIZE" => A::Maintain(MaintenanceVerb::Optimize, self.names_or_all()?),
+            "OPTIMIZE" => A::Maintain(MaintenanceOp::Optimize, self.names_or_all()?),
             "CHECK" | "REPAIR" => {
-                let kind = if verb == "CHECK" { MaintenanceVerb::Check } else { MaintenanceVerb::Repair };
+                let kind = if verb == "CHECK" { MaintenanceOp::Check } else { MaintenanceOp::Repair };
                 let names = self.names_or_all()?;
                 let options = ["QUICK", "FAST", "MEDIUM", "EXTENDED", "CHANGED", "USE_FRM"];
                 while self.eat_any(&options).is_some() || self.eat_kws(&["FOR", "UPGRADE"]) {}

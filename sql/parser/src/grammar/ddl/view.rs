@@ -28,8 +28,8 @@ impl Parser<'_> {
             options.definer = Some(self.account()?);
         }
         if self.eat_kws(&["SQL", "SECURITY"]) {
-            let who = self.eat_any(&["DEFINER", "INVOKER"]).ok_or_else(|| self.error())?;
-            options.by_invoker = Some(who == "INVOKER");
+            let security = self.eat_any(&["DEFINER", "INVOKER"]).ok_or_else(|| self.error())?;
+            options.by_invoker = Some(security == "INVOKER");
         }
         Ok(options)
     }

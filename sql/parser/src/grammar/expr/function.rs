@@ -195,18 +195,18 @@ impl Parser<'_> {
         };
         if side.is_some() && self.eat_kw("FROM") {
             let from = Box::new(self.expr()?);
-            return Ok(Expr::Trim { side: side.unwrap_or(TrimSide::Both), what: None, from });
+            return Ok(Expr::Trim { side: side.unwrap_or(TrimSide::Both), remove: None, from });
         }
         let first = Box::new(self.expr()?);
         let side_or_both = side.unwrap_or(TrimSide::Both);
         if self.eat_kw("FROM") {
             let from = Box::new(self.expr()?);
-            return Ok(Expr::Trim { side: side_or_both, what: Some(first), from });
+            return Ok(Expr::Trim { side: side_or_both, remove: Some(first), from });
         }
         if side.is_some() {
             return Err(self.error());
         }
-        Ok(Expr::Trim { side: side_or_both, what: None, from: first })
+        Ok(Expr::Trim { side: side_or_both, remove: None, from: first })
     }
 
     fn position(&mut self) -> Result<Expr> {
@@ -245,7 +245,7 @@ impl Parser<'_> {
         let column = self.column_name()?;
         match self.on_duplicate {
             true => self.deprecated("VALUES function", "an alias (INSERT INTO ... VALUES (...) AS alias) and replace VALUES(col) in the ON DUPLICATE KEY UPDATE clause with alias.col"),
-            false => self.obsolete("VALUES function"),
+            false => self.deprecated_without_replacement("VALUES function"),
         }
         Ok(Expr::Values(column))
     }
@@ -333,7 +333,7 @@ impl Parser<'_> {
             unreachable!("Function::call returns Expr::Function")
         };
         call.schema = schema;
-        self.note_call(&call.name);
+        self.warn_deprecated_function(&call.name);
         if WINDOW_FUNCTIONS.iter().any(|name| call.name.eq_ignore_ascii_case(name)) {
             self.window_function(&mut call)?;
             return Ok(Expr::Function(call));

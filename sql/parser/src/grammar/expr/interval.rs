@@ -16,7 +16,7 @@ impl Parser<'_> {
         self.bump();
         let is_call = self.is(Tok::LParen);
         let value = self.expr();
-        if value.is_ok() && self.interval_unit_here().is_some() {
+        if value.is_ok() && self.peek_interval_unit().is_some() {
             let unit = self.interval_unit()?;
             return Ok(Expr::Interval { value: Box::new(value?), unit });
         }
@@ -29,7 +29,7 @@ impl Parser<'_> {
     }
 
     /// Returns the time unit named by the current token, without consuming it.
-    fn interval_unit_here(&self) -> Option<IntervalUnit> {
+    fn peek_interval_unit(&self) -> Option<IntervalUnit> {
         if !self.is(Tok::Word) {
             return None;
         }
@@ -42,7 +42,7 @@ impl Parser<'_> {
     ///
     /// Returns a syntax error if the current token is not a time unit.
     pub fn interval_unit(&mut self) -> Result<IntervalUnit> {
-        let unit = self.interval_unit_here().ok_or_else(|| self.error())?;
+        let unit = self.peek_interval_unit().ok_or_else(|| self.error())?;
         self.bump();
         Ok(unit)
     }
@@ -66,7 +66,7 @@ impl Parser<'_> {
         if self.peek().kind == Tok::LParen {
             self.bump();
             let args = self.paren_list(Self::expr)?;
-            if args.len() > 1 && self.interval_unit_here().is_none() {
+            if args.len() > 1 && self.peek_interval_unit().is_none() {
                 return Ok(Function::call("INTERVAL", args));
             }
             self.reset(mark);

@@ -2,7 +2,7 @@
 
 use rutile_error::{Error, Result};
 
-use crate::ast::{Expr, JsonColumn, JsonOtherwise, JsonTable, JsonValue, Literal, TableRef, UnaryOp};
+use crate::ast::{Expr, JsonColumn, JsonFallback, JsonTable, JsonValue, Literal, TableRef, UnaryOp};
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
@@ -50,19 +50,19 @@ impl Parser<'_> {
             return Ok(JsonColumn::Exists { name, ty, path });
         }
         let (mut on_empty, mut on_error) = (None, None);
-        while let Some(what) = self.json_otherwise(&|literal| match literal {
+        while let Some(fallback) = self.json_fallback(&|literal| match literal {
             Literal::Str { .. } => Ok(literal),
             _ => {
                 Err(Error::not_supported("non-string DEFAULT value for a column in a JSON_TABLE expression"))
             }
         })? {
             self.expect_kw("ON")?;
-            let place = match self.eat_any(&["EMPTY", "ERROR"]) {
+            let slot = match self.eat_any(&["EMPTY", "ERROR"]) {
                 Some("EMPTY") => &mut on_empty,
                 Some(_) => &mut on_error,
                 None => return Err(self.error()),
             };
-            if place.replace(what).is_some() {
+            if slot.replace(fallback).is_some() {
                 return Err(self.error());
             }
         }
@@ -71,13 +71,10 @@ impl Parser<'_> {
     }
 
     /// Parses an optional `NULL`, `ERROR` or `DEFAULT literal`.
-    fn json_otherwise(
-        &mut self,
-        check: &dyn Fn(Literal) -> Result<Literal>,
-    ) -> Result<Option<JsonOtherwise>> {
+    fn json_fallback(&mut self, check: &dyn Fn(Literal) -> Result<Literal>) -> Result<Option<JsonFallback>> {
         Ok(Some(match self.eat_any(&["NULL", "ERROR", "DEFAULT"]) {
-            Some("NULL") => JsonOtherwise::Null,
-            Some("ERROR") => JsonOtherwise::Error,
+            Some("NULL") => JsonFallback::Null,
+            Some("ERROR") => JsonFallback::Error,
             Some(_) => {
                 let at = self.tok.start;
                 let negative = self.eat(Tok::Minus);
@@ -86,7 +83,7 @@ impl Parser<'_> {
                     _ => return Err(self.error_at(at)),
                 };
                 let literal = Expr::Literal(literal);
-                JsonOtherwise::Default(match negative {
+                JsonFallback::Default(match negative {
                     true => Expr::Unary { op: UnaryOp::Neg, expr: Box::new(literal) },
                     false => literal,
                 })
@@ -111,14 +108,14 @@ impl Parser<'_> {
         let returning = if self.eat_kw("RETURNING") { Some(self.cast_type()?) } else { None };
         let (mut on_empty, mut on_error) = (None, None);
         while on_error.is_none()
-            && let Some(what) = self.json_otherwise(&Ok)?
+            && let Some(fallback) = self.json_fallback(&Ok)?
         {
             self.expect_kw("ON")?;
             if on_empty.is_none() && self.eat_kw("EMPTY") {
-                on_empty = Some(what);
+                on_empty = Some(fallback);
             } else {
                 self.expect_kw("ERROR")?;
-                on_error = Some(what);
+                on_error = Some(fallback);
             }
         }
         let (on_empty, on_error) = (on_empty.unwrap_or_default(), on_error.unwrap_or_default());

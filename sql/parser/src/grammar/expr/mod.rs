@@ -96,7 +96,7 @@ impl<'a> Parser<'a> {
                 Infix::Binary(op, power) => self.binary(left, op, power)?,
                 Infix::Predicate(_) => self.predicate(left)?,
             };
-            self.rise()?;
+            self.increase_height()?;
         }
         Ok(left)
     }
@@ -260,7 +260,7 @@ impl<'a> Parser<'a> {
         let mark = self.mark();
         self.expect(Tok::LParen)?;
         let first = self.expr()?;
-        if let Some(query) = self.query_begun_by(&first, mark)? {
+        if let Some(query) = self.reparse_as_query(&first, mark)? {
             return Ok(Expr::InSubquery { expr, query, negated });
         }
         let mut list = vec![first];
@@ -376,7 +376,7 @@ impl<'a> Parser<'a> {
                     value.extend(self.string_of(token));
                 }
                 let charset = if kind == Tok::NationalStr {
-                    self.note_national();
+                    self.warn_national_charset();
                     Some("utf8mb3".into())
                 } else {
                     charset
@@ -404,7 +404,7 @@ impl<'a> Parser<'a> {
             let name = String::from_utf8_lossy(&word[1..]).to_lowercase();
             if super::types::is_charset(&name) {
                 self.bump();
-                self.note_charset(&name);
+                self.warn_deprecated_charset(&name);
                 return Ok(Expr::Literal(self.literal(Some(name))?));
             }
         }
@@ -491,9 +491,9 @@ impl<'a> Parser<'a> {
 
     /// Reparses from `mark` as a query if `first` turns out to be only its first operand, as in `((SELECT …)
     /// UNION …)`.
-    fn query_begun_by(&mut self, first: &Expr, mark: Mark<'a>) -> Result<Option<Box<Query>>> {
-        let goes_on = self.is_any(&["UNION", "EXCEPT", "INTERSECT", "ORDER", "LIMIT"]);
-        if !matches!(first, Expr::Subquery(_)) || !goes_on {
+    fn reparse_as_query(&mut self, first: &Expr, mark: Mark<'a>) -> Result<Option<Box<Query>>> {
+        let continues = self.is_any(&["UNION", "EXCEPT", "INTERSECT", "ORDER", "LIMIT"]);
+        if !matches!(first, Expr::Subquery(_)) || !continues {
             return Ok(None);
         }
         self.reset(mark);
@@ -508,7 +508,7 @@ impl<'a> Parser<'a> {
         let mark = self.mark();
         self.bump();
         let first = self.expr()?;
-        if let Some(query) = self.query_begun_by(&first, mark)? {
+        if let Some(query) = self.reparse_as_query(&first, mark)? {
             return Ok(Expr::Subquery(query));
         }
         if !self.is(Tok::Comma) {

@@ -13,7 +13,7 @@ impl Binder<'_> {
         if let Some(with) = &delete.with {
             self.add_ctes(with, None)?;
         }
-        self.asked = match delete.targets.is_empty() {
+        self.target_privileges = match delete.targets.is_empty() {
             true => &[Privileges::DELETE],
             false => &[Privileges::SELECT, Privileges::DELETE],
         };
@@ -21,14 +21,14 @@ impl Binder<'_> {
         let mut targets = Vec::new();
         if let ([], [ast::TableRef::Table(only)]) = (&delete.targets[..], &delete.from[..]) {
             let table = only.alias.clone().unwrap_or_else(|| only.name.name.clone());
-            let target = self.deleted(&source.scans, &ast::ObjectName::bare(table.clone()))?;
+            let target = self.delete_target(&source.scans, &ast::ObjectName::bare(table.clone()))?;
             targets.push(target.ok_or(Error::NonUpdatableTable { table, statement: "DELETE" })?);
         }
         for name in &delete.targets {
             let unknown =
                 || Error::UnknownTable { table: name.name.clone(), clause: "MULTI DELETE".to_owned() };
             let is_read = source.chain.scope.has_table(name.schema.as_deref(), &name.name);
-            let target = match self.deleted(&source.scans, name)? {
+            let target = match self.delete_target(&source.scans, name)? {
                 None if is_read => {
                     return Err(Error::NonUpdatableTable { table: name.name.clone(), statement: "DELETE" });
                 }
@@ -39,7 +39,7 @@ impl Binder<'_> {
             }
             targets.push(target);
         }
-        self.note_changed(TableAction::Delete, &source.scans, &targets);
+        self.record_modified_views(TableAction::Delete, &source.scans, &targets);
         self.sort_and_limit(&mut source, &delete.order_by, delete.limit.as_ref())?;
         let (reader, targets) = self.reader(source, &targets, &[]);
         Ok(DeletePlan { reader, targets, ignore: delete.ignore })

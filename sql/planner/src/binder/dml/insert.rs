@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 use std::rc::Rc;
 
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 
-use crate::binder::scope::{Clause, Scope, ScopeChain, ScopeColumn, same};
+use crate::binder::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal};
 use crate::binder::{BindContext, Binder, ExprScope};
 use crate::plan::dml::{Assignment, InsertPlan, InsertSource, InsertTarget, InsertValue};
 use crate::plan::logical::LogicalPlan;
@@ -22,7 +22,7 @@ use rutile_parser::ast;
 /// Fails if the table does not exist, a privilege is missing, or the target is a view that is not insertable
 /// or whose check option needs a subquery.
 pub fn load_target(load: &ast::LoadData, ctx: BindContext<'_>) -> Result<InsertTarget> {
-    let refused = || Error::not_supported("LOAD DATA into a view that checks rows by a subquery");
+    let unsupported = || Error::not_supported("LOAD DATA into a view that checks rows by a subquery");
     let name = |target: &ast::LoadTarget| match target {
         ast::LoadTarget::Column(name) => Some(name.clone()),
         ast::LoadTarget::UserVar(_) => None,
@@ -30,16 +30,16 @@ pub fn load_target(load: &ast::LoadData, ctx: BindContext<'_>) -> Result<InsertT
     let listed: Vec<String> = load.columns.iter().filter_map(name).collect();
     let listed = (!load.columns.is_empty()).then_some(&listed[..]);
     let mut binder = Binder::new(ctx, 0);
-    let wanted = match load.on_conflict {
+    let required = match load.on_conflict {
         ast::LoadConflict::Replace => Privileges::INSERT.or(Privileges::DELETE),
         _ => Privileges::INSERT,
     };
-    let target = binder.insert_target(&load.table, listed, wanted, "LOAD")?;
+    let target = binder.insert_target(&load.table, listed, required, "LOAD")?;
     if !binder.subqueries.is_empty() {
-        return Err(refused());
+        return Err(unsupported());
     }
     let InsertTarget { db, table, name, columns, view } = target;
-    let view = view.map(|view| view.planned(&mut |_| Err(refused()))).transpose()?;
+    let view = view.map(|view| view.map_plans(&mut |_| Err(unsupported()))).transpose()?;
     Ok(InsertTarget { db, table, name, columns, view })
 }
 
@@ -48,30 +48,30 @@ const ROW_IDS_MAX: usize = 4096;
 
 impl Binder<'_> {
     pub(crate) fn bind_insert(&mut self, insert: &ast::Insert) -> Result<InsertPlan<LogicalPlan>> {
-        let mut wanted = Privileges::INSERT;
+        let mut required = Privileges::INSERT;
         if insert.replace {
-            wanted = wanted.or(Privileges::DELETE);
+            required = required.or(Privileges::DELETE);
         }
         if !insert.on_duplicate.is_empty() {
-            wanted = wanted.or(Privileges::UPDATE);
+            required = required.or(Privileges::UPDATE);
         }
         let listed = insert.has_columns.then_some(&insert.columns[..]);
-        let target = self.insert_target(&insert.table, listed, wanted, "INSERT")?;
+        let target = self.insert_target(&insert.table, listed, required, "INSERT")?;
         let columns = insert_columns(insert, &target)?;
         let source = match &insert.source {
             ast::InsertSource::Values(rows) => {
                 InsertSource::Values(self.bind_values_rows(rows, insert, &columns, &target)?)
             }
             ast::InsertSource::Query(query) => {
-                let named = read_on_duplicate(insert, query, &target);
+                let named = on_duplicate_source_columns(insert, query, &target);
                 let plan = match named.is_empty() {
                     true => self.bind_query(query, None)?,
-                    false => self.bind_query(&also_selecting(query, &named), None)?,
+                    false => self.bind_query(&with_extra_columns(query, &named), None)?,
                 };
                 if plan.schema().len() != columns.len() + named.len() {
                     return Err(Error::WrongValueCountOnRow { row: 1 });
                 }
-                columns.iter().try_for_each(|offset| refuse_value(&target.table, *offset))?;
+                columns.iter().try_for_each(|offset| reject_generated_value(&target.table, *offset))?;
                 InsertSource::Query(Box::new(plan))
             }
         };
@@ -99,10 +99,10 @@ impl Binder<'_> {
         &mut self,
         name: &ast::ObjectName,
         listed: Option<&[String]>,
-        wanted: Privileges,
+        required: Privileges,
         statement: &'static str,
     ) -> Result<InsertTarget<LogicalPlan>> {
-        let (db, table) = self.resolve_table(name, &[wanted])?;
+        let (db, table) = self.resolve_table(name, &[required])?;
         let access = self.access();
         if table.kind == TableKind::System {
             return Err(access.denied_database(&db));
@@ -134,8 +134,8 @@ impl Binder<'_> {
         scope.add_table(db, &target.name, named_columns(target, &target.name, 0))?;
         let chain = Rc::new(ScopeChain::new(scope, None));
         let mut names = ExprScope::new(&chain, Clause::FieldList);
-        names.once = true;
-        self.assigning = rows.iter().flatten().any(ast::Expr::assigns);
+        names.single_row = true;
+        self.assigning = rows.iter().flatten().any(ast::Expr::has_assignment);
         let ignored = self.ignored_columns(rows, columns, table);
         let mut bound = Vec::with_capacity(rows.len());
         for (i, row) in rows.iter().enumerate() {
@@ -151,7 +151,7 @@ impl Binder<'_> {
                     continue;
                 }
                 if !matches!(value, ast::Expr::Default(None)) {
-                    refuse_value(table, *offset)?;
+                    reject_generated_value(table, *offset)?;
                 }
                 values.push(match (value, &table.columns[*offset].default) {
                     (ast::Expr::Default(None), ColumnDefault::Expr(text)) => {
@@ -176,16 +176,16 @@ impl Binder<'_> {
         if eval.sql_mode.is_strict() {
             return Vec::new();
         }
-        let is_given = |place: usize| {
+        let is_given = |position: usize| {
             rows.iter()
-                .any(|row| row.get(place).is_some_and(|value| !matches!(value, ast::Expr::Default(None))))
+                .any(|row| row.get(position).is_some_and(|value| !matches!(value, ast::Expr::Default(None))))
         };
         let mut ignored = Vec::new();
-        for (place, offset) in columns.iter().enumerate() {
-            if let Err(error) = refuse_value(table, *offset)
-                && is_given(place)
+        for (position, offset) in columns.iter().enumerate() {
+            if let Err(error) = reject_generated_value(table, *offset)
+                && is_given(position)
             {
-                eval.warnings.push(Level::Warning, error.code(), error.to_string());
+                eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
                 ignored.push(*offset);
             }
         }
@@ -220,8 +220,8 @@ impl Binder<'_> {
             let mut new_row = named_columns(target, alias, width);
             for (column, _) in &mut new_row {
                 column.db.clear();
-                let place = columns.iter().position(|offset| width + offset == column.id);
-                if let Some(name) = place.and_then(|place| names.get(place)) {
+                let position = columns.iter().position(|offset| width + offset == column.id);
+                if let Some(name) = position.and_then(|position| names.get(position)) {
                     column.name.clone_from(name);
                 }
             }
@@ -235,8 +235,8 @@ impl Binder<'_> {
             let of_source = |column: &OutputColumn| ScopeColumn {
                 column: column.clone(),
                 visible: true,
-                merged_away: false,
-                place: 0,
+                coalesced: false,
+                position: 0,
             };
             scope.columns.extend(listed.chain(named).map(of_source));
         }
@@ -246,13 +246,13 @@ impl Binder<'_> {
         let mut assignments = Vec::with_capacity(insert.on_duplicate.len());
         for assignment in &insert.on_duplicate {
             let name = &assignment.column;
-            let of_table = name.table.as_ref().is_none_or(|alias| same(alias, &target.name));
+            let of_table = name.table.as_ref().is_none_or(|alias| names_equal(alias, &target.name));
             let column = target
                 .offset(&name.name)
                 .filter(|_| of_table)
                 .ok_or_else(|| Error::bad_field(name.to_string(), Clause::FieldList.name()))?;
             if !matches!(assignment.value, ast::Expr::Default(None)) {
-                refuse_value(table, column)?;
+                reject_generated_value(table, column)?;
             }
             let value = match (&assignment.value, &table.columns[column].default) {
                 (ast::Expr::Default(None), ColumnDefault::Expr(text)) => {
@@ -302,7 +302,7 @@ fn named_columns(target: &InsertTarget<LogicalPlan>, alias: &str, first: usize) 
 }
 
 /// Fails if the column is generated, as generated columns accept only DEFAULT.
-pub(crate) fn refuse_value(table: &TableInfo, offset: usize) -> Result<()> {
+pub(crate) fn reject_generated_value(table: &TableInfo, offset: usize) -> Result<()> {
     let column = &table.columns[offset];
     match column.generated {
         Some(_) => Err(Error::ValueForGenerated { column: column.name.clone(), table: table.name.clone() }),
@@ -312,7 +312,7 @@ pub(crate) fn refuse_value(table: &TableInfo, offset: usize) -> Result<()> {
 
 /// Returns the columns of the source query's tables that ON DUPLICATE KEY UPDATE references. There are none
 /// if the query uses GROUP BY, DISTINCT or a set operation.
-fn read_on_duplicate(
+fn on_duplicate_source_columns(
     insert: &ast::Insert,
     query: &ast::Query,
     target: &InsertTarget<LogicalPlan>,
@@ -325,10 +325,10 @@ fn read_on_duplicate(
         select
             .items
             .iter()
-            .any(|item| matches!(item, ast::SelectItem::Expr { title, .. } if same(title, name)))
+            .any(|item| matches!(item, ast::SelectItem::Expr { title, .. } if names_equal(title, name)))
     };
     let of_source = |name: &&ast::ColumnName| match &name.table {
-        Some(alias) => !same(alias, &target.name),
+        Some(alias) => !names_equal(alias, &target.name),
         None => target.offset(&name.name).is_none() && !is_title(&name.name),
     };
     let mut named: Vec<ast::ColumnName> = Vec::new();
@@ -343,7 +343,7 @@ fn read_on_duplicate(
 }
 
 /// Returns `query` with the columns in `named` appended to its select list.
-fn also_selecting(query: &ast::Query, named: &[ast::ColumnName]) -> ast::Query {
+fn with_extra_columns(query: &ast::Query, named: &[ast::ColumnName]) -> ast::Query {
     let mut query = query.clone();
     if let ast::SetExpr::Select(select) = &mut query.body {
         let item = |name: &ast::ColumnName| ast::SelectItem::Expr {
@@ -358,7 +358,7 @@ fn also_selecting(query: &ast::Query, named: &[ast::ColumnName]) -> ast::Query {
 
 fn insert_columns(insert: &ast::Insert, target: &InsertTarget<LogicalPlan>) -> Result<Vec<usize>> {
     if !insert.has_columns {
-        return Ok(target.listed().collect());
+        return Ok(target.default_columns().collect());
     }
     let mut columns: Vec<usize> = Vec::with_capacity(insert.columns.len());
     for name in &insert.columns {

@@ -4,14 +4,14 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::binder::query::from::From;
+use crate::binder::query::from::BoundFrom;
 use crate::binder::query::limited;
 use crate::binder::query::locking::for_each_scan;
 use crate::binder::scope::{Clause, ScopeChain};
-use crate::binder::{Binder, ExprScope, Purpose, column_expr};
+use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr};
 use crate::plan::TableAction;
 use crate::plan::dml::{Assignment, DmlTarget, InsertValue, UpdatePlan};
-use crate::plan::logical::{LockClause, LockWait, LogicalPlan, Scan, SortKey};
+use crate::plan::logical::{LockClause, LockWaitPolicy, LogicalPlan, LogicalScan, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use rutile_catalog::model::ColumnDefault;
 use rutile_catalog::privilege::Privileges;
@@ -19,11 +19,11 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
 /// The rows that a DML statement modifies, before their columns are arranged by target.
-pub(crate) struct Source {
+pub(crate) struct DmlSource {
     pub plan: LogicalPlan,
     pub chain: Rc<ScopeChain>,
     /// The scans of the FROM clause.
-    pub scans: Vec<Scan>,
+    pub scans: Vec<LogicalScan>,
 }
 
 impl Binder<'_> {
@@ -41,7 +41,7 @@ impl Binder<'_> {
         if let Some(with) = &update.with {
             self.add_ctes(with, None)?;
         }
-        self.asked = match update.from.as_slice() {
+        self.target_privileges = match update.from.as_slice() {
             [ast::TableRef::Table(_)] => &[Privileges::UPDATE],
             _ => &[Privileges::SELECT, Privileges::UPDATE],
         };
@@ -50,26 +50,27 @@ impl Binder<'_> {
         let mut assignments = Vec::with_capacity(update.assignments.len());
         let chain = Rc::clone(&source.chain);
         let mut names = ExprScope::new(&chain, Clause::FieldList);
-        self.assigning = update.assignments.iter().any(|assignment| assignment.value.assigns());
+        self.assigning = update.assignments.iter().any(|assignment| assignment.value.has_assignment());
         for assignment in &update.assignments {
             let column = chain.scope.find(&assignment.column, Clause::FieldList)?;
             let column = column
                 .ok_or_else(|| Error::bad_field(assignment.column.to_string(), Clause::FieldList.name()))?;
-            let (scan, offset) = owner(&source.scans, column.id).ok_or_else(|| self.not_updatable(column))?;
-            let target = targets.iter().position(|known| *known == scan).unwrap_or_else(|| {
+            let (scan, offset) =
+                find_source_column(&source.scans, column.id).ok_or_else(|| self.not_updatable(column))?;
+            let target = targets.iter().position(|existing| *existing == scan).unwrap_or_else(|| {
                 targets.push(scan);
                 targets.len() - 1
             });
             let info = &source.scans[scan];
             if !matches!(assignment.value, ast::Expr::Default(None)) {
-                super::insert::refuse_value(&info.table, offset)?;
+                super::insert::reject_generated_value(&info.table, offset)?;
             }
             let value = match (&assignment.value, &info.table.columns[offset].default) {
                 (ast::Expr::Default(None), ColumnDefault::Expr(text)) => {
                     let columns = info.schema.columns.iter();
-                    let public = columns
-                        .zip(&info.offsets)
-                        .filter(|(_, at)| info.table.columns.get(**at).is_some_and(|c| c.state.is_public()));
+                    let public = columns.zip(&info.offsets).filter(|(_, column_offset)| {
+                        info.table.columns.get(**column_offset).is_some_and(|c| c.state.is_public())
+                    });
                     let row: Vec<_> = public.map(|(column, _)| column.clone()).collect();
                     InsertValue::Expr(self.bind_default(text, row)?)
                 }
@@ -79,7 +80,7 @@ impl Binder<'_> {
         }
         check_updated_twice(&source.scans, &targets, &assignments)?;
         let checks = self.view_checks(&source.scans, &targets)?;
-        self.note_changed(TableAction::Update, &source.scans, &targets);
+        self.record_modified_views(TableAction::Update, &source.scans, &targets);
         for apply in std::mem::take(&mut names.applies) {
             source.plan = self.apply(source.plan, apply)?;
         }
@@ -100,14 +101,14 @@ impl Binder<'_> {
         &mut self,
         from: &[ast::TableRef],
         condition: Option<&ast::Expr>,
-    ) -> Result<Source> {
-        self.purpose = Purpose::Change;
+    ) -> Result<DmlSource> {
+        self.purpose = ScanPurpose::Modify;
         let bound = self.bind_from(from, None);
-        self.purpose = Purpose::Read;
-        let From { mut plan, scope } = bound?;
+        self.purpose = ScanPurpose::Read;
+        let BoundFrom { mut plan, scope } = bound?;
         let mut scans = Vec::new();
-        for_each_scan(&mut plan, &self.changes.keys, &mut |scan, _| {
-            scan.lock = Some(LockClause { exclusive: true, wait: LockWait::Default });
+        for_each_scan(&mut plan, &self.view_targets.keys, &mut |scan, _| {
+            scan.lock = Some(LockClause { exclusive: true, wait: LockWaitPolicy::Default });
             scan.current = true;
             scans.push(scan.clone());
         });
@@ -115,12 +116,12 @@ impl Binder<'_> {
         if let Some(condition) = condition {
             plan = self.bind_where(plan, condition, &chain)?;
         }
-        Ok(Source { plan, chain, scans })
+        Ok(DmlSource { plan, chain, scans })
     }
 
     pub(crate) fn sort_and_limit(
         &mut self,
-        source: &mut Source,
+        source: &mut DmlSource,
         order_by: &[ast::OrderItem],
         limit: Option<&ast::Limit>,
     ) -> Result<()> {
@@ -144,7 +145,7 @@ impl Binder<'_> {
     /// assignments use.
     pub(crate) fn reader(
         &mut self,
-        source: Source,
+        source: DmlSource,
         targets: &[usize],
         used: &[ColumnId],
     ) -> (LogicalPlan, Vec<DmlTarget>) {
@@ -160,8 +161,9 @@ impl Binder<'_> {
         }
         let all = source.plan.schema();
         for &id in used {
-            if let Some(place) = all.position(id).filter(|_| !columns.iter().any(|column| column.id == id)) {
-                columns.push(all.columns[place].clone());
+            if let Some(position) = all.position(id).filter(|_| !columns.iter().any(|column| column.id == id))
+            {
+                columns.push(all.columns[position].clone());
             }
         }
         let exprs = columns.iter().map(column_expr).collect();
@@ -173,7 +175,7 @@ impl Binder<'_> {
 
 /// Rejects changes to the primary key or partitioning columns of a table that is updated under two aliases,
 /// because one update would move the row that the other refers to.
-fn check_updated_twice(scans: &[Scan], targets: &[usize], assignments: &[Assignment]) -> Result<()> {
+fn check_updated_twice(scans: &[LogicalScan], targets: &[usize], assignments: &[Assignment]) -> Result<()> {
     let moves = |target: usize| {
         let table = &scans[targets[target]].table;
         let key = table.primary().into_iter().flat_map(|primary| &primary.columns);
@@ -196,6 +198,6 @@ fn check_updated_twice(scans: &[Scan], targets: &[usize], assignments: &[Assignm
 }
 
 /// Returns the index of the scan that produces a column, and the column's offset in its table.
-pub(crate) fn owner(scans: &[Scan], id: ColumnId) -> Option<(usize, usize)> {
+pub(crate) fn find_source_column(scans: &[LogicalScan], id: ColumnId) -> Option<(usize, usize)> {
     scans.iter().enumerate().find_map(|(i, scan)| Some((i, scan.offsets[scan.schema.position(id)?])))
 }

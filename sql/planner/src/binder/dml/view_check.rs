@@ -3,30 +3,30 @@
 use rutile_expr::Expr;
 
 use crate::binder::query::subquery::PendingApply;
-use crate::binder::{Binder, Purpose};
+use crate::binder::{Binder, ScanPurpose};
 use crate::plan::dml::{RowCheck, RowSubquery, ViewCheck};
 use crate::plan::exprs::{bind_outer, free_columns};
-use crate::plan::logical::{LogicalPlan, Scan};
+use crate::plan::logical::{LogicalPlan, LogicalScan};
 use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
 
 /// A view's condition, with its correlated subqueries.
 #[derive(Debug, Clone)]
-pub(crate) struct Condition {
+pub(crate) struct ViewCondition {
     expr: Expr,
     applies: Vec<PendingApply>,
 }
 
 impl Binder<'_> {
     /// Records conditions of the view being bound, if its rows may be modified.
-    pub(crate) fn note_conditions(&mut self, conditions: &[Expr], applies: &[PendingApply]) {
-        if self.purpose != Purpose::Change || self.views.is_empty() {
+    pub(crate) fn record_view_conditions(&mut self, conditions: &[Expr], applies: &[PendingApply]) {
+        if self.purpose != ScanPurpose::Modify || self.views.is_empty() {
             return;
         }
         for expr in conditions {
             let read = expr.columns();
             let applies = applies.iter().filter(|apply| read.contains(&apply.output.id)).cloned().collect();
-            self.changes.conditions.push(Condition { expr: expr.clone(), applies });
+            self.view_targets.conditions.push(ViewCondition { expr: expr.clone(), applies });
         }
     }
 
@@ -34,14 +34,14 @@ impl Binder<'_> {
     /// through a view.
     pub(crate) fn view_checks(
         &mut self,
-        scans: &[Scan],
+        scans: &[LogicalScan],
         targets: &[usize],
     ) -> Result<Vec<ViewCheck<LogicalPlan>>> {
         let mut checks = Vec::new();
-        let views = std::mem::take(&mut self.changes.views);
+        let views = std::mem::take(&mut self.view_targets.views);
         for view in &views {
-            let is_behind = |target: &usize| view.is_made_of(&scans[*target]);
-            let own: Vec<usize> = (0..targets.len()).filter(|place| is_behind(&targets[*place])).collect();
+            let is_base_table = |target: &usize| view.has_base_scan(&scans[*target]);
+            let own: Vec<usize> = (0..targets.len()).filter(|i| is_base_table(&targets[*i])).collect();
             if own.len() > 1 {
                 return Err(Error::JoinViewChangesSeveral { view: view.name.clone() });
             }
@@ -53,7 +53,7 @@ impl Binder<'_> {
                 checks.push(ViewCheck { view: view.name.clone(), check, targets: own.clone() });
             }
         }
-        self.changes.views = views;
+        self.view_targets.views = views;
         Ok(checks)
     }
 
@@ -61,28 +61,32 @@ impl Binder<'_> {
     /// evaluates to NULL.
     pub(crate) fn check_of_new_row(
         &mut self,
-        condition: &Condition,
-        scan: &Scan,
-        scans: &[Scan],
+        condition: &ViewCondition,
+        scan: &LogicalScan,
+        scans: &[LogicalScan],
     ) -> Result<RowCheck<LogicalPlan>> {
         let check = self.row_check(condition, scans)?;
         if !check.columns().iter().all(|id| scan.schema.contains(*id)) {
             return Ok(RowCheck { condition: Expr::null(), subqueries: Vec::new() });
         }
-        let offset = |id| scan.schema.position(id).map_or(id, |place| scan.offsets[place]);
-        check.planned(&offset, &mut Ok)
+        let offset = |id| scan.schema.position(id).map_or(id, |position| scan.offsets[position]);
+        check.map_plans(&offset, &mut Ok)
     }
 
     /// Builds a check over the columns of `scans`. Correlated columns are passed to its subqueries as
     /// parameters.
-    fn row_check(&mut self, condition: &Condition, scans: &[Scan]) -> Result<RowCheck<LogicalPlan>> {
+    fn row_check(
+        &mut self,
+        condition: &ViewCondition,
+        scans: &[LogicalScan],
+    ) -> Result<RowCheck<LogicalPlan>> {
         let mut expr = condition.expr.clone();
         let mut subqueries = Vec::with_capacity(condition.applies.len());
         for PendingApply { plan, kind, output } in &condition.applies {
             let mut plan = plan.clone();
             let slot = self.new_slot();
-            let outside: Vec<ColumnId> = free_columns(&plan).iter().flat_map(Expr::columns).collect();
-            let bindings: Vec<_> = outside.into_iter().map(|id| (id, self.new_slot())).collect();
+            let correlated: Vec<ColumnId> = free_columns(&plan).iter().flat_map(Expr::columns).collect();
+            let bindings: Vec<_> = correlated.into_iter().map(|id| (id, self.new_slot())).collect();
             bind_outer(&mut plan, &bindings);
             expr = expr.transform(&mut |part| match part {
                 Expr::Column { index, field_type, .. } if index == output.id => {

@@ -23,7 +23,8 @@ impl Binder<'_> {
             E::Assign { var, value } => {
                 self.cacheable = false;
                 let value = self.bind_expr(value, names)?;
-                self.assigned.insert(var.to_lowercase(), value.field_type().clone().with_not_null(false));
+                self.assigned_types
+                    .insert(var.to_lowercase(), value.field_type().clone().with_not_null(false));
                 let var = Expr::string(var, Collation::DEFAULT);
                 self.call("setvar", vec![var, value])
             }
@@ -111,8 +112,8 @@ impl Binder<'_> {
             }
             E::Function(function) => {
                 let bound = self.bind_function(function, names)?;
-                if let Some(meanings) = &mut self.meanings {
-                    meanings.note_digits(function, bound.field_type().decimals);
+                if let Some(resolved) = &mut self.resolved_names {
+                    resolved.record_fsp(function, bound.field_type().decimals);
                 }
                 Ok(bound)
             }
@@ -120,9 +121,9 @@ impl Binder<'_> {
                 let value = self.bind_expr(expr, names)?;
                 self.call("extract", vec![unit_expr(*unit), value])
             }
-            E::Trim { side, what, from } => {
+            E::Trim { side, remove: what, from } => {
                 let value = self.bind_expr(from, names)?;
-                let what = match what {
+                let remove = match what {
                     Some(what) => self.bind_expr(what, names)?,
                     None => Expr::string(" ", self.ctx.statement.eval.connection_collation),
                 };
@@ -131,7 +132,7 @@ impl Binder<'_> {
                     ast::TrimSide::Leading => "LEADING",
                     ast::TrimSide::Trailing => "TRAILING",
                 };
-                self.call("trim", vec![value, what, Expr::string(side, Collation::Utf8mb4Bin)])
+                self.call("trim", vec![value, remove, Expr::string(side, Collation::Utf8mb4Bin)])
             }
             E::Char { args, charset } => {
                 let args = args.iter().map(|arg| self.bind_expr(arg, names)).collect::<Result<_>>()?;
@@ -154,7 +155,7 @@ impl Binder<'_> {
     }
 
     /// Binds a condition other than an IN subquery. Any value except 0 and NULL is true.
-    pub(super) fn bind_truth(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
+    pub(super) fn bind_predicate(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         let bound = self.bind_expr(expr, names)?;
         // As in MySQL, `IS NULL` on a NOT NULL date column matches zero dates, for ODBC compatibility.
         if let (ast::Expr::IsNull { negated: false, .. }, [column @ Expr::Column { field_type, .. }]) =
@@ -335,7 +336,10 @@ impl Binder<'_> {
         for (when, then) in whens {
             let mut condition = self.bind_expr(when, names)?;
             if let Some(operand) = &operand {
-                let sides = vec![self.beside(operand, &condition), self.beside(&condition, operand)];
+                let sides = vec![
+                    self.coerce_case_operand(operand, &condition),
+                    self.coerce_case_operand(&condition, operand),
+                ];
                 condition = self.call("=", sides)?;
             }
             bound.push((condition, self.bind_expr(then, names)?));
@@ -346,7 +350,7 @@ impl Binder<'_> {
 
     /// Coerces an operand of `CASE value WHEN other`. A JSON value is compared as a number if `other` is
     /// numeric, and as text otherwise.
-    fn beside(&self, value: &Expr, other: &Expr) -> Expr {
+    fn coerce_case_operand(&self, value: &Expr, other: &Expr) -> Expr {
         match value.field_type().tp == MysqlType::Json {
             false => value.clone(),
             true if other.field_type().is_numeric() => registry::to_double(value.clone()),
@@ -399,7 +403,9 @@ impl Binder<'_> {
                 return Ok(value);
             }
             "name_const" if args.len() == 2 => {
-                let [name, value] = &function.args[..] else { return Err(Error::internal("NAME_CONST expects two arguments")) };
+                let [name, value] = &function.args[..] else {
+                    return Err(Error::internal("NAME_CONST expects two arguments"));
+                };
                 if matches!(name, ast::Expr::Literal(ast::Literal::Null)) {
                     return Err(Error::ReservedSyntax);
                 }
@@ -424,9 +430,9 @@ impl Binder<'_> {
     }
 
     fn bind_default_of(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
-        self.note_column(name, names);
+        self.record_column(name, names);
         let column = names.chain.resolve(name, names.clause)?;
-        if let Some(info) = self.own_columns.get(column.id) {
+        if let Some(info) = self.definition_columns.get(column.id) {
             return self.default_constant(info);
         }
         let name = ast::ObjectName { schema: Some(column.db.clone()), name: column.org_table.clone() };
@@ -452,10 +458,10 @@ impl Binder<'_> {
 /// Splits a conjunction into its conjuncts.
 pub(super) fn conjuncts(expr: &ast::Expr) -> Vec<&ast::Expr> {
     let mut parts = Vec::new();
-    let mut open = vec![expr];
-    while let Some(expr) = open.pop() {
+    let mut stack = vec![expr];
+    while let Some(expr) = stack.pop() {
         match expr {
-            ast::Expr::Binary { op: BinaryOp::And, left, right } => open.extend([&**right, &**left]),
+            ast::Expr::Binary { op: BinaryOp::And, left, right } => stack.extend([&**right, &**left]),
             part => parts.push(part),
         }
     }
@@ -463,7 +469,7 @@ pub(super) fn conjuncts(expr: &ast::Expr) -> Vec<&ast::Expr> {
 }
 
 /// Formats the first six bytes in hexadecimal for an error message.
-fn shown_bytes(value: &[u8]) -> String {
+fn hex_prefix(value: &[u8]) -> String {
     value.iter().take(6).map(|byte| format!("{byte:02X}")).collect()
 }
 

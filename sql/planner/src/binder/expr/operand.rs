@@ -4,9 +4,9 @@ use rutile_expr::Expr;
 use rutile_expr::convert;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
-use super::shown_bytes;
-use crate::binder::query::select::Item;
-use crate::binder::scope::{Clause, same};
+use super::hex_prefix;
+use crate::binder::query::select::BoundItem;
+use crate::binder::scope::{Clause, names_equal};
 use crate::binder::{Binder, ExprScope, column_expr};
 use crate::context::VariableScope;
 use crate::plan::schema::ColumnId;
@@ -25,7 +25,8 @@ impl Binder<'_> {
             },
             L::Decimal(text) | L::Float(text) => Expr::number(text)?,
             L::Str { value, charset: None } => {
-                let collation = self.literals.unwrap_or(self.ctx.statement.eval.connection_collation);
+                let collation =
+                    self.literal_collation.unwrap_or(self.ctx.statement.eval.connection_collation);
                 match String::from_utf8(value.clone()) {
                     Ok(text) => Expr::string(&convert::convert_charset(text, collation), collation),
                     Err(error) => Expr::binary(error.into_bytes()),
@@ -35,13 +36,13 @@ impl Binder<'_> {
                 // Recover the bytes that the client sent.
                 let client = self.ctx.statement.eval.client_charset;
                 match std::str::from_utf8(value) {
-                    Ok(text) => self.introduced(&client.encode(text), charset)?,
-                    Err(_) => self.introduced(value, charset)?,
+                    Ok(text) => self.bind_introduced_string(&client.encode(text), charset)?,
+                    Err(_) => self.bind_introduced_string(value, charset)?,
                 }
             }
             L::Hex { value, charset } | L::Bit { value, charset } => match charset {
                 None => Expr::bytes(value.clone()),
-                Some(charset) => self.introduced(value, charset)?,
+                Some(charset) => self.bind_introduced_string(value, charset)?,
             },
             L::Temporal { kind, value } => {
                 let kind = match kind {
@@ -56,7 +57,7 @@ impl Binder<'_> {
     }
 
     /// Binds `_charset'…'`, interpreting the bytes as text in that character set.
-    fn introduced(&self, value: &[u8], charset: &str) -> Result<Expr> {
+    fn bind_introduced_string(&self, value: &[u8], charset: &str) -> Result<Expr> {
         let charset = rutile_expr::types::Charset::from_name(charset)?;
         let collation = charset.default_collation();
         if collation == Collation::Binary {
@@ -64,7 +65,7 @@ impl Binder<'_> {
         }
         let text = charset.decode(value).ok_or_else(|| Error::InvalidCharacterString {
             charset: charset.name().to_owned(),
-            text: shown_bytes(value),
+            text: hex_prefix(value),
         })?;
         Ok(Expr::string(&text, collation))
     }
@@ -79,7 +80,7 @@ impl Binder<'_> {
     }
 
     pub(super) fn bind_user_var(&mut self, name: &str) -> Result<Expr> {
-        if let Some(field) = self.fields.get(&name.to_lowercase()) {
+        if let Some(field) = self.load_variables.get(&name.to_lowercase()) {
             return Ok(column_expr(field));
         }
         self.cacheable = false;
@@ -87,7 +88,7 @@ impl Binder<'_> {
         if !self.assigning {
             return self.call("getvar", args);
         }
-        if let Some(ty) = self.assigned.get(&name.to_lowercase()) {
+        if let Some(ty) = self.assigned_types.get(&name.to_lowercase()) {
             args.push(Expr::literal(Datum::Null, ty.clone()));
         }
         self.call("getvar_now", args)
@@ -109,12 +110,13 @@ impl Binder<'_> {
     }
 
     pub(super) fn bind_column(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
-        self.note_column(name, names);
+        self.record_column(name, names);
         match self.bind_own_column(name, names) {
             Err(error @ Error::BadField { .. }) if name.table.is_none() => {
                 let item = names.chain.outer_item(&name.name)?.ok_or(error)?;
                 // A window result that comes through a derived table is an ordinary column.
-                let computed = |id: &ColumnId| self.windowed.contains(id) && !names.chain.has_column(*id);
+                let computed =
+                    |id: &ColumnId| self.window_columns.contains(id) && !names.chain.has_column(*id);
                 match item.columns().iter().any(computed) {
                     true => Err(Error::MisplacedWindowAlias { name: name.name.clone() }),
                     false => Ok(item),
@@ -134,7 +136,7 @@ impl Binder<'_> {
                 // HAVING may aggregate a select list item that is computed from the grouping columns.
                 let may_be_item = !names.in_aggregate || names.clause == Clause::Having;
                 let alias = match name.table.is_none() && may_be_item {
-                    true => titled(names.items, name, names.clause)?,
+                    true => find_item_by_title(names.items, name, names.clause)?,
                     false => None,
                 };
                 let is_call = |id: &usize| {
@@ -161,7 +163,7 @@ fn bind_having_column(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Resu
         return Ok(column_expr(column));
     }
     if name.table.is_none()
-        && let Some(item) = titled(names.items, name, Clause::Having)?
+        && let Some(item) = find_item_by_title(names.items, name, Clause::Having)?
     {
         let computes = |id: &ColumnId| names.aggregates.as_ref().is_some_and(|a| a.windows.computes(*id));
         if item.expr.columns().iter().any(computes) {
@@ -184,7 +186,11 @@ fn bind_having_column(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Resu
 }
 
 /// Finds a select list item by alias or title. The title may be the text of an expression.
-fn titled<'i>(items: &'i [Item], name: &ast::ColumnName, clause: Clause) -> Result<Option<&'i Item>> {
+fn find_item_by_title<'i>(
+    items: &'i [BoundItem],
+    name: &ast::ColumnName,
+    clause: Clause,
+) -> Result<Option<&'i BoundItem>> {
     let by_alias = crate::binder::query::select::find_item(items, name, clause)?;
-    Ok(by_alias.or_else(|| items.iter().find(|item| same(&item.title, &name.name))))
+    Ok(by_alias.or_else(|| items.iter().find(|item| names_equal(&item.title, &name.name))))
 }

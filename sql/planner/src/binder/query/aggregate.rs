@@ -5,12 +5,12 @@ use std::rc::Rc;
 
 use rutile_expr::Expr;
 
-use super::rollup::Groupings;
+use super::rollup::GroupingCall;
 use super::window::Windows;
 use crate::binder::scope::Scope;
 use crate::binder::{Binder, ExprScope};
 use crate::plan::exprs::same_expr;
-use crate::plan::logical::{AggregateCall, CteRows, JoinKind, LogicalPlan, SortKey};
+use crate::plan::logical::{BoundAggregateCall, CteRows, JoinKind, LogicalPlan, SortKey};
 use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -18,13 +18,13 @@ use rutile_parser::ast;
 /// Aggregate and window calls collected while binding the clauses of a query block.
 #[derive(Debug, Default)]
 pub(crate) struct Aggregates {
-    pub calls: Vec<AggregateCall>,
+    pub calls: Vec<BoundAggregateCall>,
     pub windows: Windows,
     /// Columns inside ANY_VALUE, which are exempt from the ONLY_FULL_GROUP_BY check.
     pub any_value: HashSet<ColumnId>,
     /// Results of subqueries inside aggregate arguments; they are computed before grouping.
-    pub applied_inside: Vec<ColumnId>,
-    pub groupings: Vec<Groupings>,
+    pub argument_subqueries: Vec<ColumnId>,
+    pub groupings: Vec<GroupingCall>,
     pub group_ids: Vec<ColumnId>,
     pub is_grouped: bool,
     /// The name scope of the FROM clause.
@@ -36,7 +36,7 @@ pub(crate) struct Aggregates {
 #[derive(Debug)]
 pub(crate) struct TableKeys {
     pub keys: Vec<Vec<ColumnId>>,
-    pub all: Vec<ColumnId>,
+    pub columns: Vec<ColumnId>,
 }
 
 /// Returns whether `name` is an aggregate function.
@@ -72,7 +72,7 @@ impl Binder<'_> {
         function: &ast::Function,
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
-        if names.in_aggregate || !(names.aggregates.is_some() || names.chain.is_within_groups()) {
+        if names.in_aggregate || !(names.aggregates.is_some() || names.chain.outer_allows_aggregates()) {
             return Err(Error::InvalidGroupFunction);
         }
         let applies_before = names.applies.len();
@@ -85,7 +85,7 @@ impl Binder<'_> {
         let keys = call.order_by.iter().map(|key| &key.expr);
         let columns: Vec<ColumnId> = call.args.iter().chain(keys).flat_map(Expr::columns).collect();
         if inside.is_empty()
-            && let Some(outer) = names.chain.home_of(&columns, names.aggregates.is_some())
+            && let Some(outer) = names.chain.aggregation_scope(&columns, names.aggregates.is_some())
             && let Some(calls) = &mut *outer.aggregates.borrow_mut()
         {
             let expr = crate::binder::column_expr(&call.output);
@@ -93,7 +93,7 @@ impl Binder<'_> {
             return Ok(expr);
         }
         let Some(aggregates) = &mut names.aggregates else { return Err(Error::InvalidGroupFunction) };
-        aggregates.applied_inside.extend(inside);
+        aggregates.argument_subqueries.extend(inside);
         if let Some(same) = aggregates.calls.iter().find(|other| is_same_call(other, &call)) {
             return Ok(crate::binder::column_expr(&same.output));
         }
@@ -102,7 +102,11 @@ impl Binder<'_> {
         Ok(expr)
     }
 
-    fn bind_call(&mut self, function: &ast::Function, names: &mut ExprScope<'_>) -> Result<AggregateCall> {
+    fn bind_call(
+        &mut self,
+        function: &ast::Function,
+        names: &mut ExprScope<'_>,
+    ) -> Result<BoundAggregateCall> {
         let name = canonical_name(&function.name.to_ascii_lowercase()).to_owned();
         let mut args = Vec::with_capacity(function.args.len());
         for arg in &function.args {
@@ -129,7 +133,7 @@ impl Binder<'_> {
             separator: separator.clone(),
         })?;
         let output = self.output("", ty);
-        Ok(AggregateCall { name, args, distinct, order_by, separator, output })
+        Ok(BoundAggregateCall { name, args, distinct, order_by, separator, output })
     }
 
     /// Collects functional dependencies `column = f(sources)` from equalities that hold for every row of the
@@ -141,14 +145,14 @@ impl Binder<'_> {
                 self.collect_equalities(input, found);
             }
             LogicalPlan::Join(join) => {
-                let (certain, optional) = match join.kind {
+                let (preserved, nullable) = match join.kind {
                     JoinKind::Right => (&join.right, Some(&join.left)),
                     JoinKind::Left => (&join.left, Some(&join.right)),
                     _ => (&join.left, None),
                 };
-                self.collect_equalities(certain, found);
-                match optional {
-                    Some(optional) => self.collect_optional(certain, optional, &join.filter, found),
+                self.collect_equalities(preserved, found);
+                match nullable {
+                    Some(nullable) => self.collect_nullable_side(preserved, nullable, &join.filter, found),
                     None if matches!(join.kind, JoinKind::Inner | JoinKind::Semi) => {
                         join.filter.iter().for_each(|predicate| equality(predicate, found));
                         if join.kind == JoinKind::Inner {
@@ -180,7 +184,7 @@ impl Binder<'_> {
             LogicalPlan::Apply(apply) => self.collect_equalities(&apply.outer, found),
             // The first reference uses the column ids of the CTE's own plan.
             LogicalPlan::CteRead(read) => {
-                let CteRows::All(cte) = read.rows_of else { return };
+                let CteRows::All(cte) = read.source else { return };
                 let inside = &self.bound_ctes[cte].plan;
                 if read.schema.ids().eq(inside.schema().ids()) {
                     self.collect_equalities(inside, found);
@@ -197,10 +201,10 @@ impl Binder<'_> {
 
     /// Collects dependencies from the nullable side of an outer join. They hold only among rows that all
     /// match or all do not, so the preserved side's join columns are added to their sources.
-    fn collect_optional(
+    fn collect_nullable_side(
         &self,
-        certain: &LogicalPlan,
-        optional: &LogicalPlan,
+        preserved: &LogicalPlan,
+        nullable: &LogicalPlan,
         filter: &[Expr],
         found: &mut Vec<(ColumnId, Vec<ColumnId>)>,
     ) {
@@ -208,12 +212,12 @@ impl Binder<'_> {
             return;
         }
         let mut inside = Vec::new();
-        self.collect_equalities(optional, &mut inside);
+        self.collect_equalities(nullable, &mut inside);
         filter.iter().for_each(|predicate| equality(predicate, &mut inside));
-        inside.retain(|(column, _)| optional.schema().contains(*column));
-        let decisive: Vec<ColumnId> = filter.iter().flat_map(Expr::columns).collect();
+        inside.retain(|(column, _)| nullable.schema().contains(*column));
+        let join_columns: Vec<ColumnId> = filter.iter().flat_map(Expr::columns).collect();
         for (column, mut sources) in inside {
-            sources.extend(decisive.iter().filter(|id| certain.schema().contains(**id)));
+            sources.extend(join_columns.iter().filter(|id| preserved.schema().contains(**id)));
             found.push((column, sources));
         }
     }
@@ -236,7 +240,7 @@ impl Binder<'_> {
             }
             for table in &self.keys {
                 if table.keys.iter().any(|key| key.iter().all(|id| determined.contains(id))) {
-                    determined.extend(&table.all);
+                    determined.extend(&table.columns);
                 }
             }
             if determined.len() == before {
@@ -254,7 +258,7 @@ fn canonical_name(name: &str) -> &str {
     }
 }
 
-fn is_same_call(a: &AggregateCall, b: &AggregateCall) -> bool {
+fn is_same_call(a: &BoundAggregateCall, b: &BoundAggregateCall) -> bool {
     a.name == b.name
         && a.distinct == b.distinct
         && a.separator == b.separator

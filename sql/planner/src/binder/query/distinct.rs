@@ -5,14 +5,14 @@ use rutile_expr::{Expr, SqlMode};
 use crate::binder::{Binder, column_expr};
 use crate::plan::ApplyKind;
 use crate::plan::exprs::free_columns;
-use crate::plan::logical::{Aggregate, AggregateCall, LogicalPlan, SortKey};
+use crate::plan::logical::{BoundAggregateCall, LogicalAggregate, LogicalPlan, SortKey};
 use crate::plan::schema::{OutputColumn, Schema};
 use rutile_error::{Error, Result};
 
 impl Binder<'_> {
     /// Tries to rewrite a sort key in terms of the select list and returns whether that succeeded. Otherwise
     /// the key comes from an arbitrary row among the duplicates, which ONLY_FULL_GROUP_BY rejects.
-    pub(crate) fn orders_distinct(
+    pub(crate) fn rewrite_distinct_sort_key(
         &self,
         key: &mut SortKey,
         number: usize,
@@ -21,19 +21,19 @@ impl Binder<'_> {
         outputs: &[OutputColumn],
     ) -> Result<bool> {
         let strict = self.ctx.statement.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY);
-        if strict && sees_aggregate(&key.expr, plan) {
+        if strict && references_aggregate(&key.expr, plan) {
             return Err(Error::DistinctOrderByAggregate { number });
         }
-        let mut made = key.expr.clone();
-        crate::plan::exprs::replace(&mut made, exprs, &outputs[..exprs.len()]);
-        let is_shown = |id: &usize| outputs[..exprs.len()].iter().any(|column| column.id == *id);
-        if made.columns().iter().all(is_shown) {
-            key.expr = made;
+        let mut rewritten = key.expr.clone();
+        crate::plan::exprs::replace(&mut rewritten, exprs, &outputs[..exprs.len()]);
+        let is_selected = |id: &usize| outputs[..exprs.len()].iter().any(|column| column.id == *id);
+        if rewritten.columns().iter().all(is_selected) {
+            key.expr = rewritten;
             return Ok(true);
         }
         // Duplicate rows yield the same subquery result if all of its correlated columns are selected.
-        let is_hidden = |id: &usize| !is_shown(id);
-        if strict && sources(made.columns(), plan).iter().any(is_hidden) {
+        let is_hidden = |id: &usize| !is_selected(id);
+        if strict && sources(rewritten.columns(), plan).iter().any(is_hidden) {
             let hidden = sources(key.expr.columns(), plan).into_iter().find(is_hidden);
             return Err(Error::DistinctOrderBy { number, column: name_of(hidden, plan) });
         }
@@ -42,29 +42,35 @@ impl Binder<'_> {
 }
 
 /// Deduplicates rows on `selected`, taking the `others` columns from an arbitrary row of each group.
-pub(crate) fn first_of_each(
+pub(crate) fn distinct_on(
     plan: LogicalPlan,
-    shown: &[OutputColumn],
+    selected: &[OutputColumn],
     others: &[OutputColumn],
 ) -> LogicalPlan {
-    let mut columns: Vec<OutputColumn> = Vec::with_capacity(shown.len() + others.len());
-    for column in shown {
-        if columns.iter().all(|known| known.id != column.id) {
+    let mut columns: Vec<OutputColumn> = Vec::with_capacity(selected.len() + others.len());
+    for column in selected {
+        if columns.iter().all(|existing| existing.id != column.id) {
             columns.push(column.clone());
         }
     }
     let group = columns.iter().map(column_expr).collect();
-    let first =
-        |column: &OutputColumn| AggregateCall::new("first_row", vec![column_expr(column)], column.clone());
+    let first = |column: &OutputColumn| {
+        BoundAggregateCall::new("first_row", vec![column_expr(column)], column.clone())
+    };
     let calls = others.iter().map(first).collect();
     columns.extend(others.iter().cloned());
-    LogicalPlan::Aggregate(Aggregate { input: Box::new(plan), group, calls, schema: Schema::new(columns) })
+    LogicalPlan::Aggregate(LogicalAggregate {
+        input: Box::new(plan),
+        group,
+        calls,
+        schema: Schema::new(columns),
+    })
 }
 
 /// Returns whether `expr` references the result of an aggregate function.
-fn sees_aggregate(expr: &Expr, plan: &LogicalPlan) -> bool {
+fn references_aggregate(expr: &Expr, plan: &LogicalPlan) -> bool {
     match plan {
-        LogicalPlan::Filter { input, .. } => sees_aggregate(expr, input),
+        LogicalPlan::Filter { input, .. } => references_aggregate(expr, input),
         LogicalPlan::Aggregate(aggregate) => {
             let mut calls = aggregate.calls.iter().filter(|call| call.name != "first_row");
             calls.any(|call| expr.columns().contains(&call.output.id))
@@ -80,10 +86,10 @@ fn sources(mut columns: Vec<usize>, plan: &LogicalPlan) -> Vec<usize> {
         LogicalPlan::Filter { input, .. } => sources(columns, input),
         LogicalPlan::Apply(apply) if matches!(apply.kind, ApplyKind::Value(_)) => {
             let result = apply.schema.columns.last().map(|column| column.id);
-            if let Some(place) = columns.iter().position(|id| Some(*id) == result) {
+            if let Some(position) = columns.iter().position(|id| Some(*id) == result) {
                 let outer = apply.outer.schema();
                 let read = free_columns(&apply.inner).iter().flat_map(Expr::columns).collect::<Vec<_>>();
-                columns.splice(place..=place, read.into_iter().filter(|id| outer.contains(*id)));
+                columns.splice(position..=position, read.into_iter().filter(|id| outer.contains(*id)));
             }
             sources(columns, &apply.outer)
         }
@@ -93,7 +99,7 @@ fn sources(mut columns: Vec<usize>, plan: &LogicalPlan) -> Vec<usize> {
 
 fn name_of(column: Option<usize>, plan: &LogicalPlan) -> String {
     let schema = plan.schema();
-    let column = column.and_then(|id| schema.position(id)).map(|place| &schema.columns[place]);
+    let column = column.and_then(|id| schema.position(id)).map(|position| &schema.columns[position]);
     column.map_or_else(String::new, |c| match (c.db.as_str(), c.table.as_str()) {
         ("", "") => c.name.clone(),
         ("", table) => format!("{table}.{}", c.name),

@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use rutile_expr::Expr;
 
-use crate::binder::meaning::written;
-use crate::binder::scope::{Clause, Scope, ScopeChain, same};
-use crate::binder::{Binder, ExprScope, Purpose};
+use crate::binder::resolved_names::qualified_name;
+use crate::binder::scope::{Clause, Scope, ScopeChain, names_equal};
+use crate::binder::{Binder, ExprScope, ScanPurpose};
 use crate::plan::ApplyKind;
 use crate::plan::exprs::free_columns;
 use crate::plan::logical::{
-    Apply, IndexHint, IndexHintKind, Join, JoinKind, LogicalPlan, ROW_KEY_OFFSET, Scan, row_key_type,
+    IndexHint, IndexHintKind, JoinKind, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, ROW_KEY_OFFSET,
+    row_key_type,
 };
-use crate::plan::physical::PartitionRead;
+use crate::plan::physical::PartitionPruning;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
 use rutile_catalog::model::{ColumnDefault, TableInfo, TableKind};
 use rutile_catalog::privilege::Privileges;
@@ -24,7 +25,7 @@ use rutile_parser::ast;
 const TABLES_MAX: usize = 61;
 
 /// A bound FROM clause: the plan that produces its rows, and the names it brings into scope.
-pub(crate) struct From {
+pub(crate) struct BoundFrom {
     pub plan: LogicalPlan,
     pub scope: Scope,
 }
@@ -35,7 +36,7 @@ impl Binder<'_> {
         &mut self,
         refs: &[ast::TableRef],
         outer: Option<&Rc<ScopeChain>>,
-    ) -> Result<From> {
+    ) -> Result<BoundFrom> {
         let from = self.bind_list(refs, outer, &Scope::default())?;
         if from.scope.tables.len() > TABLES_MAX { Err(Error::TooManyTables) } else { Ok(from) }
     }
@@ -47,8 +48,8 @@ impl Binder<'_> {
         refs: &[ast::TableRef],
         outer: Option<&Rc<ScopeChain>>,
         before: &Scope,
-    ) -> Result<From> {
-        let mut joined: Option<From> = None;
+    ) -> Result<BoundFrom> {
+        let mut joined: Option<BoundFrom> = None;
         for table_ref in refs {
             joined = Some(match joined {
                 None => self.bind_table_ref(table_ref, outer, before)?,
@@ -58,7 +59,7 @@ impl Binder<'_> {
                 }
             });
         }
-        Ok(joined.unwrap_or_else(|| From { plan: LogicalPlan::dual(), scope: Scope::default() }))
+        Ok(joined.unwrap_or_else(|| BoundFrom { plan: LogicalPlan::dual(), scope: Scope::default() }))
     }
 
     fn bind_table_ref(
@@ -66,20 +67,20 @@ impl Binder<'_> {
         table_ref: &ast::TableRef,
         outer: Option<&Rc<ScopeChain>>,
         before: &Scope,
-    ) -> Result<From> {
+    ) -> Result<BoundFrom> {
         match table_ref {
             ast::TableRef::Table(factor) => self.bind_table(factor),
             ast::TableRef::Derived { query, alias, columns, lateral } => {
-                let beside = || Rc::new(ScopeChain::new(before.clone(), outer.cloned()));
+                let lateral_scope = || Rc::new(ScopeChain::new(before.clone(), outer.cloned()));
                 // Without LATERAL, a derived table sees the enclosing queries but not the tables in the same
                 // FROM clause.
-                let chain = if *lateral { Some(beside()) } else { outer.cloned() };
+                let chain = if *lateral { Some(lateral_scope()) } else { outer.cloned() };
                 let plan = self.bind_query(query, chain.as_ref())?;
                 derived(plan, alias, columns)
             }
             ast::TableRef::JsonTable(table) => {
-                let beside = Rc::new(ScopeChain::new(before.clone(), outer.cloned()));
-                let plan = self.bind_json_table(table, &beside)?;
+                let lateral_scope = Rc::new(ScopeChain::new(before.clone(), outer.cloned()));
+                let plan = self.bind_json_table(table, &lateral_scope)?;
                 derived(plan, &table.alias, &[])
             }
             ast::TableRef::Join(join) => self.bind_join(join, outer, before),
@@ -90,18 +91,18 @@ impl Binder<'_> {
     /// Binds the right side of a join with `left`.
     fn bind_right(
         &mut self,
-        left: &From,
+        left: &BoundFrom,
         right: &ast::TableRef,
         outer: Option<&Rc<ScopeChain>>,
         before: &Scope,
-    ) -> Result<From> {
+    ) -> Result<BoundFrom> {
         if !has_lateral(right) {
             return self.bind_table_ref(right, outer, &Scope::default());
         }
         self.bind_table_ref(right, outer, &before.clone().concat(left.scope.clone())?)
     }
 
-    fn bind_table(&mut self, factor: &ast::TableFactor) -> Result<From> {
+    fn bind_table(&mut self, factor: &ast::TableFactor) -> Result<BoundFrom> {
         let alias = factor.alias.as_deref().unwrap_or(&factor.name.name);
         if factor.name.schema.is_none()
             && let Some(cte) = self.find_cte(&factor.name.name)
@@ -109,17 +110,17 @@ impl Binder<'_> {
             let plan = LogicalPlan::CteRead(self.read_cte(&cte)?);
             return derived(plan, alias, &cte.columns);
         }
-        const ANY_CHANGE: &[Privileges] =
+        const ANY_DML: &[Privileges] =
             &[Privileges::SELECT, Privileges::INSERT, Privileges::UPDATE, Privileges::DELETE];
         let one_of = match self.purpose {
-            Purpose::Change if self.views.is_empty() => self.asked,
-            Purpose::Change => ANY_CHANGE,
-            Purpose::Read | Purpose::Lock => &[Privileges::SELECT],
+            ScanPurpose::Modify if self.views.is_empty() => self.target_privileges,
+            ScanPurpose::Modify => ANY_DML,
+            ScanPurpose::Read | ScanPurpose::Lock => &[Privileges::SELECT],
         };
         let (db, table) = self.resolve_table(&factor.name, one_of)?;
-        if let Some(meanings) = &mut self.meanings {
+        if let Some(resolved) = &mut self.resolved_names {
             let name = table.name.clone();
-            meanings.note_table(factor, ast::ObjectName { schema: Some(db.clone()), name });
+            resolved.record_table(factor, ast::ObjectName { schema: Some(db.clone()), name });
         }
         if let Some(view) = &table.view {
             if !factor.partitions.is_empty() {
@@ -129,15 +130,15 @@ impl Binder<'_> {
         }
         let mut scan = self.scan_table(&db, &table, alias);
         let named = table.named_partitions(&factor.partitions)?;
-        scan.partitions = crate::binder::bind_router(&table, self.ctx)?.map(|router| PartitionRead {
+        scan.partitions = crate::binder::bind_router(&table, self.ctx)?.map(|router| PartitionPruning {
             router,
             named,
             conditions: Vec::new(),
         });
-        if table.kind != TableKind::System && self.purpose != Purpose::Read {
+        if table.kind != TableKind::System && self.purpose != ScanPurpose::Read {
             self.add_row_key(&mut scan);
         }
-        self.note_keys(&scan);
+        self.record_unique_keys(&scan);
         scan.hints = index_hints(factor, &table)?;
         let mut scope = Scope::default();
         let named = scan.schema.columns.iter().zip(&scan.offsets).filter_map(|(column, offset)| {
@@ -145,7 +146,7 @@ impl Binder<'_> {
             Some((column.clone(), !info.invisible))
         });
         scope.add_table(&db, alias, named)?;
-        Ok(From { plan: LogicalPlan::Scan(scan), scope })
+        Ok(BoundFrom { plan: LogicalPlan::Scan(scan), scope })
     }
 
     /// Resolves a table name to its database name and table; fails with error 1046, 1049 or 1146. To avoid
@@ -161,9 +162,9 @@ impl Binder<'_> {
             None => self.ctx.statement.current_database()?,
         };
         let access = self.access();
-        let check = |wanted: &Privileges| access.check_table(*wanted, db, &name.name);
+        let check = |required: &Privileges| access.check_table(*required, db, &name.name);
         if let Some(first) = one_of.first()
-            && !one_of.iter().any(|wanted| check(wanted).is_ok())
+            && !one_of.iter().any(|required| check(required).is_ok())
         {
             check(first)?;
         }
@@ -174,18 +175,18 @@ impl Binder<'_> {
         })?;
         let table = infoschema
             .table(db, &name.name)
-            .filter(|table| self.absent != Some(table.id))
+            .filter(|table| self.redefined_view != Some(table.id))
             .ok_or_else(|| Error::NoSuchTable { db: db.to_owned(), table: name.name.clone() })?;
         Ok((entry.info.name.clone(), Arc::clone(table)))
     }
 
     /// Creates a scan of all readable columns.
-    pub(crate) fn scan_table(&mut self, db: &str, table: &Arc<TableInfo>, alias: &str) -> Scan {
+    pub(crate) fn scan_table(&mut self, db: &str, table: &Arc<TableInfo>, alias: &str) -> LogicalScan {
         let offsets: Vec<usize> = table.read_columns().map(|(offset, _)| offset).collect();
         let columns: Vec<OutputColumn> =
             offsets.iter().map(|&offset| self.table_column(db, table, alias, offset)).collect();
-        Scan {
-            computed: self.computed_keys(table, &offsets, &columns),
+        LogicalScan {
+            computed: self.indexed_generated_columns(table, &offsets, &columns),
             db: db.to_owned(),
             alias: alias.to_owned(),
             table: Arc::clone(table),
@@ -193,7 +194,7 @@ impl Binder<'_> {
             schema: Schema::new(columns),
             filters: Vec::new(),
             lock: None,
-            current: self.changes_rows,
+            current: self.is_dml,
             partitions: None,
             is_virtual: table.kind == TableKind::System,
             hints: Vec::new(),
@@ -205,7 +206,7 @@ impl Binder<'_> {
     }
 
     /// Binds the expressions of indexed generated columns over the columns of a scan.
-    fn computed_keys(
+    fn indexed_generated_columns(
         &mut self,
         table: &TableInfo,
         offsets: &[usize],
@@ -230,10 +231,10 @@ impl Binder<'_> {
 
     /// Adds the row key to a scan. For UPDATE and DELETE, also adds the non-public columns, so that the scan
     /// returns complete rows.
-    fn add_row_key(&mut self, scan: &mut Scan) {
+    fn add_row_key(&mut self, scan: &mut LogicalScan) {
         let table = Arc::clone(&scan.table);
         let mut columns = scan.schema.columns.clone();
-        if self.purpose == Purpose::Change {
+        if self.purpose == ScanPurpose::Modify {
             for offset in (0..table.columns.len()).filter(|offset| !table.columns[*offset].state.is_public())
             {
                 scan.offsets.insert(offset, offset);
@@ -242,26 +243,27 @@ impl Binder<'_> {
         }
         scan.offsets.push(ROW_KEY_OFFSET);
         let key = self.new_id();
-        self.changes.keys.push(key);
+        self.view_targets.keys.push(key);
         columns.push(OutputColumn::computed(key, "", row_key_type()));
         scan.schema = Schema::new(columns);
     }
 
     /// Records the unique keys of a scan for functional dependency analysis.
-    fn note_keys(&mut self, scan: &Scan) {
+    fn record_unique_keys(&mut self, scan: &LogicalScan) {
         let column = |offset: usize| {
-            let place = scan.offsets.iter().position(|o| *o == offset)?;
-            Some(scan.schema.columns[place].id)
+            let position = scan.offsets.iter().position(|o| *o == offset)?;
+            Some(scan.schema.columns[position].id)
         };
         let table = &scan.table;
         let unique = table.indexes.iter().filter(|index| index.unique && index.state.is_public());
-        let whole = unique.filter(|index| {
+        let not_null_keys = unique.filter(|index| {
             let mut columns = index.columns.iter();
             columns.all(|c| c.prefix.is_none() && table.columns[c.offset].ty.not_null)
         });
-        let keys =
-            whole.filter_map(|index| index.columns.iter().map(|c| column(c.offset)).collect()).collect();
-        self.keys.push(super::aggregate::TableKeys { keys, all: scan.schema.ids().collect() });
+        let keys = not_null_keys
+            .filter_map(|index| index.columns.iter().map(|c| column(c.offset)).collect())
+            .collect();
+        self.keys.push(super::aggregate::TableKeys { keys, columns: scan.schema.ids().collect() });
     }
 
     fn table_column(&mut self, db: &str, table: &TableInfo, alias: &str, offset: usize) -> OutputColumn {
@@ -283,7 +285,7 @@ impl Binder<'_> {
         node: &ast::Join,
         outer: Option<&Rc<ScopeChain>>,
         before: &Scope,
-    ) -> Result<From> {
+    ) -> Result<BoundFrom> {
         let left = self.bind_table_ref(&node.left, outer, before)?;
         let right = match node.kind {
             // The preserved side of a right join cannot depend on the nullable side.
@@ -307,16 +309,16 @@ impl Binder<'_> {
                     filter.push(self.bind_condition(part, &mut names)?);
                 }
                 let applies = std::mem::take(&mut names.applies);
-                self.note_conditions(&filter, &applies);
+                self.record_view_conditions(&filter, &applies);
                 self.join_with_subqueries(left, right, kind, filter, straight, applies)
             }
             ast::JoinConstraint::Using(columns) => self.join_using(left, right, kind, columns, node),
             ast::JoinConstraint::Natural => {
                 let mut columns = Vec::new();
-                for column in left.scope.columns.iter().filter(|c| c.visible && !c.merged_away) {
+                for column in left.scope.columns.iter().filter(|c| c.visible && !c.coalesced) {
                     let name = &column.column.name;
                     let other = |c: &&crate::binder::scope::ScopeColumn| {
-                        c.visible && !c.merged_away && same(&c.column.name, name)
+                        c.visible && !c.coalesced && names_equal(&c.column.name, name)
                     };
                     if right.scope.columns.iter().any(|c| other(&c)) {
                         columns.push(name.clone());
@@ -331,19 +333,20 @@ impl Binder<'_> {
     /// all of its columns, if there is one.
     fn join_with_subqueries(
         &mut self,
-        mut left: From,
-        mut right: From,
+        mut left: BoundFrom,
+        mut right: BoundFrom,
         kind: JoinKind,
         filter: Vec<Expr>,
         straight: bool,
         applies: Vec<super::subquery::PendingApply>,
-    ) -> Result<From> {
+    ) -> Result<BoundFrom> {
         let mut above = Vec::new();
         for apply in applies {
             let needed: Vec<usize> =
                 crate::plan::exprs::free_columns(&apply.plan).iter().flat_map(Expr::columns).collect();
-            let of = |from: &From| needed.iter().filter(|id| from.plan.schema().contains(**id)).count();
-            match (of(&left), of(&right)) {
+            let count_in =
+                |from: &BoundFrom| needed.iter().filter(|id| from.plan.schema().contains(**id)).count();
+            match (count_in(&left), count_in(&right)) {
                 (_, 0) => left.plan = self.apply(left.plan, apply)?,
                 (0, _) => right.plan = self.apply(right.plan, apply)?,
                 _ if kind == JoinKind::Inner => above.push(apply),
@@ -366,19 +369,21 @@ impl Binder<'_> {
     /// Binds a USING or NATURAL join: an equi-join on the named columns, which `*` lists once and first.
     fn join_using(
         &mut self,
-        left: From,
-        right: From,
+        left: BoundFrom,
+        right: BoundFrom,
         kind: JoinKind,
         names: &[String],
         node: &ast::Join,
-    ) -> Result<From> {
+    ) -> Result<BoundFrom> {
         let mut filter = Vec::new();
         let mut merged = Vec::new();
         let mut pairs = Vec::new();
         // The join columns are ordered as in the left table (the right table for a right join).
         let first = if kind == JoinKind::Right { &right.scope } else { &left.scope };
         let mut names = names.to_vec();
-        names.sort_by_key(|name| first.columns.iter().position(|column| same(&column.column.name, name)));
+        names.sort_by_key(|name| {
+            first.columns.iter().position(|column| names_equal(&column.column.name, name))
+        });
         for name in &names {
             let bare = ast::ColumnName::bare(name.clone());
             let missing = || Error::bad_field(name.clone(), "from clause");
@@ -392,25 +397,25 @@ impl Binder<'_> {
             filter
                 .push(self.call("=", vec![crate::binder::column_expr(&l), crate::binder::column_expr(&r)])?);
             merged.push((l.id, r.id));
-            pairs.push((written(&l), written(&r)));
+            pairs.push((qualified_name(&l), qualified_name(&r)));
         }
-        if let Some(meanings) = &mut self.meanings {
-            meanings.note_pairs(node, pairs);
+        if let Some(resolved) = &mut self.resolved_names {
+            resolved.record_join_columns(node, pairs);
         }
-        self.note_conditions(&filter, &[]);
+        self.record_view_conditions(&filter, &[]);
         let left_ids: Vec<_> = left.scope.columns.iter().map(|column| column.column.id).collect();
-        let From { plan, mut scope } = join(left, right, kind, filter, false)?;
+        let BoundFrom { plan, mut scope } = join(left, right, kind, filter, false)?;
         let (mut first, mut rest) = (Vec::new(), Vec::new());
         for &(l, r) in &merged {
-            let kept = if kind == JoinKind::Right { r } else { l };
-            first.extend(scope.columns.iter().filter(|c| c.column.id == kept).cloned());
+            let visible_id = if kind == JoinKind::Right { r } else { l };
+            first.extend(scope.columns.iter().filter(|c| c.column.id == visible_id).cloned());
         }
         for mut column in scope.columns {
             let id = column.column.id;
             if first.iter().any(|c| c.column.id == id) {
                 continue;
             }
-            column.merged_away |= merged.iter().any(|&(l, r)| l == id || r == id);
+            column.coalesced |= merged.iter().any(|&(l, r)| l == id || r == id);
             rest.push(column);
         }
         if kind == JoinKind::Right {
@@ -419,7 +424,7 @@ impl Binder<'_> {
         }
         first.append(&mut rest);
         scope.columns = first;
-        Ok(From { plan, scope })
+        Ok(BoundFrom { plan, scope })
     }
 }
 
@@ -435,7 +440,7 @@ fn has_lateral(table_ref: &ast::TableRef) -> bool {
 }
 
 /// Wraps a query as a derived table, giving its columns new names.
-fn derived(plan: LogicalPlan, alias: &str, names: &[String]) -> Result<From> {
+fn derived(plan: LogicalPlan, alias: &str, names: &[String]) -> Result<BoundFrom> {
     let schema = plan.schema();
     if !names.is_empty() && names.len() != schema.len() {
         return Err(Error::DifferentColumnCounts);
@@ -443,18 +448,24 @@ fn derived(plan: LogicalPlan, alias: &str, names: &[String]) -> Result<From> {
     let mut columns: Vec<OutputColumn> = Vec::with_capacity(schema.len());
     for (i, column) in schema.columns.iter().enumerate() {
         let name = names.get(i).unwrap_or(&column.name).clone();
-        if columns.iter().any(|c| same(&c.name, &name)) {
+        if columns.iter().any(|c| names_equal(&c.name, &name)) {
             return Err(Error::DupFieldName { column: name });
         }
         columns.push(OutputColumn { name, table: alias.to_owned(), db: String::new(), ..column.clone() });
     }
     let mut scope = Scope::default();
     scope.add_table("", alias, columns.into_iter().map(|column| (column, true)))?;
-    Ok(From { plan, scope })
+    Ok(BoundFrom { plan, scope })
 }
 
 /// Joins two bound sides; the columns of an outer join's inner side become nullable.
-fn join(left: From, right: From, kind: JoinKind, filter: Vec<Expr>, straight: bool) -> Result<From> {
+fn join(
+    left: BoundFrom,
+    right: BoundFrom,
+    kind: JoinKind,
+    filter: Vec<Expr>,
+    straight: bool,
+) -> Result<BoundFrom> {
     let mut columns = left.plan.schema().columns.clone();
     let split = columns.len();
     columns.extend(right.plan.schema().columns.iter().cloned());
@@ -481,11 +492,14 @@ fn join(left: From, right: From, kind: JoinKind, filter: Vec<Expr>, straight: bo
         let (outer, inner) = if kind == JoinKind::Right { (right, left) } else { (left, right) };
         let (outer, inner) = (Box::new(outer), Box::new(crate::binder::filtered(inner, filter)));
         let kind = ApplyKind::Rows { optional: kind != JoinKind::Inner };
-        let plan = LogicalPlan::Apply(Apply { outer, inner, kind, bindings: Vec::new(), schema });
-        return Ok(From { plan, scope });
+        let plan = LogicalPlan::Apply(LogicalApply { outer, inner, kind, bindings: Vec::new(), schema });
+        return Ok(BoundFrom { plan, scope });
     }
     let (left, right) = (Box::new(left), Box::new(right));
-    Ok(From { plan: LogicalPlan::Join(Join { kind, left, right, filter, schema, straight }), scope })
+    Ok(BoundFrom {
+        plan: LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight }),
+        scope,
+    })
 }
 
 fn index_hints(factor: &ast::TableFactor, table: &TableInfo) -> Result<Vec<IndexHint>> {

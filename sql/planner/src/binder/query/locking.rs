@@ -2,11 +2,11 @@
 //! plan.
 
 use super::limited;
-use crate::binder::scope::same;
+use crate::binder::scope::names_equal;
 use crate::plan::exprs::children_mut;
-use crate::plan::logical::{LimitClause, LockClause, LockWait, LockedTable, LogicalPlan, Scan};
+use crate::plan::logical::{LimitClause, LockClause, LockWaitPolicy, LockedTable, LogicalPlan, LogicalScan};
 use crate::plan::schema::ColumnId;
-use rutile_catalog::privilege::{Access, Privileges};
+use rutile_catalog::privilege::{Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
@@ -17,24 +17,24 @@ pub(crate) fn lock_scans(
     locking: &ast::Locking,
     keys: &[ColumnId],
     locks: &mut Vec<LockedTable>,
-    access: &Access,
+    access: &SecurityContext,
 ) -> Result<()> {
     let clause = LockClause {
         exclusive: locking.strength == ast::LockStrength::Update,
         wait: match locking.wait {
-            ast::LockWait::Wait => LockWait::Default,
-            ast::LockWait::NoWait => LockWait::NoWait,
-            ast::LockWait::SkipLocked => LockWait::SkipLocked,
+            ast::LockWaitOption::Wait => LockWaitPolicy::Default,
+            ast::LockWaitOption::NoWait => LockWaitPolicy::NoWait,
+            ast::LockWaitOption::SkipLocked => LockWaitPolicy::SkipLocked,
         },
     };
     let mut found = vec![false; locking.of.len()];
-    let mut twice = None;
+    let mut locked_twice = None;
     let change = Privileges::UPDATE.or(Privileges::DELETE).or(Privileges::LOCK_TABLES);
     let may_lock =
-        |scan: &Scan| scan.definer.is_some() || access.has_some(change, &scan.db, &scan.table.name);
+        |scan: &LogicalScan| scan.definer.is_some() || access.has_some(change, &scan.db, &scan.table.name);
     let mut denied = None;
     for_each_scan(plan, keys, &mut |scan, key| {
-        let named = locking.of.iter().position(|name| same(&name.name, &scan.alias));
+        let named = locking.of.iter().position(|name| names_equal(&name.name, &scan.alias));
         if let Some(named) = named {
             found[named] = true;
         }
@@ -45,12 +45,12 @@ pub(crate) fn lock_scans(
             scan.lock = Some(clause);
             scan.current = true;
             if locks.iter().any(|lock| lock.key == key) {
-                twice = Some(scan.alias.clone());
+                locked_twice = Some(scan.alias.clone());
             }
             locks.push(LockedTable { key, clause });
         }
     });
-    if let Some(table) = twice {
+    if let Some(table) = locked_twice {
         return Err(Error::LockedTwice { table });
     }
     if let Some(denied) = denied {
@@ -66,7 +66,7 @@ pub(crate) fn lock_scans(
 pub(crate) fn for_each_scan(
     plan: &mut LogicalPlan,
     keys: &[ColumnId],
-    visit: &mut dyn FnMut(&mut Scan, ColumnId),
+    visit: &mut dyn FnMut(&mut LogicalScan, ColumnId),
 ) {
     if let LogicalPlan::Scan(scan) = plan {
         let key = scan.schema.ids().find(|id| keys.contains(id));
@@ -77,12 +77,12 @@ pub(crate) fn for_each_scan(
 
 /// Adds LIMIT and row locking to a plan. With SKIP LOCKED the limit is applied after locking, so that skipped
 /// rows do not count.
-pub(crate) fn locked(plan: LogicalPlan, limit: LimitClause, tables: Vec<LockedTable>) -> LogicalPlan {
+pub(crate) fn limit_and_lock(plan: LogicalPlan, limit: LimitClause, tables: Vec<LockedTable>) -> LogicalPlan {
     if tables.is_empty() {
         return limited(plan, limit);
     }
     let lock = |input, tables| LogicalPlan::Lock { input: Box::new(input), tables };
-    match tables.iter().any(|table| table.clause.wait == LockWait::SkipLocked) {
+    match tables.iter().any(|table| table.clause.wait == LockWaitPolicy::SkipLocked) {
         true => limited(lock(plan, tables), limit),
         false => lock(limited(plan, limit), tables),
     }

@@ -18,11 +18,13 @@ use rutile_expr::Expr;
 use rutile_expr::types::Datum;
 
 use self::aggregate::TableKeys;
-use self::recursion::Itself;
-use super::scope::{Clause, Scope, ScopeChain, same};
-use super::{Binder, ExprScope, Purpose, QUERY_DEPTH_MAX, column_expr};
+use self::recursion::RecursionState;
+use super::scope::{Clause, Scope, ScopeChain, names_equal};
+use super::{Binder, ExprScope, QUERY_DEPTH_MAX, ScanPurpose, column_expr};
 use crate::plan::exprs::free_columns;
-use crate::plan::logical::{CteRead, CteRows, Join, JoinKind, LimitClause, LogicalCte, LogicalPlan, SortKey};
+use crate::plan::logical::{
+    CteRows, JoinKind, LimitClause, LogicalCte, LogicalCteRead, LogicalJoin, LogicalPlan, SortKey,
+};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -39,7 +41,7 @@ pub(super) struct CteScope {
     /// Index in `bound_ctes`, set by the first reference.
     bound: Cell<Option<usize>>,
     /// State for resolving self-references; `None` without RECURSIVE.
-    pub(super) itself: Option<RefCell<Itself>>,
+    pub(super) recursion: Option<RefCell<RecursionState>>,
 }
 
 impl Binder<'_> {
@@ -57,11 +59,11 @@ impl Binder<'_> {
         if query.into.is_some() && (self.depth > 0 || outer.is_some()) {
             return Err(Error::MisplacedInto);
         }
-        self.within(query, outer, &|binder| binder.bind_body(query, outer))
+        self.with_query_scope(query, outer, &|binder| binder.bind_body(query, outer))
     }
 
     /// Runs `body` one nesting level deeper, with the query's common table expressions in scope.
-    pub(super) fn within(
+    pub(super) fn with_query_scope(
         &mut self,
         query: &ast::Query,
         outer: Option<&Rc<ScopeChain>>,
@@ -81,13 +83,13 @@ impl Binder<'_> {
     pub(super) fn add_ctes(&mut self, with: &ast::With, outer: Option<&Rc<ScopeChain>>) -> Result<()> {
         let first = self.ctes.len();
         for cte in &with.ctes {
-            if self.ctes[first..].iter().any(|other| same(&other.name, &cte.name)) {
+            if self.ctes[first..].iter().any(|other| names_equal(&other.name, &cte.name)) {
                 return Err(Error::NonUniqTable { table: cte.name.clone() });
             }
             let visible = self.ctes.len();
             let query = Rc::new(cte.query.clone());
-            if let Some(meanings) = &mut self.meanings {
-                meanings.note_copy(&cte.query, Rc::clone(&query));
+            if let Some(resolved) = &mut self.resolved_names {
+                resolved.record_copy(&cte.query, Rc::clone(&query));
             }
             self.ctes.push(Rc::new(CteScope {
                 name: cte.name.clone(),
@@ -96,26 +98,26 @@ impl Binder<'_> {
                 outer: outer.cloned(),
                 visible,
                 bound: Cell::new(None),
-                itself: with.recursive.then(RefCell::default),
+                recursion: with.recursive.then(RefCell::default),
             }));
         }
         Ok(())
     }
 
     pub(super) fn find_cte(&self, name: &str) -> Option<Rc<CteScope>> {
-        self.ctes.iter().rev().find(|cte| same(&cte.name, name)).cloned()
+        self.ctes.iter().rev().find(|cte| names_equal(&cte.name, name)).cloned()
     }
 
     /// Binds a reference to a common table expression. The first reference also binds the CTE's query.
-    pub(super) fn read_cte(&mut self, cte: &CteScope) -> Result<CteRead> {
+    pub(super) fn read_cte(&mut self, cte: &CteScope) -> Result<LogicalCteRead> {
         let (number, schema) = match cte.bound.get() {
-            Some(number) => (number, self.columns_again(number)),
-            None if cte.is_open() => return self.read_itself(cte),
+            Some(number) => (number, self.clone_cte_columns(number)),
+            None if cte.is_open() => return self.bind_self_reference(cte),
             None => {
-                let visible = cte.visible + usize::from(cte.itself.is_some());
+                let visible = cte.visible + usize::from(cte.recursion.is_some());
                 let hidden = self.ctes.split_off(visible);
-                let purpose = std::mem::replace(&mut self.purpose, Purpose::Read);
-                let plan = match cte.itself {
+                let purpose = std::mem::replace(&mut self.purpose, ScanPurpose::Read);
+                let plan = match cte.recursion {
                     Some(_) => self.bind_recursive(cte, &cte.query, cte.outer.as_ref()),
                     None => self.bind_query(&cte.query, cte.outer.as_ref()),
                 };
@@ -132,24 +134,31 @@ impl Binder<'_> {
         let outward = free_columns(&self.bound_ctes[number].plan);
         let places = (0..schema.len()).collect();
         let rows_of = CteRows::All(number);
-        Ok(CteRead { rows_of, name: cte.name.clone(), places, schema, outward, rows: 1.0 })
+        Ok(LogicalCteRead {
+            source: rows_of,
+            name: cte.name.clone(),
+            positions: places,
+            schema,
+            outer_columns: outward,
+            rows: 1.0,
+        })
     }
 
     /// Returns the columns of a CTE under new ids, for a further reference, and records its keys under those
     /// ids.
-    fn columns_again(&mut self, number: usize) -> SchemaRef {
+    fn clone_cte_columns(&mut self, number: usize) -> SchemaRef {
         let before = self.bound_ctes[number].plan.schema().clone();
         let mut ids: HashMap<ColumnId, ColumnId> = HashMap::new();
         for id in before.ids() {
             ids.entry(id).or_insert_with(|| self.new_id());
         }
         let new = |id: &ColumnId| ids.get(id).copied();
-        let again = self.keys.iter().map(|table| TableKeys {
+        let cloned_keys = self.keys.iter().map(|table| TableKeys {
             keys: table.keys.iter().filter_map(|key| key.iter().map(new).collect()).collect(),
-            all: table.all.iter().filter_map(new).collect(),
+            columns: table.columns.iter().filter_map(new).collect(),
         });
-        let again: Vec<TableKeys> = again.filter(|table| !table.keys.is_empty()).collect();
-        self.keys.extend(again);
+        let cloned_keys: Vec<TableKeys> = cloned_keys.filter(|table| !table.keys.is_empty()).collect();
+        self.keys.extend(cloned_keys);
         let renamed = |column: &OutputColumn| OutputColumn { id: ids[&column.id], ..column.clone() };
         Schema::new(before.columns.iter().map(renamed).collect())
     }
@@ -165,7 +174,7 @@ impl Binder<'_> {
                 return self.bind_select(select, &query.order_by, limit, &query.locking, outer);
             }
             ast::SetExpr::Table(name) => {
-                return self.bind_select(&all_of(name), &query.order_by, limit, &query.locking, outer);
+                return self.bind_select(&select_star(name), &query.order_by, limit, &query.locking, outer);
             }
             body if query.locking.is_empty() => self.bind_set_expr(body, outer)?,
             body => {
@@ -187,7 +196,7 @@ impl Binder<'_> {
             ast::SetExpr::Query(query) => self.bind_query(query, outer),
             ast::SetExpr::Values(rows) => self.bind_values(rows, outer),
             ast::SetExpr::Table(name) => {
-                self.bind_select(&all_of(name), &[], LimitClause::default(), &[], outer)
+                self.bind_select(&select_star(name), &[], LimitClause::default(), &[], outer)
             }
             ast::SetExpr::SetOp { op: ast::SetOp::Union, all, left, right } => {
                 self.bind_union(*all, left, right, outer)
@@ -211,10 +220,10 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         let left = self.bind_set_expr(left, outer)?;
         let right = self.bind_set_expr(right, outer)?;
-        let (left, right, _) = self.alike(left, right)?;
+        let (left, right, _) = self.unify_sides(left, right)?;
         let columns = left.schema().clone();
         let (left, right) = match all {
-            true => (self.count_equal(left)?, self.count_equal(right)?),
+            true => (self.number_duplicates(left)?, self.number_duplicates(right)?),
             false => (LogicalPlan::Distinct { input: Box::new(left) }, right),
         };
         let pairs = left.schema().columns.iter().zip(&right.schema().columns);
@@ -223,7 +232,7 @@ impl Binder<'_> {
             .collect::<Result<_>>()?;
         let schema = left.schema().clone();
         let (left, right) = (Box::new(left), Box::new(right));
-        let joined = LogicalPlan::Join(Join { kind, left, right, filter, schema, straight: false });
+        let joined = LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight: false });
         if !all {
             return Ok(joined);
         }
@@ -243,18 +252,23 @@ impl Binder<'_> {
         }
         let left = self.bind_set_expr(left, outer)?;
         let right = self.bind_set_expr(right, outer)?;
-        self.unite(all, left, right)
+        self.build_union(all, left, right)
     }
 
     /// Builds the UNION of two plans.
-    pub(super) fn unite(&mut self, all: bool, left: LogicalPlan, right: LogicalPlan) -> Result<LogicalPlan> {
-        let (left, right, columns) = self.alike(left, right)?;
+    pub(super) fn build_union(
+        &mut self,
+        all: bool,
+        left: LogicalPlan,
+        right: LogicalPlan,
+    ) -> Result<LogicalPlan> {
+        let (left, right, columns) = self.unify_sides(left, right)?;
         let union = LogicalPlan::Union { inputs: vec![left, right], schema: Schema::new(columns) };
         Ok(if all { union } else { LogicalPlan::Distinct { input: Box::new(union) } })
     }
 
     /// Casts both sides of a set operation to common types. Also returns the result columns.
-    fn alike(
+    fn unify_sides(
         &mut self,
         left: LogicalPlan,
         right: LogicalPlan,
@@ -263,9 +277,9 @@ impl Binder<'_> {
             return Err(Error::WrongNumberOfColumns);
         }
         let mut columns = Vec::with_capacity(left.schema().len());
-        for place in 0..left.schema().len() {
-            let ty = self.unify(&[&made_of(&left, place), &made_of(&right, place)])?;
-            let name = left.schema().columns[place].name.clone();
+        for position in 0..left.schema().len() {
+            let ty = self.unify(&[&column_source(&left, position), &column_source(&right, position)])?;
+            let name = left.schema().columns[position].name.clone();
             columns.push(OutputColumn::computed(self.new_id(), name, ty));
         }
         Ok((self.cast_to(left, &columns)?, self.cast_to(right, &columns)?, columns))
@@ -298,7 +312,7 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         let chain = Rc::new(ScopeChain::new(Scope::default(), outer.cloned()));
         let mut names = ExprScope::new(&chain, Clause::FieldList);
-        names.once = outer.is_none();
+        names.single_row = outer.is_none();
         let mut bound: Vec<Vec<Expr>> = Vec::with_capacity(rows.len());
         for (i, row) in rows.iter().enumerate() {
             if row.len() != rows[0].len() {
@@ -394,7 +408,7 @@ impl Binder<'_> {
 }
 
 /// `SELECT * FROM name`
-fn all_of(name: &ast::ObjectName) -> ast::Select {
+fn select_star(name: &ast::ObjectName) -> ast::Select {
     let name = name.clone();
     let factor = ast::TableFactor { name, alias: None, partitions: Vec::new(), index_hints: Vec::new() };
     ast::Select {
@@ -421,22 +435,22 @@ fn lock_last(body: &mut ast::SetExpr, clauses: &[ast::Locking]) {
 
 /// Returns the expression that computes a column of a plan. Its coercibility determines the collation of a
 /// UNION column.
-fn made_of(plan: &LogicalPlan, place: usize) -> Expr {
+fn column_source(plan: &LogicalPlan, position: usize) -> Expr {
     match plan {
-        LogicalPlan::Project { exprs, .. } => exprs[place].clone(),
-        LogicalPlan::Values { rows, .. } if !rows.is_empty() => rows[0][place].clone(),
+        LogicalPlan::Project { exprs, .. } => exprs[position].clone(),
+        LogicalPlan::Values { rows, .. } if !rows.is_empty() => rows[0][position].clone(),
         LogicalPlan::Distinct { input }
         | LogicalPlan::Sort { input, .. }
-        | LogicalPlan::Limit { input, .. } => made_of(input, place),
+        | LogicalPlan::Limit { input, .. } => column_source(input, position),
         LogicalPlan::Union { inputs, schema } => {
-            let mut all = inputs.iter().map(|input| made_of(input, place));
+            let mut all = inputs.iter().map(|input| column_source(input, position));
             let constant = all.all(|expr| expr.is_constant());
-            let column = &schema.columns[place];
+            let column = &schema.columns[position];
             // A NULL literal would not carry the character set.
-            let stand_in = if column.ty.has_charset() { Datum::String("".into()) } else { Datum::Null };
-            if constant { Expr::literal(stand_in, column.ty.clone()) } else { column_expr(column) }
+            let placeholder = if column.ty.has_charset() { Datum::String("".into()) } else { Datum::Null };
+            if constant { Expr::literal(placeholder, column.ty.clone()) } else { column_expr(column) }
         }
-        other => column_expr(&other.schema().columns[place]),
+        other => column_expr(&other.schema().columns[position]),
     }
 }
 
@@ -451,11 +465,11 @@ pub(super) fn counts_found_rows(body: &ast::SetExpr) -> bool {
 }
 
 /// Clears SQL_CALC_FOUND_ROWS on the first SELECT. Any remaining occurrence is misplaced.
-pub(super) fn take_found_rows(body: &mut ast::SetExpr) {
+pub(super) fn clear_calc_found_rows(body: &mut ast::SetExpr) {
     match body {
         ast::SetExpr::Select(select) => select.calc_found_rows = false,
-        ast::SetExpr::SetOp { left, .. } => take_found_rows(left),
-        ast::SetExpr::Query(query) => take_found_rows(&mut query.body),
+        ast::SetExpr::SetOp { left, .. } => clear_calc_found_rows(left),
+        ast::SetExpr::Query(query) => clear_calc_found_rows(&mut query.body),
         ast::SetExpr::Values(_) | ast::SetExpr::Table(_) => {}
     }
 }

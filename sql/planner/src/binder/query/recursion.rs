@@ -12,17 +12,17 @@ use super::{CteScope, limited};
 use crate::binder::Binder;
 use crate::binder::scope::ScopeChain;
 use crate::plan::exprs::children;
-use crate::plan::logical::{CteRead, CteRows, JoinKind, LogicalPlan, Recursion};
+use crate::plan::logical::{CteRows, JoinKind, LogicalCteRead, LogicalPlan, LogicalRecursion};
 use crate::plan::schema::{OutputColumn, Schema, SchemaRef};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
 /// Estimated number of new rows per iteration.
-const NEW_ROWS_GUESS: f64 = 10.0;
+const NEW_ROWS_ESTIMATE: f64 = 10.0;
 
 /// State for resolving a common table expression's references to itself.
 #[derive(Debug, Default)]
-pub(crate) struct Itself {
+pub(crate) struct RecursionState {
     /// Whether the CTE's blocks are being bound.
     open: bool,
     number: usize,
@@ -35,7 +35,7 @@ pub(crate) struct Itself {
 }
 
 /// One operand of a UNION.
-struct Block<'q> {
+struct UnionBranch<'q> {
     /// Whether it is combined with the preceding operands by UNION DISTINCT.
     distinct: bool,
     body: &'q ast::SetExpr,
@@ -44,7 +44,7 @@ struct Block<'q> {
 impl CteScope {
     /// Returns whether the CTE's own blocks are being bound.
     pub(crate) fn is_open(&self) -> bool {
-        self.itself.as_ref().is_some_and(|itself| itself.borrow().open)
+        self.recursion.as_ref().is_some_and(|state| state.borrow().open)
     }
 }
 
@@ -56,39 +56,41 @@ impl Binder<'_> {
         query: &ast::Query,
         outer: Option<&Rc<ScopeChain>>,
     ) -> Result<LogicalPlan> {
-        let Some(itself) = &cte.itself else { return self.bind_query(query, outer) };
-        self.recursions += 1;
-        *itself.borrow_mut() = Itself { open: true, number: self.recursions, ..Itself::default() };
-        let plan = self.within(query, outer, &|binder| binder.bind_blocks(cte, itself, query, outer));
-        itself.borrow_mut().open = false;
+        let Some(state) = &cte.recursion else { return self.bind_query(query, outer) };
+        self.recursive_cte_count += 1;
+        *state.borrow_mut() =
+            RecursionState { open: true, number: self.recursive_cte_count, ..RecursionState::default() };
+        let plan =
+            self.with_query_scope(query, outer, &|binder| binder.bind_blocks(cte, state, query, outer));
+        state.borrow_mut().open = false;
         plan
     }
 
     fn bind_blocks(
         &mut self,
         cte: &CteScope,
-        itself: &RefCell<Itself>,
+        state: &RefCell<RecursionState>,
         query: &ast::Query,
         outer: Option<&Rc<ScopeChain>>,
     ) -> Result<LogicalPlan> {
         let mut blocks = Vec::new();
         collect_blocks(&query.body, false, &mut blocks);
-        itself.borrow_mut().is_union = blocks.len() > 1;
+        state.borrow_mut().is_union = blocks.len() > 1;
         if blocks.len() == 1 {
             return self.bind_body(query, outer);
         }
         let (mut seed, mut steps, mut distinct) = (None, Vec::new(), false);
-        for Block { distinct: joined_distinct, body } in blocks {
+        for UnionBranch { distinct: joined_distinct, body } in blocks {
             {
-                let mut itself = itself.borrow_mut();
-                itself.columns = seed.as_ref().map(|seed: &LogicalPlan| seed.schema().clone());
-                itself.depth = self.depth + usize::from(matches!(body, ast::SetExpr::Query(_)));
-                itself.is_read = false;
+                let mut self_reference = state.borrow_mut();
+                self_reference.columns = seed.as_ref().map(|seed: &LogicalPlan| seed.schema().clone());
+                self_reference.depth = self.depth + usize::from(matches!(body, ast::SetExpr::Query(_)));
+                self_reference.is_read = false;
             }
             let plan = self.bind_set_expr(body, outer)?;
-            let is_step = itself.borrow().is_read;
+            let is_step = state.borrow().is_read;
             if is_step {
-                check_step(&cte.name, itself.borrow().number, body, &plan)?;
+                check_step(&cte.name, state.borrow().number, body, &plan)?;
                 if distinct && !joined_distinct {
                     return Err(Error::not_supported(
                         "recursive query blocks with UNION DISTINCT then UNION ALL, in recursive Common Table Expression",
@@ -101,7 +103,7 @@ impl Binder<'_> {
             } else {
                 seed = Some(match seed {
                     None => plan,
-                    Some(before) => self.unite(!joined_distinct, before, plan)?,
+                    Some(before) => self.build_union(!joined_distinct, before, plan)?,
                 });
             }
         }
@@ -117,15 +119,15 @@ impl Binder<'_> {
             return Err(Error::WrongNumberOfColumns);
         }
         let schema = self.columns_of(cte, seed.schema());
-        let (number, seed) = (itself.borrow().number, Box::new(seed));
-        let recursion = Recursion { number, seed, steps, distinct, limit: limit.clone(), schema };
+        let (number, seed) = (state.borrow().number, Box::new(seed));
+        let recursion = LogicalRecursion { number, seed, steps, distinct, limit: limit.clone(), schema };
         Ok(limited(LogicalPlan::Recursion(recursion), limit))
     }
 
     /// Returns the CTE's columns as stored. All are nullable, because recursive blocks may produce NULL.
     fn columns_of(&mut self, cte: &CteScope, seed: &SchemaRef) -> SchemaRef {
-        let columns = seed.columns.iter().enumerate().map(|(place, column)| {
-            let name = cte.columns.get(place).unwrap_or(&column.name);
+        let columns = seed.columns.iter().enumerate().map(|(position, column)| {
+            let name = cte.columns.get(position).unwrap_or(&column.name);
             let mut ty = column.ty.clone().with_not_null(false);
             if ty.family() == rutile_expr::types::field_type::Family::Null {
                 ty = rutile_expr::types::FieldType::varchar(0, rutile_expr::Collation::Binary);
@@ -136,39 +138,48 @@ impl Binder<'_> {
     }
 
     /// Binds a CTE's reference to itself.
-    pub(super) fn read_itself(&mut self, cte: &CteScope) -> Result<CteRead> {
+    pub(super) fn bind_self_reference(&mut self, cte: &CteScope) -> Result<LogicalCteRead> {
         let name = cte.name.clone();
-        let Some(itself) = &cte.itself else { return Err(Error::internal("self-reference in a non-recursive CTE")) };
-        let mut itself = itself.borrow_mut();
-        if !itself.is_union {
+        let Some(state) = &cte.recursion else {
+            return Err(Error::internal("self-reference in a non-recursive CTE"));
+        };
+        let mut state = state.borrow_mut();
+        if !state.is_union {
             return Err(Error::RecursionWithoutUnion { name });
         }
-        let Some(columns) = itself.columns.clone() else { return Err(Error::RecursionWithoutSeed { name }) };
-        if itself.depth != self.depth || itself.is_read {
+        let Some(columns) = state.columns.clone() else { return Err(Error::RecursionWithoutSeed { name }) };
+        if state.depth != self.depth || state.is_read {
             return Err(Error::RecursionReadTwice { name });
         }
-        itself.is_read = true;
+        state.is_read = true;
         let schema = self.columns_of(cte, &columns);
         let places = (0..schema.len()).collect();
-        let rows_of = CteRows::New(itself.number);
-        Ok(CteRead { rows_of, name, places, schema, outward: Vec::new(), rows: NEW_ROWS_GUESS })
+        let rows_of = CteRows::New(state.number);
+        Ok(LogicalCteRead {
+            source: rows_of,
+            name,
+            positions: places,
+            schema,
+            outer_columns: Vec::new(),
+            rows: NEW_ROWS_ESTIMATE,
+        })
     }
 }
 
 /// Collects the operands of a chain of unions, in order.
-fn collect_blocks<'q>(body: &'q ast::SetExpr, distinct: bool, blocks: &mut Vec<Block<'q>>) {
+fn collect_blocks<'q>(body: &'q ast::SetExpr, distinct: bool, blocks: &mut Vec<UnionBranch<'q>>) {
     match body {
         ast::SetExpr::SetOp { op: ast::SetOp::Union, all, left, right } => {
             collect_blocks(left, distinct, blocks);
             match &**right {
                 // Parentheses around a UNION ALL can be flattened.
-                ast::SetExpr::Query(query) if is_plain(query) && unites_all(&query.body) => {
+                ast::SetExpr::Query(query) if is_plain(query) && is_union_all(&query.body) => {
                     collect_blocks(&query.body, !all, blocks);
                 }
-                right => blocks.push(Block { distinct: !all, body: right }),
+                right => blocks.push(UnionBranch { distinct: !all, body: right }),
             }
         }
-        body => blocks.push(Block { distinct, body }),
+        body => blocks.push(UnionBranch { distinct, body }),
     }
 }
 
@@ -181,9 +192,9 @@ fn is_plain(query: &ast::Query) -> bool {
 }
 
 /// Returns whether `body` has no set operation other than UNION ALL.
-fn unites_all(body: &ast::SetExpr) -> bool {
+fn is_union_all(body: &ast::SetExpr) -> bool {
     match body {
-        ast::SetExpr::SetOp { op, all, left, .. } => *op == ast::SetOp::Union && *all && unites_all(left),
+        ast::SetExpr::SetOp { op, all, left, .. } => *op == ast::SetOp::Union && *all && is_union_all(left),
         _ => true,
     }
 }
@@ -201,34 +212,34 @@ fn check_step(name: &str, number: usize, body: &ast::SetExpr, plan: &LogicalPlan
             "ORDER BY / LIMIT / SELECT DISTINCT in recursive query block of Common Table Expression",
         ));
     }
-    check_way(name, number, plan).map(|_| ())
+    check_recursive_reference(name, number, plan).map(|_| ())
 }
 
 /// Returns whether `plan` reads the CTE's new rows. Fails unless all operators above the reference work row
 /// by row and the reference is on the outer side of its joins.
-fn check_way(name: &str, number: usize, plan: &LogicalPlan) -> Result<bool> {
+fn check_recursive_reference(name: &str, number: usize, plan: &LogicalPlan) -> Result<bool> {
     if let LogicalPlan::CteRead(read) = plan {
-        return Ok(read.rows_of == CteRows::New(number));
+        return Ok(read.source == CteRows::New(number));
     }
-    let mut place = None;
-    for (at, child) in children(plan).into_iter().enumerate() {
-        if check_way(name, number, child)? {
-            place = Some(at);
+    let mut child_index = None;
+    for (i, child) in children(plan).into_iter().enumerate() {
+        if check_recursive_reference(name, number, child)? {
+            child_index = Some(i);
         }
     }
-    let Some(place) = place else { return Ok(false) };
+    let Some(child_index) = child_index else { return Ok(false) };
     let name = || name.to_owned();
     match plan {
         LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) => {
             Err(Error::RecursionWithAggregate { name: name() })
         }
         LogicalPlan::Join(join) => {
-            let is_late = match join.kind {
-                JoinKind::Left => place == 1,
-                JoinKind::Right => place == 0,
-                _ => join.straight && place == 1,
+            let is_inner_side = match join.kind {
+                JoinKind::Left => child_index == 1,
+                JoinKind::Right => child_index == 0,
+                _ => join.straight && child_index == 1,
             };
-            if is_late { Err(Error::RecursionReadLate { name: name() }) } else { Ok(true) }
+            if is_inner_side { Err(Error::RecursionReadLate { name: name() }) } else { Ok(true) }
         }
         _ => Ok(true),
     }

@@ -8,14 +8,14 @@ use rutile_expr::Expr;
 
 use crate::binder::{Binder, ExprScope, column_expr};
 use crate::plan::exprs::same_expr;
-use crate::plan::logical::{Aggregate, LogicalPlan, SortKey};
+use crate::plan::logical::{LogicalAggregate, LogicalPlan, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
 /// A call of GROUPING().
 #[derive(Debug, Clone)]
-pub(crate) struct Groupings {
+pub(crate) struct GroupingCall {
     /// The placeholder column for the call's value.
     pub id: ColumnId,
     pub args: Vec<Expr>,
@@ -26,7 +26,7 @@ impl Binder<'_> {
     /// sort keys for MySQL's order, in which each super-aggregate row follows its groups.
     pub(crate) fn roll_up(
         &mut self,
-        aggregate: Aggregate,
+        aggregate: LogicalAggregate,
         levels: usize,
     ) -> Result<(LogicalPlan, Vec<Expr>, Vec<SortKey>)> {
         let flag_type = Expr::int(0).field_type().clone();
@@ -34,17 +34,17 @@ impl Binder<'_> {
         columns.iter_mut().take(levels).for_each(|column| column.ty.not_null = false);
         let flags: Vec<OutputColumn> = (0..levels).map(|_| self.output("", flag_type.clone())).collect();
         let mut inputs = Vec::with_capacity(levels + 1);
-        for kept in (0..=levels).rev() {
-            inputs.push(self.level(&aggregate, &columns, levels, kept)?);
+        for prefix_len in (0..=levels).rev() {
+            inputs.push(self.level(&aggregate, &columns, levels, prefix_len)?);
         }
         let mut keys = Vec::with_capacity(levels * 2);
         for (column, flag) in columns.iter().zip(&flags) {
             keys.push(SortKey { expr: column_expr(flag), desc: false });
             keys.push(SortKey { expr: column_expr(column), desc: false });
         }
-        let of_rows = flags.iter().map(column_expr).collect();
+        let flag_exprs = flags.iter().map(column_expr).collect();
         columns.extend(flags);
-        Ok((LogicalPlan::Union { inputs, schema: Schema::new(columns) }, of_rows, keys))
+        Ok((LogicalPlan::Union { inputs, schema: Schema::new(columns) }, flag_exprs, keys))
     }
 
     /// Binds `GROUPING(a, b)` to a placeholder column, because the grouping keys are not known yet.
@@ -64,19 +64,19 @@ impl Binder<'_> {
         let output = self.output("", Expr::int(0).field_type().clone());
         let column = column_expr(&output);
         if let Some(aggregates) = &mut names.aggregates {
-            aggregates.groupings.push(Groupings { id: output.id, args });
+            aggregates.groupings.push(GroupingCall { id: output.id, args });
         }
         Ok(column)
     }
 
     /// Builds the value of a GROUPING() call from the flags of the grouping columns. `flags` is empty without
     /// ROLLUP.
-    pub(crate) fn grouping_value(&self, call: &Groupings, group: &[Expr], flags: &[Expr]) -> Result<Expr> {
+    pub(crate) fn grouping_value(&self, call: &GroupingCall, group: &[Expr], flags: &[Expr]) -> Result<Expr> {
         let mut bits = Expr::int(0);
         for (i, arg) in call.args.iter().enumerate() {
-            let place = group.iter().position(|key| same_expr(key, arg));
-            let place = place.ok_or(Error::NotGroupingColumn { number: i + 1 })?;
-            let Some(flag) = flags.get(place) else { continue };
+            let position = group.iter().position(|key| same_expr(key, arg));
+            let position = position.ok_or(Error::NotGroupingColumn { number: i + 1 })?;
+            let Some(flag) = flags.get(position) else { continue };
             let bit = Expr::int(1 << (call.args.len() - 1 - i));
             let bit = self.call("*", vec![flag.clone(), bit])?;
             bits = self.call("+", vec![bits, bit])?;
@@ -87,31 +87,31 @@ impl Binder<'_> {
     /// Builds one rollup level: groups by the first `prefix_len` columns and outputs NULL for the others.
     fn level(
         &mut self,
-        whole: &Aggregate,
+        full: &LogicalAggregate,
         columns: &[OutputColumn],
         levels: usize,
-        kept: usize,
+        prefix_len: usize,
     ) -> Result<LogicalPlan> {
-        let calls = whole.schema.columns[levels..].to_vec();
-        let schema = whole.schema.columns[..kept].iter().chain(&calls).cloned().collect();
-        let aggregate = LogicalPlan::Aggregate(Aggregate {
-            input: whole.input.clone(),
-            group: whole.group[..kept].to_vec(),
-            calls: whole.calls.clone(),
+        let calls = full.schema.columns[levels..].to_vec();
+        let schema = full.schema.columns[..prefix_len].iter().chain(&calls).cloned().collect();
+        let aggregate = LogicalPlan::Aggregate(LogicalAggregate {
+            input: full.input.clone(),
+            group: full.group[..prefix_len].to_vec(),
+            calls: full.calls.clone(),
             schema: Schema::new(schema),
         });
         let (mut exprs, mut outputs) = (Vec::new(), Vec::new());
-        for (place, column) in columns.iter().enumerate() {
-            exprs.push(match place {
-                rolled if rolled >= kept && rolled < levels => {
+        for (position, column) in columns.iter().enumerate() {
+            exprs.push(match position {
+                rolled if rolled >= prefix_len && rolled < levels => {
                     Expr::literal(rutile_expr::types::Datum::Null, column.ty.clone())
                 }
                 _ => column_expr(column),
             });
             outputs.push(self.output(&column.name, column.ty.clone()));
         }
-        for place in 0..levels {
-            let flag = Expr::int(i64::from(place >= kept));
+        for position in 0..levels {
+            let flag = Expr::int(i64::from(position >= prefix_len));
             outputs.push(self.output("", flag.field_type().clone()));
             exprs.push(flag);
         }

@@ -4,16 +4,16 @@ use std::rc::Rc;
 
 use rutile_expr::Expr;
 use rutile_expr::SqlMode;
-use rutile_expr::result_metadata::shown_type;
+use rutile_expr::result_metadata::result_metadata_type;
 
 use super::aggregate::Aggregates;
 use super::locking;
 use super::window::Windows;
 use super::{at_ordinal, limited, ordinal};
-use crate::binder::scope::{Clause, ScopeChain, same};
-use crate::binder::{Binder, ExprScope, Purpose, column_expr, filtered};
+use crate::binder::scope::{Clause, ScopeChain, names_equal};
+use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, filtered};
 use crate::plan::exprs::same_expr;
-use crate::plan::logical::{AggregateCall, LimitClause, LockedTable, LogicalPlan, SortKey};
+use crate::plan::logical::{BoundAggregateCall, LimitClause, LockedTable, LogicalPlan, SortKey};
 use crate::plan::schema::{OutputColumn, Schema};
 use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
@@ -21,7 +21,7 @@ use rutile_parser::ast;
 
 /// One bound item of a select list.
 #[derive(Debug, Clone)]
-pub(crate) struct Item {
+pub(crate) struct BoundItem {
     pub title: String,
     /// Whether the item has an explicit alias.
     pub aliased: bool,
@@ -31,8 +31,8 @@ pub(crate) struct Item {
 }
 
 /// The bound clauses of a query block, other than FROM and WHERE.
-struct Block {
-    items: Vec<Item>,
+struct BoundClauses {
+    items: Vec<BoundItem>,
     group: Vec<Expr>,
     having: Vec<Expr>,
     order: Vec<SortKey>,
@@ -58,9 +58,9 @@ impl Binder<'_> {
         let locks_reads = locking.is_empty() && self.ctx.statement.txn.locks_reads();
         let locking = if locks_reads { &shared[..] } else { locking };
         let assigns = assigns_variables(select, order_by);
-        let outside = std::mem::replace(&mut self.assigning, assigns);
+        let saved = std::mem::replace(&mut self.assigning, assigns);
         let bound = self.bind_select_block(select, order_by, limit, locking, outer);
-        self.assigning = outside;
+        self.assigning = saved;
         bound
     }
 
@@ -72,12 +72,12 @@ impl Binder<'_> {
         clauses: &[ast::Locking],
         outer: Option<&Rc<ScopeChain>>,
     ) -> Result<LogicalPlan> {
-        let purpose = if clauses.is_empty() { Purpose::Read } else { Purpose::Lock };
-        let outside = std::mem::replace(&mut self.purpose, purpose);
-        let outside_keys = std::mem::take(&mut self.changes.keys);
+        let purpose = if clauses.is_empty() { ScanPurpose::Read } else { ScanPurpose::Lock };
+        let saved_purpose = std::mem::replace(&mut self.purpose, purpose);
+        let saved_keys = std::mem::take(&mut self.view_targets.keys);
         let from = self.bind_from(&select.from, outer);
-        self.purpose = outside;
-        let keys = std::mem::replace(&mut self.changes.keys, outside_keys);
+        self.purpose = saved_purpose;
+        let keys = std::mem::replace(&mut self.view_targets.keys, saved_keys);
         let from = from?;
         let mut plan = crate::binder::hints::apply(from.plan, select, &self.ctx.statement.eval.warnings);
         let mut locks = Vec::new();
@@ -112,7 +112,7 @@ impl Binder<'_> {
             predicates.push(self.bind_condition(part, &mut names)?);
         }
         let applies = std::mem::take(&mut names.applies);
-        self.note_conditions(&predicates, &applies);
+        self.record_view_conditions(&predicates, &applies);
         let (plain, on_applies): (Vec<_>, Vec<_>) = predicates.into_iter().partition(|predicate| {
             predicate.columns().iter().all(|id| applies.iter().all(|a| a.output.id != *id))
         });
@@ -128,7 +128,7 @@ impl Binder<'_> {
         select: &ast::Select,
         order_by: &[ast::OrderItem],
         chain: &Rc<ScopeChain>,
-    ) -> Result<Block> {
+    ) -> Result<BoundClauses> {
         let mut aggregates = Aggregates { windows: Windows::new(&select.windows)?, ..Aggregates::default() };
         let mut applies = Vec::new();
         let mut items = Vec::with_capacity(select.items.len());
@@ -180,17 +180,17 @@ impl Binder<'_> {
         aggregates.is_grouped = grouped || !aggregates.calls.is_empty();
         aggregates.has_group_by = grouped;
         aggregates.scope = Rc::clone(&chain.scope);
-        Ok(Block { items, group, having, order, aggregates, applies, rollup: select.with_rollup })
+        Ok(BoundClauses { items, group, having, order, aggregates, applies, rollup: select.with_rollup })
     }
 
     fn bind_item(
         &mut self,
         item: &ast::SelectItem,
         names: &mut ExprScope<'_>,
-        items: &mut Vec<Item>,
+        items: &mut Vec<BoundItem>,
     ) -> Result<()> {
         let scope = Rc::clone(&names.chain.scope);
-        let whole = |column: &OutputColumn| Item {
+        let column_item = |column: &OutputColumn| BoundItem {
             title: column.name.clone(),
             aliased: false,
             expr: column_expr(column),
@@ -201,10 +201,10 @@ impl Binder<'_> {
                 if scope.tables.is_empty() {
                     return Err(Error::NoTablesUsed);
                 }
-                let shown = scope.columns.iter().filter(|c| c.visible && !c.merged_away);
-                self.check_whole(shown.clone().map(|c| &c.column))?;
-                self.note_list(item, shown.clone().map(|c| &c.column));
-                items.extend(shown.map(|c| whole(&c.column)));
+                let expanded = scope.columns.iter().filter(|c| c.visible && !c.coalesced);
+                self.check_wildcard_access(expanded.clone().map(|c| &c.column))?;
+                self.record_wildcard(item, expanded.clone().map(|c| &c.column));
+                items.extend(expanded.map(|c| column_item(&c.column)));
             }
             ast::SelectItem::TableWildcard(table) => {
                 if !scope.has_table(table.schema.as_deref(), &table.name) {
@@ -212,14 +212,14 @@ impl Binder<'_> {
                 }
                 let of_table = scope.columns.iter().filter(|c| {
                     c.visible
-                        && same(&c.column.table, &table.name)
-                        && table.schema.as_ref().is_none_or(|db| same(&c.column.db, db))
+                        && names_equal(&c.column.table, &table.name)
+                        && table.schema.as_ref().is_none_or(|db| names_equal(&c.column.db, db))
                 });
                 let mut of_table: Vec<_> = of_table.collect();
-                of_table.sort_by_key(|c| c.place);
-                self.check_whole(of_table.iter().map(|c| &c.column))?;
-                self.note_list(item, of_table.iter().map(|c| &c.column));
-                items.extend(of_table.into_iter().map(|c| whole(&c.column)));
+                of_table.sort_by_key(|c| c.position);
+                self.check_wildcard_access(of_table.iter().map(|c| &c.column))?;
+                self.record_wildcard(item, of_table.iter().map(|c| &c.column));
+                items.extend(of_table.into_iter().map(|c| column_item(&c.column)));
             }
             ast::SelectItem::Expr { expr, alias, title } => {
                 let bound = self.bind_expr(expr, names)?;
@@ -230,14 +230,15 @@ impl Binder<'_> {
                     _ => None,
                 };
                 // The tables of information_schema are views in MySQL, so titles use the view's column names.
-                let view = column.as_ref().filter(|c| alias.is_none() && same(&c.db, "information_schema"));
+                let view =
+                    column.as_ref().filter(|c| alias.is_none() && names_equal(&c.db, "information_schema"));
                 let title = view.map_or(title, |column| &column.name).clone();
                 if let Some(listed) =
                     names.chain.items.borrow_mut().iter_mut().find(|(_, bound)| bound.is_none())
                 {
                     listed.1 = Some(bound.clone());
                 }
-                items.push(Item { title, aliased: alias.is_some(), expr: bound, column });
+                items.push(BoundItem { title, aliased: alias.is_some(), expr: bound, column });
             }
         }
         Ok(())
@@ -245,9 +246,9 @@ impl Binder<'_> {
 
     /// Checks privileges for `*`. Access to the table is denied if the account cannot read one of its
     /// columns.
-    fn check_whole<'c>(&self, columns: impl IntoIterator<Item = &'c OutputColumn>) -> Result<()> {
+    fn check_wildcard_access<'c>(&self, columns: impl IntoIterator<Item = &'c OutputColumn>) -> Result<()> {
         let access = self.access();
-        if access.has_everywhere(Privileges::SELECT) {
+        if access.has_global(Privileges::SELECT) {
             return Ok(());
         }
         let is_denied = |column: &&OutputColumn| {
@@ -264,7 +265,7 @@ impl Binder<'_> {
         &mut self,
         select: &ast::Select,
         chain: &Rc<ScopeChain>,
-        items: &[Item],
+        items: &[BoundItem],
         aggregates: &Aggregates,
         applies: &mut Vec<super::subquery::PendingApply>,
     ) -> Result<Vec<Expr>> {
@@ -290,7 +291,7 @@ impl Binder<'_> {
                 }
                 Some(item) => {
                     if let ast::Expr::Column(name) = &key.expr {
-                        self.note_item(name, item, items, &names);
+                        self.record_item(name, item, items, &names);
                     }
                     item.expr.clone()
                 }
@@ -313,14 +314,19 @@ impl Binder<'_> {
 
     /// Binds an ORDER BY key. A number is a select list ordinal and a name is first looked up in the select
     /// list; anything else is an expression over the tables' columns.
-    fn bind_order_key(&mut self, key: &ast::Expr, names: &mut ExprScope<'_>, items: &[Item]) -> Result<Expr> {
+    fn bind_order_key(
+        &mut self,
+        key: &ast::Expr,
+        names: &mut ExprScope<'_>,
+        items: &[BoundItem],
+    ) -> Result<Expr> {
         if let Some(number) = ordinal(key) {
             return Ok(at_ordinal(items, number, Clause::OrderBy)?.expr.clone());
         }
         if let ast::Expr::Column(name) = key
             && let Some(item) = find_item(items, name, Clause::OrderBy)?
         {
-            self.note_item(name, item, items, names);
+            self.record_item(name, item, items, names);
             return Ok(item.expr.clone());
         }
         self.bind_expr(key, names)
@@ -331,18 +337,19 @@ impl Binder<'_> {
     fn finish_block(
         &mut self,
         mut plan: LogicalPlan,
-        block: Block,
+        block: BoundClauses,
         distinct: bool,
         limit: LimitClause,
         locks: Vec<LockedTable>,
     ) -> Result<LogicalPlan> {
-        let Block { mut items, group, mut having, mut order, mut aggregates, mut applies, rollup } = block;
+        let BoundClauses { mut items, group, mut having, mut order, mut aggregates, mut applies, rollup } =
+            block;
         let mut windows = std::mem::take(&mut aggregates.windows);
         // DISTINCT is redundant if all grouping keys are selected.
-        let is_shown = |key: &Expr| items.iter().any(|item| same_expr(&item.expr, key));
-        let distinct = distinct && (rollup || group.is_empty() || !group.iter().all(is_shown));
+        let is_selected = |key: &Expr| items.iter().any(|item| same_expr(&item.expr, key));
+        let distinct = distinct && (rollup || group.is_empty() || !group.iter().all(is_selected));
         if aggregates.is_grouped {
-            let inside = aggregates.applied_inside.clone();
+            let inside = aggregates.argument_subqueries.clone();
             let by: Vec<usize> = group.iter().flat_map(Expr::columns).collect();
             let (before, after): (Vec<_>, Vec<_>) = applies
                 .into_iter()
@@ -365,8 +372,8 @@ impl Binder<'_> {
             )?;
             let mut flags = Vec::new();
             if let (true, LogicalPlan::Aggregate(aggregate)) = (rollup, &plan) {
-                let (rolled, of_rows, keys) = self.roll_up(aggregate.clone(), keys.len())?;
-                (plan, flags) = (rolled, of_rows);
+                let (rolled, flag_exprs, keys) = self.roll_up(aggregate.clone(), keys.len())?;
+                (plan, flags) = (rolled, flag_exprs);
                 if !windows.used.is_empty() {
                     plan = LogicalPlan::Sort { input: Box::new(plan), keys };
                 } else if order.is_empty() && !distinct {
@@ -378,19 +385,19 @@ impl Binder<'_> {
                 let exprs = items.iter_mut().map(|item| &mut item.expr).chain(&mut having);
                 let exprs = exprs.chain(order.iter_mut().map(|key| &mut key.expr));
                 for expr in exprs.chain(windows.exprs_mut()) {
-                    crate::plan::exprs::put_for(expr, call.id, &value);
+                    crate::plan::exprs::substitute_column(expr, call.id, &value);
                 }
             }
         }
-        let of_windows = |apply: &super::subquery::PendingApply| {
+        let depends_on_windows = |apply: &super::subquery::PendingApply| {
             let free = crate::plan::exprs::free_columns(&apply.plan);
             free.iter().flat_map(Expr::columns).any(|id| windows.computes(id))
         };
-        let (after, before): (Vec<_>, Vec<_>) = applies.into_iter().partition(of_windows);
+        let (after, before): (Vec<_>, Vec<_>) = applies.into_iter().partition(depends_on_windows);
         for apply in before {
             plan = self.apply(plan, apply)?;
         }
-        plan = self.over_windows(filtered(plan, having), windows.used);
+        plan = self.add_windows(filtered(plan, having), windows.used);
         for apply in after {
             plan = self.apply(plan, apply)?;
         }
@@ -400,7 +407,7 @@ impl Binder<'_> {
     fn project_and_sort(
         &mut self,
         plan: LogicalPlan,
-        items: Vec<Item>,
+        items: Vec<BoundItem>,
         order: Vec<SortKey>,
         distinct: bool,
         limit: LimitClause,
@@ -414,40 +421,48 @@ impl Binder<'_> {
         };
         let mut exprs = Vec::with_capacity(items.len());
         let mut outputs = Vec::with_capacity(items.len());
-        let given = plan.schema().clone();
+        let input_schema = plan.schema().clone();
         let strict = self.ctx.statement.eval.sql_mode.is_strict();
         for item in items {
             outputs.push(match (&item.column, &item.expr) {
                 // A selected column of an outer query gets a new id in this query.
                 (Some(column), Expr::Column { index, field_type, .. }) => {
-                    let id = if given.contains(*index) { *index } else { self.new_id() };
+                    let id = if input_schema.contains(*index) { *index } else { self.new_id() };
                     OutputColumn { id, name: item.title, ty: field_type.clone(), ..column.clone() }
                 }
-                (None, Expr::Column { index, field_type, .. }) if given.contains(*index) => {
+                (None, Expr::Column { index, field_type, .. }) if input_schema.contains(*index) => {
                     OutputColumn::computed(*index, item.title, field_type.clone())
                 }
-                (_, expr) => OutputColumn::computed(self.new_id(), item.title, shown_type(expr, strict)),
+                (_, expr) => {
+                    OutputColumn::computed(self.new_id(), item.title, result_metadata_type(expr, strict))
+                }
             });
             exprs.push(item.expr);
         }
-        let shown = outputs.len();
+        let selected_count = outputs.len();
         let mut keys = Vec::with_capacity(order.len());
         for (number, mut key) in order.into_iter().enumerate() {
             // A constant key does not affect the order.
             if key.expr.is_constant() {
                 continue;
             }
-            let place = match exprs.iter().position(|expr| same_expr(expr, &key.expr)) {
-                Some(place) => place,
+            let position = match exprs.iter().position(|expr| same_expr(expr, &key.expr)) {
+                Some(item_index) => item_index,
                 None if distinct
-                    && self.orders_distinct(&mut key, number + 1, &plan, &exprs[..shown], &outputs)? =>
+                    && self.rewrite_distinct_sort_key(
+                        &mut key,
+                        number + 1,
+                        &plan,
+                        &exprs[..selected_count],
+                        &outputs,
+                    )? =>
                 {
                     keys.push(key);
                     continue;
                 }
                 None => {
                     outputs.push(match &key.expr {
-                        Expr::Column { index, field_type, .. } if given.contains(*index) => {
+                        Expr::Column { index, field_type, .. } if input_schema.contains(*index) => {
                             OutputColumn::computed(*index, "", field_type.clone())
                         }
                         expr => OutputColumn::computed(self.new_id(), "", expr.field_type().clone()),
@@ -456,7 +471,7 @@ impl Binder<'_> {
                     exprs.len() - 1
                 }
             };
-            keys.push(SortKey { expr: column_expr(&outputs[place]), desc: key.desc });
+            keys.push(SortKey { expr: column_expr(&outputs[position]), desc: key.desc });
         }
         let below = plan.schema();
         for column in locks.iter().filter_map(|lock| Some(&below.columns[below.position(lock.key)?])) {
@@ -466,17 +481,17 @@ impl Binder<'_> {
         let mut plan =
             LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs.clone()) };
         if distinct {
-            plan = match outputs.split_at(shown) {
+            plan = match outputs.split_at(selected_count) {
                 (_, []) => LogicalPlan::Distinct { input: Box::new(plan) },
-                (shown, others) => super::distinct::first_of_each(plan, shown, others),
+                (selected, others) => super::distinct::distinct_on(plan, selected, others),
             };
         }
         if !keys.is_empty() {
             plan = LogicalPlan::Sort { input: Box::new(plan), keys };
         }
-        plan = locking::locked(plan, limit, locks);
-        if outputs.len() > shown {
-            outputs.truncate(shown);
+        plan = locking::limit_and_lock(plan, limit, locks);
+        if outputs.len() > selected_count {
+            outputs.truncate(selected_count);
             let exprs = outputs.iter().map(column_expr).collect();
             plan = LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) };
         }
@@ -492,7 +507,7 @@ impl Binder<'_> {
         group: Vec<Expr>,
         aggregates: Aggregates,
         windows: &mut Windows,
-        items: &mut [Item],
+        items: &mut [BoundItem],
         having: &mut [Expr],
         order: &mut [SortKey],
         applies: &mut [super::subquery::PendingApply],
@@ -519,12 +534,12 @@ impl Binder<'_> {
         let determined = strict.then(|| self.determined_columns(&plan, &group));
         let input = plan.schema().clone();
         let mut calls = aggregates.calls;
-        let mut any_row = |expr: &Expr, number: usize, list: &str| -> Result<()> {
+        let mut add_first_row_calls = |expr: &Expr, number: usize, list: &str| -> Result<()> {
             for id in expr.columns() {
-                let known =
+                let is_output =
                     outputs.iter().any(|c| c.id == id) || calls.iter().any(|call| call.output.id == id);
-                let Some(place) = input.position(id).filter(|_| !known) else { continue };
-                let column = &input.columns[place];
+                let Some(position) = input.position(id).filter(|_| !is_output) else { continue };
+                let column = &input.columns[position];
                 if determined.as_ref().is_some_and(|ids| !ids.contains(&id))
                     && !aggregates.any_value.contains(&id)
                 {
@@ -534,44 +549,44 @@ impl Binder<'_> {
                     return Err(not_grouped(column, number, list, aggregates.has_group_by));
                 }
                 let args = vec![column_expr(column)];
-                calls.push(AggregateCall::new("first_row", args, column.clone()));
+                calls.push(BoundAggregateCall::new("first_row", args, column.clone()));
             }
             Ok(())
         };
         for (i, item) in items.iter().enumerate() {
-            any_row(&item.expr, i + 1, "SELECT list")?;
+            add_first_row_calls(&item.expr, i + 1, "SELECT list")?;
             windows
-                .read_by(&item.expr)
+                .args_used_by(&item.expr)
                 .into_iter()
-                .try_for_each(|expr| any_row(expr, i + 1, "SELECT list"))?;
+                .try_for_each(|expr| add_first_row_calls(expr, i + 1, "SELECT list"))?;
         }
         for (i, expr) in having.iter().enumerate() {
-            any_row(expr, i + 1, "HAVING clause")?;
+            add_first_row_calls(expr, i + 1, "HAVING clause")?;
         }
         for (i, key) in order.iter().enumerate() {
-            any_row(&key.expr, i + 1, "ORDER BY clause")?;
+            add_first_row_calls(&key.expr, i + 1, "ORDER BY clause")?;
             windows
-                .read_by(&key.expr)
+                .args_used_by(&key.expr)
                 .into_iter()
-                .try_for_each(|expr| any_row(expr, i + 1, "ORDER BY clause"))?;
+                .try_for_each(|expr| add_first_row_calls(expr, i + 1, "ORDER BY clause"))?;
         }
         for window in &windows.used {
             let clause = format!("PARTITION BY or ORDER BY clause of window '{}'", window.name);
-            window.keys().enumerate().try_for_each(|(i, key)| any_row(key, i + 1, &clause))?;
+            window.keys().enumerate().try_for_each(|(i, key)| add_first_row_calls(key, i + 1, &clause))?;
         }
         for apply in &*applies {
             let reads = |expr: &Expr| expr.columns().contains(&apply.output.id);
             let item = items.iter().position(|item| reads(&item.expr));
-            let (place, list) = match (item, order.iter().position(|key| reads(&key.expr))) {
-                (None, Some(place)) => (place, "ORDER BY clause"),
-                (place, _) => (place.unwrap_or(0), "SELECT list"),
+            let (position, list) = match (item, order.iter().position(|key| reads(&key.expr))) {
+                (None, Some(item_index)) => (item_index, "ORDER BY clause"),
+                (item_index, _) => (item_index.unwrap_or(0), "SELECT list"),
             };
             for column in crate::plan::exprs::free_columns(&apply.plan) {
-                any_row(&column, place + 1, list)?;
+                add_first_row_calls(&column, position + 1, list)?;
             }
         }
         outputs.extend(calls.iter().map(|call| call.output.clone()));
-        Ok(LogicalPlan::Aggregate(crate::plan::logical::Aggregate {
+        Ok(LogicalPlan::Aggregate(crate::plan::logical::LogicalAggregate {
             input: Box::new(plan),
             group,
             calls,
@@ -583,20 +598,21 @@ impl Binder<'_> {
 /// Finds the select list item that a name in GROUP BY, HAVING or ORDER BY refers to, by title or by column.
 /// An expression's alias takes precedence over columns.
 pub(crate) fn find_item<'i>(
-    items: &'i [Item],
+    items: &'i [BoundItem],
     name: &ast::ColumnName,
     clause: Clause,
-) -> Result<Option<&'i Item>> {
-    let mut found: Option<&Item> = None;
+) -> Result<Option<&'i BoundItem>> {
+    let mut found: Option<&BoundItem> = None;
     for item in items {
-        let by_title =
-            name.table.is_none() && same(&item.title, &name.name) && (item.aliased || item.column.is_some());
+        let by_title = name.table.is_none()
+            && names_equal(&item.title, &name.name)
+            && (item.aliased || item.column.is_some());
         let by_column = !by_title
             && !item.aliased
             && item.column.as_ref().is_some_and(|column| {
-                same(&column.name, &name.name)
-                    && name.table.as_ref().is_none_or(|table| same(table, &column.table))
-                    && name.schema.as_ref().is_none_or(|schema| same(schema, &column.db))
+                names_equal(&column.name, &name.name)
+                    && name.table.as_ref().is_none_or(|table| names_equal(table, &column.table))
+                    && name.schema.as_ref().is_none_or(|schema| names_equal(schema, &column.db))
             });
         if !by_title && !by_column {
             continue;
@@ -642,12 +658,12 @@ fn not_grouped(column: &OutputColumn, number: usize, list: &str, has_group_by: b
 /// Whether a block assigns user variables.
 fn assigns_variables(select: &ast::Select, order_by: &[ast::OrderItem]) -> bool {
     let in_items = select.items.iter().any(|item| match item {
-        ast::SelectItem::Expr { expr, .. } => expr.assigns(),
+        ast::SelectItem::Expr { expr, .. } => expr.has_assignment(),
         ast::SelectItem::Wildcard | ast::SelectItem::TableWildcard(_) => false,
     });
     in_items
-        || select.where_.as_ref().is_some_and(ast::Expr::assigns)
-        || order_by.iter().any(|key| key.expr.assigns())
+        || select.where_.as_ref().is_some_and(ast::Expr::has_assignment)
+        || order_by.iter().any(|key| key.expr.has_assignment())
 }
 
 /// Adds Sort and Limit nodes on top of `plan`, as needed.

@@ -9,9 +9,9 @@
 
 use rutile_expr::{Expr, Volatility};
 
-use crate::binder::{Binder, ExprScope, Purpose, column_expr, filtered};
+use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, filtered};
 use crate::plan::exprs::{count_nodes, free_columns, is_volatile};
-use crate::plan::logical::{Aggregate, Apply, LogicalPlan, LogicalSubquery};
+use crate::plan::logical::{LogicalAggregate, LogicalApply, LogicalPlan, LogicalSubquery};
 use crate::plan::schema::{OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};
 use rutile_error::{Error, Result};
@@ -41,7 +41,7 @@ impl Binder<'_> {
         if plan.schema().len() != 1 {
             return Err(Error::OperandColumns { columns: 1 });
         }
-        Ok(self.value_of(plan, SubqueryKind::Scalar, names))
+        Ok(self.subquery_value(plan, SubqueryKind::Scalar, names))
     }
 
     /// `(SELECT a, b …)` as a row: one value per column.
@@ -63,7 +63,7 @@ impl Binder<'_> {
                 exprs,
                 schema: Schema::new(vec![column]),
             };
-            values.push(self.value_of(one, SubqueryKind::Scalar, names));
+            values.push(self.subquery_value(one, SubqueryKind::Scalar, names));
         }
         Ok(values)
     }
@@ -71,7 +71,7 @@ impl Binder<'_> {
     /// `EXISTS (…)` as a value.
     pub(crate) fn bind_exists(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<Expr> {
         let plan = self.bind_inner(query, names)?;
-        Ok(self.value_of(plan, SubqueryKind::Exists, names))
+        Ok(self.subquery_value(plan, SubqueryKind::Exists, names))
     }
 
     /// Binds a condition. FALSE and NULL both reject the row, so `IN` need not distinguish them.
@@ -88,9 +88,9 @@ impl Binder<'_> {
                 ast::Expr::InSubquery { expr, query, negated } => {
                     self.in_condition(expr, query, !negated, names)
                 }
-                _ => self.bind_truth(expr, names),
+                _ => self.bind_predicate(expr, names),
             },
-            _ => self.bind_truth(expr, names),
+            _ => self.bind_predicate(expr, names),
         }
     }
 
@@ -112,14 +112,14 @@ impl Binder<'_> {
         }
         let nullable = left.iter().chain(&right).any(|value| !value.field_type().not_null);
         let conditions = if negated && nullable {
-            let equal = self.outcome(&left, &right, "=")?;
+            let equal = self.compare_with_subquery_row(&left, &right, "=")?;
             let differs = self.call("is_false", vec![equal])?;
             vec![self.call("not", vec![differs])?]
         } else {
             let pairs = left.into_iter().zip(right);
             pairs.map(|(l, r)| self.call("=", vec![l, r])).collect::<Result<_>>()?
         };
-        let found = self.value_of(filtered(plan, conditions), SubqueryKind::Exists, names);
+        let found = self.subquery_value(filtered(plan, conditions), SubqueryKind::Exists, names);
         if negated { self.call("not", vec![found]) } else { Ok(found) }
     }
 
@@ -156,26 +156,26 @@ impl Binder<'_> {
         if let ([left], [_]) = (left.as_slice(), right.as_slice())
             && is_single_row(&plan)
         {
-            let value = self.value_of(plan, SubqueryKind::Scalar, names);
+            let value = self.subquery_value(plan, SubqueryKind::Scalar, names);
             return self.call(op, vec![left.clone(), value]);
         }
         let volatile = is_volatile(&plan) || left.iter().any(|l| l.volatility() == Volatility::Volatile);
         let copied = !volatile && count_nodes(&plan) <= COPIED_NODES_MAX;
         match (left.as_slice(), right.as_slice()) {
             ([left], [right]) if copied && by_equality => self.in_value(left, right, plan, all, names),
-            ([left], [right]) if copied && ordered_alike(left, right) => {
-                self.compare_extremes(left, right, plan, op, all, names)
+            ([left], [right]) if copied && have_same_ordering(left, right) => {
+                self.compare_with_min_max(left, right, plan, op, all, names)
             }
             _ => {
-                let outcome = self.outcome(&left, &right, op)?;
+                let outcome = self.compare_with_subquery_row(&left, &right, op)?;
                 let plan = self.count_outcomes(plan, outcome, all)?;
-                Ok(self.value_of(plan, SubqueryKind::Scalar, names))
+                Ok(self.subquery_value(plan, SubqueryKind::Scalar, names))
             }
         }
     }
 
     /// Builds `left op right`. Two rows are equal if all their values are equal.
-    fn outcome(&mut self, left: &[Expr], right: &[Expr], op: &'static str) -> Result<Expr> {
+    fn compare_with_subquery_row(&mut self, left: &[Expr], right: &[Expr], op: &'static str) -> Result<Expr> {
         let mut matches: Option<Expr> = None;
         for (l, r) in left.iter().zip(right) {
             let pair = vec![l.clone(), r.clone()];
@@ -200,24 +200,25 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let equal = self.call("=", vec![left.clone(), right.clone()])?;
-        let found = self.value_of(filtered(plan.clone(), vec![equal]), SubqueryKind::Exists, names);
+        let found = self.subquery_value(filtered(plan.clone(), vec![equal]), SubqueryKind::Exists, names);
         let mut whens = vec![(found, Expr::bool(!negated))];
         if !right.field_type().not_null {
             let is_null = self.call("is_null", vec![right.clone()])?;
-            let unknown = self.value_of(filtered(plan.clone(), vec![is_null]), SubqueryKind::Exists, names);
+            let unknown =
+                self.subquery_value(filtered(plan.clone(), vec![is_null]), SubqueryKind::Exists, names);
             whens.push((unknown, Expr::null()));
         }
         if !left.field_type().not_null {
-            let any = self.value_of(plan, SubqueryKind::Exists, names);
+            let any = self.subquery_value(plan, SubqueryKind::Exists, names);
             let is_null = self.call("is_null", vec![left.clone()])?;
             whens.push((self.call("and", vec![is_null, any])?, Expr::null()));
         }
-        self.truth(whens, Some(Expr::bool(negated)))
+        self.boolean_case(whens, Some(Expr::bool(negated)))
     }
 
     /// Builds `left op ANY|ALL (plan)` for an inequality, `= ALL` or `<> ANY` from the subquery's MIN and
     /// MAX, whether it contains NULL, and whether it is empty.
-    fn compare_extremes(
+    fn compare_with_min_max(
         &mut self,
         left: &Expr,
         right: &Expr,
@@ -226,20 +227,21 @@ impl Binder<'_> {
         all: bool,
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
-        let extremes: &[&str] = match (op, all) {
+        let functions: &[&str] = match (op, all) {
             ("<" | "<=", true) | (">" | ">=", false) => &["min"],
             ("<" | "<=", false) | (">" | ">=", true) => &["max"],
             _ => &["min", "max"],
         };
         let mut outcome: Option<Expr> = None;
-        let mut extreme = Expr::null();
-        for name in extremes {
+        let mut min_or_max = Expr::null();
+        for name in functions {
             let call = self.simple_aggregate(name, vec![right.clone()])?;
             let schema = Schema::new(vec![call.output.clone()]);
             let (input, group) = (Box::new(plan.clone()), Vec::new());
-            let aggregate = LogicalPlan::Aggregate(Aggregate { input, group, calls: vec![call], schema });
-            extreme = self.value_of(aggregate, SubqueryKind::Scalar, names);
-            let one = self.call(op, vec![left.clone(), extreme.clone()])?;
+            let aggregate =
+                LogicalPlan::Aggregate(LogicalAggregate { input, group, calls: vec![call], schema });
+            min_or_max = self.subquery_value(aggregate, SubqueryKind::Scalar, names);
+            let one = self.call(op, vec![left.clone(), min_or_max.clone()])?;
             outcome = Some(match outcome {
                 None => one,
                 Some(before) => self.call(if all { "and" } else { "or" }, vec![before, one])?,
@@ -250,16 +252,16 @@ impl Binder<'_> {
         let mut whens = vec![(decides, Expr::bool(!all))];
         if !right.field_type().not_null {
             let is_null = self.call("is_null", vec![right.clone()])?;
-            let unknown = self.value_of(filtered(plan, vec![is_null]), SubqueryKind::Exists, names);
+            let unknown = self.subquery_value(filtered(plan, vec![is_null]), SubqueryKind::Exists, names);
             whens.push((unknown, Expr::null()));
         }
         // The subquery is empty.
-        whens.push((self.call("is_null", vec![extreme])?, Expr::bool(all)));
-        self.truth(whens, Some(outcome))
+        whens.push((self.call("is_null", vec![min_or_max])?, Expr::bool(all)));
+        self.boolean_case(whens, Some(outcome))
     }
 
     /// Builds a boolean CASE whose results are TRUE, FALSE or NULL.
-    fn truth(&self, whens: Vec<(Expr, Expr)>, otherwise: Option<Expr>) -> Result<Expr> {
+    fn boolean_case(&self, whens: Vec<(Expr, Expr)>, otherwise: Option<Expr>) -> Result<Expr> {
         let mut value = self.case(whens, otherwise)?;
         if let Expr::Call(call) = &mut value {
             call.field_type.boolean = true;
@@ -277,7 +279,7 @@ impl Binder<'_> {
         let (known_column, decisive_column, total_column) =
             (column_expr(&known.output), column_expr(&decisive.output), column_expr(&total.output));
         let schema = Schema::new(vec![known.output.clone(), decisive.output.clone(), total.output.clone()]);
-        let counted = LogicalPlan::Aggregate(Aggregate {
+        let counted = LogicalPlan::Aggregate(LogicalAggregate {
             input: Box::new(plan),
             group: Vec::new(),
             calls: vec![known, decisive, total],
@@ -285,8 +287,10 @@ impl Binder<'_> {
         });
         let decided = self.call("=", vec![decisive_column, Expr::int(1)])?;
         let unknown = self.call("<", vec![known_column, total_column])?;
-        let value =
-            self.truth(vec![(decided, Expr::bool(!all)), (unknown, Expr::null())], Some(Expr::bool(all)))?;
+        let value = self.boolean_case(
+            vec![(decided, Expr::bool(!all)), (unknown, Expr::null())],
+            Some(Expr::bool(all)),
+        )?;
         let output = self.output("", value.field_type().clone());
         Ok(LogicalPlan::Project {
             input: Box::new(counted),
@@ -296,7 +300,7 @@ impl Binder<'_> {
     }
 
     fn bind_inner(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<LogicalPlan> {
-        let purpose = std::mem::replace(&mut self.purpose, Purpose::Read);
+        let purpose = std::mem::replace(&mut self.purpose, ScanPurpose::Read);
         let collects = names.aggregates.is_some() && !names.in_aggregate;
         let outside = names.chain.aggregates.replace(collects.then(Vec::new));
         let plan = self.bind_query(query, Some(names.chain));
@@ -310,12 +314,12 @@ impl Binder<'_> {
 
     /// Returns the expression for a subquery's value: a parameter if it is the same for all rows, and
     /// otherwise the output column of an Apply.
-    fn value_of(&mut self, plan: LogicalPlan, kind: SubqueryKind, names: &mut ExprScope<'_>) -> Expr {
+    fn subquery_value(&mut self, plan: LogicalPlan, kind: SubqueryKind, names: &mut ExprScope<'_>) -> Expr {
         let ty = match kind {
             SubqueryKind::Exists => rutile_expr::types::FieldType::boolean().with_not_null(true),
             SubqueryKind::Scalar => plan.schema().columns[0].ty.clone().with_not_null(false),
         };
-        if free_columns(&plan).is_empty() && (names.once || !is_volatile(&plan)) {
+        if free_columns(&plan).is_empty() && (names.single_row || !is_volatile(&plan)) {
             let slot = self.new_slot();
             self.subqueries.push(LogicalSubquery { kind, plan, slot });
             return Expr::Param { index: slot, field_type: ty };
@@ -333,7 +337,7 @@ impl Binder<'_> {
         let (outer, inner) = (Box::new(plan), Box::new(inner));
         let schema = Schema::new(columns);
         let kind = ApplyKind::Value(kind);
-        Ok(LogicalPlan::Apply(Apply { outer, inner, kind, bindings: Vec::new(), schema }))
+        Ok(LogicalPlan::Apply(LogicalApply { outer, inner, kind, bindings: Vec::new(), schema }))
     }
 }
 
@@ -348,7 +352,7 @@ fn is_single_row(plan: &LogicalPlan) -> bool {
 
 /// Returns whether both types sort in the same order, so that comparing with MIN or MAX is equivalent to
 /// comparing with all values.
-fn ordered_alike(left: &Expr, right: &Expr) -> bool {
+fn have_same_ordering(left: &Expr, right: &Expr) -> bool {
     use rutile_expr::types::field_type::Family;
     let (l, r) = (left.field_type(), right.field_type());
     match (l.family(), r.family()) {

@@ -7,14 +7,14 @@
 use std::sync::Arc;
 
 use rutile_expr::types::Datum;
-use rutile_expr::window::{Bound, Frame, WindowCall as FunctionCall};
+use rutile_expr::window::{Frame, WindowBound, WindowCall as FunctionCall};
 use rutile_expr::{Expr, Volatility, window};
 
 use super::ordinal;
-use crate::binder::scope::{Clause, ScopeChain, same};
+use crate::binder::scope::{Clause, ScopeChain, names_equal};
 use crate::binder::{Binder, ExprScope, column_expr};
 use crate::plan::exprs::same_expr;
-use crate::plan::logical::{LogicalPlan, SortKey, Window, WindowCall};
+use crate::plan::logical::{BoundWindowCall, LogicalPlan, LogicalWindow, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -37,15 +37,15 @@ pub(crate) struct UsedWindow {
     pub name: String,
     /// Evaluation order: WINDOW clause order first, then the order of the functions. The last window
     /// determines the output row order.
-    place: usize,
+    position: usize,
     pub partition_by: Vec<Expr>,
     pub order_by: Vec<SortKey>,
-    pub calls: Vec<WindowCall>,
+    pub calls: Vec<BoundWindowCall>,
 }
 
 /// A window specification with inherited parts resolved.
 #[derive(Clone, Copy)]
-struct Spec<'a> {
+struct WindowSpec<'a> {
     partition_by: &'a [ast::Expr],
     order_by: &'a [ast::OrderItem],
     frame: Option<&'a ast::Frame>,
@@ -60,8 +60,8 @@ impl Windows {
     /// incompatible.
     pub fn new(named: &Arc<[(ast::Ident, ast::Window)]>) -> Result<Windows> {
         let windows = Windows { named: Arc::clone(named), used: Vec::new() };
-        for (at, (name, window)) in named.iter().enumerate() {
-            if named[..at].iter().any(|(other, _)| same(other, name)) {
+        for (i, (name, window)) in named.iter().enumerate() {
+            if named[..i].iter().any(|(other, _)| names_equal(other, name)) {
                 return Err(Error::DuplicateWindow { window: name.clone() });
             }
             windows.spec(name, window, 0)?;
@@ -70,14 +70,14 @@ impl Windows {
     }
 
     fn find(&self, name: &str) -> Result<(usize, &ast::Window)> {
-        let at = self.named.iter().position(|(known, _)| same(known, name));
-        let at = at.ok_or_else(|| Error::NoSuchWindow { window: name.to_owned() })?;
-        Ok((at, &self.named[at].1))
+        let index = self.named.iter().position(|(defined, _)| names_equal(defined, name));
+        let index = index.ok_or_else(|| Error::NoSuchWindow { window: name.to_owned() })?;
+        Ok((index, &self.named[index].1))
     }
 
-    fn spec<'a>(&'a self, name: &str, window: &'a ast::Window, depth: usize) -> Result<Spec<'a>> {
+    fn spec<'a>(&'a self, name: &str, window: &'a ast::Window, depth: usize) -> Result<WindowSpec<'a>> {
         let ast::Window { base, partition_by, order_by, frame } = window;
-        let own = Spec { partition_by, order_by, frame: frame.as_ref() };
+        let own = WindowSpec { partition_by, order_by, frame: frame.as_ref() };
         let Some(base) = base else { return Ok(own) };
         if depth > self.named.len() {
             return Err(Error::CircularWindows);
@@ -90,8 +90,8 @@ impl Windows {
             return Err(Error::WindowHasFrame { window: base.clone() });
         }
         match (order_by.is_empty(), inherited.order_by.is_empty()) {
-            (true, _) => Ok(Spec { frame: own.frame, ..inherited }),
-            (false, true) => Ok(Spec { partition_by: inherited.partition_by, ..own }),
+            (true, _) => Ok(WindowSpec { frame: own.frame, ..inherited }),
+            (false, true) => Ok(WindowSpec { partition_by: inherited.partition_by, ..own }),
             (false, false) => Err(Error::WindowOrdersAgain { window: name.to_owned(), base: base.clone() }),
         }
     }
@@ -101,7 +101,7 @@ impl Windows {
         self.calls().any(|call| call.output.id == id)
     }
 
-    fn calls(&self) -> impl Iterator<Item = &WindowCall> {
+    fn calls(&self) -> impl Iterator<Item = &BoundWindowCall> {
         self.used.iter().flat_map(|window| &window.calls)
     }
 
@@ -115,7 +115,7 @@ impl Windows {
     }
 
     /// Returns the arguments of the window functions that `expr` references.
-    pub fn read_by(&self, expr: &Expr) -> Vec<&Expr> {
+    pub fn args_used_by(&self, expr: &Expr) -> Vec<&Expr> {
         let columns = expr.columns();
         let calls = self.calls().filter(|call| columns.contains(&call.output.id));
         calls.flat_map(|call| &call.function.args).collect()
@@ -152,24 +152,24 @@ impl Binder<'_> {
         let args = function.args.iter().map(|arg| self.bind_expr(arg, names)).collect::<Result<Vec<_>>>();
         names.in_window = false;
         let args = args?;
-        check_number(&name, &args)?;
+        check_count_argument(&name, &args)?;
         let (mut window, frame) = self.bind_over(over, names)?;
         let call = FunctionCall { name, args, frame };
         let used = names.aggregates.iter().flat_map(|aggregates| &aggregates.windows.used);
         let same = used.filter(|other| is_same_window(other, &window)).flat_map(|other| &other.calls);
-        if let Some(known) = same.into_iter().find(|other| is_same_call(&other.function, &call)) {
-            return Ok(column_expr(&known.output));
+        if let Some(existing) = same.into_iter().find(|other| is_same_call(&other.function, &call)) {
+            return Ok(column_expr(&existing.output));
         }
         let ty = window::resolve(&self.ctx.statement.eval, call.clone())?.field_type;
         let output = self.output("", ty);
         let expr = column_expr(&output);
-        self.windowed.insert(output.id);
-        let call = WindowCall { function: call, output };
+        self.window_columns.insert(output.id);
+        let call = BoundWindowCall { function: call, output };
         let Some(aggregates) = &mut names.aggregates else { return Ok(expr) };
         let used = &mut aggregates.windows.used;
         match used.iter_mut().find(|other| is_same_window(other, &window)) {
             Some(other) => {
-                other.place = other.place.min(window.place);
+                other.position = other.position.min(window.position);
                 other.calls.push(call);
             }
             None => {
@@ -192,22 +192,26 @@ impl Binder<'_> {
     }
 
     /// Adds a column that numbers each row among its duplicates.
-    pub(crate) fn count_equal(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
-        let frame =
-            Frame { range: false, start: Bound::Unbounded, end: Bound::Unbounded, window: UNNAMED.into() };
+    pub(crate) fn number_duplicates(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        let frame = Frame {
+            range: false,
+            start: WindowBound::Unbounded,
+            end: WindowBound::Unbounded,
+            window: UNNAMED.into(),
+        };
         let function = FunctionCall { name: "row_number".to_owned(), args: Vec::new(), frame };
         let ty = window::resolve(&self.ctx.statement.eval, function.clone())?.field_type;
-        let calls = vec![WindowCall { function, output: self.output("", ty) }];
+        let calls = vec![BoundWindowCall { function, output: self.output("", ty) }];
         let partition_by = plan.schema().columns.iter().map(column_expr).collect();
         let schema = plan.schema().clone();
-        let window = Window {
+        let window = LogicalWindow {
             input: Box::new(LogicalPlan::dual()),
             partition_by,
             order_by: Vec::new(),
             calls,
             schema,
         };
-        Ok(LogicalPlan::Window(window.over(plan)))
+        Ok(LogicalPlan::Window(window.with_input(plan)))
     }
 
     fn bind_over(&mut self, over: &ast::Over, names: &mut ExprScope<'_>) -> Result<(UsedWindow, Frame)> {
@@ -217,10 +221,10 @@ impl Binder<'_> {
         };
         let named = Arc::clone(&aggregates.windows.named);
         let windows = Windows { named, used: Vec::new() };
-        let (name, place, spec) = match over {
+        let (name, position, spec) = match over {
             ast::Over::Name(name) => {
-                let (place, window) = windows.find(name)?;
-                (name.as_str(), place, windows.spec(name, window, 0)?)
+                let (item_index, window) = windows.find(name)?;
+                (name.as_str(), item_index, windows.spec(name, window, 0)?)
             }
             ast::Over::Window(window) => (
                 UNNAMED,
@@ -241,7 +245,7 @@ impl Binder<'_> {
                 other => other,
             })?;
             applies.append(&mut within.applies);
-            refuse_outer(&bound, chain)?;
+            reject_outer_reference(&bound, chain)?;
             Ok(bound)
         };
         let mut partition_by = Vec::with_capacity(spec.partition_by.len());
@@ -257,7 +261,8 @@ impl Binder<'_> {
         // Constant keys do not affect partitioning or order.
         partition_by.retain(|expr| !expr.is_constant());
         order_by.retain(|key| !key.expr.is_constant());
-        let window = UsedWindow { name: name.to_owned(), place, partition_by, order_by, calls: Vec::new() };
+        let window =
+            UsedWindow { name: name.to_owned(), position, partition_by, order_by, calls: Vec::new() };
         Ok((window, frame))
     }
 
@@ -279,8 +284,8 @@ impl Binder<'_> {
         let Some(ast::Frame { unit, start, end }) = frame else {
             return Ok(Frame {
                 range: true,
-                start: Bound::Unbounded,
-                end: Bound::CurrentRow,
+                start: WindowBound::Unbounded,
+                end: WindowBound::CurrentRow,
                 window: name.into(),
             });
         };
@@ -294,8 +299,8 @@ impl Binder<'_> {
             _ => {}
         }
         let mut bound = |bound: &ast::FrameBound| match bound {
-            FrameBound::UnboundedPreceding | FrameBound::UnboundedFollowing => Ok(Bound::Unbounded),
-            FrameBound::CurrentRow => Ok(Bound::CurrentRow),
+            FrameBound::UnboundedPreceding | FrameBound::UnboundedFollowing => Ok(WindowBound::Unbounded),
+            FrameBound::CurrentRow => Ok(WindowBound::CurrentRow),
             FrameBound::Preceding(by) | FrameBound::Following(by) => {
                 let following = matches!(bound, FrameBound::Following(_));
                 match unit {
@@ -314,7 +319,7 @@ impl Binder<'_> {
         by: &ast::Expr,
         following: bool,
         names: &mut ExprScope<'_>,
-    ) -> Result<Bound> {
+    ) -> Result<WindowBound> {
         if matches!(by, ast::Expr::Interval { .. }) {
             return Err(Error::IntervalInRows { window: name.to_owned() });
         }
@@ -322,7 +327,7 @@ impl Binder<'_> {
         if matches!(&count, Expr::Literal { value, .. } if value.as_u64().is_none()) {
             return Err(Error::IllegalFrame { window: name.to_owned() });
         }
-        Ok(Bound::Rows { count, following })
+        Ok(WindowBound::Rows { count, following })
     }
 
     /// Binds `RANGE n PRECEDING` or `FOLLOWING`: the bound is the current row's key minus or plus n.
@@ -333,7 +338,7 @@ impl Binder<'_> {
         following: bool,
         order_by: &[SortKey],
         names: &mut ExprScope<'_>,
-    ) -> Result<Bound> {
+    ) -> Result<WindowBound> {
         let window = || name.to_owned();
         let [SortKey { expr: key, desc }] = order_by else {
             return Err(Error::RangeFrameOrder { window: window() });
@@ -363,41 +368,39 @@ impl Binder<'_> {
         };
         let common = self.unify(&[key, &limit])?;
         let (key, limit) = (self.cast(key.clone(), &common)?, self.cast(limit, &common)?);
-        Ok(Bound::Range { key, limit, desc: *desc })
+        Ok(WindowBound::Range { key, limit, desc: *desc })
     }
 
     /// Stacks the Window nodes of a query block on top of `plan`.
-    pub(crate) fn over_windows(
-        &mut self,
-        mut plan: LogicalPlan,
-        mut windows: Vec<UsedWindow>,
-    ) -> LogicalPlan {
-        windows.sort_by_key(|window| window.place);
+    pub(crate) fn add_windows(&mut self, mut plan: LogicalPlan, mut windows: Vec<UsedWindow>) -> LogicalPlan {
+        windows.sort_by_key(|window| window.position);
         for window in windows {
             let UsedWindow { mut partition_by, mut order_by, calls, .. } = window;
             let keys = partition_by.iter_mut().chain(order_by.iter_mut().map(|key| &mut key.expr));
-            plan = self.with_columns(plan, keys);
+            plan = self.materialize_keys(plan, keys);
             let (input, schema) = (Box::new(LogicalPlan::dual()), Schema::empty());
-            plan = LogicalPlan::Window(Window { input, partition_by, order_by, calls, schema }.over(plan));
+            plan = LogicalPlan::Window(
+                LogicalWindow { input, partition_by, order_by, calls, schema }.with_input(plan),
+            );
         }
         plan
     }
 
     /// Projects computed keys into columns, so that sorting and peer comparison see the same values.
-    fn with_columns<'e>(
+    fn materialize_keys<'e>(
         &mut self,
         plan: LogicalPlan,
         keys: impl Iterator<Item = &'e mut Expr>,
     ) -> LogicalPlan {
         let mut outputs: Vec<OutputColumn> = plan.schema().columns.clone();
         let mut exprs: Vec<Expr> = outputs.iter().map(column_expr).collect();
-        let given = exprs.len();
+        let input_len = exprs.len();
         for key in keys.filter(|key| !matches!(key, Expr::Column { .. })) {
             let output = self.output("", key.field_type().clone());
             exprs.push(std::mem::replace(key, column_expr(&output)));
             outputs.push(output);
         }
-        match exprs.len() == given {
+        match exprs.len() == input_len {
             true => plan,
             false => LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) },
         }
@@ -419,7 +422,7 @@ fn is_same_call(a: &FunctionCall, b: &FunctionCall) -> bool {
 }
 
 /// Checks that the count argument of NTILE or NTH_VALUE is a constant of at least 1.
-fn check_number(name: &str, args: &[Expr]) -> Result<()> {
+fn check_count_argument(name: &str, args: &[Expr]) -> Result<()> {
     let number = match name {
         "ntile" => args.first(),
         "nth_value" => args.get(1),
@@ -444,7 +447,7 @@ fn is_negative(amount: &Datum) -> bool {
 }
 
 /// Fails if a window key references a column of an outer query.
-fn refuse_outer(expr: &Expr, chain: &ScopeChain) -> Result<()> {
+fn reject_outer_reference(expr: &Expr, chain: &ScopeChain) -> Result<()> {
     let mut level = chain.outer.as_deref();
     while let Some(outer) = level {
         let columns = expr.columns();

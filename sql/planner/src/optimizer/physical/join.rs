@@ -2,13 +2,13 @@
 
 use rutile_expr::Expr;
 
-use super::{Wanted, node, place, place_all, whole};
-use crate::optimizer::access_path::Path;
+use super::{RequiredProperties, node, plan_unordered, resolve_all, resolve_columns};
+use crate::optimizer::access_path::AccessPath;
 use crate::optimizer::cardinality::Estimates;
-use crate::optimizer::index_join::{self, Choice, LOOKUP_ROWS_MAX};
+use crate::optimizer::index_join::{self, IndexJoinChoice, LOOKUP_ROWS_MAX};
 use crate::optimizer::key_order;
-use crate::plan::logical::{Join, JoinKind, JoinMethod, LogicalPlan};
-use crate::plan::physical::{HashJoin, IndexJoin, Lookup, LoopJoin, PhysicalNode, PhysicalPlan};
+use crate::plan::logical::{JoinKind, JoinMethod, LogicalJoin, LogicalPlan};
+use crate::plan::physical::{HashJoin, IndexJoin, LoopJoin, PhysicalNode, PhysicalPlan, ProbeLookup};
 use crate::plan::schema::{Schema, SchemaRef};
 use rutile_error::{Error, Result};
 
@@ -16,7 +16,11 @@ use rutile_error::{Error, Result};
 /// filter not selective.
 const HASHED_ROWS_MAX: f64 = 1e6;
 
-pub(super) fn join_node<'p>(join: &'p Join, rows: f64, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
+pub(super) fn join_node<'p>(
+    join: &'p LogicalJoin,
+    rows: f64,
+    estimates: &Estimates<'p>,
+) -> Result<PhysicalPlan> {
     let mark = match join.kind {
         JoinKind::Mark => join.schema.columns.last().cloned(),
         _ => None,
@@ -29,34 +33,39 @@ pub(super) fn join_node<'p>(join: &'p Join, rows: f64, estimates: &Estimates<'p>
     Ok(plan)
 }
 
-fn pick_join<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
-    let Join { kind, left, right, filter, straight, .. } = join;
+fn pick_join<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
+    let LogicalJoin { kind, left, right, filter, straight, .. } = join;
     let forwards = index_join::choose(*kind, left, right, filter, estimates);
     // An inner join can be swapped to look up in the left table.
-    let turned = *kind == JoinKind::Inner && !straight;
-    let backwards = turned.then(|| index_join::choose(*kind, right, left, filter, estimates)).flatten();
-    let pays = |choice: &Option<Choice>| match choice {
-        Some(choice) if choice.wanted => f64::MAX,
+    let can_swap = *kind == JoinKind::Inner && !straight;
+    let backwards = can_swap.then(|| index_join::choose(*kind, right, left, filter, estimates)).flatten();
+    let benefit = |choice: &Option<IndexJoinChoice>| match choice {
+        Some(choice) if choice.hinted => f64::MAX,
         Some(choice) => choice.saved,
         None => f64::MIN,
     };
-    let (best, outer, inner) = match pays(&backwards) > pays(&forwards) {
+    let (best, outer, inner) = match benefit(&backwards) > benefit(&forwards) {
         true => (backwards, right, left),
         false => (forwards, left, right),
     };
     // An index join needs a hashable key to match the fetched rows with the outer rows.
     let hashed =
         filter.iter().any(|part| matches!(hash_key(part, outer.schema(), inner.schema()), Some((false, _))));
-    if let Some(choice) = best.filter(|choice| hashed && (choice.wanted || choice.saved > 0.0)) {
-        let (inner, outer) = (looked_up(inner, choice.way.path, estimates)?, whole(outer, estimates)?);
-        return index_join(*kind, outer, inner, &choice.way.keys, filter);
+    if let Some(choice) = best.filter(|choice| hashed && (choice.hinted || choice.saved > 0.0)) {
+        let (inner, outer) =
+            (plan_lookup_side(inner, choice.lookup.path, estimates)?, plan_unordered(outer, estimates)?);
+        return index_join(*kind, outer, inner, &choice.lookup.keys, filter);
     }
     hash_or_loop(join, estimates)
 }
 
 /// Plans the inner side of a join for lookups through `path`.
-fn looked_up<'p>(side: &'p LogicalPlan, path: Path, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
-    Ok(node(side, &Wanted { path: Some(path), ..Wanted::default() }, estimates)?.0)
+fn plan_lookup_side<'p>(
+    side: &'p LogicalPlan,
+    path: AccessPath,
+    estimates: &Estimates<'p>,
+) -> Result<PhysicalPlan> {
+    Ok(node(side, &RequiredProperties { path: Some(path), ..RequiredProperties::default() }, estimates)?.0)
 }
 
 /// Builds an index join that looks up the outer rows by `keys`.
@@ -75,8 +84,8 @@ pub(super) fn index_join(
         }
     }
     let both = Schema::new(outer.schema.columns.iter().chain(&inner.schema.columns).cloned().collect());
-    let filter = place_all(rest, &both)?;
-    let keys = place_all(keys, &outer.schema)?;
+    let filter = resolve_all(rest, &both)?;
+    let keys = resolve_all(keys, &outer.schema)?;
     let schema = output_schema(kind, &outer.schema, &inner.schema);
     // A placeholder; `join_node` sets the real estimate.
     let rows = outer.rows;
@@ -85,11 +94,11 @@ pub(super) fn index_join(
     Ok(PhysicalPlan { node, schema, rows })
 }
 
-fn hash_or_loop<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
-    let Join { kind, left, right, filter: conditions, straight, .. } = join;
+fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
+    let LogicalJoin { kind, left, right, filter: conditions, straight, .. } = join;
     let mut kind = *kind;
     let mut logical: (&'p LogicalPlan, &'p LogicalPlan) = (left, right);
-    let (mut left, mut right) = (whole(left, estimates)?, whole(right, estimates)?);
+    let (mut left, mut right) = (plan_unordered(left, estimates)?, plan_unordered(right, estimates)?);
     // The left side is the build side, so make it the smaller one.
     if left.rows > right.rows
         && !*straight
@@ -116,7 +125,7 @@ fn hash_or_loop<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<Physica
     let (pairs, others) = if null_equal { (null_on, on) } else { (on, null_on) };
     rest.extend(others.into_iter().map(|(_, condition)| condition));
     let both = Schema::new(left.schema.columns.iter().chain(&right.schema.columns).cloned().collect());
-    let filter = place_all(rest, &both)?;
+    let filter = resolve_all(rest, &both)?;
     let keys: Vec<(Expr, Expr)> = pairs.into_iter().map(|(pair, _)| pair).collect();
     let schema = output_schema(kind, &left.schema, &right.schema);
     // A placeholder; `join_node` sets the real estimate.
@@ -140,17 +149,17 @@ fn hash_or_loop<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<Physica
             filter,
             build_right,
             lookup: None,
-            key_sets: Vec::new(),
-            merges: false,
+            runtime_filters: Vec::new(),
+            is_merge_join: false,
         };
-        let is_large = join.kept_and_read().0.rows > HASHED_ROWS_MAX;
-        let hinted = index_join::hinted(logical.0).or(index_join::hinted(logical.1));
+        let is_large = join.build_and_probe().0.rows > HASHED_ROWS_MAX;
+        let hinted = index_join::hinted_method(logical.0).or(index_join::hinted_method(logical.1));
         if hinted.map_or(is_large, |method| method == JoinMethod::Merge) {
-            key_order::merge(&mut join);
+            key_order::try_merge_join(&mut join);
         }
-        if join.reads_for_partners_only() && !null_equal && !join.merges {
-            let (kept, read) = if build_right { (logical.1, logical.0) } else { logical };
-            join.lookup = lookup(kept, read, &join.kept_and_read().0.schema, conditions, estimates)?;
+        if join.discards_unmatched_probe_rows() && !null_equal && !join.is_merge_join {
+            let (build, probe) = if build_right { (logical.1, logical.0) } else { logical };
+            join.lookup = lookup(build, probe, &join.build_and_probe().0.schema, conditions, estimates)?;
         }
         PhysicalNode::HashJoin(join)
     };
@@ -159,19 +168,24 @@ fn hash_or_loop<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<Physica
 
 /// Plans the alternative of looking up the probe side by the build side's rows.
 fn lookup<'p>(
-    kept: &'p LogicalPlan,
-    read: &'p LogicalPlan,
-    kept_schema: &Schema,
+    build: &'p LogicalPlan,
+    probe: &'p LogicalPlan,
+    build_schema: &Schema,
     conditions: &[Expr],
     estimates: &Estimates<'p>,
-) -> Result<Option<Lookup>> {
-    let Some(way) = index_join::way(kept.schema(), read, conditions) else { return Ok(None) };
-    let rows_max = way.rows_max.min(LOOKUP_ROWS_MAX) as usize;
+) -> Result<Option<ProbeLookup>> {
+    let Some(lookup_path) = index_join::find_lookup(build.schema(), probe, conditions) else {
+        return Ok(None);
+    };
+    let rows_max = lookup_path.rows_max.min(LOOKUP_ROWS_MAX) as usize;
     if rows_max == 0 {
         return Ok(None);
     }
-    let (plan, keys) = (looked_up(read, way.path, estimates)?, place_all(&way.keys, kept_schema)?);
-    Ok(Some(Lookup { plan: Box::new(plan), keys, rows_max }))
+    let (plan, keys) = (
+        plan_lookup_side(probe, lookup_path.path, estimates)?,
+        resolve_all(&lookup_path.keys, build_schema)?,
+    );
+    Ok(Some(ProbeLookup { plan: Box::new(plan), keys, rows_max }))
 }
 
 fn output_schema(kind: JoinKind, left: &SchemaRef, right: &SchemaRef) -> SchemaRef {
@@ -200,6 +214,6 @@ fn hash_key(condition: &Expr, left: &Schema, right: &Schema) -> Option<(bool, (E
         () if inside(b, left) && inside(a, right) => (b, a),
         () => return None,
     };
-    let (l, r) = crate::optimizer::join_key::alike(l.clone(), r.clone(), call.collation)?;
-    Some((null_equal, (place(&l, left).ok()?, place(&r, right).ok()?)))
+    let (l, r) = crate::optimizer::join_key::hash_keys(l.clone(), r.clone(), call.collation)?;
+    Some((null_equal, (resolve_columns(&l, left).ok()?, resolve_columns(&r, right).ok()?)))
 }

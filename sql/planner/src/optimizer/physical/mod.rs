@@ -8,19 +8,19 @@ use std::sync::Arc;
 use rutile_expr::Expr;
 
 use self::join::join_node;
-use super::access_path::{self, Path, TABLE_ROWS_GUESS};
+use super::access_path::{self, AccessPath, TABLE_ROWS_GUESS};
 use super::cardinality::Estimates;
 use super::key_order;
 use crate::plan::ApplyKind;
 use crate::plan::exprs::same_expr;
 use crate::plan::logical::{
-    Aggregate, AggregateCall, Apply, CteRead, JsonTable, LimitClause, LockedTable, LogicalPlan, Recursion,
-    Scan, SortKey, Window,
+    BoundAggregateCall, LimitClause, LockedTable, LogicalAggregate, LogicalApply, LogicalCteRead,
+    LogicalJsonTable, LogicalPlan, LogicalRecursion, LogicalScan, LogicalWindow, SortKey,
 };
 use crate::plan::physical::{
-    AggregateNode, Apply as PhysicalApply, BatchPointGet, CteRead as PhysicalCteRead, IndexLookup,
-    IndexReader, JsonTable as PhysicalJsonTable, Lock, MemTable, PartitionRead, PhysicalNode, PhysicalPlan,
-    PointGet, Recursion as PhysicalRecursion, Stage, TableAccess, TableReader, Window as PhysicalWindow,
+    AggregateNode, AggregatePhase, BatchPointGet, IndexLookup, IndexReader, MemTable, PartitionPruning,
+    PhysicalApply, PhysicalCteRead, PhysicalJsonTable, PhysicalLock, PhysicalNode, PhysicalPlan,
+    PhysicalRecursion, PhysicalWindow, PointGet, TableAccess, TableReader,
 };
 use crate::plan::schema::{Schema, SchemaRef};
 use rutile_error::{Error, Result};
@@ -32,91 +32,104 @@ use rutile_error::{Error, Result};
 /// Fails if a null-aware anti join has no hashable key, or with an internal error if a column is missing from
 /// a node's input.
 pub fn plan(logical: &LogicalPlan) -> Result<PhysicalPlan> {
-    whole(logical, &Estimates::default())
+    plan_unordered(logical, &Estimates::default())
 }
 
 /// Plans a node whose rows are all needed, in any order.
-fn whole<'p>(logical: &'p LogicalPlan, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
-    Ok(node(logical, &Wanted::default(), estimates)?.0)
+fn plan_unordered<'p>(logical: &'p LogicalPlan, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
+    Ok(node(logical, &RequiredProperties::default(), estimates)?.0)
 }
 
 /// The physical properties that a parent requests: a sort order and a row limit.
 #[derive(Default, Clone)]
-struct Wanted {
+struct RequiredProperties {
     order: Vec<SortKey>,
     limit: Option<LimitClause>,
     /// Whether only a few rows are needed, although their number is not known yet.
-    few: bool,
+    expects_few_rows: bool,
     /// The access path for the single table below, if it is already chosen.
-    path: Option<Path>,
+    path: Option<AccessPath>,
 }
 
-impl Wanted {
+impl RequiredProperties {
     /// Returns the properties for an input whose rows are all read, in any order.
-    fn all(&self) -> Wanted {
-        Wanted { path: self.path.clone(), ..Wanted::default() }
+    fn without_order_and_limit(&self) -> RequiredProperties {
+        RequiredProperties { path: self.path.clone(), ..RequiredProperties::default() }
     }
 }
 
 /// Plans a node. Also returns whether its output has the required order.
 fn node<'p>(
     logical: &'p LogicalPlan,
-    wanted: &Wanted,
+    required: &RequiredProperties,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
     let plan = match logical {
-        LogicalPlan::Scan(scan) => return read(scan, wanted),
+        LogicalPlan::Scan(scan) => return read(scan, required),
         LogicalPlan::Filter { input, predicates } => {
-            let below = Wanted { limit: None, ..wanted.clone() };
+            let below = RequiredProperties { limit: None, ..required.clone() };
             let (input, ordered) = node(input, &below, estimates)?;
             return Ok((filter(input, predicates)?, ordered));
         }
         LogicalPlan::Project { input, exprs, schema } => {
-            let (input, ordered) = node(input, wanted, estimates)?;
+            let (input, ordered) = node(input, required, estimates)?;
             return Ok((project(input, exprs, schema.clone())?, ordered));
         }
-        LogicalPlan::Limit { input, limit } => return limited(input, limit, wanted, estimates),
-        LogicalPlan::Sort { input, keys } => sorted(input, keys, None, wanted.few, estimates)?,
+        LogicalPlan::Limit { input, limit } => return limited(input, limit, required, estimates),
+        LogicalPlan::Sort { input, keys } => sorted(input, keys, None, required.expects_few_rows, estimates)?,
         LogicalPlan::Values { rows, schema } => {
             let (count, rows) = (rows.len() as f64, rows.clone());
             PhysicalPlan { node: PhysicalNode::Values { rows }, schema: schema.clone(), rows: count }
         }
         LogicalPlan::Lock { input, tables } => {
-            let (input, ordered) = node(input, wanted, estimates)?;
+            let (input, ordered) = node(input, required, estimates)?;
             return Ok((lock_node(input, tables, None)?, ordered));
         }
         LogicalPlan::Join(join) => join_node(join, estimates.rows(logical), estimates)?,
         LogicalPlan::Aggregate(aggregate) => {
-            let input = node(&aggregate.input, &wanted.all(), estimates)?.0;
-            aggregate_node(aggregate, input, wanted, estimates.rows(logical))?
+            let input = node(&aggregate.input, &required.without_order_and_limit(), estimates)?.0;
+            aggregate_node(aggregate, input, required, estimates.rows(logical))?
         }
-        LogicalPlan::Distinct { input } => distinct(node(input, &wanted.all(), estimates)?.0),
+        LogicalPlan::Distinct { input } => {
+            distinct(node(input, &required.without_order_and_limit(), estimates)?.0)
+        }
         LogicalPlan::Union { inputs, schema } => {
-            let inputs: Vec<_> = inputs.iter().map(|input| whole(input, estimates)).collect::<Result<_>>()?;
+            let inputs: Vec<_> =
+                inputs.iter().map(|input| plan_unordered(input, estimates)).collect::<Result<_>>()?;
             let rows = inputs.iter().map(|input| input.rows).sum();
             PhysicalPlan { node: PhysicalNode::Union { inputs }, schema: schema.clone(), rows }
         }
         LogicalPlan::Apply(apply) => apply_node(apply, estimates.rows(logical), estimates)?,
-        LogicalPlan::JsonTable(JsonTable { input, document, table, optional, schema }) => {
-            let (input, rows) = (Box::new(node(input, &wanted.all(), estimates)?.0), estimates.rows(logical));
-            let (document, table) = (place(document, &input.schema)?, Arc::clone(table));
+        LogicalPlan::JsonTable(LogicalJsonTable { input, document, table, optional, schema }) => {
+            let (input, rows) = (
+                Box::new(node(input, &required.without_order_and_limit(), estimates)?.0),
+                estimates.rows(logical),
+            );
+            let (document, table) = (resolve_columns(document, &input.schema)?, Arc::clone(table));
             let node = PhysicalJsonTable { input, document, table, optional: *optional };
             PhysicalPlan { node: PhysicalNode::JsonTable(node), schema: schema.clone(), rows }
         }
-        LogicalPlan::Window(window) => return window_node(window, wanted, estimates),
-        LogicalPlan::Recursion(Recursion { number, seed, steps, distinct, limit, schema }) => {
+        LogicalPlan::Window(window) => return window_node(window, required, estimates),
+        LogicalPlan::Recursion(LogicalRecursion { number, seed, steps, distinct, limit, schema }) => {
             let recursion = PhysicalRecursion {
                 number: *number,
-                seed: whole(seed, estimates)?,
-                steps: steps.iter().map(|step| whole(step, estimates)).collect::<Result<_>>()?,
+                seed: plan_unordered(seed, estimates)?,
+                steps: steps.iter().map(|step| plan_unordered(step, estimates)).collect::<Result<_>>()?,
                 distinct: *distinct,
                 limit: limit.clone(),
             };
             let (node, rows) = (PhysicalNode::Recursion(Arc::new(recursion)), estimates.rows(logical));
             PhysicalPlan { node, schema: schema.clone(), rows }
         }
-        LogicalPlan::CteRead(CteRead { rows_of, name, places, schema, rows, .. }) => {
-            let read = PhysicalCteRead { rows_of: *rows_of, name: name.clone(), places: places.clone() };
+        LogicalPlan::CteRead(LogicalCteRead {
+            source: rows_of,
+            name,
+            positions: places,
+            schema,
+            rows,
+            ..
+        }) => {
+            let read = PhysicalCteRead { source: *rows_of, name: name.clone(), positions: places.clone() };
             PhysicalPlan { node: PhysicalNode::CteRead(read), schema: schema.clone(), rows: *rows }
         }
     };
@@ -124,22 +137,22 @@ fn node<'p>(
 }
 
 /// Replaces the column ids in `expr` by positions in `schema`.
-fn place(expr: &Expr, schema: &Schema) -> Result<Expr> {
+fn resolve_columns(expr: &Expr, schema: &Schema) -> Result<Expr> {
     if let Some(id) = expr.columns().into_iter().find(|id| !schema.contains(*id)) {
         return Err(Error::internal(format!("column {id} of {expr} is not in the input schema")));
     }
     Ok(expr.clone().map_columns(&|id| schema.position(id).unwrap_or(id)))
 }
 
-fn place_all<'e>(exprs: impl IntoIterator<Item = &'e Expr>, schema: &Schema) -> Result<Vec<Expr>> {
-    exprs.into_iter().map(|expr| place(expr, schema)).collect()
+fn resolve_all<'e>(exprs: impl IntoIterator<Item = &'e Expr>, schema: &Schema) -> Result<Vec<Expr>> {
+    exprs.into_iter().map(|expr| resolve_columns(expr, schema)).collect()
 }
 
 fn filter(input: PhysicalPlan, predicates: &[Expr]) -> Result<PhysicalPlan> {
     if predicates.is_empty() {
         return Ok(input);
     }
-    let predicates = place_all(predicates, &input.schema)?;
+    let predicates = resolve_all(predicates, &input.schema)?;
     let (schema, rows) = (input.schema.clone(), (input.rows * 0.8).max(1.0));
     Ok(PhysicalPlan { node: PhysicalNode::Filter { input: Box::new(input), predicates }, schema, rows })
 }
@@ -147,7 +160,7 @@ fn filter(input: PhysicalPlan, predicates: &[Expr]) -> Result<PhysicalPlan> {
 /// Adds a projection, unless it only renames columns. A projection over a point get is merged into it, so
 /// that no operator tree is needed.
 fn project(mut input: PhysicalPlan, exprs: &[Expr], schema: SchemaRef) -> Result<PhysicalPlan> {
-    let exprs = place_all(exprs, &input.schema)?;
+    let exprs = resolve_all(exprs, &input.schema)?;
     let same = exprs.len() == input.schema.len()
         && exprs
             .iter()
@@ -183,7 +196,7 @@ fn project(mut input: PhysicalPlan, exprs: &[Expr], schema: SchemaRef) -> Result
 fn limited<'p>(
     input: &'p LogicalPlan,
     limit: &LimitClause,
-    wanted: &Wanted,
+    required: &RequiredProperties,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
     if let LogicalPlan::Sort { input, keys } = input {
@@ -192,11 +205,19 @@ fn limited<'p>(
     if let LogicalPlan::Lock { input, tables } = input {
         // Rows locked by other transactions are skipped, so the number of rows to read is known only while
         // locking.
-        let below = Wanted { order: wanted.order.clone(), few: true, ..Wanted::default() };
+        let below = RequiredProperties {
+            order: required.order.clone(),
+            expects_few_rows: true,
+            ..RequiredProperties::default()
+        };
         let (input, ordered) = node(input, &below, estimates)?;
         return Ok((limit_node(lock_node(input, tables, Some(limit.clone()))?, limit.clone()), ordered));
     }
-    let below = Wanted { order: wanted.order.clone(), limit: Some(limit.clone()), ..Wanted::default() };
+    let below = RequiredProperties {
+        order: required.order.clone(),
+        limit: Some(limit.clone()),
+        ..RequiredProperties::default()
+    };
     let (input, ordered) = node(input, &below, estimates)?;
     if matches!(input.node, PhysicalNode::PointGet(_)) && limit.offset.is_none() && keeps_first(limit) {
         return Ok((input, true));
@@ -215,11 +236,12 @@ fn lock_node(
     }
     let mut tables = tables.to_vec();
     for table in &mut tables {
-        let place = input.schema.position(table.key);
-        table.key = place.ok_or_else(|| Error::internal("row key column is missing from the Lock input"))?;
+        let position = input.schema.position(table.key);
+        table.key =
+            position.ok_or_else(|| Error::internal("row key column is missing from the Lock input"))?;
     }
     let (schema, rows) = (input.schema.clone(), input.rows);
-    let node = PhysicalNode::Lock(Lock { input: Box::new(input), tables, limit });
+    let node = PhysicalNode::Lock(PhysicalLock { input: Box::new(input), tables, limit });
     Ok(PhysicalPlan { node, schema, rows })
 }
 
@@ -243,15 +265,15 @@ fn sorted<'p>(
     input: &'p LogicalPlan,
     keys: &[SortKey],
     limit: Option<&LimitClause>,
-    few: bool,
+    expects_few_rows: bool,
     estimates: &Estimates<'p>,
 ) -> Result<PhysicalPlan> {
     let order = resolve_order(input, keys);
     let limit = limit.cloned();
     // If the order cannot be passed down, all input rows are needed.
     let below = match order.is_empty() {
-        true => Wanted::default(),
-        false => Wanted { order, limit: limit.clone(), few, path: None },
+        true => RequiredProperties::default(),
+        false => RequiredProperties { order, limit: limit.clone(), expects_few_rows, path: None },
     };
     let (input, ordered) = node(input, &below, estimates)?;
     if ordered {
@@ -266,28 +288,28 @@ fn sorted<'p>(
 }
 
 fn sort_keys(keys: &[SortKey], schema: &Schema) -> Result<Vec<SortKey>> {
-    keys.iter().map(|key| Ok(SortKey { expr: place(&key.expr, schema)?, desc: key.desc })).collect()
+    keys.iter().map(|key| Ok(SortKey { expr: resolve_columns(&key.expr, schema)?, desc: key.desc })).collect()
 }
 
 /// Plans a Window node over sorted input. Also returns whether that order satisfies the parent.
 fn window_node<'p>(
-    window: &'p Window,
-    wanted: &Wanted,
+    window: &'p LogicalWindow,
+    required: &RequiredProperties,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
     let order = window.order();
-    let ordered = !wanted.order.is_empty()
-        && wanted.order.len() <= order.len()
-        && wanted.order.iter().zip(&order).all(|(a, b)| a.desc == b.desc && same_expr(&a.expr, &b.expr));
+    let ordered = !required.order.is_empty()
+        && required.order.len() <= order.len()
+        && required.order.iter().zip(&order).all(|(a, b)| a.desc == b.desc && same_expr(&a.expr, &b.expr));
     let input = match order.is_empty() {
-        true => whole(&window.input, estimates)?,
+        true => plan_unordered(&window.input, estimates)?,
         false => sorted(&window.input, &order, None, false, estimates)?,
     };
     let mut calls = window.calls.clone();
     for expr in calls.iter_mut().flat_map(|call| call.function.exprs_mut()) {
-        *expr = place(expr, &input.schema)?;
+        *expr = resolve_columns(expr, &input.schema)?;
     }
-    let partition_by = place_all(&window.partition_by, &input.schema)?;
+    let partition_by = resolve_all(&window.partition_by, &input.schema)?;
     let order_by = sort_keys(&window.order_by, &input.schema)?;
     let outputs = calls.iter().map(|call| call.output.clone());
     let schema = Schema::new(input.schema.columns.iter().cloned().chain(outputs).collect());
@@ -305,7 +327,7 @@ fn resolve_order(plan: &LogicalPlan, keys: &[SortKey]) -> Vec<SortKey> {
     let mut below = Vec::with_capacity(keys.len());
     for key in keys {
         let Expr::Column { index, .. } = &key.expr else { return Vec::new() };
-        match schema.position(*index).map(|place| &exprs[place]) {
+        match schema.position(*index).map(|position| &exprs[position]) {
             Some(expr @ Expr::Column { .. }) => below.push(SortKey { expr: expr.clone(), desc: key.desc }),
             _ => return Vec::new(),
         }
@@ -319,40 +341,44 @@ fn distinct(input: PhysicalPlan) -> PhysicalPlan {
         schema.columns.iter().enumerate().map(|(i, c)| Expr::column(i, &c.name, c.ty.clone())).collect();
     let rows = input.rows;
     let aggregate = AggregateNode {
-        stage: Stage::Whole,
+        stage: AggregatePhase::Complete,
         input: Box::new(input),
         group,
         calls: Vec::new(),
-        streams: false,
+        is_streaming: false,
     };
     PhysicalPlan { node: PhysicalNode::Aggregate(aggregate), schema, rows }
 }
 
 fn aggregate_node(
-    aggregate: &Aggregate,
+    aggregate: &LogicalAggregate,
     mut input: PhysicalPlan,
-    wanted: &Wanted,
+    required: &RequiredProperties,
     rows: f64,
 ) -> Result<PhysicalPlan> {
-    let group = place_all(&aggregate.group, &input.schema)?;
+    let group = resolve_all(&aggregate.group, &input.schema)?;
     let mut calls = Vec::with_capacity(aggregate.calls.len());
     for call in &aggregate.calls {
-        let args = place_all(&call.args, &input.schema)?;
+        let args = resolve_all(&call.args, &input.schema)?;
         let order_by = sort_keys(&call.order_by, &input.schema)?;
-        calls.push(AggregateCall { args, order_by, ..call.clone() });
+        calls.push(BoundAggregateCall { args, order_by, ..call.clone() });
     }
     // Index join lookups return rows in any order, which rules out stream aggregation.
-    let streams = wanted.path.is_none() && key_order::group(&mut input, &group);
-    let node = AggregateNode { stage: Stage::Whole, input: Box::new(input), group, calls, streams };
+    let is_streaming = required.path.is_none() && key_order::try_stream_aggregate(&mut input, &group);
+    let node =
+        AggregateNode { stage: AggregatePhase::Complete, input: Box::new(input), group, calls, is_streaming };
     Ok(PhysicalPlan { node: PhysicalNode::Aggregate(node), schema: aggregate.schema.clone(), rows })
 }
 
-fn apply_node<'p>(apply: &'p Apply, rows: f64, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
-    let (outer, inner) = (whole(&apply.outer, estimates)?, whole(&apply.inner, estimates)?);
+fn apply_node<'p>(apply: &'p LogicalApply, rows: f64, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
+    let (outer, inner) = (plan_unordered(&apply.outer, estimates)?, plan_unordered(&apply.inner, estimates)?);
     let mut bindings = Vec::with_capacity(apply.bindings.len());
     for (id, slot) in &apply.bindings {
-        let place = outer.schema.position(*id).ok_or_else(|| Error::internal("correlated column is missing from the Apply input"))?;
-        bindings.push((place, *slot));
+        let position = outer
+            .schema
+            .position(*id)
+            .ok_or_else(|| Error::internal("correlated column is missing from the Apply input"))?;
+        bindings.push((position, *slot));
     }
     let mut columns = outer.schema.columns.clone();
     // Physical inputs may order their columns differently from the logical plans.
@@ -369,19 +395,19 @@ fn apply_node<'p>(apply: &'p Apply, rows: f64, estimates: &Estimates<'p>) -> Res
     Ok(PhysicalPlan { node, schema: Schema::new(columns), rows })
 }
 
-fn read(scan: &Scan, wanted: &Wanted) -> Result<(PhysicalPlan, bool)> {
+fn read(scan: &LogicalScan, required: &RequiredProperties) -> Result<(PhysicalPlan, bool)> {
     let access = table_access(scan);
-    if let Some(path) = &wanted.path {
-        return reader(scan, access, path.clone(), wanted);
+    if let Some(path) = &required.path {
+        return reader(scan, access, path.clone(), required);
     }
     let schema = scan.schema.clone();
     if scan.is_virtual {
-        let filter = place_all(&scan.filters, &schema)?;
+        let filter = resolve_all(&scan.filters, &schema)?;
         let node = PhysicalNode::MemTable(MemTable { access, filter });
         return Ok((PhysicalPlan { node, schema, rows: TABLE_ROWS_GUESS }, false));
     }
     if let Some((mut keys, exact)) = access_path::point_keys(scan) {
-        let filter = place_all(rest_of(&scan.filters, &exact), &schema)?;
+        let filter = resolve_all(residual_filters(&scan.filters, &exact), &schema)?;
         let rows = keys.len() as f64;
         if keys.len() == 1 {
             let key = keys.remove(0);
@@ -398,12 +424,12 @@ fn read(scan: &Scan, wanted: &Wanted) -> Result<(PhysicalPlan, bool)> {
         let node = PhysicalNode::BatchPointGet(BatchPointGet { access, keys, filter });
         return Ok((PhysicalPlan { node, schema, rows }, false));
     }
-    let limited = wanted.limit.is_some() || wanted.few || scan.limit.is_some();
-    let path = access_path::choose(scan, &wanted.order, limited);
-    reader(scan, access, path, wanted)
+    let limited = required.limit.is_some() || required.expects_few_rows || scan.limit.is_some();
+    let path = access_path::choose(scan, &required.order, limited);
+    reader(scan, access, path, required)
 }
 
-fn table_access(scan: &Scan) -> TableAccess {
+fn table_access(scan: &LogicalScan) -> TableAccess {
     TableAccess {
         db: scan.db.clone(),
         alias: scan.alias.clone(),
@@ -415,29 +441,34 @@ fn table_access(scan: &Scan) -> TableAccess {
 }
 
 /// Adds the scan's conditions on the partitioning columns.
-fn with_conditions(read: PartitionRead, scan: &Scan) -> PartitionRead {
+fn with_conditions(read: PartitionPruning, scan: &LogicalScan) -> PartitionPruning {
     let on_column = |offset| (offset, access_path::conditions_on(scan, offset));
-    PartitionRead { conditions: read.router.offsets().into_iter().map(on_column).collect(), ..read }
+    PartitionPruning { conditions: read.router.offsets().into_iter().map(on_column).collect(), ..read }
 }
 
 /// Returns the filters that the ranges do not make redundant.
-fn rest_of<'e>(filters: &'e [Expr], exact: &[usize]) -> Vec<&'e Expr> {
+fn residual_filters<'e>(filters: &'e [Expr], exact: &[usize]) -> Vec<&'e Expr> {
     let exact: HashSet<&usize> = exact.iter().collect();
-    filters.iter().enumerate().filter(|(place, _)| !exact.contains(place)).map(|(_, filter)| filter).collect()
+    filters.iter().enumerate().filter(|(i, _)| !exact.contains(i)).map(|(_, filter)| filter).collect()
 }
 
-fn reader(scan: &Scan, access: TableAccess, path: Path, wanted: &Wanted) -> Result<(PhysicalPlan, bool)> {
+fn reader(
+    scan: &LogicalScan,
+    access: TableAccess,
+    path: AccessPath,
+    required: &RequiredProperties,
+) -> Result<(PhysicalPlan, bool)> {
     let schema = scan.schema.clone();
     let rows = if scan.filters.is_empty() { path.rows } else { path.rows.min(scan.rows()) };
-    let filter = place_all(rest_of(&scan.filters, &path.found.exact), &schema)?;
+    let filter = resolve_all(residual_filters(&scan.filters, &path.key_match.exact), &schema)?;
     let (ordered, scanned) = (path.ordered, path.rows);
     // The limit can be pushed into the reader only if the reader provides the required order.
-    let limit = if wanted.order.is_empty() || ordered {
-        wanted.limit.clone().or_else(|| scan.limit.clone())
+    let limit = if required.order.is_empty() || ordered {
+        required.limit.clone().or_else(|| scan.limit.clone())
     } else {
         None
     };
-    let (conditions, desc, keep_order) = (path.found.conditions, path.desc, ordered);
+    let (conditions, desc, keep_order) = (path.key_match.conditions, path.desc, ordered);
     let node = match path.index {
         None => PhysicalNode::TableReader(TableReader {
             access,
@@ -462,8 +493,8 @@ fn reader(scan: &Scan, access: TableAccess, path: Path, wanted: &Wanted) -> Resu
             access,
             index,
             conditions,
-            also: path.also,
-            is_summed_up: false,
+            merged_reads: path.merged_reads,
+            feeds_aggregate: false,
             filter,
             desc,
             keep_order,

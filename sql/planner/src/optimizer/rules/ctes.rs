@@ -10,20 +10,22 @@ use rutile_expr::Expr;
 
 use crate::plan::dml::InsertSource;
 use crate::plan::exprs::{children, children_mut, count_nodes, for_each_expr_mut, free_columns, is_volatile};
-use crate::plan::logical::{Bound, CteRead, CteRows, LogicalCte, LogicalPlan, LogicalStatement};
+use crate::plan::logical::{
+    BoundStatement, CteRows, LogicalCte, LogicalCteRead, LogicalPlan, LogicalStatement,
+};
 use crate::plan::schema::{ColumnId, Schema, SchemaRef};
 use rutile_error::{Error, Result};
 
 /// Maximum number of nodes in a CTE that is inlined although it is referenced several times.
 const REPEATED_NODES_MAX: usize = 8;
 /// Maximum total number of nodes in the copies of a correlated CTE, which cannot be materialized.
-const OUTWARD_NODES_MAX: usize = 2_000;
+const CORRELATED_NODES_MAX: usize = 2_000;
 
 /// The way references to a CTE are resolved.
-enum Fate {
-    Written(LogicalPlan),
+enum CteStrategy {
+    Inline(LogicalPlan),
     /// The index among the materialized CTEs.
-    Shared(usize),
+    Materialize(usize),
 }
 
 /// Inlines the CTEs of a statement, leaving only the materialized ones in its `ctes`.
@@ -31,38 +33,41 @@ enum Fate {
 /// # Errors
 ///
 /// Fails if inlining a correlated CTE would exceed the size limit.
-pub fn write_out(bound: &mut Bound) -> Result<()> {
+pub fn inline_ctes(bound: &mut BoundStatement) -> Result<()> {
     if bound.ctes.is_empty() {
         return Ok(());
     }
     let ctes = std::mem::take(&mut bound.ctes);
-    let mut readings = vec![0; ctes.len()];
-    ctes.iter().for_each(|cte| count_readings(&cte.plan, &mut readings));
-    bound.subqueries.iter().for_each(|subquery| count_readings(&subquery.plan, &mut readings));
+    let mut references = vec![0; ctes.len()];
+    ctes.iter().for_each(|cte| count_references(&cte.plan, &mut references));
+    bound.subqueries.iter().for_each(|subquery| count_references(&subquery.plan, &mut references));
     for plan in plans_of(&mut bound.statement) {
-        count_readings(plan, &mut readings);
+        count_references(plan, &mut references);
     }
-    let mut fates = Fates { all: Vec::with_capacity(ctes.len()), next_id: bound.next_id };
-    for (LogicalCte { name, mut plan }, readings) in ctes.into_iter().zip(readings) {
-        fates.settle(&mut plan);
-        let outward = !free_columns(&plan).is_empty();
-        if outward && readings > 1 && readings * count_nodes(&plan) > OUTWARD_NODES_MAX {
+    let mut inliner = CteInliner { strategies: Vec::with_capacity(ctes.len()), next_id: bound.next_id };
+    for (LogicalCte { name, mut plan }, reference_counts) in ctes.into_iter().zip(references) {
+        inliner.rewrite_references(&mut plan);
+        let is_correlated = !free_columns(&plan).is_empty();
+        if is_correlated
+            && reference_counts > 1
+            && reference_counts * count_nodes(&plan) > CORRELATED_NODES_MAX
+        {
             return Err(Error::not_supported(
                 "a common table expression of this size that depends on an outer row",
             ));
         }
-        fates.all.push(if outward || readings == 1 || is_light(&plan) {
-            Fate::Written(plan)
+        inliner.strategies.push(if is_correlated || reference_counts == 1 || is_cheap_to_inline(&plan) {
+            CteStrategy::Inline(plan)
         } else {
             bound.ctes.push(LogicalCte { name, plan });
-            Fate::Shared(bound.ctes.len() - 1)
+            CteStrategy::Materialize(bound.ctes.len() - 1)
         });
     }
-    bound.subqueries.iter_mut().for_each(|subquery| fates.settle(&mut subquery.plan));
+    bound.subqueries.iter_mut().for_each(|subquery| inliner.rewrite_references(&mut subquery.plan));
     for plan in plans_of(&mut bound.statement) {
-        fates.settle(plan);
+        inliner.rewrite_references(plan);
     }
-    bound.next_id = fates.next_id;
+    bound.next_id = inliner.next_id;
     Ok(())
 }
 
@@ -79,15 +84,15 @@ fn plans_of(statement: &mut LogicalStatement) -> Vec<&mut LogicalPlan> {
     }
 }
 
-fn count_readings(plan: &LogicalPlan, readings: &mut [usize]) {
-    if let LogicalPlan::CteRead(CteRead { rows_of: CteRows::All(cte), .. }) = plan {
-        readings[*cte] += 1;
+fn count_references(plan: &LogicalPlan, references: &mut [usize]) {
+    if let LogicalPlan::CteRead(LogicalCteRead { source: CteRows::All(cte), .. }) = plan {
+        references[*cte] += 1;
     }
-    children(plan).into_iter().for_each(|child| count_readings(child, readings));
+    children(plan).into_iter().for_each(|child| count_references(child, references));
 }
 
 /// Returns whether a plan is cheap enough to duplicate: little more than reading its tables.
-fn is_light(plan: &LogicalPlan) -> bool {
+fn is_cheap_to_inline(plan: &LogicalPlan) -> bool {
     fn is_plain(plan: &LogicalPlan) -> bool {
         matches!(
             plan,
@@ -102,49 +107,49 @@ fn is_light(plan: &LogicalPlan) -> bool {
     count_nodes(plan) <= REPEATED_NODES_MAX && is_plain(plan) && !is_volatile(plan)
 }
 
-struct Fates {
-    all: Vec<Fate>,
+struct CteInliner {
+    strategies: Vec<CteStrategy>,
     next_id: ColumnId,
 }
 
-impl Fates {
+impl CteInliner {
     /// Inlines or renumbers the CTE references in a plan.
-    fn settle(&mut self, plan: &mut LogicalPlan) {
+    fn rewrite_references(&mut self, plan: &mut LogicalPlan) {
         if let LogicalPlan::CteRead(read) = plan {
-            let CteRows::All(cte) = read.rows_of else { return };
-            match &self.all[cte] {
-                Fate::Written(written) => {
-                    let copy = written.clone();
-                    *plan = self.written(copy, read);
+            let CteRows::All(cte) = read.source else { return };
+            match &self.strategies[cte] {
+                CteStrategy::Inline(body) => {
+                    let copy = body.clone();
+                    *plan = self.instantiate(copy, read);
                 }
-                Fate::Shared(cte) => read.rows_of = CteRows::All(*cte),
+                CteStrategy::Materialize(cte) => read.source = CteRows::All(*cte),
             }
             return;
         }
-        children_mut(plan).into_iter().for_each(|child| self.settle(child));
+        children_mut(plan).into_iter().for_each(|child| self.rewrite_references(child));
     }
 
     /// Rewrites a copy of the CTE's plan to output the column ids of this reference.
-    fn written(&mut self, mut plan: LogicalPlan, read: &CteRead) -> LogicalPlan {
+    fn instantiate(&mut self, mut plan: LogicalPlan, read: &LogicalCteRead) -> LogicalPlan {
         let inside: Vec<ColumnId> = plan.schema().ids().collect();
-        let pairs = read.places.iter().map(|place| inside[*place]).zip(read.schema.ids());
+        let pairs = read.positions.iter().map(|position| inside[*position]).zip(read.schema.ids());
         let mut ids: HashMap<ColumnId, ColumnId> = pairs.collect();
         if ids.iter().any(|(inside, outside)| inside != outside) {
-            self.number(&plan, &mut ids);
+            self.allocate_ids(&plan, &mut ids);
             renumber(&mut plan, &ids);
         }
         plan
     }
 
     /// Allocates new ids for all other columns that a plan produces.
-    fn number(&mut self, plan: &LogicalPlan, ids: &mut HashMap<ColumnId, ColumnId>) {
+    fn allocate_ids(&mut self, plan: &LogicalPlan, ids: &mut HashMap<ColumnId, ColumnId>) {
         for id in plan.schema().ids() {
             ids.entry(id).or_insert_with(|| {
                 self.next_id += 1;
                 self.next_id - 1
             });
         }
-        children(plan).into_iter().for_each(|child| self.number(child, ids));
+        children(plan).into_iter().for_each(|child| self.allocate_ids(child, ids));
     }
 }
 
@@ -189,11 +194,11 @@ fn renumber(plan: &mut LogicalPlan, ids: &HashMap<ColumnId, ColumnId>) {
 }
 
 /// Sets the row estimate of each reference to a materialized CTE.
-pub fn estimate_readings(plan: &mut LogicalPlan, rows: &[f64]) {
+pub fn set_row_estimates(plan: &mut LogicalPlan, rows: &[f64]) {
     if let LogicalPlan::CteRead(read) = plan
-        && let CteRows::All(cte) = read.rows_of
+        && let CteRows::All(cte) = read.source
     {
         read.rows = rows[cte];
     }
-    children_mut(plan).into_iter().for_each(|child| estimate_readings(child, rows));
+    children_mut(plan).into_iter().for_each(|child| set_row_estimates(child, rows));
 }

@@ -15,24 +15,27 @@ use std::collections::{HashMap, HashSet};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, registry};
 
-use super::pull_up::{equality, hashable, pull_up};
+use super::pull_up::{groupable_key, hashable_key, pull_up};
 use super::push_down::{apply_schema, join_schema, push_down};
 use crate::optimizer::cardinality::{Estimates, equated};
 use crate::optimizer::physical;
 use crate::plan::exprs::{
     bind_outer, children, children_mut, for_each_expr, free_columns, is_volatile, replace,
 };
-use crate::plan::logical::{Aggregate, Apply, Join, JoinKind, JsonTable, LimitClause, LogicalPlan};
+use crate::plan::logical::{
+    JoinKind, LimitClause, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan,
+};
 use crate::plan::physical::{PhysicalNode, PhysicalPlan};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 use crate::plan::{ApplyKind, SubqueryKind};
 
 /// Applies the rule to a whole tree. New parameter slots are allocated from `next_slot`.
 pub fn decorrelate(plan: LogicalPlan, eval: &EvalContext, next_slot: &mut usize) -> LogicalPlan {
-    let mut rule = Decorrelate { eval, next_slot, next_id: 0, tests: HashMap::new(), joined: HashSet::new() };
+    let mut rule =
+        Decorrelate { eval, next_slot, next_id: 0, filter_columns: HashMap::new(), joined: HashSet::new() };
     let mut uses = HashMap::new();
-    rule.look(&plan, &mut uses);
-    rule.tests.retain(|id, _| uses.get(id) == Some(&1));
+    rule.collect_uses(&plan, &mut uses);
+    rule.filter_columns.retain(|id, _| uses.get(id) == Some(&1));
     rule.visit(plan)
 }
 
@@ -42,13 +45,13 @@ struct Decorrelate<'a> {
     /// One more than the highest column id.
     next_id: ColumnId,
     /// Columns that are used only as one filter condition, and whether that condition is negated.
-    tests: HashMap<ColumnId, bool>,
+    filter_columns: HashMap<ColumnId, bool>,
     /// The filter columns whose subquery has become a semi or anti join.
     joined: HashSet<ColumnId>,
 }
 
 /// If `condition` is a column or its negation, returns the column and whether it is negated.
-fn tested(condition: &Expr) -> Option<(ColumnId, bool)> {
+fn tested_column(condition: &Expr) -> Option<(ColumnId, bool)> {
     match (condition, condition.function_name(), condition.args()) {
         (Expr::Column { index, .. }, ..) => Some((*index, false)),
         (_, Some("not"), [Expr::Column { index, .. }]) => Some((*index, true)),
@@ -57,7 +60,7 @@ fn tested(condition: &Expr) -> Option<(ColumnId, bool)> {
 }
 
 impl Decorrelate<'_> {
-    fn look(&mut self, plan: &LogicalPlan, uses: &mut HashMap<ColumnId, usize>) {
+    fn collect_uses(&mut self, plan: &LogicalPlan, uses: &mut HashMap<ColumnId, usize>) {
         self.next_id = plan.schema().ids().fold(self.next_id, |next, id| next.max(id + 1));
         for_each_expr(plan, &mut |expr| {
             expr.visit(&mut |part| {
@@ -68,32 +71,34 @@ impl Decorrelate<'_> {
             });
         });
         match plan {
-            LogicalPlan::Filter { predicates, .. } => self.tests.extend(predicates.iter().filter_map(tested)),
+            LogicalPlan::Filter { predicates, .. } => {
+                self.filter_columns.extend(predicates.iter().filter_map(tested_column))
+            }
             LogicalPlan::Join(join) if join.kind == JoinKind::Inner => {
-                self.tests.extend(join.filter.iter().filter_map(tested));
+                self.filter_columns.extend(join.filter.iter().filter_map(tested_column));
             }
             _ => {}
         }
-        children(plan).into_iter().for_each(|child| self.look(child, uses));
+        children(plan).into_iter().for_each(|child| self.collect_uses(child, uses));
     }
 
     fn visit(&mut self, mut plan: LogicalPlan) -> LogicalPlan {
         for child in children_mut(&mut plan) {
-            let whole = std::mem::replace(child, LogicalPlan::dual());
-            *child = self.visit(whole);
+            let input = std::mem::replace(child, LogicalPlan::dual());
+            *child = self.visit(input);
         }
-        let is_open = |condition: &Expr, joined: &HashSet<ColumnId>| {
-            tested(condition).is_none_or(|(column, _)| !joined.contains(&column))
+        let is_needed = |condition: &Expr, joined: &HashSet<ColumnId>| {
+            tested_column(condition).is_none_or(|(column, _)| !joined.contains(&column))
         };
         match plan {
             LogicalPlan::Apply(apply) => self.apply(apply),
             LogicalPlan::Filter { input, mut predicates } => {
-                predicates.retain(|condition| is_open(condition, &self.joined));
+                predicates.retain(|condition| is_needed(condition, &self.joined));
                 if predicates.is_empty() { *input } else { LogicalPlan::Filter { input, predicates } }
             }
             LogicalPlan::Join(mut join) if !self.joined.is_empty() => {
                 if join.kind == JoinKind::Inner {
-                    join.filter.retain(|condition| is_open(condition, &self.joined));
+                    join.filter.retain(|condition| is_needed(condition, &self.joined));
                 }
                 join.schema = join_schema(&join);
                 LogicalPlan::Join(join)
@@ -102,56 +107,58 @@ impl Decorrelate<'_> {
         }
     }
 
-    fn apply(&mut self, apply: Apply) -> LogicalPlan {
+    fn apply(&mut self, apply: LogicalApply) -> LogicalPlan {
         let (kind, output) = match (apply.kind, apply.schema.columns.last()) {
             (ApplyKind::Value(kind), Some(output)) => (kind, output.clone()),
             _ => {
-                let joined = documents(&apply).or_else(|| lateral(&apply));
-                return joined.unwrap_or_else(|| self.by_row(apply, None));
+                let joined = json_table_join(&apply).or_else(|| lateral_join(&apply));
+                return joined.unwrap_or_else(|| self.keep_apply(apply, None));
             }
         };
         if is_volatile(&apply.inner) {
-            return self.by_row(apply, Some(output));
+            return self.keep_apply(apply, Some(output));
         }
-        if let (SubqueryKind::Exists, Some(negated)) = (kind, self.tests.get(&output.id))
-            && let Some(join) = half(&apply.outer, (*apply.inner).clone(), *negated)
+        if let (SubqueryKind::Exists, Some(negated)) = (kind, self.filter_columns.get(&output.id))
+            && let Some(join) = semi_or_anti_join(&apply.outer, (*apply.inner).clone(), *negated)
         {
             self.joined.insert(output.id);
             return join;
         }
-        if self.is_cheap_by_row(&apply) {
-            return self.by_row(apply, Some(output));
+        if self.is_apply_cheaper(&apply) {
+            return self.keep_apply(apply, Some(output));
         }
         let inner = (*apply.inner).clone();
         let joined = match kind {
-            SubqueryKind::Exists => mark(&apply.outer, inner, output.clone()),
+            SubqueryKind::Exists => mark_join(&apply.outer, inner, output.clone()),
             SubqueryKind::Scalar => self
-                .aggregated(&apply.outer, inner.clone(), &output)
-                .or_else(|| unique(&apply.outer, inner, output.clone())),
+                .aggregate_join(&apply.outer, inner.clone(), &output)
+                .or_else(|| unique_key_join(&apply.outer, inner, output.clone())),
         };
-        joined.unwrap_or_else(|| self.by_row(apply, Some(output)))
+        joined.unwrap_or_else(|| self.keep_apply(apply, Some(output)))
     }
 
     /// Rewrites a scalar aggregate subquery to a left join with an aggregate grouped by the correlated keys.
-    fn aggregated(
+    fn aggregate_join(
         &mut self,
         outer: &LogicalPlan,
         inner: LogicalPlan,
         output: &OutputColumn,
     ) -> Option<LogicalPlan> {
-        let Above { value, having, aggregate } = peel(inner)?;
+        let ScalarAggregate { value, having, aggregate } = match_scalar_aggregate(inner)?;
         let (input, conditions) = pull_up(*aggregate.input, true);
-        let known = |expr: &Expr| expr.columns().iter().all(|id| input.schema().contains(*id));
-        let inside = |call: &crate::plan::logical::AggregateCall| {
-            call.args.iter().all(known) && call.order_by.iter().all(|key| known(&key.expr))
+        let is_local = |expr: &Expr| expr.columns().iter().all(|id| input.schema().contains(*id));
+        let inside = |call: &crate::plan::logical::BoundAggregateCall| {
+            call.args.iter().all(is_local) && call.order_by.iter().all(|key| is_local(&key.expr))
         };
-        if conditions.is_empty() || !is_free_of(&input, outer.schema()) || !aggregate.calls.iter().all(inside)
+        if conditions.is_empty()
+            || !is_uncorrelated(&input, outer.schema())
+            || !aggregate.calls.iter().all(inside)
         {
             return None;
         }
         let (mut group, mut columns, mut filter) = (Vec::new(), Vec::new(), Vec::new());
         for mut condition in conditions {
-            let key = equality(&condition, &input)?;
+            let key = groupable_key(&condition, &input)?;
             let column = OutputColumn::computed(self.next_id, "", key.field_type().clone());
             self.next_id += 1;
             replace(&mut condition, std::slice::from_ref(&key), std::slice::from_ref(&column));
@@ -159,10 +166,10 @@ impl Decorrelate<'_> {
             group.push(key);
             columns.push(column);
         }
-        let mut value = without_rows(value, &aggregate.calls, self.eval)?;
+        let mut value = with_empty_defaults(value, &aggregate.calls, self.eval)?;
         let mut all: Option<Expr> = None;
         for condition in having {
-            let condition = without_rows(condition, &aggregate.calls, self.eval)?;
+            let condition = with_empty_defaults(condition, &aggregate.calls, self.eval)?;
             all = Some(match all {
                 None => condition,
                 Some(before) => registry::resolve(self.eval, "and", vec![before, condition]).ok()?,
@@ -175,14 +182,18 @@ impl Decorrelate<'_> {
             return None;
         }
         columns.extend(aggregate.calls.iter().map(|call| call.output.clone()));
-        let right =
-            Aggregate { input: Box::new(input), group, calls: aggregate.calls, schema: Schema::new(columns) };
-        Some(joined_left(outer, LogicalPlan::Aggregate(right), filter, value, output.clone()))
+        let right = LogicalAggregate {
+            input: Box::new(input),
+            group,
+            calls: aggregate.calls,
+            schema: Schema::new(columns),
+        };
+        Some(left_join_value(outer, LogicalPlan::Aggregate(right), filter, value, output.clone()))
     }
 
     /// Keeps a subquery as an Apply that runs per row, replacing its outer columns by parameters.
-    fn by_row(&mut self, apply: Apply, value: Option<OutputColumn>) -> LogicalPlan {
-        let Apply { outer, mut inner, kind, .. } = apply;
+    fn keep_apply(&mut self, apply: LogicalApply, value: Option<OutputColumn>) -> LogicalPlan {
+        let LogicalApply { outer, mut inner, kind, .. } = apply;
         let mut bindings = Vec::new();
         for id in free_columns(&inner).iter().flat_map(Expr::columns) {
             if outer.schema().contains(id) {
@@ -195,27 +206,27 @@ impl Decorrelate<'_> {
             let limit = LimitClause { offset: None, count: Some(Expr::int(1)) };
             inner = Box::new(LogicalPlan::Limit { input: inner, limit });
         }
-        let mut applied = Apply { outer, inner, kind, bindings, schema: apply.schema };
+        let mut applied = LogicalApply { outer, inner, kind, bindings, schema: apply.schema };
         applied.schema = apply_schema(&applied, value);
         LogicalPlan::Apply(applied)
     }
 
     /// Returns whether running the subquery per outer row is cheaper than scanning its tables.
-    fn is_cheap_by_row(&self, apply: &Apply) -> bool {
-        let outer = push_down(self.with_values(&apply.outer), self.eval);
-        if Estimates::default().rows(&outer) > ROWS_APART_MAX && reads_one_table(&apply.inner) {
+    fn is_apply_cheaper(&self, apply: &LogicalApply) -> bool {
+        let outer = push_down(self.parameterized(&apply.outer), self.eval);
+        if Estimates::default().rows(&outer) > APPLY_OUTER_ROWS_MAX && reads_one_table(&apply.inner) {
             // An index join batches the lookups.
             return false;
         }
-        let whole = all_rows(&apply.inner);
-        let inner = push_down(self.with_values(&apply.inner), self.eval);
+        let full_scan_cost = all_rows(&apply.inner);
+        let inner = push_down(self.parameterized(&apply.inner), self.eval);
         let Ok(inner) = physical::plan(&inner) else { return false };
-        Estimates::default().rows(&outer) * run_cost(&inner, whole)
-            < whole + Estimates::default().rows(&outer)
+        Estimates::default().rows(&outer) * run_cost(&inner, full_scan_cost)
+            < full_scan_cost + Estimates::default().rows(&outer)
     }
 
     /// Returns a copy of `plan` with its outer columns replaced by parameters, as it would run in an Apply.
-    fn with_values(&self, plan: &LogicalPlan) -> LogicalPlan {
+    fn parameterized(&self, plan: &LogicalPlan) -> LogicalPlan {
         let free: Vec<ColumnId> = free_columns(plan).iter().flat_map(Expr::columns).collect();
         let bindings: Vec<_> = free.into_iter().zip(*self.next_slot..).collect();
         let mut plan = plan.clone();
@@ -230,7 +241,7 @@ const RUN_COST: f64 = 100.0;
 const LOOKUP_COST: f64 = 4.0;
 
 /// Maximum number of outer rows for which a single-table subquery is preferably run per row.
-const ROWS_APART_MAX: f64 = 2.0;
+const APPLY_OUTER_ROWS_MAX: f64 = 2.0;
 
 fn reads_one_table(plan: &LogicalPlan) -> bool {
     match children(plan).as_slice() {
@@ -248,33 +259,33 @@ fn all_rows(plan: &LogicalPlan) -> f64 {
     }
 }
 
-fn run_cost(plan: &PhysicalPlan, whole: f64) -> f64 {
+fn run_cost(plan: &PhysicalPlan, full_scan_cost: f64) -> f64 {
     match &plan.node {
         PhysicalNode::PointGet(_) | PhysicalNode::BatchPointGet(_) => RUN_COST + plan.rows,
-        PhysicalNode::TableReader(reader) if reader.conditions.is_full() => whole,
-        PhysicalNode::IndexReader(reader) if reader.conditions.is_full() => whole,
+        PhysicalNode::TableReader(reader) if reader.conditions.is_full() => full_scan_cost,
+        PhysicalNode::IndexReader(reader) if reader.conditions.is_full() => full_scan_cost,
         PhysicalNode::TableReader(_) | PhysicalNode::IndexReader(_) | PhysicalNode::IndexLookup(_) => {
             RUN_COST + plan.rows * LOOKUP_COST
         }
-        PhysicalNode::MemTable(_) => whole,
-        _ => plan.inputs().into_iter().map(|input| run_cost(input, whole)).sum(),
+        PhysicalNode::MemTable(_) => full_scan_cost,
+        _ => plan.inputs().into_iter().map(|input| run_cost(input, full_scan_cost)).sum(),
     }
 }
 
 /// Returns whether a plan references no column of `outer`.
-fn is_free_of(plan: &LogicalPlan, outer: &SchemaRef) -> bool {
+fn is_uncorrelated(plan: &LogicalPlan, outer: &SchemaRef) -> bool {
     !free_columns(plan).iter().any(|column| column.columns().iter().any(|id| outer.contains(*id)))
 }
 
-fn lets_one_pass(limit: &LimitClause) -> bool {
+fn keeps_first_row(limit: &LimitClause) -> bool {
     limit.offset.is_none()
         && matches!(&limit.count, Some(Expr::Literal { value, .. }) if value.as_u64().is_some_and(|n| n > 0))
 }
 
 /// Splits an EXISTS subquery into an uncorrelated plan and the join conditions.
-fn partners(outer: &LogicalPlan, inner: LogicalPlan) -> Option<(LogicalPlan, Vec<Expr>)> {
+fn split_correlation(outer: &LogicalPlan, inner: LogicalPlan) -> Option<(LogicalPlan, Vec<Expr>)> {
     let inner = match inner {
-        LogicalPlan::Limit { input, limit } if lets_one_pass(&limit) => *input,
+        LogicalPlan::Limit { input, limit } if keeps_first_row(&limit) => *input,
         other => other,
     };
     // The select list of EXISTS is irrelevant, and an outer column in it would prevent decorrelation.
@@ -287,15 +298,15 @@ fn partners(outer: &LogicalPlan, inner: LogicalPlan) -> Option<(LogicalPlan, Vec
         other => other,
     };
     let (inner, filter) = pull_up(inner, false);
-    (is_free_of(&inner, outer.schema()) && !filter.is_empty()).then_some((inner, filter))
+    (is_uncorrelated(&inner, outer.schema()) && !filter.is_empty()).then_some((inner, filter))
 }
 
 /// Builds a semi join, or an anti join if `negated`.
-fn half(outer: &LogicalPlan, inner: LogicalPlan, negated: bool) -> Option<LogicalPlan> {
-    let (inner, filter) = partners(outer, inner)?;
+fn semi_or_anti_join(outer: &LogicalPlan, inner: LogicalPlan, negated: bool) -> Option<LogicalPlan> {
+    let (inner, filter) = split_correlation(outer, inner)?;
     let (kind, filter) = match filter.as_slice() {
         _ if !negated => (JoinKind::Semi, filter),
-        [only] => match unless_different(only).filter(|equal| hashable(equal, &inner).is_some()) {
+        [only] => match null_aware_equality(only).filter(|equal| hashable_key(equal, &inner).is_some()) {
             Some(equal) => (JoinKind::NullAwareAnti, vec![equal.clone()]),
             None => (JoinKind::Anti, filter),
         },
@@ -303,11 +314,11 @@ fn half(outer: &LogicalPlan, inner: LogicalPlan, negated: bool) -> Option<Logica
     };
     let schema = outer.schema().clone();
     let (left, right) = (Box::new(outer.clone()), Box::new(inner));
-    Some(LogicalPlan::Join(Join { kind, left, right, filter, schema, straight: false }))
+    Some(LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight: false }))
 }
 
 /// Rewrites a lateral derived table to a join on its correlated conditions.
-fn lateral(apply: &Apply) -> Option<LogicalPlan> {
+fn lateral_join(apply: &LogicalApply) -> Option<LogicalPlan> {
     let kind = match apply.kind {
         ApplyKind::Rows { optional: true } => JoinKind::Left,
         _ => JoinKind::Inner,
@@ -316,17 +327,17 @@ fn lateral(apply: &Apply) -> Option<LogicalPlan> {
         return None;
     }
     let (right, filter) = pull_up((*apply.inner).clone(), true);
-    if !is_free_of(&right, apply.outer.schema()) {
+    if !is_uncorrelated(&right, apply.outer.schema()) {
         return None;
     }
     let (left, schema) = (apply.outer.clone(), apply.schema.clone());
-    let mut join = Join { kind, left, right: Box::new(right), filter, schema, straight: false };
+    let mut join = LogicalJoin { kind, left, right: Box::new(right), filter, schema, straight: false };
     join.schema = join_schema(&join);
     Some(LogicalPlan::Join(join))
 }
 
 /// Rewrites a correlated JSON_TABLE to take the outer plan as its input.
-fn documents(apply: &Apply) -> Option<LogicalPlan> {
+fn json_table_join(apply: &LogicalApply) -> Option<LogicalPlan> {
     let optional = apply.kind == ApplyKind::Rows { optional: true };
     let (table, conditions) = match &*apply.inner {
         LogicalPlan::JsonTable(table) => (table, &[][..]),
@@ -341,23 +352,23 @@ fn documents(apply: &Apply) -> Option<LogicalPlan> {
     if !table.input.schema().is_empty() {
         return None;
     }
-    let table = JsonTable { optional, ..table.clone() }.over((*apply.outer).clone());
+    let table = LogicalJsonTable { optional, ..table.clone() }.with_input((*apply.outer).clone());
     let (input, predicates) = (Box::new(LogicalPlan::JsonTable(table)), conditions.to_vec());
     Some(if predicates.is_empty() { *input } else { LogicalPlan::Filter { input, predicates } })
 }
 
 /// Returns the equality in `NOT ((a = b) IS FALSE)`, the condition that NOT IN is bound to.
-fn unless_different(condition: &Expr) -> Option<&Expr> {
+fn null_aware_equality(condition: &Expr) -> Option<&Expr> {
     let (Some("not"), [test]) = (condition.function_name(), condition.args()) else { return None };
     let (Some("is_false"), [equal]) = (test.function_name(), test.args()) else { return None };
     Some(equal)
 }
 
-fn mark(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option<LogicalPlan> {
-    let (inner, filter) = partners(outer, inner)?;
+fn mark_join(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option<LogicalPlan> {
+    let (inner, filter) = split_correlation(outer, inner)?;
     let mut columns = outer.schema().columns.clone();
     columns.push(output);
-    Some(LogicalPlan::Join(Join {
+    Some(LogicalPlan::Join(LogicalJoin {
         kind: JoinKind::Mark,
         left: Box::new(outer.clone()),
         right: Box::new(inner),
@@ -369,13 +380,13 @@ fn mark(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option
 
 /// A scalar aggregate subquery: its result expression, the HAVING conditions (the result is NULL if they
 /// fail), and the aggregate.
-struct Above {
+struct ScalarAggregate {
     value: Expr,
     having: Vec<Expr>,
-    aggregate: Aggregate,
+    aggregate: LogicalAggregate,
 }
 
-fn peel(mut plan: LogicalPlan) -> Option<Above> {
+fn match_scalar_aggregate(mut plan: LogicalPlan) -> Option<ScalarAggregate> {
     let first = plan.schema().columns.first()?.clone();
     let mut value = Expr::column(first.id, &first.name, first.ty);
     let mut having: Vec<Expr> = Vec::new();
@@ -383,10 +394,10 @@ fn peel(mut plan: LogicalPlan) -> Option<Above> {
         plan = match plan {
             LogicalPlan::Project { input, exprs, schema } => {
                 let computed = |expr: &mut Expr| {
-                    let whole = std::mem::replace(expr, Expr::null());
-                    *expr = whole.transform(&mut |part| match &part {
+                    let original = std::mem::replace(expr, Expr::null());
+                    *expr = original.transform(&mut |part| match &part {
                         Expr::Column { index, .. } => match schema.position(*index) {
-                            Some(place) => exprs[place].clone(),
+                            Some(position) => exprs[position].clone(),
                             None => part,
                         },
                         _ => part,
@@ -401,9 +412,9 @@ fn peel(mut plan: LogicalPlan) -> Option<Above> {
                 *input
             }
             LogicalPlan::Sort { input, .. } => *input,
-            LogicalPlan::Limit { input, limit } if lets_one_pass(&limit) => *input,
+            LogicalPlan::Limit { input, limit } if keeps_first_row(&limit) => *input,
             LogicalPlan::Aggregate(aggregate) if aggregate.group.is_empty() => {
-                return Some(Above { value, having, aggregate });
+                return Some(ScalarAggregate { value, having, aggregate });
             }
             _ => return None,
         }
@@ -412,9 +423,9 @@ fn peel(mut plan: LogicalPlan) -> Option<Above> {
 
 /// Rewrites an expression over aggregates for outer rows without a match. The left join yields NULL there,
 /// but COUNT must be 0 and the bit aggregates their identity.
-fn without_rows(
+fn with_empty_defaults(
     expr: Expr,
-    calls: &[crate::plan::logical::AggregateCall],
+    calls: &[crate::plan::logical::BoundAggregateCall],
     eval: &EvalContext,
 ) -> Option<Expr> {
     let mut failed = false;
@@ -422,13 +433,13 @@ fn without_rows(
         let Expr::Column { index, name, field_type } = &part else { return part };
         let Some(call) = calls.iter().find(|call| call.output.id == *index) else { return part };
         let column = Expr::column(*index, name, field_type.clone().with_not_null(false));
-        let nothing = match call.name.as_str() {
+        let empty_value = match call.name.as_str() {
             "count" | "approx_count_distinct" => Expr::int(0),
             "bit_or" | "bit_xor" => Expr::literal(Datum::UInt(0), FieldType::bigint_unsigned()),
             "bit_and" => Expr::literal(Datum::UInt(u64::MAX), FieldType::bigint_unsigned()),
             _ => return column,
         };
-        registry::resolve(eval, "ifnull", vec![column, nothing]).unwrap_or_else(|_| {
+        registry::resolve(eval, "ifnull", vec![column, empty_value]).unwrap_or_else(|_| {
             failed = true;
             part
         })
@@ -437,20 +448,20 @@ fn without_rows(
 }
 
 /// Rewrites a scalar subquery that matches a unique key to a left join.
-fn unique(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option<LogicalPlan> {
+fn unique_key_join(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option<LogicalPlan> {
     let first = inner.schema().columns.first()?.clone();
     let (inner, filter) = pull_up(inner, true);
     let fixed = equated(&filter, inner.schema());
     let covered = |key: &Vec<ColumnId>| key.iter().all(|id| fixed.contains(id));
     let is_unique = Estimates::default().unique_keys(&inner).iter().any(covered);
-    if !is_unique || !is_free_of(&inner, outer.schema()) || !inner.schema().contains(first.id) {
+    if !is_unique || !is_uncorrelated(&inner, outer.schema()) || !inner.schema().contains(first.id) {
         return None;
     }
     let value = Expr::column(first.id, &first.name, first.ty.with_not_null(false));
-    Some(joined_left(outer, inner, filter, value, output))
+    Some(left_join_value(outer, inner, filter, value, output))
 }
 
-fn joined_left(
+fn left_join_value(
     outer: &LogicalPlan,
     right: LogicalPlan,
     filter: Vec<Expr>,
@@ -465,7 +476,7 @@ fn joined_left(
         column.ty.not_null = false;
         column
     }));
-    let join = LogicalPlan::Join(Join {
+    let join = LogicalPlan::Join(LogicalJoin {
         kind: JoinKind::Left,
         left: Box::new(outer.clone()),
         right: Box::new(right),

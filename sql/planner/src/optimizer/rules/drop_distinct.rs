@@ -7,8 +7,8 @@ use crate::plan::logical::LogicalPlan;
 /// Applies the rule to a whole tree.
 pub fn drop_distinct(mut plan: LogicalPlan) -> LogicalPlan {
     for child in children_mut(&mut plan) {
-        let whole = std::mem::replace(child, LogicalPlan::dual());
-        *child = drop_distinct(whole);
+        let input = std::mem::replace(child, LogicalPlan::dual());
+        *child = drop_distinct(input);
     }
     match plan {
         LogicalPlan::Distinct { input } if is_distinct(&input) => *input,

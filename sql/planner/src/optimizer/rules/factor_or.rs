@@ -17,8 +17,8 @@ use crate::plan::schema::ColumnId;
 /// Applies the rule to a whole tree.
 pub fn factor_or(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
     for child in children_mut(&mut plan) {
-        let whole = std::mem::replace(child, LogicalPlan::dual());
-        *child = factor_or(whole, eval);
+        let input = std::mem::replace(child, LogicalPlan::dual());
+        *child = factor_or(input, eval);
     }
     match &mut plan {
         LogicalPlan::Filter { input, predicates } => {
@@ -76,7 +76,7 @@ fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext,
     let (first, others) = alternatives.split_at(1);
     let in_all = |part: &&Expr| others.iter().all(|all| all.iter().any(|other| same_expr(other, part)));
     let common: Vec<Expr> = first[0].iter().filter(in_all).cloned().collect();
-    let is_common = |part: &Expr| common.iter().any(|known| same_expr(known, part));
+    let is_common = |part: &Expr| common.iter().any(|candidate| same_expr(candidate, part));
     let rests: Vec<Vec<Expr>> = alternatives
         .iter()
         .map(|all| all.iter().filter(|part| !is_common(part)).cloned().collect())
@@ -100,7 +100,7 @@ fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext,
 
 /// Derives the filters that a disjunction implies for each table alone.
 fn derive(
-    whole: &Expr,
+    disjunction: &Expr,
     alternatives: &[Vec<Expr>],
     tables: &[HashSet<ColumnId>],
     eval: &EvalContext,
@@ -111,7 +111,7 @@ fn derive(
             let columns = expr.columns();
             !columns.is_empty() && columns.iter().all(|id| table.contains(id))
         };
-        if of_table(&whole) {
+        if of_table(&disjunction) {
             return;
         }
         let own: Vec<Vec<Expr>> =
@@ -136,15 +136,15 @@ pub fn split_or(expr: Expr, each: &mut dyn FnMut(Expr)) {
 
 /// `(a AND b) OR (c AND d) …`
 fn any_of(alternatives: &[Vec<Expr>], eval: &EvalContext) -> Option<Expr> {
-    let mut whole: Option<Expr> = None;
+    let mut disjunction: Option<Expr> = None;
     for all in alternatives {
         let all = fold(all.iter().cloned(), "and", eval)?;
-        whole = Some(match whole {
+        disjunction = Some(match disjunction {
             None => all,
             Some(before) => registry::resolve(eval, "or", vec![before, all]).ok()?,
         });
     }
-    whole
+    disjunction
 }
 
 fn fold(mut parts: impl Iterator<Item = Expr>, name: &str, eval: &EvalContext) -> Option<Expr> {

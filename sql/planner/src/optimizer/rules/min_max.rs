@@ -5,21 +5,21 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::{EvalContext, Expr, registry};
 
 use crate::plan::exprs::children_mut;
-use crate::plan::logical::{LimitClause, LogicalPlan, Scan, SortKey};
+use crate::plan::logical::{LimitClause, LogicalPlan, LogicalScan, SortKey};
 use rutile_catalog::model::HandleKind;
 
 /// Applies the rule to a whole tree.
-pub fn extreme(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
+pub fn eliminate_min_max(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
     for child in children_mut(&mut plan) {
-        let whole = std::mem::replace(child, LogicalPlan::dual());
-        *child = extreme(whole, eval);
+        let input = std::mem::replace(child, LogicalPlan::dual());
+        *child = eliminate_min_max(input, eval);
     }
     if let LogicalPlan::Aggregate(aggregate) = &mut plan
         && let ([], [call]) = (aggregate.group.as_slice(), aggregate.calls.as_slice())
         && let ("min" | "max", [column @ Expr::Column { index, .. }]) =
             (call.name.as_str(), call.args.as_slice())
         && let LogicalPlan::Scan(scan) = &*aggregate.input
-        && leads_a_key(scan, *index)
+        && is_leading_key_column(scan, *index)
         && let Ok(is_null) = registry::resolve(eval, "is_null", vec![column.clone()])
         && let Ok(not_null) = registry::resolve(eval, "not", vec![is_null])
     {
@@ -35,11 +35,11 @@ pub fn extreme(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
     plan
 }
 
-fn leads_a_key(scan: &Scan, id: usize) -> bool {
-    let Some(place) = scan.schema.position(id) else { return false };
-    let offset = scan.offsets[place];
+fn is_leading_key_column(scan: &LogicalScan, id: usize) -> bool {
+    let Some(position) = scan.schema.position(id) else { return false };
+    let offset = scan.offsets[position];
     // An ENUM is indexed by its number, but MIN and MAX compare its text.
-    if scan.is_virtual || scan.schema.columns[place].ty.family() == Family::Enum {
+    if scan.is_virtual || scan.schema.columns[position].ty.family() == Family::Enum {
         return false;
     }
     let public = scan.table.indexes.iter().filter(|index| index.state.is_public() && !index.invisible);

@@ -1,10 +1,10 @@
 //! Rewrite rules for logical plans, one per file.
 
-pub mod computed_keys;
 pub mod ctes;
 pub mod decorrelate;
 pub mod drop_distinct;
 pub mod factor_or;
+pub mod generated_columns;
 pub mod min_max;
 pub mod propagate;
 pub mod prune_columns;

@@ -11,13 +11,13 @@ use crate::plan::schema::ColumnId;
 /// Applies the rule to a whole tree.
 pub fn propagate(mut plan: LogicalPlan) -> LogicalPlan {
     for child in children_mut(&mut plan) {
-        let whole = std::mem::replace(child, LogicalPlan::dual());
-        *child = propagate(whole);
+        let input = std::mem::replace(child, LogicalPlan::dual());
+        *child = propagate(input);
     }
     if let LogicalPlan::Filter { input, predicates } = &mut plan {
         let mut all = predicates.clone();
         inner_conditions(input, &mut all);
-        let new = consequences(&all);
+        let new = derive_conditions(&all);
         predicates.extend(new);
     }
     plan
@@ -35,52 +35,52 @@ fn inner_conditions(plan: &LogicalPlan, found: &mut Vec<Expr>) {
 }
 
 /// Maximum number of derived conditions.
-const CONSEQUENCES_MAX: usize = 1000;
+const DERIVED_CONDITIONS_MAX: usize = 1000;
 
-fn consequences(conditions: &[Expr]) -> Vec<Expr> {
+fn derive_conditions(conditions: &[Expr]) -> Vec<Expr> {
     let mut parts = Vec::new();
     for condition in conditions {
         super::push_down::split_and(condition.clone(), &mut |part| parts.push(part));
     }
     // `links` holds the column equalities, under each of their columns. `constants` holds each column's
     // equalities with constants.
-    let (mut links, mut facts): (HashMap<_, Vec<_>>, HashMap<_, Vec<_>>) = Default::default();
+    let (mut links, mut constants): (HashMap<_, Vec<_>>, HashMap<_, Vec<_>>) = Default::default();
     for part in &parts {
         match (part.function_name(), part.args()) {
             (Some("="), [Expr::Column { index: left, .. }, Expr::Column { index: right, .. }]) => {
                 for column in [left, right] {
-                    let known = links.entry(*column).or_default();
-                    if !known.iter().any(|known| same_expr(known, part)) {
-                        known.push(part.clone());
+                    let equalities = links.entry(*column).or_default();
+                    if !equalities.iter().any(|equality| same_expr(equality, part)) {
+                        equalities.push(part.clone());
                     }
                 }
             }
             (Some("="), [Expr::Column { index, .. }, _]) => {
-                facts.entry(*index).or_default().push(part.clone())
+                constants.entry(*index).or_default().push(part.clone())
             }
             _ => {}
         }
     }
-    let given = parts.len();
-    let mut at = 0;
-    while at < parts.len() && parts.len() < given + CONSEQUENCES_MAX {
-        let column = fact_column(&parts[at]);
+    let original_len = parts.len();
+    let mut next = 0;
+    while next < parts.len() && parts.len() < original_len + DERIVED_CONDITIONS_MAX {
+        let column = equated_column(&parts[next]);
         for link in column.and_then(|column| links.get(&column)).into_iter().flatten() {
-            let Some(new) = substitute(&parts[at], link) else { continue };
-            let known = fact_column(&new).map(|column| facts.entry(column).or_default());
+            let Some(new) = substitute(&parts[next], link) else { continue };
+            let known = equated_column(&new).map(|column| constants.entry(column).or_default());
             if let Some(known) = known.filter(|known| !known.iter().any(|known| same_expr(known, &new))) {
                 known.push(new.clone());
                 parts.push(new);
             }
         }
-        at += 1;
+        next += 1;
     }
-    parts.split_off(given)
+    parts.split_off(original_len)
 }
 
 /// Returns the column on the left of an equality.
-fn fact_column(fact: &Expr) -> Option<ColumnId> {
-    match (fact.function_name(), fact.args()) {
+fn equated_column(condition: &Expr) -> Option<ColumnId> {
+    match (condition.function_name(), condition.args()) {
         (Some("="), [Expr::Column { index, .. }, _]) => Some(*index),
         _ => None,
     }
@@ -88,11 +88,11 @@ fn fact_column(fact: &Expr) -> Option<ColumnId> {
 
 /// Derives `other = constant` from `column = constant` and `column = other`.
 fn substitute(constant: &Expr, link: &Expr) -> Option<Expr> {
-    let (Expr::Call(fact), Expr::Call(pair)) = (constant, link) else { return None };
-    if fact.func.name != "=" || pair.func.name != "=" || fact.collation != pair.collation {
+    let (Expr::Call(equality), Expr::Call(pair)) = (constant, link) else { return None };
+    if equality.func.name != "=" || pair.func.name != "=" || equality.collation != pair.collation {
         return None;
     }
-    let [column @ Expr::Column { .. }, value] = fact.args.as_slice() else { return None };
+    let [column @ Expr::Column { .. }, value] = equality.args.as_slice() else { return None };
     if !value.is_constant() {
         return None;
     }
@@ -106,7 +106,7 @@ fn substitute(constant: &Expr, link: &Expr) -> Option<Expr> {
     if other.field_type().arrow() != column.field_type().arrow() {
         return None;
     }
-    let mut new = fact.clone();
+    let mut new = equality.clone();
     new.args[0] = other.clone();
     Some(Expr::Call(new))
 }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use rutile_expr::Expr;
 
 use crate::optimizer::rules::push_down::{apply_schema, join_schema};
-use crate::plan::logical::{Aggregate, JoinKind, LogicalPlan, Scan};
+use crate::plan::logical::{JoinKind, LogicalAggregate, LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, Schema};
 
 /// Applies the rule to a whole tree. All output columns of the root are needed.
@@ -27,12 +27,12 @@ fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
         LogicalPlan::Scan(scan) => LogicalPlan::Scan(prune_scan(scan, needed)),
         LogicalPlan::Values { rows, schema } => LogicalPlan::Values { rows, schema },
         LogicalPlan::CteRead(mut read) => {
-            let columns = read.schema.columns.iter().zip(&read.places);
+            let columns = read.schema.columns.iter().zip(&read.positions);
             let (columns, places) = columns
                 .filter(|(column, _)| needed.contains(&column.id))
-                .map(|(c, place)| (c.clone(), *place))
+                .map(|(c, position)| (c.clone(), *position))
                 .unzip();
-            (read.schema, read.places) = (Schema::new(columns), places);
+            (read.schema, read.positions) = (Schema::new(columns), places);
             LogicalPlan::CteRead(read)
         }
         LogicalPlan::Filter { input, predicates } => {
@@ -42,8 +42,9 @@ fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
         LogicalPlan::Project { input, exprs, schema } => {
             // An expression that assigns a user variable is evaluated even if its value is unused.
             let columns = schema.columns.iter().cloned().zip(exprs);
-            let kept = columns.filter(|(column, expr)| needed.contains(&column.id) || assigns(expr));
-            let (columns, exprs): (Vec<_>, Vec<_>) = kept.unzip();
+            let retained =
+                columns.filter(|(column, expr)| needed.contains(&column.id) || has_assignment(expr));
+            let (columns, exprs): (Vec<_>, Vec<_>) = retained.unzip();
             let below = with(&Needed::new(), &exprs);
             let input = Box::new(prune_node(*input, &below));
             LogicalPlan::Project { input, exprs, schema: Schema::new(columns) }
@@ -64,7 +65,7 @@ fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
         LogicalPlan::JsonTable(mut table) => {
             let below = with(needed, [&table.document]);
             let input = std::mem::replace(&mut *table.input, LogicalPlan::dual());
-            LogicalPlan::JsonTable(table.over(prune_node(input, &below)))
+            LogicalPlan::JsonTable(table.with_input(prune_node(input, &below)))
         }
         LogicalPlan::Window(mut window) => {
             window.calls.retain(|call| needed.contains(&call.output.id));
@@ -74,7 +75,7 @@ fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
                 return prune_node(input, &below);
             }
             let below = with(&below, window.order().iter().map(|key| &key.expr));
-            LogicalPlan::Window(window.over(prune_node(input, &below)))
+            LogicalPlan::Window(window.with_input(prune_node(input, &below)))
         }
         LogicalPlan::Aggregate(aggregate) => prune_aggregate(aggregate, needed),
         LogicalPlan::Distinct { input } => {
@@ -113,7 +114,7 @@ fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
     }
 }
 
-fn assigns(expr: &Expr) -> bool {
+fn has_assignment(expr: &Expr) -> bool {
     let mut found = false;
     expr.visit(&mut |part| {
         found |= part.function_name() == Some("setvar");
@@ -122,7 +123,7 @@ fn assigns(expr: &Expr) -> bool {
     found
 }
 
-fn prune_scan(mut scan: Scan, needed: &Needed) -> Scan {
+fn prune_scan(mut scan: LogicalScan, needed: &Needed) -> LogicalScan {
     let needed = with(needed, &scan.filters);
     let (mut offsets, mut columns) = (Vec::new(), Vec::new());
     for (offset, column) in scan.offsets.iter().zip(&scan.schema.columns) {
@@ -136,8 +137,8 @@ fn prune_scan(mut scan: Scan, needed: &Needed) -> Scan {
     scan
 }
 
-fn prune_aggregate(aggregate: Aggregate, needed: &Needed) -> LogicalPlan {
-    let Aggregate { input, group, calls, schema } = aggregate;
+fn prune_aggregate(aggregate: LogicalAggregate, needed: &Needed) -> LogicalPlan {
+    let LogicalAggregate { input, group, calls, schema } = aggregate;
     let calls: Vec<_> = calls.into_iter().filter(|call| needed.contains(&call.output.id)).collect();
     let mut below = with(&Needed::new(), &group);
     for call in &calls {
@@ -147,5 +148,5 @@ fn prune_aggregate(aggregate: Aggregate, needed: &Needed) -> LogicalPlan {
     let mut columns: Vec<_> = schema.columns.iter().take(group.len()).cloned().collect();
     columns.extend(calls.iter().map(|call| call.output.clone()));
     let input = Box::new(prune_node(*input, &below));
-    LogicalPlan::Aggregate(Aggregate { input, group, calls, schema: Schema::new(columns) })
+    LogicalPlan::Aggregate(LogicalAggregate { input, group, calls, schema: Schema::new(columns) })
 }

@@ -10,66 +10,68 @@ use rutile_expr::Expr;
 
 use super::push_down::join_schema;
 use crate::optimizer::join_key;
-use crate::plan::logical::{Aggregate, JoinKind, LogicalPlan};
+use crate::plan::logical::{JoinKind, LogicalAggregate, LogicalPlan};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 
 /// Returns the subquery without its correlated predicates, and those predicates. Predicates that cannot be
 /// moved stay in place. If `preserve_distinct` is true, DISTINCT is not removed.
-pub fn pull_up(plan: LogicalPlan, once: bool) -> (LogicalPlan, Vec<Expr>) {
+pub fn pull_up(plan: LogicalPlan, preserve_distinct: bool) -> (LogicalPlan, Vec<Expr>) {
     match plan {
         LogicalPlan::Project { input, exprs, schema } => {
-            let (input, pulled) = pull_up(*input, once);
-            let (exprs, schema) = shown(&input, exprs, schema.columns.clone(), &pulled);
+            let (input, pulled) = pull_up(*input, preserve_distinct);
+            let (exprs, schema) = extend_projection(&input, exprs, schema.columns.clone(), &pulled);
             (LogicalPlan::Project { input: Box::new(input), exprs, schema: Schema::new(schema) }, pulled)
         }
         LogicalPlan::Filter { input, predicates } => {
-            let (input, mut pulled) = pull_up(*input, once);
-            let made: HashSet<ColumnId> = input.schema().ids().collect();
+            let (input, mut pulled) = pull_up(*input, preserve_distinct);
+            let produced: HashSet<ColumnId> = input.schema().ids().collect();
             let (own, outer): (Vec<_>, Vec<_>) = predicates
                 .into_iter()
-                .partition(|predicate| predicate.columns().iter().all(|id| made.contains(id)));
+                .partition(|predicate| predicate.columns().iter().all(|id| produced.contains(id)));
             pulled.extend(outer);
             if own.is_empty() {
                 return (input, pulled);
             }
             (LogicalPlan::Filter { input: Box::new(input), predicates: own }, pulled)
         }
-        LogicalPlan::Sort { input, .. } => pull_up(*input, once),
-        LogicalPlan::Distinct { input } if !once => pull_up(*input, once),
+        LogicalPlan::Sort { input, .. } => pull_up(*input, preserve_distinct),
+        LogicalPlan::Distinct { input } if !preserve_distinct => pull_up(*input, preserve_distinct),
         LogicalPlan::Join(mut join) if join.kind != JoinKind::Right => {
-            let (left, mut pulled) = pull_up(*join.left, once);
+            let (left, mut pulled) = pull_up(*join.left, preserve_distinct);
             join.left = Box::new(left);
             if join.kind == JoinKind::Inner {
-                let (right, more) = pull_up(*join.right, once);
+                let (right, more) = pull_up(*join.right, preserve_distinct);
                 pulled.extend(more);
                 join.right = Box::new(right);
-                let made: HashSet<ColumnId> =
+                let produced: HashSet<ColumnId> =
                     join.left.schema().ids().chain(join.right.schema().ids()).collect();
                 let (own, outer): (Vec<_>, Vec<_>) = std::mem::take(&mut join.filter)
                     .into_iter()
-                    .partition(|condition| condition.columns().iter().all(|id| made.contains(id)));
+                    .partition(|condition| condition.columns().iter().all(|id| produced.contains(id)));
                 join.filter = own;
                 pulled.extend(outer);
             }
             join.schema = join_schema(&join);
             (LogicalPlan::Join(join), pulled)
         }
-        LogicalPlan::Aggregate(aggregate) if !aggregate.group.is_empty() => through_groups(aggregate),
+        LogicalPlan::Aggregate(aggregate) if !aggregate.group.is_empty() => {
+            pull_up_through_aggregate(aggregate)
+        }
         other => (other, Vec::new()),
     }
 }
 
 /// Extends a projection with the input columns that `conditions` need.
-fn shown(
+fn extend_projection(
     input: &LogicalPlan,
     mut exprs: Vec<Expr>,
     mut columns: Vec<OutputColumn>,
     conditions: &[Expr],
 ) -> (Vec<Expr>, Vec<OutputColumn>) {
     for id in conditions.iter().flat_map(Expr::columns) {
-        let Some(place) = input.schema().position(id) else { continue };
+        let Some(position) = input.schema().position(id) else { continue };
         if !columns.iter().any(|column| column.id == id) {
-            let column = input.schema().columns[place].clone();
+            let column = input.schema().columns[position].clone();
             exprs.push(Expr::column(column.id, &column.name, column.ty.clone()));
             columns.push(column);
         }
@@ -77,42 +79,43 @@ fn shown(
     (exprs, columns)
 }
 
-fn through_groups(aggregate: Aggregate) -> (LogicalPlan, Vec<Expr>) {
-    let whole = LogicalPlan::Aggregate(aggregate.clone());
-    let Aggregate { input, mut group, calls, schema } = aggregate;
+fn pull_up_through_aggregate(aggregate: LogicalAggregate) -> (LogicalPlan, Vec<Expr>) {
+    let original = LogicalPlan::Aggregate(aggregate.clone());
+    let LogicalAggregate { input, mut group, calls, schema } = aggregate;
     let width = group.len();
     let (input, pulled) = pull_up(*input, true);
     if pulled.is_empty() {
-        return (whole, pulled);
+        return (original, pulled);
     }
-    let Some(keys) = pulled.iter().map(|condition| equality(condition, &input)).collect::<Option<Vec<_>>>()
+    let Some(keys) =
+        pulled.iter().map(|condition| groupable_key(condition, &input)).collect::<Option<Vec<_>>>()
     else {
-        return (whole, Vec::new());
+        return (original, Vec::new());
     };
     let mut columns: Vec<OutputColumn> = schema.columns[..width].to_vec();
     for key in keys {
         // Only bare columns qualify, as they keep the ids that the conditions refer to.
-        let Expr::Column { index, name, field_type } = &key else { return (whole, Vec::new()) };
+        let Expr::Column { index, name, field_type } = &key else { return (original, Vec::new()) };
         if !columns.iter().any(|column| column.id == *index) {
             columns.push(OutputColumn::computed(*index, &**name, field_type.clone()));
             group.push(key);
         }
     }
     columns.extend(schema.columns[width..].iter().cloned());
-    let aggregate = Aggregate { input: Box::new(input), group, calls, schema: Schema::new(columns) };
+    let aggregate = LogicalAggregate { input: Box::new(input), group, calls, schema: Schema::new(columns) };
     (LogicalPlan::Aggregate(aggregate), pulled)
 }
 
 /// Returns the inner side of a correlated equality, if at most one distinct inner value can equal an outer
 /// value.
-pub fn equality(condition: &Expr, inner: &LogicalPlan) -> Option<Expr> {
-    let own = hashable(condition, inner)?;
+pub fn groupable_key(condition: &Expr, inner: &LogicalPlan) -> Option<Expr> {
+    let own = hashable_key(condition, inner)?;
     let (Expr::Call(call), ty) = (condition, own.field_type()) else { return None };
     (!ty.is_string() || ty.collation == call.collation).then(|| own.clone())
 }
 
 /// Returns the inner side of a correlated equality, if a hash join can use it as a key.
-pub fn hashable<'e>(condition: &'e Expr, inner: &LogicalPlan) -> Option<&'e Expr> {
+pub fn hashable_key<'e>(condition: &'e Expr, inner: &LogicalPlan) -> Option<&'e Expr> {
     let Expr::Call(call) = condition else { return None };
     let [a, b] = call.args.as_slice() else { return None };
     if call.func.name != "=" {
@@ -128,6 +131,6 @@ pub fn hashable<'e>(condition: &'e Expr, inner: &LogicalPlan) -> Option<&'e Expr
         ((_, true), (true, _)) => (b, a),
         _ => return None,
     };
-    join_key::alike(own.clone(), other.clone(), call.collation)?;
+    join_key::hash_keys(own.clone(), other.clone(), call.collation)?;
     Some(own)
 }

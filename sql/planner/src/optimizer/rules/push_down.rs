@@ -7,7 +7,9 @@ use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr, Volatility};
 
 use crate::plan::ApplyKind;
-use crate::plan::logical::{Aggregate, Apply, Join, JoinKind, LogicalPlan, Window};
+use crate::plan::logical::{
+    JoinKind, LogicalAggregate, LogicalApply, LogicalJoin, LogicalPlan, LogicalWindow,
+};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 
 /// Applies the rule to a whole tree.
@@ -20,15 +22,15 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
     match plan {
         LogicalPlan::Filter { input, predicates: own } => {
             let mut all = predicates;
-            let mut never = false;
+            let mut always_false = false;
             for predicate in own {
                 split_and(predicate.fold(eval, false), &mut |part| match truth(&part) {
                     Some(true) => {}
-                    Some(false) => never = true,
+                    Some(false) => always_false = true,
                     None => all.push(part),
                 });
             }
-            if never { nothing(input.schema()) } else { push(*input, all, eval) }
+            if always_false { empty_plan(input.schema()) } else { push(*input, all, eval) }
         }
         LogicalPlan::Scan(mut scan) => {
             scan.filters.extend(predicates);
@@ -65,8 +67,8 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
         // The steps must see all rows of the recursion, so predicates stay above it.
         LogicalPlan::Recursion(mut recursion) => {
             for child in std::iter::once(&mut *recursion.seed).chain(&mut recursion.steps) {
-                let whole = std::mem::replace(child, LogicalPlan::dual());
-                *child = push(whole, Vec::new(), eval);
+                let input = std::mem::replace(child, LogicalPlan::dual());
+                *child = push(input, Vec::new(), eval);
             }
             filtered(LogicalPlan::Recursion(recursion), predicates)
         }
@@ -78,7 +80,7 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
             };
             let (below, above) = predicates.into_iter().partition(movable);
             let input = push(*window.input, below, eval);
-            filtered(LogicalPlan::Window(Window { input: Box::new(input), ..window }), above)
+            filtered(LogicalPlan::Window(LogicalWindow { input: Box::new(input), ..window }), above)
         }
         leaf @ (LogicalPlan::Values { .. } | LogicalPlan::CteRead(_)) => filtered(leaf, predicates),
     }
@@ -89,7 +91,7 @@ fn filtered(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
 }
 
 /// Returns an empty plan with this schema.
-fn nothing(schema: &SchemaRef) -> LogicalPlan {
+fn empty_plan(schema: &SchemaRef) -> LogicalPlan {
     LogicalPlan::Values { rows: Vec::new(), schema: schema.clone() }
 }
 
@@ -129,7 +131,9 @@ fn push_project(
         let mut movable = true;
         let moved = predicate.clone().transform(&mut |part| match part {
             Expr::Column { index, name, field_type } => match schema.position(index) {
-                Some(place) if exprs[place].volatility() < Volatility::Volatile => exprs[place].clone(),
+                Some(position) if exprs[position].volatility() < Volatility::Volatile => {
+                    exprs[position].clone()
+                }
                 Some(_) => {
                     movable = false;
                     Expr::Column { index, name, field_type }
@@ -144,8 +148,8 @@ fn push_project(
     filtered(LogicalPlan::Project { input, exprs, schema }, above)
 }
 
-fn push_aggregate(aggregate: Aggregate, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
-    let Aggregate { input, group, calls, schema } = aggregate;
+fn push_aggregate(aggregate: LogicalAggregate, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
+    let LogicalAggregate { input, group, calls, schema } = aggregate;
     let ids: HashSet<ColumnId> = schema.ids().take(group.len()).collect();
     let movable = |predicate: &Expr| {
         !group.is_empty() && within(predicate, &ids) && predicate.volatility() < Volatility::Volatile
@@ -154,14 +158,14 @@ fn push_aggregate(aggregate: Aggregate, predicates: Vec<Expr>, eval: &EvalContex
     let below = below.into_iter().map(|predicate| {
         predicate.transform(&mut |part| match &part {
             Expr::Column { index, .. } => match schema.position(*index) {
-                Some(place) => group[place].clone(),
+                Some(position) => group[position].clone(),
                 None => part,
             },
             _ => part,
         })
     });
     let input = Box::new(push(*input, below.collect(), eval));
-    filtered(LogicalPlan::Aggregate(Aggregate { input, group, calls, schema }), above)
+    filtered(LogicalPlan::Aggregate(LogicalAggregate { input, group, calls, schema }), above)
 }
 
 fn push_union(
@@ -175,8 +179,8 @@ fn push_union(
         let moved = predicates.iter().map(|predicate| {
             predicate.clone().transform(&mut |part| match &part {
                 Expr::Column { index, .. } => match schema.position(*index) {
-                    Some(place) => {
-                        let column = &columns.columns[place];
+                    Some(position) => {
+                        let column = &columns.columns[position];
                         Expr::column(column.id, &column.name, column.ty.clone())
                     }
                     None => part,
@@ -190,16 +194,16 @@ fn push_union(
     LogicalPlan::Union { inputs: inputs.collect(), schema }
 }
 
-fn push_apply(apply: Apply, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
+fn push_apply(apply: LogicalApply, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
     let ids: HashSet<ColumnId> = apply.outer.schema().ids().collect();
     let (below, above): (Vec<_>, Vec<_>) =
         predicates.into_iter().partition(|predicate| within(predicate, &ids));
     let outer = Box::new(push(*apply.outer, below, eval));
     let inner = Box::new(push(*apply.inner, Vec::new(), eval));
-    filtered(LogicalPlan::Apply(Apply { outer, inner, ..apply }), above)
+    filtered(LogicalPlan::Apply(LogicalApply { outer, inner, ..apply }), above)
 }
 
-fn push_join(mut join: Join, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
+fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
     let left_ids: HashSet<ColumnId> = join.left.schema().ids().collect();
     let right_ids: HashSet<ColumnId> = join.right.schema().ids().collect();
     join.kind = simplify(join.kind, &predicates, &left_ids, &right_ids);
@@ -250,20 +254,24 @@ fn simplify(
     left: &HashSet<ColumnId>,
     right: &HashSet<ColumnId>,
 ) -> JoinKind {
-    let made_up = match kind {
+    let nullable_side = match kind {
         JoinKind::Left => right,
         JoinKind::Right => left,
         other => return other,
     };
-    if predicates.iter().any(|predicate| refuses_null(predicate, made_up)) { JoinKind::Inner } else { kind }
+    if predicates.iter().any(|predicate| rejects_null(predicate, nullable_side)) {
+        JoinKind::Inner
+    } else {
+        kind
+    }
 }
 
 /// Returns whether a condition is null-rejecting: never true when all `ids` are NULL.
-fn refuses_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
+fn rejects_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
     let null = |arg: &Expr| is_null_for_null(arg, ids);
     match (expr.function_name(), expr.args()) {
-        (Some("and"), args) => args.iter().any(|arg| refuses_null(arg, ids)),
-        (Some("or"), args) => args.iter().all(|arg| refuses_null(arg, ids)),
+        (Some("and"), args) => args.iter().any(|arg| rejects_null(arg, ids)),
+        (Some("or"), args) => args.iter().all(|arg| rejects_null(arg, ids)),
         (Some("=" | "<" | "<=" | ">" | ">=" | "<>" | "like"), args) => args.iter().any(null),
         (Some("between" | "in"), args) => args.first().is_some_and(null),
         (Some("not"), [inner]) => match (inner.function_name(), inner.args()) {
@@ -288,7 +296,7 @@ fn is_null_for_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
 }
 
 /// Rebuilds an Apply's schema from its inputs and its result column, if it has one.
-pub fn apply_schema(apply: &Apply, value: Option<OutputColumn>) -> SchemaRef {
+pub fn apply_schema(apply: &LogicalApply, value: Option<OutputColumn>) -> SchemaRef {
     let mut columns = apply.outer.schema().columns.clone();
     match apply.kind {
         ApplyKind::Value(_) => columns.extend(value),
@@ -303,7 +311,7 @@ pub fn apply_schema(apply: &Apply, value: Option<OutputColumn>) -> SchemaRef {
 }
 
 /// Rebuilds a join's schema from its sides.
-pub fn join_schema(join: &Join) -> SchemaRef {
+pub fn join_schema(join: &LogicalJoin) -> SchemaRef {
     if matches!(join.kind, JoinKind::Semi | JoinKind::Anti | JoinKind::NullAwareAnti) {
         return join.left.schema().clone();
     }

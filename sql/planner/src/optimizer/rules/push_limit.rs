@@ -11,17 +11,17 @@ pub fn push_limit(mut plan: LogicalPlan) -> LogicalPlan {
 
 fn visit(plan: &mut LogicalPlan) {
     if let LogicalPlan::Limit { input, limit } = plan {
-        offer(input, limit);
+        push_into(input, limit);
     }
     children_mut(plan).into_iter().for_each(visit);
 }
 
-fn offer(plan: &mut LogicalPlan, limit: &LimitClause) {
+fn push_into(plan: &mut LogicalPlan, limit: &LimitClause) {
     match plan {
         // A sort in between is handled by physical planning, where its order is matched with an index.
-        LogicalPlan::Project { input, .. } => offer(input, limit),
+        LogicalPlan::Project { input, .. } => push_into(input, limit),
         LogicalPlan::Scan(scan) => scan.limit = Some(limit.clone()),
-        LogicalPlan::Union { inputs, .. } => inputs.iter_mut().for_each(|input| offer(input, limit)),
+        LogicalPlan::Union { inputs, .. } => inputs.iter_mut().for_each(|input| push_into(input, limit)),
         _ => {}
     }
 }

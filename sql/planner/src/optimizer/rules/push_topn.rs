@@ -13,22 +13,22 @@ use crate::plan::schema::SchemaRef;
 /// Applies the rule to a whole tree.
 pub fn push_topn(mut plan: LogicalPlan) -> LogicalPlan {
     if let LogicalPlan::Limit { input, limit } = &mut plan
-        && let Some(rows) = rows_wanted(limit)
+        && let Some(rows) = rows_needed(limit)
     {
         match &mut **input {
-            LogicalPlan::Sort { input, keys } => offer(input, Some(keys), rows),
-            other => offer(other, None, rows),
+            LogicalPlan::Sort { input, keys } => push_into(input, Some(keys), rows),
+            other => push_into(other, None, rows),
         }
     }
     for child in children_mut(&mut plan) {
-        let whole = std::mem::replace(child, LogicalPlan::dual());
-        *child = push_topn(whole);
+        let input = std::mem::replace(child, LogicalPlan::dual());
+        *child = push_topn(input);
     }
     plan
 }
 
 /// Returns the offset plus the count of a limit, if both are constants.
-fn rows_wanted(limit: &LimitClause) -> Option<i64> {
+fn rows_needed(limit: &LimitClause) -> Option<i64> {
     let number = |expr: &Option<Expr>| match expr {
         None => Some(0),
         Some(Expr::Literal { value, .. }) => value.as_u64(),
@@ -38,13 +38,13 @@ fn rows_wanted(limit: &LimitClause) -> Option<i64> {
     i64::try_from(number(&limit.offset)?.checked_add(number(&limit.count)?)?).ok()
 }
 
-fn offer(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
+fn push_into(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
     match plan {
         LogicalPlan::Project { input, exprs, schema } => {
-            let below = keys.map(|keys| through(keys, schema, exprs));
+            let below = keys.map(|keys| map_keys(keys, schema, exprs));
             match below {
-                None => offer(input, None, rows),
-                Some(Some(keys)) => offer(input, Some(&keys), rows),
+                None => push_into(input, None, rows),
+                Some(Some(keys)) => push_into(input, Some(&keys), rows),
                 Some(None) => {}
             }
         }
@@ -56,18 +56,18 @@ fn offer(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
                     .iter()
                     .map(|column| Expr::column(column.id, &column.name, column.ty.clone()))
                     .collect();
-                match keys.map(|keys| through(keys, schema, &columns)) {
-                    None => cut(input, None, rows),
-                    Some(Some(keys)) => cut(input, Some(keys), rows),
+                match keys.map(|keys| map_keys(keys, schema, &columns)) {
+                    None => add_topn(input, None, rows),
+                    Some(Some(keys)) => add_topn(input, Some(keys), rows),
                     Some(None) => {}
                 }
             }
         }
         LogicalPlan::Join(join) if join.kind == JoinKind::Left => {
             let left = join.left.schema().clone();
-            let known = |key: &SortKey| key.expr.columns().iter().all(|id| left.contains(*id));
-            if keys.is_none_or(|keys| keys.iter().all(known)) {
-                cut(&mut join.left, keys.map(<[SortKey]>::to_vec), rows);
+            let is_on_left = |key: &SortKey| key.expr.columns().iter().all(|id| left.contains(*id));
+            if keys.is_none_or(|keys| keys.iter().all(is_on_left)) {
+                add_topn(&mut join.left, keys.map(<[SortKey]>::to_vec), rows);
             }
         }
         _ => {}
@@ -75,7 +75,7 @@ fn offer(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
 }
 
 /// Rewrites sort keys through `exprs`. Returns `None` unless every key is a bare column before and after.
-fn through(keys: &[SortKey], schema: &SchemaRef, exprs: &[Expr]) -> Option<Vec<SortKey>> {
+fn map_keys(keys: &[SortKey], schema: &SchemaRef, exprs: &[Expr]) -> Option<Vec<SortKey>> {
     let below = |key: &SortKey| {
         let Expr::Column { index, .. } = &key.expr else { return None };
         let expr = exprs.get(schema.position(*index)?)?;
@@ -85,7 +85,7 @@ fn through(keys: &[SortKey], schema: &SchemaRef, exprs: &[Expr]) -> Option<Vec<S
 }
 
 /// Adds a sort and a limit on top of a plan, unless it already has a limit.
-fn cut(plan: &mut LogicalPlan, keys: Option<Vec<SortKey>>, rows: i64) {
+fn add_topn(plan: &mut LogicalPlan, keys: Option<Vec<SortKey>>, rows: i64) {
     if matches!(plan, LogicalPlan::Limit { .. } | LogicalPlan::Values { .. }) {
         return;
     }

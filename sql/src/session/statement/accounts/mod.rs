@@ -1,13 +1,13 @@
 //! Account management statements and KILL. Each account statement changes the `AccountSet` in one
 //! transaction.
 
-mod adopt;
 mod grant;
+mod import;
 mod roles;
 mod root;
 mod users;
 
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 
 use crate::session::{QueryResult, Session};
 use rutile_catalog::privilege::AccountName;
@@ -18,18 +18,18 @@ use rutile_planner::context::StatementContext;
 
 impl Session {
     /// Resolves an account reference, including `CURRENT_USER`.
-    fn named(&self, account: &ast::Account) -> AccountName {
+    fn resolve_account(&self, account: &ast::AccountRef) -> AccountName {
         match account.current {
             true => self.state.account.read().clone(),
             false => AccountName::new(&account.user, &account.host),
         }
     }
 
-    fn all_named(&self, accounts: &[ast::Account]) -> Vec<AccountName> {
-        accounts.iter().map(|account| self.named(account)).collect()
+    fn resolve_accounts(&self, accounts: &[ast::AccountRef]) -> Vec<AccountName> {
+        accounts.iter().map(|account| self.resolve_account(account)).collect()
     }
 
-    fn note(&self, level: Level, code: u16, message: String) {
+    fn push_warning(&self, level: WarningLevel, code: u16, message: String) {
         self.warnings.push(level, code, message);
     }
 

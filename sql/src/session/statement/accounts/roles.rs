@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 
 use crate::session::Session;
 use rutile_catalog::privilege::{Account, AccountName, AccountSet};
@@ -13,12 +13,12 @@ use rutile_parser::ast::SetRole;
 use rutile_planner::context::Environment;
 
 /// Error 3523.
-pub(super) fn unknown(name: &AccountName) -> Error {
+pub(super) fn unknown_role_error(name: &AccountName) -> Error {
     Error::UnknownAuthId { id: name.quoted() }
 }
 
 /// Error 3628.
-pub(super) fn is_mandatory(role: &AccountName) -> Error {
+pub(super) fn mandatory_role_error(role: &AccountName) -> Error {
     Error::MandatoryRole { role: role.quoted() }
 }
 
@@ -29,36 +29,36 @@ fn not_granted(role: &AccountName, to: &AccountName) -> Error {
 
 impl Session {
     /// `CREATE ROLE`
-    pub(super) async fn create_roles(&self, if_not_exists: bool, roles: &[ast::Account]) -> Result<()> {
+    pub(super) async fn create_roles(&self, if_not_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
         self.state.access().check_server("CREATE USER, CREATE ROLE")?;
-        let names = self.all_named(roles);
+        let names = self.resolve_accounts(roles);
         super::users::check_lengths(&names)?;
-        let mut known = Vec::new();
+        let mut existing = Vec::new();
         let change = |accounts: &mut AccountSet| {
-            known.clear();
+            existing.clear();
             for name in &names {
                 match accounts.get(name) {
-                    Some(_) => known.push(name.clone()),
+                    Some(_) => existing.push(name.clone()),
                     None => accounts.put(Account::role(name.clone())),
                 }
             }
-            match known.is_empty() || if_not_exists {
+            match existing.is_empty() || if_not_exists {
                 true => Ok(()),
-                false => Err(super::users::failed("CREATE ROLE", &known, super::users::EXISTS)),
+                false => Err(super::users::operation_failed("CREATE ROLE", &existing, super::users::EXISTS)),
             }
         };
         self.instance.catalog.change_accounts(change).await?;
-        for name in known {
+        for name in existing {
             let warning = Error::UserAlreadyExists { user: name.to_string() };
-            self.note(Level::Note, warning.code(), warning.to_string());
+            self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
         }
         Ok(())
     }
 
     /// `DROP ROLE`
-    pub(super) async fn drop_roles(&self, if_exists: bool, roles: &[ast::Account]) -> Result<()> {
+    pub(super) async fn drop_roles(&self, if_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
         self.state.access().check_server("CREATE USER, DROP ROLE")?;
-        self.drop_accounts("DROP ROLE", if_exists, self.all_named(roles)).await
+        self.drop_accounts("DROP ROLE", if_exists, self.resolve_accounts(roles)).await
     }
 
     /// Checks that the account may grant and revoke the roles: it holds them WITH ADMIN OPTION, or has
@@ -76,15 +76,15 @@ impl Session {
     /// `GRANT role TO user`
     pub(super) async fn grant_roles(
         &self,
-        roles: &[ast::Account],
-        to: &[ast::Account],
+        roles: &[ast::AccountRef],
+        to: &[ast::AccountRef],
         with_admin: bool,
     ) -> Result<()> {
-        let (roles, to) = (self.all_named(roles), self.all_named(to));
+        let (roles, to) = (self.resolve_accounts(roles), self.resolve_accounts(to));
         self.check_role_admin(&roles)?;
         let change = |accounts: &mut AccountSet| {
             if let Some(missing) = roles.iter().chain(&to).find(|name| accounts.get(name).is_none()) {
-                return Err(unknown(missing));
+                return Err(unknown_role_error(missing));
             }
             for name in &to {
                 for role in &roles {
@@ -92,7 +92,7 @@ impl Session {
                     {
                         return Err(Error::RoleGrantedToItself { user: name.quoted(), role: role.quoted() });
                     }
-                    let account = accounts.get_mut(name).ok_or_else(|| unknown(name))?;
+                    let account = accounts.get_mut(name).ok_or_else(|| unknown_role_error(name))?;
                     *account.roles.entry(role.clone()).or_default() |= with_admin;
                 }
             }
@@ -104,33 +104,33 @@ impl Session {
     /// `REVOKE role FROM user`
     pub(super) async fn revoke_roles(
         &self,
-        roles: &[ast::Account],
-        from: &[ast::Account],
+        roles: &[ast::AccountRef],
+        from: &[ast::AccountRef],
         if_exists: bool,
         ignore_unknown: bool,
     ) -> Result<()> {
-        let (roles, from) = (self.all_named(roles), self.all_named(from));
+        let (roles, from) = (self.resolve_accounts(roles), self.resolve_accounts(from));
         self.check_role_admin(&roles)?;
         let mandatory = self.state.mandatory_roles();
         if let Some(role) = roles.iter().find(|role| mandatory.contains(role)) {
-            return Err(is_mandatory(role));
+            return Err(mandatory_role_error(role));
         }
-        let mut notes = Vec::new();
+        let mut warnings = Vec::new();
         let change = |accounts: &mut AccountSet| {
-            notes.clear();
+            warnings.clear();
             for role in roles.iter().filter(|role| accounts.get(role).is_none()) {
                 if !if_exists {
-                    return Err(unknown(role));
+                    return Err(unknown_role_error(role));
                 }
-                let error = unknown(role);
-                notes.push((error.code(), error.to_string()));
+                let error = unknown_role_error(role);
+                warnings.push((error.code(), error.to_string()));
             }
             for name in &from {
                 let Some(account) = accounts.get_mut(name) else {
                     if !ignore_unknown {
-                        return Err(unknown(name));
+                        return Err(unknown_role_error(name));
                     }
-                    notes.push(super::grant::ignored(name));
+                    warnings.push(super::grant::unknown_user_warning(name));
                     continue;
                 };
                 account.roles.retain(|role, _| !roles.contains(role));
@@ -139,7 +139,9 @@ impl Session {
             Ok(())
         };
         self.instance.catalog.change_accounts(change).await?;
-        notes.into_iter().for_each(|(code, message)| self.note(Level::Warning, code, message));
+        warnings
+            .into_iter()
+            .for_each(|(code, message)| self.push_warning(WarningLevel::Warning, code, message));
         Ok(())
     }
 
@@ -149,14 +151,14 @@ impl Session {
         let snapshot = self.instance.catalog.snapshot();
         let account = snapshot.accounts().get(&name);
         let defaults = account.map(|account| account.default_roles.clone()).unwrap_or_default();
-        let roles = self.chosen(set, &name, account, defaults)?;
-        self.state.take_roles(roles);
-        self.describe_connection();
+        let roles = self.select_roles(set, &name, account, defaults)?;
+        self.state.set_roles(roles);
+        self.refresh_connection_info();
         Ok(())
     }
 
     /// Returns the roles that `set` selects from those granted to an account.
-    fn chosen(
+    fn select_roles(
         &self,
         set: &SetRole,
         name: &AccountName,
@@ -171,11 +173,11 @@ impl Session {
             SetRole::None => BTreeSet::new(),
             SetRole::All => granted,
             SetRole::AllExcept(roles) => {
-                let roles = self.all_named(roles);
+                let roles = self.resolve_accounts(roles);
                 granted.into_iter().filter(|role| !roles.contains(role)).collect()
             }
             SetRole::Roles(roles) => {
-                let roles = self.all_named(roles);
+                let roles = self.resolve_accounts(roles);
                 match roles.iter().find(|role| !granted.contains(role)) {
                     Some(role) => return Err(not_granted(role, name)),
                     None => roles.into_iter().collect(),
@@ -185,21 +187,21 @@ impl Session {
     }
 
     /// `SET DEFAULT ROLE … TO …`
-    pub(super) async fn set_default_roles(&self, roles: &SetRole, users: &[ast::Account]) -> Result<()> {
-        self.change_default_roles(roles, self.all_named(users)).await
+    pub(super) async fn set_default_roles(&self, roles: &SetRole, users: &[ast::AccountRef]) -> Result<()> {
+        self.change_default_roles(roles, self.resolve_accounts(users)).await
     }
 
     /// Sets default roles, also for ALTER USER. Changing one's own default roles needs no privilege.
     pub(super) async fn change_default_roles(&self, roles: &SetRole, users: Vec<AccountName>) -> Result<()> {
-        let own = self.state.account.read().clone();
-        if users.iter().any(|user| *user != own) {
+        let current_user = self.state.account.read().clone();
+        if users.iter().any(|user| *user != current_user) {
             self.state.access().check_server("CREATE USER")?;
         }
         let change = |accounts: &mut AccountSet| {
             for name in &users {
-                let known = accounts.get(name);
-                let chosen = self.chosen(roles, name, known, BTreeSet::new())?;
-                accounts.get_mut(name).ok_or_else(|| unknown(name))?.default_roles = chosen;
+                let account = accounts.get(name);
+                let chosen = self.select_roles(roles, name, account, BTreeSet::new())?;
+                accounts.get_mut(name).ok_or_else(|| unknown_role_error(name))?.default_roles = chosen;
             }
             Ok(())
         };

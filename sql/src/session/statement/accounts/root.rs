@@ -15,26 +15,27 @@ impl Instance {
     /// # Errors
     ///
     /// Fails if the account change cannot be committed.
-    pub async fn secure_root(&self, given: Option<String>, make_up: bool) -> Result<Option<String>> {
+    pub async fn secure_root(&self, given: Option<String>, generate: bool) -> Result<Option<String>> {
         let name = Account::root().name;
-        let is_open = |accounts: &AccountSet| accounts.get(&name).is_some_and(|root| root.auth.is_empty());
+        let is_passwordless =
+            |accounts: &AccountSet| accounts.get(&name).is_some_and(|root| root.auth.is_empty());
         let schema = self.catalog.snapshot();
-        let made_up = (make_up && given.is_none() && schema.accounts().is_untouched())
+        let generated = (generate && given.is_none() && schema.accounts().is_untouched())
             .then(|| random_password(PASSWORD_LENGTH));
-        let Some(password) = given.or_else(|| made_up.clone()) else { return Ok(None) };
-        if !is_open(schema.accounts()) {
+        let Some(password) = given.or_else(|| generated.clone()) else { return Ok(None) };
+        if !is_passwordless(schema.accounts()) {
             return Ok(None);
         }
-        let mut was_open = false;
+        let mut was_passwordless = false;
         let change = |accounts: &mut AccountSet| {
-            was_open = is_open(accounts);
-            if let Some(root) = accounts.get_mut(&name).filter(|_| was_open) {
+            was_passwordless = is_passwordless(accounts);
+            if let Some(root) = accounts.get_mut(&name).filter(|_| was_passwordless) {
                 root.auth = hash_password(root.plugin, password.as_bytes());
-                root.terms.changed_ms = now_micros() / 1000;
+                root.options.changed_ms = now_micros() / 1000;
             }
             Ok(())
         };
         self.catalog.change_accounts(change).await?;
-        Ok(made_up.filter(|_| was_open))
+        Ok(generated.filter(|_| was_passwordless))
     }
 }

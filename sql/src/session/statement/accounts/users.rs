@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
-use rutile_expr::context::Level;
+use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
 use crate::instance::now_micros;
 use crate::session::{QueryResult, Session};
 use rutile_catalog::privilege::password::{hash_password, is_hash, random_password, verify};
-use rutile_catalog::privilege::{Account, AccountName, AccountSet, AuthPlugin, PastPassword, Terms, Tls};
+use rutile_catalog::privilege::{
+    Account, AccountName, AccountOptions, AccountSet, AuthPlugin, PastPassword, Tls,
+};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
-use rutile_parser::ast::{AuthOption, CreateUser, PasswordOption, Requirement, SetPassword, UserLimit};
-use rutile_planner::context::{Environment, Output, Rows};
+use rutile_parser::ast::{AuthOption, CreateUser, PasswordOption, SetPassword, TlsRequirement, UserLimit};
+use rutile_planner::context::{Environment, Output, ResultRows};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 pub(super) const EXISTS: &str = "User account already exists";
@@ -21,7 +23,7 @@ const USER_CHARS_MAX: usize = 32;
 const HOST_CHARS_MAX: usize = 255;
 
 /// Returns the error `Operation … failed for 'a'@'%' (reason),'b'@'%' (reason)`.
-pub(super) fn failed(operation: &'static str, names: &[AccountName], reason: &str) -> Error {
+pub(super) fn operation_failed(operation: &'static str, names: &[AccountName], reason: &str) -> Error {
     let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
     let users: Vec<String> = names.iter().map(|name| format!("{name}{reason}")).collect();
     Error::UserOperationFailed { operation, users: users.join(",") }
@@ -44,7 +46,7 @@ pub(super) fn check_lengths(names: &[AccountName]) -> Result<()> {
 
 /// Global password policy. It applies where an account has no setting of its own.
 #[derive(Clone, Copy)]
-struct Policy {
+struct PasswordPolicy {
     require_current: bool,
     history: u64,
     reuse_days: u64,
@@ -53,7 +55,7 @@ struct Policy {
 }
 
 /// A generated password, which is returned to the client once.
-struct Generated {
+struct GeneratedPassword {
     name: AccountName,
     password: String,
 }
@@ -62,62 +64,65 @@ impl Session {
     /// `CREATE USER`
     pub(super) async fn create_users(&mut self, create: &CreateUser) -> Result<QueryResult> {
         self.state.access().check_server("CREATE USER")?;
-        let names: Vec<_> = create.users.iter().map(|(account, _)| self.named(account)).collect();
+        let names: Vec<_> = create.users.iter().map(|(account, _)| self.resolve_account(account)).collect();
         check_lengths(&names)?;
-        let terms = changed_terms(Terms::default(), create)?;
+        let options = apply_account_options(AccountOptions::default(), create)?;
         let roles = match &create.default_roles {
-            Some(ast::SetRole::Roles(roles)) => self.all_named(roles),
+            Some(ast::SetRole::Roles(roles)) => self.resolve_accounts(roles),
             _ => Vec::new(),
         };
-        let (mut known, mut generated) = (Vec::new(), Vec::new());
+        let (mut existing, mut generated) = (Vec::new(), Vec::new());
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
-            known = names.iter().filter(|name| accounts.get(name).is_some()).cloned().collect();
+            existing = names.iter().filter(|name| accounts.get(name).is_some()).cloned().collect();
             generated.clear();
             if let Some(role) = roles.iter().find(|role| accounts.get(role).is_none()) {
                 return Err(unknown_id(&role.quoted()));
             }
             for (name, (_, option)) in names.iter().zip(&create.users) {
                 if accounts.get(name).is_some() {
-                    if !known.contains(name) {
-                        known.push(name.clone());
+                    if !existing.contains(name) {
+                        existing.push(name.clone());
                     }
                     continue;
                 }
                 let mut account = Account::new(name.clone());
-                account.terms = terms.clone();
-                account.terms.changed_ms = now_micros() / 1000;
+                account.options = options.clone();
+                account.options.changed_ms = now_micros() / 1000;
                 account.locked = create.account_locked.unwrap_or(false);
                 generated.extend(apply_auth(&mut account, option, true, policy)?);
-                account.terms.expired |= terms.expired;
+                account.options.expired |= options.expired;
                 account.roles = roles.iter().map(|role| (role.clone(), false)).collect();
                 account.default_roles = roles.iter().cloned().collect();
                 accounts.put(account);
             }
-            match known.is_empty() || create.if_clause {
+            match existing.is_empty() || create.if_clause {
                 true => Ok(()),
-                false => Err(failed("CREATE USER", &known, EXISTS)),
+                false => Err(operation_failed("CREATE USER", &existing, EXISTS)),
             }
         };
         self.instance.catalog.change_accounts(change).await?;
-        for name in known {
+        for name in existing {
             let warning = Error::UserAlreadyExists { user: name.to_string() };
-            self.note(Level::Note, warning.code(), warning.to_string());
+            self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
         }
-        self.tell(generated)
+        self.generated_passwords_result(generated)
     }
 
     /// Runs `ALTER USER`. Any account may change its own password; everything else requires CREATE USER.
     pub(super) async fn alter_users(&mut self, alter: &CreateUser) -> Result<QueryResult> {
-        let names: Vec<_> = alter.users.iter().map(|(account, _)| self.named(account)).collect();
+        let names: Vec<_> = alter.users.iter().map(|(account, _)| self.resolve_account(account)).collect();
         if let Some(roles) = &alter.default_roles {
             self.change_default_roles(roles, names).await?;
             return Ok(QueryResult::Ok(self.ok()));
         }
-        let own = self.state.account.read().clone();
+        let current_user = self.state.account.read().clone();
         let only_password = *alter == CreateUser { users: alter.users.clone(), ..only_users(alter) };
-        let proves = |(_, option): &(ast::Account, AuthOption)| *option != AuthOption::default();
-        if !only_password || names.iter().any(|name| *name != own) || !alter.users.iter().all(proves) {
+        let sets_auth = |(_, option): &(ast::AccountRef, AuthOption)| *option != AuthOption::default();
+        if !only_password
+            || names.iter().any(|name| *name != current_user)
+            || !alter.users.iter().all(sets_auth)
+        {
             self.state.access().check_server("CREATE USER")?;
         }
         let (mut missing, mut generated) = (Vec::new(), Vec::new());
@@ -129,32 +134,32 @@ impl Session {
                     missing.push(name.clone());
                     continue;
                 };
-                check_replaced(account, option, *name == own, policy)?;
+                check_current_password(account, option, *name == current_user, policy)?;
                 generated.extend(apply_auth(account, option, false, policy)?);
-                account.terms = changed_terms(std::mem::take(&mut account.terms), alter)?;
+                account.options = apply_account_options(std::mem::take(&mut account.options), alter)?;
                 account.locked = alter.account_locked.unwrap_or(account.locked);
                 if alter.account_locked == Some(false) {
-                    account.terms.unlocked_ms = now_micros() / 1000;
+                    account.options.unlocked_ms = now_micros() / 1000;
                 }
             }
             match missing.is_empty() || alter.if_clause {
                 true => Ok(()),
-                false => Err(failed("ALTER USER", &missing, MISSING)),
+                false => Err(operation_failed("ALTER USER", &missing, MISSING)),
             }
         };
         self.instance.catalog.change_accounts(change).await?;
         for name in missing {
             let warning = Error::UserDoesNotExist { user: name.to_string() };
-            self.note(Level::Note, warning.code(), warning.to_string());
+            self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
         }
-        self.must_change &= !(only_password && names.contains(&own));
-        self.tell(generated)
+        self.password_expired &= !(only_password && names.contains(&current_user));
+        self.generated_passwords_result(generated)
     }
 
     /// `DROP USER`
-    pub(super) async fn drop_users(&mut self, if_exists: bool, users: &[ast::Account]) -> Result<()> {
+    pub(super) async fn drop_users(&mut self, if_exists: bool, users: &[ast::AccountRef]) -> Result<()> {
         self.state.access().check_server("CREATE USER")?;
-        self.drop_accounts("DROP USER", if_exists, self.all_named(users)).await
+        self.drop_accounts("DROP USER", if_exists, self.resolve_accounts(users)).await
     }
 
     /// Drops accounts or roles, and removes them from the roles of other accounts.
@@ -166,7 +171,7 @@ impl Session {
     ) -> Result<()> {
         let mandatory = self.state.mandatory_roles();
         if let Some(role) = names.iter().find(|name| mandatory.contains(name)) {
-            return Err(super::roles::is_mandatory(role));
+            return Err(super::roles::mandatory_role_error(role));
         }
         self.check_definers(operation, &names)?;
         let mut missing = Vec::new();
@@ -186,13 +191,13 @@ impl Session {
             }
             match missing.is_empty() || if_exists {
                 true => Ok(()),
-                false => Err(failed(operation, &missing, MISSING)),
+                false => Err(operation_failed(operation, &missing, MISSING)),
             }
         };
         self.instance.catalog.change_accounts(change).await?;
         for name in missing {
             let warning = Error::UserDoesNotExist { user: name.to_string() };
-            self.note(Level::Note, warning.code(), warning.to_string());
+            self.push_warning(WarningLevel::Note, warning.code(), warning.to_string());
         }
         Ok(())
     }
@@ -209,15 +214,16 @@ impl Session {
                 return Err(Error::CannotUserReferencedAsDefiner { operation, user: name.to_string() });
             }
             let warning = Error::UserReferencedAsDefiner { user: name.to_string() };
-            self.note(Level::Warning, warning.code(), warning.to_string());
+            self.push_warning(WarningLevel::Warning, warning.code(), warning.to_string());
         }
         Ok(())
     }
 
     /// `RENAME USER`
-    pub(super) async fn rename_users(&mut self, pairs: &[(ast::Account, ast::Account)]) -> Result<()> {
+    pub(super) async fn rename_users(&mut self, pairs: &[(ast::AccountRef, ast::AccountRef)]) -> Result<()> {
         self.state.access().check_server("CREATE USER")?;
-        let pairs: Vec<_> = pairs.iter().map(|(from, to)| (self.named(from), self.named(to))).collect();
+        let pairs: Vec<_> =
+            pairs.iter().map(|(from, to)| (self.resolve_account(from), self.resolve_account(to))).collect();
         check_lengths(&pairs.iter().map(|(_, to)| to.clone()).collect::<Vec<_>>())?;
         self.check_definers("RENAME USER", &pairs.iter().map(|(from, _)| from.clone()).collect::<Vec<_>>())?;
         let change = |accounts: &mut AccountSet| {
@@ -227,7 +233,7 @@ impl Session {
                 }
                 let is_free = accounts.get(to).is_none();
                 let Some(account) = accounts.remove(from).filter(|_| is_free) else {
-                    return Err(failed("RENAME USER", std::slice::from_ref(from), ""));
+                    return Err(operation_failed("RENAME USER", std::slice::from_ref(from), ""));
                 };
                 let mut account = Account::clone(&account);
                 account.name = to.clone();
@@ -241,7 +247,8 @@ impl Session {
     /// `SET PASSWORD`
     pub(super) async fn set_password(&mut self, set: &SetPassword) -> Result<QueryResult> {
         let access = self.state.access();
-        let name = set.user.as_ref().map_or_else(|| access.account.clone(), |user| self.named(user));
+        let name =
+            set.user.as_ref().map_or_else(|| access.account.clone(), |user| self.resolve_account(user));
         let is_own = name == access.account;
         if !is_own && access.check_server("CREATE USER").is_err() {
             return Err(access.denied_database("mysql"));
@@ -257,19 +264,19 @@ impl Session {
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
             let account = accounts.get_mut(&name).ok_or(Error::PasswordNoMatch)?;
-            check_replaced(account, &option, is_own, policy)?;
+            check_current_password(account, &option, is_own, policy)?;
             generated = apply_auth(account, &option, false, policy)?;
             Ok(())
         };
         self.instance.catalog.change_accounts(change).await?;
-        self.must_change &= !is_own;
-        self.tell(generated.into_iter().collect())
+        self.password_expired &= !is_own;
+        self.generated_passwords_result(generated.into_iter().collect())
     }
 
-    fn password_policy(&self) -> Policy {
+    fn password_policy(&self) -> PasswordPolicy {
         let value = |name| self.state.value(None, name);
         let number = |name| value(name).map_or(0, |value| value.as_u64());
-        Policy {
+        PasswordPolicy {
             require_current: value("password_require_current").is_ok_and(|value| value.is_on()),
             history: number("password_history"),
             reuse_days: number("password_reuse_interval"),
@@ -278,7 +285,7 @@ impl Session {
     }
 
     /// Returns the generated passwords as a result set, or OK if there are none.
-    fn tell(&mut self, generated: Vec<Generated>) -> Result<QueryResult> {
+    fn generated_passwords_result(&mut self, generated: Vec<GeneratedPassword>) -> Result<QueryResult> {
         if generated.is_empty() {
             return Ok(QueryResult::Ok(self.ok()));
         }
@@ -289,11 +296,11 @@ impl Session {
             ("generated password", text()),
             ("auth_factor", FieldType::bigint()),
         ];
-        let row = |made: Generated| {
+        let row = |entry: GeneratedPassword| {
             vec![
-                Datum::String(made.name.user),
-                Datum::String(made.name.host),
-                Datum::String(made.password),
+                Datum::String(entry.name.user),
+                Datum::String(entry.name.host),
+                Datum::String(entry.password),
                 Datum::Int(1),
             ]
         };
@@ -303,9 +310,9 @@ impl Session {
         let columns = columns.iter().enumerate();
         let columns = columns.map(|(id, (title, ty))| OutputColumn::computed(id, *title, ty.clone()));
         let output =
-            Output::Rows { schema: Schema::new(columns.collect()), rows: Rows::Batches(vec![batch]) };
+            Output::Rows { schema: Schema::new(columns.collect()), rows: ResultRows::Batches(vec![batch]) };
         let ctx = self.statement_context(&Default::default(), false, Default::default());
-        Ok(self.answer(output, ctx))
+        Ok(self.output_to_result(output, ctx))
     }
 }
 
@@ -330,12 +337,17 @@ fn unknown_id(name: &str) -> Error {
 }
 
 /// Verifies the current password in the REPLACE clause, and requires the clause where the policy does.
-fn check_replaced(account: &Account, option: &AuthOption, is_own: bool, policy: Policy) -> Result<()> {
+fn check_current_password(
+    account: &Account,
+    option: &AuthOption,
+    is_own: bool,
+    policy: PasswordPolicy,
+) -> Result<()> {
     let changes = option.password.is_some() || option.random_password;
     match &option.replace {
         Some(_) if !is_own => Err(Error::CurrentPasswordNotRequired),
         Some(current) if !verify(&account.auth, current.as_bytes()) => Err(Error::IncorrectCurrentPassword),
-        None if changes && is_own && account.terms.require_current.unwrap_or(policy.require_current) => {
+        None if changes && is_own && account.options.require_current.unwrap_or(policy.require_current) => {
             Err(Error::MissingCurrentPassword)
         }
         _ => Ok(()),
@@ -347,8 +359,8 @@ fn apply_auth(
     account: &mut Account,
     option: &AuthOption,
     is_new: bool,
-    policy: Policy,
-) -> Result<Option<Generated>> {
+    policy: PasswordPolicy,
+) -> Result<Option<GeneratedPassword>> {
     if option.discard_old {
         account.old_auth.clear();
     }
@@ -363,11 +375,11 @@ fn apply_auth(
         account.auth.clear();
         account.old_auth.clear();
         // Changing the plugin of an existing account expires its password.
-        account.terms.expired |= !is_new;
+        account.options.expired |= !is_new;
     }
     let generated = option.random_password.then(|| random_password(policy.length));
     if let Some(password) = generated.as_ref().or(option.password.as_ref()) {
-        check_past(account, password)?;
+        check_password_history(account, password)?;
         set_auth(account, hash_password(account.plugin, password.as_bytes()), policy);
     }
     if let Some(hash) = &option.hash {
@@ -376,13 +388,13 @@ fn apply_auth(
         }
         set_auth(account, hash.clone(), policy);
     }
-    Ok(generated.map(|password| Generated { name: account.name.clone(), password }))
+    Ok(generated.map(|password| GeneratedPassword { name: account.name.clone(), password }))
 }
 
 /// Rejects a password that is in the account's password history.
-fn check_past(account: &Account, password: &str) -> Result<()> {
-    let is_known = |past: &PastPassword| verify(&past.auth, password.as_bytes());
-    match account.terms.past.iter().any(is_known) {
+fn check_password_history(account: &Account, password: &str) -> Result<()> {
+    let is_reused = |past: &PastPassword| verify(&past.auth, password.as_bytes());
+    match account.options.past.iter().any(is_reused) {
         false => Ok(()),
         true => Err(Error::CredentialsContradictToHistory {
             user: account.name.user.clone(),
@@ -392,72 +404,72 @@ fn check_past(account: &Account, password: &str) -> Result<()> {
 }
 
 /// Stores the password hash and updates the password history.
-fn set_auth(account: &mut Account, auth: Vec<u8>, policy: Policy) {
+fn set_auth(account: &mut Account, auth: Vec<u8>, policy: PasswordPolicy) {
     const DAY_MS: u64 = 86_400_000;
     let now_ms = now_micros() / 1000;
     account.auth = auth;
-    let terms = &mut account.terms;
-    terms.expired = false;
-    terms.changed_ms = now_ms;
+    let options = &mut account.options;
+    options.expired = false;
+    options.changed_ms = now_ms;
     if !account.auth.is_empty() {
-        terms.past.insert(0, PastPassword { auth: account.auth.clone(), at_ms: now_ms });
+        options.past.insert(0, PastPassword { auth: account.auth.clone(), at_ms: now_ms });
     }
-    let history = terms.history.unwrap_or(policy.history);
-    let reuse_ms = terms.reuse_days.unwrap_or(policy.reuse_days).saturating_mul(DAY_MS);
-    let mut place = 0;
-    terms.past.retain(|past| {
-        place += 1;
-        place <= history || (now_ms.saturating_sub(past.at_ms) as u64) < reuse_ms
+    let history = options.history.unwrap_or(policy.history);
+    let reuse_ms = options.reuse_days.unwrap_or(policy.reuse_days).saturating_mul(DAY_MS);
+    let mut position = 0;
+    options.past.retain(|past| {
+        position += 1;
+        position <= history || (now_ms.saturating_sub(past.at_ms) as u64) < reuse_ms
     });
 }
 
 /// Applies the statement's account options to `options`.
-fn changed_terms(mut terms: Terms, statement: &CreateUser) -> Result<Terms> {
+fn apply_account_options(mut options: AccountOptions, statement: &CreateUser) -> Result<AccountOptions> {
     if let Some(requirements) = &statement.require {
-        terms.tls = match requirements.as_slice() {
+        options.tls = match requirements.as_slice() {
             [] => Tls::None,
-            [Requirement::Ssl] => Tls::Ssl,
+            [TlsRequirement::Ssl] => Tls::Ssl,
             _ => return Err(Error::not_supported("REQUIRE of a client's certificate or of a cipher")),
         };
     }
     for (limit, value) in &statement.limits {
         match limit {
-            UserLimit::QueriesPerHour => terms.queries_per_hour = *value,
-            UserLimit::UpdatesPerHour => terms.updates_per_hour = *value,
-            UserLimit::ConnectionsPerHour => terms.connections_per_hour = *value,
-            UserLimit::Connections => terms.connections_max = *value,
+            UserLimit::QueriesPerHour => options.queries_per_hour = *value,
+            UserLimit::UpdatesPerHour => options.updates_per_hour = *value,
+            UserLimit::ConnectionsPerHour => options.connections_per_hour = *value,
+            UserLimit::Connections => options.connections_max = *value,
         }
     }
     let wrong =
         |kind: &str, value: u64| Error::IncorrectValue { kind: kind.to_owned(), value: value.to_string() };
     for option in &statement.password_options {
         match *option {
-            PasswordOption::Expired => terms.expired = true,
-            PasswordOption::ExpireDays(days) => terms.lifetime_days = days,
-            PasswordOption::History(count) => terms.history = count,
-            PasswordOption::ReuseDays(days) => terms.reuse_days = days,
-            PasswordOption::RequireCurrent(required) => terms.require_current = required,
+            PasswordOption::Expired => options.expired = true,
+            PasswordOption::ExpireDays(days) => options.lifetime_days = days,
+            PasswordOption::History(count) => options.history = count,
+            PasswordOption::ReuseDays(days) => options.reuse_days = days,
+            PasswordOption::RequireCurrent(required) => options.require_current = required,
             PasswordOption::FailedLogins(count) if count > 32_767 => {
                 return Err(wrong("FAILED_LOGIN_ATTEMPTS", count));
             }
-            PasswordOption::FailedLogins(count) => terms.failed_logins = count,
+            PasswordOption::FailedLogins(count) => options.failed_logins = count,
             PasswordOption::LockDays(Some(days)) if days > 32_767 => {
                 return Err(wrong("PASSWORD_LOCK_TIME", days));
             }
-            PasswordOption::LockDays(days) => terms.lock_days = days.map_or(-1, |days| days as i64),
+            PasswordOption::LockDays(days) => options.lock_days = days.map_or(-1, |days| days as i64),
         }
     }
     if let Some(comment) = &statement.comment {
-        let attribute = terms.attribute.get_or_insert_default();
+        let attribute = options.attribute.get_or_insert_default();
         attribute.insert("comment".to_owned(), comment.clone().into());
     }
     if let Some(text) = &statement.attribute {
         let Ok(serde_json::Value::Object(new)) = serde_json::from_str(text) else {
             return Err(Error::InvalidUserAttributeJson);
         };
-        let attribute = terms.attribute.get_or_insert_default();
+        let attribute = options.attribute.get_or_insert_default();
         attribute.extend(new);
         attribute.retain(|_, value| !value.is_null());
     }
-    Ok(terms)
+    Ok(options)
 }

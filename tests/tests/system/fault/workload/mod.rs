@@ -12,28 +12,28 @@ use std::time::{Duration, Instant};
 
 use rutile_client::Client;
 use rutile_tests::cluster::Cluster;
-use rutile_tests::cluster::sql::{self, Session};
+use rutile_tests::cluster::sql::{self, FailoverClient};
 use rutile_tests::wait::{TIMEOUT, holds_within};
 use tokio::task::JoinHandle;
 
 use bank::Bank;
 use inserts::Inserts;
 use queue::Queue;
-use registers::{Access, Registers};
+use registers::{RegisterApi, Registers};
 
 /// State shared by all workload clients.
-pub struct Clients {
+pub struct WorkloadContext {
     pub servers: Vec<SocketAddr>,
     pub client: Client,
     stop: AtomicBool,
     epoch: Instant,
     /// Bug injected on purpose to test the checkers.
-    pub mistake: Mistake,
+    pub bug: InjectedBug,
 }
 
 /// A deliberate client bug that the checkers must detect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mistake {
+pub enum InjectedBug {
     #[default]
     None,
     /// Each transfer is split into two transactions.
@@ -44,8 +44,8 @@ pub enum Mistake {
     EarlyAcknowledgement,
 }
 
-impl Clients {
-    pub fn goes_on(&self) -> bool {
+impl WorkloadContext {
+    pub fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 
@@ -54,27 +54,27 @@ impl Clients {
         self.epoch.elapsed().as_nanos() as u64
     }
 
-    pub fn session(&self, at: usize) -> Session {
-        sql::session(&self.servers, at)
+    pub fn session(&self, server_index: usize) -> FailoverClient {
+        sql::session(&self.servers, server_index)
     }
 }
 
 /// Operation outcome counters of one workload.
 #[derive(Default)]
-pub struct Count {
+pub struct OpCounters {
     pub done: AtomicU64,
-    pub refused: AtomicU64,
+    pub rejected: AtomicU64,
     pub unknown: AtomicU64,
 }
 
-impl Count {
-    pub fn done(&self) {
+impl OpCounters {
+    pub fn record_success(&self) {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a failure and backs off briefly.
-    pub async fn failed(&self, unknown: bool) {
-        let counter = if unknown { &self.unknown } else { &self.refused };
+    pub async fn record_failure(&self, unknown: bool) {
+        let counter = if unknown { &self.unknown } else { &self.rejected };
         counter.fetch_add(1, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -84,16 +84,22 @@ impl Count {
     }
 }
 
-impl std::fmt::Display for Count {
+impl std::fmt::Display for OpCounters {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let number = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        write!(f, "{} done, {} rejected, {} unknown", self.get(), number(&self.refused), number(&self.unknown))
+        write!(
+            f,
+            "{} done, {} rejected, {} unknown",
+            self.get(),
+            number(&self.rejected),
+            number(&self.unknown)
+        )
     }
 }
 
 /// All running workloads.
-pub struct Work {
-    clients: Arc<Clients>,
+pub struct Workloads {
+    clients: Arc<WorkloadContext>,
     pub bank: Arc<Bank>,
     pub registers: Arc<Registers>,
     pub inserts: Arc<Inserts>,
@@ -101,9 +107,9 @@ pub struct Work {
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Work {
+impl Workloads {
     /// Creates the tables and starts the clients.
-    pub async fn start(cluster: &Cluster, mistake: Mistake) -> Self {
+    pub async fn start(cluster: &Cluster, bug: InjectedBug) -> Self {
         let tables = bank::TABLES.iter().chain(&registers::TABLES).chain(&inserts::TABLES);
         for statement in tables.chain(&queue::TABLES) {
             cluster.query(statement).await;
@@ -111,36 +117,47 @@ impl Work {
         for table in
             ["test.accounts", "test.ledger", "test.registers", "test.inserts", "test.jobs", "test.results"]
         {
-            cluster.is_known(table).await;
+            cluster.wait_for_table(table).await;
         }
-        let clients = Arc::new(Clients {
+        let clients = Arc::new(WorkloadContext {
             servers: cluster.sql_addresses(),
             client: cluster.client().await,
             stop: AtomicBool::new(false),
             epoch: Instant::now(),
-            mistake,
+            bug,
         });
         let (bank, registers, inserts) =
             (Arc::<Bank>::default(), Arc::<Registers>::default(), Arc::<Inserts>::default());
         let queue = Arc::<Queue>::default();
-        let mut work = Work { clients, bank, registers, inserts, queue, tasks: vec![] };
+        let mut workloads = Workloads { clients, bank, registers, inserts, queue, tasks: vec![] };
         for i in 0..2 {
-            let (clients, bank) = (&work.clients, &work.bank);
+            let (clients, bank) = (&workloads.clients, &workloads.bank);
             for optimistic in [false, true] {
-                work.tasks.push(tokio::spawn(bank.clone().transfer(clients.clone(), i, optimistic)));
+                workloads.tasks.push(tokio::spawn(bank.clone().transfer(clients.clone(), i, optimistic)));
             }
-            work.tasks.push(tokio::spawn(bank.clone().watch(clients.clone(), i, i == 1)));
-            work.tasks.push(tokio::spawn(work.inserts.clone().insert(clients.clone(), i)));
-            work.tasks.push(tokio::spawn(work.queue.clone().work(clients.clone(), i, i == 1)));
+            workloads.tasks.push(tokio::spawn(bank.clone().audit(clients.clone(), i, i == 1)));
+            workloads.tasks.push(tokio::spawn(workloads.inserts.clone().insert(clients.clone(), i)));
+            workloads.tasks.push(tokio::spawn(workloads.queue.clone().work(clients.clone(), i, i == 1)));
         }
-        for (i, access) in [Access::Sql, Access::Sql, Access::Raw, Access::Raw, Access::Txn, Access::Txn]
-            .into_iter()
-            .enumerate()
+        for (i, access) in [
+            RegisterApi::Sql,
+            RegisterApi::Sql,
+            RegisterApi::Raw,
+            RegisterApi::Raw,
+            RegisterApi::Txn,
+            RegisterApi::Txn,
+        ]
+        .into_iter()
+        .enumerate()
         {
-            work.tasks.push(tokio::spawn(work.registers.clone().operate(work.clients.clone(), i, access)));
+            workloads.tasks.push(tokio::spawn(workloads.registers.clone().operate(
+                workloads.clients.clone(),
+                i,
+                access,
+            )));
         }
-        work.tasks.push(tokio::spawn(work.queue.clone().alter(work.clients.clone(), 0)));
-        work
+        workloads.tasks.push(tokio::spawn(workloads.queue.clone().alter(workloads.clients.clone(), 0)));
+        workloads
     }
 
     /// Returns the number of successful operations of each kind of client.
@@ -151,11 +168,15 @@ impl Work {
     }
 
     /// Waits until every kind of client has completed several more operations.
-    pub async fn goes_on(&self) {
+    pub async fn wait_for_progress(&self) {
         let before = self.progress();
         let all = || async { self.progress().iter().zip(before).all(|(now, before)| *now > before + 3) };
         if !holds_within(TIMEOUT, all).await {
-            panic!("clients make no progress: {before:?} before, {:?} now\n{}", self.progress(), self.summary());
+            panic!(
+                "clients make no progress: {before:?} before, {:?} now\n{}",
+                self.progress(),
+                self.summary()
+            );
         }
     }
 
@@ -178,25 +199,25 @@ impl Work {
         for task in self.tasks {
             task.await.unwrap();
         }
-        let mut wrong = self.bank.check(&self.clients).await;
-        wrong.extend(self.registers.check(&self.clients).await);
-        wrong.extend(self.inserts.check(&self.clients).await);
-        wrong.extend(self.queue.check(&self.clients).await);
-        wrong
+        let mut violations = self.bank.check(&self.clients).await;
+        violations.extend(self.registers.check(&self.clients).await);
+        violations.extend(self.inserts.check(&self.clients).await);
+        violations.extend(self.queue.check(&self.clients).await);
+        violations
     }
 }
 
 /// Runs a query after the faults have healed, retrying until it succeeds or times out.
-pub async fn ask<T: mysql_async::prelude::FromRow + Send + 'static>(
-    clients: &Clients,
-    question: &str,
+pub async fn query_with_retry<T: mysql_async::prelude::FromRow + Send + 'static>(
+    clients: &WorkloadContext,
+    query: &str,
 ) -> Vec<T> {
     let mut session = clients.session(0);
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        match session.run(question, ()).await {
+        match session.run(query, ()).await {
             Ok((rows, _)) => return rows,
-            Err(failure) => assert!(Instant::now() < deadline, "{question}: {failure}"),
+            Err(failure) => assert!(Instant::now() < deadline, "{query}: {failure}"),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rutile_tests::cluster::sql::{Failure, Session};
+use rutile_tests::cluster::sql::{FailoverClient, StatementFailure};
 
-use super::{Clients, Count, ask};
+use super::{OpCounters, WorkloadContext, query_with_retry};
 
 /// Number of jobs that a worker enqueues when the queue is empty.
 const JOBS_ADDED: i64 = 10;
@@ -20,34 +20,39 @@ pub const TABLES: [&str; 2] = [
 /// Outcomes observed by the workers.
 #[derive(Default)]
 pub struct Queue {
-    pub count: Count,
-    pub schema_changes: Count,
+    pub count: OpCounters,
+    pub schema_changes: OpCounters,
     acknowledged: Mutex<BTreeSet<i64>>,
 }
 
 impl Queue {
     /// Processes jobs until the workload stops, with `SKIP LOCKED` if `skip_locked` is set.
-    pub async fn work(self: Arc<Self>, clients: Arc<Clients>, at: usize, skips: bool) {
-        let mut session = clients.session(at);
-        while clients.goes_on() {
-            match once(&mut session, skips).await {
+    pub async fn work(
+        self: Arc<Self>,
+        clients: Arc<WorkloadContext>,
+        server_index: usize,
+        skip_locked: bool,
+    ) {
+        let mut session = clients.session(server_index);
+        while clients.is_running() {
+            match process_one(&mut session, skip_locked).await {
                 Ok(Some(job)) => {
                     self.acknowledged.lock().insert(job);
-                    self.count.done();
+                    self.count.record_success();
                 }
                 Ok(None) => {}
                 Err(failure) => {
                     // Dropping the connection rolls back its transaction.
-                    session.lose();
-                    self.count.failed(matches!(failure, Failure::Unknown(_))).await;
+                    session.fail_over();
+                    self.count.record_failure(matches!(failure, StatementFailure::Unknown(_))).await;
                 }
             }
         }
     }
 
     /// Adds and drops an index and a column of `results` until the workload stops.
-    pub async fn alter(self: Arc<Self>, clients: Arc<Clients>, at: usize) {
-        let mut session = clients.session(at);
+    pub async fn alter(self: Arc<Self>, clients: Arc<WorkloadContext>, server_index: usize) {
+        let mut session = clients.session(server_index);
         let steps = [
             "ADD INDEX by_job (job, id)",
             "ADD COLUMN note INT NOT NULL DEFAULT 3",
@@ -55,48 +60,53 @@ impl Queue {
             "DROP COLUMN note",
         ];
         for step in steps.iter().cycle() {
-            if !clients.goes_on() {
+            if !clients.is_running() {
                 return;
             }
             match session.change(&format!("ALTER TABLE results {step}"), ()).await {
-                Ok(_) => self.schema_changes.done(),
-                Err(failure) => self.schema_changes.failed(matches!(failure, Failure::Unknown(_))).await,
+                Ok(_) => self.schema_changes.record_success(),
+                Err(failure) => {
+                    self.schema_changes.record_failure(matches!(failure, StatementFailure::Unknown(_))).await
+                }
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
-    pub async fn check(&self, clients: &Clients) -> Vec<String> {
-        let mut wrong = vec![];
+    pub async fn check(&self, clients: &WorkloadContext) -> Vec<String> {
+        let mut violations = vec![];
         let mut times: BTreeMap<i64, u32> = BTreeMap::new();
-        for job in ask::<i64>(clients, "SELECT job FROM results IGNORE INDEX (job)").await {
+        for job in query_with_retry::<i64>(clients, "SELECT job FROM results IGNORE INDEX (job)").await {
             *times.entry(job).or_default() += 1;
         }
         let twice: Vec<i64> = times.iter().filter(|(_, times)| **times > 1).map(|(job, _)| *job).collect();
         if !twice.is_empty() {
-            wrong.push(format!("jobs were done more than once: {twice:?}"));
+            violations.push(format!("jobs were done more than once: {twice:?}"));
         }
         let done: BTreeSet<i64> = times.into_keys().collect();
         let lost: Vec<i64> = self.acknowledged.lock().difference(&done).copied().collect();
         if !lost.is_empty() {
-            wrong.push(format!("acknowledged jobs are lost: {lost:?}"));
+            violations.push(format!("acknowledged jobs are lost: {lost:?}"));
         }
         let marked: BTreeSet<i64> =
-            ask::<i64>(clients, "SELECT id FROM jobs FORCE INDEX (status) WHERE status = 1")
+            query_with_retry::<i64>(clients, "SELECT id FROM jobs FORCE INDEX (status) WHERE status = 1")
                 .await
                 .into_iter()
                 .collect();
         if marked != done {
             let differ: Vec<i64> = marked.symmetric_difference(&done).copied().collect();
-            wrong.push(format!("jobs and results do not agree: {differ:?}"));
+            violations.push(format!("jobs and results do not agree: {differ:?}"));
         }
-        wrong
+        violations
     }
 }
 
 /// Processes one job and returns its id, or `None` if the queue was empty.
-async fn once(session: &mut Session, skips: bool) -> Result<Option<i64>, Failure> {
-    let select = match skips {
+async fn process_one(
+    session: &mut FailoverClient,
+    skip_locked: bool,
+) -> Result<Option<i64>, StatementFailure> {
+    let select = match skip_locked {
         true => "SELECT id FROM jobs WHERE status = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED",
         false => "SELECT id FROM jobs WHERE status = 0 LIMIT 1 FOR UPDATE",
     };

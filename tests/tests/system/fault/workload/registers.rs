@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_client::{Error, RawOptions, TxnMode, TxnOptions};
-use rutile_linear::{Kind, NEVER, OPS_MAX, Op, is_linearizable};
+use rutile_linear::{NEVER, OPS_MAX, Op, OpKind, is_linearizable};
 use rutile_proto::ids::Timestamp;
-use rutile_tests::cluster::sql::{Failure, Session};
+use rutile_tests::cluster::sql::{FailoverClient, StatementFailure};
 
-use super::{Clients, Count, Mistake};
+use super::{InjectedBug, OpCounters, WorkloadContext};
 
 pub const TABLES: [&str; 1] = ["CREATE TABLE test.registers (id BIGINT PRIMARY KEY, v BIGINT NOT NULL)"];
 
@@ -29,7 +29,7 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The API through which a register is accessed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Access {
+pub enum RegisterApi {
     Sql,
     Raw,
     Txn,
@@ -37,7 +37,7 @@ pub enum Access {
 
 /// An operation to run on a register.
 #[derive(Clone, Copy)]
-enum Wish {
+enum RegisterOp {
     Write(u64),
     Read,
     /// Compare-and-swap from the first value to the second.
@@ -53,25 +53,26 @@ struct History {
 /// Operation histories of all registers, and operation counts per API.
 #[derive(Default)]
 pub struct Registers {
-    pub count: Count,
-    histories: Mutex<BTreeMap<(Access, usize), History>>,
-    by_access: Mutex<BTreeMap<Access, u64>>,
+    pub count: OpCounters,
+    histories: Mutex<BTreeMap<(RegisterApi, usize), History>>,
+    by_access: Mutex<BTreeMap<RegisterApi, u64>>,
 }
 
-struct Connection {
-    access: Access,
-    session: Session,
-    clients: Arc<Clients>,
+struct RegisterClient {
+    access: RegisterApi,
+    session: FailoverClient,
+    clients: Arc<WorkloadContext>,
 }
 
 impl Registers {
     pub fn counts(&self) -> [u64; 3] {
         let counts = self.by_access.lock();
-        [Access::Sql, Access::Raw, Access::Txn].map(|access| counts.get(&access).copied().unwrap_or(0))
+        [RegisterApi::Sql, RegisterApi::Raw, RegisterApi::Txn]
+            .map(|access| counts.get(&access).copied().unwrap_or(0))
     }
 
     /// Returns the first register in `slot` that is not retired.
-    fn choose(&self, access: Access, slot: usize) -> usize {
+    fn choose(&self, access: RegisterApi, slot: usize) -> usize {
         let histories = self.histories.lock();
         let full = |id: &usize| {
             histories.get(&(access, *id)).is_some_and(|h| h.ops.len() >= OPS_MIN || h.unknown >= UNKNOWN_MAX)
@@ -80,16 +81,16 @@ impl Registers {
     }
 
     /// Returns the most recently observed value, so that a compare-and-swap is likely to succeed.
-    fn latest(&self, key: (Access, usize)) -> u64 {
+    fn latest(&self, key: (RegisterApi, usize)) -> u64 {
         let histories = self.histories.lock();
         let seen = |op: &Op| match op.kind {
-            Kind::Write(value) | Kind::Read(value) | Kind::Swap(_, value) => Some(value),
-            Kind::Differs(_) => None,
+            OpKind::Write(value) | OpKind::Read(value) | OpKind::Swap(_, value) => Some(value),
+            OpKind::SwapFailed(_) => None,
         };
         histories.get(&key).and_then(|h| h.ops.iter().rev().find_map(seen)).unwrap_or(0)
     }
 
-    fn record(&self, key: (Access, usize), kind: Kind, start: u64, end: u64) {
+    fn record(&self, key: (RegisterApi, usize), kind: OpKind, start: u64, end: u64) {
         let mut histories = self.histories.lock();
         let history = histories.entry(key).or_default();
         history.ops.push(Op { kind, start, end });
@@ -97,105 +98,119 @@ impl Registers {
     }
 
     /// Stops further use of a register.
-    fn retire(&self, key: (Access, usize)) {
+    fn retire(&self, key: (RegisterApi, usize)) {
         self.histories.lock().entry(key).or_default().unknown += UNKNOWN_MAX;
     }
 
     /// Runs random operations until the workload stops.
-    pub async fn operate(self: Arc<Self>, clients: Arc<Clients>, task: usize, access: Access) {
+    pub async fn operate(self: Arc<Self>, clients: Arc<WorkloadContext>, task: usize, access: RegisterApi) {
         let mut rng = StdRng::seed_from_u64(task as u64);
         let session = clients.session(task);
-        let mut connection = Connection { access, session, clients: clients.clone() };
+        let mut connection = RegisterClient { access, session, clients: clients.clone() };
         let mut value = task as u64 + 1;
-        while clients.goes_on() {
+        while clients.is_running() {
             let id = self.choose(access, rng.random_range(0..WINDOW));
             value += 16;
-            let wish = wish(access, id, task, value, rng.random_range(0..10), || self.latest((access, id)));
+            let op =
+                choose_op(access, id, task, value, rng.random_range(0..10), || self.latest((access, id)));
             let start = clients.now();
-            let done = tokio::time::timeout(OPERATION_TIMEOUT, connection.run(id, wish)).await;
-            match (done.unwrap_or_else(|_| Err(Failure::Unknown("timed out".into()))), wish) {
+            let done = tokio::time::timeout(OPERATION_TIMEOUT, connection.run(id, op)).await;
+            match (done.unwrap_or_else(|_| Err(StatementFailure::Unknown("timed out".into()))), op) {
                 (Ok(kind), _) => {
                     self.record((access, id), kind, start, clients.now());
-                    self.count.done();
+                    self.count.record_success();
                     *self.by_access.lock().entry(access).or_default() += 1;
                 }
-                (Err(Failure::Unknown(_)), Wish::Write(new)) => {
-                    self.record((access, id), Kind::Write(new), start, NEVER);
-                    if access == Access::Raw {
+                (Err(StatementFailure::Unknown(_)), RegisterOp::Write(new)) => {
+                    self.record((access, id), OpKind::Write(new), start, NEVER);
+                    if access == RegisterApi::Raw {
                         self.retire((access, id));
                     }
-                    self.count.failed(true).await;
+                    self.count.record_failure(true).await;
                 }
-                (Err(Failure::Unknown(_)), Wish::Swap(old, new)) => {
-                    self.record((access, id), Kind::Swap(old, new), start, NEVER);
-                    self.count.failed(true).await;
+                (Err(StatementFailure::Unknown(_)), RegisterOp::Swap(old, new)) => {
+                    self.record((access, id), OpKind::Swap(old, new), start, NEVER);
+                    self.count.record_failure(true).await;
                 }
-                (Err(_), _) => self.count.failed(false).await,
+                (Err(_), _) => self.count.record_failure(false).await,
             }
             tokio::time::sleep(Duration::from_millis(rng.random_range(1..8))).await;
         }
     }
 
     /// Reads every register one last time and checks all histories for linearizability.
-    pub async fn check(&self, clients: &Arc<Clients>) -> Vec<String> {
-        let keys: Vec<(Access, usize)> = self.histories.lock().keys().copied().collect();
-        let mut wrong = vec![];
+    pub async fn check(&self, clients: &Arc<WorkloadContext>) -> Vec<String> {
+        let keys: Vec<(RegisterApi, usize)> = self.histories.lock().keys().copied().collect();
+        let mut violations = vec![];
         for (access, id) in keys {
-            let mut connection = Connection { access, session: clients.session(0), clients: clients.clone() };
+            let mut connection =
+                RegisterClient { access, session: clients.session(0), clients: clients.clone() };
             let start = clients.now();
             match connection.read(id, false).await {
-                Ok(value) => self.record((access, id), Kind::Read(value), start, clients.now()),
-                Err(failure) => wrong.push(format!("register {id} ({access:?}) cannot be read: {failure}")),
+                Ok(value) => self.record((access, id), OpKind::Read(value), start, clients.now()),
+                Err(failure) => {
+                    violations.push(format!("register {id} ({access:?}) cannot be read: {failure}"))
+                }
             }
         }
         for ((access, id), history) in self.histories.lock().iter() {
             assert!(history.ops.len() <= OPS_MAX);
             if !is_linearizable(&history.ops) {
-                wrong.push(format!("non-linearizable history of register {id} ({access:?}): {:?}", history.ops));
+                violations.push(format!(
+                    "non-linearizable history of register {id} ({access:?}): {:?}",
+                    history.ops
+                ));
             }
         }
-        wrong
+        violations
     }
 }
 
 /// Chooses the next operation. A raw put is resent if its response is lost, so it may apply twice. Therefore
 /// a raw key is either put by a single, sequential writer or modified only by compare-and-swap.
-fn wish(access: Access, id: usize, task: usize, value: u64, dice: u32, latest: impl FnOnce() -> u64) -> Wish {
-    match (access, dice) {
-        (Access::Sql, 0..3) | (Access::Txn, 0..5) => Wish::Write(value),
-        (Access::Sql, 3..6) => Wish::Swap(latest(), value),
-        (Access::Raw, 0..5) if id % WINDOW >= 2 => Wish::Swap(latest(), value),
-        (Access::Raw, 0..5) if id % 2 == task % 2 => Wish::Write(value),
-        _ => Wish::Read,
+fn choose_op(
+    access: RegisterApi,
+    id: usize,
+    task: usize,
+    value: u64,
+    roll: u32,
+    latest: impl FnOnce() -> u64,
+) -> RegisterOp {
+    match (access, roll) {
+        (RegisterApi::Sql, 0..3) | (RegisterApi::Txn, 0..5) => RegisterOp::Write(value),
+        (RegisterApi::Sql, 3..6) => RegisterOp::Swap(latest(), value),
+        (RegisterApi::Raw, 0..5) if id % WINDOW >= 2 => RegisterOp::Swap(latest(), value),
+        (RegisterApi::Raw, 0..5) if id % 2 == task % 2 => RegisterOp::Write(value),
+        _ => RegisterOp::Read,
     }
 }
 
-impl Connection {
-    async fn run(&mut self, id: usize, wish: Wish) -> Result<Kind, Failure> {
-        match wish {
-            Wish::Read => {
-                let stale = self.clients.mistake == Mistake::StaleReads;
-                self.read(id, stale).await.map(Kind::Read)
+impl RegisterClient {
+    async fn run(&mut self, id: usize, op: RegisterOp) -> Result<OpKind, StatementFailure> {
+        match op {
+            RegisterOp::Read => {
+                let stale = self.clients.bug == InjectedBug::StaleReads;
+                self.read(id, stale).await.map(OpKind::Read)
             }
-            Wish::Write(value) => self.write(id, value).await.map(|()| Kind::Write(value)),
-            Wish::Swap(old, new) => {
+            RegisterOp::Write(value) => self.write(id, value).await.map(|()| OpKind::Write(value)),
+            RegisterOp::Swap(old, new) => {
                 let swapped = self.swap(id, old, new).await?;
-                Ok(if swapped { Kind::Swap(old, new) } else { Kind::Differs(old) })
+                Ok(if swapped { OpKind::Swap(old, new) } else { OpKind::SwapFailed(old) })
             }
         }
     }
 
-    async fn read(&mut self, id: usize, stale: bool) -> Result<u64, Failure> {
+    async fn read(&mut self, id: usize, stale: bool) -> Result<u64, StatementFailure> {
         let client = &self.clients.client;
         let value = match self.access {
-            Access::Sql => {
+            RegisterApi::Sql => {
                 let (rows, _) = self.session.run("SELECT v FROM registers WHERE id = ?", (id,)).await?;
                 return Ok(rows.first().copied().unwrap_or(0));
             }
-            Access::Raw => {
+            RegisterApi::Raw => {
                 client.raw(RawOptions { atomic: true, ..RawOptions::default() }).get(&key("raw", id)).await
             }
-            Access::Txn => {
+            RegisterApi::Txn => {
                 let mut ts = client.timestamp().await.map_err(failure)?;
                 if stale {
                     ts = Timestamp(ts.0 - (2000 << 18));
@@ -206,18 +221,18 @@ impl Connection {
         Ok(value.map_err(failure)?.map_or(0, |v| number(&v)))
     }
 
-    async fn write(&mut self, id: usize, value: u64) -> Result<(), Failure> {
+    async fn write(&mut self, id: usize, value: u64) -> Result<(), StatementFailure> {
         let (client, text) = (&self.clients.client, value.to_string());
         match self.access {
-            Access::Sql => {
+            RegisterApi::Sql => {
                 let statement = "INSERT INTO registers VALUES (?, ?) ON DUPLICATE KEY UPDATE v = VALUES(v)";
                 self.session.change(statement, (id, value)).await.map(drop)
             }
-            Access::Raw => {
+            RegisterApi::Raw => {
                 let raw = client.raw(RawOptions { atomic: true, ..RawOptions::default() });
                 raw.put(key("raw", id), text, 0).await.map_err(maybe_executed)
             }
-            Access::Txn => {
+            RegisterApi::Txn => {
                 let options = TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() };
                 let txn = client.begin(options).await.map_err(failure)?;
                 txn.put(key("txn", id), text).map_err(failure)?;
@@ -226,25 +241,25 @@ impl Connection {
         }
     }
 
-    async fn swap(&mut self, id: usize, old: u64, new: u64) -> Result<bool, Failure> {
+    async fn swap(&mut self, id: usize, old: u64, new: u64) -> Result<bool, StatementFailure> {
         match self.access {
-            Access::Sql if old == 0 => {
+            RegisterApi::Sql if old == 0 => {
                 match self.session.change("INSERT INTO registers VALUES (?, ?)", (id, new)).await {
-                    Err(Failure::Refused(1062, _)) => Ok(false),
+                    Err(StatementFailure::Rejected(1062, _)) => Ok(false),
                     other => other.map(|_| true),
                 }
             }
-            Access::Sql => {
+            RegisterApi::Sql => {
                 let statement = "UPDATE registers SET v = ? WHERE id = ? AND v = ?";
                 Ok(self.session.change(statement, (new, id, old)).await? == 1)
             }
-            Access::Raw => {
+            RegisterApi::Raw => {
                 let raw = self.clients.client.raw(RawOptions { atomic: true, ..RawOptions::default() });
                 let expected = (old != 0).then(|| Bytes::from(old.to_string()));
                 let swapped = raw.compare_and_swap(key("raw", id), expected, new.to_string(), 0).await;
                 swapped.map(|(swapped, _)| swapped).map_err(maybe_executed)
             }
-            Access::Txn => unreachable!("transactional registers are never swapped"),
+            RegisterApi::Txn => unreachable!("transactional registers are never swapped"),
         }
     }
 }
@@ -257,14 +272,14 @@ fn number(value: &[u8]) -> u64 {
     String::from_utf8_lossy(value).parse().expect("registers hold numbers")
 }
 
-fn failure(error: Error) -> Failure {
+fn failure(error: Error) -> StatementFailure {
     match error {
-        Error::ResultUndetermined(text) => Failure::Unknown(text),
-        other => Failure::Refused(0, other.to_string()),
+        Error::ResultUndetermined(text) => StatementFailure::Unknown(text),
+        other => StatementFailure::Rejected(0, other.to_string()),
     }
 }
 
 /// The raw API does not report whether a failed request was executed.
-fn maybe_executed(error: Error) -> Failure {
-    Failure::Unknown(error.to_string())
+fn maybe_executed(error: Error) -> StatementFailure {
+    StatementFailure::Unknown(error.to_string())
 }

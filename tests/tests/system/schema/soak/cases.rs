@@ -11,16 +11,18 @@ use rutile_tests::wait::until_async;
 const DEADLOCK: u16 = 1213;
 
 /// Runs a statement in the background.
-fn aside(mut conn: Conn, statement: &'static str) -> tokio::task::JoinHandle<mysql_async::Result<()>> {
+fn spawn_statement(
+    mut conn: Conn,
+    statement: &'static str,
+) -> tokio::task::JoinHandle<mysql_async::Result<()>> {
     tokio::spawn(async move { conn.query_drop(statement).await })
 }
 
 /// Waits until the process list shows `count` connections in `state`.
-async fn somebody_waits(conn: &mut Conn, state: &str, count: usize) -> Result<()> {
-    let question =
-        format!("SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%{state}%'");
+async fn wait_for_state(conn: &mut Conn, state: &str, count: usize) -> Result<()> {
+    let query = format!("SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%{state}%'");
     until_async(&format!("{count} sessions are in state {state}"), async || {
-        Ok(conn.query_first::<i64, _>(&question).await?.unwrap_or(0) >= count as i64)
+        Ok(conn.query_first::<i64, _>(&query).await?.unwrap_or(0) >= count as i64)
     })
     .await
 }
@@ -28,7 +30,7 @@ async fn somebody_waits(conn: &mut Conn, state: &str, count: usize) -> Result<()
 /// Two transactions each block DDL on the table that the other wants to write. One of them gets a deadlock
 /// error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_and_changes_do_not_wait_for_each_other() -> Result<()> {
+async fn deadlock_between_transactions_and_ddl_is_broken() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
@@ -42,11 +44,11 @@ async fn transactions_and_changes_do_not_wait_for_each_other() -> Result<()> {
         writer.query_drop("BEGIN").await?;
         writer.query_drop(format!("SELECT * FROM s.{table}")).await?;
         writers.push(writer);
-        changes.push(aside(db.connect("").await?, change));
-        somebody_waits(&mut conn, "waiting for the transaction of", changes.len()).await?;
+        changes.push(spawn_statement(db.connect("").await?, change));
+        wait_for_state(&mut conn, "waiting for the transaction of", changes.len()).await?;
     }
     let writes = writers.into_iter().zip(["UPDATE s.b SET v = 2", "UPDATE s.a SET v = 2"]);
-    let writes: Vec<_> = writes.map(|(writer, write)| aside(writer, write)).collect();
+    let writes: Vec<_> = writes.map(|(writer, write)| spawn_statement(writer, write)).collect();
     let mut victims = 0;
     for write in writes {
         match tokio::time::timeout(Duration::from_secs(30), write).await?? {
@@ -64,7 +66,7 @@ async fn transactions_and_changes_do_not_wait_for_each_other() -> Result<()> {
 
 /// A job continues after a pause, however short.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_outlive_pauses_of_any_length() -> Result<()> {
+async fn jobs_resume_after_pauses_of_any_length() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
@@ -79,7 +81,7 @@ async fn changes_outlive_pauses_of_any_length() -> Result<()> {
             0 => "ALTER TABLE s.t MODIFY v BIGINT, ADD INDEX v (v)",
             _ => "ALTER TABLE s.t MODIFY v INT, DROP INDEX v",
         };
-        let change = aside(db.connect("").await?, change);
+        let change = spawn_statement(db.connect("").await?, change);
         // Copying restarts after each pause.
         for _ in 0..5 {
             let running = "ADMIN SHOW DDL JOBS WHERE STATE IN ('running', 'paused')";

@@ -5,26 +5,26 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rutile_tests::session::Failure;
+use rutile_tests::session::StatementFailure;
 
-use super::client::Client;
+use super::client::SoakClient;
 use super::model::{CHILDREN, PARENTS, TABLES};
 
 /// A schema element that can be added to and removed from a table.
-struct Feature {
+struct SchemaFeature {
     /// Text that SHOW CREATE TABLE contains while the table has the feature.
-    mark: &'static str,
+    marker: &'static str,
     /// Text that SHOW CREATE TABLE must contain for the feature to apply.
-    needs: &'static str,
+    requires: &'static str,
     add: &'static str,
     drop: &'static str,
 }
 
-const fn feature(mark: &'static str, add: &'static str, drop: &'static str) -> Feature {
-    Feature { mark, needs: "", add, drop }
+const fn feature(marker: &'static str, add: &'static str, drop: &'static str) -> SchemaFeature {
+    SchemaFeature { marker, requires: "", add, drop }
 }
 
-const COMMON: [Feature; 12] = [
+const COMMON: [SchemaFeature; 12] = [
     feature("KEY `n`", "ADD INDEX n (n)", "DROP INDEX n"),
     feature("KEY `ws`", "ADD INDEX ws (w, s(20), n)", "DROP INDEX ws"),
     feature("KEY `e`", "ADD INDEX e ((n * 2 + w))", "DROP INDEX e"),
@@ -44,7 +44,7 @@ const COMMON: [Feature; 12] = [
 ];
 
 /// Features for tables that are never partitioned.
-const WHOLE: [Feature; 3] = [
+const UNPARTITIONED: [SchemaFeature; 3] = [
     feature("KEY `u`", "ADD UNIQUE u (u)", "DROP INDEX u"),
     feature("KEY `ud`", "ADD UNIQUE ud (d)", "DROP INDEX ud"),
     feature(
@@ -54,50 +54,50 @@ const WHOLE: [Feature; 3] = [
     ),
 ];
 
-const FOREIGN: Feature = feature(
+const FOREIGN: SchemaFeature = feature(
     "CONSTRAINT `f`",
     "ADD CONSTRAINT f FOREIGN KEY (parent) REFERENCES parents (id)",
     "DROP FOREIGN KEY f",
 );
 
 /// Partition clauses. Each must be the only clause in its statement.
-const PARTITIONS: [Feature; 7] = [
+const PARTITIONS: [SchemaFeature; 7] = [
     feature(
         "PARTITION BY",
         "PARTITION BY RANGE (id) (PARTITION p0 VALUES LESS THAN (900), PARTITION top VALUES LESS THAN (1000000))",
         "REMOVE PARTITIONING",
     ),
     feature("PARTITION BY", "PARTITION BY HASH (id) PARTITIONS 4", "PARTITION BY KEY (id) PARTITIONS 3"),
-    Feature {
-        mark: "PARTITIONS 6",
-        needs: "PARTITION BY HASH",
+    SchemaFeature {
+        marker: "PARTITIONS 6",
+        requires: "PARTITION BY HASH",
         add: "ADD PARTITION PARTITIONS 2",
         drop: "COALESCE PARTITION 2",
     },
-    Feature {
-        mark: "PARTITION extra",
-        needs: "PARTITION BY RANGE",
+    SchemaFeature {
+        marker: "PARTITION extra",
+        requires: "PARTITION BY RANGE",
         add: "ADD PARTITION (PARTITION extra VALUES LESS THAN (2000000))",
         drop: "DROP PARTITION extra",
     },
     SPLIT,
     SPLIT,
-    Feature { mark: "PARTITION extra", needs: "PARTITION extra", add: "", drop: EXCHANGE },
+    SchemaFeature { marker: "PARTITION extra", requires: "PARTITION extra", add: "", drop: EXCHANGE },
 ];
 
-const SPLIT: Feature = Feature {
-    mark: "PARTITION p1",
-    needs: "PARTITION BY RANGE",
+const SPLIT: SchemaFeature = SchemaFeature {
+    marker: "PARTITION p1",
+    requires: "PARTITION BY RANGE",
     add: "REORGANIZE PARTITION p0 INTO (PARTITION p0 VALUES LESS THAN (400), PARTITION p1 VALUES LESS THAN (900))",
     drop: "REORGANIZE PARTITION p0, p1 INTO (PARTITION p0 VALUES LESS THAN (900))",
 };
 const EXCHANGE: &str = "EXCHANGE PARTITION extra WITH TABLE aside";
 
 /// Alters one table until the DDL phase ends.
-pub async fn change(mut client: Client, table: usize, mut rng: StdRng) {
+pub async fn change(mut client: SoakClient, table: usize, mut rng: StdRng) {
     let soak = client.soak.clone();
-    while soak.changes_go_on() {
-        let changing = soak.changing.read().await;
+    while soak.should_run_ddl() {
+        let changing = soak.ddl_lock.read().await;
         let name = TABLES[table];
         let Some(shown) = definition(&mut client, name).await else { continue };
         let clauses = choose(&shown, table, &mut rng);
@@ -108,32 +108,33 @@ pub async fn change(mut client: Client, table: usize, mut rng: StdRng) {
         }
         drop(changing);
         if rng.random_bool(0.1) {
-            client.go_to(rng.random_range(0..3));
+            client.switch_to(rng.random_range(0..3));
         }
         tokio::time::sleep(Duration::from_millis(rng.random_range(0..500))).await;
     }
 }
 
 /// Returns the table's SHOW CREATE TABLE output.
-pub async fn definition(client: &mut Client, table: &str) -> Option<String> {
-    let shown = client.ask::<(String, String)>(&format!("SHOW CREATE TABLE {table}")).await;
+pub async fn definition(client: &mut SoakClient, table: &str) -> Option<String> {
+    let shown = client.query::<(String, String)>(&format!("SHOW CREATE TABLE {table}")).await;
     shown.ok().and_then(|(rows, _)| Some(rows.into_iter().next()?.1))
 }
 
 /// Chooses one or two clauses for an ALTER TABLE.
 fn choose(shown: &str, table: usize, rng: &mut StdRng) -> String {
-    let clause = |feature: &Feature| match (shown.contains(feature.needs), shown.contains(feature.mark)) {
-        (false, _) => "",
-        (true, false) => feature.add,
-        (true, true) => feature.drop,
-    };
+    let clause =
+        |feature: &SchemaFeature| match (shown.contains(feature.requires), shown.contains(feature.marker)) {
+            (false, _) => "",
+            (true, false) => feature.add,
+            (true, true) => feature.drop,
+        };
     if table != PARENTS && table != CHILDREN && rng.random_bool(0.5) {
         return clause(PARTITIONS.choose(rng).expect("some")).to_owned();
     }
-    let mut features: Vec<&Feature> = COMMON.iter().collect();
+    let mut features: Vec<&SchemaFeature> = COMMON.iter().collect();
     match table {
-        PARENTS => features.extend(&WHOLE),
-        CHILDREN => features.extend(WHOLE.iter().chain([&FOREIGN, &FOREIGN, &FOREIGN])),
+        PARENTS => features.extend(&UNPARTITIONED),
+        CHILDREN => features.extend(UNPARTITIONED.iter().chain([&FOREIGN, &FOREIGN, &FOREIGN])),
         _ => {}
     }
     let count = if rng.random_bool(0.3) { 2 } else { 1 };
@@ -147,21 +148,21 @@ fn choose(shown: &str, table: usize, rng: &mut StdRng) -> String {
 }
 
 /// Alters a table whose definition was `shown` a moment ago. Returns whether the ALTER succeeded.
-async fn alter(client: &mut Client, table: &str, shown: &str, clauses: &str) -> bool {
+async fn alter(client: &mut SoakClient, table: &str, shown: &str, clauses: &str) -> bool {
     let soak = client.soak.clone();
-    let begun = std::time::Instant::now();
+    let start = std::time::Instant::now();
     let done = client.run(&format!("ALTER TABLE {table} {clauses}")).await;
-    let took = begun.elapsed().as_secs_f64();
+    let elapsed = start.elapsed().as_secs_f64();
     let verb = clauses.split([' ', '(']).take(2).collect::<Vec<_>>().join(" ");
     match &done {
         Ok(_) => {
             soak.count(&format!("change done: {verb}"));
-            soak.note(&format!("{table}: {clauses}: {took:.2} s"));
+            soak.log(&format!("{table}: {clauses}: {elapsed:.2} s"));
         }
-        Err(Failure::Refused(code, message)) => {
+        Err(StatementFailure::Rejected(code, message)) => {
             soak.count(&format!("change rejected with {code}: {verb}"));
-            soak.note(&format!("{table}: {clauses}: {took:.2} s: {code}: {message}"));
-            let is_promised = match code {
+            soak.log(&format!("{table}: {clauses}: {elapsed:.2} s: {code}: {message}"));
+            let is_expected = match code {
                 // Timed out or cancelled.
                 1205 | 1317 | 8214 => true,
                 1062 => message.contains(".ud'"),
@@ -180,20 +181,20 @@ async fn alter(client: &mut Client, table: &str, shown: &str, clauses: &str) -> 
                 }
                 _ => false,
             };
-            if !is_promised {
-                soak.wrong(format!("ALTER TABLE {table} {clauses}: {code}: {message}"));
+            if !is_expected {
+                soak.report_violation(format!("ALTER TABLE {table} {clauses}: {code}: {message}"));
             }
         }
         Err(failure) => {
             soak.count(&format!("change unknown: {verb}"));
-            soak.note(&format!("{table}: {clauses}: {took:.2} s: {failure}"));
+            soak.log(&format!("{table}: {clauses}: {elapsed:.2} s: {failure}"));
         }
     }
     done.is_ok()
 }
 
 /// Exchanges a partition with another table whose rows belong to no writer.
-async fn exchange(client: &mut Client, table: &str, shown: &str) {
+async fn exchange(client: &mut SoakClient, table: &str, shown: &str) {
     const ROWS: i64 = 5;
     if !alter(client, table, shown, "TRUNCATE PARTITION extra").await {
         return;
@@ -207,8 +208,8 @@ async fn exchange(client: &mut Client, table: &str, shown: &str) {
     ] {
         match client.run(&statement).await {
             Ok(_) => {}
-            Err(Failure::Refused(code, text)) => {
-                return client.soak.wrong(format!("{statement}: {code}: {text}"));
+            Err(StatementFailure::Rejected(code, text)) => {
+                return client.soak.report_violation(format!("{statement}: {code}: {text}"));
             }
             Err(_) => return,
         }
@@ -217,52 +218,54 @@ async fn exchange(client: &mut Client, table: &str, shown: &str) {
         return;
     }
     for (table, rows) in [(table, ROWS), ("aside", 0)] {
-        let question = format!("SELECT COUNT(*) FROM {table} WHERE w = -1");
-        if let Ok((found, _)) = client.ask::<i64>(&question).await
+        let query = format!("SELECT COUNT(*) FROM {table} WHERE w = -1");
+        if let Ok((found, _)) = client.query::<i64>(&query).await
             && found != [rows]
         {
-            client.soak.wrong(format!("{question}: {found:?} and not {rows}"));
+            client.soak.report_violation(format!("{query}: {found:?} and not {rows}"));
         }
     }
 }
 
 /// Pauses, resumes and cancels jobs until the DDL phase ends.
-pub async fn interfere(mut client: Client, mut rng: StdRng) {
+pub async fn interfere(mut client: SoakClient, mut rng: StdRng) {
     let soak = client.soak.clone();
-    while soak.changes_go_on() {
+    while soak.should_run_ddl() {
         tokio::time::sleep(Duration::from_millis(rng.random_range(0..5000))).await;
         let jobs = running(&mut client, "%").await;
         let Some(id) = jobs.choose(&mut rng) else { continue };
         if rng.random_bool(0.2) {
-            ask(&mut client, "CANCEL", *id).await;
-        } else if ask(&mut client, "PAUSE", *id).await {
+            control_job(&mut client, "CANCEL", *id).await;
+        } else if control_job(&mut client, "PAUSE", *id).await {
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..3000))).await;
-            while !ask(&mut client, "RESUME", *id).await && running(&mut client, "%").await.contains(id) {}
+            while !control_job(&mut client, "RESUME", *id).await
+                && running(&mut client, "%").await.contains(id)
+            {}
         }
     }
 }
 
 /// Returns the ids of unfinished jobs on tables whose name matches the LIKE pattern `table`.
-pub async fn running(client: &mut Client, table: &str) -> Vec<u64> {
-    let question = format!("ADMIN SHOW DDL JOBS WHERE TABLE_NAME LIKE '{table}'");
-    let rows = client.insist::<mysql_async::Row>(&question).await;
-    let is_over = |state: &str| matches!(state, "synced" | "cancelled" | "rollback done");
+pub async fn running(client: &mut SoakClient, table: &str) -> Vec<u64> {
+    let query = format!("ADMIN SHOW DDL JOBS WHERE TABLE_NAME LIKE '{table}'");
+    let rows = client.query_with_retry::<mysql_async::Row>(&query).await;
+    let is_finished = |state: &str| matches!(state, "synced" | "cancelled" | "rollback done");
     let job = |row: mysql_async::Row| Some((row.get::<u64, _>("JOB_ID")?, row.get::<String, _>("STATE")?));
-    rows.into_iter().filter_map(job).filter(|(_, state)| !is_over(state)).map(|(id, _)| id).collect()
+    rows.into_iter().filter_map(job).filter(|(_, state)| !is_finished(state)).map(|(id, _)| id).collect()
 }
 
-async fn ask(client: &mut Client, verb: &str, job: u64) -> bool {
+async fn control_job(client: &mut SoakClient, verb: &str, job: u64) -> bool {
     let statement = format!("ADMIN {verb} DDL JOBS {job}");
     match client.run(&statement).await {
         Ok(_) => {
             client.soak.count(&format!("job control: {verb}"));
-            client.soak.note(&statement);
+            client.soak.log(&statement);
             true
         }
-        Err(Failure::Refused(code, text)) => {
+        Err(StatementFailure::Rejected(code, text)) => {
             // The job has finished, is too far along, or was not paused.
             if !matches!(code, 8224..=8226 | 8260 | 8261) {
-                client.soak.wrong(format!("{statement}: {code}: {text}"));
+                client.soak.report_violation(format!("{statement}: {code}: {text}"));
             }
             false
         }

@@ -3,32 +3,32 @@
 use std::time::{Duration, Instant};
 
 use super::changes::{definition, running};
-use super::client::Client;
+use super::client::SoakClient;
 use super::model::{CHILDREN, PARENTS, TABLES};
 
 /// Time allowed for all jobs to finish, including those that fail over from dead servers.
-const JOBS_END: Duration = Duration::from_secs(120);
+const JOBS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Waits until no job is running, then checks all invariants.
-pub async fn check(client: &mut Client) {
+pub async fn check(client: &mut SoakClient) {
     let soak = client.soak.clone();
-    let _quiet = soak.changing.write().await;
-    let begun = Instant::now();
+    let _ddl_guard = soak.ddl_lock.write().await;
+    let start = Instant::now();
     loop {
         let jobs = running(client, "%").await;
-        if jobs.is_empty() || soak.is_wrong() {
+        if jobs.is_empty() || soak.has_failed() {
             break;
         }
-        if begun.elapsed() > JOBS_END {
-            return soak.wrong(format!("jobs {jobs:?} did not finish"));
+        if start.elapsed() > JOBS_TIMEOUT {
+            return soak.report_violation(format!("jobs {jobs:?} did not finish"));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let waited = begun.elapsed().as_secs_f64();
+    let waited = start.elapsed().as_secs_f64();
     for (at, table) in TABLES.iter().enumerate() {
-        client.insist::<mysql_async::Row>(&format!("ADMIN CHECK TABLE {table}")).await;
+        client.query_with_retry::<mysql_async::Row>(&format!("ADMIN CHECK TABLE {table}")).await;
         let Some(shown) = definition(client, table).await else { continue };
-        for (mark, question) in [
+        for (mark, query) in [
             ("", "SELECT u, COUNT(*) FROM {} GROUP BY u HAVING COUNT(*) > 1"),
             ("", "SELECT id, COUNT(*) FROM {} GROUP BY id HAVING COUNT(*) > 1"),
             ("KEY `ud`", "SELECT d, COUNT(*) FROM {} WHERE d + 0 > 0 GROUP BY d HAVING COUNT(*) > 1"),
@@ -40,26 +40,26 @@ pub async fn check(client: &mut Client) {
             if !shown.contains(mark) {
                 continue;
             }
-            let question = question.replace("{}", table);
-            let found = client.insist::<(i64, i64)>(&question).await;
+            let query = query.replace("{}", table);
+            let found = client.query_with_retry::<(i64, i64)>(&query).await;
             if !found.is_empty() {
-                soak.wrong(format!("{question}: {found:?}\n{shown}"));
+                soak.report_violation(format!("{query}: {found:?}\n{shown}"));
             }
         }
         if at == CHILDREN && shown.contains("CONSTRAINT `f`") {
             let parents = TABLES[PARENTS];
-            let question = format!(
+            let query = format!(
                 "SELECT c.id, c.parent FROM {table} c LEFT JOIN {parents} p ON c.parent = p.id \
                  WHERE c.parent IS NOT NULL AND p.id IS NULL"
             );
-            let found = client.insist::<(i64, i64)>(&question).await;
+            let found = client.query_with_retry::<(i64, i64)>(&query).await;
             if !found.is_empty() {
-                soak.wrong(format!("children without parents: {found:?}"));
+                soak.report_violation(format!("children without parents: {found:?}"));
             }
         }
     }
-    soak.note(&format!(
+    soak.log(&format!(
         "all checked; jobs ended after {waited:.2} s, checks took {:.2} s",
-        begun.elapsed().as_secs_f64() - waited
+        start.elapsed().as_secs_f64() - waited
     ));
 }

@@ -4,31 +4,31 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mysql_async::prelude::FromRow;
-use rutile_tests::session::{Failure, Session};
+use rutile_tests::session::{FailoverClient, StatementFailure};
 
 use super::Soak;
 
 /// Longer than any fault lasts, so a statement that exceeds it is stuck.
-const PATIENCE: Duration = Duration::from_secs(240);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(240);
 
 const SLOW: Duration = Duration::from_secs(5);
 
-pub struct Client {
+pub struct SoakClient {
     pub soak: Arc<Soak>,
-    session: Session,
+    session: FailoverClient,
     /// Time of the last response from any server.
-    well: Instant,
+    last_response_at: Instant,
 }
 
-impl Client {
-    pub fn new(soak: &Arc<Soak>, server: usize) -> Client {
-        let session = Session::new(&soak.servers, server).with_patience(PATIENCE);
-        Client { soak: Arc::clone(soak), session, well: Instant::now() }
+impl SoakClient {
+    pub fn new(soak: &Arc<Soak>, server: usize) -> SoakClient {
+        let session = FailoverClient::new(&soak.servers, server).with_timeout(STATEMENT_TIMEOUT);
+        SoakClient { soak: Arc::clone(soak), session, last_response_at: Instant::now() }
     }
 
     /// Switches to another server.
-    pub fn go_to(&mut self, server: usize) {
-        self.session.go_to(server);
+    pub fn switch_to(&mut self, server: usize) {
+        self.session.switch_to(server);
     }
 
     pub fn server(&self) -> usize {
@@ -37,52 +37,52 @@ impl Client {
 
     /// Runs a statement and returns its rows and affected row count. Losing a server that has no injected
     /// fault is a violation.
-    pub async fn ask<T: FromRow + Send + 'static>(
+    pub async fn query<T: FromRow + Send + 'static>(
         &mut self,
         statement: &str,
-    ) -> Result<(Vec<T>, u64), Failure> {
+    ) -> Result<(Vec<T>, u64), StatementFailure> {
         let server = self.session.server();
-        let begun = Instant::now();
-        let answer = self.session.run(statement, ()).await;
-        let took = begun.elapsed();
-        if took > SLOW && !statement.starts_with("ALTER") {
-            self.soak.count(&format!("responses after more than {} s", took.as_secs() / 5 * 5));
+        let start = Instant::now();
+        let result = self.session.run(statement, ()).await;
+        let elapsed = start.elapsed();
+        if elapsed > SLOW && !statement.starts_with("ALTER") {
+            self.soak.count(&format!("responses after more than {} s", elapsed.as_secs() / 5 * 5));
         }
-        let excuse = match &answer {
-            Err(Failure::Unknown(text)) if self.session.server() == server => {
+        let is_explained = match &result {
+            Err(StatementFailure::Unknown(text)) if self.session.server() == server => {
                 text.contains("result undetermined")
             }
-            Err(Failure::Unknown(_) | Failure::NotConnected(_)) => {
-                self.soak.troubles.excuse(server, self.well)
+            Err(StatementFailure::Unknown(_) | StatementFailure::NotConnected(_)) => {
+                self.soak.fault_log.explains_failure(server, self.last_response_at)
             }
-            Ok(_) | Err(Failure::Refused(..)) => {
-                self.well = Instant::now();
+            Ok(_) | Err(StatementFailure::Rejected(..)) => {
+                self.last_response_at = Instant::now();
                 true
             }
         };
-        if let Err(failure) = &answer
-            && !excuse
+        if let Err(failure) = &result
+            && !is_explained
         {
-            self.soak.wrong(format!("server {server}: {statement}: {failure}"));
+            self.soak.report_violation(format!("server {server}: {statement}: {failure}"));
         }
-        answer
+        result
     }
 
     /// Runs a statement without a result set and returns its affected row count.
-    pub async fn run(&mut self, statement: &str) -> Result<u64, Failure> {
-        self.ask::<mysql_async::Row>(statement).await.map(|(_, affected)| affected)
+    pub async fn run(&mut self, statement: &str) -> Result<u64, StatementFailure> {
+        self.query::<mysql_async::Row>(statement).await.map(|(_, affected)| affected)
     }
 
     /// Retries a query until a server responds. A server error is a violation and yields no rows.
-    pub async fn insist<T: FromRow + Send + 'static>(&mut self, statement: &str) -> Vec<T> {
+    pub async fn query_with_retry<T: FromRow + Send + 'static>(&mut self, statement: &str) -> Vec<T> {
         loop {
-            match self.ask(statement).await {
+            match self.query(statement).await {
                 Ok((rows, _)) => return rows,
-                Err(Failure::Refused(code, text)) => {
-                    self.soak.wrong(format!("{statement}: {code}: {text}"));
+                Err(StatementFailure::Rejected(code, text)) => {
+                    self.soak.report_violation(format!("{statement}: {code}: {text}"));
                     return Vec::new();
                 }
-                Err(_) if self.soak.is_wrong() => return Vec::new(),
+                Err(_) if self.soak.has_failed() => return Vec::new(),
                 Err(_) => {}
             }
         }

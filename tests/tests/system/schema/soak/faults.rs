@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rutile_tests::cluster::Cluster;
-use rutile_tests::process::Process;
+use rutile_tests::process::ServerProcess;
 
 use super::Soak;
 
@@ -20,28 +20,28 @@ const STARTING_MAX: Duration = Duration::from_secs(60);
 const READY: &str = "the SQL server is ready";
 
 /// The most recent fault on each SQL server.
-pub struct Troubles(Mutex<Vec<Trouble>>);
+pub struct FaultLog(Mutex<Vec<FaultStatus>>);
 
 #[derive(Clone, Copy)]
-enum Trouble {
-    Now,
-    Until(Option<Instant>),
+enum FaultStatus {
+    Active,
+    EndedAt(Option<Instant>),
 }
 
-impl Troubles {
-    pub fn new(servers: usize) -> Troubles {
-        Troubles(Mutex::new(vec![Trouble::Until(None); servers]))
+impl FaultLog {
+    pub fn new(servers: usize) -> FaultLog {
+        FaultLog(Mutex::new(vec![FaultStatus::EndedAt(None); servers]))
     }
 
-    fn set(&self, server: usize, trouble: Trouble) {
-        self.0.lock().unwrap()[server] = trouble;
+    fn set(&self, server: usize, status: FaultStatus) {
+        self.0.lock().unwrap()[server] = status;
     }
 
     /// Returns whether a fault explains losing the server for a client whose last response was at `since`.
-    pub fn excuse(&self, server: usize, since: Instant) -> bool {
+    pub fn explains_failure(&self, server: usize, since: Instant) -> bool {
         match self.0.lock().unwrap()[server] {
-            Trouble::Now => true,
-            Trouble::Until(end) => end.is_some_and(|end| end >= since),
+            FaultStatus::Active => true,
+            FaultStatus::EndedAt(end) => end.is_some_and(|end| end >= since),
         }
     }
 }
@@ -53,27 +53,27 @@ enum Victim {
 }
 
 /// An active fault and the time at which it ends.
-struct Harm {
+struct ActiveFault {
     victim: Victim,
     is_killed: bool,
     end: Instant,
 }
 
-pub struct Nemesis {
+pub struct SoakNemesis {
     cluster: Cluster,
     soak: Arc<Soak>,
     rng: StdRng,
-    harms: Vec<Harm>,
+    faults: Vec<ActiveFault>,
     /// SQL servers that have not logged readiness yet, with the length of their logs before the restart.
     starting: HashMap<usize, usize>,
 }
 
-impl Nemesis {
-    pub fn new(cluster: Cluster, soak: Arc<Soak>, rng: StdRng) -> Nemesis {
-        Nemesis { cluster, soak, rng, harms: Vec::new(), starting: HashMap::new() }
+impl SoakNemesis {
+    pub fn new(cluster: Cluster, soak: Arc<Soak>, rng: StdRng) -> SoakNemesis {
+        SoakNemesis { cluster, soak, rng, faults: Vec::new(), starting: HashMap::new() }
     }
 
-    fn process(&mut self, victim: Victim) -> &mut Process {
+    fn process(&mut self, victim: Victim) -> &mut ServerProcess {
         match victim {
             Victim::Sql(at) => &mut self.cluster.sql[at],
             Victim::Store(at) => &mut self.cluster.stores[at],
@@ -81,34 +81,34 @@ impl Nemesis {
     }
 
     /// Injects faults until the DDL phase ends. Returns the fully recovered cluster.
-    pub fn work(mut self) -> Result<Cluster> {
+    pub fn run(mut self) -> Result<Cluster> {
         let mut next = Instant::now() + Duration::from_secs(3);
-        while self.soak.changes_go_on() {
+        while self.soak.should_run_ddl() {
             std::thread::sleep(TICK);
             if Instant::now() >= next {
-                self.strike()?;
+                self.inject_fault()?;
                 // Occasionally leave a long quiet period.
                 let ms = if self.rng.random_bool(0.8) { 500..5000 } else { 15_000..25_000 };
                 next = Instant::now() + Duration::from_millis(self.rng.random_range(ms));
             }
             self.heal(Instant::now())?;
-            self.see_who_is_ready();
+            self.poll_readiness();
         }
         self.heal(Instant::now() + Duration::from_secs(3600))?;
-        self.look_for_panics();
+        self.check_for_panics();
         Ok(self.cluster)
     }
 
-    fn strike(&mut self) -> Result<()> {
+    fn inject_fault(&mut self) -> Result<()> {
         let victim = match self.rng.random_range(0..10) {
             0..7 => Victim::Sql(self.rng.random_range(0..self.cluster.sql.len())),
             _ => Victim::Store(self.rng.random_range(0..self.cluster.stores.len())),
         };
         let is_store = |victim| matches!(victim, Victim::Store(_));
         // At least one SQL server and two stores always stay healthy.
-        let alike = self.harms.iter().filter(|harm| is_store(harm.victim) == is_store(victim)).count();
-        let most = if is_store(victim) { 1 } else { self.cluster.sql.len() - 1 };
-        if alike >= most || self.harms.iter().any(|harm| harm.victim == victim) {
+        let same_kind = self.faults.iter().filter(|fault| is_store(fault.victim) == is_store(victim)).count();
+        let limit = if is_store(victim) { 1 } else { self.cluster.sql.len() - 1 };
+        if same_kind >= limit || self.faults.iter().any(|fault| fault.victim == victim) {
             return Ok(());
         }
         let is_killed = self.rng.random_bool(0.6);
@@ -118,7 +118,7 @@ impl Nemesis {
             _ => self.rng.random_range(100..6000),
         };
         if let Victim::Sql(at) = victim {
-            self.soak.troubles.set(at, Trouble::Now);
+            self.soak.fault_log.set(at, FaultStatus::Active);
         }
         let process = self.process(victim);
         let name = process.name.clone();
@@ -127,53 +127,53 @@ impl Nemesis {
             false => process.signal(Signal::SIGSTOP)?,
         }
         let how = if is_killed { "killed" } else { "paused" };
-        self.soak.note(&format!("{name} {how} for {ms} ms"));
+        self.soak.log(&format!("{name} {how} for {ms} ms"));
         self.soak.count(&format!("fault: {} {how}", name.trim_end_matches(|c: char| c.is_ascii_digit())));
-        self.harms.push(Harm { victim, is_killed, end: Instant::now() + Duration::from_millis(ms) });
+        self.faults.push(ActiveFault { victim, is_killed, end: Instant::now() + Duration::from_millis(ms) });
         Ok(())
     }
 
     /// Recovers from the faults that end by `until`.
     fn heal(&mut self, until: Instant) -> Result<()> {
         let (over, left) =
-            std::mem::take(&mut self.harms).into_iter().partition(|harm: &Harm| harm.end <= until);
-        self.harms = left;
-        for harm in over {
-            if let (Victim::Sql(at), true) = (harm.victim, harm.is_killed) {
+            std::mem::take(&mut self.faults).into_iter().partition(|fault: &ActiveFault| fault.end <= until);
+        self.faults = left;
+        for fault in over {
+            if let (Victim::Sql(at), true) = (fault.victim, fault.is_killed) {
                 self.starting.insert(at, self.cluster.sql[at].log().len());
             }
-            let process = self.process(harm.victim);
-            match harm.is_killed {
+            let process = self.process(fault.victim);
+            match fault.is_killed {
                 true => process.restart()?,
                 false => process.signal(Signal::SIGCONT)?,
             }
-            if let Victim::Sql(at) = harm.victim {
+            if let Victim::Sql(at) = fault.victim {
                 let starting = if self.starting.contains_key(&at) { STARTING_MAX } else { Duration::ZERO };
-                self.soak.troubles.set(at, Trouble::Until(Some(Instant::now() + starting)));
+                self.soak.fault_log.set(at, FaultStatus::EndedAt(Some(Instant::now() + starting)));
             }
         }
         Ok(())
     }
 
     /// Ends the fault window of the servers that have become ready.
-    fn see_who_is_ready(&mut self) {
+    fn poll_readiness(&mut self) {
         self.starting.retain(|&at, before| {
-            let is_harmed = self.harms.iter().any(|harm| harm.victim == Victim::Sql(at));
-            let is_ready = !is_harmed
+            let is_faulted = self.faults.iter().any(|fault| fault.victim == Victim::Sql(at));
+            let is_ready = !is_faulted
                 && self.cluster.sql[at].log().get(*before..).is_some_and(|new| new.contains(READY));
             if is_ready {
-                self.soak.note(&format!("{} is ready", self.cluster.sql[at].name));
-                self.soak.troubles.set(at, Trouble::Until(Some(Instant::now())));
+                self.soak.log(&format!("{} is ready", self.cluster.sql[at].name));
+                self.soak.fault_log.set(at, FaultStatus::EndedAt(Some(Instant::now())));
             }
             !is_ready
         });
     }
 
-    fn look_for_panics(&self) {
+    fn check_for_panics(&self) {
         for process in self.cluster.sql.iter().chain(&self.cluster.stores) {
             let log = process.log();
             if let Some(line) = log.lines().find(|line| line.contains("panicked at")) {
-                self.soak.wrong(format!("{}: {line}", process.name));
+                self.soak.report_violation(format!("{}: {line}", process.name));
             }
         }
     }

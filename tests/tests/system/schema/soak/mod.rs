@@ -27,10 +27,10 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::tools::setting;
+use rutile_tests::tools::env_number;
 
-use client::Client;
-use faults::{Nemesis, Troubles};
+use client::SoakClient;
+use faults::{FaultLog, SoakNemesis};
 
 /// Small regions, so that they split during the test, and short Raft logs, so that restarted stores need
 /// snapshots.
@@ -44,41 +44,41 @@ const SQL_SETTINGS: &str = "gc_life_time_seconds = 60";
 const SQL_SERVERS: usize = 3;
 const STORES: usize = 3;
 const WRITERS: usize = 6;
-const WRONG_MAX: usize = 5;
+const VIOLATIONS_MAX: usize = 5;
 /// Interval between full consistency checks.
-const CHECK_PAUSE: Duration = Duration::from_secs(20);
+const CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 /// State shared by all tasks.
 pub struct Soak {
     seed: u64,
     servers: Vec<SocketAddr>,
-    pub troubles: Troubles,
-    begun: Instant,
+    pub fault_log: FaultLog,
+    start: Instant,
     /// Held shared while altering a table, and exclusively to block all DDL.
-    pub changing: tokio::sync::RwLock<()>,
-    changes_end: AtomicBool,
-    writers_end: AtomicBool,
-    wrong: Mutex<Vec<String>>,
+    pub ddl_lock: tokio::sync::RwLock<()>,
+    stop_ddl: AtomicBool,
+    stop_writers: AtomicBool,
+    violations: Mutex<Vec<String>>,
     counts: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Soak {
     /// Records an invariant violation.
-    pub fn wrong(&self, what: String) {
+    pub fn report_violation(&self, what: String) {
         println!("{:7.2} VIOLATION: {what}", self.seconds());
-        self.wrong.lock().unwrap().push(what);
+        self.violations.lock().unwrap().push(what);
     }
 
     /// Returns whether there are enough violations to stop. Further ones may only be consequences.
-    pub fn is_wrong(&self) -> bool {
-        self.wrong.lock().unwrap().len() >= WRONG_MAX
+    pub fn has_failed(&self) -> bool {
+        self.violations.lock().unwrap().len() >= VIOLATIONS_MAX
     }
 
     pub fn seconds(&self) -> f64 {
-        self.begun.elapsed().as_secs_f64()
+        self.start.elapsed().as_secs_f64()
     }
 
-    pub fn note(&self, what: &str) {
+    pub fn log(&self, what: &str) {
         println!("{:7.2} {what}", self.seconds());
     }
 
@@ -86,12 +86,12 @@ impl Soak {
         *self.counts.lock().unwrap().entry(what.to_owned()).or_default() += 1;
     }
 
-    pub fn changes_go_on(&self) -> bool {
-        !self.changes_end.load(Ordering::Relaxed) && !self.is_wrong()
+    pub fn should_run_ddl(&self) -> bool {
+        !self.stop_ddl.load(Ordering::Relaxed) && !self.has_failed()
     }
 
-    pub fn writers_go_on(&self) -> bool {
-        !self.writers_end.load(Ordering::Relaxed) && !self.is_wrong()
+    pub fn should_write(&self) -> bool {
+        !self.stop_writers.load(Ordering::Relaxed) && !self.has_failed()
     }
 
     /// Returns the deterministic RNG for one task.
@@ -104,29 +104,33 @@ impl Soak {
 async fn run(soak: &Arc<Soak>, cluster: Cluster, length: Duration) -> Result<Cluster> {
     let writers: Vec<_> = (0..WRITERS)
         .map(|number| {
-            tokio::spawn(writer::write(Client::new(soak, number), number, soak.random(number as u64)))
+            tokio::spawn(writer::write(SoakClient::new(soak, number), number, soak.random(number as u64)))
         })
         .collect();
     let mut changers: Vec<_> = (0..model::TABLES.len())
         .map(|table| {
-            tokio::spawn(changes::change(Client::new(soak, table), table, soak.random(100 + table as u64)))
+            tokio::spawn(changes::change(
+                SoakClient::new(soak, table),
+                table,
+                soak.random(100 + table as u64),
+            ))
         })
         .collect();
-    changers.push(tokio::spawn(changes::interfere(Client::new(soak, 1), soak.random(200))));
-    let nemesis = Nemesis::new(cluster, Arc::clone(soak), soak.random(300));
-    let nemesis = tokio::task::spawn_blocking(move || nemesis.work());
-    let mut checker = Client::new(soak, 2);
-    while soak.begun.elapsed() < length && !soak.is_wrong() {
-        tokio::time::sleep(CHECK_PAUSE.min(length.saturating_sub(soak.begun.elapsed()))).await;
+    changers.push(tokio::spawn(changes::interfere(SoakClient::new(soak, 1), soak.random(200))));
+    let nemesis = SoakNemesis::new(cluster, Arc::clone(soak), soak.random(300));
+    let nemesis = tokio::task::spawn_blocking(move || nemesis.run());
+    let mut checker = SoakClient::new(soak, 2);
+    while soak.start.elapsed() < length && !soak.has_failed() {
+        tokio::time::sleep(CHECK_INTERVAL.min(length.saturating_sub(soak.start.elapsed()))).await;
         checks::check(&mut checker).await;
     }
-    soak.changes_end.store(true, Ordering::Relaxed);
+    soak.stop_ddl.store(true, Ordering::Relaxed);
     let cluster = nemesis.await??;
     for changer in changers {
         changer.await?;
     }
     checks::check(&mut checker).await;
-    soak.writers_end.store(true, Ordering::Relaxed);
+    soak.stop_writers.store(true, Ordering::Relaxed);
     for writer in writers {
         writer.await?;
     }
@@ -138,8 +142,8 @@ async fn run(soak: &Arc<Soak>, cluster: Cluster, length: Duration) -> Result<Clu
 async fn tables_change_while_clients_write_and_servers_die() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let clock = SystemTime::now().duration_since(UNIX_EPOCH)?.subsec_nanos();
-    let seed = setting("SCHEMA_SOAK_SEED", u64::from(clock));
-    let length = Duration::from_secs(setting("SCHEMA_SOAK_SECONDS", 20));
+    let seed = env_number("SCHEMA_SOAK_SEED", u64::from(clock));
+    let length = Duration::from_secs(env_number("SCHEMA_SOAK_SECONDS", 20));
     println!("SCHEMA_SOAK_SEED={seed}");
     let mut cluster = Cluster::start_configured(RAFT_SETTINGS)?;
     cluster.add_stores(STORES)?;
@@ -153,12 +157,12 @@ async fn tables_change_while_clients_write_and_servers_die() -> Result<()> {
     let soak = Arc::new(Soak {
         seed,
         servers: cluster.sql.iter().map(|server| ([127, 0, 0, 1], server.port).into()).collect(),
-        troubles: Troubles::new(SQL_SERVERS),
-        begun: Instant::now(),
-        changing: tokio::sync::RwLock::default(),
-        changes_end: AtomicBool::new(false),
-        writers_end: AtomicBool::new(false),
-        wrong: Mutex::default(),
+        fault_log: FaultLog::new(SQL_SERVERS),
+        start: Instant::now(),
+        ddl_lock: tokio::sync::RwLock::default(),
+        stop_ddl: AtomicBool::new(false),
+        stop_writers: AtomicBool::new(false),
+        violations: Mutex::default(),
         counts: Mutex::default(),
     });
     let mut cluster = run(&soak, cluster, length).await?;
@@ -166,10 +170,10 @@ async fn tables_change_while_clients_write_and_servers_die() -> Result<()> {
     for (what, count) in soak.counts.lock().unwrap().iter() {
         println!("{count:8} {what}");
     }
-    let wrong = soak.wrong.lock().unwrap();
-    if !wrong.is_empty() {
+    let violations = soak.violations.lock().unwrap();
+    if !violations.is_empty() {
         println!("logs and data are kept in {}", cluster.keep().display());
     }
-    ensure!(wrong.is_empty(), "SCHEMA_SOAK_SEED={seed}: {wrong:#?}");
+    ensure!(violations.is_empty(), "SCHEMA_SOAK_SEED={seed}: {violations:#?}");
     Ok(())
 }

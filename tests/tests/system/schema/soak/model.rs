@@ -15,7 +15,7 @@ pub const ROWS_MAX: [i64; 3] = [40, 1000, 300];
 pub const COLUMNS: &str = "id, u, d, n, s, parent";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct ModelRow {
     /// Unique across all rows.
     pub u: i64,
     /// Rarely equal in two rows.
@@ -26,19 +26,19 @@ pub struct Row {
 }
 
 /// A row's table and id.
-pub type Key = (usize, i64);
+pub type RowKey = (usize, i64);
 
 /// The possible states of each row. There are several after an unknown outcome. `None` means that the row
 /// does not exist.
 #[derive(Clone, Default)]
-pub struct Model(BTreeMap<Key, Vec<Option<Row>>>);
+pub struct Model(BTreeMap<RowKey, Vec<Option<ModelRow>>>);
 
 impl Model {
-    pub fn states(&self, key: Key) -> &[Option<Row>] {
+    pub fn states(&self, key: RowKey) -> &[Option<ModelRow>] {
         self.0.get(&key).map_or(&[None], Vec::as_slice)
     }
 
-    pub fn set(&mut self, key: Key, row: Option<Row>) {
+    pub fn set(&mut self, key: RowKey, row: Option<ModelRow>) {
         match row {
             None => self.0.remove(&key),
             Some(row) => self.0.insert(key, vec![Some(row)]),
@@ -46,8 +46,8 @@ impl Model {
     }
 
     /// Merges in the possible states from `other`.
-    pub fn or(&mut self, other: &Model) {
-        let keys: Vec<Key> = self.0.keys().chain(other.0.keys()).copied().collect();
+    pub fn union_with(&mut self, other: &Model) {
+        let keys: Vec<RowKey> = self.0.keys().chain(other.0.keys()).copied().collect();
         for key in keys {
             let mut states = self.states(key).to_vec();
             let others = other.states(key).iter().filter(|state| !states.contains(state));
@@ -58,7 +58,7 @@ impl Model {
     }
 
     /// Returns a row whose actual state the model rules out, with a description of the mismatch.
-    pub fn contradiction(&self, table: usize, found: &BTreeMap<i64, Row>) -> Option<(i64, String)> {
+    pub fn contradiction(&self, table: usize, found: &BTreeMap<i64, ModelRow>) -> Option<(i64, String)> {
         let known = self.0.range((table, i64::MIN)..=(table, i64::MAX)).map(|(key, _)| key.1);
         known.chain(found.keys().copied()).find_map(|id| {
             let (row, states) = (found.get(&id).cloned(), self.states((table, id)));

@@ -5,29 +5,29 @@ use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use rutile_tests::session::Failure;
+use rutile_tests::session::StatementFailure;
 
 use super::WRITERS;
-use super::client::Client;
-use super::model::{CHILDREN, COLUMNS, Model, PARENTS, ROWS_MAX, Row, TABLES};
+use super::client::SoakClient;
+use super::model::{CHILDREN, COLUMNS, Model, ModelRow, PARENTS, ROWS_MAX, TABLES};
 
 /// Number of rounds between full verifications.
-const LOOK_ROUNDS: u32 = 60;
+const VERIFY_INTERVAL_ROUNDS: u32 = 60;
 /// Number of statements retained in the history.
-const DONE_MAX: usize = 1000;
+const HISTORY_MAX: usize = 1000;
 
 /// A statement and its effect on the rows.
-struct Change {
+struct RowWrite {
     text: String,
     table: usize,
-    rows: Vec<(i64, Option<Row>)>,
+    rows: Vec<(i64, Option<ModelRow>)>,
     /// Expected affected row count, if it is known.
     affected: Option<u64>,
 }
 
 struct Writer {
     number: i64,
-    client: Client,
+    client: SoakClient,
     rng: StdRng,
     model: Model,
     /// Number of values of `u` generated so far.
@@ -35,10 +35,10 @@ struct Writer {
     /// Id of a parent row of any writer that existed a moment ago.
     parent: Option<i64>,
     /// Recently executed statements, for diagnosing a mismatch.
-    done: VecDeque<Done>,
+    recent: VecDeque<HistoryEntry>,
 }
 
-struct Done {
+struct HistoryEntry {
     seconds: f64,
     server: usize,
     text: String,
@@ -47,7 +47,7 @@ struct Done {
 }
 
 /// Runs one writer until writers are stopped.
-pub async fn write(client: Client, number: usize, rng: StdRng) {
+pub async fn write(client: SoakClient, number: usize, rng: StdRng) {
     let mut writer = Writer {
         number: number as i64,
         client,
@@ -55,36 +55,36 @@ pub async fn write(client: Client, number: usize, rng: StdRng) {
         model: Model::default(),
         last: 0,
         parent: None,
-        done: VecDeque::new(),
+        recent: VecDeque::new(),
     };
     writer.fill().await;
     let mut round = 0_u32;
-    while writer.client.soak.writers_go_on() {
+    while writer.client.soak.should_write() {
         round += 1;
-        if round.is_multiple_of(LOOK_ROUNDS) {
-            writer.look().await;
+        if round.is_multiple_of(VERIFY_INTERVAL_ROUNDS) {
+            writer.verify().await;
         }
         writer.find_parent().await;
         writer.round().await;
         if writer.rng.random_bool(0.02) {
             let server = writer.rng.random_range(0..3);
-            writer.client.go_to(server);
+            writer.client.switch_to(server);
         }
         let pause = writer.rng.random_range(0..20);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
-    writer.look().await;
+    writer.verify().await;
 }
 
 impl Writer {
     /// Picks a parent row, which another writer may delete at any time.
     async fn find_parent(&mut self) {
         let least = self.rng.random_range(0..ROWS_MAX[PARENTS] * WRITERS as i64);
-        let question = format!("SELECT id FROM parents WHERE id >= {least} ORDER BY id LIMIT 1");
-        self.parent = match self.client.ask::<i64>(&question).await {
+        let query = format!("SELECT id FROM parents WHERE id >= {least} ORDER BY id LIMIT 1");
+        self.parent = match self.client.query::<i64>(&query).await {
             Ok((found, _)) => found.first().copied(),
             Err(failure) => {
-                self.judge(&question, PARENTS, &failure);
+                self.check_failure(&query, PARENTS, &failure);
                 None
             }
         };
@@ -99,21 +99,21 @@ impl Writer {
                 let end = most.min(first + ROWS);
                 let rows = (first..end).map(|at| (id(at, self.number), self.new_row(table))).collect();
                 let change = Self::insert("INSERT", table, rows, "", self.number);
-                self.alone(&change).await;
+                self.run_autocommit(&change).await;
             }
         }
     }
 
     /// Runs an autocommit statement and updates the model.
-    async fn alone(&mut self, change: &Change) {
-        let done = self.carry_out(change).await;
+    async fn run_autocommit(&mut self, change: &RowWrite) {
+        let done = self.execute(change).await;
         let mut after = self.model.clone();
         for (id, row) in &change.rows {
             after.set((change.table, *id), row.clone());
         }
         match done {
             Ok(()) => self.model = after,
-            Err(Failure::Unknown(_)) => self.model.or(&after),
+            Err(StatementFailure::Unknown(_)) => self.model.union_with(&after),
             Err(_) => {}
         }
     }
@@ -122,7 +122,7 @@ impl Writer {
     async fn round(&mut self) {
         if self.rng.random_bool(0.6) {
             let change = self.choose(&self.model.clone());
-            return self.alone(&change).await;
+            return self.run_autocommit(&change).await;
         }
         let mut after = self.model.clone();
         let mut changes = Vec::new();
@@ -135,18 +135,18 @@ impl Writer {
         }
         let is_open = self.client.run("BEGIN").await.is_ok();
         for change in &changes {
-            if !is_open || self.carry_out(change).await.is_err() {
+            if !is_open || self.execute(change).await.is_err() {
                 // This fails if the connection is gone, in which case there is nothing to roll back.
                 self.client.run("ROLLBACK").await.ok();
                 return;
             }
         }
         let end = if self.rng.random_bool(0.1) { "ROLLBACK" } else { "COMMIT" };
-        let (server, begun) = (self.client.server(), self.client.soak.seconds());
+        let (server, start) = (self.client.server(), self.client.soak.seconds());
         let ended = self.client.run(end).await;
         for change in &changes {
-            self.note(
-                begun,
+            self.record(
+                start,
                 server,
                 &format!("{end}: {}", if ended.is_ok() { "done" } else { "failed" }),
                 change,
@@ -155,53 +155,55 @@ impl Writer {
         match (ended, end) {
             (_, "ROLLBACK") => {}
             (Ok(_), _) => self.model = after,
-            (Err(Failure::Unknown(_)), _) => self.model.or(&after),
-            (Err(failure), _) => self.judge(end, CHILDREN, &failure),
+            (Err(StatementFailure::Unknown(_)), _) => self.model.union_with(&after),
+            (Err(failure), _) => self.check_failure(end, CHILDREN, &failure),
         }
     }
 
-    async fn carry_out(&mut self, change: &Change) -> Result<(), Failure> {
+    async fn execute(&mut self, change: &RowWrite) -> Result<(), StatementFailure> {
         let server = self.client.server();
-        let begun = self.client.soak.seconds();
+        let start = self.client.soak.seconds();
         match self.client.run(&change.text).await {
             Ok(affected) => {
-                self.note(begun, server, &change.text, change);
+                self.record(start, server, &change.text, change);
                 self.client.soak.count("statement done");
                 if change.affected.is_some_and(|expected| expected != affected) {
                     let (text, expected) = (&change.text, change.affected);
-                    self.client.soak.wrong(format!("{text}: {affected} rows and not {expected:?}"));
+                    self.client
+                        .soak
+                        .report_violation(format!("{text}: {affected} rows and not {expected:?}"));
                 }
                 Ok(())
             }
             Err(failure) => {
-                self.judge(&change.text, change.table, &failure);
+                self.check_failure(&change.text, change.table, &failure);
                 Err(failure)
             }
         }
     }
 
-    fn note(&mut self, begun: f64, server: usize, what: &str, change: &Change) {
-        let text = format!("{what:.200} (began {begun:.2})");
+    fn record(&mut self, start: f64, server: usize, what: &str, change: &RowWrite) {
+        let text = format!("{what:.200} (began {start:.2})");
         let ids = change.rows.iter().map(|(id, _)| *id).collect();
         let seconds = self.client.soak.seconds();
-        self.done.push_back(Done { seconds, server, text, table: change.table, ids });
-        if self.done.len() > DONE_MAX {
-            self.done.pop_front();
+        self.recent.push_back(HistoryEntry { seconds, server, text, table: change.table, ids });
+        if self.recent.len() > HISTORY_MAX {
+            self.recent.pop_front();
         }
     }
 
     /// Returns the recent statements that touched a row.
     fn history(&self, table: usize, id: i64) -> String {
-        let done = self.done.iter().filter(|done| done.table == table && done.ids.contains(&id));
+        let done = self.recent.iter().filter(|done| done.table == table && done.ids.contains(&id));
         done.map(|done| format!("\n  {:.2} server {}: {}", done.seconds, done.server, done.text)).collect()
     }
 
     /// Counts a failure, and reports a violation if it is unexpected.
-    fn judge(&self, text: &str, table: usize, failure: &Failure) {
+    fn check_failure(&self, text: &str, table: usize, failure: &StatementFailure) {
         let soak = &self.client.soak;
         match failure {
-            Failure::Refused(code, message) => {
-                let is_promised = match code {
+            StatementFailure::Rejected(code, message) => {
+                let is_expected = match code {
                     // Lock wait timeout, deadlock, changed table definition or expired schema lease.
                     1205 | 1213 | 1412 | 8027 | 8028 => true,
                     // Only `d` can have duplicate values.
@@ -211,20 +213,23 @@ impl Writer {
                     _ => false,
                 };
                 soak.count(&format!("statement rejected with {code}"));
-                if !is_promised {
-                    soak.wrong(format!("server {}: {text}: {code}: {message}", self.client.server()));
+                if !is_expected {
+                    soak.report_violation(format!(
+                        "server {}: {text}: {code}: {message}",
+                        self.client.server()
+                    ));
                 }
             }
-            Failure::Unknown(_) => soak.count("statement unknown"),
-            Failure::NotConnected(_) => soak.count("no connection"),
+            StatementFailure::Unknown(_) => soak.count("statement unknown"),
+            StatementFailure::NotConnected(_) => soak.count("no connection"),
         }
     }
 
-    fn new_row(&mut self, table: usize) -> Row {
+    fn new_row(&mut self, table: usize) -> ModelRow {
         self.last += 1;
         let length = self.rng.random_range(0..200);
         let letter = ['a', 'b', 'c', 'é', 'ß'][self.rng.random_range(0..5)];
-        Row {
+        ModelRow {
             u: self.last * WRITERS as i64 + self.number,
             d: self.rng.random_bool(0.8).then(|| self.rng.random_range(0..4_000_000)),
             n: self.rng.random_range(0..1000),
@@ -234,7 +239,7 @@ impl Writer {
     }
 
     /// Chooses the next write, given the state of the rows in `model`.
-    fn choose(&mut self, model: &Model) -> Change {
+    fn choose(&mut self, model: &Model) -> RowWrite {
         let table = [PARENTS, CHILDREN, CHILDREN, CHILDREN, 2, 2][self.rng.random_range(0..6)];
         let name = TABLES[table];
         let step = WRITERS as i64;
@@ -243,7 +248,7 @@ impl Writer {
         let ids: Vec<i64> =
             (0..count).map(|at| first + at * step).filter(|id| *id < ROWS_MAX[table] * step).collect();
         let states: Vec<_> = ids.iter().map(|id| model.states((table, *id))).collect();
-        let present: Vec<(i64, Row)> = ids
+        let present: Vec<(i64, ModelRow)> = ids
             .iter()
             .zip(&states)
             .filter_map(|(id, states)| match states {
@@ -251,17 +256,17 @@ impl Writer {
                 _ => None,
             })
             .collect();
-        let is_unsure = states.iter().any(|states| states.len() > 1);
+        let is_uncertain = states.iter().any(|states| states.len() > 1);
         let range = format!("w = {} AND id BETWEEN {first} AND {}", self.number, ids[ids.len() - 1]);
         match self.rng.random_range(0..10) {
-            _ if !is_unsure && present.is_empty() => {
+            _ if !is_uncertain && present.is_empty() => {
                 let rows = ids.iter().map(|id| (*id, self.new_row(table))).collect();
                 Self::insert("INSERT", table, rows, "", self.number)
             }
             0..2 => {
-                let rows: Vec<(i64, Row)> = ids.iter().map(|id| (*id, self.new_row(table))).collect();
+                let rows: Vec<(i64, ModelRow)> = ids.iter().map(|id| (*id, self.new_row(table))).collect();
                 // Leave `d` NULL. A duplicate value would replace another row, possibly another writer's.
-                let rows = rows.into_iter().map(|(id, row)| (id, Row { d: None, ..row })).collect();
+                let rows = rows.into_iter().map(|(id, row)| (id, ModelRow { d: None, ..row })).collect();
                 match self.rng.random_bool(0.5) {
                     true => Self::insert("REPLACE", table, rows, "", self.number),
                     false => {
@@ -271,19 +276,19 @@ impl Writer {
                     }
                 }
             }
-            2..4 => Change {
+            2..4 => RowWrite {
                 text: format!("DELETE FROM {name} WHERE {range}"),
                 table,
                 rows: ids.iter().map(|id| (*id, None)).collect(),
-                affected: (!is_unsure).then_some(present.len() as u64),
+                affected: (!is_uncertain).then_some(present.len() as u64),
             },
-            _ if is_unsure => {
-                let rows = ids.iter().map(|id| (*id, Row { d: None, ..self.new_row(table) })).collect();
+            _ if is_uncertain => {
+                let rows = ids.iter().map(|id| (*id, ModelRow { d: None, ..self.new_row(table) })).collect();
                 Self::insert("REPLACE", table, rows, "", self.number)
             }
             4..7 => {
-                let change = |row: Row| Row { n: row.n + 1, ..row };
-                Change {
+                let change = |row: ModelRow| ModelRow { n: row.n + 1, ..row };
+                RowWrite {
                     text: format!("UPDATE {name} SET n = n + 1 WHERE {range}"),
                     table,
                     affected: Some(present.len() as u64),
@@ -294,10 +299,10 @@ impl Writer {
                 let (id, old) = present[0].clone();
                 let new = self.new_row(table);
                 let d = new.d.map_or("NULL".to_owned(), |d| d.to_string());
-                let row = Row { u: new.u, d: new.d, s: new.s, ..old.clone() };
+                let row = ModelRow { u: new.u, d: new.d, s: new.s, ..old.clone() };
                 let by = [format!("id = {id}"), format!("u = {}", old.u)];
                 let by = &by[self.rng.random_range(0..2)];
-                Change {
+                RowWrite {
                     text: format!("UPDATE {name} SET u = {}, d = {d}, s = '{}' WHERE {by}", row.u, row.s),
                     table,
                     rows: vec![(id, Some(row))],
@@ -307,7 +312,7 @@ impl Writer {
         }
     }
 
-    fn insert(verb: &str, table: usize, rows: Vec<(i64, Row)>, end: &str, writer: i64) -> Change {
+    fn insert(verb: &str, table: usize, rows: Vec<(i64, ModelRow)>, end: &str, writer: i64) -> RowWrite {
         let number = |value: Option<i64>| value.map_or("NULL".to_owned(), |value| value.to_string());
         let values: Vec<String> = rows
             .iter()
@@ -316,7 +321,7 @@ impl Writer {
                 format!("({id}, {}, {d}, {}, '{}', {parent}, {writer})", row.u, row.n, row.s)
             })
             .collect();
-        Change {
+        RowWrite {
             text: format!("{verb} INTO {} ({COLUMNS}, w) VALUES {} {end}", TABLES[table], values.join(", ")),
             table,
             affected: (verb == "INSERT" && end.is_empty()).then_some(rows.len() as u64),
@@ -325,43 +330,47 @@ impl Writer {
     }
 
     /// Compares all of the writer's rows with the model.
-    async fn look(&mut self) {
+    async fn verify(&mut self) {
         for (table, name) in TABLES.iter().enumerate() {
-            let question = format!("SELECT {COLUMNS} FROM {name} WHERE w = {}", self.number);
+            let query = format!("SELECT {COLUMNS} FROM {name} WHERE w = {}", self.number);
             type Found = (i64, i64, Option<i64>, i64, String, Option<i64>);
-            let rows: Vec<Found> = match self.client.ask(&question).await {
+            let rows: Vec<Found> = match self.client.query(&query).await {
                 Ok((rows, _)) => rows,
                 Err(failure) => {
-                    self.judge(&question, table, &failure);
+                    self.check_failure(&query, table, &failure);
                     continue;
                 }
             };
-            let found: BTreeMap<i64, Row> =
-                rows.into_iter().map(|(id, u, d, n, s, parent)| (id, Row { u, d, n, s, parent })).collect();
+            let found: BTreeMap<i64, ModelRow> = rows
+                .into_iter()
+                .map(|(id, u, d, n, s, parent)| (id, ModelRow { u, d, n, s, parent }))
+                .collect();
             if let Some((id, what)) = self.model.contradiction(table, &found) {
                 let history = self.history(table, id);
-                self.client.soak.wrong(format!("server {}: {name}: {what}{history}", self.client.server()));
+                self.client
+                    .soak
+                    .report_violation(format!("server {}: {name}: {what}{history}", self.client.server()));
             }
-            self.adopt_orphans(table, &found).await;
+            self.detach_orphans(table, &found).await;
         }
     }
 
     /// Clears the parent of children whose parent was deleted while there was no foreign key.
-    async fn adopt_orphans(&mut self, table: usize, found: &BTreeMap<i64, Row>) {
+    async fn detach_orphans(&mut self, table: usize, found: &BTreeMap<i64, ModelRow>) {
         if table != CHILDREN {
             return;
         }
-        let question = format!(
+        let query = format!(
             "SELECT c.id FROM children c LEFT JOIN parents p ON c.parent = p.id \
              WHERE c.w = {} AND c.parent IS NOT NULL AND p.id IS NULL",
             self.number
         );
-        let Ok((orphans, _)) = self.client.ask::<i64>(&question).await else { return };
+        let Ok((orphans, _)) = self.client.query::<i64>(&query).await else { return };
         for id in orphans {
             let (Some(row), [Some(_)]) = (found.get(&id), self.model.states((table, id))) else { continue };
-            let row = Some(Row { parent: None, ..row.clone() });
+            let row = Some(ModelRow { parent: None, ..row.clone() });
             let text = format!("UPDATE children SET parent = NULL WHERE id = {id}");
-            self.alone(&Change { text, table, rows: vec![(id, row)], affected: Some(1) }).await;
+            self.run_autocommit(&RowWrite { text, table, rows: vec![(id, row)], affected: Some(1) }).await;
         }
     }
 }

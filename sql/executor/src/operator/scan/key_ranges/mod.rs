@@ -4,7 +4,7 @@
 //! sets are intersected and unioned as bytes. Points on the leading columns become key prefixes, to which the
 //! last column's intervals are appended.
 
-mod place;
+mod position;
 
 use std::collections::VecDeque;
 
@@ -16,12 +16,12 @@ use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr};
 use rutile_proto::codec;
 
-pub use self::place::point_value;
-use self::place::{Place, place_of};
+pub use self::position::point_value;
+use self::position::{ValuePosition, position_of};
 use super::partitions;
 use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use rutile_catalog::table::index::{encode_value, index_prefix, key_part};
-use rutile_catalog::table::row::{Handle, key_in, row_prefix};
+use rutile_catalog::table::row::{Handle, row_prefix, with_table_id};
 use rutile_error::Result;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::range::{AccessConditions, RangeExpr, RangeOp};
@@ -38,8 +38,8 @@ pub fn of_table(
     eval: &EvalContext,
 ) -> Result<VecDeque<KeyRange>> {
     let table = &access.table;
-    let parts: Vec<Part<'_>> = match (&table.handle, table.primary()) {
-        (HandleKind::Int { offset }, _) => vec![Part { ty: &table.columns[*offset].ty, info: None }],
+    let parts: Vec<RangeColumn<'_>> = match (&table.handle, table.primary()) {
+        (HandleKind::Int { offset }, _) => vec![RangeColumn { ty: &table.columns[*offset].ty, info: None }],
         (HandleKind::Common, Some(primary)) => index_parts(table, primary),
         _ => Vec::new(),
     };
@@ -82,27 +82,29 @@ pub fn of_index(
 fn in_partitions(
     access: &TableAccess,
     ranges: VecDeque<KeyRange>,
-    (first, prefix_len): (Option<(usize, Part<'_>)>, usize),
+    (first, prefix_len): (Option<(usize, RangeColumn<'_>)>, usize),
     eval: &EvalContext,
 ) -> Result<VecDeque<KeyRange>> {
     let Some(read) = &access.partitions else { return Ok(ranges) };
-    let places = partitions::places(read, &access.table, eval)?;
-    let mut homes = Vec::new();
-    if let Some((offset, part)) = first.filter(|_| places.len() > 1 && ranges.len() > 1) {
+    let indexes = partitions::prune(read, &access.table, eval)?;
+    let mut candidates = Vec::new();
+    if let Some((offset, part)) = first.filter(|_| indexes.len() > 1 && ranges.len() > 1) {
         for range in &ranges {
             let value = part.only_value(range, prefix_len);
-            homes.push(
-                value.map(|value| partitions::home_of(read, &access.table, offset, value)).transpose()?,
+            candidates.push(
+                value
+                    .map(|value| partitions::candidates_for(read, &access.table, offset, value))
+                    .transpose()?,
             );
         }
     }
     let mut all = VecDeque::with_capacity(ranges.len());
-    for place in places {
-        let id = access.table.partitioning.as_ref().map_or(access.table.id, |all| all.at(place).id);
+    for index in indexes {
+        let id = access.table.partitioning.as_ref().map_or(access.table.id, |all| all.at(index).id);
         for (number, range) in ranges.iter().enumerate() {
-            let home = homes.get(number).and_then(Option::as_ref);
-            if home.is_none_or(|home| home.may_be(place)) {
-                all.push_back(KeyRange::new(key_in(id, &range.start), key_in(id, &range.end)));
+            let candidate = candidates.get(number).and_then(Option::as_ref);
+            if candidate.is_none_or(|candidate| candidate.contains(index)) {
+                all.push_back(KeyRange::new(with_table_id(id, &range.start), with_table_id(id, &range.end)));
             }
         }
     }
@@ -122,17 +124,18 @@ pub fn of_types(
 ) -> Result<VecDeque<KeyRange>> {
     let leading = conditions.iter().take_while(|conditions| !conditions.is_empty()).count();
     conditions.truncate(leading);
-    let parts: Vec<Part<'_>> = types.iter().map(|ty| Part { ty, info: Some(&WHOLE) }).collect();
+    let parts: Vec<RangeColumn<'_>> =
+        types.iter().map(|ty| RangeColumn { ty, info: Some(&PLAIN_KEY_PART) }).collect();
     let conditions = AccessConditions { columns: conditions, keys: None };
     ranges(Vec::new(), &parts, &conditions, eval)
 }
 
 /// A full-length, ascending key part that belongs to no index.
-static WHOLE: IndexColumnInfo =
+static PLAIN_KEY_PART: IndexColumnInfo =
     IndexColumnInfo { column: ColumnId(0), offset: 0, prefix: None, desc: false, multi: false };
 
 /// Maximum number of integers that are enumerated from ranges.
-const NEIGHBOURS_MAX: i128 = 32;
+const ENUMERATED_INTEGERS_MAX: i128 = 32;
 
 /// Returns the values that the conditions allow for a column, if they can be enumerated.
 ///
@@ -140,7 +143,7 @@ const NEIGHBOURS_MAX: i128 = 32;
 ///
 /// Fails if a condition's value cannot be evaluated or encoded.
 pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> Result<Option<Vec<Datum>>> {
-    let part = Part { ty, info: Some(&WHOLE) };
+    let part = RangeColumn { ty, info: Some(&PLAIN_KEY_PART) };
     let mut listed: Option<Vec<Datum>> = None;
     for condition in conditions {
         if let Some(values) = values_of(condition, ty, eval)?
@@ -152,22 +155,22 @@ pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> R
     if listed.is_none() && (conditions.is_empty() || ty.family() != Family::Int) {
         return Ok(None);
     }
-    let left = part.all_of(conditions, eval)?;
-    let Some(mut values) = listed else { return Ok(neighbours(&left, ty)) };
-    let mut kept = Vec::with_capacity(values.len());
+    let allowed = part.all_of(conditions, eval)?;
+    let Some(mut values) = listed else { return Ok(enumerate_integers(&allowed, ty)) };
+    let mut matching = Vec::with_capacity(values.len());
     for value in values.drain(..) {
-        if !common(&[Interval::point(part.encode(&value)?)], &left).is_empty() {
-            kept.push(value);
+        if !intersect(&[Interval::point(part.encode(&value)?)], &allowed).is_empty() {
+            matching.push(value);
         }
     }
-    Ok(Some(kept))
+    Ok(Some(matching))
 }
 
 /// Returns the values that one condition allows, if it lists them.
 fn values_of(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Result<Option<Vec<Datum>>> {
-    let place = |value: &Expr| -> Result<Option<Datum>> { Ok(point_value(value.eval_scalar(eval)?, ty)) };
+    let point_of = |value: &Expr| -> Result<Option<Datum>> { Ok(point_value(value.eval_scalar(eval)?, ty)) };
     Ok(match condition {
-        RangeExpr::Cmp { op: RangeOp::Eq, value } => Some(place(value)?.into_iter().collect()),
+        RangeExpr::Cmp { op: RangeOp::Eq, value } => Some(point_of(value)?.into_iter().collect()),
         RangeExpr::Cmp { op: RangeOp::NullEq, value } => match value.eval_scalar(eval)? {
             Datum::Null => Some(vec![Datum::Null]),
             value => Some(point_value(value, ty).into_iter().collect()),
@@ -175,7 +178,7 @@ fn values_of(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Resul
         RangeExpr::In(list) => {
             let mut values = Vec::with_capacity(list.len());
             for value in list {
-                values.extend(place(value)?);
+                values.extend(point_of(value)?);
             }
             Some(values)
         }
@@ -195,7 +198,7 @@ fn values_of(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Resul
 }
 
 /// Returns the integers in `intervals`, if there are few.
-fn neighbours(intervals: &[Interval], ty: &FieldType) -> Option<Vec<Datum>> {
+fn enumerate_integers(intervals: &[Interval], ty: &FieldType) -> Option<Vec<Datum>> {
     let number = |edge: &Edge| match index_key::decode(&mut &edge.bytes[..], &KeyPart::new(ty)) {
         Ok(Some(Datum::Int(value))) => Some(i128::from(value) + i128::from(edge.after)),
         Ok(Some(Datum::UInt(value))) => Some(i128::from(value) + i128::from(edge.after)),
@@ -204,7 +207,7 @@ fn neighbours(intervals: &[Interval], ty: &FieldType) -> Option<Vec<Datum>> {
     let mut values = Vec::new();
     for interval in intervals {
         let (low, high) = (number(&interval.low)?, number(&interval.high)?);
-        if high - low + values.len() as i128 > NEIGHBOURS_MAX {
+        if high - low + values.len() as i128 > ENUMERATED_INTEGERS_MAX {
             return None;
         }
         let datum = |value| if ty.unsigned { Datum::UInt(value as u64) } else { Datum::Int(value as i64) };
@@ -214,16 +217,16 @@ fn neighbours(intervals: &[Interval], ty: &FieldType) -> Option<Vec<Datum>> {
 }
 
 /// A column of a key; `info` is `None` for an integer handle.
-struct Part<'a> {
+struct RangeColumn<'a> {
     ty: &'a FieldType,
     info: Option<&'a IndexColumnInfo>,
 }
 
-fn index_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> Vec<Part<'a>> {
+fn index_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> Vec<RangeColumn<'a>> {
     index
         .columns
         .iter()
-        .map(|info| Part { ty: table.columns[info.offset].key_type(), info: Some(info) })
+        .map(|info| RangeColumn { ty: table.columns[info.offset].key_type(), info: Some(info) })
         .collect()
 }
 
@@ -288,18 +291,18 @@ impl Interval {
 
 fn ranges(
     prefix: Vec<u8>,
-    parts: &[Part<'_>],
+    parts: &[RangeColumn<'_>],
     conditions: &AccessConditions,
     eval: &EvalContext,
 ) -> Result<VecDeque<KeyRange>> {
     if let Some(keys) = &conditions.keys {
-        return beginnings(&prefix, parts, keys);
+        return prefix_ranges(&prefix, parts, keys);
     }
     let mut prefixes = vec![prefix];
     let mut found: Vec<(Edge, Edge)> = Vec::new();
     let last = conditions.columns.len().min(parts.len());
-    for (place, part) in parts.iter().enumerate().take(last) {
-        let mut intervals = part.all_of(&conditions.columns[place], eval)?;
+    for (position, part) in parts.iter().enumerate().take(last) {
+        let mut intervals = part.all_of(&conditions.columns[position], eval)?;
         if part.info.is_some_and(|info| info.desc) {
             let invert = |interval: Interval| Interval {
                 low: interval.high.inverted(),
@@ -307,7 +310,7 @@ fn ranges(
             };
             intervals = intervals.into_iter().rev().map(invert).collect();
         }
-        if place + 1 < last && intervals.iter().all(Interval::is_point) {
+        if position + 1 < last && intervals.iter().all(Interval::is_point) {
             let extend = |prefix: &Vec<u8>| {
                 let prefix = prefix.clone();
                 intervals
@@ -319,9 +322,10 @@ fn ranges(
             continue;
         }
         for prefix in &prefixes {
-            let whole =
+            let prefixed =
                 |edge: &Edge| Edge { bytes: [prefix.as_slice(), &edge.bytes].concat(), after: edge.after };
-            found.extend(intervals.iter().map(|interval| (whole(&interval.low), whole(&interval.high))));
+            found
+                .extend(intervals.iter().map(|interval| (prefixed(&interval.low), prefixed(&interval.high))));
         }
         return Ok(found.into_iter().map(|(low, high)| KeyRange::new(key(low), key(high))).collect());
     }
@@ -329,7 +333,11 @@ fn ranges(
 }
 
 /// Returns the prefix ranges for explicit values of the leading columns.
-fn beginnings(prefix: &[u8], parts: &[Part<'_>], keys: &[Vec<Datum>]) -> Result<VecDeque<KeyRange>> {
+fn prefix_ranges(
+    prefix: &[u8],
+    parts: &[RangeColumn<'_>],
+    keys: &[Vec<Datum>],
+) -> Result<VecDeque<KeyRange>> {
     let mut found = Vec::with_capacity(keys.len());
     'keys: for key in keys {
         let mut bytes = prefix.to_vec();
@@ -352,7 +360,7 @@ fn key(edge: Edge) -> bytes::Bytes {
     if edge.after { codec::prefix_next(&edge.bytes) } else { edge.bytes.into() }
 }
 
-impl Part<'_> {
+impl RangeColumn<'_> {
     /// Returns this column's value if all keys in `range` share it and it can be decoded.
     fn only_value(&self, range: &KeyRange, prefix_len: usize) -> Option<Datum> {
         let key = range.start.get(prefix_len..)?;
@@ -367,8 +375,8 @@ impl Part<'_> {
                 (handle.to_datum(self.ty.unsigned)?, rest)
             }
         };
-        let behind = codec::prefix_next(&range.start[..range.start.len() - rest.len()]);
-        (range.end <= behind).then_some(value)
+        let prefix_end = codec::prefix_next(&range.start[..range.start.len() - rest.len()]);
+        (range.end <= prefix_end).then_some(value)
     }
 
     /// Encodes a value in ascending order.
@@ -379,7 +387,7 @@ impl Part<'_> {
                 encode_value(&mut out, value, self.ty, &IndexColumnInfo { desc: false, ..info.clone() })?
             }
             None => {
-                if let Some(handle) = Handle::of_datum(value) {
+                if let Some(handle) = Handle::from_datum(value) {
                     handle.encode(&mut out);
                 }
             }
@@ -397,11 +405,11 @@ impl Part<'_> {
 
     /// Returns the sorted, disjoint intervals that satisfy all conditions.
     fn all_of(&self, conditions: &[RangeExpr], eval: &EvalContext) -> Result<Vec<Interval>> {
-        let mut left = vec![Interval { low: Edge::START, high: Edge::END }];
+        let mut result = vec![Interval { low: Edge::START, high: Edge::END }];
         for condition in conditions {
-            left = common(&left, &self.intervals(condition, eval)?);
+            result = intersect(&result, &self.intervals(condition, eval)?);
         }
-        Ok(left)
+        Ok(result)
     }
 
     fn intervals(&self, condition: &RangeExpr, eval: &EvalContext) -> Result<Vec<Interval>> {
@@ -412,7 +420,7 @@ impl Part<'_> {
                 for value in list {
                     all.extend(self.comparison(RangeOp::Eq, value, eval)?);
                 }
-                Ok(united(all))
+                Ok(merge_intervals(all))
             }
             RangeExpr::IsNull => self.null(),
             RangeExpr::IsNotNull => Ok(vec![Interval { low: self.not_null()?, high: Edge::END }]),
@@ -422,7 +430,7 @@ impl Part<'_> {
                 for alternative in alternatives {
                     all.extend(self.all_of(alternative, eval)?);
                 }
-                Ok(united(all))
+                Ok(merge_intervals(all))
             }
         }
     }
@@ -435,33 +443,34 @@ impl Part<'_> {
     }
 
     fn comparison(&self, op: RangeOp, value: &Expr, eval: &EvalContext) -> Result<Vec<Interval>> {
-        let place = place_of(value.eval_scalar(eval)?, self.ty);
-        let cut = self.info.is_some_and(|info| info.prefix.is_some());
-        let interval = match (place, op) {
-            (Place::Null, RangeOp::NullEq) => return self.null(),
-            (Place::Null, _) => return Ok(Vec::new()),
-            (Place::Exact(v), RangeOp::Eq | RangeOp::NullEq) => Interval::point(self.encode(&v)?),
+        let position = position_of(value.eval_scalar(eval)?, self.ty);
+        let is_prefix = self.info.is_some_and(|info| info.prefix.is_some());
+        let interval = match (position, op) {
+            (ValuePosition::Null, RangeOp::NullEq) => return self.null(),
+            (ValuePosition::Null, _) => return Ok(Vec::new()),
+            (ValuePosition::Exact(v), RangeOp::Eq | RangeOp::NullEq) => Interval::point(self.encode(&v)?),
             (_, RangeOp::Eq | RangeOp::NullEq) => return Ok(Vec::new()),
             // In a prefix index, values with the same prefix can lie on either side of the bound.
-            (Place::Exact(v), RangeOp::Lt) if !cut => {
+            (ValuePosition::Exact(v), RangeOp::Lt) if !is_prefix => {
                 Interval { low: self.not_null()?, high: Edge::before(self.encode(&v)?) }
             }
-            (Place::Exact(v), RangeOp::Gt) if !cut => {
+            (ValuePosition::Exact(v), RangeOp::Gt) if !is_prefix => {
                 Interval { low: Edge::after(self.encode(&v)?), high: Edge::END }
             }
-            (Place::Exact(v), RangeOp::Ge | RangeOp::Gt) => {
+            (ValuePosition::Exact(v), RangeOp::Ge | RangeOp::Gt) => {
                 Interval { low: Edge::before(self.encode(&v)?), high: Edge::END }
             }
-            (Place::Exact(v) | Place::JustAbove(v), RangeOp::Lt | RangeOp::Le) => {
+            (ValuePosition::Exact(v) | ValuePosition::JustAbove(v), RangeOp::Lt | RangeOp::Le) => {
                 Interval { low: self.not_null()?, high: Edge::after(self.encode(&v)?) }
             }
-            (Place::JustAbove(v), RangeOp::Gt | RangeOp::Ge) => {
+            (ValuePosition::JustAbove(v), RangeOp::Gt | RangeOp::Ge) => {
                 Interval { low: Edge::after(self.encode(&v)?), high: Edge::END }
             }
-            (Place::BelowAll, RangeOp::Gt | RangeOp::Ge) | (Place::AboveAll, RangeOp::Lt | RangeOp::Le) => {
+            (ValuePosition::BelowAll, RangeOp::Gt | RangeOp::Ge)
+            | (ValuePosition::AboveAll, RangeOp::Lt | RangeOp::Le) => {
                 Interval { low: self.not_null()?, high: Edge::END }
             }
-            (Place::BelowAll | Place::AboveAll, _) => return Ok(Vec::new()),
+            (ValuePosition::BelowAll | ValuePosition::AboveAll, _) => return Ok(Vec::new()),
         };
         Ok(if interval.is_empty() { Vec::new() } else { vec![interval] })
     }
@@ -479,7 +488,7 @@ impl Part<'_> {
             return Ok(vec![all]);
         }
         let mut bytes = self.not_null_flag()?;
-        bytes.extend(open_bytes(&sort_key));
+        bytes.extend(encode_prefix(&sort_key));
         Ok(vec![Interval { low: Edge::before(bytes.clone()), high: Edge::after(bytes) }])
     }
 
@@ -492,7 +501,7 @@ impl Part<'_> {
 
 /// Returns the memcomparable encoding of a string without its trailing padding and marker, so that it is a
 /// prefix of the encodings of all longer strings.
-fn open_bytes(key: &[u8]) -> Vec<u8> {
+fn encode_prefix(key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(key.len() / 8 * 9 + 8);
     for group in key.chunks(8) {
         out.extend_from_slice(group);
@@ -509,7 +518,7 @@ fn open_bytes(key: &[u8]) -> Vec<u8> {
 }
 
 /// Intersects two sorted, disjoint sets of intervals.
-fn common(left: &[Interval], right: &[Interval]) -> Vec<Interval> {
+fn intersect(left: &[Interval], right: &[Interval]) -> Vec<Interval> {
     let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
     let mut both = Vec::new();
     while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
@@ -529,7 +538,7 @@ fn common(left: &[Interval], right: &[Interval]) -> Vec<Interval> {
 }
 
 /// Sorts intervals, merges overlapping ones and drops empty ones.
-fn united(mut intervals: Vec<Interval>) -> Vec<Interval> {
+fn merge_intervals(mut intervals: Vec<Interval>) -> Vec<Interval> {
     intervals.retain(|interval| !interval.is_empty());
     intervals.sort_by(|a, b| a.low.compare(&b.low));
     let mut out: Vec<Interval> = Vec::with_capacity(intervals.len());
@@ -550,8 +559,8 @@ fn united(mut intervals: Vec<Interval>) -> Vec<Interval> {
 mod tests {
     use super::*;
 
-    fn int_part(ty: &FieldType) -> Part<'_> {
-        Part { ty, info: None }
+    fn int_part(ty: &FieldType) -> RangeColumn<'_> {
+        RangeColumn { ty, info: None }
     }
 
     fn int_edges(conditions: &[RangeExpr]) -> Vec<(Option<i64>, Option<i64>)> {
@@ -585,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn alternatives_unite_without_repeating_keys() {
+    fn disjunctions_merge_without_duplicates() {
         let list = RangeExpr::In(vec![Expr::int(5), Expr::int(2), Expr::int(5)]);
         assert_eq!(int_edges(&[list]), [(Some(2), Some(3)), (Some(5), Some(6))]);
         let or = RangeExpr::Or(vec![

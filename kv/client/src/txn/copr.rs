@@ -1,0 +1,428 @@
+//! The coprocessor client: sends plans to the stores that hold the rows, several regions at a time, and
+//! streams the results in pages.
+//!
+//! If there are fewer regions than the concurrency limit, a region's first page supplies split keys for the
+//! rest of its range, and the parts are requested in parallel. Their pages are still delivered in key order.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use bytes::Bytes;
+use rutile_proto::{codec, coprocessor};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use crate::backoff::Backoff;
+use crate::error::{Error, Result};
+use crate::region_cache::Region;
+use crate::sender::SendOutcome;
+use crate::txn::{KeyRange, Snapshot, copr_cache};
+
+/// Maximum number of buffered pages per region.
+const PAGES_AHEAD: usize = 2;
+
+/// A coprocessor plan and its execution options.
+#[derive(Debug, Clone)]
+pub struct CoprRequest {
+    /// `coprocessor.Request.tp`.
+    pub kind: i64,
+    /// `coprocessor.Request.data`.
+    pub plan: Bytes,
+    /// Whether the plan scans in descending key order.
+    pub desc: bool,
+    /// Whether pages must be delivered in key order.
+    pub keep_order: bool,
+    /// Maximum number of regions queried concurrently.
+    pub concurrency: usize,
+    /// Number of rows in a region's first page; each later page doubles it. 0 lets the store decide.
+    pub first_page_rows: u64,
+    /// Whether to use the coprocessor cache for regions that have not changed.
+    pub use_cache: bool,
+}
+
+/// One page of results from a store.
+#[derive(Debug)]
+pub struct CoprPage {
+    /// The encoded result rows.
+    pub data: Bytes,
+    /// Whether the page came from the coprocessor cache.
+    pub cache_hit: bool,
+}
+
+/// Execution statistics of a coprocessor request.
+#[derive(Debug, Default)]
+pub struct CoprStats {
+    /// Number of per-region tasks.
+    pub regions: AtomicU64,
+    pub requests: AtomicU64,
+    /// Number of RPCs retried because of region errors or locks.
+    pub retries: AtomicU64,
+    /// Total size of the responses, excluding cache hits.
+    pub bytes: AtomicU64,
+}
+
+enum Message {
+    Page(CoprPage),
+    End,
+    Failed(Error),
+}
+
+/// The stream of pages of a coprocessor request. Dropping it cancels the outstanding tasks.
+pub struct CoprStream {
+    snapshot: Snapshot,
+    request: Arc<CoprRequest>,
+    stats: Arc<CoprStats>,
+    /// The ranges in scan order, until they are split by region.
+    ranges: Option<Vec<KeyRange>>,
+    waiting: VecDeque<VecDeque<KeyRange>>,
+    /// One receiver per running task, in scan order. Unordered requests use the shared `unordered` channel
+    /// instead.
+    running: VecDeque<mpsc::Receiver<Message>>,
+    unordered: Option<(mpsc::Sender<Message>, mpsc::Receiver<Message>)>,
+    active: usize,
+    tasks: JoinSet<()>,
+}
+
+impl CoprStream {
+    pub(crate) fn new(snapshot: Snapshot, mut ranges: Vec<KeyRange>, request: CoprRequest) -> Self {
+        ranges.iter().for_each(|range| snapshot.record_read(range.clone()));
+        if request.desc {
+            ranges.reverse();
+        }
+        let unordered =
+            (!request.keep_order).then(|| mpsc::channel(PAGES_AHEAD * request.concurrency.max(1)));
+        CoprStream {
+            snapshot,
+            request: Arc::new(request),
+            stats: Arc::default(),
+            ranges: Some(ranges),
+            waiting: VecDeque::new(),
+            running: VecDeque::new(),
+            unordered,
+            active: 0,
+            tasks: JoinSet::new(),
+        }
+    }
+
+    /// Returns the execution statistics so far.
+    #[must_use]
+    pub fn stats(&self) -> &Arc<CoprStats> {
+        &self.stats
+    }
+
+    /// Returns the next page, or `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock cannot be resolved or the plan fails in a store.
+    pub async fn next_page(&mut self) -> Result<Option<CoprPage>> {
+        if let Some(ranges) = self.ranges.take() {
+            self.waiting = split_by_region(&self.snapshot, ranges, self.request.desc).await?;
+            self.stats.regions.store(self.waiting.len() as u64, Ordering::Relaxed);
+        }
+        loop {
+            while self.active < self.request.concurrency.max(1)
+                && let Some(ranges) = self.waiting.pop_front()
+            {
+                self.start(ranges);
+            }
+            if self.active == 0 {
+                return Ok(None);
+            }
+            let received = match &mut self.unordered {
+                Some((_, pages)) => pages.recv().await,
+                None => match self.running.front_mut() {
+                    Some(pages) => pages.recv().await,
+                    None => None,
+                },
+            };
+            match received {
+                Some(Message::Page(page)) => {
+                    let transferred = if page.cache_hit { 0 } else { page.data.len() };
+                    self.stats.bytes.fetch_add(transferred as u64, Ordering::Relaxed);
+                    return Ok(Some(page));
+                }
+                Some(Message::End) => {
+                    self.active -= 1;
+                    self.running.pop_front();
+                }
+                Some(Message::Failed(error)) => return Err(error),
+                None => return Err(abandoned()),
+            }
+        }
+    }
+
+    fn start(&mut self, ranges: VecDeque<KeyRange>) {
+        let pages = match &self.unordered {
+            Some((pages, _)) => pages.clone(),
+            None => {
+                let (pages, receiver) = mpsc::channel(PAGES_AHEAD);
+                self.running.push_back(receiver);
+                pages
+            }
+        };
+        self.active += 1;
+        let regions = self.stats.regions.load(Ordering::Relaxed).max(1) as usize;
+        let task = CoprTask {
+            snapshot: self.snapshot.clone(),
+            job: Arc::clone(&self.request),
+            stats: Arc::clone(&self.stats),
+            page_rows: self.request.first_page_rows,
+            parts_max: if self.request.first_page_rows == 0 { self.request.concurrency / regions } else { 1 },
+        };
+        self.tasks.spawn(async move {
+            let last = match task.run(ranges, &pages).await {
+                Ok(()) => Message::End,
+                Err(error) => Message::Failed(error),
+            };
+            let _ = pages.send(last).await;
+        });
+    }
+}
+
+/// Error for a closed page channel, which means that a task panicked or the consumer was dropped.
+fn abandoned() -> Error {
+    Error::Coprocessor("a request was abandoned".to_owned())
+}
+
+/// The work for one region, or for the regions that it has since split into.
+#[derive(Clone)]
+struct CoprTask {
+    snapshot: Snapshot,
+    job: Arc<CoprRequest>,
+    stats: Arc<CoprStats>,
+    page_rows: u64,
+    /// Maximum number of parts into which the task may split after its first page.
+    parts_max: usize,
+}
+
+impl CoprTask {
+    async fn run(mut self, mut ranges: VecDeque<KeyRange>, pages: &mpsc::Sender<Message>) -> Result<()> {
+        let split_keys = self.read(&mut ranges, pages).await?;
+        if split_keys.is_empty() {
+            return Ok(());
+        }
+        let (mut running, mut parts) = (JoinSet::new(), Vec::new());
+        for split_key in split_keys.into_iter().map(Some).chain([None]) {
+            let (mut task, mut part) = (self.clone(), take_before(&mut ranges, split_key, false));
+            let (sender, receiver) = mpsc::channel(PAGES_AHEAD);
+            running.spawn(async move {
+                let last = task.read(&mut part, &sender).await.map_or_else(Message::Failed, |_| Message::End);
+                let _ = sender.send(last).await;
+            });
+            parts.push(receiver);
+        }
+        for mut part in parts {
+            loop {
+                match part.recv().await.ok_or_else(abandoned)? {
+                    Message::End => break,
+                    Message::Failed(error) => return Err(error),
+                    page => pages.send(page).await.map_err(|_| abandoned())?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the ranges to the end, or until the store returns split keys for the remainder, which are then
+    /// returned.
+    async fn read(
+        &mut self,
+        ranges: &mut VecDeque<KeyRange>,
+        pages: &mpsc::Sender<Message>,
+    ) -> Result<Vec<Bytes>> {
+        let mut backoff = Backoff::new(Backoff::READ_MS);
+        while !ranges.is_empty() {
+            let region = locate(&self.snapshot, ranges, self.job.desc, &mut backoff).await?;
+            let within = take_within(ranges, &region, self.job.desc)?;
+            let Some(response) = self.send_request(&region, &within, &mut backoff).await? else {
+                self.stats.retries.fetch_add(1, Ordering::Relaxed);
+                push_unread(ranges, within);
+                continue;
+            };
+            backoff = Backoff::new(Backoff::READ_MS);
+            self.page_rows = (self.page_rows * 2).min(1 << 20);
+            if let Some(covered) = response.range {
+                let at = if self.job.desc { covered.start } else { covered.end };
+                push_unread(ranges, ranges_after(within, &at, self.job.desc));
+            }
+            let page = CoprPage { data: response.data, cache_hit: response.is_cache_hit };
+            pages.send(Message::Page(page)).await.map_err(|_| abandoned())?;
+            if std::mem::take(&mut self.parts_max) > 1 && !response.cuts.is_empty() {
+                return Ok(response.cuts);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Sends one RPC. Returns `None` if it must be retried because of a region error or a lock.
+    async fn send_request(
+        &self,
+        region: &Arc<Region>,
+        ranges: &VecDeque<KeyRange>,
+        backoff: &mut Backoff,
+    ) -> Result<Option<coprocessor::Response>> {
+        let mut sent: Vec<_> = ranges
+            .iter()
+            .map(|range| coprocessor::KeyRange { start: range.start.clone(), end: range.end.clone() })
+            .collect();
+        if self.job.desc {
+            sent.reverse();
+        }
+        let mut request = coprocessor::Request {
+            tp: self.job.kind,
+            data: self.job.plan.clone(),
+            ranges: sent,
+            parts_max: self.parts_max as u32,
+            paging_size: self.page_rows,
+            ..coprocessor::Request::default()
+        };
+        let (cache, ts, start) = (&self.snapshot.core().copr_cache, self.snapshot.ts(), Instant::now());
+        let cache_key = self.job.use_cache.then(|| copr_cache::build_key(region.id(), &request)).flatten();
+        let cached = cache_key.as_ref().and_then(|question| cache.get(question, ts));
+        request.start_ts = ts.0;
+        request.is_cache_enabled = cache_key.is_some();
+        request.cache_if_match_version = cached.as_ref().map_or(0, |kept| kept.cache_last_version);
+        self.stats.requests.fetch_add(1, Ordering::Relaxed);
+        let (cluster, from) = (&self.snapshot.core().cluster, self.snapshot.replica_mode());
+        let sent = cluster.read(region, request, from, |c| self.snapshot.fill_context(c), backoff).await?;
+        let SendOutcome::Response(response) = sent else { return Ok(None) };
+        if let Some(lock) = response.locked {
+            self.snapshot.on_locks(vec![lock], backoff).await?;
+            return Ok(None);
+        }
+        if !response.other_error.is_empty() {
+            return Err(Error::Coprocessor(response.other_error));
+        }
+        if let Some(cache_hit) = cached.filter(|_| response.is_cache_hit) {
+            return Ok(Some(coprocessor::Response { is_cache_hit: true, ..cache_hit }));
+        }
+        if let Some(key) = cache_key {
+            cache.offer(key, ts, &response, start.elapsed());
+        }
+        Ok(Some(response))
+    }
+}
+
+/// Returns the region that contains the next key to read.
+async fn locate(
+    snapshot: &Snapshot,
+    ranges: &VecDeque<KeyRange>,
+    desc: bool,
+    backoff: &mut Backoff,
+) -> Result<Arc<Region>> {
+    let Some(next) = ranges.front() else { return Err(Error::Protocol("no range is left".to_owned())) };
+    let cluster = &snapshot.core().cluster;
+    match desc {
+        false => cluster.locate(&codec::encoded_bytes(&next.start), backoff).await,
+        true => cluster.locate_before(&codec::encoded_bytes(&next.end), backoff).await,
+    }
+}
+
+fn decode_bound(region: &Region, key: &[u8]) -> Result<Option<Bytes>> {
+    if key.is_empty() {
+        return Ok(None);
+    }
+    let decoded = codec::decode_bytes_exact(key);
+    let decoded = decoded.map_err(|_| {
+        Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id()))
+    })?;
+    Ok(Some(decoded.into()))
+}
+
+/// Removes the leading ranges that lie in `region`, splitting the last one at the region boundary.
+fn take_within(ranges: &mut VecDeque<KeyRange>, region: &Region, desc: bool) -> Result<VecDeque<KeyRange>> {
+    let boundary = if desc {
+        decode_bound(region, region.start_key())?
+    } else {
+        decode_bound(region, region.end_key())?
+    };
+    Ok(take_before(ranges, boundary, desc))
+}
+
+/// Removes everything before `boundary` in scan order from the front of `ranges`, or all ranges if it is
+/// `None`.
+fn take_before(ranges: &mut VecDeque<KeyRange>, boundary: Option<Bytes>, desc: bool) -> VecDeque<KeyRange> {
+    let mut within = VecDeque::new();
+    while let Some(range) = ranges.pop_front() {
+        let Some(boundary) = &boundary else {
+            within.push_back(range);
+            continue;
+        };
+        let outside = if desc { range.end <= *boundary } else { range.start >= *boundary };
+        if outside {
+            ranges.push_front(range);
+            break;
+        }
+        let across = if desc { range.start < *boundary } else { range.end > *boundary };
+        if !across {
+            within.push_back(range);
+            continue;
+        }
+        let (low, high) =
+            (KeyRange::new(range.start, boundary.clone()), KeyRange::new(boundary.clone(), range.end));
+        let (inside, rest) = if desc { (high, low) } else { (low, high) };
+        within.push_back(inside);
+        ranges.push_front(rest);
+        break;
+    }
+    within
+}
+
+fn push_unread(ranges: &mut VecDeque<KeyRange>, unread: VecDeque<KeyRange>) {
+    for range in unread.into_iter().rev() {
+        ranges.push_front(range);
+    }
+}
+
+/// Returns the parts of `ranges` that come after `at` in scan order.
+fn ranges_after(ranges: VecDeque<KeyRange>, at: &Bytes, desc: bool) -> VecDeque<KeyRange> {
+    let cut = |range: KeyRange| match desc {
+        false if range.start < *at => KeyRange { start: at.clone(), ..range },
+        true if range.end > *at => KeyRange { end: at.clone(), ..range },
+        _ => range,
+    };
+    ranges.into_iter().map(cut).filter(|range| range.start < range.end).collect()
+}
+
+/// Groups the ranges by region, in scan order.
+async fn split_by_region(
+    snapshot: &Snapshot,
+    ranges: Vec<KeyRange>,
+    desc: bool,
+) -> Result<VecDeque<VecDeque<KeyRange>>> {
+    let mut backoff = Backoff::new(Backoff::READ_MS);
+    let mut remaining: VecDeque<KeyRange> = ranges.into_iter().filter(|range| !range.is_empty()).collect();
+    let mut parts = VecDeque::new();
+    while !remaining.is_empty() {
+        let region = locate(snapshot, &remaining, desc, &mut backoff).await?;
+        let within = take_within(&mut remaining, &region, desc)?;
+        if within.is_empty() {
+            return Err(Error::Protocol(format!("region {} holds no part of a range", region.id())));
+        }
+        parts.push_back(within);
+    }
+    Ok(parts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(start: &str, end: &str) -> KeyRange {
+        KeyRange::new(start.to_owned(), end.to_owned())
+    }
+
+    #[test]
+    fn ranges_after_a_key() {
+        let ranges = || VecDeque::from([range("a", "c"), range("d", "f")]);
+        let at = |key: &'static str| Bytes::from_static(key.as_bytes());
+        assert_eq!(ranges_after(ranges(), &at("b"), false), [range("b", "c"), range("d", "f")]);
+        assert_eq!(ranges_after(ranges(), &at("c"), false), [range("d", "f")]);
+        let reversed: VecDeque<_> = ranges().into_iter().rev().collect();
+        assert_eq!(ranges_after(reversed.clone(), &at("e"), true), [range("d", "e"), range("a", "c")]);
+        assert!(ranges_after(reversed, &at("a"), true).is_empty());
+    }
+}

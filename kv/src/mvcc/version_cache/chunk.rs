@@ -1,0 +1,161 @@
+//! Loads a contiguous chunk of the key space into the version cache.
+
+use rutile_proto::ids::Timestamp;
+
+use super::{CacheKey, CachedValue, Entry, FILL_BYTES_MAX, successor};
+use crate::engine::{Cf, IterOptions};
+use crate::mvcc::key::{append_ts, split_ts};
+use crate::mvcc::pair::Arena;
+use crate::mvcc::reader::load_long_value;
+use crate::mvcc::write::{WriteRef, WriteType};
+use crate::mvcc::{Result, STEPS_BEFORE_SEEK_MAX};
+use crate::raftstore::{RegionIterator, RegionSnapshot};
+
+/// Maximum number of keys in a chunk. Tests use a tiny value to exercise chunk boundaries.
+const KEYS_MAX: usize = if cfg!(test) { 3 } else { 512 };
+/// Longer values are not cached.
+const VALUE_LEN_MAX: usize = 4 << 10;
+
+/// The cache entries loaded by one fill.
+pub(super) struct LoadedChunk {
+    pub(super) entries: Vec<(CacheKey, Entry)>,
+    /// Exclusive end of the chunk.
+    pub(super) to: Vec<u8>,
+    pub(super) ends_region: bool,
+    pub(super) removed_at: Timestamp,
+}
+
+impl LoadedChunk {
+    /// Reads from `from` up to `to`, or until the chunk is full.
+    pub(super) fn read(snapshot: &RegionSnapshot, from: &[u8], to: &[u8]) -> Result<LoadedChunk> {
+        let bounds = |upper: &[u8]| IterOptions {
+            lower: from.to_vec(),
+            upper: upper.to_vec(),
+            ..IterOptions::default()
+        };
+        let mut cursor = snapshot.iter(Cf::Write, bounds(&past_versions(to)));
+        let mut arena = Arena::default();
+        let (mut entries, mut bytes, mut removed_at) = (Vec::new(), 0, Timestamp::ZERO);
+        let mut valid = cursor.seek_to_first()?;
+        let (mut key, mut keys) = (CacheKey::new(), 0);
+        while valid && keys < KEYS_MAX && bytes < FILL_BYTES_MAX {
+            key = split_ts(cursor.key())?.0.into();
+            // The successor of a key still sorts before that key's versions.
+            if key[..] < *from {
+                valid = skip_key(&mut cursor, &key)?;
+                continue;
+            }
+            keys += 1;
+            let newest_ts = split_ts(cursor.key())?.1;
+            match newest_entry(&mut cursor, snapshot, &key, &mut arena)? {
+                None | Some(Entry { cached: CachedValue::Absent, .. }) => {
+                    removed_at = removed_at.max(newest_ts)
+                }
+                Some(entry) => {
+                    bytes += entry.bytes(&key);
+                    entries.push((key.clone(), entry));
+                }
+            }
+            valid = skip_key(&mut cursor, &key)?;
+        }
+        let ends_region = !valid && to.is_empty();
+        // The end is either not a valid key or already has an entry.
+        let to = match &snapshot.region().end_key {
+            _ if valid => successor(&key),
+            _ if !to.is_empty() => to.to_vec(),
+            end if end.is_empty() => vec![0xff; 16],
+            end => end.to_vec(),
+        };
+        let mut locks = snapshot.iter(Cf::Lock, bounds(&to));
+        let mut locked = locks.seek_to_first()?;
+        let mut unseen = Vec::new();
+        while locked {
+            let key = locks.key();
+            match entries.binary_search_by(|(cached_key, _)| cached_key[..].cmp(key)) {
+                Ok(at) => entries[at].1.locked = true,
+                Err(_) => unseen.push((
+                    key.into(),
+                    Entry { cached: CachedValue::Absent, continuous: true, locked: true, ..Entry::default() },
+                )),
+            }
+            locked = locks.next()?;
+        }
+        if !unseen.is_empty() {
+            entries.extend(unseen);
+            entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        }
+        Ok(LoadedChunk { entries, to, ends_region, removed_at })
+    }
+}
+
+/// Converts a key bound into a bound on versioned keys. Encoded keys never end with a zero byte, but the
+/// result of `successor` does.
+fn past_versions(bound: &[u8]) -> Vec<u8> {
+    match bound.iter().rposition(|byte| *byte != 0) {
+        Some(last) if last + 1 < bound.len() => [&bound[..=last], &[0xff; 9]].concat(),
+        _ => bound.to_vec(),
+    }
+}
+
+/// Reads the newest version of the key under the cursor. The cursor stays on the key's records or moves to
+/// the next key.
+fn newest_entry(
+    cursor: &mut RegionIterator,
+    snapshot: &RegionSnapshot,
+    key: &[u8],
+    arena: &mut Arena,
+) -> Result<Option<Entry>> {
+    let mut lock_or_rollback_ts = Timestamp::ZERO;
+    loop {
+        let (_, commit_ts) = split_ts(cursor.key())?;
+        let write = WriteRef::parse(cursor.value())?;
+        let (start_ts, has_overlapped_rollback) = (write.start_ts, write.has_overlapped_rollback);
+        let cached = match (write.write_type, write.short_value) {
+            (WriteType::Put, Some(value)) => {
+                CachedValue::Value { raw: arena.raw_key(key)?, value: arena.value(value) }
+            }
+            (WriteType::Put, None) => match load_long_value(snapshot, key, write.start_ts)? {
+                value if value.len() > VALUE_LEN_MAX => CachedValue::TooLong,
+                value => CachedValue::Value { raw: arena.raw_key(key)?, value },
+            },
+            (WriteType::Delete, _) => CachedValue::Absent,
+            (WriteType::Lock | WriteType::Rollback, _) => {
+                lock_or_rollback_ts = lock_or_rollback_ts.max(commit_ts);
+                if cursor.next()? && is_on(cursor, key) {
+                    continue;
+                }
+                return Ok(None);
+            }
+        };
+        if has_overlapped_rollback {
+            lock_or_rollback_ts = lock_or_rollback_ts.max(commit_ts);
+        }
+        return Ok(Some(Entry {
+            commit_ts,
+            start_ts,
+            lock_or_rollback_ts,
+            cached,
+            continuous: true,
+            ..Entry::default()
+        }));
+    }
+}
+
+fn is_on(cursor: &RegionIterator, key: &[u8]) -> bool {
+    split_ts(cursor.key()).is_ok_and(|(current, _)| current == key)
+}
+
+/// Moves the cursor to the next key. Returns false if there is none.
+fn skip_key(cursor: &mut RegionIterator, key: &[u8]) -> Result<bool> {
+    let mut steps = 0;
+    while cursor.valid() && is_on(cursor, key) {
+        steps += 1;
+        if steps > STEPS_BEFORE_SEEK_MAX {
+            cursor.seek(&append_ts(key, Timestamp::ZERO))?;
+            steps = 0;
+        } else {
+            cursor.next()?;
+        }
+    }
+    Ok(cursor.valid())
+}

@@ -1,0 +1,162 @@
+//! Membership changes: proposal on the leader, and handling of the applied result on every peer.
+
+use std::sync::Arc;
+
+use prost::Message as _;
+use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
+use rutile_proto::metapb::{self, PeerRole};
+
+use super::{Peer, Proposal};
+use crate::raftstore::api::RegionEvent;
+use crate::raftstore::apply::conf_change::change_members;
+use crate::raftstore::command::ConfChangeContext;
+use crate::raftstore::context::StoreContext;
+use crate::raftstore::messages::AdminCallback;
+use crate::raftstore::messages::Callback;
+use crate::raftstore::region::conf_state;
+use crate::raftstore::region_error;
+
+impl Peer {
+    /// Proposes a membership change. An empty list leaves the joint configuration, one change is a simple
+    /// change, and several enter a joint configuration.
+    pub(crate) fn propose_conf_change(
+        &mut self,
+        ctx: &StoreContext,
+        epoch: Option<metapb::RegionEpoch>,
+        changes: &[(ConfChangeType, metapb::Peer)],
+        callback: AdminCallback,
+    ) {
+        if let Err(error) = self.check_conf_change(epoch, changes) {
+            callback(Err(error));
+            return;
+        }
+        self.wake();
+        let mut change = ConfChangeV2::default();
+        if changes.len() > 1 {
+            change.set_transition(ConfChangeTransition::Explicit);
+        }
+        for (kind, peer) in changes {
+            let mut single = ConfChangeSingle::default();
+            single.set_change_type(*kind);
+            single.node_id = peer.id;
+            change.mut_changes().push(single);
+        }
+        let epoch = self.region.region_epoch.unwrap_or_default();
+        let command = ConfChangeContext {
+            conf_ver: epoch.conf_ver,
+            version: epoch.version,
+            peers: changes.iter().map(|(_, peer)| *peer).collect(),
+        };
+        if let Err(error) = self.raft.propose_conf_change(command.encode_to_vec(), change) {
+            tracing::debug!(region_id = %self.region.id(), %error, "configuration change dropped");
+            callback(Err(region_error::not_leader(self.region.id(), None)));
+            return;
+        }
+        let (index, term) = (self.raft.raft.raft_log.last_index(), self.raft.raft.term);
+        let at = ctx.clock.now();
+        self.proposals.push_back(Proposal {
+            index,
+            term,
+            proposed_at: at,
+            callback: Callback::Admin(callback),
+        });
+    }
+
+    fn check_conf_change(
+        &self,
+        epoch: Option<metapb::RegionEpoch>,
+        changes: &[(ConfChangeType, metapb::Peer)],
+    ) -> Result<(), rutile_proto::errorpb::Error> {
+        if !self.is_leader {
+            return Err(region_error::not_leader(self.region.id(), self.read_delegate().leader));
+        }
+        if epoch.is_some() && epoch != self.region.region_epoch {
+            return Err(region_error::epoch_not_match(self.region.id(), vec![(*self.region).clone()]));
+        }
+        if self.is_merging() {
+            return Err(region_error::merging(self.region.id()));
+        }
+        if self.raft.raft.has_pending_conf() || !self.raft.raft.commit_to_current_term() {
+            return Err(region_error::other("a membership change is in progress"));
+        }
+        // A peer cannot campaign with an unapplied configuration change, so a majority must be able to apply
+        // this one.
+        let voters = || self.region.peers.iter().filter(|p| p.role() != PeerRole::Learner);
+        if !changes.is_empty()
+            && 2 * voters().filter(|p| self.may_need_snapshot(p)).count() >= voters().count()
+        {
+            return Err(region_error::other("too many peers may not be able to apply the log"));
+        }
+        let after = change_members(&self.region, changes).map_err(region_error::other)?;
+        // A leader that removes itself would leave the region without one.
+        match after.peers.iter().find(|p| p.id() == self.peer.id()).map(metapb::Peer::role) {
+            Some(PeerRole::Learner) | None => {
+                Err(region_error::other("the leader cannot be removed; transfer leadership first"))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Handles an applied configuration change. Returns whether this peer was removed.
+    pub(crate) fn on_conf_change_applied(
+        &mut self,
+        ctx: &StoreContext,
+        index: u64,
+        changed: Option<(Arc<metapb::Region>, ConfChangeV2)>,
+    ) -> bool {
+        if self.applying_conf_changes.front() == Some(&index) {
+            self.applying_conf_changes.pop_front();
+        }
+        // A snapshot received in the meantime already includes the change.
+        let superseded = index <= self.raft.store().truncated().index;
+        let Some((region, change)) = changed.filter(|_| !superseded) else { return false };
+        match self.raft.apply_conf_change(&change) {
+            Ok(state) => assert!(
+                same_members(state, conf_state(&region)),
+                "raft and region {} disagree about the members",
+                region.id()
+            ),
+            Err(error) => panic!("raft rejected the configuration change of region {}: {error}", region.id()),
+        }
+        self.peer_cache.retain(|s| region.peers.iter().all(|p| p.id() != s.id()));
+        self.last_heard.retain(|(id, _)| region.peers.iter().any(|p| p.id() == *id));
+        tracing::info!(
+            region_id = %region.id(),
+            store_id = %ctx.store_id,
+            peers = ?region.peers.iter().map(|p| (p.id(), p.store_id(), p.role())).collect::<Vec<_>>(),
+            "members changed"
+        );
+        self.region = Arc::clone(&region);
+        let Some(peer) = ctx.local_peer(&region).copied() else { return true };
+        self.peer = peer;
+        if self.is_leader {
+            if self.is_only_voter() {
+                ctx.registry.grant_unbounded_lease(&self.handle);
+            } else {
+                ctx.registry.revoke_unbounded_lease(&self.handle);
+            }
+            // Contact new members immediately.
+            self.raft.ping();
+        }
+        let state = self.read_delegate();
+        ctx.notify_then_publish(&RegionEvent::MembersChanged { region }, || {
+            ctx.registry.publish(&self.handle, state);
+        });
+        if self.is_leader {
+            self.check_followers(ctx);
+            ctx.heartbeat(self.region.id());
+        }
+        false
+    }
+}
+
+fn same_members(mut a: ConfState, mut b: ConfState) -> bool {
+    for state in [&mut a, &mut b] {
+        state.mut_voters().sort_unstable();
+        state.mut_voters_outgoing().sort_unstable();
+        state.mut_learners().sort_unstable();
+        state.mut_learners_next().sort_unstable();
+        state.auto_leave = false;
+    }
+    a == b
+}

@@ -1,0 +1,200 @@
+//! Tests that the version cache and the engine return the same results under any interleaving of writes.
+
+use std::sync::atomic::Ordering;
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use rutile_proto::ids::RegionId;
+use rutile_proto::kvrpcpb::*;
+
+use super::{TxnHarness, b, mutation, prewrite_request};
+
+const KEYS: usize = 40;
+
+fn key(at: usize) -> String {
+    format!("key {at:03}")
+}
+
+/// A prewritten transaction.
+struct OpenTxn {
+    start_ts: u64,
+    keys: Vec<String>,
+}
+
+struct History {
+    harness: TxnHarness,
+    rng: StdRng,
+    ts: u64,
+    open: Vec<OpenTxn>,
+    /// Number of transactions whose commit or rollback failed.
+    failed: usize,
+}
+
+impl History {
+    fn new(seed: u64) -> History {
+        History {
+            harness: TxnHarness::new(),
+            rng: StdRng::seed_from_u64(seed),
+            ts: 100,
+            open: Vec::new(),
+            failed: 0,
+        }
+    }
+
+    fn next_ts(&mut self) -> u64 {
+        self.ts += 1;
+        self.ts
+    }
+
+    async fn prewrite(&mut self) {
+        let start_ts = self.next_ts();
+        let mut keys: Vec<usize> =
+            (0..self.rng.random_range(1..4)).map(|_| self.rng.random_range(0..KEYS)).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        let mutations = keys.iter().map(|at| {
+            let length = [3, 200, 300, 5000][self.rng.random_range(0..4)];
+            match self.rng.random_range(0..8) {
+                0..=1 => mutation(Op::Del, &key(*at), ""),
+                2 => mutation(Op::Lock, &key(*at), ""),
+                _ => mutation(Op::Put, &key(*at), &format!("{start_ts} {}", "x".repeat(length))),
+            }
+        });
+        let mutations = mutations.collect();
+        if self.harness.prewrite(prewrite_request(start_ts, mutations)).await.is_ok() {
+            self.open.push(OpenTxn { start_ts, keys: keys.into_iter().map(key).collect() });
+        } else {
+            let keys: Vec<String> = keys.into_iter().map(key).collect();
+            let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+            let _ = self.harness.rollback(start_ts, &keys).await;
+        }
+    }
+
+    async fn finish_one(&mut self) {
+        if self.open.is_empty() {
+            return;
+        }
+        let open = self.open.swap_remove(self.rng.random_range(0..self.open.len()));
+        let keys: Vec<&str> = open.keys.iter().map(String::as_str).collect();
+        let commit_ts = self.next_ts();
+        let ended = match self.rng.random_bool(0.8) {
+            true => self.harness.commit(open.start_ts, commit_ts, &keys).await,
+            false => self.harness.rollback(open.start_ts, &keys).await,
+        };
+        self.failed += usize::from(ended.is_err());
+    }
+
+    /// Performs a random read both through the cache and directly from the engine, and returns whether the
+    /// results match.
+    async fn agrees(&mut self) -> bool {
+        let ts = match self.rng.random_range(0..6) {
+            0 => u64::MAX,
+            1 => self.ts - self.rng.random_range(0..30),
+            _ => self.ts,
+        };
+        let from = self.rng.random_range(0..KEYS);
+        let to = self.rng.random_range(from..=KEYS);
+        let scheduler = &self.harness.scheduler;
+        let engine = Context { not_fill_cache: true, ..Context::default() };
+        let [mut from_cache, mut from_engine] = [String::new(), String::new()];
+        for (context, result) in [(Context::default(), &mut from_cache), (engine, &mut from_engine)] {
+            let context = Some(context);
+            let (start, end) = (b(&key(from)), b(&key(to)));
+            *result = match ts % 3 {
+                0 => format!(
+                    "{:?}",
+                    scheduler
+                        .get(&GetRequest { context, key: start, version: ts, ..Default::default() })
+                        .await
+                ),
+                1 => {
+                    let keys = vec![start, b("no key"), end];
+                    format!(
+                        "{:?}",
+                        scheduler
+                            .batch_get(&BatchGetRequest { context, keys, version: ts, ..Default::default() })
+                            .await
+                    )
+                }
+                _ => {
+                    let limit = if from % 2 == 0 { 100 } else { 3 };
+                    let (start_key, end_key, version) = (start, end, ts);
+                    let request =
+                        ScanRequest { context, start_key, end_key, limit, version, ..Default::default() };
+                    format!("{:?}", scheduler.scan(&request).await)
+                }
+            };
+        }
+        from_cache == from_engine
+    }
+
+    /// Returns the number of mismatches and the number of keys read from the cache.
+    async fn run(mut self) -> (usize, u64) {
+        let mut mismatches = 0;
+        for step in 0..600 {
+            match self.rng.random_range(0..6) {
+                0 if self.open.len() < 3 => self.prewrite().await,
+                0..=1 => self.finish_one().await,
+                2 if step % 20 == 0 => {
+                    let cache = self.harness.scheduler.version_caches().get(RegionId::UNSET);
+                    *self.harness.kv.cache_to_fill.lock() = cache.filter(|_| self.rng.random_bool(0.5));
+                }
+                3 if step % 10 == 0 => {
+                    // Write between the snapshot and the end of a slow fill.
+                    if let Some(cache) = self.harness.scheduler.version_caches().get(RegionId::UNSET)
+                        && let Some(fill) = cache.fill(Vec::new())
+                    {
+                        let snapshot = self.harness.kv.snapshot_now();
+                        self.prewrite().await;
+                        self.finish_one().await;
+                        fill.read(&snapshot).expect("the fill succeeds");
+                    }
+                }
+                _ => mismatches += usize::from(!self.agrees().await),
+            }
+        }
+        (mismatches + self.failed, self.harness.kv.cache_flow.total().1)
+    }
+}
+
+#[tokio::test]
+async fn cache_and_engine_agree() {
+    let mut cached_keys = 0;
+    for seed in 0..100 {
+        let (mismatches, keys) = History::new(seed).run().await;
+        assert_eq!(mismatches, 0, "seed {seed}");
+        cached_keys += keys;
+    }
+    assert!(cached_keys > 100 * 150, "{cached_keys} keys were read from memory");
+}
+
+#[tokio::test]
+async fn missed_notifications_are_detected() {
+    let mut mismatches = 0;
+    for seed in 0..10 {
+        let history = History::new(seed);
+        history.harness.kv.drops_notifications.store(true, Ordering::SeqCst);
+        mismatches += history.run().await.0;
+    }
+    assert!(mismatches > 0);
+}
+
+#[tokio::test]
+async fn cached_region_end_is_discarded_after_merge() {
+    let script = TxnHarness::new();
+    script.write(10, 11, ["a", "m", "x"].map(|key| mutation(Op::Put, key, "v")).into()).await;
+    let found = async |version, keys: &[&str]| {
+        let region_epoch = Some(rutile_proto::metapb::RegionEpoch { conf_ver: 1, version });
+        let context = Some(Context { region_epoch, ..Context::default() });
+        let keys = keys.iter().map(|key| b(key)).collect();
+        let request = BatchGetRequest { context, keys, version: 20, ..BatchGetRequest::default() };
+        script.scheduler.batch_get(&request).await.unwrap().pairs.len()
+    };
+    script.kv.set_end(b"m");
+    for _ in 0..5 {
+        assert_eq!(found(2, &["a"]).await, 1);
+    }
+    assert!(script.kv.cache_flow.total().1 > 0, "it is read from memory");
+    script.kv.set_end(b"z");
+    assert_eq!(found(3, &["a", "m"]).await, 2);
+}

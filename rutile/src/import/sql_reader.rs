@@ -1,0 +1,290 @@
+//! Streaming reader for the statements of a MySQL dump. Files, and even single statements, may be larger than
+//! memory.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use rutile_parser::lexer::{Lexer, Tok, Token};
+
+use super::file::{self, unreadable};
+use super::progress::ImportProgress;
+use crate::error::{Error, Result};
+
+/// Number of bytes read at a time.
+const READ_SIZE_BYTES: usize = 4 << 20;
+
+/// A file and line, for error messages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SourceLocation {
+    pub path: PathBuf,
+    pub line: u64,
+}
+
+impl std::fmt::Display for SourceLocation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", self.path.display(), self.line)
+    }
+}
+
+/// A streaming reader over a SQL file.
+pub struct SqlReader {
+    path: PathBuf,
+    file: Box<dyn Read + Send>,
+    buffer: Vec<u8>,
+    /// Number of bytes of the buffer that have been consumed.
+    at: usize,
+    /// Line number at `at`.
+    line: u64,
+    /// Line on which the last statement started.
+    statement_line: u64,
+    eof: bool,
+    /// Statement delimiter, which the client command DELIMITER changes.
+    delimiter: Vec<u8>,
+}
+
+/// The next item in a SQL file.
+pub enum DumpItem {
+    /// The head of `INSERT INTO table [(columns)] VALUES`. Its rows follow.
+    Rows {
+        table: Vec<String>,
+        columns: Vec<String>,
+        replaces: bool,
+    },
+    /// Any other statement.
+    Statement(Vec<u8>),
+    End,
+}
+
+impl SqlReader {
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened.
+    pub fn open(path: &Path, progress: &ImportProgress) -> Result<SqlReader> {
+        let file = file::open(path, progress).map_err(|error| unreadable(path, &error))?;
+        let (path, buffer, delimiter) = (path.to_owned(), Vec::new(), b";".to_vec());
+        Ok(SqlReader { path, file, buffer, at: 0, line: 1, statement_line: 1, eof: false, delimiter })
+    }
+
+    /// Returns the location at which the last statement started.
+    pub fn location(&self) -> SourceLocation {
+        SourceLocation { path: self.path.clone(), line: self.statement_line }
+    }
+
+    /// Returns the buffered bytes that have not been consumed.
+    pub fn rest(&self) -> &[u8] {
+        &self.buffer[self.at..]
+    }
+
+    /// Returns whether the end of the file has been reached, so that nothing follows `rest`.
+    pub fn is_eof(&self) -> bool {
+        self.eof
+    }
+
+    /// Consumes `bytes` bytes.
+    pub fn advance(&mut self, bytes: usize) {
+        let done = &self.buffer[self.at..self.at + bytes];
+        self.line += done.iter().filter(|byte| **byte == b'\n').count() as u64;
+        self.at += bytes;
+    }
+
+    /// Reads more data into the buffer.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read.
+    pub fn fill(&mut self) -> Result<()> {
+        self.buffer.drain(..std::mem::take(&mut self.at));
+        let before = self.buffer.len();
+        let mut piece = (&mut self.file).take(READ_SIZE_BYTES.max(before) as u64);
+        let read = piece.read_to_end(&mut self.buffer).map_err(|error| unreadable(&self.path, &error))?;
+        self.eof = read == 0;
+        Ok(())
+    }
+
+    /// Returns an error at the current statement's location.
+    pub fn error(&self, message: impl std::fmt::Display) -> Error {
+        Error::Import(format!("{}: {message}", self.location()))
+    }
+
+    /// Adds the current statement's location to an error that has none.
+    pub fn add_location(&self, error: Error) -> Error {
+        match error {
+            Error::Import(message) if !message.contains(&*self.path.to_string_lossy()) => self.error(message),
+            other => other,
+        }
+    }
+
+    /// Calls `find` on the buffer, reading more data and retrying until it succeeds or the file ends.
+    fn with_enough<T>(&mut self, mut find: impl FnMut(&SqlReader) -> Option<T>) -> Result<Option<T>> {
+        loop {
+            match find(self) {
+                None if !self.eof => self.fill()?,
+                found => return Ok(found),
+            }
+        }
+    }
+
+    /// Returns the next statement, or the head of an INSERT.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read or a DELIMITER command is malformed.
+    pub fn next(&mut self) -> Result<DumpItem> {
+        loop {
+            self.skip_blanks()?;
+            self.statement_line = self.line;
+            let first = self.with_enough(|text| text.tokens(0).next_complete())?;
+            let Some((first, _)) = first.filter(|(token, _)| token.kind != Tok::Eof) else {
+                let left = self.rest().len();
+                self.advance(left);
+                return Ok(DumpItem::End);
+            };
+            if self.rest()[first.start..first.end].eq_ignore_ascii_case(b"delimiter") {
+                self.change_delimiter()?;
+                continue;
+            }
+            if self.delimiter == b";"
+                && let Some(Some((next, length))) = self.with_enough(SqlReader::rows)?
+            {
+                self.advance(length);
+                return Ok(next);
+            }
+            let statement = self.take_statement()?;
+            if !statement.trim_ascii().is_empty() && first.kind != Tok::Semicolon {
+                return Ok(DumpItem::Statement(statement.trim_ascii().to_vec()));
+            }
+        }
+    }
+
+    /// Consumes the rest of the statement and returns it without its delimiter.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read.
+    pub fn take_statement(&mut self) -> Result<Vec<u8>> {
+        let end = self.with_enough(SqlReader::end_of_statement)?;
+        let (end, length) = end.unwrap_or((self.rest().len(), self.rest().len()));
+        let statement = self.rest()[..end].to_vec();
+        self.advance(length);
+        Ok(statement)
+    }
+
+    fn skip_blanks(&mut self) -> Result<()> {
+        loop {
+            let blank = self.rest().iter().take_while(|byte| byte.is_ascii_whitespace()).count();
+            self.advance(blank);
+            // Skip standalone comments, so that the next statement gets the correct line number.
+            let rest = self.rest();
+            if rest.starts_with(b"--") || rest.starts_with(b"#") {
+                let line = rest.iter().position(|byte| *byte == b'\n');
+                match line {
+                    Some(end) => self.advance(end + 1),
+                    None if self.eof => return Ok(()),
+                    None => self.fill()?,
+                }
+            } else if rest.len() > 1 || self.eof {
+                return Ok(());
+            } else {
+                self.fill()?;
+            }
+        }
+    }
+
+    /// Handles a command such as `DELIMITER ;;`.
+    fn change_delimiter(&mut self) -> Result<()> {
+        let line = self.with_enough(|text| text.rest().iter().position(|byte| *byte == b'\n'))?;
+        let end = line.unwrap_or(self.rest().len());
+        let delimiter = self.rest()["delimiter".len()..end].trim_ascii().to_vec();
+        if delimiter.is_empty() {
+            return Err(self.error("DELIMITER must be followed by a delimiter"));
+        }
+        self.delimiter = delimiter;
+        self.advance(end);
+        Ok(())
+    }
+
+    /// Returns the offsets at which the statement ends and the next one starts.
+    fn end_of_statement(&self) -> Option<(usize, usize)> {
+        let mut tokens = self.tokens(0);
+        loop {
+            let (token, _) = tokens.next_complete()?;
+            let rest = &self.rest()[token.start..];
+            if rest.starts_with(&self.delimiter) {
+                return Some((token.start, token.start + self.delimiter.len()));
+            }
+            if matches!(token.kind, Tok::Eof | Tok::Error) {
+                return None;
+            }
+        }
+    }
+
+    /// Parses the head of an INSERT. Returns `None` if more input is needed, and `Some(None)` for any other
+    /// statement.
+    fn rows(&self) -> Option<Option<(DumpItem, usize)>> {
+        let mut tokens = self.tokens(0);
+        let word = |tokens: &Tokens<'_>, token: Token, text: &str| {
+            token.kind == Tok::Word && tokens.text(token).eq_ignore_ascii_case(text.as_bytes())
+        };
+        let (verb, _) = tokens.next_complete()?;
+        let replaces = word(&tokens, verb, "replace");
+        if !replaces && !word(&tokens, verb, "insert") {
+            return Some(None);
+        }
+        let (into, _) = tokens.next_complete()?;
+        if !word(&tokens, into, "into") {
+            return Some(None);
+        }
+        let (mut table, mut columns, mut in_columns) = (Vec::new(), Vec::new(), false);
+        loop {
+            let (token, end) = tokens.next_complete()?;
+            match token.kind {
+                Tok::Word if !in_columns && !table.is_empty() && word(&tokens, token, "values") => {
+                    return Some(Some((DumpItem::Rows { table, columns, replaces }, end)));
+                }
+                Tok::Word | Tok::QuotedIdent if in_columns => columns.push(tokens.name(token)),
+                Tok::Word | Tok::QuotedIdent if table.len() < 2 => table.push(tokens.name(token)),
+                Tok::Dot if !in_columns => {}
+                Tok::Comma if in_columns => {}
+                Tok::LParen if !in_columns && columns.is_empty() => in_columns = true,
+                Tok::RParen if in_columns => in_columns = false,
+                _ => return Some(None),
+            }
+        }
+    }
+
+    /// Returns the tokens of the buffered text, starting at offset `from`.
+    pub fn tokens(&self, from: usize) -> Tokens<'_> {
+        let lexer = Lexer::new(self.rest(), false, true).starting_at(from);
+        Tokens { lexer, text: self.rest(), eof: self.eof }
+    }
+}
+
+/// Tokens of a text that may be incomplete.
+pub struct Tokens<'a> {
+    lexer: Lexer<'a>,
+    text: &'a [u8],
+    eof: bool,
+}
+
+impl<'a> Tokens<'a> {
+    /// Returns the next token and its end offset, or `None` if the token may continue in unread input.
+    pub fn next_complete(&mut self) -> Option<(Token, usize)> {
+        let token = self.lexer.next_token();
+        // The following character may still belong to the token, such as a doubled quote or a digit.
+        let is_truncated = !self.eof && token.end + 1 >= self.text.len();
+        (!is_truncated).then_some((token, token.end))
+    }
+
+    /// Returns the token's text.
+    pub fn text(&self, token: Token) -> &'a [u8] {
+        &self.text[token.start..token.end]
+    }
+
+    fn name(&self, token: Token) -> String {
+        let text = String::from_utf8_lossy(self.text(token));
+        match token.kind {
+            Tok::QuotedIdent => text[1..text.len() - 1].replace("``", "`"),
+            _ => text.into_owned(),
+        }
+    }
+}

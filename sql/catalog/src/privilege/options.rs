@@ -1,0 +1,117 @@
+//! Account options: TLS requirements, password management and resource limits.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+/// The TLS requirement of an account.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Tls {
+    /// `REQUIRE NONE`.
+    #[default]
+    None,
+    /// `REQUIRE SSL`.
+    Ssl,
+}
+
+/// An entry of an account's password history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastPassword {
+    /// The password hash.
+    #[serde(with = "super::account::hex_bytes")]
+    pub auth: Vec<u8>,
+    /// When the password was set, in milliseconds since the Unix epoch.
+    pub at_ms: i64,
+}
+
+/// The TLS, password and resource options of an account.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AccountOptions {
+    /// REQUIRE
+    pub tls: Tls,
+    /// MAX_QUERIES_PER_HOUR, counted per server. For all limits, 0 means unlimited.
+    pub queries_per_hour: u64,
+    /// MAX_UPDATES_PER_HOUR
+    pub updates_per_hour: u64,
+    /// MAX_CONNECTIONS_PER_HOUR
+    pub connections_per_hour: u64,
+    /// MAX_USER_CONNECTIONS
+    pub connections_max: u64,
+    /// Whether the password must be changed before any other statement.
+    pub expired: bool,
+    /// The password lifetime. 0 means unlimited; `None` uses `default_password_lifetime`.
+    pub lifetime_days: Option<u64>,
+    /// When the password was set, in milliseconds since the Unix epoch.
+    pub changed_ms: i64,
+    /// PASSWORD HISTORY, `None` is `password_history`.
+    pub history: Option<u64>,
+    /// PASSWORD REUSE INTERVAL, `None` is `password_reuse_interval`.
+    pub reuse_days: Option<u64>,
+    /// PASSWORD REQUIRE CURRENT, `None` is `password_require_current`.
+    pub require_current: Option<bool>,
+    /// FAILED_LOGIN_ATTEMPTS: consecutive failures before the account is locked. 0 disables locking.
+    pub failed_logins: u64,
+    /// PASSWORD_LOCK_TIME; -1 is UNBOUNDED.
+    pub lock_days: i64,
+    /// Time of the last ACCOUNT UNLOCK, which lifts a lock caused by failed logins.
+    pub unlocked_ms: i64,
+    /// The passwords that must not be reused, newest first.
+    pub past: Vec<PastPassword>,
+    /// COMMENT and ATTRIBUTE.
+    pub attribute: Option<Map<String, Value>>,
+}
+
+impl AccountOptions {
+    /// Returns whether any resource limit is set.
+    pub fn has_limits(&self) -> bool {
+        [self.queries_per_hour, self.updates_per_hour, self.connections_per_hour, self.connections_max]
+            != [0; 4]
+    }
+
+    /// Returns whether the password has expired at `now_ms`, in milliseconds since the Unix epoch.
+    pub fn is_expired(&self, default_lifetime_days: u64, now_ms: i64) -> bool {
+        const DAY_MS: u64 = 86_400_000;
+        let lifetime_days = self.lifetime_days.unwrap_or(default_lifetime_days);
+        let age_ms = now_ms.saturating_sub(self.changed_ms) as u64;
+        self.expired || (lifetime_days > 0 && self.changed_ms > 0 && age_ms > lifetime_days * DAY_MS)
+    }
+
+    /// `mysql.user.User_attributes`
+    pub fn user_attributes(&self, old_auth: &[u8]) -> Option<String> {
+        let mut all = Map::new();
+        if !old_auth.is_empty() {
+            all.insert("additional_password".to_owned(), String::from_utf8_lossy(old_auth).into());
+        }
+        all.extend(self.attribute.clone().map(|attribute| ("metadata".to_owned(), attribute.into())));
+        if self.failed_logins > 0 || self.lock_days != 0 {
+            let lock = json!({
+                "failed_login_attempts": self.failed_logins,
+                "password_lock_time_days": self.lock_days,
+            });
+            all.insert("Password_locking".to_owned(), lock);
+        }
+        (!all.is_empty()).then(|| spaced(&Value::Object(all)))
+    }
+
+    /// Returns COMMENT and ATTRIBUTE as JSON in MySQL's format.
+    pub fn attribute_text(&self) -> Option<String> {
+        self.attribute.as_ref().map(|attribute| spaced(&Value::Object(attribute.clone())))
+    }
+}
+
+/// Formats JSON as MySQL does, with a space after colons and commas.
+fn spaced(value: &Value) -> String {
+    match value {
+        Value::Object(members) => {
+            // MySQL orders keys by length first.
+            let mut members: Vec<_> = members.iter().collect();
+            members.sort_by_key(|(name, _)| (name.len(), *name));
+            let member = |(name, value): (&String, &Value)| {
+                format!("{}: {}", Value::from(name.as_str()), spaced(value))
+            };
+            format!("{{{}}}", members.into_iter().map(member).collect::<Vec<_>>().join(", "))
+        }
+        Value::Array(items) => format!("[{}]", items.iter().map(spaced).collect::<Vec<_>>().join(", ")),
+        other => other.to_string(),
+    }
+}

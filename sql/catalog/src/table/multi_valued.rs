@@ -1,0 +1,158 @@
+//! Multi-valued indexes: key parts over JSON arrays, with one index entry per element.
+//!
+//! The key part's hidden column holds the array, with its elements converted to the type declared in the
+//! index.
+
+use rutile_expr::json_table;
+use rutile_expr::types::field_type::Family;
+use rutile_expr::types::json::{Json, JsonView};
+use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::{EvalContext, OnBadValue};
+
+use super::row::Row;
+use crate::model::{ColumnInfo, IndexInfo, TableInfo};
+use rutile_error::{Error, Result};
+
+/// Returns the index name from the name of its hidden column, `!hidden!name!0!0`.
+fn index_name(column: &ColumnInfo) -> &str {
+    let name = column.name.strip_prefix("!hidden!").unwrap_or(&column.name);
+    name.rsplitn(3, '!').last().unwrap_or(name)
+}
+
+/// Converts a document to the array that the hidden column stores. `row` is the row number for error
+/// messages.
+///
+/// # Errors
+///
+/// Fails if the document is an object, or an element is not a scalar (3908), is invalid (3903) or does not
+/// fit the type (3907, 3751, 3752).
+pub fn convert_array(
+    eval: &EvalContext,
+    value: &Datum,
+    column: &ColumnInfo,
+    elements: &FieldType,
+    row: usize,
+) -> Result<Datum> {
+    let Some(document) = value.as_bytes() else { return Ok(Datum::Null) };
+    let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..eval.for_folding() };
+    let convert = |element: &Json| {
+        let value = element_of(&strict, element, elements).map_err(|error| error.error(column, row))?;
+        Ok(Json::from_datum(&value, elements))
+    };
+    let document = match JsonView::new(document).to_tree() {
+        Json::Array(all) => Json::Array(all.iter().map(convert).collect::<Result<_>>()?),
+        Json::Object(_) => return Err(Error::not_supported("CAST-ing JSON OBJECT type to array")),
+        one => Json::Array(vec![convert(&one)?]),
+    };
+    Ok(Datum::Bytes(document.to_bytes()))
+}
+
+/// The reason why an element cannot be converted to the key type.
+enum ElementError {
+    NotScalar,
+    InvalidValue,
+    OutOfRange(Family),
+}
+
+impl ElementError {
+    fn error(self, column: &ColumnInfo, row: usize) -> Error {
+        let index = index_name(column);
+        match self {
+            ElementError::NotScalar => Error::WrongMviValue { index: index.to_owned() },
+            ElementError::InvalidValue => Error::InvalidJsonValueForFuncIndex { index: index.to_owned() },
+            ElementError::OutOfRange(Family::String) => {
+                Error::FunctionalIndexDataIsTooLong { index: index.to_owned() }
+            }
+            ElementError::OutOfRange(Family::Time | Family::Duration) => {
+                Error::DataTruncatedFunctionalIndex { index: index.to_owned(), row }
+            }
+            ElementError::OutOfRange(_) => {
+                Error::DataOutOfRangeFunctionalIndex { index: index.to_owned(), row }
+            }
+        }
+    }
+}
+
+/// Converts one element to the key type. `eval` must be strict.
+fn element_of(
+    eval: &EvalContext,
+    element: &Json,
+    ty: &FieldType,
+) -> std::result::Result<Datum, ElementError> {
+    match element {
+        Json::Null => return Err(ElementError::InvalidValue),
+        Json::Array(_) | Json::Object(_) => return Err(ElementError::NotScalar),
+        _ => {}
+    }
+    json_table::convert(eval, element, "", ty).map_err(|error| match error {
+        rutile_expr::Error::InvalidJsonCast { .. } => ElementError::InvalidValue,
+        _ => ElementError::OutOfRange(ty.family()),
+    })
+}
+
+/// The rows from which an index's entries are built: the row itself, or one copy per distinct array element.
+pub enum IndexRows<'r> {
+    Single(&'r [Datum]),
+    PerElement(Vec<Row>),
+}
+
+impl<'r> IndexRows<'r> {
+    /// Expands `row` for `index`.
+    pub fn of(table: &TableInfo, index: &IndexInfo, row: &'r [Datum]) -> IndexRows<'r> {
+        let Some(part) = index.columns.iter().find(|part| part.multi) else { return IndexRows::Single(row) };
+        let column = &table.columns[part.offset];
+        let (Some(array), Some(elements)) = (row[part.offset].as_bytes(), &column.elements) else {
+            return IndexRows::Single(row);
+        };
+        let mut values: Vec<Datum> = Vec::new();
+        if let Json::Array(all) = JsonView::new(array).to_tree() {
+            for element in &all {
+                let value = stored_element(element, elements);
+                if !values.contains(&value) {
+                    values.push(value);
+                }
+            }
+        }
+        let with = |value: Datum| {
+            let mut row = row.to_vec();
+            row[part.offset] = value;
+            row
+        };
+        IndexRows::PerElement(values.into_iter().map(with).collect())
+    }
+
+    pub fn rows(&self) -> impl Iterator<Item = &[Datum]> {
+        let (single, per_element) = match self {
+            IndexRows::Single(row) => (Some(*row), &[][..]),
+            IndexRows::PerElement(rows) => (None, rows.as_slice()),
+        };
+        single.into_iter().chain(per_element.iter().map(Vec::as_slice))
+    }
+}
+
+/// Returns an already converted element as a datum of the key type.
+fn stored_element(element: &Json, ty: &FieldType) -> Datum {
+    match element {
+        Json::Int(value) if ty.unsigned => Datum::UInt(*value as u64),
+        Json::Int(value) => Datum::Int(*value),
+        Json::UInt(value) => Datum::UInt(*value),
+        Json::Double(value) => Datum::Double(*value),
+        Json::Decimal(value) => Datum::Decimal(*value),
+        Json::String(value) => Datum::String(value.clone()),
+        Json::Date(value) | Json::DateTime(value) => Datum::Time(*value),
+        Json::Time(value) => Datum::Duration(*value),
+        Json::Opaque(_, bytes) => Datum::Bytes(bytes.clone()),
+        Json::Null | Json::Bool(_) | Json::Array(_) | Json::Object(_) => Datum::Null,
+    }
+}
+
+/// Returns the index values that find the rows whose arrays share an element with `document`, or `None` if an
+/// element cannot be converted.
+pub fn elements_of(eval: &EvalContext, document: &Json, ty: &FieldType) -> Option<Vec<Datum>> {
+    let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..eval.for_folding() };
+    let all = match document {
+        Json::Array(all) => all.as_slice(),
+        one => std::slice::from_ref(one),
+    };
+    all.iter().map(|element| element_of(&strict, element, ty).ok()).collect()
+}

@@ -1,0 +1,180 @@
+//! SST ingestion: cuts a sorted stream of pairs into SST files and ingests them into the stores.
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use rutile_client::{KvPair, Timestamp};
+use rutile_expr::{Reservation, background};
+use rutile_proto::kvrpcpb::CommandPri;
+use tokio::sync::mpsc;
+
+use super::sort::{Chunk, MergeIterator, SortedSource};
+use super::{MEMORY_BYTES_MAX, Priority, blocking, spill};
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
+
+/// Approximate size of the keys and values in one SST file.
+pub const FILE_BYTES: usize = 16 << 20;
+/// Minimum number of files for a small input. Smaller files shorten the start and the end of the pipeline,
+/// where merging and writing do not overlap.
+const FILES_MIN: usize = 12;
+/// Minimum file size, because each file costs several fsyncs.
+const FILE_BYTES_MIN: usize = 2 << 20;
+/// Maximum number of files ingested concurrently.
+const FILES_IN_FLIGHT_MAX: usize = 2;
+/// Buffered size at which already ordered input is flushed.
+const GROUP_BYTES: usize = 4 * FILE_BYTES;
+
+/// The result of an ingestion.
+pub enum IngestOutcome {
+    /// All pairs were ingested; holds their number.
+    Ingested(u64),
+    /// This pair's key occurred twice with different values.
+    Duplicate(KvPair),
+}
+
+/// Ingests the output of a merge, file by file, as committed at `ts`. Runs at background priority.
+///
+/// # Errors
+///
+/// Fails if the merge or an ingest request fails, or the statement is cancelled.
+pub async fn ingest(
+    mut merge: MergeIterator,
+    ts: Timestamp,
+    ctx: &StatementContext,
+) -> Result<IngestOutcome> {
+    let file_bytes =
+        merge.bytes().map_or(FILE_BYTES, |total| (total / FILES_MIN).clamp(FILE_BYTES_MIN, FILE_BYTES));
+    ingest_all(move || merge.next(), file_bytes, ts, Priority::Background, ctx).await
+}
+
+/// Ingests the pairs returned by `next`, which must be in ascending key order. See [`ingest`].
+///
+/// # Errors
+///
+/// Fails if `next` or an ingest request fails, or the statement is cancelled.
+pub async fn ingest_all(
+    mut next: impl FnMut() -> Result<Option<KvPair>> + Send + 'static,
+    file_bytes: usize,
+    ts: Timestamp,
+    priority: Priority,
+    ctx: &StatementContext,
+) -> Result<IngestOutcome> {
+    let (files, receiver) = mpsc::channel(1);
+    let merging = tokio::spawn(priority.run(move || {
+        let (mut last, mut count): (Option<KvPair>, u64) = (None, 0);
+        let mut expected = 0;
+        loop {
+            let (mut pairs, mut bytes) = (Vec::with_capacity(expected), 0);
+            while bytes < file_bytes
+                && let Some(pair) = next()?
+            {
+                if let Some(last) = pairs.last().or(last.as_ref()).filter(|last| last.key == pair.key) {
+                    if last.value != pair.value {
+                        return Ok((count, Some(pair)));
+                    }
+                    // An identical pair comes from a repeated array element in a multi-valued index.
+                    continue;
+                }
+                bytes += pair.key.len() + pair.value.len();
+                pairs.push(pair);
+            }
+            background::throttle();
+            last = pairs.last().cloned();
+            count += pairs.len() as u64;
+            expected = pairs.len();
+            if pairs.is_empty() || files.blocking_send(pairs).is_err() {
+                return Ok((count, None));
+            }
+        }
+    }));
+    let sent = send(receiver, ts, priority, ctx).await;
+    match merging.await.map_err(|e| Error::internal(e.to_string()))?? {
+        (_, Some(pair)) => Ok(IngestOutcome::Duplicate(pair)),
+        (pairs, None) => sent.map(|()| IngestOutcome::Ingested(pairs)),
+    }
+}
+
+async fn send(
+    mut files: mpsc::Receiver<Vec<KvPair>>,
+    ts: Timestamp,
+    pace: Priority,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let priority = match pace {
+        Priority::Background => CommandPri::Low,
+        Priority::Foreground => CommandPri::Normal,
+    };
+    let mut at_end = false;
+    let mut sending = FuturesUnordered::new();
+    while !at_end || !sending.is_empty() {
+        tokio::select! {
+            pairs = files.recv(), if !at_end && sending.len() < FILES_IN_FLIGHT_MAX => match pairs {
+                Some(pairs) => {
+                    ctx.check_cancelled()?;
+                    sending.push(ctx.client.ingest(ts, pairs, priority));
+                }
+                None => at_end = true,
+            },
+            Some(result) = sending.next() => result?,
+        }
+    }
+    Ok(())
+}
+
+/// Buffers sorted chunks and ingests them as SST files.
+pub struct SstIngester<'a> {
+    ts: Timestamp,
+    ctx: &'a StatementContext,
+    /// Length of the prefix shared by all keys.
+    prefix_len: usize,
+    /// Whether chunks arrive roughly in key order and have no keys in common.
+    in_order: bool,
+    pending: Vec<SortedSource>,
+    reservation: Reservation,
+}
+
+impl<'a> SstIngester<'a> {
+    /// Creates an ingester for pairs committed at `ts`.
+    pub fn new(
+        ts: Timestamp,
+        prefix_len: usize,
+        in_order: bool,
+        ctx: &'a StatementContext,
+    ) -> SstIngester<'a> {
+        SstIngester { ts, ctx, prefix_len, in_order, pending: Vec::new(), reservation: ctx.memory.reserve() }
+    }
+
+    /// Adds a chunk. If this triggers a flush, returns the duplicate pair that it found, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the memory quota is exceeded, or if spilling or ingestion fails.
+    pub async fn add(&mut self, chunk: Chunk) -> Result<Option<KvPair>> {
+        self.reservation.grow(chunk.bytes())?;
+        self.pending.push(SortedSource::InMemory(chunk));
+        if self.in_order && self.reservation.bytes() >= GROUP_BYTES {
+            return self.finish().await;
+        }
+        if self.reservation.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.quota_bytes() / 3) {
+            spill(&mut self.pending, self.prefix_len, Priority::Background).await?;
+            self.reservation.force_resize(0);
+        }
+        Ok(None)
+    }
+
+    /// Ingests the buffered chunks. Returns a pair whose key occurred twice with different values, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if merging or ingestion fails.
+    pub async fn finish(&mut self) -> Result<Option<KvPair>> {
+        let (pending, prefix_len) = (std::mem::take(&mut self.pending), self.prefix_len);
+        let merge = blocking(move || MergeIterator::new(pending, prefix_len)).await?;
+        let outcome = ingest(merge, self.ts, self.ctx).await?;
+        self.reservation.force_resize(0);
+        Ok(match outcome {
+            IngestOutcome::Duplicate(pair) => Some(pair),
+            IngestOutcome::Ingested(_) => None,
+        })
+    }
+}

@@ -1,0 +1,106 @@
+//! Switches a large INSERT or LOAD DATA into an empty table to a bulk load, which bypasses the transaction
+//! (see `bulk::load`).
+
+use super::{InsertCounts, Inserter, NewRow, dml};
+use crate::bulk::load::{BulkLoad, LoadOutcome, OnDuplicate};
+use rutile_error::Result;
+use rutile_planner::plan::InsertPlan;
+
+/// Minimum number of rows for a bulk load. For fewer, a transaction is as fast.
+const ROWS_MIN: u64 = 16_384;
+/// Transaction size at which a bulk load starts regardless of the row count.
+const BYTES_MIN: usize = 32 << 20;
+
+/// Whether a statement's rows are written by a transaction or a bulk load.
+pub(super) enum BulkLoadState {
+    /// The statement cannot use a bulk load.
+    Disabled,
+    /// The rows go through the transaction so far.
+    Pending,
+    /// A bulk load is in progress.
+    Active(Box<BulkLoad>),
+}
+
+impl BulkLoadState {
+    pub fn of(plan: &InsertPlan) -> BulkLoadState {
+        // Resolving conflicts with existing rows needs a transaction.
+        if plan.replace || !plan.on_duplicate.is_empty() {
+            BulkLoadState::Disabled
+        } else {
+            BulkLoadState::Pending
+        }
+    }
+}
+
+impl Inserter<'_> {
+    /// Starts a bulk load if there are many rows and the table was empty.
+    pub(super) async fn begin_load(&mut self) -> Result<()> {
+        if !matches!(self.load, BulkLoadState::Pending) {
+            return Ok(());
+        }
+        let bytes = self.ctx.txn.begun_transaction().map_or(0, |txn| txn.size_bytes());
+        if self.counts.inserted < ROWS_MIN && bytes < BYTES_MIN {
+            return Ok(());
+        }
+        let load = BulkLoad::begin(&self.plan.table, self.eval, &self.exec.statement).await?;
+        self.load = load.map_or(BulkLoadState::Disabled, |load| BulkLoadState::Active(Box::new(load)));
+        Ok(())
+    }
+
+    pub(super) async fn load_rows(&mut self, new_rows: Vec<NewRow>) -> Result<()> {
+        for new in new_rows {
+            self.counts.records += 1;
+            if !self.passes(self.writer.check_partition(&new.row))?
+                || !self.check_view(&new.row).await?
+                || !self.passes(self.writer.check_conditions(&new.row))?
+            {
+                continue;
+            }
+            self.count_inserted(&new);
+            if let BulkLoadState::Active(load) = &mut self.load {
+                load.push(self.counts.records, new.row, new.handle).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a row passed a check. Under IGNORE, a failing row is skipped with a warning.
+    fn passes(&self, checked: Result<()>) -> Result<bool> {
+        match self.plan.ignore {
+            true => dml::ignore_violation(self.eval, checked),
+            false => checked.map(|()| true),
+        }
+    }
+
+    /// Finishes the bulk load, if any, and makes its rows visible.
+    pub(crate) async fn finish_load(&mut self) -> Result<()> {
+        let BulkLoadState::Active(load) = std::mem::replace(&mut self.load, BulkLoadState::Disabled) else {
+            return Ok(());
+        };
+        let on_duplicate = if self.plan.ignore { OnDuplicate::Skip } else { OnDuplicate::Fail };
+        let mut staged = match load.finish(on_duplicate).await? {
+            LoadOutcome::Done { skipped } => {
+                self.counts.inserted -= skipped;
+                self.ctx.effects.sub_affected(skipped);
+                return Ok(());
+            }
+            LoadOutcome::Fallback(staging) => staging,
+        };
+        // The rows are rewritten in the transaction and counted again. The record count, which includes
+        // skipped rows, is preserved.
+        let before = std::mem::take(&mut self.counts);
+        self.ctx.effects.sub_affected(before.inserted);
+        loop {
+            let rows = staged.next().await?;
+            if rows.is_empty() {
+                break;
+            }
+            let ready =
+                |(row, handle)| NewRow { row, handle, generated: None, explicit: None, source: Vec::new() };
+            let new_rows = rows.into_iter().map(ready).collect();
+            self.write_in_transaction(new_rows).await?;
+        }
+        self.counts = InsertCounts { records: before.records, ..std::mem::take(&mut self.counts) };
+        Ok(())
+    }
+}

@@ -1,0 +1,99 @@
+//! Name resolution results for a query.
+//!
+//! The binder records each result under the address of its AST node, so the tree must not move while they are
+//! in use. The `print` module uses them to print the query with fully qualified names.
+
+use std::collections::{BTreeSet, HashMap};
+use std::rc::Rc;
+
+use super::{ColumnName, Function, Ident, Join, ObjectName, Query, SelectItem, TableFactor};
+
+/// The target of a column reference.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ResolvedColumn {
+    Column(ColumnName),
+    /// The select list item with this title.
+    Title(Ident),
+    /// The expression of the select list item with this zero-based index.
+    Item(usize),
+}
+
+/// The resolved names of one query, keyed by AST node address.
+#[derive(Debug, Default)]
+pub struct ResolvedNames {
+    columns: HashMap<usize, ResolvedColumn>,
+    tables: HashMap<usize, ObjectName>,
+    /// The columns of each `*`.
+    wildcards: HashMap<usize, Vec<ColumnName>>,
+    /// The columns that USING and NATURAL compare.
+    join_columns: HashMap<usize, Vec<(ColumnName, ColumnName)>>,
+    /// Fractional seconds precision of each function call's result.
+    fsps: HashMap<usize, u8>,
+    /// Queries whose names were resolved on a copy of their tree.
+    copies: HashMap<usize, Rc<Query>>,
+}
+
+fn node_address<T>(node: &T) -> usize {
+    std::ptr::from_ref(node).addr()
+}
+
+impl ResolvedNames {
+    pub fn record_column(&mut self, name: &ColumnName, resolved: ResolvedColumn) {
+        self.columns.insert(node_address(name), resolved);
+    }
+
+    pub fn record_table(&mut self, factor: &TableFactor, name: ObjectName) {
+        self.tables.insert(node_address(factor), name);
+    }
+
+    pub fn record_wildcard(&mut self, item: &SelectItem, columns: Vec<ColumnName>) {
+        self.wildcards.insert(node_address(item), columns);
+    }
+
+    pub fn record_join_columns(&mut self, join: &Join, pairs: Vec<(ColumnName, ColumnName)>) {
+        self.join_columns.insert(node_address(join), pairs);
+    }
+
+    pub fn record_fsp(&mut self, function: &Function, fsp: u8) {
+        self.fsps.insert(node_address(function), fsp);
+    }
+
+    pub fn fsp(&self, function: &Function) -> Option<u8> {
+        self.fsps.get(&node_address(function)).copied()
+    }
+
+    pub fn record_copy(&mut self, query: &Query, copy: Rc<Query>) {
+        self.copies.insert(node_address(query), copy);
+    }
+
+    pub fn column(&self, name: &ColumnName) -> Option<&ResolvedColumn> {
+        self.columns.get(&node_address(name))
+    }
+
+    pub fn table(&self, factor: &TableFactor) -> Option<&ObjectName> {
+        self.tables.get(&node_address(factor))
+    }
+
+    /// Returns the distinct referenced tables as (database, table) pairs.
+    pub fn all_tables(&self) -> Vec<(String, String)> {
+        let named =
+            self.tables.values().map(|name| (name.schema.clone().unwrap_or_default(), name.name.clone()));
+        let tables: BTreeSet<(String, String)> = named.collect();
+        tables.into_iter().collect()
+    }
+
+    /// Returns the columns that a wildcard expands to.
+    pub fn wildcard(&self, item: &SelectItem) -> &[ColumnName] {
+        self.wildcards.get(&node_address(item)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the column pairs that a USING or NATURAL join compares.
+    pub fn join_columns(&self, join: &Join) -> &[(ColumnName, ColumnName)] {
+        self.join_columns.get(&node_address(join)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the tree on which the names of `query` were resolved: `query` itself or its copy.
+    pub fn resolved<'a>(&'a self, query: &'a Query) -> &'a Query {
+        self.copies.get(&node_address(query)).map_or(query, |copy| copy)
+    }
+}

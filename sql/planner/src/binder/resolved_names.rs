@@ -1,0 +1,90 @@
+//! Records how the names of a query resolve, so that the query can be printed in canonical form.
+
+use super::query::select::BoundItem;
+use super::scope::{Clause, names_equal};
+use super::{Binder, ExprScope};
+use crate::plan::schema::OutputColumn;
+use rutile_parser::ast;
+use rutile_parser::ast::{ColumnName, ResolvedColumn};
+
+/// Returns a column's canonical name, which includes the database unless the table has an alias.
+pub(super) fn qualified_name(column: &OutputColumn) -> ColumnName {
+    let of_named_table = !column.db.is_empty() && column.table == column.org_table;
+    ColumnName {
+        schema: of_named_table.then(|| column.db.clone()),
+        table: (!column.table.is_empty()).then(|| column.table.clone()),
+        name: column.name.clone(),
+    }
+}
+
+impl Binder<'_> {
+    /// Records the resolution of a column name in an expression.
+    pub(super) fn record_column(&mut self, name: &ColumnName, names: &ExprScope<'_>) {
+        if let Some(resolved) = &mut self.resolved_names
+            && let Some(target) = resolve_column(name, names)
+        {
+            resolved.record_column(name, target);
+        }
+    }
+
+    /// Records a name that resolves to a select list item. In ORDER BY it is printed as the item's
+    /// expression, unless the item is aggregated or is an alias in a grouped query.
+    pub(super) fn record_item(
+        &mut self,
+        name: &ColumnName,
+        item: &BoundItem,
+        items: &[BoundItem],
+        names: &ExprScope<'_>,
+    ) {
+        let Some(resolved) = &mut self.resolved_names else { return };
+        let calls = names.aggregates.iter().flat_map(|aggregates| &aggregates.calls);
+        let of_item = item.expr.columns();
+        let is_aggregated = calls.into_iter().any(|call| of_item.contains(&call.output.id));
+        let is_titled =
+            item.aliased && names.aggregates.as_ref().is_some_and(|aggregates| aggregates.has_group_by);
+        let position = items.iter().position(|other| std::ptr::eq(other, item));
+        let target = match position {
+            Some(position) if names.clause == Clause::OrderBy && !is_aggregated && !is_titled => {
+                ResolvedColumn::Item(position)
+            }
+            _ => match &item.column {
+                Some(column) if !item.aliased => ResolvedColumn::Column(qualified_name(column)),
+                _ => ResolvedColumn::Title(item.title.clone()),
+            },
+        };
+        resolved.record_column(name, target);
+    }
+
+    /// Records the columns that a wildcard expands to.
+    pub(super) fn record_wildcard<'c>(
+        &mut self,
+        item: &ast::SelectItem,
+        columns: impl Iterator<Item = &'c OutputColumn>,
+    ) {
+        if let Some(resolved) = &mut self.resolved_names {
+            resolved.record_wildcard(item, columns.map(qualified_name).collect());
+        }
+    }
+}
+
+fn resolve_column(name: &ColumnName, names: &ExprScope<'_>) -> Option<ResolvedColumn> {
+    let item = || names.items.iter().find(|item| names_equal(&item.title, &name.name));
+    let item = if name.table.is_none() && !names.in_aggregate { item() } else { None };
+    let title = |item: &BoundItem| ResolvedColumn::Title(item.title.clone());
+    if names.clause == Clause::Having
+        && let Some(item) = item.filter(|item| item.aliased)
+    {
+        return Some(title(item));
+    }
+    // The columns of a set operation do not belong to a table.
+    let is_of_union = |(db, alias): &(String, String)| db.is_empty() && alias.is_empty();
+    if names.chain.scope.tables.first().is_some_and(is_of_union)
+        && let Ok(Some(column)) = names.chain.scope.find(name, names.clause)
+    {
+        return Some(ResolvedColumn::Title(column.name.clone()));
+    }
+    match names.chain.resolve(name, names.clause) {
+        Ok(column) => Some(ResolvedColumn::Column(qualified_name(column))),
+        Err(_) => Some(item.map_or_else(|| ResolvedColumn::Title(name.name.clone()), title)),
+    }
+}

@@ -1,0 +1,269 @@
+//! Coprocessor pushdown: runs filters, projections, aggregates and limits in the stores, so that fewer rows
+//! cross the network.
+//!
+//! A reader that scans many rows is put under a `Gather`. Operators above it that a store can evaluate move
+//! below it: filters and projections unchanged, aggregates as a partial stage, and TopN and limits per
+//! region. Readers of few rows are left alone, as a coprocessor request would cost more than it saves.
+
+use std::sync::Arc;
+
+use rutile_expr::Expr;
+use rutile_expr::store_plan::{can_push_down, can_push_down_aggregate};
+
+use crate::plan::logical::{LimitClause, SortKey};
+use crate::plan::physical::{AggregateNode, AggregatePhase, Gather, PhysicalNode, PhysicalPlan, ProbeLookup};
+use rutile_catalog::model::HandleKind;
+
+/// Maximum limit of a TopN in a store.
+const HEAP_ROWS_MAX: u64 = 16_384;
+/// Maximum length, in characters, of a string that a store computes.
+const COMPUTED_LENGTH_MAX: u32 = 1 << 16;
+/// Minimum number of scanned rows for pushdown.
+const SCANNED_ROWS_MIN: f64 = 500.0;
+
+/// Pushes all eligible operators of a plan down to the stores.
+pub fn push(plan: PhysicalPlan) -> PhysicalPlan {
+    push_side(plan, false)
+}
+
+/// Implements `push`. `is_lookup` is true if the plan is the inner side of an index join.
+fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
+    let PhysicalPlan { node, schema, rows } = plan;
+    let make_plan = |node: PhysicalNode| PhysicalPlan { node, schema: schema.clone(), rows };
+    let boxed = |plan: Box<PhysicalPlan>| Box::new(push_side(*plan, is_lookup));
+    match node {
+        PhysicalNode::TableReader(reader) => {
+            // Lookups by a complete handle use batch gets instead.
+            let points = is_lookup && !matches!(reader.access.table.handle, HandleKind::Common);
+            let many =
+                (is_lookup || reader.scanned >= SCANNED_ROWS_MIN) && !points && all_pushable(&reader.filter);
+            let gather = GatherOptions { keep_order: reader.keep_order, is_lookup };
+            gathered(make_plan(PhysicalNode::TableReader(reader)), many, gather)
+        }
+        PhysicalNode::IndexReader(reader) => {
+            let many = (is_lookup || reader.scanned >= SCANNED_ROWS_MIN) && all_pushable(&reader.filter);
+            let gather = GatherOptions { keep_order: reader.keep_order, is_lookup };
+            gathered(make_plan(PhysicalNode::IndexReader(reader)), many, gather)
+        }
+        PhysicalNode::Filter { input, predicates } => {
+            let can_push = all_pushable(&predicates);
+            push_below_gather(boxed(input), can_push, |input| {
+                make_plan(PhysicalNode::Filter { input, predicates })
+            })
+        }
+        PhysicalNode::Project { input, exprs } => {
+            let can_push =
+                all_pushable(&exprs) && exprs.len() <= input.schema.len() && !exprs.iter().any(may_be_long);
+            push_below_gather(boxed(input), can_push, |input| {
+                make_plan(PhysicalNode::Project { input, exprs })
+            })
+        }
+        PhysicalNode::Aggregate(node) => {
+            aggregate(AggregateNode { input: boxed(node.input), ..node }, make_plan)
+        }
+        PhysicalNode::Sort { input, keys, limit } => sort(boxed(input), keys, limit, make_plan),
+        PhysicalNode::Limit { input, limit } => limited(boxed(input), limit, make_plan),
+        PhysicalNode::HashJoin(mut join) => {
+            (join.left, join.right) = (boxed(join.left), boxed(join.right));
+            join.lookup = join.lookup.map(|lookup| {
+                let plan = Box::new(push_side(*lookup.plan, true));
+                ProbeLookup { plan, ..lookup }
+            });
+            make_plan(PhysicalNode::HashJoin(join))
+        }
+        PhysicalNode::LoopJoin(mut join) => {
+            (join.left, join.right) = (boxed(join.left), boxed(join.right));
+            make_plan(PhysicalNode::LoopJoin(join))
+        }
+        PhysicalNode::IndexJoin(mut join) => {
+            join.outer = boxed(join.outer);
+            join.inner = Box::new(push_side(*join.inner, true));
+            make_plan(PhysicalNode::IndexJoin(join))
+        }
+        PhysicalNode::Apply(mut apply) => {
+            (apply.outer, apply.inner) = (boxed(apply.outer), boxed(apply.inner));
+            make_plan(PhysicalNode::Apply(apply))
+        }
+        PhysicalNode::Lock(mut lock) => {
+            lock.input = boxed(lock.input);
+            make_plan(PhysicalNode::Lock(lock))
+        }
+        PhysicalNode::Window(mut window) => {
+            window.input = boxed(window.input);
+            make_plan(PhysicalNode::Window(window))
+        }
+        PhysicalNode::Union { inputs } => {
+            make_plan(PhysicalNode::Union { inputs: inputs.into_iter().map(push).collect() })
+        }
+        PhysicalNode::Recursion(recursion) => {
+            let mut recursion = Arc::unwrap_or_clone(recursion);
+            recursion.seed = push(recursion.seed);
+            recursion.steps = recursion.steps.into_iter().map(push).collect();
+            make_plan(PhysicalNode::Recursion(Arc::new(recursion)))
+        }
+        node => make_plan(node),
+    }
+}
+
+/// Returns whether a computed string may be so long that it is better computed in the SQL server.
+fn may_be_long(expr: &Expr) -> bool {
+    let ty = expr.field_type();
+    !matches!(expr, Expr::Column { .. }) && ty.is_string() && ty.flen > COMPUTED_LENGTH_MAX
+}
+
+fn all_pushable(exprs: &[Expr]) -> bool {
+    exprs.iter().all(can_push_down)
+}
+
+/// The options of a `Gather`.
+#[derive(Clone, Copy)]
+struct GatherOptions {
+    keep_order: bool,
+    is_lookup: bool,
+}
+
+impl GatherOptions {
+    fn of(gather: &Gather) -> GatherOptions {
+        GatherOptions { keep_order: gather.keep_order, is_lookup: gather.is_lookup }
+    }
+
+    fn in_any_order(gather: &Gather) -> GatherOptions {
+        GatherOptions { keep_order: false, ..GatherOptions::of(gather) }
+    }
+}
+
+fn gathered(plan: PhysicalPlan, enabled: bool, options: GatherOptions) -> PhysicalPlan {
+    if !enabled {
+        return plan;
+    }
+    let (schema, rows) = (plan.schema.clone(), plan.rows);
+    let GatherOptions { keep_order, is_lookup: looks_up } = options;
+    let gather = Gather { input: Box::new(plan), keep_order, is_lookup: looks_up };
+    PhysicalPlan { node: PhysicalNode::Gather(gather), schema, rows }
+}
+
+/// Returns whether more operators can be pushed below a gather. They cannot follow an aggregate, sort or
+/// limit, whose per-region result is partial.
+fn can_extend(gather: &Gather) -> bool {
+    match &gather.input.node {
+        PhysicalNode::Filter { .. } | PhysicalNode::Project { .. } => true,
+        PhysicalNode::TableReader(reader) => reader.limit.is_none(),
+        PhysicalNode::IndexReader(reader) => reader.limit.is_none(),
+        _ => false,
+    }
+}
+
+/// Builds a node over `input`. If `input` is a gather and `can_push` is true, the node goes below the gather.
+fn push_below_gather(
+    input: Box<PhysicalPlan>,
+    can_push: bool,
+    make: impl FnOnce(Box<PhysicalPlan>) -> PhysicalPlan,
+) -> PhysicalPlan {
+    match input.node {
+        PhysicalNode::Gather(gather) if can_push && can_extend(&gather) => {
+            let options = GatherOptions::of(&gather);
+            gathered(make(gather.input), true, options)
+        }
+        node => make(Box::new(PhysicalPlan { node, ..*input })),
+    }
+}
+
+fn aggregate(node: AggregateNode, make_plan: impl Fn(PhysicalNode) -> PhysicalPlan) -> PhysicalPlan {
+    let can_push = all_pushable(&node.group)
+        && node.calls.iter().all(|call| can_push_down_aggregate(&call.to_agg_call()))
+        && !(node.group.is_empty() && node.calls.is_empty());
+    let input = *node.input;
+    match input.node {
+        PhysicalNode::Gather(gather) if can_push && can_extend(&gather) => {
+            let (group, calls, streams) = (node.group.clone(), node.calls.clone(), node.is_streaming);
+            let options = GatherOptions { keep_order: streams, ..GatherOptions::of(&gather) };
+            let partial = AggregateNode {
+                stage: AggregatePhase::Partial,
+                input: gather.input,
+                group,
+                calls,
+                is_streaming: streams,
+            };
+            let partial = make_plan(PhysicalNode::Aggregate(partial));
+            let input = Box::new(gathered(partial, true, options));
+            make_plan(PhysicalNode::Aggregate(AggregateNode { stage: AggregatePhase::Final, input, ..node }))
+        }
+        mut below => {
+            if let PhysicalNode::IndexLookup(lookup) = &mut below {
+                lookup.feeds_aggregate = can_push;
+            }
+            let input = Box::new(PhysicalPlan { node: below, ..input });
+            make_plan(PhysicalNode::Aggregate(AggregateNode { input, ..node }))
+        }
+    }
+}
+
+fn sort(
+    input: Box<PhysicalPlan>,
+    keys: Vec<SortKey>,
+    limit: Option<LimitClause>,
+    make_plan: impl Fn(PhysicalNode) -> PhysicalPlan,
+) -> PhysicalPlan {
+    let can_push = keys.iter().all(|key| can_push_down(&key.expr));
+    let region_limit = limit.as_ref().and_then(per_region_limit).filter(is_small);
+    let input = match (input.node, region_limit) {
+        (PhysicalNode::Gather(gather), Some(region_limit)) if can_push && can_extend(&gather) => {
+            let options = GatherOptions::in_any_order(&gather);
+            let first =
+                PhysicalNode::Sort { input: gather.input, keys: keys.clone(), limit: Some(region_limit) };
+            let first =
+                PhysicalPlan { node: first, schema: input.schema.clone(), rows: output_rows(&make_plan) };
+            gathered(first, true, options)
+        }
+        (node, _) => PhysicalPlan { node, ..*input },
+    };
+    make_plan(PhysicalNode::Sort { input: Box::new(input), keys, limit })
+}
+
+fn output_rows(make_plan: &impl Fn(PhysicalNode) -> PhysicalPlan) -> f64 {
+    make_plan(PhysicalNode::Values { rows: Vec::new() }).rows
+}
+
+fn limited(
+    input: Box<PhysicalPlan>,
+    limit: LimitClause,
+    make_plan: impl Fn(PhysicalNode) -> PhysicalPlan,
+) -> PhysicalPlan {
+    let region_limit = per_region_limit(&limit);
+    let input = match (input.node, region_limit) {
+        (PhysicalNode::Gather(gather), Some(region_limit)) if can_extend(&gather) => {
+            let options = GatherOptions::of(&gather);
+            gathered(
+                make_plan(PhysicalNode::Limit { input: gather.input, limit: region_limit }),
+                true,
+                options,
+            )
+        }
+        (node, _) => PhysicalPlan { node, ..*input },
+    };
+    make_plan(PhysicalNode::Limit { input: Box::new(input), limit })
+}
+
+/// Returns whether a store can hold this many rows in its TopN heap.
+fn is_small(limit: &LimitClause) -> bool {
+    match &limit.count {
+        Some(Expr::Literal { value, .. }) => value.as_u64().is_some_and(|rows| rows <= HEAP_ROWS_MAX),
+        _ => true,
+    }
+}
+
+/// Returns the limit for each region: the count plus the offset. Returns `None` if that is not known until
+/// execution.
+fn per_region_limit(limit: &LimitClause) -> Option<LimitClause> {
+    let count = limit.count.clone()?;
+    let Some(offset) = &limit.offset else {
+        return Some(LimitClause { offset: None, count: Some(count) });
+    };
+    let number = |expr: &Expr| match expr {
+        Expr::Literal { value, .. } => value.as_u64(),
+        _ => None,
+    };
+    let total = number(offset)?.checked_add(number(&count)?)?;
+    let total = i64::try_from(total).ok()?;
+    Some(LimitClause { offset: None, count: Some(Expr::int(total)) })
+}

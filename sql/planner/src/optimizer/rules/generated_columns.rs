@@ -1,0 +1,128 @@
+//! Generated column substitution: replaces an expression by an indexed generated column that computes it, so
+//! that the index can be used.
+//!
+//! In conditions, the column only needs the same type family and collation as the expression, as in MySQL.
+//! Elsewhere it must have the expression's exact type, so that a value converted to fit the column is never
+//! visible.
+
+use rutile_expr::types::FieldType;
+use rutile_expr::{Datum, Expr};
+
+use crate::plan::exprs::{children_mut, for_each_expr_mut};
+use crate::plan::logical::{JoinKind, LogicalPlan};
+use crate::plan::schema::OutputColumn;
+
+/// A generated column and its expression.
+struct IndexedGeneratedColumn {
+    column: OutputColumn,
+    expr: Expr,
+    /// Whether the column backs a multi-valued index. Only `MULTI_VALUED_FUNCTIONS` may read such a column.
+    is_multi_valued: bool,
+}
+
+/// Functions that can use a multi-valued index.
+const MULTI_VALUED_FUNCTIONS: [&str; 3] = ["member_of", "json_contains", "json_overlaps"];
+
+/// Applies the rule to a whole tree.
+pub fn substitute_generated_columns(mut plan: LogicalPlan) -> LogicalPlan {
+    visit(&mut plan);
+    plan
+}
+
+/// Rewrites a plan and returns the generated columns that its parents may substitute.
+fn visit(plan: &mut LogicalPlan) -> Vec<IndexedGeneratedColumn> {
+    let mut available = match plan {
+        LogicalPlan::Scan(scan) => {
+            let computed = scan.computed.iter().filter_map(|(id, from)| {
+                let column = scan.schema.columns[scan.schema.position(*id)?].clone();
+                let elements = scan.table.columns[scan.offset_of(*id)?].elements.is_some();
+                Some(IndexedGeneratedColumn { column, expr: from.clone(), is_multi_valued: elements })
+            });
+            computed.collect()
+        }
+        _ => Vec::new(),
+    };
+    let nullable_side = match plan {
+        LogicalPlan::Join(join) => match join.kind {
+            JoinKind::Left => Some(1),
+            JoinKind::Right => Some(0),
+            _ => None,
+        },
+        LogicalPlan::Apply(_) => Some(1),
+        _ => None,
+    };
+    // In a row that an outer join pads with NULLs, the column is NULL but the expression may not be.
+    let mut hidden = Vec::new();
+    for (side, child) in children_mut(plan).into_iter().enumerate() {
+        let below = visit(child);
+        if nullable_side == Some(side) { hidden.extend(below) } else { available.extend(below) }
+    }
+    let is_condition =
+        matches!(plan, LogicalPlan::Scan(_) | LogicalPlan::Filter { .. } | LogicalPlan::Join(_));
+    if let LogicalPlan::Join(_) = plan {
+        // The join's own conditions see the rows before NULL padding.
+        let both: Vec<&IndexedGeneratedColumn> = available.iter().chain(&hidden).collect();
+        for_each_expr_mut(plan, &mut |expr| replace(expr, &both, is_condition));
+    } else if !available.is_empty() {
+        let indexed: Vec<&IndexedGeneratedColumn> = available.iter().collect();
+        for_each_expr_mut(plan, &mut |expr| replace(expr, &indexed, is_condition));
+    }
+    let schema = plan.schema();
+    available.retain(|generated| schema.contains(generated.column.id));
+    available
+}
+
+fn replace(expr: &mut Expr, available: &[&IndexedGeneratedColumn], is_condition: bool) {
+    let Expr::Call(call) = &*expr else { return };
+    let is_multi_valued_call = is_condition && MULTI_VALUED_FUNCTIONS.contains(&call.func.name);
+    let is_match = |generated: &&&IndexedGeneratedColumn| {
+        !generated.is_multi_valued
+            && fits(&generated.column.ty, &call.field_type, is_condition)
+            && is_same(&generated.expr, expr)
+    };
+    if let Some(found) = available.iter().find(is_match) {
+        *expr = column_of(found);
+        return;
+    }
+    let Expr::Call(call) = expr else { return };
+    for arg in &mut call.args {
+        match available.iter().find(|generated| {
+            is_multi_valued_call && generated.is_multi_valued && is_same(&generated.expr, arg)
+        }) {
+            Some(found) => *arg = column_of(found),
+            None => replace(arg, available, is_condition),
+        }
+    }
+}
+
+fn column_of(generated: &IndexedGeneratedColumn) -> Expr {
+    Expr::column(generated.column.id, &generated.column.name, generated.column.ty.clone())
+}
+
+fn fits(column: &FieldType, expr: &FieldType, is_condition: bool) -> bool {
+    let same_kind =
+        column.family() == expr.family() && (!column.is_string() || column.collation == expr.collation);
+    let same_type = column.tp == expr.tp
+        && column.unsigned == expr.unsigned
+        && column.decimals == expr.decimals
+        && column.flen >= expr.flen;
+    same_kind && (is_condition || same_type)
+}
+
+/// Returns whether two expressions compute the same value. Literals are compared by value only, as their
+/// types depend on the session that wrote them.
+fn is_same(a: &Expr, b: &Expr) -> bool {
+    match (a, b) {
+        (Expr::Column { index: a, .. }, Expr::Column { index: b, .. }) => a == b,
+        (Expr::Literal { value: a, .. }, Expr::Literal { value: b, .. }) => a == b && *a != Datum::Null,
+        (Expr::Call(a), Expr::Call(b)) => {
+            a.func.name == b.func.name
+                && a.field_type.tp == b.field_type.tp
+                && a.field_type.flen == b.field_type.flen
+                && a.field_type.decimals == b.field_type.decimals
+                && a.args.len() == b.args.len()
+                && a.args.iter().zip(&b.args).all(|(a, b)| is_same(a, b))
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,321 @@
+//! Writes a backup segment. The stores scan, sort and compress the data. The SQL server seals and uploads
+//! their files, so the stores need neither credentials nor a shared directory.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures::future::try_join_all;
+use parking_lot::Mutex;
+use rutile_client::{Client, KeyRange, Snapshot, Timestamp};
+use rutile_expr::context::WarningLevel;
+use serde::{Deserialize, Serialize};
+
+use super::definitions::{self, BackupScope, CATALOG, range_of, spans_of};
+use super::segment::{BackupBlock, Manifest, Segment, SpanId, Sum};
+use super::storage::BackupStorage;
+use super::work::BackupProgress;
+use super::{BackupSummary, RESUMABLE_S, ServiceSafePoint, check_stores, log, utc};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{Backup, BackupKind};
+use rutile_planner::context::StatementContext;
+
+const PENDING: &str = "pending";
+/// Size at which a data file is closed.
+const FILE_BYTES: usize = 16 << 20;
+/// Age at which a data file is closed, which bounds the work lost in an interruption.
+const FILE_AGE: Duration = Duration::from_secs(2);
+/// Default retention of MVCC versions for the next incremental backup; enough for daily backups.
+const KEEP_HOURS: u64 = 26;
+
+/// Executes BACKUP.
+///
+/// # Errors
+///
+/// Fails if the scope does not exist, the location is unusable or holds another backup, or the statement is
+/// cancelled.
+pub async fn back_up(backup: &Backup, kind: BackupKind, ctx: &StatementContext) -> Result<BackupSummary> {
+    let (client, options, scope) = (&ctx.client, &backup.options, BackupScope::of(&backup.objects, ctx)?);
+    scope.check(&ctx.schema)?;
+    check_stores(client).await?;
+    let storage = claim(backup, &scope, client).await?;
+    let work = BackupProgress::new(options);
+    let tables: Vec<_> = ctx
+        .schema
+        .all_tables()
+        .filter(|(database, table)| table.id.0 > 0 && scope.has_table(&database.name, table))
+        .collect();
+    for (_, table) in &tables {
+        let rows = ctx.statistics.counts(table.id).map_or(0, |counts| counts.rows.max(0) as u64);
+        work.add_total(rows * (spans_of(table).len() / table.physical_ids().len()) as u64);
+    }
+    let run = async {
+        let safe_point = ServiceSafePoint::new(client, PENDING, &storage.location);
+        let (segment, before) = choose(&storage, kind, &safe_point, ctx).await?;
+        let manifest = safe_point
+            .during(segment.since(), write(client, &storage, &scope, segment, before, &work))
+            .await?;
+        let (at, keep_s) =
+            (Timestamp(segment.to), options.keep_hours.unwrap_or(KEEP_HOURS).saturating_mul(3600));
+        match kind {
+            BackupKind::Continuous => {
+                log::begin(client, &backup.url, &storage, &scope, segment, keep_s.max(RESUMABLE_S)).await?
+            }
+            _ => drop(ServiceSafePoint::new(client, "backup", &storage.location).hold(at, keep_s).await?),
+        }
+        storage.discard(PENDING).await;
+        safe_point.release().await?;
+        let bytes = manifest.values().flat_map(|span| &span.blocks).map(|block| block.len).sum();
+        let checksum = manifest.values().map(|span| span.sum.checksum).reduce(u64::wrapping_add);
+        Ok(BackupSummary { location: storage.location.clone(), at, tables: tables.len(), bytes, checksum })
+    };
+    work.run_with_progress("backup", format!("{scope} to {}", storage.location), ctx, Box::pin(run)).await
+}
+
+/// Opens or initializes the location. A location holds one scope of one cluster.
+async fn claim(backup: &Backup, scope: &BackupScope, client: &Client) -> Result<BackupStorage> {
+    let (mut storage, password, cluster_id) =
+        (BackupStorage::open(&backup.url)?, backup.options.password.as_deref(), client.cluster_id().get());
+    let metadata = match storage.unlock(password).await? {
+        Some(manifest) => manifest,
+        None => storage.create(cluster_id, scope.clone(), password).await?,
+    };
+    match (metadata.cluster_id == cluster_id, metadata.scope == *scope) {
+        (false, _) => Err(storage.error("contains backups of another cluster: use another location")),
+        (_, false) => {
+            Err(storage.error(format!("contains backups of {}: use another location", metadata.scope)))
+        }
+        _ => Ok(storage),
+    }
+}
+
+/// Chooses the segment to write, possibly an interrupted one, and returns it with its predecessor.
+async fn choose(
+    storage: &BackupStorage,
+    kind: BackupKind,
+    safe_point: &ServiceSafePoint<'_>,
+    ctx: &StatementContext,
+) -> Result<(Segment, Option<Segment>)> {
+    let segments = Segment::list(storage).await?;
+    let wants_full = kind == BackupKind::Full || segments.is_empty();
+    let pending: Option<(Segment, Option<Segment>)> = storage.record(PENDING).await?;
+    if let Some((segment, before)) =
+        pending.filter(|(segment, before)| !segments.contains(segment) && before.is_none() == wants_full)
+        && safe_point.hold(segment.since(), RESUMABLE_S).await?
+    {
+        let warning = Error::InterruptedBackupFinished { time: utc(Timestamp(segment.to)) };
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        return Ok((segment, before));
+    }
+    let mut before = segments.first().copied().filter(|_| !wants_full);
+    if let Some(last) = before
+        && !safe_point.hold(Timestamp(last.to), RESUMABLE_S).await?
+    {
+        let warning = Error::FullBackupTaken { time: utc(Timestamp(last.to)) };
+        ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+        before = None;
+    }
+    let segment = Segment {
+        to: ctx.client.timestamp().await?.0,
+        from: before.map_or(0, |before| before.to),
+        is_log: false,
+    };
+    safe_point.hold(segment.since(), RESUMABLE_S).await?;
+    storage.put_record(PENDING, &(segment, before)).await?;
+    Ok((segment, before))
+}
+
+/// A key range that has been exported.
+#[derive(Serialize, Deserialize)]
+struct ExportedRange {
+    span: SpanId,
+    start: Vec<u8>,
+    end: Vec<u8>,
+    sum: Sum,
+    block: Option<BackupBlock>,
+}
+
+/// A data file: blocks that are uploaded together.
+struct DataFile {
+    id: u64,
+    data: Vec<u8>,
+    ranges: Vec<ExportedRange>,
+    started_at: Instant,
+}
+
+impl DataFile {
+    fn new() -> DataFile {
+        DataFile { id: rand::random(), data: Vec::new(), ranges: Vec::new(), started_at: Instant::now() }
+    }
+}
+
+struct SegmentWriter<'a> {
+    storage: &'a BackupStorage,
+    snapshot: Snapshot,
+    segment: Segment,
+    work: &'a BackupProgress,
+    manifest: Mutex<Manifest>,
+    /// The ranges that remain to be exported, each within one region.
+    parts: Mutex<Vec<(SpanId, KeyRange)>>,
+}
+
+/// Writes a segment, or the parts that an interrupted attempt left out.
+///
+/// # Errors
+///
+/// Fails if an export request or the backup storage fails, or an uploaded file is missing.
+pub async fn write(
+    client: &Client,
+    storage: &BackupStorage,
+    scope: &BackupScope,
+    segment: Segment,
+    before: Option<Segment>,
+    work: &BackupProgress,
+) -> Result<Manifest> {
+    let previous = match before {
+        Some(before) => before.manifest(storage).await?,
+        None => Manifest::new(),
+    };
+    let snapshot = client.snapshot(Timestamp(segment.to));
+    let (manifest, catalog) = definitions::plan(&snapshot, scope, segment, &previous).await?;
+    // A log backup must keep up with writes, so it runs at normal priority.
+    let snapshot = if segment.is_log { snapshot } else { snapshot.in_background() };
+    let writer = SegmentWriter {
+        storage,
+        snapshot,
+        segment,
+        work,
+        manifest: Mutex::new(manifest),
+        parts: Mutex::default(),
+    };
+    writer.find_parts(client).await?;
+    let mut files: Vec<DataFile> = (0..work.concurrency).map(|_| DataFile::new()).collect();
+    let block = writer.append(&mut files[0], &catalog);
+    writer.add_to_manifest(ExportedRange {
+        span: CATALOG.to_owned(),
+        start: Vec::new(),
+        end: Vec::new(),
+        sum: Sum::default(),
+        block,
+    });
+    try_join_all(files.into_iter().map(|file| writer.read_parts(file))).await?;
+
+    let manifest = writer.manifest.lock().clone();
+    let mut named: BTreeSet<&String> =
+        manifest.values().flat_map(|span| &span.blocks).map(|block| &block.file).collect();
+    if !named.is_empty() {
+        writer.list("data").await?.iter().for_each(|name| {
+            named.remove(name);
+        });
+    }
+    if let Some(lost) = named.first() {
+        return Err(storage.error(format!("is missing {lost}, which this backup wrote earlier")));
+    }
+    storage.put_record(&segment.name(), &manifest).await?;
+    for note in writer.checkpoint_files().await? {
+        storage.discard(&note).await;
+    }
+    Ok(manifest)
+}
+
+impl SegmentWriter<'_> {
+    fn name(&self, directory: &str, file: &DataFile) -> String {
+        format!("{directory}/{}/{:016x}", self.segment.to, file.id)
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<String>> {
+        let folder = format!("{folder}/{}", self.segment.to);
+        Ok(self.storage.list(&folder).await?.iter().map(|name| format!("{folder}/{name}")).collect())
+    }
+
+    async fn checkpoint_files(&self) -> Result<Vec<String>> {
+        if self.segment.is_log { Ok(Vec::new()) } else { self.list("notes").await }
+    }
+
+    fn add_to_manifest(&self, range: ExportedRange) {
+        let mut manifest = self.manifest.lock();
+        let span = manifest.entry(range.span).or_default();
+        span.sum += range.sum;
+        span.blocks.extend(range.block);
+    }
+
+    /// Reuses the ranges that an earlier attempt exported and queues the rest.
+    async fn find_parts(&self, client: &Client) -> Result<()> {
+        let mut done: Vec<ExportedRange> = Vec::new();
+        for note in self.checkpoint_files().await? {
+            done.extend(self.storage.record::<Vec<ExportedRange>>(&note).await?.unwrap_or_default());
+        }
+        done.sort_by(|a, b| b.start.cmp(&a.start));
+        let spans: Vec<SpanId> =
+            self.manifest.lock().keys().filter(|span| *span != CATALOG).cloned().collect();
+        for span in spans {
+            let (mut rest, mut gaps) = (range_of(&span), Vec::new());
+            while let Some(piece) = done.pop_if(|piece| piece.span == span) {
+                // Two attempts may have run concurrently, so ranges can overlap.
+                if piece.start[..] >= rest.start[..] {
+                    gaps.push(KeyRange::new(
+                        std::mem::replace(&mut rest.start, piece.end.clone().into()),
+                        piece.start.clone(),
+                    ));
+                    self.work.advance(piece.sum.pairs, 0).await;
+                    self.add_to_manifest(piece);
+                }
+            }
+            for gap in gaps.into_iter().chain([rest]) {
+                let parts = client.regions(&gap).await?;
+                self.parts.lock().extend(parts.into_iter().map(|(_, part)| (span.clone(), part)));
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_parts(&self, mut file: DataFile) -> Result<()> {
+        let next = || self.parts.lock().pop();
+        while let Some((span, mut rest)) = next() {
+            while !rest.is_empty() {
+                let mut request = definitions::request(self.segment, &rest);
+                request.whole = self.manifest.lock()[&span].is_whole;
+                request.max_bytes =
+                    request.max_bytes.min(self.work.bytes_per_s_max / self.work.concurrency as u64);
+                let response = self.snapshot.export(request).await?;
+                let (block, sum) = (
+                    self.append(&mut file, &response.file),
+                    Sum { pairs: response.pairs, checksum: response.checksum },
+                );
+                file.ranges.push(ExportedRange {
+                    span: span.clone(),
+                    start: rest.start.to_vec(),
+                    end: response.end_key.to_vec(),
+                    sum,
+                    block,
+                });
+                rest.start = response.end_key;
+                if file.data.len() >= FILE_BYTES || file.started_at.elapsed() >= FILE_AGE {
+                    self.upload(std::mem::replace(&mut file, DataFile::new())).await?;
+                }
+                self.work.advance(response.pairs, response.read_bytes).await;
+            }
+        }
+        self.upload(file).await
+    }
+
+    fn append(&self, file: &mut DataFile, sorted: &[u8]) -> Option<BackupBlock> {
+        if sorted.is_empty() {
+            return None;
+        }
+        let block = BackupBlock { file: self.name("data", file), offset: file.data.len() as u64, len: 0 };
+        file.data.extend(self.storage.seal(&block.name(), sorted));
+        Some(BackupBlock { len: file.data.len() as u64 - block.offset, ..block })
+    }
+
+    async fn upload(&self, file: DataFile) -> Result<()> {
+        let (data, checkpoint) = (self.name("data", &file), self.name("notes", &file));
+        if !file.data.is_empty() {
+            self.storage.put(&data, file.data.into()).await?;
+        }
+        if !self.segment.is_log && !file.ranges.is_empty() {
+            self.storage.put_record(&checkpoint, &file.ranges).await?;
+        }
+        file.ranges.into_iter().for_each(|piece| self.add_to_manifest(piece));
+        Ok(())
+    }
+}

@@ -1,0 +1,66 @@
+//! Validates existing rows against foreign keys that are being added. All writers already enforce the keys.
+
+use rutile_client::{ScanOptions, Snapshot};
+
+use super::progress::ProgressTracker;
+use rutile_catalog::model::{InfoSchema, TableId};
+use rutile_catalog::table::foreign_key::{Parent, ParentKey, no_parent};
+use rutile_catalog::table::{Row, row};
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
+
+/// Checks that every row has its parents, and returns the number of rows.
+///
+/// # Errors
+///
+/// Returns `NoReferencedRow` (1452) for a row without a parent. Also fails on cancellation or a storage
+/// error.
+pub async fn validate_foreign_keys(
+    table: TableId,
+    schema: &InfoSchema,
+    progress: &ProgressTracker,
+    ctx: &StatementContext,
+) -> Result<u64> {
+    let (database, table) = schema.table_by_id(table).ok_or(Error::SchemaChanged)?;
+    let new = table.foreign_keys.iter().filter(|key| !key.state.is_public());
+    let keys: Vec<ParentKey<'_>> = new.map(|key| ParentKey::new(table, key, schema)).collect();
+    let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
+    let mut scanner = snapshot.scan(row::row_range(table.id), ScanOptions::default());
+    let mut count = 0;
+    while let Some(page) = scanner.next_page().await? {
+        ctx.check_cancelled()?;
+        let mut rows = Vec::with_capacity(page.len());
+        for pair in &page {
+            let handle = row::handle_of_row_key(table, &pair.key)?;
+            rows.push(row::decode_row(&ctx.eval, table, &handle, &pair.value)?);
+        }
+        for key in &keys {
+            if !have_parents(&rows, key, &snapshot, ctx).await? {
+                return Err(no_parent(&database.name, table, key.key));
+            }
+        }
+        count += page.len() as u64;
+        progress.add_rows(page.len() as u64);
+    }
+    Ok(count)
+}
+
+async fn have_parents(
+    rows: &[Row],
+    key: &ParentKey<'_>,
+    snapshot: &Snapshot,
+    ctx: &StatementContext,
+) -> Result<bool> {
+    let mut parent_keys = Vec::new();
+    for row in rows {
+        match key.parent_of(&ctx.eval, row)? {
+            Parent::None => {}
+            Parent::Missing => return Ok(false),
+            Parent::Key(key) => parent_keys.push(key),
+        }
+    }
+    parent_keys.sort_unstable();
+    parent_keys.dedup();
+    let count = parent_keys.len();
+    Ok(snapshot.batch_get(parent_keys).await?.len() == count)
+}
