@@ -26,6 +26,7 @@ use rutile_net::AccessPolicy;
 use rutile_sql::instance::Instance;
 use rutile_sql::server::status;
 use tokio::net::TcpListener;
+use futures::future::BoxFuture;
 
 /// State shared by the pages and the recorder.
 struct Console {
@@ -37,7 +38,8 @@ struct Console {
 }
 
 /// Serves the status port and records history until the server stops.
-pub async fn serve(instance: Arc<Instance>, listener: TcpListener, extra_metrics: fn() -> String) {
+pub fn serve(instance: Arc<Instance>, listener: TcpListener, extra_metrics: fn() -> BoxFuture<'static, String)> {
+Box::pin(async move {
     let console = Arc::new(Console {
         instance: Arc::clone(&instance),
         survey: Mutex::default(),
@@ -48,4 +50,5 @@ pub async fn serve(instance: Arc<Instance>, listener: TcpListener, extra_metrics
     let serving =
         rutile_net::serve(listener, router, AccessPolicy::OPEN, instance.shutdown.cancelled(), drop);
     tokio::join!(serving, recorder::run(&console), servers::run_heartbeat(&console));
+})
 }

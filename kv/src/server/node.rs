@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fs2::FileExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_net::{AccessPolicy, Vitals};
 use rutile_proto::deadlock::deadlock_server::DeadlockServer;
@@ -160,83 +161,86 @@ impl StoreNode {
     ///
     /// Fails if the configuration is invalid, the directory is locked, corrupt or from another cluster, or a
     /// PD request fails.
-    pub async fn start(config: Config, pd: Arc<dyn PdClient>) -> Result<Self, Error> {
-        config.validate()?;
-        let opening = config.clone();
-        let opened = tokio::task::spawn_blocking(move || OpenedStorage::open(&opening)).await;
-        let OpenedStorage { lock, raft_log, engine } =
-            opened.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))?;
-        let (failed_tx, failed) = watch::channel(None);
-        engine.on_failure(move |error| drop(failed_tx.send_replace(Some(error.to_string()))));
-        let ident = bootstrap::load_or_create_ident(&engine, &raft_log, &*pd).await?;
-        let start_time_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let meta = store_meta(&config, ident.store_id(), start_time_s as i64);
-        bootstrap::bootstrap(&engine, &*pd, &meta).await?;
-        let options = StoreOptions {
-            store_id: ident.store_id(),
-            config: config.raft.clone(),
-            engine: engine.clone(),
-            raft_log: raft_log.clone(),
-            pd: Arc::clone(&pd),
-            transport: Arc::new(RaftClient::new(Arc::clone(&pd))),
-            start_time_s: start_time_s as u32,
-        };
-        // Register before the threads start, because PD rejects heartbeats from unknown stores.
-        pd.put_store(meta).await?;
-        // Set before any checksum is computed, because compactions in an earlier run may have dropped
-        // versions up to this point.
-        let safe_point = pd.gc_safe_point().await?;
-        engine.set_gc_rule(garbage_rule(safe_point));
-        let raft = RaftStore::start(options).await?;
-        if config.raft.split_at_bootstrap {
-            bootstrap::split_keyspace(&raft).await;
-        }
-        wait_for_pd_sync(&raft, &*pd).await;
-        let service = Service::new(Arc::clone(&raft) as Arc<dyn RaftKv>, Arc::clone(&pd), ident.cluster_id);
-        let scheduler = service.scheduler().clone();
-        scheduler.version_caches().set_bytes_max(config.version_cache_size.bytes() as usize);
-        let files = SpillFiles::new(config.data_dir.clone(), config.copr.column_files_size.bytes());
-        let columns = ColumnCache::new(config.copr.column_cache_size.bytes() as usize, files);
-        let endpoint = copr::Endpoint::start(scheduler.clone(), config.copr.threads(), columns)
-            .map_err(|e| engine::Error::io(&config.data_dir, &e))?;
-        let service =
-            service.with_coprocessor(Arc::new(endpoint)).with_importer(Importer::new(Arc::clone(&raft)));
-        scheduler.raise_safe_point(safe_point);
-        let stop = watch::channel(false).0;
-        scheduler.set_store_rpc(Arc::new(StoreClient::new(Arc::clone(&pd))));
-        let (deadlocks, mut tasks) = deadlock::start(
-            Arc::clone(&raft) as Arc<dyn RaftKv>,
-            Arc::clone(&pd),
-            scheduler.lock_wait(),
-            &stop,
-        );
-        if !config.resolved_ts.advance_interval.0.is_zero() {
-            let interval = config.resolved_ts.advance_interval.0;
-            tasks.push(tokio::spawn(scheduler.clone().advance_resolved_ts(interval, stop.subscribe())));
-        }
-        let gc_worker =
-            GcWorker::new(scheduler, Arc::clone(&raft), pd, config.gc.poll_interval.0).run(stop.subscribe());
-        tasks.push(tokio::spawn(gc_worker));
-        let server_tasks = Mutex::new(ServerTasks { tasks, stop });
-        let (cluster_id, health) = (ident.cluster_id, HealthService::default());
-        tracing::info!(
-            store_id = %ident.store_id(),
-            cluster_id,
-            regions = raft.regions().len(),
-            "store started"
-        );
-        Ok(Self {
-            config,
-            cluster_id,
-            raft,
-            engine,
-            raft_log,
-            service,
-            deadlocks,
-            health,
-            failed,
-            server_tasks,
-            _lock: lock,
+    pub fn start(config: Config, pd: Arc<dyn PdClient>) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async move {
+            config.validate()?;
+            let opening = config.clone();
+            let opened = tokio::task::spawn_blocking(move || OpenedStorage::open(&opening)).await;
+            let OpenedStorage { lock, raft_log, engine } =
+                opened.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))?;
+            let (failed_tx, failed) = watch::channel(None);
+            engine.on_failure(move |error| drop(failed_tx.send_replace(Some(error.to_string()))));
+            let ident = bootstrap::load_or_create_ident(&engine, &raft_log, &*pd).await?;
+            let start_time_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            let meta = store_meta(&config, ident.store_id(), start_time_s as i64);
+            bootstrap::bootstrap(&engine, &*pd, &meta).await?;
+            let options = StoreOptions {
+                store_id: ident.store_id(),
+                config: config.raft.clone(),
+                engine: engine.clone(),
+                raft_log: raft_log.clone(),
+                pd: Arc::clone(&pd),
+                transport: Arc::new(RaftClient::new(Arc::clone(&pd))),
+                start_time_s: start_time_s as u32,
+            };
+            // Register before the threads start, because PD rejects heartbeats from unknown stores.
+            pd.put_store(meta).await?;
+            // Set before any checksum is computed, because compactions in an earlier run may have dropped
+            // versions up to this point.
+            let safe_point = pd.gc_safe_point().await?;
+            engine.set_gc_rule(garbage_rule(safe_point));
+            let raft = RaftStore::start(options).await?;
+            if config.raft.split_at_bootstrap {
+                bootstrap::split_keyspace(&raft).await;
+            }
+            wait_for_pd_sync(&raft, &*pd).await;
+            let service =
+                Service::new(Arc::clone(&raft) as Arc<dyn RaftKv>, Arc::clone(&pd), ident.cluster_id);
+            let scheduler = service.scheduler().clone();
+            scheduler.version_caches().set_bytes_max(config.version_cache_size.bytes() as usize);
+            let files = SpillFiles::new(config.data_dir.clone(), config.copr.column_files_size.bytes());
+            let columns = ColumnCache::new(config.copr.column_cache_size.bytes() as usize, files);
+            let endpoint = copr::Endpoint::start(scheduler.clone(), config.copr.threads(), columns)
+                .map_err(|e| engine::Error::io(&config.data_dir, &e))?;
+            let service =
+                service.with_coprocessor(Arc::new(endpoint)).with_importer(Importer::new(Arc::clone(&raft)));
+            scheduler.raise_safe_point(safe_point);
+            let stop = watch::channel(false).0;
+            scheduler.set_store_rpc(Arc::new(StoreClient::new(Arc::clone(&pd))));
+            let (deadlocks, mut tasks) = deadlock::start(
+                Arc::clone(&raft) as Arc<dyn RaftKv>,
+                Arc::clone(&pd),
+                scheduler.lock_wait(),
+                &stop,
+            );
+            if !config.resolved_ts.advance_interval.0.is_zero() {
+                let interval = config.resolved_ts.advance_interval.0;
+                tasks.push(tokio::spawn(scheduler.clone().advance_resolved_ts(interval, stop.subscribe())));
+            }
+            let gc_worker = GcWorker::new(scheduler, Arc::clone(&raft), pd, config.gc.poll_interval.0)
+                .run(stop.subscribe());
+            tasks.push(tokio::spawn(gc_worker));
+            let server_tasks = Mutex::new(ServerTasks { tasks, stop });
+            let (cluster_id, health) = (ident.cluster_id, HealthService::default());
+            tracing::info!(
+                store_id = %ident.store_id(),
+                cluster_id,
+                regions = raft.regions().len(),
+                "store started"
+            );
+            Ok(Self {
+                config,
+                cluster_id,
+                raft,
+                engine,
+                raft_log,
+                service,
+                deadlocks,
+                health,
+                failed,
+                server_tasks,
+                _lock: lock,
+            })
         })
     }
 

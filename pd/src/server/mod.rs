@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fs2::FileExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -70,54 +71,62 @@ impl Server {
     /// # Errors
     ///
     /// Fails in the same cases as [`Server::start`].
-    pub async fn start_with_clock(config: Config, clock: Arc<dyn WallClock>) -> Result<Self> {
-        config.validate()?;
-        let lock = lock_dir(&config)?;
-        let mut members = Members::parse(&config)?;
-        members.claim(&config.data_dir)?;
-        let (inbox, receiver) = ReplicatedStore::channel();
-        let (transport, queues) = peers::GrpcPeerTransport::new(&members, inbox.clone());
-        let options = GroupOptions {
-            raft_id: members.raft_id(),
-            voters: members.all().iter().map(|member| member.raft_id).collect(),
-            log_size_bytes_max: config.log_size_bytes_max,
-            election_timeout: Duration::from_millis(config.election_timeout_ms),
-            transport: Box::new(transport),
-        };
-        let (dir, channel) = (config.data_dir.join("raft"), (inbox.clone(), receiver));
-        let store = tokio::task::spawn_blocking(move || ReplicatedStore::open_member(&dir, channel, options))
-            .await
-            .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;
-        let store = Arc::new(store);
-        let service = Arc::new(PdService {
-            tso: Tso::new(store.clone(), clock.clone(), config.tso_window_ms),
-            config,
-            members,
-            store,
-            leader_state: Default::default(),
-            introductions: Default::default(),
-            introduced: Default::default(),
-            cluster_id: Default::default(),
-            channels: Default::default(),
-            metrics: Metrics::new().map_err(|e| Error::Config(e.to_string()))?,
-            clock,
-        });
-        let mut tasks = Vec::new();
-        if service.members.is_group() {
-            peers::check_accepted_by_peers(&service).await.map_err(Error::Rejected)?;
-            for (raft_id, queue) in queues {
-                tasks.push(tokio::spawn(peers::run_sender(service.clone(), inbox.clone(), raft_id, queue)));
+    pub fn start_with_clock(config: Config, clock: Arc<dyn WallClock>) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            config.validate()?;
+            let lock = lock_dir(&config)?;
+            let mut members = Members::parse(&config)?;
+            members.claim(&config.data_dir)?;
+            let (inbox, receiver) = ReplicatedStore::channel();
+            let (transport, queues) = peers::GrpcPeerTransport::new(&members, inbox.clone());
+            let options = GroupOptions {
+                raft_id: members.raft_id(),
+                voters: members.all().iter().map(|member| member.raft_id).collect(),
+                log_size_bytes_max: config.log_size_bytes_max,
+                election_timeout: Duration::from_millis(config.election_timeout_ms),
+                transport: Box::new(transport),
+            };
+            let (dir, channel) = (config.data_dir.join("raft"), (inbox.clone(), receiver));
+            let store =
+                tokio::task::spawn_blocking(move || ReplicatedStore::open_member(&dir, channel, options))
+                    .await
+                    .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;
+            let store = Arc::new(store);
+            let service = Arc::new(PdService {
+                tso: Tso::new(store.clone(), clock.clone(), config.tso_window_ms),
+                config,
+                members,
+                store,
+                leader_state: Default::default(),
+                introductions: Default::default(),
+                introduced: Default::default(),
+                cluster_id: Default::default(),
+                channels: Default::default(),
+                metrics: Metrics::new().map_err(|e| Error::Config(e.to_string()))?,
+                clock,
+            });
+            let mut tasks = Vec::new();
+            if service.members.is_group() {
+                peers::check_accepted_by_peers(&service).await.map_err(Error::Rejected)?;
+                for (raft_id, queue) in queues {
+                    tasks.push(tokio::spawn(peers::run_sender(
+                        service.clone(),
+                        inbox.clone(),
+                        raft_id,
+                        queue,
+                    )));
+                }
+                tasks.push(tokio::spawn(service.clone().run_leader_loop()));
+            } else {
+                service.become_leader(service.store.leadership().term).await?;
             }
-            tasks.push(tokio::spawn(service.clone().run_leader_loop()));
-        } else {
-            service.become_leader(service.store.leadership().term).await?;
-        }
-        Ok(Server {
-            service,
-            inbox,
-            tasks: Mutex::new(tasks),
-            listeners: tokio::sync::Mutex::default(),
-            lock: Mutex::new(Some(lock)),
+            Ok(Server {
+                service,
+                inbox,
+                tasks: Mutex::new(tasks),
+                listeners: tokio::sync::Mutex::default(),
+                lock: Mutex::new(Some(lock)),
+            })
         })
     }
 
@@ -132,12 +141,14 @@ impl Server {
     /// # Errors
     ///
     /// Fails if the socket's local address cannot be read.
-    pub async fn serve(&self, listener: TcpListener) -> Result<SocketAddr> {
-        let address = listener.local_addr().map_err(Error::io("client address"))?;
-        let listener =
-            Listener::for_clients(listener, grpc::router(self.service.clone()), self.service.clone());
-        self.listeners.lock().await.push(listener);
-        Ok(address)
+    pub fn serve(&self, listener: TcpListener) -> BoxFuture<'_, Result<SocketAddr>> {
+        Box::pin(async move {
+            let address = listener.local_addr().map_err(Error::io("client address"))?;
+            let listener =
+                Listener::for_clients(listener, grpc::router(self.service.clone()), self.service.clone());
+            self.listeners.lock().await.push(listener);
+            Ok(address)
+        })
     }
 
     /// Serves the other members on a bound socket until [`Server::shutdown`].
@@ -145,11 +156,13 @@ impl Server {
     /// # Errors
     ///
     /// Fails if the socket's local address cannot be read.
-    pub async fn serve_peers(&self, listener: TcpListener) -> Result<SocketAddr> {
-        let address = listener.local_addr().map_err(Error::io("peer address"))?;
-        let router = peers::router(self.service.clone(), self.inbox.clone());
-        self.listeners.lock().await.push(Listener::for_members(listener, router));
-        Ok(address)
+    pub fn serve_peers(&self, listener: TcpListener) -> BoxFuture<'_, Result<SocketAddr>> {
+        Box::pin(async move {
+            let address = listener.local_addr().map_err(Error::io("peer address"))?;
+            let router = peers::router(self.service.clone(), self.inbox.clone());
+            self.listeners.lock().await.push(Listener::for_members(listener, router));
+            Ok(address)
+        })
     }
 
     /// Returns whether this member is the serving leader.

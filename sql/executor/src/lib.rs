@@ -25,6 +25,7 @@ use self::operator::explain;
 use self::operator::limit;
 use self::operator::prepare;
 use self::operator::scan::point_get;
+use futures::future::BoxFuture;
 use rutile_error::Result;
 use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::physical::PhysicalNode;
@@ -36,32 +37,37 @@ use rutile_planner::plan::{Plan, PlanBody};
 ///
 /// Fails if a subquery or the statement fails, for example on a storage, evaluation or constraint error.
 /// Errors of a streamed query are returned by its stream.
-pub async fn execute(plan: &Plan, statement: &Arc<StatementContext>) -> Result<Output> {
-    let ctx = prepare(plan, ExecContext::new(Arc::clone(statement))).await?;
-    match &plan.body {
-        PlanBody::Query(query) => {
-            let schema = Arc::clone(&query.schema);
-            if let Some(clause) = &plan.found_rows_limit {
-                let bounds = limit::bounds(clause, &ctx.eval)?;
-                let rows = limit::counted(operator::open(query, &ctx)?, bounds, Arc::clone(statement));
-                return Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) });
+pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxFuture<'a, Result<Output>> {
+    Box::pin(async move {
+        let ctx = prepare(plan, ExecContext::new(Arc::clone(statement))).await?;
+        match &plan.body {
+            PlanBody::Query(query) => {
+                let schema = Arc::clone(&query.schema);
+                if let Some(clause) = &plan.found_rows_limit {
+                    let bounds = limit::bounds(clause, &ctx.eval)?;
+                    let rows = limit::counted(operator::open(query, &ctx)?, bounds, Arc::clone(statement));
+                    return Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) });
+                }
+                if let PhysicalNode::PointGet(get) = &query.node {
+                    let rows = point_get::run(get, &query.schema, &ctx, true).await?;
+                    return Ok(Output::Rows {
+                        schema,
+                        rows: ResultRows::Batches(rows.into_iter().collect()),
+                    });
+                }
+                let rows = operator::open(query, &ctx)?;
+                if plan.locks {
+                    // Buffer the result, because the statement may have to be retried until the last row is
+                    // locked.
+                    let rows = ResultRows::Batches(rows.try_collect().await?);
+                    return Ok(Output::Rows { schema, rows });
+                }
+                Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) })
             }
-            if let PhysicalNode::PointGet(get) = &query.node {
-                let rows = point_get::run(get, &query.schema, &ctx, true).await?;
-                return Ok(Output::Rows { schema, rows: ResultRows::Batches(rows.into_iter().collect()) });
-            }
-            let rows = operator::open(query, &ctx)?;
-            if plan.locks {
-                // Buffer the result, because the statement may have to be retried until the last row is
-                // locked.
-                let rows = ResultRows::Batches(rows.try_collect().await?);
-                return Ok(Output::Rows { schema, rows });
-            }
-            Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) })
+            PlanBody::Explain(plan) => Box::pin(explain::run(plan, ctx)).await,
+            PlanBody::Insert(plan) => Box::pin(insert::execute(plan, &ctx)).await.map(|()| Output::Done),
+            PlanBody::Update(plan) => Box::pin(update::execute(plan, &ctx)).await.map(|()| Output::Done),
+            PlanBody::Delete(plan) => Box::pin(delete::execute(plan, &ctx)).await.map(|()| Output::Done),
         }
-        PlanBody::Explain(plan) => Box::pin(explain::run(plan, ctx)).await,
-        PlanBody::Insert(plan) => Box::pin(insert::execute(plan, &ctx)).await.map(|()| Output::Done),
-        PlanBody::Update(plan) => Box::pin(update::execute(plan, &ctx)).await.map(|()| Output::Done),
-        PlanBody::Delete(plan) => Box::pin(delete::execute(plan, &ctx)).await.map(|()| Output::Done),
-    }
+    })
 }

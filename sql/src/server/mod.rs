@@ -39,6 +39,7 @@ use crate::ddl::job::failover;
 use crate::instance::Instance;
 use crate::instance::gc::GcWorker;
 use auth::AuthState;
+use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
 use rutile_catalog::statistics::worker::StatsWorker;
 
@@ -76,63 +77,66 @@ impl Server {
     ///
     /// Fails if the TLS or password configuration is invalid, or the cluster, catalog or statistics cannot be
     /// read.
-    pub async fn start(
+    pub fn start(
         mut config: Config,
         client: Client,
         listener: TcpListener,
-    ) -> Result<Server, StartError> {
-        let io = |e: std::io::Error| StartError(format!("sql listener: {e}"));
-        let local_addr = listener.local_addr().map_err(io)?;
+    ) -> BoxFuture<'static, Result<Server, StartError>> {
+        Box::pin(async move {
+            let io = |e: std::io::Error| StartError(format!("sql listener: {e}"));
+            let local_addr = listener.local_addr().map_err(io)?;
 
-        config.addr = local_addr;
-        let tls = tls::acceptor(&config.tls).map_err(StartError)?;
-        let given_password = config.root_password().map_err(StartError)?;
-        let release = client
-            .refresh_release()
-            .await
-            .map_err(|e| StartError(format!("cannot query the stores: {e}")))?;
-        if release == Release::FOREIGN {
-            tracing::info!(
-                "the stores are not Rutile stores: coprocessor pushdown and bulk load are disabled"
-            );
-        }
-        let catalog = Catalog::start(client.clone()).await;
-        let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
-        let instance = Instance::new(config, client, catalog);
-        let statistics = instance.statistics.load(&instance.client).await;
-        statistics.map_err(|e| StartError(format!("cannot read the statistics: {e}")))?;
-        let is_exposed = !local_addr.ip().to_canonical().is_loopback() && !instance.config.skip_grant_tables;
-        let root_password = instance.secure_root(given_password, is_exposed).await;
-        let root_password =
-            root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
-        let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
-        let connections = TaskTracker::new();
-        let tasks = vec![
-            tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone())),
-            tokio::spawn(follow_release(shared.instance.client.clone())),
-            tokio::spawn(crate::backup::log::run(Arc::clone(&shared.instance.catalog))),
-        ];
-        let instance = &shared.instance;
-        let life_time = Duration::from_secs(instance.config.gc_life_time_seconds);
-        let collector = GcWorker::new(Arc::clone(&instance.catalog), life_time);
-        let collector = tokio::spawn(collector.run(instance.shutdown.clone()));
-        let ended = CancellationToken::new();
-        let worker = StatsWorker {
-            client: instance.client.clone(),
-            catalog: Arc::clone(&instance.catalog),
-            statistics: Arc::clone(&instance.statistics),
-            memory: Arc::clone(&instance.memory),
-            analyzed: HashMap::new(),
-        };
-        let jobs = JobHost {
-            catalog: Arc::clone(&instance.catalog),
-            statistics: Arc::clone(&instance.statistics),
-            memory: Arc::new(MemoryTracker::with_budget(&instance.memory, 0)),
-        };
-        tokio::spawn(failover::run(jobs, ended.clone()));
-        let settings = Arc::clone(instance);
-        let statistics = tokio::spawn(worker.run(move || settings.auto_analyze(), ended.clone()));
-        Ok(Server { shared, local_addr, tasks, connections, collector, statistics, ended, root_password })
+            config.addr = local_addr;
+            let tls = tls::acceptor(&config.tls).map_err(StartError)?;
+            let given_password = config.root_password().map_err(StartError)?;
+            let release = client
+                .refresh_release()
+                .await
+                .map_err(|e| StartError(format!("cannot query the stores: {e}")))?;
+            if release == Release::FOREIGN {
+                tracing::info!(
+                    "the stores are not Rutile stores: coprocessor pushdown and bulk load are disabled"
+                );
+            }
+            let catalog = Catalog::start(client.clone()).await;
+            let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
+            let instance = Instance::new(config, client, catalog);
+            let statistics = instance.statistics.load(&instance.client).await;
+            statistics.map_err(|e| StartError(format!("cannot read the statistics: {e}")))?;
+            let is_exposed =
+                !local_addr.ip().to_canonical().is_loopback() && !instance.config.skip_grant_tables;
+            let root_password = instance.secure_root(given_password, is_exposed).await;
+            let root_password =
+                root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
+            let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
+            let connections = TaskTracker::new();
+            let tasks = vec![
+                tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone())),
+                tokio::spawn(follow_release(shared.instance.client.clone())),
+                tokio::spawn(crate::backup::log::run(Arc::clone(&shared.instance.catalog))),
+            ];
+            let instance = &shared.instance;
+            let life_time = Duration::from_secs(instance.config.gc_life_time_seconds);
+            let collector = GcWorker::new(Arc::clone(&instance.catalog), life_time);
+            let collector = tokio::spawn(collector.run(instance.shutdown.clone()));
+            let ended = CancellationToken::new();
+            let worker = StatsWorker {
+                client: instance.client.clone(),
+                catalog: Arc::clone(&instance.catalog),
+                statistics: Arc::clone(&instance.statistics),
+                memory: Arc::clone(&instance.memory),
+                analyzed: HashMap::new(),
+            };
+            let jobs = JobHost {
+                catalog: Arc::clone(&instance.catalog),
+                statistics: Arc::clone(&instance.statistics),
+                memory: Arc::new(MemoryTracker::with_budget(&instance.memory, 0)),
+            };
+            tokio::spawn(failover::run(jobs, ended.clone()));
+            let settings = Arc::clone(instance);
+            let statistics = tokio::spawn(worker.run(move || settings.auto_analyze(), ended.clone()));
+            Ok(Server { shared, local_addr, tasks, connections, collector, statistics, ended, root_password })
+        })
     }
 
     /// Returns the address on which MySQL clients connect.

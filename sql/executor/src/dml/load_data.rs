@@ -15,6 +15,7 @@ use super::load_lines::{Field, FieldLayout, LineReader, ParsedLine};
 use crate::dml;
 use crate::into_file::{check_secure_path, os_error_text};
 use crate::operator::ExecContext;
+use futures::future::BoxFuture;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::ColumnSlot;
@@ -34,84 +35,86 @@ const READ_SIZE_BYTES: usize = 256 << 10;
 ///
 /// Fails if the file cannot be accessed or read, a field does not fit its column, or a row violates a
 /// constraint.
-pub async fn execute(
-    load: &LoadData,
+pub fn execute<'a>(
+    load: &'a LoadData,
     target: InsertTarget,
     defaults: Vec<(usize, Expr)>,
     set: Vec<(usize, Expr)>,
-    ctx: &Arc<StatementContext>,
-) -> Result<()> {
-    let targets = targets_of(load, &target)?;
-    // A client cannot be stopped while it sends its file, so LOCAL continues after errors, as with IGNORE.
-    let ignore =
-        load.on_conflict == LoadConflict::Ignore || (load.local && load.on_conflict == LoadConflict::Error);
-    let plan = InsertPlan {
-        db: target.db,
-        columns: targets
-            .iter()
-            .filter_map(FieldTarget::column)
-            .chain(set.iter().map(|(column, _)| *column))
-            .collect(),
-        source: InsertSource::Values(Vec::new()),
-        defaults,
-        on_duplicate: Vec::new(),
-        ignore,
-        replace: load.on_conflict == LoadConflict::Replace,
-        partitions: target.table.named_partitions(&load.partitions)?,
-        table: target.table,
-        view: target.view,
-    };
-    let mut source = FileSource::open(load, ctx).await?;
-    let eval = constraint::dml_context(&ctx.eval, ignore);
-    let ty = text_type(load)?;
-    let exec = ExecContext::new(Arc::clone(ctx));
-    let mut loader = Loader {
-        inserter: Inserter::new(&plan, &exec, &eval).await?,
-        eval: &eval,
-        ty,
-        targets,
-        set: &set,
-        variables: vec![Datum::Null; variables_of(load).count()],
-        row_number: 0,
-    };
-    loader.inserter.supply_defaults();
-    let layout = field_layout(load, &loader.targets, &plan.table.columns)?;
-    let mut lines = LineReader::new(&load.format, layout, loader.ty.collation.charset());
-    let mut skip_left = load.skip_lines;
-    let mut pending = Vec::with_capacity(CHUNK_ROWS);
-    loop {
-        ctx.check_cancelled()?;
-        let chunk = source.next().await?;
-        let at_end = chunk.is_none();
-        lines.push(chunk.as_deref().unwrap_or_default());
-        while skip_left > 0 && lines.skip_line(at_end) {
-            skip_left -= 1;
-        }
-        while skip_left == 0
-            && let Some(line) = lines.next_line(at_end)
-        {
-            pending.push(loader.row(line).await?);
-            if pending.len() == CHUNK_ROWS {
-                loader.inserter.write(std::mem::take(&mut pending)).await?;
+    ctx: &'a Arc<StatementContext>,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let targets = targets_of(load, &target)?;
+        // A client cannot be stopped while it sends its file, so LOCAL continues after errors, as with IGNORE.
+        let ignore = load.on_conflict == LoadConflict::Ignore
+            || (load.local && load.on_conflict == LoadConflict::Error);
+        let plan = InsertPlan {
+            db: target.db,
+            columns: targets
+                .iter()
+                .filter_map(FieldTarget::column)
+                .chain(set.iter().map(|(column, _)| *column))
+                .collect(),
+            source: InsertSource::Values(Vec::new()),
+            defaults,
+            on_duplicate: Vec::new(),
+            ignore,
+            replace: load.on_conflict == LoadConflict::Replace,
+            partitions: target.table.named_partitions(&load.partitions)?,
+            table: target.table,
+            view: target.view,
+        };
+        let mut source = FileSource::open(load, ctx).await?;
+        let eval = constraint::dml_context(&ctx.eval, ignore);
+        let ty = text_type(load)?;
+        let exec = ExecContext::new(Arc::clone(ctx));
+        let mut loader = Loader {
+            inserter: Inserter::new(&plan, &exec, &eval).await?,
+            eval: &eval,
+            ty,
+            targets,
+            set: &set,
+            variables: vec![Datum::Null; variables_of(load).count()],
+            row_number: 0,
+        };
+        loader.inserter.supply_defaults();
+        let layout = field_layout(load, &loader.targets, &plan.table.columns)?;
+        let mut lines = LineReader::new(&load.format, layout, loader.ty.collation.charset());
+        let mut skip_left = load.skip_lines;
+        let mut pending = Vec::with_capacity(CHUNK_ROWS);
+        loop {
+            ctx.check_cancelled()?;
+            let chunk = source.next().await?;
+            let at_end = chunk.is_none();
+            lines.push(chunk.as_deref().unwrap_or_default());
+            while skip_left > 0 && lines.skip_line(at_end) {
+                skip_left -= 1;
+            }
+            while skip_left == 0
+                && let Some(line) = lines.next_line(at_end)
+            {
+                pending.push(loader.row(line).await?);
+                if pending.len() == CHUNK_ROWS {
+                    loader.inserter.write(std::mem::take(&mut pending)).await?;
+                }
+            }
+            if at_end {
+                break;
             }
         }
-        if at_end {
-            break;
+        loader.inserter.write(pending).await?;
+        loader.inserter.finish_load().await?;
+        for (name, value) in variables_of(load).zip(&loader.variables).filter(|_| loader.row_number > 0) {
+            ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone());
         }
-    }
-    loader.inserter.write(pending).await?;
-    loader.inserter.finish_load().await?;
-    for (name, value) in variables_of(load).zip(&loader.variables).filter(|_| loader.row_number > 0) {
-        ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone());
-    }
-    let counts = &loader.inserter.counts;
-    let skipped = counts.records - counts.inserted;
-    let warnings = eval.warnings.count();
-    ctx.effects.set_info(format!(
-        "Records: {}  Deleted: {}  Skipped: {skipped}  Warnings: {warnings}",
-        counts.records, counts.deleted
-    ));
-    Ok(())
+        let counts = &loader.inserter.counts;
+        let skipped = counts.records - counts.inserted;
+        let warnings = eval.warnings.count();
+        ctx.effects.set_info(format!(
+            "Records: {}  Deleted: {}  Skipped: {skipped}  Warnings: {warnings}",
+            counts.records, counts.deleted
+        ));
+        Ok(())
+    })
 }
 
 /// Determines how lines are split into fields. Without terminators and enclosure, each field has its column's

@@ -116,7 +116,7 @@ impl NodeStats {
         let own = format!("time:{:?}, loops:{}", self.time, self.batches);
         let Some(work) = self.stores else { return own };
         format!(
-            "{own}, regions:{}, requests:{}, retries:{}, kept answers:{}, scanned keys:{}, kept keys:{}, from files:{}, skipped:{}, returned rows:{}, bytes:{}, store time:{:?}",
+            "{own}, regions:{}, requests:{}, retries:{}, cache hits:{}, scanned keys:{}, cached keys:{}, from files:{}, skipped:{}, returned rows:{}, bytes:{}, store time:{:?}",
             work.regions,
             work.requests,
             work.retries,

@@ -298,7 +298,7 @@ async fn repeated_scans_see_every_write() -> Result<()> {
     }
     conn.query_drop("SET rutile_result_cache = OFF").await?;
     let info = gather_info(&mut conn, sum).await?;
-    let (scanned, cached) = (number(&info, "scanned keys:")?, number(&info, "kept keys:")?);
+    let (scanned, cached) = (number(&info, "scanned keys:")?, number(&info, "cached keys:")?);
     ensure!(scanned == ROWS as u64 && cached > scanned / 2, "{info}");
     for writer in writers {
         ensure!(writer.await?? > 0);
@@ -321,7 +321,7 @@ async fn coprocessor_cache_is_used_until_data_changes() -> Result<()> {
         let expected = Some(ROWS * 10 + round);
         // Background writes, such as leases and statistics, occasionally invalidate the region.
         let mut attempts = 0..100;
-        while number(&gather_info(&mut conn, sum).await?, "kept answers:")? == 0 {
+        while number(&gather_info(&mut conn, sum).await?, "cache hits:")? == 0 {
             attempts.next().context("the coprocessor cache was never hit")?;
         }
         ensure!(conn.query_first(sum).await? == expected, "round {round}");
