@@ -137,8 +137,8 @@ impl Recorder {
                 sample.statements.insert(id, cost);
                 let times = totals.buckets().zip(previous.buckets().chain(std::iter::repeat(0))).enumerate();
                 times
-                    .filter(|(_, (is, was))| is > was)
-                    .for_each(|(bucket, (is, was))| *sample.times.entry(bucket).or_default() += is - was);
+                    .filter(|(_, (new, old))| new > old)
+                    .for_each(|(bucket, (new, old))| *sample.times.entry(bucket).or_default() += new - old);
             }
             let plan = |totals: &Totals| totals.plans.first().map(|plan| Arc::clone(&plan.outline));
             let described_s = if plan(&totals) == plan(&previous) { described_s } else { 0 };
@@ -161,10 +161,10 @@ impl Recorder {
 
 impl StatementSnapshot {
     /// Builds the description, merging in the plans that other servers have recorded.
-    fn description(&self, id: u64, before: Option<Description>) -> Description {
+    fn description(&self, id: u64, stored: Option<Description>) -> Description {
         let mut plans = self.totals.plans.clone();
-        let others = before.into_iter().flat_map(|before| before.plans);
-        plans.extend(others.filter(|other| self.totals.plans.iter().all(|own| own.outline != other.outline)));
+        let stored_plans = stored.into_iter().flat_map(|stored| stored.plans);
+        plans.extend(stored_plans.filter(|other| self.totals.plans.iter().all(|local| local.outline != other.outline)));
         plans.sort_by_key(|plan| std::cmp::Reverse(plan.seen_ms));
         plans.truncate(PLANS_MAX);
         Description { id, database: self.database.clone(), text: self.text.clone(), plans }

@@ -184,8 +184,8 @@ pub(crate) async fn run_heartbeat(console: &Console) {
 
 async fn publish(instance: &Instance, entry: ServerEntry) -> Result<()> {
     let (updated_ms, mut kill_requests) = (instance.client.timestamp().await?.physical_ms(), Vec::new());
-    meta::update(&instance.client, &key(entry.id), |before: Option<ServerEntry>| {
-        kill_requests = before.map(|before| before.kill_requests).unwrap_or_default();
+    meta::update(&instance.client, &key(entry.id), |stored: Option<ServerEntry>| {
+        kill_requests = stored.map(|stored| stored.kill_requests).unwrap_or_default();
         Some(ServerEntry { updated_ms, ..entry.clone() })
     })
     .await?;

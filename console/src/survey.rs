@@ -27,6 +27,7 @@ pub struct Store {
     pub status: StoreStatus,
 }
 
+/// The identity and state of a store.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct StoreMeta {
@@ -36,6 +37,7 @@ pub struct StoreMeta {
     pub state_name: String,
 }
 
+/// The disk usage and region counts of a store.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct StoreStatus {

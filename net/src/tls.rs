@@ -27,7 +27,7 @@ static CERT_DIR: OnceLock<Mutex<CertDir>> = OnceLock::new();
 
 /// Failure to load a certificate directory, with a one-line message for the operator.
 #[derive(Debug, thiserror::Error)]
-#[error("certificates in {dir}: {reason}; `rutile cert` makes new ones")]
+#[error("certificates in {dir}: {reason}; run `rutile cert` to create new ones")]
 pub struct Error {
     dir: PathBuf,
     reason: String,
@@ -112,7 +112,7 @@ fn read(dir: &Path) -> Result<Files, String> {
 
 fn certificates(name: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
-    found.filter(|found| !found.is_empty()).ok_or_else(|| format!("{name} holds no certificate in PEM form"))
+    found.filter(|certs| !certs.is_empty()).ok_or_else(|| format!("{name} holds no certificate in PEM form"))
 }
 
 fn expires_s(certificate: &CertificateDer<'_>) -> u64 {
@@ -178,7 +178,7 @@ pub fn install(dir: &Path) -> Result<CertRole, Error> {
     let identity = Arc::new(Identity::from_files(&files).map_err(|error| failed(error.to_string()))?);
     let role = identity.role;
     let installed = CERT_DIR.set(Mutex::new(CertDir { dir: dir.to_owned(), files, identity }));
-    assert!(installed.is_ok(), "a process has one identity");
+    assert!(installed.is_ok(), "the TLS identity is already installed");
     Ok(role)
 }
 

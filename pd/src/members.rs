@@ -105,7 +105,7 @@ impl Members {
         let mismatch = |stored: &str, configured: &str| {
             let dir = dir.display();
             Err(Error::Config(format!(
-                "data directory {dir} was made for {stored}, but the configuration says {configured}"
+                "data directory {dir} was created for {stored}, but the configuration says {configured}"
             )))
         };
         if identity.name != self.local().name && self.is_group() {
@@ -125,7 +125,7 @@ impl Members {
         if self.is_group() && path.parent().is_some_and(|dir| dir.join("raft").is_dir()) {
             let dir = path.parent().unwrap_or(path).display();
             return Err(Error::Config(format!(
-                "data directory {dir} was made by a placement driver without other members, but the \
+                "data directory {dir} was created by a single-member PD, but the \
                  configuration says {members}"
             )));
         }
@@ -203,7 +203,7 @@ impl Members {
     }
 
     /// Validates the introduction of another member. `cluster_id` is the local cluster id (0 if not yet
-    /// known), and `known` is the other member's stored record.
+    /// known), and `stored` is the other member's stored record.
     ///
     /// # Errors
     ///

@@ -10,7 +10,7 @@ macro_rules! id {
         pub struct $name(pub NonZeroU64);
 
         impl $name {
-            /// `None` for 0, which protobuf uses for "not set".
+            /// Creates an id, or returns `None` for 0, which protobuf uses for "not set".
             #[must_use]
             pub const fn new(id: u64) -> Option<Self> {
                 match NonZeroU64::new(id) {
@@ -42,8 +42,9 @@ macro_rules! id {
 
 /// Defines an id that, like its protobuf field, uses 0 for "not set".
 ///
-/// Every `u64` is a valid value, so an id received from a client needs no validation: 0 is never allocated and fails lookups like any
-/// other unknown id. The id is formatted, parsed and serialized as the plain number.
+/// Every `u64` is a valid value, so an id received from a client needs no validation: 0 is never allocated
+/// and fails lookups like any other unknown id. The id is formatted, parsed and serialized as the plain
+/// number.
 macro_rules! entity_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*

@@ -1,7 +1,7 @@
-//! Wire formats shared by every part: generated protobuf types and gRPC services, ids, and key codecs.
+//! Wire formats shared by all crates: generated protobuf types and gRPC services, ids, and key codecs.
 //!
-//! The messages are wire-compatible with kvproto, so that TiKV clients can talk to a Rutile cluster.
-//! `bytes` fields are [`bytes::Bytes`]: a decoded message shares its receive buffer.
+//! The messages are wire-compatible with kvproto, so that TiKV clients can talk to a Rutile cluster. `bytes`
+//! fields are [`bytes::Bytes`]: a decoded message shares its receive buffer.
 
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $file:literal) => {

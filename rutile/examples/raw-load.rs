@@ -153,8 +153,8 @@ async fn run(stores: Vec<Store>, load: Workload) -> Result<()> {
     let seconds = started.elapsed().as_secs_f64();
     micros.sort_unstable();
     ensure!(!micros.is_empty(), "no operation completed");
-    let at = |share: f64| f64::from(micros[((micros.len() - 1) as f64 * share) as usize]) / 1000.0;
-    println!("{:.0} {:.2} {:.2} {:.2}", micros.len() as f64 / seconds, at(0.5), at(0.99), at(1.0));
+    let quantile = |share: f64| f64::from(micros[((micros.len() - 1) as f64 * share) as usize]) / 1000.0;
+    println!("{:.0} {:.2} {:.2} {:.2}", micros.len() as f64 / seconds, quantile(0.5), quantile(0.99), quantile(1.0));
     Ok(())
 }
 

@@ -112,20 +112,20 @@ async fn run(server: &RemoteServer, statement: &str, verb: &str) -> Result<bool>
             }
         }
     };
-    let done = tokio::select! {
-        done = conn.query_first(statement) => done,
+    let result = tokio::select! {
+        result = conn.query_first(statement) => result,
         never = show_progress => never,
     };
     eprint!("{clear}");
-    let (place, at, tables, bytes, checksum, seconds): (String, String, u64, u64, Option<String>, String) =
-        done?.unwrap_or_default();
+    let (location, as_of, tables, bytes, checksum, seconds): (String, String, u64, u64, Option<String>, String) =
+        result?.unwrap_or_default();
     for (_, _, warning) in conn.query::<(String, u16, String), _>("SHOW WARNINGS").await? {
         eprintln!("warning: {warning}");
     }
     let checksum_text =
         checksum.as_ref().map(|checksum| format!(", checksum {checksum}")).unwrap_or_default();
     say!(
-        "{verb} {tables} tables as of {at} UTC: {place}, {:.1} MB in {seconds} s{checksum_text}",
+        "{verb} {tables} tables as of {as_of} UTC: {location}, {:.1} MB in {seconds} s{checksum_text}",
         bytes as f64 / 1e6
     );
     Ok(checksum.is_some())

@@ -8,23 +8,23 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub enum Error {
     /// The port is already in use.
     #[error(
-        "port {address} ({what}) is already in use; stop the process that uses it or choose another with {flag}"
+        "port {address} ({service}) is already in use; stop the process that uses it or choose another with {flag}"
     )]
     PortTaken {
         /// `host:port`.
         address: String,
         /// The service that the port is for.
-        what: &'static str,
+        service: &'static str,
         /// The flag that changes it.
         flag: &'static str,
     },
     /// The address cannot be listened on for another reason.
-    #[error("cannot listen on {address} ({what}): {reason}; choose another with {flag}")]
+    #[error("cannot listen on {address} ({service}): {reason}; choose another with {flag}")]
     Address {
         /// `host:port`.
         address: String,
         /// The service that the port is for.
-        what: &'static str,
+        service: &'static str,
         /// The operating system's error message.
         reason: String,
         /// The flag that changes it.

@@ -135,7 +135,7 @@ impl PdClient for LocalPd {
             Ok(heartbeat)
         });
         let responses = self.0.clone().region_heartbeats(requests);
-        Ok(answers.map(|response| answer.map_err(status_error)).boxed())
+        Ok(responses.map(|response| response.map_err(status_error)).boxed())
     }
 
     async fn ask_batch_split(&self, region: metapb::Region, count: u32) -> Result<Vec<pdpb::SplitId>> {

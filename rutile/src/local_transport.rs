@@ -83,7 +83,7 @@ impl Transport for LocalTransport {
 
     async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
         let response = dispatch_pd(&self.pd, request).await;
-        answer.map_err(|status| TransportError::not_sent(status.message().to_owned()))
+        response.map_err(|status| TransportError::not_sent(status.message().to_owned()))
     }
 
     fn try_get(&self, store: StoreId, request: &GetRequest) -> Option<GetResponse> {

@@ -92,7 +92,7 @@ struct Ports {
 
 impl Ports {
     fn claim(config: &PlaygroundConfig, stores: usize) -> Result<Self> {
-        let claim = |port: u16, what, flag| Port::claim(&join(&config.host, port), what, flag);
+        let claim = |port: u16, service, flag| Port::claim(&join(&config.host, port), service, flag);
         let kv_port = |i: usize| if config.kv_port == 0 { 0 } else { config.kv_port + i as u16 };
         Ok(Ports {
             sql: claim(config.sql_port, "MySQL protocol", "--sql-port")?,

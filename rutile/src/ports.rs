@@ -13,22 +13,22 @@ const BACKLOG: u32 = 1024;
 pub struct Port {
     socket: TcpSocket,
     address: String,
-    what: &'static str,
+    service: &'static str,
     flag: &'static str,
 }
 
 impl Port {
-    /// Binds `host:port`. `what` and `flag` name the service and its flag in error messages.
+    /// Binds `host:port`. `service` and `flag` name the service and its flag in error messages.
     ///
     /// # Errors
     ///
-    /// Fails with `PortTaken` if the port is in use, or with `Address` if it cannot be resolved or bound.
-    pub fn claim(address: &str, what: &'static str, flag: &'static str) -> Result<Self> {
-        let fail = |reason: String| Error::Address { address: address.into(), what, reason, flag };
+    /// Fails with `PortInUse` if the port is in use, or with `Address` if it cannot be resolved or bound.
+    pub fn claim(address: &str, service: &'static str, flag: &'static str) -> Result<Self> {
+        let fail = |reason: String| Error::Address { address: address.into(), service, reason, flag };
         let resolved = resolve(address).map_err(&fail)?;
         let socket = if resolved.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         let socket = socket.map_err(|e| fail(e.to_string()))?;
-        let port = Port { socket, address: address.into(), what, flag };
+        let port = Port { socket, address: address.into(), service, flag };
         port.socket
             .set_reuseaddr(true)
             .and_then(|()| port.socket.bind(resolved))
@@ -49,14 +49,14 @@ impl Port {
     ///
     /// # Errors
     ///
-    /// Fails with `PortTaken` or `Address` if the socket cannot listen.
+    /// Fails with `PortInUse` or `Address` if the socket cannot listen.
     pub fn listen(self) -> Result<TcpListener> {
-        let Port { socket, address, what, flag } = self;
-        socket.listen(BACKLOG).map_err(|error| bind_error(&error, &address, what, flag))
+        let Port { socket, address, service, flag } = self;
+        socket.listen(BACKLOG).map_err(|error| bind_error(&error, &address, service, flag))
     }
 
     fn bind_error(&self, error: &std::io::Error) -> Error {
-        bind_error(error, &self.address, self.what, self.flag)
+        bind_error(error, &self.address, self.service, self.flag)
     }
 }
 
@@ -70,10 +70,10 @@ pub fn resolve(address: &str) -> std::result::Result<SocketAddr, String> {
     found.next().ok_or_else(|| "the name has no address".into())
 }
 
-fn bind_error(error: &std::io::Error, address: &str, what: &'static str, flag: &'static str) -> Error {
+fn bind_error(error: &std::io::Error, address: &str, service: &'static str, flag: &'static str) -> Error {
     let address = address.to_string();
     if error.kind() == std::io::ErrorKind::AddrInUse {
-        return Error::PortTaken { address, what, flag };
+        return Error::PortTaken { address, service, flag };
     }
-    Error::Address { address, what, reason: error.to_string(), flag }
+    Error::Address { address, service, reason: error.to_string(), flag }
 }

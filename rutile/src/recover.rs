@@ -12,15 +12,15 @@ use crate::error::{Error, Result};
 ///
 /// Fails if a directory is not a data directory, its process is still running, or recovery fails.
 pub async fn run(args: &RecoverArgs) -> Result<()> {
-    for (dir, marker, what) in
+    for (dir, marker, component) in
         [(&args.kv_dir, "db", "store"), (&args.pd_dir, "member.toml", "placement driver")]
     {
         let Some(dir) = dir else { continue };
         if !dir.join(marker).exists() {
-            return Err(Error::Ctl(format!("{} is not the data directory of a {what}", dir.display())));
+            return Err(Error::Ctl(format!("{} is not the data directory of a {component}", dir.display())));
         }
         if std::fs::File::open(dir.join("LOCK")).is_ok_and(|lock| lock.try_lock().is_err()) {
-            return Err(Error::Ctl(format!("the {what} on {} is running: stop it first", dir.display())));
+            return Err(Error::Ctl(format!("the {component} on {} is running: stop it first", dir.display())));
         }
     }
     let mut survivors = args.survivors.clone();

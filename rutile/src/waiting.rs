@@ -24,46 +24,46 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 ///
 /// Fails with `System` if the status listener cannot be duplicated.
 pub async fn until<T, E: std::fmt::Display>(
-    what: &str,
+    dependency: &str,
     status: Option<&std::net::TcpListener>,
     signals: &mut StopSignals,
     mut attempt: impl AsyncFnMut() -> std::result::Result<T, E>,
 ) -> Result<Option<T>> {
     let reason = Arc::new(Mutex::new(String::new()));
     let status_task = match status {
-        Some(listener) => Some(serve_status(listener, what.to_owned(), Arc::clone(&reason))?),
+        Some(listener) => Some(serve_status(listener, dependency.to_owned(), Arc::clone(&reason))?),
         None => None,
     };
     let mut last_logged: Option<Instant> = None;
     let retry = async {
         loop {
             let error = match attempt().await {
-                Ok(found) => return found,
+                Ok(value) => return value,
                 Err(error) => error.to_string(),
             };
             if last_logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL) {
-                tracing::warn!(reason = error, "waiting for {what}");
+                tracing::warn!(reason = error, "waiting for {dependency}");
                 last_logged = Some(Instant::now());
             }
             *reason.lock() = error;
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
-    let found = tokio::select! {
-        found = retry => Some(found),
+    let result = tokio::select! {
+        value = retry => Some(value),
         () = signals.wait() => None,
     };
     if let Some(server_task) = status_task {
         server_task.abort();
         let _ = server_task.await;
     }
-    Ok(found)
+    Ok(result)
 }
 
 /// Serves `/status` on a duplicate of the listener. Its owner takes over once the dependencies are up.
 fn serve_status(
     listener: &std::net::TcpListener,
-    what: String,
+    dependency: String,
     reason: Arc<Mutex<String>>,
 ) -> Result<tokio::task::JoinHandle<()>> {
     let copy = listener.try_clone().and_then(TcpListener::from_std);
@@ -73,7 +73,7 @@ fn serve_status(
         let body = serde_json::json!({
             "version": env!("CARGO_PKG_VERSION"),
             "state": "waiting",
-            "waiting_for": what,
+            "waiting_for": dependency,
             "reason": reason,
         });
         async { Json(body) }

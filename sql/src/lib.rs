@@ -1,18 +1,19 @@
-//! Rutile's SQL layer: MySQL protocol server, sessions, parser, binder, optimizer, executor, catalog and DDL.
+//! Rutile's SQL server: the MySQL protocol, sessions, DDL, SHOW, backup and the plan cache.
 //!
-//! A statement passes through these modules, each of which imports only the layers below it:
+//! A statement passes through these modules and crates, each of which imports only the layers below it:
 //!
 //! 1. `server` reads a packet from the connection and decodes the command.
 //! 2. `session` holds the connection's variables and transaction, and drives the remaining steps.
-//! 3. `parser` turns the SQL text into an AST.
-//! 4. `binder` resolves names, types and collations, and builds a logical `plan`.
-//! 5. `optimizer` uses `statistics` to choose access paths and joins, and builds a physical plan.
-//! 6. `executor` runs the plan on Arrow record batches, reading and writing through `table` and the
-//!    transaction.
-//! 7. `ddl` executes schema changes on the `catalog`, and `show` executes SHOW statements.
+//! 3. `rutile_parser` turns the SQL text into an AST.
+//! 4. `rutile_planner::binder` resolves names, types and collations, and builds a logical plan.
+//! 5. `rutile_planner::optimizer` uses statistics to choose access paths and joins, and builds a physical
+//!    plan.
+//! 6. `rutile_executor` runs the plan on Arrow record batches, reading and writing through
+//!    `rutile_catalog::table` and the transaction.
+//! 7. `ddl` executes schema changes on the catalog (`rutile_catalog`), and `show` executes SHOW statements.
 //! 8. `server` encodes the result batches directly into the connection's output buffer.
 //!
-//! Finished statements are reported to `monitor`.
+//! Finished statements are reported to `rutile_monitor`.
 //!
 //! All state is stored in the key-value cluster, accessed through `rutile_client`, so any number of SQL
 //! servers can run side by side.

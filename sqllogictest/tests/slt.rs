@@ -19,15 +19,16 @@ async fn run_shard(db: &Playground, files: &[PathBuf], first: usize, step: usize
     failures
 }
 
-/// The files are split over three playgrounds, because they change server-wide state such as accounts. The split is fixed
-/// rather than a work queue, so that a file always runs after the same files and a failure can be reproduced.
+/// The files are split over three playgrounds, because they change server-wide state such as accounts. The
+/// split is fixed rather than a work queue, so that a file always runs after the same files and a failure can
+/// be reproduced.
 #[tokio::test]
 async fn cases_against_one_store() -> Result<()> {
     let files = files(&cases_dir())?;
     ensure!(!files.is_empty(), "no cases found");
     let start = || Playground::start_configured("[sql]\nsecure_file_priv = \"\"\n");
     let mut dbs = [start()?, start()?, start()?];
-    let shard = |at: usize| run_shard(&dbs[at], &files, at, dbs.len());
+    let shard = |index: usize| run_shard(&dbs[index], &files, index, dbs.len());
     let failures = <[_; 3]>::from(tokio::join!(shard(0), shard(1), shard(2))).concat();
     ensure!(
         failures.is_empty(),

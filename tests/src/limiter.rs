@@ -1,18 +1,18 @@
 //! Limits the load that concurrently running tests put on the machine.
 //!
-//! The machine has four slots per CPU and at least eight; `RUTILE_TEST_SLOTS` overrides the number. A test holds one
-//! [`Permit`], and its [`Weight`] says how many slots that takes. Playgrounds and clusters acquire a permit themselves. A
-//! test that needs a larger one acquires it first:
+//! The machine has four slots per CPU and at least eight; `RUTILE_TEST_SLOTS` overrides the number. A test
+//! holds one [`Permit`], and its [`Weight`] says how many slots that takes. Playgrounds and clusters acquire
+//! a permit themselves. A test that needs a larger one acquires it first:
 //!
 //! ```text
 //! let _permit = Permit::acquire(Weight::CpuHeavy);
 //! ```
 //!
 //! - Permits are granted in arrival order, so a heavy test is not starved by light ones.
-//! - A thread that already holds a permit gets further ones at once and for free, so a test can start several clusters
-//!   without a deadlock. It must start them on its own thread.
-//! - A waiting test occupies a libtest thread. Adjacent heavy tests therefore lower the parallelism, which is intended:
-//!   the CPUs are busy then.
+//! - A thread that already holds a permit gets further ones at once and for free, so a test can start several
+//!   clusters without a deadlock. It must start them on its own thread.
+//! - A waiting test occupies a libtest thread. Adjacent heavy tests therefore lower the parallelism, which is
+//!   intended: the CPUs are busy then.
 
 use std::collections::HashMap;
 use std::sync::{Condvar, LazyLock, Mutex};

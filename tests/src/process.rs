@@ -1,4 +1,4 @@
-//! Server processes: one [`Process`] of any role, and a [`Playground`] on free ports.
+//! Server processes: one [`ServerProcess`] of any role, and a [`Playground`] on free ports.
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpStream};
@@ -18,13 +18,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Finer than [`POLL_INTERVAL`], because a playground's startup time is reported.
 const PLAYGROUND_POLL: Duration = Duration::from_millis(5);
 
-/// A `rutile` process that can be killed and started again with the same arguments. It is killed when dropped.
+/// A `rutile` process that can be killed and started again with the same arguments. It is killed when
+/// dropped.
 pub struct ServerProcess {
     /// Process name, such as `kv-2`.
     pub name: String,
     /// The address of its service.
     pub address: SocketAddr,
-    /// The port of [`Process::address`].
+    /// The port of [`ServerProcess::address`].
     pub port: u16,
     /// Its host number in a [`Network`](crate::network::Network).
     pub host: u8,
@@ -101,7 +102,8 @@ impl ServerProcess {
     /// Waits until the process accepts connections.
     ///
     /// # Errors
-    /// With its log, if it exits first or the wait times out.
+    ///
+    /// Fails with the process's log if it exits first or the wait times out.
     pub fn wait_ready(&self) -> Result<()> {
         self.poll_ready(POLL_INTERVAL)
     }
@@ -163,8 +165,11 @@ impl ServerProcess {
         Ok(())
     }
 
+    /// Returns the process id.
+    ///
     /// # Panics
-    /// If the process is not running.
+    ///
+    /// Panics if the process is not running.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child().as_ref().expect("the process is running").id()
@@ -181,13 +186,13 @@ impl ServerProcess {
         Some(format!("{} exited with {status}", self.name))
     }
 
-    /// The output of all its runs so far.
+    /// Returns the output of all runs of the process so far.
     #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// The panics and errors in its log.
+    /// Returns the panic and error lines of the process's log.
     pub fn error_log_lines(&self) -> Vec<String> {
         let bad = |line: &&str| line.contains("panicked at") || line.contains(" ERROR ");
         self.log().lines().filter(bad).map(|line| format!("{}: {line}", self.name)).collect()

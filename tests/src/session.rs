@@ -26,7 +26,7 @@ pub enum StatementFailure {
 impl std::fmt::Display for StatementFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            StatementFailure::Rejected(code, text) => write!(f, "refused with {code}: {text}"),
+            StatementFailure::Rejected(code, text) => write!(f, "rejected with {code}: {text}"),
             StatementFailure::Unknown(text) => write!(f, "unknown: {text}"),
             StatementFailure::NotConnected(text) => write!(f, "not connected: {text}"),
         }
@@ -51,7 +51,7 @@ pub async fn connect(
         .prefer_socket(Some(false))
         .db_name((!database.is_empty()).then_some(database));
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, Conn::new(options)).await;
-    connected.map_err(|_| "no answer".to_owned())?.map_err(|e| e.to_string())
+    connected.map_err(|_| "connection timed out".to_owned())?.map_err(|e| e.to_string())
 }
 
 /// A client that fails over to another server when its connection is lost.
@@ -107,7 +107,7 @@ impl FailoverClient {
             };
             match tokio::time::timeout(CONNECT_TIMEOUT, opened)
                 .await
-                .unwrap_or_else(|_| Err("no answer".into()))
+                .unwrap_or_else(|_| Err("connection timed out".into()))
             {
                 Ok(conn) => self.conn = Some(conn),
                 Err(error) => {
@@ -149,7 +149,7 @@ impl FailoverClient {
                 return Err(StatementFailure::Rejected(e.code, e.message));
             }
             Ok(Err(error)) => StatementFailure::Unknown(error.to_string()),
-            Err(_) => StatementFailure::Unknown(format!("no answer within {timeout:?}")),
+            Err(_) => StatementFailure::Unknown(format!("no response within {timeout:?}")),
         };
         self.fail_over();
         Err(failure)

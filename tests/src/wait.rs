@@ -12,14 +12,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Poll interval of the fault tests, whose conditions query the whole cluster.
 const SLOW_POLL: Duration = Duration::from_millis(50);
 
-/// Blocks until `holds` returns true. Errors are retried, because PD or a region may be unavailable for a moment.
+/// Blocks until `condition` returns true. Errors are retried, because PD or a region may be unavailable for a
+/// moment.
 ///
 /// # Errors
-/// After [`TIMEOUT`], with `what` and the last error of `holds`.
 ///
-/// # Errors
-///
-/// Fails on timeout, with `what` in the message.
+/// Fails after [`TIMEOUT`], with `description` and the last error of `condition`.
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
     loop {
@@ -33,10 +31,11 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Re
     }
 }
 
-/// Waits until `holds` returns true. Unlike [`until`], it does not retry errors.
+/// Waits until `condition` returns true. Unlike [`wait_until`], it does not retry errors.
 ///
 /// # Errors
-/// The first error of `holds`, or a timeout after [`TIMEOUT`].
+///
+/// Returns the first error of `condition`, or a timeout error after [`TIMEOUT`].
 pub async fn until_async(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
     while !holds().await? {
@@ -59,7 +58,8 @@ pub async fn holds_within<F: Future<Output = bool>>(
     tokio::time::timeout(limit, waited).await.is_ok()
 }
 
-/// Asserts that `condition` becomes true within [`TIMEOUT`], for tests that panic instead of returning errors.
+/// Asserts that `condition` becomes true within [`TIMEOUT`], for tests that panic instead of returning
+/// errors.
 pub async fn eventually<F: Future<Output = bool>>(what: &str, condition: impl FnMut() -> F) {
     assert!(holds_within(TIMEOUT, condition).await, "timed out waiting until {what}");
 }

@@ -15,29 +15,31 @@ use crate::{keys, units};
 
 const REGIONS_PER_PAGE: i32 = 100;
 
+/// Renders the cluster page.
+///
 /// # Errors
 ///
 /// Fails if PD cannot be queried.
-pub async fn page(visit: &PageRequest) -> Result<Markup> {
-    let (client, schema) = (&visit.console.instance.client, visit.console.instance.catalog.snapshot());
-    let from = match visit.choices.show.parse().ok().and_then(RegionId::if_set) {
+pub async fn page(request: &PageRequest) -> Result<Markup> {
+    let (client, schema) = (&request.console.instance.client, request.console.instance.catalog.snapshot());
+    let from = match request.query.show.parse().ok().and_then(RegionId::if_set) {
         Some(last) => client.pd().region_by_id(last).await?.map(|last| last.region.end_key),
         None => None,
     };
-    let (map, servers, regions) = tokio::join!(
+    let (topology, servers, regions) = tokio::join!(
         Topology::read(client),
-        ServerEntry::all(&visit.console),
+        ServerEntry::all(&request.console),
         client.pd().scan_regions(from.unwrap_or_default(), Default::default(), REGIONS_PER_PAGE)
     );
-    let (map, regions) = (map.map_err(Error::internal)?, regions?);
+    let (topology, regions) = (topology.map_err(Error::internal)?, regions?);
     let rows = html! {
-        @for known in &regions {
+        @for info in &regions {
             tr {
-                td { (known.region.id) }
-                td { (describe_start_key(&known.region.start_key, &schema)) }
+                td { (info.region.id) }
+                td { (describe_start_key(&info.region.start_key, &schema)) }
                 td {
-                    @for peer in &known.region.peers {
-                        @let leads = known.leader.is_some_and(|leader| leader.id() == peer.id());
+                    @for peer in &info.region.peers {
+                        @let leads = info.leader.is_some_and(|leader| leader.id() == peer.id());
                         span.chip.leads[leads] { "store " (peer.store_id) @if leads { ", leader" } }
                     }
                 }
@@ -50,19 +52,19 @@ pub async fn page(visit: &PageRequest) -> Result<Markup> {
         .map(|last| PageQuery { show: last.region.id.to_string(), ..PageQuery::default() });
     Ok(html! {
         .grid {
-            @for (machine, processes) in machines(&map, &servers) {
+            @for (machine, processes) in machines(&topology, &servers) {
                 section.card { h2 { (machine) } @for process in processes { .process { (process) } } }
             }
         }
         h2 { "Running operators" }
-        (table("Operators", &["Operator"], &html! { @for one in &map.operators { tr { td { (one) } } } }, "No operators are running."))
+        (table("Operators", &["Operator"], &html! { @for operator in &topology.operators { tr { td { (operator) } } } }, "No operators are running."))
         h2 { "Regions" }
         (table("Regions", &["Region", "Start key", "Replicas"], &rows, "None yet."))
         @if let Some(next) = next { p { a href=(next.link("/cluster")) { "More regions" } } }
     })
 }
 
-fn machines<'a>(map: &'a Topology, servers: &'a [ServerEntry]) -> BTreeMap<&'a str, Vec<Markup>> {
+fn machines<'a>(topology: &'a Topology, servers: &'a [ServerEntry]) -> BTreeMap<&'a str, Vec<Markup>> {
     let mut machines: BTreeMap<&str, Vec<Markup>> = BTreeMap::new();
     let mut add = |address: &'a str, name: String, state: Markup| {
         let (machine, port) = address.rsplit_once(':').unwrap_or(("not seen yet", ""));
@@ -78,14 +80,14 @@ fn machines<'a>(map: &'a Topology, servers: &'a [ServerEntry]) -> BTreeMap<&'a s
             html! { span.chip { "connections: " (server.connections) } },
         );
     }
-    for (at, (name, address)) in map.members.iter().enumerate() {
+    for (index, (name, address)) in topology.members.iter().enumerate() {
         add(
             address,
             format!("Placement driver {name}"),
-            html! { @if at == 0 { span.chip.leads { "leader" } } },
+            html! { @if index == 0 { span.chip.leads { "leader" } } },
         );
     }
-    for Store { store, status } in &map.stores {
+    for Store { store, status } in &topology.stores {
         let [used, free] = [status.used_bytes, status.available_bytes];
         let state = html! {
             span.chip.(if store.state_name == "Up" { "well" } else { "problem" }) { (store.state_name) }

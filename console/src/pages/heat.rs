@@ -13,12 +13,14 @@ use crate::{charts, keys, units};
 /// A key with at least this share of its table's accesses is labeled.
 const HOT_KEY_SHARE_MIN: f64 = 0.1;
 
+/// Renders the heat map page.
+///
 /// # Errors
 ///
 /// Fails if the history cannot be read.
-pub async fn page(visit: &PageRequest) -> Result<Markup> {
-    let ((period, samples), instance) = (visit.history().await?, &visit.console.instance);
-    let (shown, weight): (&str, fn(&Spot) -> u64) = match visit.choices.show.as_str() {
+pub async fn page(request: &PageRequest) -> Result<Markup> {
+    let ((period, samples), instance) = (request.history().await?, &request.console.instance);
+    let (access_type, weight): (&str, fn(&Spot) -> u64) = match request.query.show.as_str() {
         "reads" => ("reads", |spot| spot.1),
         "writes" => ("writes", |spot| spot.2),
         _ => ("both", |spot| spot.1 + spot.2),
@@ -27,8 +29,8 @@ pub async fn page(visit: &PageRequest) -> Result<Markup> {
     let top = strips.iter().flat_map(|strip| strip.bands.as_flattened()).copied().fold(0.0, f64::max);
     Ok(html! {
         .bar {
-            (visit.periods(period))
-            (visit.switch("Access type", &["both", "reads", "writes"], shown, |choices| &mut choices.show))
+            (request.periods(period))
+            (request.switch("Access type", &["both", "reads", "writes"], access_type, |query| &mut query.show))
             span.quiet { "0 " span.scale {} " " (units::count(top)) " keys per second" }
         }
         @if !instance.client.supports(Feature::KeySamples) {
@@ -38,12 +40,12 @@ pub async fn page(visit: &PageRequest) -> Result<Markup> {
         } @else {
             .card.heat {
                 @for strip in &strips {
-                    @let (name, (key, part)) = (keys::name(strip.owner, &schema), &strip.hottest);
+                    @let (name, (key, share)) = (keys::name(strip.owner, &schema), &strip.hottest);
                     p {
                         b { (name) }
-                        @if *part >= HOT_KEY_SHARE_MIN {
+                        @if *share >= HOT_KEY_SHARE_MIN {
                             br;
-                            span.quiet { ((part * 100.0).round()) " % at " (keys::row_number(key, &schema).unwrap_or_else(|| "one key".to_owned())) }
+                            span.quiet { ((share * 100.0).round()) " % at " (keys::row_number(key, &schema).unwrap_or_else(|| "one key".to_owned())) }
                         }
                     }
                     (charts::heat(&name, strip, top))

@@ -10,15 +10,15 @@ use rutile_sql::backup::log::LogBackup;
 use super::{PageRequest, table};
 use crate::units;
 
-const SHOWN_MAX: usize = 30;
+const ROWS_MAX: usize = 30;
 const TITLES: [&str; 6] = ["Type", "Target", "State", "Progress", "Time left", "Started (UTC)"];
 const TIME: &str = "%Y-%m-%d %H:%M:%S";
 
 fn row(
     [kind, subject, state]: [&str; 3],
     percent: Option<u64>,
-    left_s: Option<u64>,
-    begun_ms: u64,
+    remaining_s: Option<u64>,
+    started_ms: u64,
 ) -> Markup {
     html! {
         tr {
@@ -26,23 +26,25 @@ fn row(
             td { (subject) }
             td { (state) }
             td.unbroken { @if let Some(percent) = percent { label { progress value=(percent) max="100" {} " " (percent) " %" } } }
-            td { @if let Some(left_s) = left_s { (units::seconds(left_s.max(1) as f64)) } }
-            td.unbroken { (units::time(begun_ms / 1000, TIME)) }
+            td { @if let Some(remaining_s) = remaining_s { (units::seconds(remaining_s.max(1) as f64)) } }
+            td.unbroken { (units::time(started_ms / 1000, TIME)) }
         }
     }
 }
 
+/// Renders the jobs page.
+///
 /// # Errors
 ///
 /// Fails if the jobs cannot be read from the cluster.
-pub async fn page(visit: &PageRequest) -> Result<Markup> {
-    let client = &visit.console.instance.client;
+pub async fn page(request: &PageRequest) -> Result<Markup> {
+    let client = &request.console.instance.client;
     let snapshot = client.snapshot(client.timestamp().await?);
     let (mut jobs, tasks, logs) =
         tokio::try_join!(meta::jobs(&snapshot), BackgroundTask::list(client), LogBackup::list(client))?;
     jobs.sort_by_key(|job| job.state.is_finished());
     let mut changes = html! {};
-    for job in jobs.iter().take(SHOWN_MAX) {
+    for job in jobs.iter().take(ROWS_MAX) {
         let progress = if job.state.is_finished() { None } else { meta::progress(&snapshot, job.id).await? };
         let (advance, state) = (
             job.progress_report(progress.as_ref()),
@@ -58,8 +60,8 @@ pub async fn page(visit: &PageRequest) -> Result<Markup> {
         .0;
     }
     let tasks = html! {
-        @for task in tasks.iter().take(SHOWN_MAX) {
-            (row([&task.kind, &task.subject, task.state()], Some(task.percent()), task.seconds_left(), task.begun_ms))
+        @for task in tasks.iter().take(ROWS_MAX) {
+            (row([&task.kind, &task.subject, task.state()], Some(task.percent()), task.seconds_left(), task.started_ms))
         }
     };
     let logs = html! {

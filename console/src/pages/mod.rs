@@ -42,15 +42,15 @@ const CONTENT_SECURITY_POLICY: &str =
 
 pub fn router(console: Arc<Console>) -> Router {
     Router::new()
-        .route("/", get(async |visit: PageRequest| visit.page(overview::page(&visit)).await))
-        .route("/cluster", get(async |visit: PageRequest| visit.page(cluster::page(&visit)).await))
-        .route("/heat", get(async |visit: PageRequest| visit.page(heat::page(&visit)).await))
-        .route("/statements", get(async |visit: PageRequest| visit.page(statements::page(&visit)).await))
+        .route("/", get(async |request: PageRequest| request.page(overview::page(&request)).await))
+        .route("/cluster", get(async |request: PageRequest| request.page(cluster::page(&request)).await))
+        .route("/heat", get(async |request: PageRequest| request.page(heat::page(&request)).await))
+        .route("/statements", get(async |request: PageRequest| request.page(statements::page(&request)).await))
         .route(
             "/sessions",
-            get(async |visit: PageRequest| visit.page(sessions::page(&visit)).await).post(sessions::kill),
+            get(async |request: PageRequest| request.page(sessions::page(&request)).await).post(sessions::kill),
         )
-        .route("/jobs", get(async |visit: PageRequest| visit.page(jobs::page(&visit)).await))
+        .route("/jobs", get(async |request: PageRequest| request.page(jobs::page(&request)).await))
         .route("/login", get(async || login_page(None)).post(log_in))
         .route("/logout", post(async |State(console): State<Arc<Console>>| with_session(&console, "")))
         .route("/style.css", get(async || ([(header::CONTENT_TYPE, "text/css")], include_str!("style.css"))))
@@ -97,10 +97,10 @@ struct PageQuery {
 
 impl PageQuery {
     fn link(&self, path: &str) -> String {
-        let given = [("period", &self.period), ("show", &self.show), ("live", &self.live)]
+        let params = [("period", &self.period), ("show", &self.show), ("live", &self.live)]
             .into_iter()
             .filter(|(_, value)| !value.is_empty());
-        let query: Vec<String> = given.map(|(name, value)| format!("{name}={value}")).collect();
+        let query: Vec<String> = params.map(|(name, value)| format!("{name}={value}")).collect();
         if query.is_empty() { path.to_owned() } else { format!("{path}?{}", query.join("&")) }
     }
 }
@@ -108,9 +108,9 @@ impl PageQuery {
 /// A page request from an authenticated user.
 struct PageRequest {
     console: Arc<Console>,
-    visitor: ConsoleUser,
+    user: ConsoleUser,
     path: String,
-    choices: PageQuery,
+    query: PageQuery,
 }
 
 impl FromRequestParts<Arc<Console>> for PageRequest {
@@ -118,11 +118,11 @@ impl FromRequestParts<Arc<Console>> for PageRequest {
 
     async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<PageRequest, Redirect> {
         let caller = parts.extensions.get().copied().ok_or_else(|| Redirect::to("/login"))?;
-        let visitor = login::authenticate(console, caller, &parts.headers)
+        let user = login::authenticate(console, caller, &parts.headers)
             .await
             .ok_or_else(|| Redirect::to("/login"))?;
-        let choices = Query::try_from_uri(&parts.uri).unwrap_or_default().0;
-        Ok(PageRequest { console: Arc::clone(console), visitor, path: parts.uri.path().to_owned(), choices })
+        let query = Query::try_from_uri(&parts.uri).unwrap_or_default().0;
+        Ok(PageRequest { console: Arc::clone(console), user, path: parts.uri.path().to_owned(), query })
     }
 }
 
@@ -131,7 +131,7 @@ impl PageRequest {
     /// data yet.
     async fn history(&self) -> Result<(Period, Vec<HistorySample>)> {
         let (client, [minutes, hours, ..]) = (&self.console.instance.client, PERIODS);
-        let chosen = PERIODS.into_iter().find(|period| period.name == self.choices.period);
+        let chosen = PERIODS.into_iter().find(|period| period.name == self.query.period);
         let samples = chosen.unwrap_or(hours).read(client).await?;
         match chosen.is_none() && samples.iter().all(|sample| minutes.slot_of(sample) >= minutes.first_slot())
         {
@@ -149,9 +149,9 @@ impl PageRequest {
         choice: fn(&mut PageQuery) -> &mut String,
     ) -> Markup {
         let link = |name: &str| {
-            let mut choices = self.choices.clone();
-            name.clone_into(choice(&mut choices));
-            choices.link(&self.path)
+            let mut query = self.query.clone();
+            name.clone_into(choice(&mut query));
+            query.link(&self.path)
         };
         html! {
             nav.switch aria-label=(label) {
@@ -161,7 +161,7 @@ impl PageRequest {
     }
 
     fn periods(&self, current: Period) -> Markup {
-        self.switch("Period", &PERIODS.map(|period| period.name), current.name, |choices| &mut choices.period)
+        self.switch("Period", &PERIODS.map(|period| period.name), current.name, |query| &mut query.period)
     }
 
     async fn page(&self, content: impl Future<Output = Result<Markup>>) -> Response {
@@ -171,19 +171,19 @@ impl PageRequest {
             .and_then(|made| made.map_err(|error| error.to_string()));
         let status = if content.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let title = PAGES.iter().find(|(path, _)| *path == self.path).map_or("", |(_, title)| title);
-        let is_live = !self.choices.live.is_empty();
-        let other = PageQuery { live: if is_live { "" } else { "on" }.to_owned(), ..self.choices.clone() };
+        let is_live = !self.query.live.is_empty();
+        let toggled = PageQuery { live: if is_live { "" } else { "on" }.to_owned(), ..self.query.clone() };
         let body = html! {
             a.skip href="#main" { "Skip to content" }
             header {
                 strong { "Rutile" }
                 nav aria-label="Pages" {
                     @for (path, title) in PAGES {
-                        a href=(self.choices.link(path)) aria-current=[(path == self.path).then_some("page")] { (title) }
+                        a href=(self.query.link(path)) aria-current=[(path == self.path).then_some("page")] { (title) }
                     }
                 }
-                a href=(other.link(&self.path)) { @if is_live { "Stop auto-refresh" } @else { "Auto-refresh" } }
-                form method="post" action="/logout" { button { "Log out " (self.visitor.user) } }
+                a href=(toggled.link(&self.path)) { @if is_live { "Stop auto-refresh" } @else { "Auto-refresh" } }
+                form method="post" action="/logout" { button { "Log out " (self.user.user) } }
             }
             main #main {
                 h1 { (title) }
@@ -198,7 +198,7 @@ impl PageRequest {
 }
 
 fn document(title: &str, is_live: bool, body: &Markup) -> Html<String> {
-    let all = html! {
+    let page = html! {
         (DOCTYPE)
         html lang="en" {
             head {
@@ -212,13 +212,13 @@ fn document(title: &str, is_live: bool, body: &Markup) -> Html<String> {
             body { (body) }
         }
     };
-    Html(all.into_string())
+    Html(page.into_string())
 }
 
-/// Renders a table that scrolls horizontally on narrow screens. Shows `none` instead if there are no rows.
-fn table(label: &str, titles: &[&str], rows: &Markup, none: &str) -> Markup {
+/// Renders a table that scrolls horizontally on narrow screens. Shows `empty_text` instead if there are no rows.
+fn table(label: &str, titles: &[&str], rows: &Markup, empty_text: &str) -> Markup {
     html! {
-        @if rows.0.is_empty() { p.quiet { (none) } } @else {
+        @if rows.0.is_empty() { p.quiet { (empty_text) } } @else {
             .card.scrolls tabindex="0" role="region" aria-label=(label) {
                 table { thead { tr { @for title in titles { th scope="col" { (title) } } } } tbody { (rows) } }
             }
@@ -226,7 +226,7 @@ fn table(label: &str, titles: &[&str], rows: &Markup, none: &str) -> Markup {
     }
 }
 
-fn login_page(refusal: Option<String>) -> Html<String> {
+fn login_page(error: Option<String>) -> Html<String> {
     let body = html! {
         main.login {
             h1 { "Rutile" }
@@ -234,7 +234,7 @@ fn login_page(refusal: Option<String>) -> Html<String> {
                 p.quiet { "Log in with a MySQL account that has the PROCESS privilege." }
                 label { "User" input name="user" autocomplete="username" autocapitalize="none" required autofocus; }
                 label { "Password" input name="password" type="password" autocomplete="current-password"; }
-                @if let Some(refusal) = refusal { p.problem role="alert" { (refusal) } }
+                @if let Some(error) = error { p.problem role="alert" { (error) } }
                 button { "Log in" }
             }
         }

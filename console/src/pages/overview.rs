@@ -19,14 +19,16 @@ const CHARTS: [(&str, fn(&HistorySample) -> Option<f64>, fn(f64) -> String); 6] 
 ];
 const FINDINGS_MAX: usize = 30;
 
+/// Renders the overview page.
+///
 /// # Errors
 ///
 /// Currently never fails: errors are shown as findings.
-pub async fn page(visit: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Markup> {
     // Show the findings even if the history cannot be read.
-    let (survey, history) = tokio::join!(visit.console.recent_survey(), with_timeout(visit.history()));
-    let (found, stores) = (findings::check(&survey), &survey.topology.stores);
-    let (class, verdict) = match found.first().map(|worst| worst.level) {
+    let (survey, history) = tokio::join!(request.console.recent_survey(), with_timeout(request.history()));
+    let (findings, stores) = (findings::check(&survey), &survey.topology.stores);
+    let (class, verdict) = match findings.first().map(|worst| worst.level) {
         None => ("well", "Healthy"),
         Some(Severity::Warning) => ("warning", "Needs attention"),
         Some(Severity::Problem) => ("problem", "Unhealthy"),
@@ -40,10 +42,10 @@ pub async fn page(visit: &PageRequest) -> Result<Markup> {
                 "Stores up: " (up) " of " (stores.len())
                 @if let Some(regions) = survey.topology.cluster.regions { " · " (regions) " regions · " (units::bytes(free_bytes as f64)) " free" }
             }
-            @for finding in found.iter().take(FINDINGS_MAX) { p { b { (finding.message) } br; (finding.advice) } }
+            @for finding in findings.iter().take(FINDINGS_MAX) { p { b { (finding.message) } br; (finding.advice) } }
         }
         @if let Ok((period, samples)) = &history {
-            .bar { (visit.periods(*period)) span.quiet { "All SQL servers; times in UTC." } }
+            .bar { (request.periods(*period)) span.quiet { "All SQL servers; times in UTC." } }
             .grid {
                 @for (title, value, unit) in CHARTS {
                     section.card {

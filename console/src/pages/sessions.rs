@@ -16,32 +16,34 @@ use crate::servers::{ActiveSession, KillRequest, ServerEntry};
 use crate::timeout::with_timeout;
 
 const KILL_PRIVILEGES: &str = "SUPER or CONNECTION_ADMIN";
-const SHOWN_MAX: usize = 100;
+const ROWS_MAX: usize = 100;
 
 async fn lock_waits(address: String) -> Result<Vec<WaitForEntry>, axum::BoxError> {
     let mut store = TikvClient::new(rutile_net::endpoint(&address)?.dial_lazy());
     Ok(store.get_lock_wait_info(GetLockWaitInfoRequest::default()).await?.into_inner().entries)
 }
 
+/// Renders the sessions page.
+///
 /// # Errors
 ///
 /// Currently never fails: stores and servers that do not respond are skipped.
-pub async fn page(visit: &PageRequest) -> Result<Markup> {
-    let (instance, may_end) =
-        (&visit.console.instance, visit.visitor.access.check_server(KILL_PRIVILEGES).is_ok());
+pub async fn page(request: &PageRequest) -> Result<Markup> {
+    let (instance, can_kill) =
+        (&request.console.instance, request.user.access.check_server(KILL_PRIVILEGES).is_ok());
     let stores = with_timeout(instance.client.pd().all_stores()).await.unwrap_or_default();
     let requests: Vec<_> = stores.into_iter().map(|store| with_timeout(lock_waits(store.address))).collect();
     let (servers, waits) =
-        tokio::join!(ServerEntry::all(&visit.console), futures::future::join_all(requests));
+        tokio::join!(ServerEntry::all(&request.console), futures::future::join_all(requests));
     let (waits, schema): (Vec<WaitForEntry>, _) =
         (waits.into_iter().flatten().flatten().collect(), instance.catalog.snapshot());
-    let mut all: Vec<(&ServerEntry, &ActiveSession)> = servers
+    let mut sessions: Vec<(&ServerEntry, &ActiveSession)> = servers
         .iter()
         .flat_map(|server| server.sessions.iter().map(move |session| (server, session)))
         .collect();
-    all.sort_by_key(|(_, session)| std::cmp::Reverse(session.seconds));
+    sessions.sort_by_key(|(_, session)| std::cmp::Reverse(session.seconds));
     let rows = html! {
-        @for (server, session) in all.iter().take(SHOWN_MAX) {
+        @for (server, session) in sessions.iter().take(ROWS_MAX) {
             tr id={ (server.id) "-" (session.id) } {
                 td { b { (session.id) } " at " (server.address) br; span.quiet { (session.user_host) } }
                 td { (session.seconds) }
@@ -52,8 +54,8 @@ pub async fn page(visit: &PageRequest) -> Result<Markup> {
                 td {
                     @if let Some(wait) = waits.iter().find(|wait| Some(wait.txn) == session.transaction) {
                         "waits for "
-                        @match all.iter().find(|(_, other)| other.transaction == Some(wait.wait_for_txn)) {
-                            Some((at, other)) => a href={ "#" (at.id) "-" (other.id) } { (other.id) " at " (at.address) },
+                        @match sessions.iter().find(|(_, other)| other.transaction == Some(wait.wait_for_txn)) {
+                            Some((owner, other)) => a href={ "#" (owner.id) "-" (other.id) } { (other.id) " at " (owner.address) },
                             None => { "transaction " (wait.wait_for_txn) },
                         }
                         br;
@@ -62,7 +64,7 @@ pub async fn page(visit: &PageRequest) -> Result<Markup> {
                     @let blocked = waits.iter().filter(|wait| Some(wait.wait_for_txn) == session.transaction).count();
                     @if blocked > 0 { span.chip.problem { "blocks " (blocked) } }
                 }
-                td { @if may_end { (buttons(server, session)) } }
+                td { @if can_kill { (buttons(server, session)) } }
             }
         }
     };
@@ -84,19 +86,19 @@ fn buttons(server: &ServerEntry, session: &ActiveSession) -> Markup {
 }
 
 /// Handles a kill request and writes it to the audit log.
-pub async fn kill(visit: PageRequest, Form(end): Form<KillRequest>) -> Response {
-    let (instance, visitor) = (&visit.console.instance, &visit.visitor);
+pub async fn kill(request: PageRequest, Form(kill): Form<KillRequest>) -> Response {
+    let (instance, user) = (&request.console.instance, &request.user);
     let done = async {
-        visitor.access.check_server(KILL_PRIVILEGES)?;
-        end.submit(instance).await
+        user.access.check_server(KILL_PRIVILEGES)?;
+        kill.submit(instance).await
     }
     .await;
     let (error, statement) =
-        (done.as_ref().map_or_else(Error::code, |()| 0), format!("KILL {}", end.connection));
+        (done.as_ref().map_or_else(Error::code, |()| 0), format!("KILL {}", kill.connection));
     instance.audit.add(Event {
         event: "console",
-        user: &visitor.user,
-        host: &visitor.host,
+        user: &user.user,
+        host: &user.host,
         error,
         statement: Some(&statement),
     });

@@ -12,34 +12,36 @@ use crate::history::{StatementTotals, costliest};
 use crate::recorder::Description;
 use crate::units;
 
-const SHOWN_MAX: usize = 25;
+const ROWS_MAX: usize = 25;
 
+/// Renders the statements page.
+///
 /// # Errors
 ///
 /// Fails if the history cannot be read.
-pub async fn page(visit: &PageRequest) -> Result<Markup> {
-    let ((period, samples), client) = (visit.history().await?, &visit.console.instance.client);
+pub async fn page(request: &PageRequest) -> Result<Markup> {
+    let ((period, samples), client) = (request.history().await?, &request.console.instance.client);
     let mut costs: BTreeMap<u64, StatementTotals> = BTreeMap::new();
     samples
         .iter()
         .flat_map(|sample| &sample.statements)
         .for_each(|(id, cost)| *costs.entry(*id).or_default() += *cost);
-    let (costs, all_micros) =
-        (costliest(costs, SHOWN_MAX), samples.iter().map(|sample| sample.all.micros).sum::<u64>().max(1));
+    let (costs, total_micros) =
+        (costliest(costs, ROWS_MAX), samples.iter().map(|sample| sample.all.micros).sum::<u64>().max(1));
     let keys = costs.iter().map(|(id, _)| Description::key(*id).into()).collect();
     let found = client.snapshot(client.timestamp().await?).batch_get(keys).await?;
     let described = costs.iter().filter_map(|(id, cost)| {
         Some((meta::decode::<Description>(&[], found.get(&Description::key(*id)[..])?).ok()?, cost))
     });
     Ok(html! {
-        .bar { (visit.periods(period)) span.quiet { "Sorted by total time across all SQL servers." } }
+        .bar { (request.periods(period)) span.quiet { "Sorted by total time across all SQL servers." } }
         @if costs.is_empty() { p.quiet { "No statements ran in this period. The list is updated every ten seconds." } }
-        @for (at, (statement, cost)) in described.enumerate() {
-            details.card open[at == 0] {
+        @for (index, (statement, cost)) in described.enumerate() {
+            details.card open[index == 0] {
                 summary {
                     code { (statement.text) }
                     span.facts {
-                        progress aria-label="Share of total time" value=(cost.micros) max=(all_micros) {}
+                        progress aria-label="Share of total time" value=(cost.micros) max=(total_micros) {}
                         span { b { (units::seconds(cost.micros as f64 / 1e6)) } " total" }
                         span { b { (units::count(cost.count as f64)) } " executions" }
                         span { b { (units::seconds(cost.micros as f64 / 1e6 / cost.count as f64)) } " average" }
@@ -56,15 +58,15 @@ pub async fn page(visit: &PageRequest) -> Result<Markup> {
 }
 
 fn plans(plans: &[PlanSample]) -> Markup {
-    let each = |plan: &PlanSample| plan.time.as_secs_f64() / plan.count as f64;
+    let average_s = |plan: &PlanSample| plan.time.as_secs_f64() / plan.count as f64;
     html! {
         @if plans.is_empty() { p.quiet { "No plan." } }
         .grid {
-            @for (at, plan) in plans.iter().enumerate() {
+            @for (index, plan) in plans.iter().enumerate() {
                 div {
                     p {
-                        b { @if at == 0 { "Current plan" } @else if each(plan) > each(&plans[0]) { "Slower plan" } @else { "Faster plan" } }
-                        span.quiet { " " (units::seconds(each(plan))) ", seen " (units::time(plan.seen_ms / 1000, "%a %H:%M")) }
+                        b { @if index == 0 { "Current plan" } @else if average_s(plan) > average_s(&plans[0]) { "Slower plan" } @else { "Faster plan" } }
+                        span.quiet { " " (units::seconds(average_s(plan))) ", seen " (units::time(plan.seen_ms / 1000, "%a %H:%M")) }
                     }
                     pre.scrolls { (plan.outline) }
                 }

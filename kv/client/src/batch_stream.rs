@@ -205,9 +205,9 @@ macro_rules! batched {
         }
 
         /// Converts a BatchCommands response, or returns `None` for a kind that this client never requests.
-        pub(crate) fn from_batched(answer: ResponseCmd) -> Option<StoreResponse> {
-            match answer {
-                $(ResponseCmd::$variant(answer) => Some(StoreResponse::$variant(*answer)),)*
+        pub(crate) fn from_batched(response: ResponseCmd) -> Option<StoreResponse> {
+            match response {
+                $(ResponseCmd::$variant(response) => Some(StoreResponse::$variant(*response)),)*
                 _ => None,
             }
         }

@@ -51,7 +51,7 @@ pub enum Error {
         message: String,
     },
     /// A store has too little disk space for the write.
-    #[error("region {region} takes no writes: {message}")]
+    #[error("region {region} is rejecting writes: {message}")]
     DiskFull {
         /// The region.
         region: RegionId,
@@ -82,7 +82,7 @@ pub enum Error {
         reason: &'static str,
     },
     /// Another transaction changed data that this serializable transaction had read; restart the transaction.
-    #[error("what the transaction has read has changed")]
+    #[error("data read by the transaction has changed")]
     ReadsChanged {
         /// A key that was read, or a new key in a range that was read.
         key: Bytes,
@@ -136,7 +136,7 @@ pub enum Error {
     },
     /// The transaction's [`CommitGate`](crate::CommitGate) rejected the commit timestamp; nothing was
     /// committed.
-    #[error("the transaction came too late to be committed")]
+    #[error("the commit timestamp is past the transaction's deadline")]
     CommitTsRejected,
     /// The transaction was already committed or rolled back, which is a bug in the caller.
     #[error("the transaction has ended")]

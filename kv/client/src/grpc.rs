@@ -205,7 +205,7 @@ impl GrpcTransport {
         };
         let meta = response.store.unwrap_or_default();
         if meta.address.is_empty() || meta.state() == metapb::StoreState::Tombstone {
-            return Err(TransportError::not_sent(format!("store {store} is gone")));
+            return Err(TransportError::not_sent(format!("store {store} was removed")));
         }
         let channel = channel(&meta.address, STORE_TIMEOUT).await?;
         let imports = ImportSstClient::new(channel.clone());
@@ -318,15 +318,15 @@ async fn run_tso_stream(
                     break "the timestamp stream was closed".to_owned();
                 }
             }
-            answer = responses.try_next() => {
-                let answer = match answer {
-                    Ok(Some(answer)) => answer,
+            response = responses.try_next() => {
+                let response = match response {
+                    Ok(Some(response)) => response,
                     Ok(None) => break "the timestamp stream ended".to_owned(),
                     Err(status) => break format!("timestamp stream: {}", status.message()),
                 };
                 let Some((count, waiter)) = waiting.pop_front() else { break "unsolicited timestamp response".to_owned() };
-                match answer.timestamp {
-                    Some(ts) if answer.count == count => drop(waiter.send(Ok(Timestamp::from(&ts)))),
+                match response.timestamp {
+                    Some(ts) if response.count == count => drop(waiter.send(Ok(Timestamp::from(&ts)))),
                     _ => {
                         waiting.push_front((count, waiter));
                         break "wrong number of timestamps".to_owned();
@@ -459,6 +459,6 @@ impl Transport for GrpcTransport {
     }
 
     fn invalidate_store(&self, store: StoreId) {
-        self.stores.retain(|(known, _), _| *known != store);
+        self.stores.retain(|(id, _), _| *id != store);
     }
 }

@@ -52,7 +52,7 @@ macro_rules! for_each_store_rpc {
     };
 }
 
-/// Calls the given macro with every unary RPC of the placement driver: `(Variant, Request, Response, method)`.
+/// Calls the given macro with every unary PD RPC: `(Variant, Request, Response, method)`.
 #[macro_export]
 macro_rules! for_each_pd_rpc {
     ($callback:ident) => {

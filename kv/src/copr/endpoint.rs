@@ -164,7 +164,7 @@ impl Endpoint {
         self.pool.run(priority, job).map_err(|QueueFull| busy("too many plans are waiting"))?;
         match receiver.await {
             Ok(page) => page,
-            Err(_) => Err(busy("the store stops")),
+            Err(_) => Err(busy("the store is stopping")),
         }
     }
 }

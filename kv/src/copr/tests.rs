@@ -272,19 +272,19 @@ async fn unchanged_region_hits_the_coprocessor_cache() {
 #[tokio::test]
 async fn bad_requests_are_rejected_with_a_reason() {
     let store = store_with_rows(10).await;
-    let error_of = async |change: &dyn Fn(&mut coprocessor::Request)| {
+    let error_for = async |change: &dyn Fn(&mut coprocessor::Request)| {
         let mut request = request(Vec::new(), false, 30);
         change(&mut request);
         let response = store.send(request).await;
         assert!(response.data.is_empty());
         response.other_error
     };
-    assert!(error_of(&|r| r.data = Bytes::from_static(b"\xff\xff garbage")).await.contains("malformed plan"));
-    assert!(error_of(&|r| r.data = Bytes::new()).await.contains("version"));
-    assert!(error_of(&|r| r.ranges.clear()).await.contains("no ranges"));
-    assert!(error_of(&|r| r.ranges[0].end = Bytes::new()).await.contains("without bounds"));
-    assert!(error_of(&|r| r.ranges[0].end = key(-5)).await.contains("cross"));
-    assert!(error_of(&|r| r.ranges.push(r.ranges[0].clone())).await.contains("not in order"));
+    assert!(error_for(&|r| r.data = Bytes::from_static(b"\xff\xff garbage")).await.contains("malformed plan"));
+    assert!(error_for(&|r| r.data = Bytes::new()).await.contains("version"));
+    assert!(error_for(&|r| r.ranges.clear()).await.contains("no ranges"));
+    assert!(error_for(&|r| r.ranges[0].end = Bytes::new()).await.contains("without bounds"));
+    assert!(error_for(&|r| r.ranges[0].end = key(-5)).await.contains("cross"));
+    assert!(error_for(&|r| r.ranges.push(r.ranges[0].clone())).await.contains("not in order"));
     let changed = |change: &dyn Fn(&mut copr::Plan)| {
         let filter = StoreStep::Filter(vec![call("=", vec![column(1), Expr::int(3)])]);
         let mut plan = copr::Plan::decode(request(vec![filter], false, 30).data).unwrap();
@@ -302,18 +302,18 @@ async fn bad_requests_are_rejected_with_a_reason() {
             call.function = "no_such_function".into();
         });
     });
-    assert!(error_of(&|r| r.data = unknown.clone()).await.contains("unknown function no_such_function"));
+    assert!(error_for(&|r| r.data = unknown.clone()).await.contains("unknown function no_such_function"));
     let missing_argument = changed(&|plan| filter(plan, &|expr| drop(expr.nodes.remove(0))));
-    assert!(error_of(&|r| r.data = missing_argument.clone()).await.contains("lacks arguments"));
+    assert!(error_for(&|r| r.data = missing_argument.clone()).await.contains("lacks arguments"));
     let outside = changed(&|plan| {
         filter(plan, &|expr| {
             let Some(copr::node::Node::Column(column)) = &mut expr.nodes[0].node else { panic!("a column") };
             column.index = 99;
         });
     });
-    assert!(error_of(&|r| r.data = outside.clone()).await.contains("no column 99"));
+    assert!(error_for(&|r| r.data = outside.clone()).await.contains("no column 99"));
     let newer = changed(&|plan| plan.version = 99);
-    assert!(error_of(&|r| r.data = newer.clone()).await.contains("version 99"));
+    assert!(error_for(&|r| r.data = newer.clone()).await.contains("version 99"));
     // A call with too few arguments fails only its request, not the store.
     let short = changed(&|plan| {
         filter(plan, &|expr| {
@@ -322,7 +322,7 @@ async fn bad_requests_are_rejected_with_a_reason() {
             call.args = 1;
         });
     });
-    let _ = error_of(&|r| r.data = short.clone()).await;
+    let _ = error_for(&|r| r.data = short.clone()).await;
     assert_eq!(store.rows(request(Vec::new(), false, 30)).await.0.len(), 10);
 }
 
@@ -339,6 +339,6 @@ async fn evaluation_errors_keep_their_number() {
     let store = store_with_rows(10).await;
     let overflow = call("*", vec![call("+", vec![column(1), Expr::int(i64::MAX)]), Expr::int(2)]);
     let response = store.send(request(vec![StoreStep::Project(vec![overflow])], false, 30)).await;
-    let answer = copr::Answer::decode(response.data).unwrap();
-    assert_eq!(answer.error.expect("an overflow").code, 1690);
+    let output = copr::Answer::decode(response.data).unwrap();
+    assert_eq!(output.error.expect("an overflow").code, 1690);
 }

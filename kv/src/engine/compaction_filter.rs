@@ -54,6 +54,7 @@ pub struct GcFilter {
 }
 
 impl GcFilter {
+    /// Creates a filter for one compaction.
     #[must_use]
     pub fn new(rule: GcRule) -> Self {
         GcFilter { rule, covered: Vec::new() }

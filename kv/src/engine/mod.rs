@@ -27,11 +27,11 @@ pub use sst::{SstOptions, SstWriter};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Cf {
-    /// Long transactional values, at `mce(key) ‖ !start_ts`, and raw data.
+    /// Long transactional values, keyed by the memcomparable key followed by `!start_ts`, and raw data.
     Default = 0,
-    /// Locks at `mce(key)`.
+    /// Locks, keyed by the memcomparable key.
     Lock = 1,
-    /// Write records at `mce(key) ‖ !commit_ts`.
+    /// Write records, keyed by the memcomparable key followed by `!commit_ts`.
     Write = 2,
     /// Region and apply states; never holds user data.
     Raft = 3,

@@ -35,8 +35,8 @@ pub struct EngineSnapshot {
 impl EngineSnapshot {
     pub(super) fn new(engine: &Engine) -> Self {
         let inner = Arc::clone(&engine.inner);
-        // SAFETY: `inner` keeps the `DB` alive at a stable heap address for as long as this struct lives, the snapshot
-        // is dropped before `inner`, and the extended borrow never leaves this struct.
+        // SAFETY: `inner` keeps the `DB` alive at a stable heap address for as long as this struct lives, the
+        // snapshot is dropped before `inner`, and the extended borrow never leaves this struct.
         let db: &'static DB = unsafe { &*std::ptr::from_ref::<DB>(&inner.db) };
         Self { snapshot: db.snapshot(), inner }
     }
@@ -67,8 +67,8 @@ impl EngineSnapshot {
         read.set_prefix_same_as_start(options.prefix_seek);
         read.fill_cache(!options.skip_cache);
         let raw = self.snapshot.raw_iterator_cf_opt(self.inner.handle(cf), read);
-        // SAFETY: the iterator borrows from the database behind `self.inner`; `EngineIterator` holds this snapshot (and
-        // with it the database) and drops the raw iterator first.
+        // SAFETY: the iterator borrows from the database behind `self.inner`; `EngineIterator` holds this
+        // snapshot (and with it the database) and drops the raw iterator first.
         let raw = unsafe {
             std::mem::transmute::<DBRawIteratorWithThreadMode<'_, DB>, DBRawIteratorWithThreadMode<'static, DB>>(
                 raw,

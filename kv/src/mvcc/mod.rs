@@ -3,7 +3,7 @@
 //! | CF | key | content |
 //! |---|---|---|
 //! | `lock` | `mce(key)` | the `Lock` of an in-flight transaction, or several shared locks |
-//! | `write` | `mce(key) ‖ !commit_ts` | `Write` records, newest first, with values of up to 255 bytes inline |
+//! | `write` | `mce(key) ‖ !commit_ts` | `Write` records, newest first; values up to 255 bytes inline |
 //! | `default` | `mce(key) ‖ !start_ts` | longer values |
 //!
 //! `mce` is the memcomparable encoding. Source: Percolator (OSDI '10) §2.2; the record layouts follow TiKV.

@@ -281,9 +281,9 @@ impl PdClient for GrpcPdClient {
         let response = self
             .call(|mut stub, header| async move {
                 let request = pdpb::TsoRequest { header: Some(header), count, dc_location: String::new() };
-                let mut answers = stub.tso(futures::stream::iter([request])).await?.into_inner();
-                let answer = answers.message().await?;
-                answer.map(tonic::Response::new).ok_or_else(|| tonic::Status::unavailable("no timestamp"))
+                let mut responses = stub.tso(futures::stream::iter([request])).await?.into_inner();
+                let response = responses.message().await?;
+                response.map(tonic::Response::new).ok_or_else(|| tonic::Status::unavailable("no timestamp"))
             })
             .await?;
         check(response.header)?;
@@ -320,7 +320,7 @@ impl PdClient for GrpcPdClient {
             unavailable(status)
         };
         let end = stream::once(async move { *ended.lock() = None }).filter_map(|()| ready(None));
-        Ok(responses.map(move |answer| answer.map_err(&on_error)).chain(end).boxed())
+        Ok(responses.map(move |response| response.map_err(&on_error)).chain(end).boxed())
     }
 
     async fn ask_batch_split(&self, region: metapb::Region, count: u32) -> Result<Vec<pdpb::SplitId>> {

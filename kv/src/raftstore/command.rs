@@ -343,7 +343,7 @@ mod tests {
             let Ok(RaftCommand::Write { version: decoded, changes }) = decode(&entry) else { panic!("not a write") };
             prop_assert_eq!(decoded, version);
             let copy = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
-            let back: Vec<Modify> = changes
+            let round_tripped: Vec<Modify> = changes
                 .map(|c| match c.unwrap() {
                     ModifyRef::Put(cf, k, v) => Modify::Put(cf, copy(k), copy(v)),
                     ModifyRef::Delete(cf, k) => Modify::Delete(cf, copy(k)),
@@ -351,7 +351,7 @@ mod tests {
                     ModifyRef::DeleteRange(cf, s, e) => Modify::DeleteRange(cf, copy(s), copy(e)),
                 })
                 .collect();
-            prop_assert_eq!(back, data.modifies);
+            prop_assert_eq!(round_tripped, data.modifies);
         }
 
         #[test]

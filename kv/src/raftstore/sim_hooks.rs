@@ -1,4 +1,5 @@
-//! Test-only hooks for the deterministic simulation: crash points, injected bugs, and a check that replicas apply identical entries.
+//! Test-only hooks for the deterministic simulation: crash points, injected bugs, and a check that replicas
+//! apply identical entries.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

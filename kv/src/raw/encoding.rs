@@ -75,7 +75,7 @@ impl RawApi {
         match self {
             RawApi::V1 | RawApi::V1Ttl => Ok(key.clone()),
             RawApi::V2 if key.first() == Some(&RAW_MODE_PREFIX) => Ok(codec::encoded_bytes(key).into()),
-            RawApi::V2 => Err(Error::InvalidRequest("a raw key of API V2 starts with 'r'".into())),
+            RawApi::V2 => Err(Error::InvalidRequest("an API V2 raw key must start with 'r'".into())),
         }
     }
 
@@ -166,7 +166,7 @@ impl RawApi {
 }
 
 fn malformed() -> Error {
-    Error::InvalidRequest("the stored value is of another API version".into())
+    Error::InvalidRequest("the stored value was written with another API version".into())
 }
 
 #[cfg(test)]

@@ -40,8 +40,8 @@ async fn put_get_delete_by_family() {
     assert!(matches!(raw.get(&v1, "raft", &b("k")).await, Err(Error::InvalidRequest(_))));
     assert!(matches!(raw.put(&v1, "", [(b("k"), b("d"), 9)], false).await, Err(Error::InvalidRequest(_))));
     raw.put(&v1, "", ["x", "y", "z"].map(|k| (b(k), b(""), 0)), false).await.unwrap();
-    let found = raw.batch_get(&v1, "", &[b("z"), b("q"), b("x")]).await.unwrap();
-    assert_eq!(keys(&found), ["z", "x"]);
+    let pairs = raw.batch_get(&v1, "", &[b("z"), b("q"), b("x")]).await.unwrap();
+    assert_eq!(keys(&pairs), ["z", "x"]);
     raw.delete_range(&v1, "", b"y", b"").await.unwrap();
     assert_eq!(raw.batch_get(&v1, "", &[b("x"), b("y"), b("z")]).await.unwrap().len(), 1);
 }
@@ -106,11 +106,11 @@ async fn scans_and_checksums() {
     };
     assert_eq!(keys(&raw.batch_scan(&batch).await.unwrap()), ["a", "b", "c", "d"]);
     let request = |ranges| RawChecksumRequest { ranges, ..Default::default() };
-    let (all, kvs, bytes) = raw.checksum(&request(vec![range("", "")])).await.unwrap();
+    let (total, kvs, bytes) = raw.checksum(&request(vec![range("", "")])).await.unwrap();
     assert_eq!((kvs, bytes), (4, 8));
-    let (one, ..) = raw.checksum(&request(vec![range("", "b")])).await.unwrap();
+    let (first, ..) = raw.checksum(&request(vec![range("", "b")])).await.unwrap();
     let (rest, ..) = raw.checksum(&request(vec![range("b", "")])).await.unwrap();
-    assert_eq!(all, one ^ rest);
+    assert_eq!(total, first ^ rest);
 }
 
 #[tokio::test]
@@ -118,12 +118,12 @@ async fn range_operations_skip_sql_values() {
     let ((raw, _), v1) = (store(), ctx(ApiVersion::V1));
     let sql_keys = [&b"mtable"[..], b"t\x80row"]
         .map(|key| Bytes::from([rutile_proto::codec::encoded_bytes(key), vec![7; 8]].concat()));
-    let all = ["a", "m", "mine", "n", "z"].map(b).into_iter().chain(sql_keys.clone());
-    raw.put(&v1, "", all.map(|key| (key, b("v"), 0)), false).await.unwrap();
-    let everything = RawScanRequest { limit: 10, ..Default::default() };
+    let all_keys = ["a", "m", "mine", "n", "z"].map(b).into_iter().chain(sql_keys.clone());
+    raw.put(&v1, "", all_keys.map(|key| (key, b("v"), 0)), false).await.unwrap();
+    let full_scan = RawScanRequest { limit: 10, ..Default::default() };
     raw.delete_range(&v1, "", b"ma", b"mz").await.unwrap();
-    assert_eq!(keys(&raw.scan(&everything).await.unwrap()), ["a", "m", "n", "z"]);
+    assert_eq!(keys(&raw.scan(&full_scan).await.unwrap()), ["a", "m", "n", "z"]);
     raw.delete_range(&v1, "", b"", b"").await.unwrap();
-    assert!(raw.scan(&everything).await.unwrap().is_empty());
+    assert!(raw.scan(&full_scan).await.unwrap().is_empty());
     assert_eq!(raw.batch_get(&v1, "", &sql_keys).await.unwrap().len(), 2);
 }

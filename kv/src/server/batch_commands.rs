@@ -38,8 +38,8 @@ pub fn serve(
         while finished.recv_many(&mut batch, RESPONSES_PER_MESSAGE_MAX).await > 0 {
             let mut message = BatchCommandsResponse::default();
             let mut failure = None;
-            for answer in batch.drain(..) {
-                match answer {
+            for result in batch.drain(..) {
+                match result {
                     Ok((id, response)) => {
                         message.request_ids.push(id);
                         message.responses.push(response);

@@ -179,7 +179,7 @@ impl Deadlock for DeadlockService {
         let responses = async_stream::stream! {
             let mut role_poll = tokio::time::interval(ROLE_POLL_INTERVAL);
             loop {
-                let answer = tokio::select! {
+                let result = tokio::select! {
                     request = requests.message() => match request {
                         Ok(Some(request)) => session.detector.handle(session.id, request),
                         Ok(None) | Err(_) => return,
@@ -190,9 +190,9 @@ impl Deadlock for DeadlockService {
                     },
                     _ = stop.wait_for(|stop| *stop) => return,
                 };
-                match answer {
+                match result {
                     Ok(None) => {}
-                    Ok(Some(found)) => yield Ok(found),
+                    Ok(Some(response)) => yield Ok(response),
                     Err(status) => {
                         yield Err(status);
                         return;
@@ -365,8 +365,8 @@ impl DetectorClient {
                     Some(event) => requests.push(event),
                     None => return SessionEnd::Stop,
                 },
-                answer = responses.message() => match answer {
-                    Ok(Some(found)) => self.report_suspect(Some(found)),
+                response = responses.message() => match response {
+                    Ok(Some(suspect)) => self.report_suspect(Some(suspect)),
                     Ok(None) | Err(_) => return SessionEnd::Restart,
                 },
                 _ = poll.tick() => if self.should_restart(&mut idle) {

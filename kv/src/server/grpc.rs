@@ -133,8 +133,8 @@ macro_rules! unary {
                 &self,
                 request: Request<Streaming<BatchCommandsRequest>>,
             ) -> Result<Response<Self::BatchCommandsStream>, Status> {
-                let answers = batch_commands::serve(self.service.clone(), request.into_inner());
-                Ok(Response::new(Box::pin(answers)))
+                let responses = batch_commands::serve(self.service.clone(), request.into_inner());
+                Ok(Response::new(Box::pin(responses)))
             }
 
             async fn raft(&self, request: Request<Streaming<RaftMessage>>) -> Result<Response<Done>, Status> {

@@ -134,7 +134,8 @@ impl OpenedStorage {
     }
 }
 
-/// Lets the stopped store in a directory go on without all others but `survivors`: see [`crate::raftstore::store::recover`].
+/// Recovers a stopped store after every other store except `survivors` has been lost permanently. See
+/// [`crate::raftstore::recover`].
 ///
 /// # Errors
 ///

@@ -1,8 +1,8 @@
 //! gRPC transport for Raft messages and snapshots.
 //!
 //! One task per destination store resolves its address, keeps one stream open and sends queued messages in
-//! batches. Messages are dropped when the queue is full or the stream breaks; Raft is then told that the peer
-//! is unreachable and resends what it needs.
+//! batches. Messages are dropped when the queue is full or the stream breaks; Raft is then notified that the
+//! peer is unreachable and resends what it needs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -200,8 +200,8 @@ impl StoreSender {
             };
             let batch = self.batch(first);
             tokio::select! {
-                sent = batches.send(batch) => if let Err(refused) = sent {
-                    self.report_dropped(refused.0.msgs);
+                sent = batches.send(batch) => if let Err(unsent) = sent {
+                    self.report_dropped(unsent.0.msgs);
                     return Err(describe_stream_end(call.await));
                 },
                 ended = &mut call => return Err(describe_stream_end(ended)),

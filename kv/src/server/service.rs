@@ -341,7 +341,7 @@ impl Service {
 
     /// Returns an error, because coprocessor plugins are not supported.
     pub async fn raw_coprocessor(&self, req: RawCoprocessorRequest) -> RawCoprocessorResponse {
-        let error = format!("coprocessor plug-in \"{}\" is not there", req.copr_name);
+        let error = format!("coprocessor plugin \"{}\" not found", req.copr_name);
         RawCoprocessorResponse { error, ..Default::default() }
     }
 

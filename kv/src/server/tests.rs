@@ -31,7 +31,7 @@ struct NoRaft;
 #[tonic::async_trait]
 impl RaftReceiver for NoRaft {
     async fn raft(&self, _: Streaming<RaftMessage>) -> Result<Done, Status> {
-        Err(Status::unimplemented("no raft here"))
+        Err(Status::unimplemented("Raft"))
     }
 
     async fn batch_raft(&self, _: Streaming<BatchRaftMessage>) -> Result<Done, Status> {
@@ -138,17 +138,17 @@ async fn batch_responses_are_sent_as_requests_complete() {
             sent = 5;
         }
         if seen.contains_key(&5) && sent == 5 {
-            assert!(!seen.contains_key(&3), "the blocked request is not answered yet");
+            assert!(!seen.contains_key(&3), "the blocked request has no response yet");
             let unlock = PessimisticRollbackRequest {
                 start_version: 10,
                 for_update_ts: 10,
                 keys: vec![b("k")],
                 ..Default::default()
             };
-            let soon = BatchCommandsEmptyRequest { test_id: 1, delay_time: 0 };
+            let immediate = BatchCommandsEmptyRequest { test_id: 1, delay_time: 0 };
             send(vec![
                 (6, RequestCmd::PessimisticRollback(Box::new(unlock))),
-                (7, RequestCmd::Empty(Box::new(soon))),
+                (7, RequestCmd::Empty(Box::new(immediate))),
             ])
             .await
             .unwrap();
@@ -160,8 +160,8 @@ async fn batch_responses_are_sent_as_requests_complete() {
         panic!("unexpected response type")
     };
     assert!(locked.errors.is_empty(), "{:?}", locked.errors);
-    let Some(ResponseCmd::RawGet(got)) = &seen[&5].cmd else { panic!("unexpected response type") };
-    assert_eq!(got.value, b("v"));
+    let Some(ResponseCmd::RawGet(raw_get)) = &seen[&5].cmd else { panic!("unexpected response type") };
+    assert_eq!(raw_get.value, b("v"));
     let Some(ResponseCmd::Empty(empty)) = &seen[&7].cmd else { panic!("unexpected response type") };
     assert_eq!(empty.test_id, 1);
 }

@@ -66,7 +66,7 @@ impl World {
                 return Err(format!("{start:?} has no leader"));
             };
             if region.start_key != start {
-                return Err(format!("region {} does not begin at {start:?}", region.id()));
+                return Err(format!("region {} does not start at {start:?}", region.id()));
             }
             if is_joint(&region) {
                 return Err(format!("region {} is in a joint configuration", region.id()));
@@ -96,7 +96,7 @@ impl World {
         let logged =
             self.nodes[leader].live.as_ref().and_then(|live| live.log.last_index(region.id()).ok()?);
         if logged.is_some_and(|last| last > applied) {
-            return Err(format!("region {} is not at the end of its log", region.id()));
+            return Err(format!("region {} has unapplied log entries", region.id()));
         }
         for peer in &region.peers {
             let Some(handle) = handle(self.index_of(peer.store_id())) else {
@@ -124,7 +124,7 @@ impl World {
                     delegate.region.peers.iter().map(|p| (p.store_id, p.id, p.role())).collect();
                 let _ = write!(
                     text,
-                    "\n  region {} {:?}..{:?} version {} conf_ver {} term {} leads {} merging {} into {} applied {} asleep {} {peers:?}",
+                    "\n  region {} {:?}..{:?} version {} conf_ver {} term {} leader {} merging {} into {} applied {} hibernating {} {peers:?}",
                     delegate.region.id,
                     delegate.region.start_key,
                     delegate.region.end_key,

@@ -128,7 +128,7 @@ impl World {
         let region = self.store(node).and_then(|s| s.region_of_key(&key_of(register)));
         let (id, region_id) = (self.nodes[node].id, region.map_or(0, |r| r.id));
         self.record(
-            "ask",
+            "request",
             &[id.get(), region_id, register as u64, write.unwrap_or(0), start, u64::from(replica)],
         );
         let pending =

@@ -121,7 +121,7 @@ impl World {
     }
 
     fn heal_network(&mut self) {
-        self.record("quiet", &[]);
+        self.record("heal network", &[]);
         // Both ends notice that the connection was dead.
         for (from, to) in std::mem::take(&mut self.net.blocked_links) {
             for (local, remote) in [(from, to), (to, from)] {
@@ -134,7 +134,7 @@ impl World {
     }
 
     fn degrade_network(&mut self) {
-        self.record("noise", &[]);
+        self.record("degrade network", &[]);
         self.net.fault_rates = FaultRates {
             drop: self.rng.random_range(0..150),
             duplicate: self.rng.random_range(0..100),
@@ -308,7 +308,7 @@ impl World {
         }
         log_gc::truncate_all(&live.store.ctx, keep, true);
         live.log.purge().expect("the log can be purged");
-        self.record("cut logs", &[self.nodes[i].id.get(), keep]);
+        self.record("truncate logs", &[self.nodes[i].id.get(), keep]);
     }
 
     fn flush(&mut self) {

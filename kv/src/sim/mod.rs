@@ -1,11 +1,12 @@
-//! A deterministic simulation: some stores with their threads, disks, clocks and network, driven by one thread.
+//! Deterministic simulation testing: one thread drives several stores, including their threads, disks, clocks
+//! and network.
 //!
-//! Everything that happens follows from a seed: which part of which store does its next step, what the network does to each message, when
-//! a store crashes (also between two steps of one part, see [`crash_point`]) and what its disk has kept, how its clock runs. Clients write
-//! unique values and read them; what they saw must be the history of registers. `SIM_SEEDS=17,42` or `SIM_SEEDS=1-1000` replays seeds,
-//! `SIM_TRACE=1` prints what happens.
+//! A seed determines everything: which component of which store runs next, what the network does to each
+//! message, when a store crashes (also between two steps of one component, see `sim_hooks::crash_point`),
+//! which unsynced data survives, and how each clock drifts. Clients write unique values to registers and read
+//! them back; the history must be linearizable.
 //!
-//! [`crash_point`]: crate::raftstore::sim_hooks::crash_point
+//! `SIM_SEEDS=17,42` or `SIM_SEEDS=1-1000` replays seeds, and `SIM_TRACE=1` prints every event.
 
 mod check;
 mod clients;

@@ -202,7 +202,7 @@ fn membership_changes_while_a_peer_is_partitioned() {
         world.must_change_peer(&key_of(0), RemoveNode, leaving);
         world.run_for(50);
         world.net.blocked_links.clear();
-        world.run_until("the lost peer is gone", |w| w.store(lost).is_some_and(|s| s.regions().is_empty()));
+        world.run_until("the isolated peer is destroyed", |w| w.store(lost).is_some_and(|s| s.regions().is_empty()));
         world.finish_and_check();
     }
 }

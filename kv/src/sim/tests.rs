@@ -167,7 +167,7 @@ fn is_detected(bug: Bug, fault_mix: (f64, fn(&mut World))) -> bool {
     (2..=20).any(|seed| {
         let found = catch_unwind(AssertUnwindSafe(|| run_under_load(seed, Some(bug), fault_mix))).is_err();
         if found {
-            println!("{bug:?} is found with seed {seed}");
+            println!("{bug:?} is detected with seed {seed}");
             replayable(seed, || run_under_load(seed, None, fault_mix));
         }
         found

@@ -115,7 +115,7 @@ fn describe(message: &rutile_proto::raft_serverpb::RaftMessage) -> String {
         protobuf::Message::parse_from_bytes(&message.message).unwrap_or_default();
     let entries: Vec<u64> = raft.entries.iter().map(|e| e.index).collect();
     format!(
-        "{:?} of region {} peers {} -> {} term {} log term {} index {} commit {} entries {entries:?} reject {} gone {} extra {:?}",
+        "{:?} of region {} peers {} -> {} term {} log term {} index {} commit {} entries {entries:?} reject {} tombstone {} extra {:?}",
         raft.get_msg_type(),
         message.region_id(),
         message.from_peer.map_or(0, |p| p.id),

@@ -69,7 +69,7 @@ pub enum Error {
     #[error("pessimistic lock of transaction {start_ts} not found: {reason}")]
     PessimisticLockNotFound { start_ts: Timestamp, key: Bytes, reason: &'static str },
     /// The transaction's own lock has a different type than the command expects.
-    #[error("lock of transaction {start_ts} is of another kind")]
+    #[error("lock of transaction {start_ts} has an unexpected type")]
     LockTypeNotMatch { start_ts: Timestamp, key: Bytes, pessimistic: bool },
     /// The transaction was already rolled back.
     #[error("transaction {start_ts} was rolled back on this key")]

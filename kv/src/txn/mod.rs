@@ -1,10 +1,12 @@
-//! Transactional commands.
+//! Transactional commands: the store's side of the Percolator protocol.
 //!
-//! A writing command: latches of its keys → snapshot of the region → pure checks ([`actions`]) → one replicated write
-//! → latches released → waiters woken. A reading command: `max_ts` raised → in-flight locks checked → snapshot → read.
+//! A write command acquires the latches of its keys, takes a region snapshot, runs the pure checks in
+//! [`actions`], replicates one write, releases the latches and wakes lock waiters. A read command raises
+//! `max_ts`, checks the in-flight locks, takes a snapshot and reads.
 //!
-//! Lock order: latches (ascending slots), then short mutexes of [`memory_locks`], [`concurrency`] or [`lock_wait`],
-//! never two of those together, none of them held across an await.
+//! Lock order: latches (in ascending slot order), then the short-lived mutexes of [`memory_locks`],
+//! [`concurrency`] or [`lock_wait`]. Two of those mutexes are never held together, and none is held across an
+//! await.
 //!
 //! [`memory_locks`]: lock_manager::memory_locks
 //! [`concurrency`]: lock_manager::concurrency

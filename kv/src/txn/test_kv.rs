@@ -276,7 +276,7 @@ impl RaftKv for TestKv {
 
     fn set_record_observer(&self, _: RegionId, observer: Arc<dyn RecordObserver>) -> bool {
         let mut registered = self.record_observer.lock();
-        if !registered.as_ref().is_some_and(|told| Arc::ptr_eq(told, &observer)) {
+        if !registered.as_ref().is_some_and(|current| Arc::ptr_eq(current, &observer)) {
             observer.on_changes_missed();
             *registered = Some(observer);
         }
@@ -290,7 +290,7 @@ impl RaftKv for TestKv {
     ) -> Option<Arc<FlowCounter>> {
         let registered = self.record_observer.lock();
         let is_registered =
-            registered.as_ref().is_some_and(|told| std::ptr::addr_eq(Arc::as_ptr(told), observer));
+            registered.as_ref().is_some_and(|current| std::ptr::addr_eq(Arc::as_ptr(current), observer));
         is_registered.then(|| Arc::clone(&self.cache_flow))
     }
 

@@ -114,7 +114,7 @@ async fn a_torn_tail_is_tolerated_and_a_hole_is_not() {
     assert_eq!(count(&store).await, ENTRIES);
     store.close().await;
     // The file ends inside the last append.
-    let store = start("cut", data[..used - 20].to_vec()).await.unwrap();
+    let store = start("truncated", data[..used - 20].to_vec()).await.unwrap();
     assert!(count(&store).await >= ENTRIES - 1);
     store.close().await;
     // Zero some bytes in the middle.
@@ -164,14 +164,14 @@ async fn corrupt_sst_file_is_detected() {
             TestStore::try_start(&Config { data_dir: dir, ..config.clone() }, &pd).await.err().unwrap();
         assert!(error.contains(&*name.to_string_lossy()), "byte {byte}: {error}");
     }
-    let dir = base.path().join("cut");
+    let dir = base.path().join("truncated");
     copy_dir(&original, &dir);
     let path = dir.join("db").join(name);
     let data = fs::read(&path).unwrap();
     fs::write(&path, &data[..size / 2]).unwrap();
     let error = TestStore::try_start(&Config { data_dir: dir, ..config.clone() }, &pd).await.err().unwrap();
     assert!(error.contains(&*name.to_string_lossy()), "{error}");
-    let dir = base.path().join("gone");
+    let dir = base.path().join("missing");
     copy_dir(&original, &dir);
     fs::remove_file(dir.join("db").join(name)).unwrap();
     let error = TestStore::try_start(&Config { data_dir: dir, ..config.clone() }, &pd).await.err().unwrap();

@@ -118,7 +118,7 @@ async fn new_detector_receives_existing_waits() {
     let closes = async {
         // Wait until the first edge exists under the old detector.
         let waiting = || nodes.nodes[2].service().scheduler().lock_wait().waiter_count() == 1;
-        crate::support::cluster::wait_until("the first one waits", waiting).await;
+        crate::support::cluster::wait_until("the first transaction is waiting", waiting).await;
         nodes.lead("a", 1).await;
         lock(&nodes, "b1", second).await
     };

@@ -1,4 +1,5 @@
-//! What a commit costs: run with `cargo test --release --workspace --test integration -- group_commit --ignored --nocapture`.
+//! Group commit benchmark. Run it with
+//! `cargo test --release --workspace --test integration -- group_commit --ignored --nocapture`.
 
 use std::fs::File;
 use std::io::Write;
@@ -53,7 +54,7 @@ fn syncs_per_second(dir: &std::path::Path) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 async fn many_writers_share_one_sync() {
     let dir = tempfile::tempdir().unwrap();
     let raw = syncs_per_second(dir.path());

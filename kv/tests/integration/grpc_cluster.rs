@@ -80,9 +80,9 @@ async fn three_nodes_replicate_over_the_network() {
     }
     put(&nodes, "cut", b"v").await;
     nodes[2] = Some(start(dirs[2].path(), &pd).await);
-    let back = nodes[2].as_ref().unwrap();
-    wait_value(back, "k99", &[b'x'; 20_000]).await;
-    wait_value(back, "cut", b"v").await;
+    let restarted = nodes[2].as_ref().unwrap();
+    wait_value(restarted, "k99", &[b'x'; 20_000]).await;
+    wait_value(restarted, "cut", b"v").await;
 
     // The other two nodes continue without the first, whichever was leader.
     nodes[0].take().unwrap().shutdown().await;

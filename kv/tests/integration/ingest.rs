@@ -90,7 +90,7 @@ async fn files_outlive_a_crash_before_the_flush() {
     store.crash().await;
 
     let store = TestStore::start(&config, &pd).await;
-    wait_until("the log is applied again", || store.engine.get(Cf::Default, b"zafter").unwrap().is_some())
+    wait_until("the log is replayed", || store.engine.get(Cf::Default, b"zafter").unwrap().is_some())
         .await;
     assert!((0..1000).all(|i| has_row(&store, i)));
     assert_eq!(store.get(b"memory").await.as_deref(), Some(&b"2"[..]));

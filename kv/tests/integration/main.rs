@@ -1,6 +1,6 @@
 //! Integration tests of stores that run in the test process.
 //!
-//! A test that measures process-wide state runs in a child process of its own; see [`support::run_in_own_process`].
+//! A test that measures process-wide state runs in its own child process; see `support::run_in_own_process`.
 
 mod corruption;
 mod deadlock;

@@ -1,5 +1,5 @@
-//! Checks the idle CPU, memory and startup cost of many regions on one store. This test has its own binary
-//! because it measures the whole process.
+//! Checks the idle CPU, memory and startup cost of many regions on one store. The test runs in its own child
+//! process because it measures the whole process.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};

@@ -122,18 +122,18 @@ async fn splits_and_merges_under_load_and_faults_lose_nothing() {
     };
     let changes = async {
         for _ in 0..10 {
-            let at = format!("{:02}", rng.random_range(1..40));
-            let (leader, region) = cluster.wait_leader(at.as_bytes()).await;
+            let split_key = format!("{:02}", rng.random_range(1..40));
+            let (leader, region) = cluster.wait_leader(split_key.as_bytes()).await;
             let store = &cluster.store(leader).store;
-            let _ = store.split(&store.context_of(&region), vec![at.clone().into()]).await;
+            let _ = store.split(&store.context_of(&region), vec![split_key.clone().into()]).await;
             if rng.random_bool(0.3) {
                 let victim = rng.random_range(0..3);
                 cluster.net.isolate(&[cluster.id(victim)]);
                 tokio::time::sleep(Duration::from_millis(rng.random_range(50..400))).await;
                 cluster.net.heal();
             }
-            let (one, two) = (format!("{:02}", rng.random_range(0..40)), at);
-            let (from, into) = if rng.random_bool(0.5) { (&one, &two) } else { (&two, &one) };
+            let (first, second) = (format!("{:02}", rng.random_range(0..40)), split_key);
+            let (from, into) = if rng.random_bool(0.5) { (&first, &second) } else { (&second, &first) };
             let (leader, region) = cluster.wait_leader(from.as_bytes()).await;
             let (_, target) = cluster.wait_leader(into.as_bytes()).await;
             if region.id != target.id {
@@ -150,9 +150,9 @@ async fn splits_and_merges_under_load_and_faults_lose_nothing() {
         }
     }
     wait_until("all stores have the same regions", || {
-        let all: Vec<_> = (0..3).map(|i| regions(&cluster, i)).collect();
-        let tiled = all[0].windows(2).all(|w| w[0].end_key == w[1].start_key);
-        tiled && all.windows(2).all(|w| w[0] == w[1])
+        let by_store: Vec<_> = (0..3).map(|i| regions(&cluster, i)).collect();
+        let tiled = by_store[0].windows(2).all(|w| w[0].end_key == w[1].start_key);
+        tiled && by_store.windows(2).all(|w| w[0] == w[1])
     })
     .await;
     cluster.shutdown().await;

@@ -59,18 +59,18 @@ async fn restarts_and_crashes_keep_acknowledged_writes() {
             model.insert(key, value);
         }
         if rng.random_bool(0.4) {
-            let at = format!("key{:04}", rng.random_range(0..500));
-            store.split(&[at.as_bytes()]).await;
-            store.put(at.as_bytes(), b"after the split").await;
-            model.insert(at.into_bytes(), b"after the split".to_vec());
+            let split_key = format!("key{:04}", rng.random_range(0..500));
+            store.split(&[split_key.as_bytes()]).await;
+            store.put(split_key.as_bytes(), b"after the split").await;
+            model.insert(split_key.into_bytes(), b"after the split".to_vec());
         }
         match rng.random_range(0..4) {
             0 => store.close().await,
             1 => {
                 store.engine.flush().unwrap();
                 store.store.truncate_logs();
-                store.put(b"key0000", b"after the cut").await;
-                model.insert(b"key0000".to_vec(), b"after the cut".to_vec());
+                store.put(b"key0000", b"after truncation").await;
+                model.insert(b"key0000".to_vec(), b"after truncation".to_vec());
                 store.crash().await;
             }
             _ => store.crash().await,
@@ -277,12 +277,12 @@ async fn a_full_disk_refuses_writes_and_serves_reads() {
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_and_data_of_different_stores_are_refused() {
     let pd = MemoryPd::new(7);
-    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    for dir in [&one, &two] {
+    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    for dir in [&first, &second] {
         TestStore::start(&config(dir.path()), &pd).await.close().await;
     }
-    std::fs::rename(one.path().join("db"), one.path().join("old")).unwrap();
-    std::fs::rename(two.path().join("db"), one.path().join("db")).unwrap();
-    let error = TestStore::try_start(&config(one.path()), &pd).await.err().unwrap();
+    std::fs::rename(first.path().join("db"), first.path().join("old")).unwrap();
+    std::fs::rename(second.path().join("db"), first.path().join("db")).unwrap();
+    let error = TestStore::try_start(&config(first.path()), &pd).await.err().unwrap();
     assert!(error.contains("is inconsistent"), "{error}");
 }

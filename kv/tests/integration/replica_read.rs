@@ -146,7 +146,7 @@ async fn a_followers_read_waits_for_writes_in_flight() {
     let address = nodes.pd.address_of(nodes.nodes[1].store_id().get());
     let mut follower = TikvClient::connect(format!("http://{address}")).await.unwrap();
     let response = follower.read_index(request).await.unwrap().into_inner();
-    assert!(response.region_error.expect("not its leader").not_leader.is_some());
+    assert!(response.region_error.expect("a follower rejects the request").not_leader.is_some());
 
     // The read proceeds once the in-flight lock is released.
     let waiting = async { value(&read(&nodes, 1, "k", Timestamp(after.0 + 10), replica).await) };
@@ -154,8 +154,8 @@ async fn a_followers_read_waits_for_writes_in_flight() {
         tokio::task::yield_now().await;
         drop(in_flight);
     };
-    let (found, ()) = futures::future::join(waiting, released).await;
-    assert_eq!(found, None);
+    let (actual, ()) = futures::future::join(waiting, released).await;
+    assert_eq!(actual, None);
     nodes.shutdown().await;
 }
 
@@ -237,10 +237,10 @@ async fn stale_reads_under_load_are_never_wrong() {
         let seen = reader.await.unwrap();
         assert!(!seen.is_empty(), "no stale read was served");
         served += seen.len();
-        for (key, ts, found) in seen {
+        for (key, ts, actual) in seen {
             let (leader, _) = nodes.wait_leader(&key).await;
             let expected = value(&read(&nodes, leader, &key, ts, |_| ()).await);
-            assert_eq!(found, expected, "{key} at {ts}");
+            assert_eq!(actual, expected, "{key} at {ts}");
         }
     }
     println!("{served} stale reads");

@@ -45,7 +45,7 @@ async fn a_minority_neither_writes_nor_reads() {
     cluster.net.isolate(&[cluster.id(old)]);
     let lost = tokio::time::timeout(Duration::from_millis(600), cluster.try_put(old, b"k", b"lost")).await;
     assert!(!matches!(lost, Ok(Ok(()))), "a minority acknowledged a write");
-    wait_until("the others elect", || cluster.leader(b"k").is_some_and(|(i, _)| i != old)).await;
+    wait_until("the majority elects a new leader", || cluster.leader(b"k").is_some_and(|(i, _)| i != old)).await;
     cluster.put(b"k", b"new").await;
     // The old leader's lease expires before a new leader is elected, and it cannot confirm its leadership.
     let stale = tokio::time::timeout(Duration::from_secs(1), cluster.try_get(old, b"k", false)).await;
@@ -80,7 +80,7 @@ async fn leader_survives_a_short_disk_stall() {
     let (from, once) = (cluster.id(leader), std::sync::atomic::AtomicBool::new(true));
     // The transport runs on the store thread, so sleeping here stalls it like a slow disk. Followers would
     // start an election within half a second.
-    cluster.net.filter("stuck", move |m| {
+    cluster.net.filter("stall", move |m| {
         if endpoints(m).0 == from && once.swap(false, std::sync::atomic::Ordering::SeqCst) {
             std::thread::sleep(Duration::from_millis(700));
         }
@@ -88,7 +88,7 @@ async fn leader_survives_a_short_disk_stall() {
     });
     let started_at = Instant::now();
     cluster.put(b"k", b"v").await;
-    assert!(started_at.elapsed() >= Duration::from_millis(600), "it was not stuck");
+    assert!(started_at.elapsed() >= Duration::from_millis(600), "the store thread did not stall");
     assert_eq!((cluster.wait_leader(b"").await.0, term(leader)), (leader, before));
     cluster.shutdown().await;
 }
@@ -150,10 +150,10 @@ async fn a_one_way_partition_does_not_depose_the_leader() {
     }
     cluster.net.heal();
     cluster.wait_value(follower, b"k19", Some(b"v")).await;
-    let (now, _) = cluster.wait_leader(b"").await;
-    let after = cluster.store(now).store.check(&cluster.store(now).ctx(b"")).unwrap().1;
+    let (current, _) = cluster.wait_leader(b"").await;
+    let after = cluster.store(current).store.check(&cluster.store(current).ctx(b"")).unwrap().1;
     assert_eq!(
-        (now, after),
+        (current, after),
         (leader, term),
         "region {}: a partitioned follower disrupted its leader",
         region.id
@@ -174,15 +174,15 @@ async fn followers_catch_up_from_the_log_and_from_snapshots() {
     cluster.wait_value(offline, b"log", Some(b"v")).await;
     assert_eq!(cluster.net.snapshots(), snapshots, "a short absence needs no snapshot");
 
-    cluster.put(b"gone", b"v").await;
-    cluster.wait_value(offline, b"gone", Some(b"v")).await;
+    cluster.put(b"deleted", b"v").await;
+    cluster.wait_value(offline, b"deleted", Some(b"v")).await;
     cluster.crash(offline).await;
     for i in 0..200 {
         cluster.put(format!("s{i}").as_bytes(), &[b'x'; 1000]).await;
     }
     let (leader, region) = cluster.wait_leader(b"").await;
     let store = &cluster.store(leader).store;
-    let delete = rutile_kv::raftstore::Modify::Delete(rutile_kv::engine::Cf::Default, "gone".into());
+    let delete = rutile_kv::raftstore::Modify::Delete(rutile_kv::engine::Cf::Default, "deleted".into());
     let ctx = store.context_of(&region);
     store.write(&ctx, rutile_kv::raftstore::WriteData::new(vec![delete])).await.unwrap();
     for i in cluster.running() {
@@ -193,7 +193,7 @@ async fn followers_catch_up_from_the_log_and_from_snapshots() {
     cluster.restart(offline).await;
     cluster.wait_value(offline, b"cut", Some(b"v")).await;
     assert!(cluster.net.snapshots() > snapshots, "the log was truncated, so a snapshot is required");
-    assert_eq!(cluster.local(offline, b"gone"), None, "a snapshot replaces what was there");
+    assert_eq!(cluster.local(offline, b"deleted"), None, "a snapshot replaces the existing data");
     assert_eq!(cluster.local(offline, b"s199").unwrap().len(), 1000);
     // Data received by snapshot survives a crash, and the peer keeps replicating.
     cluster.crash(offline).await;
@@ -226,7 +226,7 @@ async fn members_change_under_load() {
             cluster.transfer(b"", (i + 1) % 4).await;
             cluster.remove_peer(b"", i).await;
             wait_until("the removed peer destroys itself", || cluster.peer(i, b"").is_none()).await;
-            wait_until("its data is gone", || cluster.local(i, b"first").is_none()).await;
+            wait_until("its data is deleted", || cluster.local(i, b"first").is_none()).await;
             cluster.add_peer(b"", i).await;
             cluster.wait_value(i, b"first", Some(b"v")).await;
         }
@@ -248,12 +248,12 @@ async fn peer_removed_while_offline_destroys_itself() {
     cluster.remove_peer(b"", 3).await;
     cluster.put(b"k", b"v").await;
     cluster.restart(3).await;
-    wait_until("the peer learns that it is gone", || cluster.peer(3, b"").is_none()).await;
-    wait_until("its data is gone", || cluster.local(3, b"replicated").is_none()).await;
+    wait_until("the peer learns that it was removed", || cluster.peer(3, b"").is_none()).await;
+    wait_until("its data is deleted", || cluster.local(3, b"replicated").is_none()).await;
     // The peer stays removed after a crash, and a later peer on the same store is a new one.
     cluster.crash(3).await;
     cluster.restart(3).await;
-    wait_until("the peer is gone", || cluster.peer(3, b"").is_none()).await;
+    wait_until("the peer is destroyed", || cluster.peer(3, b"").is_none()).await;
     let peer = cluster.add_peer(b"", 3).await;
     cluster.wait_value(3, b"k", Some(b"v")).await;
     wait_until("the new peer serves", || cluster.peer(3, b"").is_some_and(|p| p.id == peer.id)).await;
@@ -298,7 +298,7 @@ async fn the_placement_driver_changes_members_and_leaders() {
         for change_type in [2, 0] {
             let step = pdpb::ChangePeer { peer: Some(peer), change_type };
             let role = if change_type == 2 { PeerRole::Learner } else { PeerRole::Voter };
-            wait_until("the member is there", || {
+            wait_until("the member is added", || {
                 let step = Some(step);
                 cluster.pd.order(pdpb::RegionHeartbeatResponse {
                     region_id: id,
@@ -441,7 +441,7 @@ async fn idle_regions_hibernate_and_wake() {
     .await;
     // Hibernating followers detect a dead leader.
     cluster.crash(leader).await;
-    wait_until("another leads", || cluster.leader(b"").is_some_and(|(i, _)| i != leader)).await;
+    wait_until("another store is leader", || cluster.leader(b"").is_some_and(|(i, _)| i != leader)).await;
     cluster.put(b"after", b"v").await;
     cluster.restart(leader).await;
     cluster.wait_value(leader, b"after", Some(b"v")).await;
@@ -476,7 +476,7 @@ async fn write_versions(cluster: &TestCluster, timestamps: [u64; 2]) {
         timestamps.map(|ts| Modify::Put(Cf::Write, version(ts).into(), record.clone().into())).into(),
     )
     .await;
-    wait_until("all have them", || versions(cluster) == [2, 2, 2]).await;
+    wait_until("all replicas have both versions", || versions(cluster) == [2, 2, 2]).await;
     cluster.store(0).engine.compact_versions();
     assert_eq!(versions(cluster), [1, 2, 2]);
 }
@@ -487,7 +487,7 @@ async fn delete_versions_removes_older_versions_on_every_replica() {
     cluster.replicate(b"").await;
     write_versions(&cluster, [10, 20]).await;
     modify(&cluster, vec![Modify::DeleteVersions(version(20).into())]).await;
-    wait_until("none is left", || versions(&cluster) == [0, 0, 0]).await;
+    wait_until("no version remains", || versions(&cluster) == [0, 0, 0]).await;
     cluster.shutdown().await;
 }
 
@@ -510,7 +510,7 @@ async fn replicas_that_differ_are_reported() {
     let mut batch = engine.batch();
     batch.put(rutile_kv::engine::Cf::Write, b"zflipped", b"bit");
     engine.write(batch).unwrap();
-    wait_until("the difference is found", || CONSISTENCY_ERRORS.get() > 0).await;
+    wait_until("the inconsistency is detected", || CONSISTENCY_ERRORS.get() > 0).await;
     assert_eq!(cluster.get(b"replicated").await.unwrap(), "yes", "an inconsistency does not stop the store");
     cluster.shutdown().await;
 }
@@ -541,7 +541,7 @@ async fn leader_transfer_to_a_peer_applying_a_snapshot_is_safe() {
         cluster.transfer(b"", 0).await;
         for i in 1..3 {
             cluster.remove_peer(b"", i).await;
-            wait_until("the peer is gone", || cluster.peer(i, b"").is_none()).await;
+            wait_until("the peer is destroyed", || cluster.peer(i, b"").is_none()).await;
         }
     }
     cluster.shutdown().await;

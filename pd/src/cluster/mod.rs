@@ -375,7 +375,7 @@ fn encode_region(info: &RegionInfo) -> Vec<u8> {
 fn load(store: &ReplicatedStore, now_ms: u64) -> Result<ClusterState> {
     let state = store.read();
     let corrupt = |what: &str, e: prost::DecodeError| {
-        Error::Undetermined(format!("stored {what} does not decode: {e}"))
+        Error::Undetermined(format!("failed to decode a stored {what}: {e}"))
     };
     let mut view = ClusterState {
         bootstrapped: state.system_get(BOOTSTRAPPED_KEY).is_some(),

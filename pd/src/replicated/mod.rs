@@ -293,7 +293,7 @@ impl ReplicatedStore {
     pub async fn write_system(&self, batch: SystemBatch) -> Result<bool> {
         match self.propose(CommandOp::System(batch)).await? {
             ApplyResult::System { applied } => Ok(applied),
-            other => Err(Error::Undetermined(format!("a system batch gave {other:?}"))),
+            other => Err(Error::Undetermined(format!("unexpected result of a system batch: {other:?}"))),
         }
     }
 
@@ -378,7 +378,7 @@ impl ReplicatedStore {
         for data in log.commands() {
             state.apply(
                 LogCommand::decode(data)
-                    .map_err(|e| Error::Undetermined(format!("a log entry does not decode: {e}")))?,
+                    .map_err(|e| Error::Undetermined(format!("failed to decode a log entry: {e}")))?,
             );
         }
         state.apply(LogCommand { op: Some(CommandOp::System(change(&state))) });

@@ -367,7 +367,7 @@ impl RaftNode {
                 continue;
             }
             let command = LogCommand::decode(entry.get_data())
-                .map_err(|e| Error::Undetermined(format!("log entry {index} does not decode: {e}")))?;
+                .map_err(|e| Error::Undetermined(format!("failed to decode log entry {index}: {e}")))?;
             let mut state = self.shared.state.write();
             let outcome = state.apply(command);
             revision = Some(state.revision());

@@ -67,7 +67,7 @@ impl PdService {
     pub async fn etcd_put(&self, request: PutRequest) -> Result<PutResponse, Status> {
         match self.run_one(request_op::Request::RequestPut(request)).await? {
             response_op::Response::ResponsePut(response) => Ok(response),
-            other => Err(Status::internal(format!("a put gave {other:?}"))),
+            other => Err(Status::internal(format!("unexpected result of a put: {other:?}"))),
         }
     }
 
@@ -82,7 +82,7 @@ impl PdService {
     ) -> Result<DeleteRangeResponse, Status> {
         match self.run_one(request_op::Request::RequestDeleteRange(request)).await? {
             response_op::Response::ResponseDeleteRange(response) => Ok(response),
-            other => Err(Status::internal(format!("a delete gave {other:?}"))),
+            other => Err(Status::internal(format!("unexpected result of a delete: {other:?}"))),
         }
     }
 
@@ -106,7 +106,7 @@ impl PdService {
             match self.metrics.time_write(leader_state.store.propose(CommandOp::Etcd(request))).await? {
                 ApplyResult::Etcd(response) => response,
                 ApplyResult::Rejected(text) => return Err(etcd_error_status(text)),
-                other => return Err(Status::internal(format!("a transaction gave {other:?}"))),
+                other => return Err(Status::internal(format!("unexpected result of a transaction: {other:?}"))),
             }
         };
         self.fill_txn_headers(&mut response);

@@ -95,7 +95,7 @@ pub async fn run_sender(
             && rejected_at.is_none_or(|at| at.elapsed() > REJECTION_LOG_INTERVAL)
         {
             rejected_at = Some(tokio::time::Instant::now());
-            tracing::error!("{url} refuses this member: {}", error.message());
+            tracing::error!("{url} rejected this member: {}", error.message());
         }
         // Drop messages during the backoff; they would be stale by the time the member is reachable.
         let backoff = tokio::time::sleep(RECONNECT_BACKOFF);

@@ -271,7 +271,7 @@ impl PdService {
         let mut next = last + 1 - count..=last;
         let ids = (0..request.split_count)
             .map(|_| SplitId {
-                new_region_id: next.next().expect("as many ids as were asked for"),
+                new_region_id: next.next().expect("enough ids were allocated"),
                 new_peer_ids: next.by_ref().take(peers as usize).collect(),
             })
             .collect();

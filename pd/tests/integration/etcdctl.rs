@@ -122,15 +122,15 @@ async fn keys_and_older_revisions() {
     let before = revision(&group.ok(&["get", "key0", "-w", "json"]).await);
     assert_eq!(group.ok(&["put", "key0", "new", "--prev-kv"]).await, "OK\nkey0\nv0\n");
     assert_eq!(group.ok(&["del", "key1"]).await, "1\n");
-    let at = format!("--rev={before}");
-    assert_eq!(group.ok(&["get", "--prefix", "key", &at]).await, "key0\nv0\nkey1\nv1\nkey2\nv2\n");
+    let rev_flag = format!("--rev={before}");
+    assert_eq!(group.ok(&["get", "--prefix", "key", &rev_flag]).await, "key0\nv0\nkey1\nv1\nkey2\nv2\n");
     assert_eq!(group.ok(&["get", "--prefix", "key"]).await, "key0\nnew\nkey2\nv2\n");
     let future = group.fails(&["get", "key0", "--rev=99999"]).await;
     assert!(future.contains("future revision"), "{future}");
 
     let now = (before + 2).to_string();
     assert!(group.ok(&["compact", &now]).await.contains("compacted revision"));
-    let error = group.fails(&["get", "key0", &at]).await;
+    let error = group.fails(&["get", "key0", &rev_flag]).await;
     assert!(error.contains("has been compacted"), "{error}");
     let error = group.fails(&["compact", &now]).await;
     assert!(error.contains("has been compacted"), "{error}");
@@ -158,8 +158,8 @@ async fn transactions_watches_and_leases() {
     // A watch from a past revision receives all events in order, through every member.
     let start = revision(&group.ok(&["get", "a", "-w", "json"]).await) - 1;
     for endpoint in &group.endpoints {
-        let at = format!("--rev={start}");
-        let args = ["watch", &at, "a"];
+        let rev_flag = format!("--rev={start}");
+        let args = ["watch", &rev_flag, "a"];
         let mut watch = group.command(std::slice::from_ref(endpoint), &args);
         let seen = tokio::task::spawn_blocking(move || {
             use std::io::BufRead as _;
@@ -220,8 +220,8 @@ async fn members_and_their_status() {
     let other =
         statuses.iter().find(|s| s["Status"]["header"]["member_id"].as_u64() != Some(leader)).unwrap();
     let other = format!("{:x}", other["Status"]["header"]["member_id"].as_u64().unwrap());
-    let at = [statuses[leader_index]["Endpoint"].as_str().unwrap().to_owned()];
-    let moved = group.run_at(&at, &["move-leader", &other]).await;
+    let leader_endpoint = [statuses[leader_index]["Endpoint"].as_str().unwrap().to_owned()];
+    let moved = group.run_at(&leader_endpoint, &["move-leader", &other]).await;
     assert!(moved.status.success(), "{moved:?}");
     group.shutdown().await;
 }

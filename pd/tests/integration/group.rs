@@ -215,14 +215,14 @@ async fn lagging_member_catches_up_by_snapshot() {
     group.start_member(lagging);
     wait_until("the member caught up", || group.get(lagging, "k49") == group.get(leader, "k49")).await;
     let installed = &group.group_of(lagging).stats().snapshots_installed;
-    assert!(installed.load(std::sync::atomic::Ordering::Relaxed) > 0, "it caught up by the log");
+    assert!(installed.load(std::sync::atomic::Ordering::Relaxed) > 0, "the member caught up without a snapshot");
     // The installed snapshot survives a restart, and the member counts toward the quorum again.
     group.stop_member(lagging);
     group.stop_member(1 + lagging % 3);
     group.start_member(lagging);
     let leader = group.leader().await;
     assert!(group.put(leader, "after", "x").await);
-    wait_until("both have it", || {
+    wait_until("the restarted member has both keys", || {
         group.get(lagging, "after").is_some() && group.get(lagging, "k0").is_some()
     })
     .await;

@@ -110,15 +110,15 @@ async fn before_and_after_bootstrap() {
     assert_ne!(pd.cluster_id, 0);
     assert_eq!(members.leader.unwrap().client_urls, [format!("http://{}", pd.address)]);
 
-    let wrong = pd.pd().alloc_id(AllocIdRequest { count: 1, ..Default::default() }).await.unwrap_err();
-    assert_eq!(wrong.code(), tonic::Code::FailedPrecondition);
-    assert_eq!(wrong.message(), format!("mismatch cluster id, need {} but got 0", pd.cluster_id));
+    let error = pd.pd().alloc_id(AllocIdRequest { count: 1, ..Default::default() }).await.unwrap_err();
+    assert_eq!(error.code(), tonic::Code::FailedPrecondition);
+    assert_eq!(error.message(), format!("mismatch cluster id, need {} but got 0", pd.cluster_id));
 
     assert_eq!(error_type(&pd.get_region("a").await.header), ErrorType::NotBootstrapped);
     assert_eq!(error_type(&pd.bootstrap().await.header), ErrorType::Ok);
     assert_eq!(error_type(&pd.bootstrap().await.header), ErrorType::AlreadyBootstrapped);
-    let found = pd.get_region("a").await;
-    assert_eq!((found.region.unwrap().id, found.leader.unwrap().id), (2, 102));
+    let response = pd.get_region("a").await;
+    assert_eq!((response.region.unwrap().id, response.leader.unwrap().id), (2, 102));
 
     let missing = GetStoreRequest { header: pd.header(), store_id: 77 };
     let missing = pd.pd().get_store(missing).await.unwrap().into_inner();
@@ -213,8 +213,8 @@ async fn splits_reach_clients_and_survive_a_restart() {
     pd.server.shutdown().await;
     let pd = start(dir.path()).await;
     for (key, id) in [("", 2), ("a", 2), ("m", 3), ("z", 4)] {
-        let found = pd.get_region(key).await;
-        assert_eq!((found.region.unwrap().id, found.leader.unwrap().id), (id, id + 100), "key {key}");
+        let response = pd.get_region(key).await;
+        assert_eq!((response.region.unwrap().id, response.leader.unwrap().id), (id, id + 100), "key {key}");
     }
     let prev = GetRegionRequest { header: pd.header(), region_key: "n".into(), need_buckets: false };
     assert_eq!(pd.pd().get_prev_region(prev).await.unwrap().into_inner().region.unwrap().id, 2);

@@ -301,7 +301,7 @@ fn fourth_store_is_balanced_and_then_decommissioned() {
         cluster.add_store(4, &[]);
         let took = cluster.run_until_quiet();
         cluster.assert_balanced(1..=4);
-        println!("{regions} regions: even after {took} s and {} operators", cluster.operators);
+        println!("{regions} regions: balanced after {took} s and {} operators", cluster.operators);
         cluster.set_state(4, StoreState::Offline);
         cluster.run_until_quiet();
         assert_eq!(cluster.peers_on(4), 0, "the store is empty");

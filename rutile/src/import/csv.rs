@@ -26,9 +26,9 @@ pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result
     // Read only the first line here. The file is reopened below.
     let (_, first) = open(&files[0], &ImportProgress::default())?;
     let mut columns = if args.header { header(&first, args) } else { Vec::new() };
-    let forms = begin(import, &mut conn, &name, &mut columns).await?;
+    let encodings = begin(import, &mut conn, &name, &mut columns).await?;
     let statement = statement(&name, &columns, args, first.ends_with("\r\n"));
-    let mut load = TableLoad::begin(conn, statement, name, columns, forms, !args.lenient);
+    let mut load = TableLoad::begin(conn, statement, name, columns, encodings, !args.lenient);
     for path in files {
         let (mut reader, first) = open(path, &import.progress)?;
         load.mark(SourceLocation { path: path.clone(), line: 1 + u64::from(args.header) });
@@ -60,7 +60,7 @@ pub async fn begin(
     name: &TableName,
     columns: &mut Vec<String>,
 ) -> Result<Vec<ColumnEncoding>> {
-    let forms = column_encodings(conn, name, columns).await?;
+    let encodings = column_encodings(conn, name, columns).await?;
     let is_empty = conn.query_first::<u8, _>(format!("SELECT 1 FROM {} LIMIT 1", name.quoted())).await;
     if is_empty.map_err(|error| client_error(&error))?.is_some() && !import.args.append {
         return Err(Error::Import(format!("table {name} is not empty; use --append to add rows")));
@@ -73,7 +73,7 @@ pub async fn begin(
             conn.query_drop("START TRANSACTION").await.map_err(|error| client_error(&error))?;
         }
     }
-    Ok(forms)
+    Ok(encodings)
 }
 
 /// Waits for the load to finish. On failure, truncates the table unless the load was appending.
@@ -110,13 +110,13 @@ fn header(line: &str, args: &ImportArgs) -> Vec<String> {
 
 fn statement(name: &TableName, columns: &[String], args: &ImportArgs, is_crlf: bool) -> String {
     let text =
-        |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''").replace('\t', "\\t"));
+        |text: &str| format!("'{}'", text.reindex('\\', "\\\\").reindex('\'', "''").reindex('\t', "\\t"));
     let (mut fields, mut set) = (Vec::new(), Vec::new());
-    for (place, column) in columns.iter().enumerate() {
+    for (index, column) in columns.iter().enumerate() {
         match &args.null {
             Some(null) => {
-                fields.push(format!("@v{place}"));
-                set.push(format!("{} = NULLIF(@v{place}, {})", quoted(column), text(null)));
+                fields.push(format!("@v{index}"));
+                set.push(format!("{} = NULLIF(@v{index}, {})", quoted(column), text(null)));
             }
             None => fields.push(quoted(column)),
         }

@@ -100,8 +100,8 @@ pub async fn column_encodings(
         columns.extend(found.iter().map(|(column, _)| column.clone()));
     }
     let form = |column: &String| {
-        let known = found.iter().find(|(known, _)| known.eq_ignore_ascii_case(column));
-        let Some((_, ty)) = known else {
+        let definition = found.iter().find(|(other, _)| other.eq_ignore_ascii_case(column));
+        let Some((_, ty)) = definition else {
             return Err(Error::Import(format!("table {name} has no column {column}")));
         };
         Ok(match ty.to_ascii_lowercase().as_str() {
@@ -118,22 +118,22 @@ pub async fn column_encodings(
 pub fn statement(
     name: &TableName,
     columns: &[String],
-    forms: &[ColumnEncoding],
+    encodings: &[ColumnEncoding],
     charset: &str,
     replaces: bool,
 ) -> String {
     let (mut fields, mut set) = (Vec::new(), Vec::new());
-    for (place, (column, form)) in columns.iter().zip(forms).enumerate() {
-        match form {
+    for (index, (column, encoding)) in columns.iter().zip(encodings).enumerate() {
+        match encoding {
             // JSON must be loaded as text, even if the other fields are binary.
             ColumnEncoding::Json if charset == "binary" => {
-                fields.push(format!("@v{place}"));
-                set.push(format!("{} = CONVERT(@v{place} USING utf8mb4)", quoted(column)));
+                fields.push(format!("@v{index}"));
+                set.push(format!("{} = CONVERT(@v{index} USING utf8mb4)", quoted(column)));
             }
             ColumnEncoding::Text | ColumnEncoding::Json => fields.push(quoted(column)),
             ColumnEncoding::Bytes | ColumnEncoding::Bits => {
-                fields.push(format!("@v{place}"));
-                set.push(format!("{} = UNHEX(@v{place})", quoted(column)));
+                fields.push(format!("@v{index}"));
+                set.push(format!("{} = UNHEX(@v{index})", quoted(column)));
             }
         }
     }
@@ -315,8 +315,8 @@ fn with_location(message: &str, locations: &[(u64, SourceLocation)]) -> String {
     let row = message.rsplit_once("at row ").and_then(|(_, row)| row.trim().parse::<u64>().ok());
     let place = row.and_then(|row| locations.iter().rfind(|(first, _)| *first <= row));
     match place {
-        Some((first, place)) if row.is_some() => {
-            format!("{message} (row {} of the statement at {place})", row.unwrap_or(*first) + 1 - first)
+        Some((first, location)) if row.is_some() => {
+            format!("{message} (row {} of the statement at {location})", row.unwrap_or(*first) + 1 - first)
         }
         _ => message.to_owned(),
     }

@@ -46,27 +46,27 @@ pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result
             "there is no table {name}; this definition matches the file:\n{definition}"
         )));
     }
-    let (mut load, forms) = begin(import, conn, name, columns.clone()).await?;
+    let (mut load, encodings) = begin(import, conn, name, columns.clone()).await?;
     for path in files {
         let (builder, schema) = open(path)?;
         let indices = column_indices(&columns, &schema, path)?;
-        let (size, all) =
+        let (size, file_metadata) =
             (path.metadata().map_or(0, |found| found.len()), builder.metadata().file_metadata());
-        let all = all.num_rows().max(1) as u64;
+        let total_rows = file_metadata.num_rows().max(1) as u64;
         let failed = |error: &dyn std::fmt::Display| unreadable(path, error);
         let reader: ParquetRecordBatchReader =
             builder.with_batch_size(BATCH_ROWS).build().map_err(|error| failed(&error))?;
         load.mark(SourceLocation { path: path.clone(), line: 1 });
         for batch in reader {
             let batch = batch.map_err(|error| failed(&error))?;
-            let arrays = indices.iter().zip(&forms).map(|(place, form)| texts(batch.column(*place), *form));
+            let arrays = indices.iter().zip(&encodings).map(|(index, encoding)| texts(batch.column(*index), *encoding));
             let arrays =
                 arrays.collect::<std::result::Result<Vec<_>, _>>().map_err(|error| failed(&error))?;
             for row in 0..batch.num_rows() {
-                line(&arrays, &forms, row, &mut load.lines);
+                append_line(&arrays, &encodings, row, &mut load.lines);
             }
             load.rows += batch.num_rows() as u64;
-            import.progress.add_bytes(size * batch.num_rows() as u64 / all);
+            import.progress.add_bytes(size * batch.num_rows() as u64 / total_rows);
             if load.lines.len() >= CHUNK_BYTES && !load.send().await {
                 break;
             }
@@ -81,10 +81,10 @@ async fn begin(
     name: TableName,
     mut columns: Vec<String>,
 ) -> Result<(TableLoad, Vec<ColumnEncoding>)> {
-    let forms = csv::begin(import, &mut conn, &name, &mut columns).await?;
-    let statement = statement(&name, &columns, &forms, "utf8mb4", false);
-    let load = TableLoad::begin(conn, statement, name, columns, forms.clone(), !import.args.lenient);
-    Ok((load, forms))
+    let encodings = csv::begin(import, &mut conn, &name, &mut columns).await?;
+    let statement = statement(&name, &columns, &encodings, "utf8mb4", false);
+    let load = TableLoad::begin(conn, statement, name, columns, encodings.clone(), !import.args.lenient);
+    Ok((load, encodings))
 }
 
 type Builder = ParquetRecordBatchReaderBuilder<File>;
@@ -122,15 +122,15 @@ fn column_indices(columns: &[String], schema: &Schema, path: &Path) -> Result<Ve
 type Texts = std::result::Result<LargeBinaryArray, ArrowError>;
 
 /// Converts a column's values to the bytes that are written to a line.
-fn texts(array: &ArrayRef, form: ColumnEncoding) -> Texts {
+fn texts(array: &ArrayRef, encoding: ColumnEncoding) -> Texts {
     let ty = array.data_type();
-    if form == ColumnEncoding::Bits && (ty.is_integer() || *ty == DataType::Boolean) {
+    if encoding == ColumnEncoding::Bits && (ty.is_integer() || *ty == DataType::Boolean) {
         let numbers = cast(array, &DataType::UInt64)?;
         let numbers = numbers.as_primitive::<UInt64Type>().iter();
         return Ok(numbers.map(|number| number.map(u64::to_be_bytes)).collect());
     }
     if matches!(ty, DataType::Boolean) {
-        return texts(&cast(array, &DataType::UInt8)?, form);
+        return texts(&cast(array, &DataType::UInt8)?, encoding);
     }
     let is_binary = matches!(
         ty,
@@ -149,14 +149,14 @@ fn texts(array: &ArrayRef, form: ColumnEncoding) -> Texts {
     Ok(LargeBinaryArray::from(texts.as_string::<i64>().clone()))
 }
 
-fn line(arrays: &[LargeBinaryArray], forms: &[ColumnEncoding], row: usize, line: &mut Vec<u8>) {
-    for (place, (array, form)) in arrays.iter().zip(forms).enumerate() {
-        if place > 0 {
+fn append_line(arrays: &[LargeBinaryArray], encodings: &[ColumnEncoding], row: usize, line: &mut Vec<u8>) {
+    for (index, (array, encoding)) in arrays.iter().zip(encodings).enumerate() {
+        if index > 0 {
             line.push(b'\t');
         }
         match array.is_null(row) {
             true => line.extend_from_slice(b"\\N"),
-            false => encode_value(array.value(row), *form, line),
+            false => encode_value(array.value(row), *encoding, line),
         }
     }
     line.push(b'\n');
@@ -212,11 +212,11 @@ mod tests {
 
     use super::*;
 
-    fn written(array: impl Array + 'static, form: ColumnEncoding) -> String {
+    fn written(array: impl Array + 'static, encoding: ColumnEncoding) -> String {
         let array: ArrayRef = Arc::new(array);
-        let arrays = [texts(&array, form).expect("texts")];
+        let arrays = [texts(&array, encoding).expect("texts")];
         let mut lines = Vec::new();
-        (0..array.len()).for_each(|row| line(&arrays, &[form], row, &mut lines));
+        (0..array.len()).for_each(|row| append_line(&arrays, &[encoding], row, &mut lines));
         String::from_utf8(lines).expect("text")
     }
 

@@ -39,6 +39,8 @@ enum StatementKind {
 }
 
 impl DumpRunner {
+    /// Opens the control connection with `database` selected.
+    ///
     /// # Errors
     ///
     /// Fails if the control connection cannot be opened.

@@ -33,7 +33,7 @@ pub struct SqlReader {
     buffer: Vec<u8>,
     /// Number of bytes of the buffer that have been consumed.
     at: usize,
-    /// Line number at `at`.
+    /// Line number at `offset`.
     line: u64,
     /// Line on which the last statement started.
     statement_line: u64,
@@ -56,6 +56,8 @@ pub enum DumpItem {
 }
 
 impl SqlReader {
+    /// Opens a SQL file, decompressing it if necessary.
+    ///
     /// # Errors
     ///
     /// Fails if the file cannot be opened.

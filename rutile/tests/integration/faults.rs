@@ -137,7 +137,7 @@ struct Scenario {
 /// Returns scenarios for 1PC, async commit and 2PC, with and without pessimistic locks.
 async fn scenarios(client: &Client) -> Vec<Scenario> {
     let autocommit = TxnOptions { autocommit: true, ..optimistic() };
-    let all = [
+    let cases = [
         ("one phase", autocommit, 3, false),
         ("async commit", optimistic(), 3, true),
         ("two phases", optimistic(), 300, true),
@@ -145,7 +145,7 @@ async fn scenarios(client: &Client) -> Vec<Scenario> {
         ("pessimistic, async commit", pessimistic(), 3, true),
     ];
     let mut scenarios = Vec::new();
-    for (name, options, count, split) in all {
+    for (name, options, count, split) in cases {
         let keys: Vec<Bytes> = (0..count).map(|i| key(name, i)).collect();
         if split {
             client.split_region(&keys[count / 2]).await.unwrap();

@@ -37,12 +37,12 @@ async fn safe_point(client: &Client) -> Timestamp {
 async fn old_versions_are_removed_and_reads_below_safe_point_fail() {
     let playground = short_gc_playground().await;
     let client = playground.client();
-    let (kept, removed) = (key("kept", 0), key("removed", 0));
+    let (live, removed) = (key("live", 0), key("removed", 0));
     let old = grpc_client(&playground).await;
-    write(&client, optimistic(), &[kept.clone(), removed.clone()], "first").await.unwrap();
+    write(&client, optimistic(), &[live.clone(), removed.clone()], "first").await.unwrap();
     let early = client.timestamp().await.unwrap();
     for i in 0..20 {
-        write(&client, optimistic(), &[kept.clone(), removed.clone()], &"long ".repeat(i * 10))
+        write(&client, optimistic(), &[live.clone(), removed.clone()], &"long ".repeat(i * 10))
             .await
             .unwrap();
     }
@@ -51,28 +51,28 @@ async fn old_versions_are_removed_and_reads_below_safe_point_fail() {
     txn.delete(removed.clone()).unwrap();
     txn.commit().await.unwrap();
     until("all versions but the newest are gone", || async {
-        let (kept, removed) = (versions(&playground, &kept).await, versions(&playground, &removed).await);
-        kept.writes.len() == 1
-            && kept.values.len() == 1
+        let (live, removed) = (versions(&playground, &live).await, versions(&playground, &removed).await);
+        live.writes.len() == 1
+            && live.values.len() == 1
             && removed.writes.is_empty()
             && removed.values.is_empty()
     })
     .await;
-    assert_eq!(read(&client, &kept).await, Some("long ".repeat(190)));
+    assert_eq!(read(&client, &live).await, Some("long ".repeat(190)));
     assert_eq!(read(&client, &removed).await, None);
     // Ingesting an SST file below the safe point would resurrect deleted data.
-    let late = vec![KvPair { key: removed.clone(), value: "first".into() }];
-    let error = old.ingest(early, late, CommandPri::Normal).await.unwrap_err();
-    assert!(refused.to_string().contains("safe point"), "{refused}");
+    let pairs = vec![KvPair { key: removed.clone(), value: "first".into() }];
+    let error = old.ingest(early, pairs, CommandPri::Normal).await.unwrap_err();
+    assert!(error.to_string().contains("safe point"), "{error}");
 
     // A client in another process, whose snapshot does not hold back the safe point.
     let view = old.snapshot(early);
-    let result = view.get(&kept).await;
+    let result = view.get(&live).await;
     assert!(
-        matches!(&refused, Err(Error::Aborted { message, .. }) if message.contains("safe point")),
-        "{refused:?}"
+        matches!(&result, Err(Error::Aborted { message, .. }) if message.contains("safe point")),
+        "{result:?}"
     );
-    assert!(view.batch_get(vec![kept.clone(), removed.clone()]).await.is_err());
+    assert!(view.batch_get(vec![live.clone(), removed.clone()]).await.is_err());
     assert!(view.scan(KeyRange::default(), Default::default()).collect().await.is_err());
     playground.shutdown().await;
 }
@@ -84,16 +84,16 @@ async fn open_transactions_and_snapshots_hold_the_safe_point_back() {
     let k = key("held", 0);
     write(&client, optimistic(), std::slice::from_ref(&k), "old").await.unwrap();
     let txn = client.begin(optimistic()).await.unwrap();
-    let held = txn.start_ts().await.unwrap();
+    let start_ts = txn.start_ts().await.unwrap();
     let snapshot = client.snapshot(client.timestamp().await.unwrap());
     write(&client, optimistic(), std::slice::from_ref(&k), "new").await.unwrap();
-    until("the safe point reaches the transaction", || async { safe_point(&client).await == held }).await;
+    until("the safe point reaches the transaction", || async { safe_point(&client).await == start_ts }).await;
     let later = client.timestamp().await.unwrap();
     until("two seconds of timestamp time", || async {
         client.timestamp().await.unwrap().physical_ms() > later.physical_ms() + 2000
     })
     .await;
-    assert_eq!(safe_point(&client).await, held);
+    assert_eq!(safe_point(&client).await, start_ts);
     assert_eq!(txn.get(&k).await.unwrap().as_deref(), Some(&b"old"[..]));
     txn.rollback().await.unwrap();
     until("the safe point reaches the snapshot", || async { safe_point(&client).await == snapshot.ts() })
@@ -153,7 +153,7 @@ async fn prewrite_and_abandon(playground: &Playground, client: &Client, key: &By
     };
     let response =
         transport.store(region.leader_store().unwrap(), StoreRequest::Prewrite(request)).await.unwrap();
-    assert!(matches!(response, StoreResponse::Prewrite(answer) if answer.errors.is_empty()));
+    assert!(matches!(response, StoreResponse::Prewrite(prewrite) if prewrite.errors.is_empty()));
 }
 
 /// Runs writers, snapshot readers and splits while GC continuously removes versions.
@@ -165,7 +165,7 @@ async fn readers_never_miss_a_version() {
     write(&client, optimistic(), &keys, "0").await.unwrap();
     let start = client.timestamp().await.unwrap().physical_ms();
     let mut round = 0;
-    while client.timestamp().await.unwrap().physical_ms() < begun + 6000 {
+    while client.timestamp().await.unwrap().physical_ms() < start + 6000 {
         round += 1;
         let reader = client.begin(optimistic()).await.unwrap();
         let before = reader.batch_get(keys.clone()).await.unwrap();

@@ -161,11 +161,11 @@ async fn two_phase_crash_before_primary_commit_rolls_back() {
     for (transport, client) in clients(&playground).await {
         let keys = four_regions(&client, transport).await;
         let crashed = CrashingClient::begin(&playground, &keys, false).await;
-        gone.prewrite_all(&keys).await;
+        crashed.prewrite_all(&keys).await;
         expect(&client, &keys, "old", transport).await;
         // If the client was only slow, its late commit fails.
-        let late = gone.commit(&keys[0], client.timestamp().await.unwrap()).await;
-        assert!(late.is_some_and(|e| e.txn_lock_not_found.is_some()), "{transport}");
+        let response = crashed.commit(&keys[0], client.timestamp().await.unwrap()).await;
+        assert!(response.is_some_and(|e| e.txn_lock_not_found.is_some()), "{transport}");
         expect_all(&client, &keys, "next", transport).await;
     }
     playground.shutdown().await;
@@ -178,16 +178,16 @@ async fn two_phase_crash_after_primary_commit_rolls_forward() {
         let keys = four_regions(&client, transport).await;
         let before = client.timestamp().await.unwrap();
         let crashed = CrashingClient::begin(&playground, &keys, false).await;
-        gone.prewrite_all(&keys).await;
+        crashed.prewrite_all(&keys).await;
         let commit_ts = client.timestamp().await.unwrap();
-        assert_eq!(gone.commit(&keys[0], commit_ts).await, None);
+        assert_eq!(crashed.commit(&keys[0], commit_ts).await, None);
         // A read at an earlier timestamp does not wait.
         for k in keys.iter().rev() {
             assert_eq!(client.snapshot(before).get(k).await.unwrap().as_deref(), Some(&b"old"[..]));
         }
         expect(&client, &keys, "new", transport).await;
         // A late commit of a secondary is harmless.
-        assert_eq!(gone.commit(&keys[2], commit_ts).await, None);
+        assert_eq!(crashed.commit(&keys[2], commit_ts).await, None);
         expect_all(&client, &keys, "next", transport).await;
     }
     playground.shutdown().await;
@@ -199,7 +199,7 @@ async fn async_commit_crash_after_all_prewrites_commits() {
     for (transport, client) in clients(&playground).await {
         let keys = four_regions(&client, transport).await;
         let crashed = CrashingClient::begin(&playground, &keys, true).await;
-        let commit_ts = Timestamp(gone.prewrite_all(&keys).await);
+        let commit_ts = Timestamp(crashed.prewrite_all(&keys).await);
         // The transaction is committed even without a commit request: every later reader sees it.
         expect(&client, &keys, "new", transport).await;
         let earlier = client.snapshot(Timestamp(commit_ts.0 - 1));
@@ -208,7 +208,7 @@ async fn async_commit_crash_after_all_prewrites_commits() {
             assert_eq!(earlier.get(k).await.unwrap().as_deref(), Some(&b"old"[..]), "{transport}");
             assert_eq!(exactly.get(k).await.unwrap().as_deref(), Some(&b"new"[..]), "{transport}");
         }
-        assert_eq!(gone.commit(&keys[0], commit_ts).await, None, "the client's own commit is idempotent");
+        assert_eq!(crashed.commit(&keys[0], commit_ts).await, None, "the client's own commit is idempotent");
     }
     playground.shutdown().await;
 }
@@ -223,12 +223,12 @@ async fn async_commit_crash_before_all_prewrites_rolls_back() {
             let case = format!("{transport}, without key {missing}");
             let keys = four_regions(&client, &case).await;
             let crashed = CrashingClient::begin(&playground, &keys, true).await;
-            gone.prewrite_all(keys.iter().enumerate().filter(|(i, _)| *i != missing).map(|(_, k)| k)).await;
+            crashed.prewrite_all(keys.iter().enumerate().filter(|(i, _)| *i != missing).map(|(_, k)| k)).await;
             for k in keys.iter().rev() {
                 assert_eq!(read(&client, k).await.as_deref(), Some("old"), "{case}");
             }
-            let late = gone.prewrite(&keys[missing]).await;
-            assert!(late.errors.iter().any(|e| e.conflict.is_some()), "{case}: {late:?}");
+            let response = crashed.prewrite(&keys[missing]).await;
+            assert!(response.errors.iter().any(|e| e.conflict.is_some()), "{case}: {response:?}");
             expect(&client, &keys, "old", &case).await;
         }
     }
@@ -242,12 +242,12 @@ async fn pessimistic_locks_expire() {
         let keys = four_regions(&client, transport).await;
         let crashed = CrashingClient::begin(&playground, &keys, false).await;
         for k in &keys {
-            gone.lock(k).await;
+            crashed.lock(k).await;
         }
         let txn = client.begin(pessimistic()).await.unwrap();
         let no_wait = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
         let result = txn.lock_keys(keys.clone(), no_wait).await;
-        assert!(matches!(refused, Err(Error::LockNoWait { .. })), "{transport}: {refused:?}");
+        assert!(matches!(result, Err(Error::LockNoWait { .. })), "{transport}: {result:?}");
         txn.lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
         txn.rollback().await.unwrap();
         expect(&client, &keys, "old", transport).await;

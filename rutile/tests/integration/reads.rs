@@ -30,7 +30,7 @@ async fn three_stores() -> Playground {
     playground
 }
 
-/// Makes sure that a key's region is led by a store other than `not`, and returns that store.
+/// Makes sure that a key's region is led by a store other than `excluded_store`, and returns that store.
 async fn move_leader_off(playground: &Playground, key: &Bytes, not: Option<u64>) -> u64 {
     let operators = format!("http://{}/pd/api/v1/operators", playground.addresses().pd);
     let start = std::time::Instant::now();
@@ -90,7 +90,7 @@ async fn post(url: &str, body: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_of_every_kind_see_what_was_committed() {
+async fn all_read_modes_see_committed_data() {
     let playground = three_stores().await;
     for (transport, client) in clients(&playground).await {
         let keys: Vec<Bytes> = (0..30).map(|i| key(transport, i)).collect();
@@ -174,10 +174,10 @@ async fn cross_store_deadlock_aborts_one_transaction() {
             let start = std::time::Instant::now();
             let results = lock_crosswise(&client, &a, &b).await;
             let victims = [&results.0, &results.1].into_iter();
-            let victims = told.filter(|r| matches!(r, Err(Error::Deadlock { .. }))).count();
+            let victims = victims.filter(|r| matches!(r, Err(Error::Deadlock { .. }))).count();
             assert!(results.0.is_ok() || results.1.is_ok(), "{transport}: {results:?}");
-            if told == 1 {
-                println!("{transport}: detected after {:?}", begun.elapsed());
+            if victims == 1 {
+                println!("{transport}: detected after {:?}", start.elapsed());
                 break;
             }
             // In-memory pessimistic locks are lost when the leader changes.

@@ -61,9 +61,9 @@ async fn timestamps_per_second() {
                     while Instant::now() < until {
                         let header = Some(RequestHeader { cluster_id, ..Default::default() });
                         tx.send(TsoRequest { header, count: size, ..Default::default() }).await.unwrap();
-                        let response = answers.message().await.unwrap().unwrap();
-                        let next = Timestamp::from(&answer.timestamp.unwrap());
-                        assert!(next.0 >= last.0 + u64::from(size) && answer.count == size);
+                        let response = responses.message().await.unwrap().unwrap();
+                        let next = Timestamp::from(&response.timestamp.unwrap());
+                        assert!(next.0 >= last.0 + u64::from(size) && response.count == size);
                         (count, last) = (count + 1, next);
                     }
                     count

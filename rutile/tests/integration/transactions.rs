@@ -22,7 +22,7 @@ async fn commits_of_every_size_are_visible_to_all_clients() {
         for (kind, options) in txn_modes() {
             let name = format!("{kind}{n}");
             for split_at in [10, 20, 250] {
-                client.split_region(&key(&name, cut)).await.unwrap();
+                client.split_region(&key(&name, split_at)).await.unwrap();
             }
             for (step, count) in [1, 30, 300].into_iter().enumerate() {
                 let keys: Vec<Bytes> = (0..count).map(|i| key(&name, i)).collect();
@@ -48,7 +48,7 @@ async fn multi_region_commits_do_not_deadlock() {
     let [(_, one), (_, other)] = clients(&playground).await;
     let keys: Vec<Bytes> = (0..8).map(|i| key("both", i)).collect();
     for split_key in &keys {
-        one.split_region(cut).await.unwrap();
+        one.split_region(split_key).await.unwrap();
     }
     let writers = [&one, &other, &one, &other].map(|client| {
         let (client, keys) = (client.clone(), keys.clone());
@@ -91,7 +91,7 @@ async fn conflicts_are_detected() {
         write(&client, optimistic(), std::slice::from_ref(&k), "fourth").await.unwrap();
         let strict = LockOptions { refresh_on_conflict: false, ..LockOptions::default() };
         let result = txn.lock_keys(vec![k.clone()], strict).await;
-        assert!(matches!(refused, Err(Error::WriteConflict { .. })), "{transport}: {refused:?}");
+        assert!(matches!(result, Err(Error::WriteConflict { .. })), "{transport}: {result:?}");
         let current = LockOptions { return_values: true, ..LockOptions::default() };
         let locked = txn.lock_keys(vec![k.clone()], current).await.unwrap();
         assert_eq!(locked[0].value.as_deref(), Some(&b"fourth"[..]), "{transport}");
@@ -124,12 +124,12 @@ async fn lock_wait_ends_on_timeout_or_release() {
         let other = client.begin(pessimistic()).await.unwrap();
         let wait = |wait| LockOptions { wait, ..LockOptions::default() };
         let result = other.lock_keys(vec![k.clone()], wait(LockWait::NoWait)).await;
-        assert!(matches!(refused, Err(Error::LockNoWait { .. })), "{transport}: {refused:?}");
+        assert!(matches!(result, Err(Error::LockNoWait { .. })), "{transport}: {result:?}");
         // The timeout is longer than a single wait in the store.
         let start = std::time::Instant::now();
         let result = other.lock_keys(vec![k.clone()], wait(LockWait::TimeoutMs(1300))).await;
-        assert!(matches!(refused, Err(Error::LockWaitTimeout { .. })), "{transport}: {refused:?}");
-        assert!((1300..5000).contains(&begun.elapsed().as_millis()), "{transport}: {:?}", begun.elapsed());
+        assert!(matches!(result, Err(Error::LockWaitTimeout { .. })), "{transport}: {result:?}");
+        assert!((1300..5000).contains(&start.elapsed().as_millis()), "{transport}: {:?}", start.elapsed());
         // The waiter wakes when the holder finishes. Readers never wait for a pessimistic lock.
         assert_eq!(read(&client, &k).await, None);
         let waiting = tokio::spawn({
@@ -165,7 +165,7 @@ async fn shared_locks_block_writers() {
         let no_wait = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
         let change = client.begin(pessimistic()).await.unwrap();
         let result = change.lock_keys(vec![parent.clone()], no_wait).await;
-        assert!(matches!(refused, Err(Error::LockNoWait { .. })), "{transport}: {refused:?}");
+        assert!(matches!(result, Err(Error::LockNoWait { .. })), "{transport}: {result:?}");
         let waiting = tokio::spawn({
             let (change, parent) = (change.clone(), parent.clone());
             async move { change.lock_keys(vec![parent], LockOptions::default()).await }
@@ -188,7 +188,7 @@ async fn shared_locks_block_writers() {
         holder.lock_keys(vec![parent.clone()], LockOptions::default()).await.unwrap();
         let result =
             client.begin(pessimistic()).await.unwrap().lock_keys(vec![parent.clone()], no_wait).await;
-        assert!(matches!(refused, Err(Error::LockNoWait { .. })), "{transport}: {refused:?}");
+        assert!(matches!(result, Err(Error::LockNoWait { .. })), "{transport}: {result:?}");
         holder.put(parent.clone(), "again").unwrap();
         holder.commit().await.unwrap();
         assert_eq!(read(&client, &parent).await.as_deref(), Some("again"));
@@ -213,7 +213,7 @@ async fn locked_keys_are_skipped() {
         let skipped: Vec<bool> = found.iter().map(|value| value.skipped).collect();
         assert_eq!(skipped, [true, true, false, true, false, false], "{transport}");
         assert!(found.iter().all(|value| value.skipped == value.value.is_none()), "{transport}");
-        assert!(begun.elapsed().as_millis() < 500, "{transport}: {:?}", begun.elapsed());
+        assert!(start.elapsed().as_millis() < 500, "{transport}: {:?}", start.elapsed());
         let third = client.begin(pessimistic()).await.unwrap();
         assert!(third.lock_keys(keys.clone(), skip).await.unwrap().iter().all(|value| value.skipped));
         first.rollback().await.unwrap();
@@ -252,7 +252,7 @@ async fn a_long_commit_is_not_rolled_back() {
             }
         }
     });
-    impatient.await.unwrap();
+    contender.await.unwrap();
     holder.rollback().await.unwrap();
     commit.await.unwrap().unwrap();
     assert_eq!(read(&client, &a).await.as_deref(), Some("late"));
@@ -275,9 +275,9 @@ async fn deadlock_aborts_exactly_one_transaction() {
             first.lock_keys(vec![a.clone()], LockOptions::default()).await.unwrap();
             second.lock_keys(vec![b.clone()], LockOptions::default()).await.unwrap();
             let cross = |txn: rutile_client::Transaction, target: Bytes| async move {
-                match txn.lock_keys(vec![wanted.clone()], LockOptions::default()).await {
+                match txn.lock_keys(vec![target.clone()], LockOptions::default()).await {
                     Ok(_) => {
-                        txn.put(wanted, "mine").unwrap();
+                        txn.put(target, "mine").unwrap();
                         txn.commit().await.unwrap();
                         true
                     }
@@ -331,7 +331,7 @@ async fn scans_are_complete_during_splits() {
                 }
                 let expected: Vec<Bytes> =
                     (0..600).filter(|i| *i != 17).chain([700]).map(|i| key(transport, i)).collect();
-                assert!(found == wanted, "{transport}, reverse {reverse}: {} pairs", found.len());
+                assert!(found == expected, "{transport}, reverse {reverse}: {} pairs", found.len());
             }
             txn.rollback().await.unwrap();
         }
@@ -391,7 +391,7 @@ async fn transactions_survive_splits() {
 async fn commit_yields_to_older_waiting_transaction() {
     let playground = playground(|_| ()).await;
     let client = clients(&playground).await[0].1.clone();
-    let keys = vec![key("circle", 1), key("circle", 2)];
+    let keys = vec![key("cycle", 1), key("cycle", 2)];
     client.split_region(&keys[1]).await.unwrap();
     let older = client.begin(pessimistic()).await.unwrap();
     older.lock_keys(vec![keys[1].clone()], LockOptions::default()).await.unwrap();
@@ -402,7 +402,7 @@ async fn commit_yields_to_older_waiting_transaction() {
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     older.lock_keys(vec![keys[0].clone()], LockOptions::default()).await.unwrap();
     let result = younger.await.unwrap();
-    assert!(matches!(refused, Err(Error::WriteConflict { .. })), "{refused:?}");
+    assert!(matches!(result, Err(Error::WriteConflict { .. })), "{result:?}");
     older.commit().await.unwrap();
     playground.shutdown().await;
 }

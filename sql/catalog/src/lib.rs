@@ -1,5 +1,8 @@
 //! The catalog: the model of databases, tables, columns and indexes, its persistent form, and versioned
 //! schema snapshots.
+//!
+//! This crate also holds schema leases and metadata locks, accounts and privileges, optimizer statistics, and
+//! the row and index encoding of tables.
 
 pub mod display;
 pub mod gc;

@@ -2,8 +2,8 @@
 //!
 //! A statement pins the whole schema during name resolution and planning, and afterwards only the tables that
 //! it references. A transaction holds every table that it has accessed until it ends. A schema change takes
-//! its next step only when no session on this or any other server (see `servers`) uses a definition older
-//! than that of the previous step.
+//! its next step only when no session on this or any other server (see `service::servers`) uses a definition
+//! older than that of the previous step.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};

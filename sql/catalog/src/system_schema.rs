@@ -1,7 +1,8 @@
-//! Definitions of the tables and views of `information_schema`, `performance_schema`, `mysql` and `sys`. The executor computes their rows.
+//! Definitions of the tables and views of `information_schema`, `performance_schema`, `mysql` and `sys`. The
+//! executor computes their rows.
 //!
-//! `system_schema.txt` lists them as MySQL defines them: a line `database.table`, then the columns as `name:type`, with `!`
-//! before those that are NOT NULL, and for a view `AS` and its query.
+//! `system_schema.txt` lists them as MySQL defines them. Each entry has a `database.table` line, followed by
+//! the columns as `name:type` (prefixed with `!` if NOT NULL). A view also has `AS` and its query.
 
 use std::sync::Arc;
 use std::sync::LazyLock;

@@ -134,7 +134,7 @@ impl TemporaryTables {
         tables.iter().for_each(|(_, table)| self.remove(table.id));
     }
 
-    /// Reserves memory for the existing rows plus `more_bytes` that are about to be committed.
+    /// Reserves memory for the existing rows plus `additional_bytes` that are about to be committed.
     ///
     /// # Errors
     ///

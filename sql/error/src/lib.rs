@@ -218,15 +218,15 @@ errors! {
     ExceedsVectorMaxDimensions { bytes: u64, dimensions: u64, max_bytes: u32, max_dimensions: u32, column: String } => 6137u16, "HY000", "Data size ({bytes} Bytes, {dimensions} dimensions) exceeds VECTOR max ({max_bytes} Bytes, {max_dimensions} dimensions) for column: '{column}'";
 
     ValueForGenerated { column: String, table: String } => 3105u16, "HY000", "The value specified for generated column '{column}' in table '{table}' is not allowed.";
-    NotForGenerated { what: &'static str } => 3106u16, "HY000", "'{what}' is not supported for generated columns.";
-    GeneratedRefersToLater => 3107u16, "HY000", "Generated column can refer only to generated columns defined prior to it.";
+    UnsupportedActionOnGeneratedColumn { what: &'static str } => 3106u16, "HY000", "'{what}' is not supported for generated columns.";
+    GeneratedColumnNonPrior => 3107u16, "HY000", "Generated column can refer only to generated columns defined prior to it.";
     GeneratedNeedsColumn { column: String } => 3108u16, "HY000", "Column '{column}' has a generated column dependency.";
     GeneratedRefersToAutoIncrement { column: String } => 3109u16, "HY000", "Generated column '{column}' cannot refer to auto-increment column.";
     KeyPartNeedsColumn { column: String } => 3837u16, "HY000", "Column '{column}' has a functional index dependency and cannot be dropped or renamed.";
     CheckViolated { name: String } => 3819u16, "HY000", "Check constraint '{name}' is violated.";
-    // Foreign keys. `key` is the constraint as messages spell it: [`rutile_catalog::table::foreign_key::clause`].
+    // Foreign keys. `key` is the constraint as formatted by `rutile_catalog::table::foreign_key::clause`.
     CannotAddForeignKey => 1215u16, "HY000", "Cannot add foreign key constraint";
-    ForeignKeyChangesGenerated { clause: String } => 3104u16, "HY000", "Cannot define foreign key with {clause} clause on a generated column.";
+    WrongFkOptionForGeneratedColumn { clause: String } => 3104u16, "HY000", "Cannot define foreign key with {clause} clause on a generated column.";
     ForeignKeyUsesVirtual { name: String, column: String } => 3733u16, "HY000", "Foreign key '{name}' uses virtual column '{column}' which is not supported.";
     IncorrectForeignKey { key: String } => 1239u16, "42000", "Incorrect foreign key definition for '{key}': Key reference and table reference don't match";
     ParentRowIsReferenced { key: String } => 1451u16, "23000", "Cannot delete or update a parent row: a foreign key constraint fails ({key})";
@@ -347,23 +347,23 @@ errors! {
     AlterNotSupportedReason { clause: String, reason: String, instead: String } => 1846u16, "0A000", "{clause} is not supported. Reason: {reason}. Try {instead}.";
     EmptyValuesRow => 3942u16, "HY000", "Each row of a VALUES clause must have at least one column, unless when used as source in an INSERT statement.";
     DefaultInValues => 3943u16, "HY000", "A VALUES clause cannot use DEFAULT values, unless used as a source in an INSERT statement.";
-    SeveralInto => 3953u16, "HY000", "Multiple INTO clauses in one query block.";
-    LockedTwice { table: String } => 3569u16, "HY000", "Table {table} appears in multiple locking clauses.";
-    OrderByOneSelect { table: String } => 1250u16, "42000", "Table '{table}' from one of the SELECTs cannot be used in global ORDER clause";
+    MultipleIntoClauses => 3953u16, "HY000", "Multiple INTO clauses in one query block.";
+    DuplicateTableLock { table: String } => 3569u16, "HY000", "Table {table} appears in multiple locking clauses.";
+    TableNameNotAllowedHere { table: String } => 1250u16, "42000", "Table '{table}' from one of the SELECTs cannot be used in global ORDER clause";
     DifferentColumnCounts => 1353u16, "HY000", "In definition of view, derived table or common table expression, SELECT list and column names list have different column counts";
     MisplacedInto => 3954u16, "HY000", "Misplaced INTO clause, INTO is not allowed inside subqueries, and must be placed at end of UNION clauses.";
     UndeclaredVariable { name: String } => 1327u16, "42000", "Undeclared variable: {name}";
     NoSuchWindow { window: String } => 3579u16, "HY000", "Window name '{window}' is not defined.";
     CircularWindows => 3580u16, "HY000", "There is a circularity in the window dependency graph.";
-    WindowPartitionsAgain => 3581u16, "HY000", "A window which depends on another cannot define partitioning.";
+    WindowNoChildPartitioning => 3581u16, "HY000", "A window which depends on another cannot define partitioning.";
     WindowHasFrame { window: String } => 3582u16, "HY000", "Window '{window}' has a frame definition, so cannot be referenced by another window.";
-    WindowOrdersAgain { window: String, base: String } => 3583u16, "HY000", "Window '{window}' cannot inherit '{base}' since both contain an ORDER BY clause.";
+    WindowNoRedefineOrderBy { window: String, base: String } => 3583u16, "HY000", "Window '{window}' cannot inherit '{base}' since both contain an ORDER BY clause.";
     IllegalFrameStart { window: String } => 3584u16, "HY000", "Window '{window}': frame start cannot be UNBOUNDED FOLLOWING.";
     IllegalFrameEnd { window: String } => 3585u16, "HY000", "Window '{window}': frame end cannot be UNBOUNDED PRECEDING.";
     IllegalFrame { window: String } => 3586u16, "HY000", "Window '{window}': frame start or end is negative, NULL or of non-integral type";
     RangeFrameOrder { window: String } => 3587u16, "HY000", "Window '{window}' with RANGE N PRECEDING/FOLLOWING frame requires exactly one deterministic ORDER BY expression, of numeric or temporal type";
-    RangeFrameOfTimes { window: String } => 3588u16, "HY000", "Window '{window}' with RANGE frame has ORDER BY expression of datetime type. Only INTERVAL bound value allowed.";
-    RangeFrameOfNumbers { window: String } => 3589u16, "HY000", "Window '{window}' with RANGE frame has ORDER BY expression of numeric type, INTERVAL bound value not allowed.";
+    WindowRangeFrameTemporalType { window: String } => 3588u16, "HY000", "Window '{window}' with RANGE frame has ORDER BY expression of datetime type. Only INTERVAL bound value allowed.";
+    WindowRangeFrameNumericType { window: String } => 3589u16, "HY000", "Window '{window}' with RANGE frame has ORDER BY expression of numeric type, INTERVAL bound value not allowed.";
     DuplicateWindow { window: String } => 3591u16, "HY000", "Window '{window}' is defined twice.";
     WindowByPosition { window: String } => 3592u16, "HY000", "Window '{window}': ORDER BY or PARTITION BY uses legacy position indication which is not supported, use expression.";
     MisplacedWindowFunction { function: String } => 3593u16, "HY000", "You cannot use the window function '{function}' in this context.'";
@@ -377,7 +377,7 @@ errors! {
     PartitionFieldMissing => 1488u16, "HY000", "Field in list of fields for partition function not found in table";
     RowOutsidePartitions => 1748u16, "HY000", "Found a row not matching the given partition set";
     UnknownPartition { partition: String, table: String } => 1735u16, "HY000", "Unknown partition '{partition}' in table '{table}'";
-    PartitionsOfPlainTable => 1747u16, "HY000", "PARTITION () clause on non partitioned table";
+    PartitionClauseOnNonpartitioned => 1747u16, "HY000", "PARTITION () clause on non partitioned table";
     UpdateWithoutKey => 1175u16, "HY000", "You are using safe update mode and you tried to update a table without a WHERE that uses a KEY column. ";
     WrongPlacement { option: &'static str } => 1234u16, "42000", "Incorrect usage/placement of '{option}'";
     WrongUsage { left: String, right: String } => 1221u16, "HY000", "Incorrect usage of {left} and {right}";
@@ -400,8 +400,8 @@ errors! {
     RecursionWithoutUnion { name: String } => 3573u16, "HY000", "Recursive Common Table Expression '{name}' should contain a UNION";
     RecursionWithoutSeed { name: String } => 3574u16, "HY000", "Recursive Common Table Expression '{name}' should have one or more non-recursive query blocks followed by one or more recursive ones";
     RecursionWithAggregate { name: String } => 3575u16, "HY000", "Recursive Common Table Expression '{name}' can contain neither aggregation nor window functions in recursive query block";
-    RecursionReadLate { name: String } => 3576u16, "HY000", "In recursive query block of Recursive Common Table Expression '{name}', the recursive table must neither be in the right argument of a LEFT JOIN, nor be forced to be non-first with join order hints";
-    RecursionReadTwice { name: String } => 3577u16, "HY000", "In recursive query block of Recursive Common Table Expression '{name}', the recursive table must be referenced only once, and not in any subquery";
+    CteRecursiveForbiddenJoinOrder { name: String } => 3576u16, "HY000", "In recursive query block of Recursive Common Table Expression '{name}', the recursive table must neither be in the right argument of a LEFT JOIN, nor be forced to be non-first with join order hints";
+    CteRecursiveRequiresSingleReference { name: String } => 3577u16, "HY000", "In recursive query block of Recursive Common Table Expression '{name}', the recursive table must be referenced only once, and not in any subquery";
     RecursionInSetOperation => 4114u16, "HY000", "Recursive table reference in EXCEPT or INTERSECT operand is not allowed.";
     RecursionTooDeep { steps: u64 } => 3636u16, "HY000", "Recursive query aborted after {steps} iterations. Try increasing @@cte_max_recursion_depth to a larger value.";
     NotGroupingColumn { number: usize } => 3602u16, "HY000", "Argument #{number} of GROUPING function is not in GROUP BY";
@@ -417,7 +417,7 @@ errors! {
     ViewInvalid { view: String } => 1356u16, "HY000", "View '{view}' references invalid table(s) or column(s) or function(s) or definer/invoker of view lack rights to use them";
     CheckOptionOnReadOnlyView { view: String } => 1368u16, "HY000", "CHECK OPTION on non-updatable view '{view}'";
     CheckOptionFailed { view: String } => 1369u16, "HY000", "CHECK OPTION failed '{view}'";
-    JoinViewChangesSeveral { view: String } => 1393u16, "HY000", "Can not modify more than one base table through a join view '{view}'";
+    ViewMultiUpdate { view: String } => 1393u16, "HY000", "Can not modify more than one base table through a join view '{view}'";
     JoinViewWithoutColumns { view: String } => 1394u16, "HY000", "Can not insert into join view '{view}' without fields list";
     DeleteFromJoinView { view: String } => 1395u16, "HY000", "Can not delete from join view '{view}'";
     ViewColumnWithoutDefault { view: String } => 1423u16, "HY000", "Field of view '{view}' underlying table doesn't have a default value";
@@ -523,12 +523,12 @@ errors! {
 
     // Conditions reported only as warnings or notes.
     OptimizerHintSyntax { near: String, line: usize } => 1064u16, "42000", "Optimizer hint syntax error near '{near}' at line {line}";
-    AccountLeftOut { account: String, reason: String } => 1105u16, "HY000", "Account {account} was skipped: {reason}";
+    AccountSkipped { account: String, reason: String } => 1105u16, "HY000", "Account {account} was skipped: {reason}";
     EarlierBackupRestored { time: String } => 1105u16, "HY000", "No log backup covers the requested time; restoring the backup taken at {time}";
     ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";
     ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' were not restored";
-    FullBackupTaken { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS)";
-    InterruptedBackupFinished { time: String } => 1105u16, "HY000", "Resumed the interrupted backup of {time}";
+    FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS)";
+    InterruptedBackupResumed { time: String } => 1105u16, "HY000", "Resumed the interrupted backup of {time}";
     AutoConvert { column: String, from: String, to: String } => 1246u16, "HY000", "Converting column '{column}' from {from} to {to}";
     UsingOtherHandler { engine: String, table: String } => 1266u16, "HY000", "Using storage engine {engine} for table '{table}'";
     DeprecatedMaxLengthForSortData => 1287u16, "HY000", "'@@max_length_for_sort_data' is deprecated and will be removed in a future release.";
@@ -575,7 +575,7 @@ impl Error {
         Error::Internal { message: message.into() }
     }
 
-    /// `Unknown column 'column' in 'clause'`.
+    /// Returns error 1054, `Unknown column 'column' in 'clause'`.
     pub fn bad_field(column: impl Into<String>, clause: impl Into<String>) -> Error {
         Error::BadField { column: column.into(), clause: clause.into() }
     }

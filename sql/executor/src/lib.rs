@@ -1,10 +1,17 @@
 //! The executor: runs physical plans.
 //!
 //! [`execute`] first runs a statement's uncorrelated subqueries, whose values become parameters, and then its
-//! body. A query is opened from the leaves up (`builder`): each node becomes a stream of batches over its
-//! inputs' streams. Readers, filters and projections are implemented here; sorting, hash joins and
-//! aggregation use DataFusion's operators (`operator`). A point get builds no operator tree. Dropping a
-//! stream cancels everything below it.
+//! body. A query is opened from the leaves up (`operator::open`): each node becomes a stream of batches over
+//! its inputs' streams. Readers, filters and projections are implemented here; sorting, hash joins and
+//! aggregation use DataFusion's operators. A point get builds no operator tree. Dropping a stream cancels
+//! everything below it.
+//!
+//! - `operator`: query operators (scans, joins, aggregation, sorting, locking).
+//! - `dml`: INSERT, REPLACE, UPDATE, DELETE and LOAD DATA.
+//! - `writer`: writes rows and index entries, and enforces unique and foreign keys.
+//! - `bulk`: bulk load through SST ingestion.
+//! - `system_tables`: the rows of `information_schema` and the other virtual tables.
+//! - `into_file`: `SELECT … INTO OUTFILE`.
 
 pub mod bulk;
 pub mod dml;

@@ -1,12 +1,12 @@
 //! MySQL data types, collations, built-in functions and row formats, evaluated over Arrow arrays.
 //!
-//! - `types`: values and type conversion. `row`, `index_key`: storage encodings.
-//! - `expr`: the typed expression tree. `eval`: evaluation over a batch or a single row.
+//! - `types`: values and their types. `convert`: type conversion. `row`, `index_key`: storage encodings.
+//! - `expr`: the typed expression tree. `expr::eval`: evaluation over a batch or a single row.
 //! - `func`: built-in functions. `func::registry` resolves a name and arguments to a typed expression;
 //!   `func::agg` does the same for aggregates.
 //! - `store_plan`: coprocessor plans pushed down to the stores, and their wire format.
 //! - `batch`: filter and projection over a batch. `operator`: runs DataFusion operators over a stream.
-//! - `dictionary`: dictionary-encoded columns, as held in the column cache.
+//! - `expr::dictionary`: dictionary-encoded columns, as held in the column cache.
 //! - `memory`: memory quotas and tracking.
 //! - `background`: low-priority threads.
 //! - `xml`: XML parsing and XPath.

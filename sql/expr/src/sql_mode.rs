@@ -58,6 +58,7 @@ impl SqlMode {
         self.0 & flags.0 == flags.0
     }
 
+    /// Returns the mode with `flags` cleared.
     #[must_use]
     pub const fn without(self, flags: SqlMode) -> SqlMode {
         SqlMode(self.0 & !flags.0)

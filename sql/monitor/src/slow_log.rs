@@ -82,7 +82,7 @@ enum WriterCommand {
 /// The slow query log of one server.
 pub struct SlowLog {
     settings: Mutex<std::sync::Arc<SlowLogSettings>>,
-    /// Whether the log is enabled. `scans` says whether full scans are logged.
+    /// Whether the log is enabled. `log_full_scans` says whether full scans are logged.
     on: AtomicBool,
     scans: AtomicBool,
     /// `Slow_queries`

@@ -107,8 +107,8 @@ pub fn range_of(span: &SpanId) -> KeyRange {
     KeyRange::prefix(&hex::decode(span).expect("span IDs are hexadecimal"))
 }
 
-/// Returns the manifest of a segment, still without blocks, and its catalog file. `before` is the manifest of
-/// the previous segment.
+/// Returns the manifest of a segment, still without blocks, and its catalog file. `previous` is the manifest
+/// of the previous segment.
 ///
 /// # Errors
 ///

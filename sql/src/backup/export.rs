@@ -102,7 +102,7 @@ async fn choose(
         pending.filter(|(segment, before)| !segments.contains(segment) && before.is_none() == wants_full)
         && safe_point.hold(segment.since(), RESUMABLE_S).await?
     {
-        let warning = Error::InterruptedBackupFinished { time: utc(Timestamp(segment.to)) };
+        let warning = Error::InterruptedBackupResumed { time: utc(Timestamp(segment.to)) };
         ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         return Ok((segment, before));
     }
@@ -110,7 +110,7 @@ async fn choose(
     if let Some(last) = before
         && !safe_point.hold(Timestamp(last.to), RESUMABLE_S).await?
     {
-        let warning = Error::FullBackupTaken { time: utc(Timestamp(last.to)) };
+        let warning = Error::FallbackToFullBackup { time: utc(Timestamp(last.to)) };
         ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         before = None;
     }

@@ -23,6 +23,8 @@ fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
     Ok(())
 }
 
+/// Executes CREATE DATABASE.
+///
 /// # Errors
 ///
 /// Returns `DbCreateExists` or `WrongDbName`, or fails if an option is invalid.
@@ -59,6 +61,8 @@ pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &C
     Ok(())
 }
 
+/// Executes ALTER DATABASE.
+///
 /// # Errors
 ///
 /// Fails if the database is missing or not writable, or an option is invalid.
@@ -90,6 +94,8 @@ pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Cata
     Ok(())
 }
 
+/// Executes DROP DATABASE.
+///
 /// # Errors
 ///
 /// Fails if the database is missing, is a system database, or has tables referenced from outside. Also fails

@@ -2,8 +2,8 @@
 //! life time, and longer while a transaction or statement on any SQL server still reads them.
 //!
 //! Every server periodically reports its oldest read timestamp to PD as a service safe point. The service
-//! safe point has a TTL, so it expires if the server dies. One server is the leader (`Catalog::leads`). In
-//! each round it:
+//! safe point has a TTL, so it expires if the server dies. One server is the leader (`Catalog::is_leader`).
+//! In each round it:
 //!
 //! 1. Picks a safe point one life time in the past, lowered to the minimum service safe point.
 //! 2. Resolves the locks of transactions that started before it.

@@ -1,4 +1,5 @@
-//! Cached plans and the conditions under which they stay valid; the server-wide non-prepared plan cache and plan baselines.
+//! Cached plans and the conditions under which they stay valid, the server-wide non-prepared plan cache, and
+//! plan baselines.
 
 pub mod baseline;
 

@@ -1,5 +1,5 @@
 //! Password authentication: scramble verification, and the digest cache and RSA key of
-//! `caching_sha2_password`. Stored password hashes are in `privilege::password`.
+//! `caching_sha2_password`. Stored password hashes are in `rutile_catalog::privilege::password`.
 
 use std::sync::{Arc, OnceLock};
 

@@ -404,7 +404,7 @@ impl Conn {
     }
 }
 
-/// Returns a syntax error (1064) at byte offset `at`.
+/// Returns a syntax error (1064) at byte `offset`.
 fn syntax_error(text: &[u8], at: usize) -> Error {
     let near = String::from_utf8_lossy(&text[at..]).trim_start().chars().take(80).collect();
     Error::Parse { near, line: memchr::memchr_iter(b'\n', &text[..at]).count() + 1 }

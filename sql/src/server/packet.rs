@@ -174,7 +174,7 @@ impl PacketIo {
         &mut self.out
     }
 
-    /// Ends the packet begun last: writes its header, splitting payloads of 16 MiB and more.
+    /// Ends the current packet: writes its header, splitting payloads of 16 MiB and more.
     pub fn end_packet(&mut self) {
         let start = self.packet_start;
         let length = self.out.len() - start - 4;

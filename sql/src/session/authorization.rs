@@ -188,8 +188,8 @@ impl PrivilegeChecker<'_> {
                     .iter()
                     .try_for_each(|(name, ..)| self.database(required, Some(self.database_of(name)?)))
             }
-            Statement::Flush { targets: what, .. } => what.iter().try_for_each(|what| {
-                self.access.check_server(match what {
+            Statement::Flush { targets, .. } => targets.iter().try_for_each(|target| {
+                self.access.check_server(match target {
                     FlushTarget::Privileges => "RELOAD or FLUSH_PRIVILEGES",
                     FlushTarget::Status => "RELOAD or FLUSH_STATUS",
                     FlushTarget::Tables { .. } => "RELOAD or FLUSH_TABLES",

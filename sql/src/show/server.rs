@@ -49,6 +49,7 @@ pub fn warnings(
     ShowResult::empty("Level:7 Code:int Message:512").with_rows(rows)
 }
 
+/// Lists the connections, for SHOW PROCESSLIST.
 pub fn process_list(full: bool, ctx: &StatementContext) -> ShowResult {
     let rows = ctx.environment.processes().into_iter().map(|process| {
         let info = process.info.map(|info| match full {

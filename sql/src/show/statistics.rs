@@ -31,6 +31,7 @@ fn analyze_time(stats: &TableStats, ctx: &StatementContext) -> Datum {
     }
 }
 
+/// Builds the result of SHOW STATS_META.
 pub fn meta(ctx: &StatementContext) -> ShowResult {
     let mut rows = Vec::new();
     for (db, table, stats) in tables(ctx) {
@@ -49,6 +50,7 @@ pub fn meta(ctx: &StatementContext) -> ShowResult {
     result
 }
 
+/// Builds the result of SHOW STATS_HISTOGRAMS.
 pub fn histograms(ctx: &StatementContext) -> ShowResult {
     let mut rows = Vec::new();
     for (db, table, stats) in tables(ctx).into_iter().filter(|(_, _, stats)| !stats.is_pseudo()) {
@@ -81,6 +83,7 @@ pub fn histograms(ctx: &StatementContext) -> ShowResult {
     result
 }
 
+/// Builds the result of SHOW STATS_HEALTHY.
 pub fn healthy(ctx: &StatementContext) -> ShowResult {
     let analyzed = tables(ctx).into_iter().filter(|(_, _, stats)| !stats.is_pseudo());
     let rows = analyzed

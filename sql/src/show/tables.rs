@@ -26,6 +26,7 @@ fn title(base: String, pattern: Option<String>) -> String {
     }
 }
 
+/// Lists the databases that are visible to the account.
 pub fn databases(pattern: Option<String>, ctx: &StatementContext) -> ShowResult {
     let columns = vec![(title("Database".into(), pattern), text(64))];
     let access = ctx.environment.access();
@@ -33,6 +34,8 @@ pub fn databases(pattern: Option<String>, ctx: &StatementContext) -> ShowResult 
     ShowResult { columns, rows: visible.map(|entry| vec![s(&entry.info.name)]).collect() }
 }
 
+/// Lists the tables of a database that are visible to the account.
+///
 /// # Errors
 ///
 /// Fails with `BadDb` if the database does not exist.
@@ -59,6 +62,8 @@ pub fn tables(
     Ok(ShowResult { columns, rows: rows.collect() })
 }
 
+/// Builds the result of SHOW TABLE STATUS.
+///
 /// # Errors
 ///
 /// Fails if the database does not exist, or if row counts or auto-increment values cannot be read.
@@ -123,6 +128,8 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
     row
 }
 
+/// Builds the result of SHOW CREATE TABLE.
+///
 /// # Errors
 ///
 /// Fails if the table does not exist or its auto-increment value cannot be read.
@@ -139,6 +146,8 @@ pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<S
     Ok(ShowResult::empty("Table:64 Create~Table").with_rows(vec![row]))
 }
 
+/// Builds the result of SHOW CREATE VIEW.
+///
 /// # Errors
 ///
 /// Fails if the view does not exist, or with `WrongObject` if it is a table.
@@ -158,6 +167,8 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResu
         .with_rows(vec![row]))
 }
 
+/// Builds the result of SHOW CREATE DATABASE.
+///
 /// # Errors
 ///
 /// Fails with `BadDb` if the database does not exist.

@@ -42,13 +42,13 @@ pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResu
 /// # Errors
 ///
 /// Fails if the row cannot be converted to the column types.
-pub fn done(done: &BackupSummary, elapsed: Duration) -> Result<Output> {
-    let checksum = os(done.checksum.map(|checksum| format!("{checksum:016x}")));
+pub fn done(summary: &BackupSummary, elapsed: Duration) -> Result<Output> {
+    let checksum = os(summary.checksum.map(|checksum| format!("{checksum:016x}")));
     let row = vec![
-        s(&done.location),
-        time(done.at),
-        u(done.tables as u64),
-        u(done.bytes),
+        s(&summary.location),
+        time(summary.at),
+        u(summary.tables as u64),
+        u(summary.bytes),
         checksum,
         s(format!("{:.2}", elapsed.as_secs_f64())),
     ];

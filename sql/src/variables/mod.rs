@@ -1,4 +1,5 @@
-//! System variables: their values, scopes and conversions, and the settings derived from them that every statement reads.
+//! System variables: their values, scopes and conversions, and the settings derived from them that every
+//! statement reads.
 
 pub mod definitions;
 

@@ -36,29 +36,29 @@ async fn main() -> Result<()> {
         }
     };
     let start = Instant::now();
-    let (mut rounds, mut found) = (0, 0);
+    let (mut rounds, mut differences) = (0, 0);
     for seed in first.. {
         if start.elapsed() > Duration::from_secs(seconds) {
             break;
         }
         rounds += 1;
-        if let Some(wrong) = partition(&subject, seed).await? {
-            found += 1;
-            println!("{wrong}\n");
+        if let Some(mismatch) = partition(&subject, seed).await? {
+            differences += 1;
+            println!("{mismatch}\n");
         }
         for failed in fuzz_mutations(&subject, seed).await? {
-            found += 1;
+            differences += 1;
             println!("seed {seed}: {failed}\n");
         }
         let Some(peer) = &peer else { continue };
         if let Some(case) = compare(&subject, peer, seed).await? {
-            found += 1;
+            differences += 1;
             std::fs::create_dir_all(&cases_dir)?;
             let file = cases_dir.join(format!("seed_{seed}.slt"));
             std::fs::write(&file, &case)?;
             println!("{}:\n{case}", file.display());
         }
     }
-    println!("{rounds} rounds from seed {first}, {found} differences");
-    std::process::exit(i32::from(found > 0));
+    println!("{rounds} rounds from seed {first}, {differences} differences");
+    std::process::exit(i32::from(differences > 0));
 }

@@ -1,4 +1,5 @@
-//! `rutile-slt check|update [FILE …]`: runs the cases against the server in `MYSQL_PEER=host:port` (root, no password).
+//! `rutile-slt check|update [FILE …]`: runs the cases against the server in `MYSQL_PEER=host:port` (root, no
+//! password).
 
 use std::path::PathBuf;
 

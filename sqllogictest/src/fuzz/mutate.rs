@@ -88,7 +88,7 @@ fn is_part(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '.' | '@' | '$')
 }
 
-/// Applies one to three mutations to a statement. Tokens may be borrowed from `others`.
+/// Applies one to three mutations to a statement. Tokens may be borrowed from the statements in `corpus`.
 fn mutate_statement(rng: &mut StdRng, statement: &str, others: &[String]) -> String {
     let mut words = words(statement);
     for _ in 0..rng.random_range(1..=3) {

@@ -108,7 +108,7 @@ impl Cluster {
         cluster
     }
 
-    /// Whether fsync can be delayed through [`Process::sync_delay_file`].
+    /// Returns whether fsync can be delayed through [`ServerProcess::sync_delay_file`].
     pub fn has_slow_disks(&self) -> bool {
         self.faults.as_ref().is_some_and(|faults| faults.library.is_some())
     }
@@ -158,7 +158,7 @@ impl Cluster {
             let mut conn = sql::connect(address, "").await.unwrap();
             let probe = format!("SELECT 1 FROM {table} LIMIT 1");
             let is_known = async || Ok(conn.query_drop(&probe).await.is_ok());
-            until_async("every server knows the table", is_known).await.unwrap();
+            until_async("the table is visible on every server", is_known).await.unwrap();
         }
     }
 
@@ -179,7 +179,7 @@ impl Cluster {
         None
     }
 
-    /// Returns the process index of the PD leader.
+    /// Returns the node of the PD leader.
     pub async fn pd_leader(&self) -> Option<NodeId> {
         let leader = self.pd_get("/leader").await?;
         let url = leader["client_urls"][0].as_str()?.to_owned();
@@ -208,7 +208,7 @@ impl Cluster {
         store["store"]["id"].as_u64()
     }
 
-    /// Returns the process index of a store.
+    /// Returns the node that runs a store.
     pub async fn store_process(&self, id: u64) -> Option<NodeId> {
         let store = self.pd_get(&format!("/store/{id}")).await?;
         let address = store["store"]["address"].as_str()?.to_owned();
@@ -228,7 +228,7 @@ impl Cluster {
             && regions.iter().all(|r| r.is_healthy && r.voters.len() == replicas && r.leader.is_some())
     }
 
-    /// Returns the process index of the store that leads the first region of a table.
+    /// Returns the node of the store that leads the first region of a table.
     pub async fn leader_of(&self, table: &str) -> Option<NodeId> {
         let id = self.ctl_table(&["region", "table", table]).first()?.first()?.clone();
         let region = region_info(&self.pd_get(&format!("/region/id/{id}")).await?);

@@ -1,7 +1,7 @@
 //! A cluster of PD, store and SQL server processes. All are killed when it is dropped.
 //!
-//! [`Cluster::start`] builds one step by step on 127.0.0.1. [`Cluster::launch`] starts a whole one for fault injection,
-//! optionally with a network namespace per process.
+//! [`Cluster::start`] builds one step by step on 127.0.0.1. [`Cluster::launch`] starts a whole one for fault
+//! injection, optionally with a network namespace per process.
 
 mod faults;
 pub mod sql;

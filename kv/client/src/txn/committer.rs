@@ -539,7 +539,8 @@ impl Committer {
         }
     }
 
-    /// Commits all keys except `done` in the background. Readers that encounter the locks also resolve them.
+    /// Commits all keys except `committed_key` in the background. Readers that encounter the locks also
+    /// resolve them.
     fn commit_in_background(mut self, commit_ts: Timestamp, done: Option<Bytes>) {
         // The stores already have the values.
         self.items.iter_mut().for_each(|item| item.value = Bytes::new());

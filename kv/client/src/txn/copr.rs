@@ -377,7 +377,7 @@ fn push_unread(ranges: &mut VecDeque<KeyRange>, unread: VecDeque<KeyRange>) {
     }
 }
 
-/// Returns the parts of `ranges` that come after `at` in scan order.
+/// Returns the parts of `ranges` that come after `key` in scan order.
 fn ranges_after(ranges: VecDeque<KeyRange>, at: &Bytes, desc: bool) -> VecDeque<KeyRange> {
     let cut = |range: KeyRange| match desc {
         false if range.start < *at => KeyRange { start: at.clone(), ..range },

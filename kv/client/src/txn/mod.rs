@@ -1,6 +1,7 @@
 //! Transactions over the cluster: snapshots, scans, optimistic and pessimistic transactions, lock resolution.
 //!
-//! Source: Percolator (OSDI '10) and TiKV's extensions of it: pessimistic locks, async commit, one-phase commit.
+//! Source: Percolator (OSDI '10) and TiKV's extensions of it: pessimistic locks, async commit, one-phase
+//! commit.
 
 use std::sync::Arc;
 

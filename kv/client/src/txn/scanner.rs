@@ -41,7 +41,7 @@ pub struct TxnScanner {
 }
 
 impl TxnScanner {
-    /// Creates a scanner. `own` holds the buffered writes within `range`, in ascending order.
+    /// Creates a scanner. `buffered` holds the buffered writes within `range`, in ascending order.
     pub(crate) fn new(snapshot: Snapshot, range: KeyRange, options: ScanOptions, own: Vec<OwnWrite>) -> Self {
         let mut own = VecDeque::from(own);
         if options.reverse {

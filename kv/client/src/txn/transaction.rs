@@ -74,7 +74,7 @@ pub struct LockOptions {
     pub wait: LockWait,
     /// Whether to return the keys' current values.
     pub return_values: bool,
-    /// Whether to return if the keys exist. Implied by `return_values`.
+    /// Whether to report whether each key exists. Implied by `return_values`.
     pub check_existence: bool,
     /// What to do if a key was committed after `for_update_ts`. If set, `for_update_ts` is refreshed and the
     /// lock retried, so that the result is current. Otherwise the call fails with `WriteConflict`, and the

@@ -246,10 +246,10 @@ async fn cached_scans_match_the_engine() {
     for seed in 0..3 {
         match History::new(seed).await.run(80).await {
             Ok((cached, patched)) => all = (all.0 + cached, all.1 + patched),
-            Err(round) => panic!("seed {seed} is wrong in round {round}"),
+            Err(round) => panic!("seed {seed}: results differ in round {round}"),
         }
     }
-    assert!(all.0 > 80 && all.1 > 20, "used, and patched: {all:?}");
+    assert!(all.0 > 80 && all.1 > 20, "(cached, patched) scans: {all:?}");
 }
 
 #[tokio::test]
@@ -264,7 +264,7 @@ async fn spilled_columns_match_the_engine() {
     let mut history = History::new(4).await;
     history.store = history.store.with_cache_capacity(1, 64 << 20);
     let (cached, _) = history.run(80).await.unwrap();
-    assert!(cached > 20, "used: {cached}");
+    assert!(cached > 20, "cached scans: {cached}");
 }
 
 #[tokio::test]

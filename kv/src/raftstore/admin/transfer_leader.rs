@@ -9,9 +9,8 @@ use crate::raftstore::region::leader_context;
 /// Maximum time that a leader transfer waits for observers.
 const TRANSFER_PREPARE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// See [`RaftStore::hand_over`].
-///
-/// [`RaftStore::hand_over`]: crate::raftstore::RaftStore::hand_over
+/// Gives the observers a bounded time to prepare, then asks the leader of `region` to transfer leadership to
+/// `peer`. Does not wait for the transfer to complete.
 pub(in crate::raftstore) async fn transfer_leader_gracefully(
     ctx: &StoreContext,
     region: &metapb::Region,

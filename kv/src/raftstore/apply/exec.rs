@@ -94,10 +94,10 @@ impl Applier {
         callback: Option<Callback>,
     ) -> Option<Option<Callback>> {
         let current = delegate.region.region_epoch.unwrap_or_default().version;
-        if version == current || injected_bug!(ForgetEpoch) {
+        if version == current || injected_bug!(SkipEpochCheck) {
             return Some(callback);
         }
-        assert!(version < current, "an entry of region {} from a later epoch", delegate.region.id());
+        assert!(version < current, "region {} applied an entry from a future epoch", delegate.region.id());
         if let Some(callback) = callback {
             callback
                 .fail(region_error::epoch_not_match(delegate.region.id(), vec![(*delegate.region).clone()]));

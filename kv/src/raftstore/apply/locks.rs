@@ -33,8 +33,8 @@ impl LockChanges {
         }
     }
 
-    /// Delivers the changes after the batch is visible. An observer that registered partway through is told
-    /// that it missed changes, because its own scan may or may not include them.
+    /// Delivers the changes after the batch is visible. An observer that registered partway through is
+    /// notified that it missed changes, because its own scan may or may not include them.
     pub(super) fn deliver(&mut self, handle: &RegionHandle) {
         let missed = std::mem::take(&mut self.missed);
         if !missed && self.changes.is_empty() {

@@ -289,7 +289,7 @@ impl Applier {
                 self.schedule_hash(&delegate, safe_point);
             }
         }
-        assert!(callbacks.next().is_none(), "a callback without its entry in region {region_id}");
+        assert!(callbacks.next().is_none(), "callback has no matching entry in region {region_id}");
         self.delegates.insert(region_id, delegate);
     }
 

@@ -113,7 +113,7 @@ impl Peer {
         match self.raft.apply_conf_change(&change) {
             Ok(state) => assert!(
                 same_members(state, conf_state(&region)),
-                "raft and region {} disagree about the members",
+                "raft configuration does not match the peers of region {}",
                 region.id()
             ),
             Err(error) => panic!("raft rejected the configuration change of region {}: {error}", region.id()),

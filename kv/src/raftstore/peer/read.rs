@@ -122,7 +122,7 @@ impl Peer {
         self.raft.read_index(id.to_be_bytes().to_vec());
     }
 
-    /// Extends the lease after a quorum acknowledged this leader at or after `at`.
+    /// Extends the lease after a quorum acknowledged this leader at or after `confirmed_at`.
     pub(super) fn extend_lease(&mut self, ctx: &StoreContext, at: Duration) {
         if !self.is_leader
             || self.is_merging()

@@ -87,7 +87,7 @@ impl Peer {
     pub(crate) fn advance_async(&mut self, ctx: &StoreContext, pending: PendingReady) -> UnpersistedReady {
         assert!(
             pending.can_write_async(),
-            "region {} takes a snapshot while its log is written",
+            "region {} received a snapshot during an asynchronous log write",
             self.region.id()
         );
         let mut ready = pending.ready;

@@ -160,7 +160,7 @@ mod tests {
         assert!(reason(&no_log_term, 6, 20).is_some());
         let ahead = message(MessageType::MsgAppendResponse, 21, 0);
         assert!(reason(&ahead, 7, 20).is_some());
-        assert_eq!(reason(&ahead, 8, 20), None, "late");
+        assert_eq!(reason(&ahead, 8, 20), None, "a response from an earlier term is ignored");
         let mut local = message(MessageType::MsgAppend, 10, 0);
         local.term = 0;
         assert!(reason(&local, 6, 20).is_some());

@@ -1,4 +1,5 @@
-//! Durable state of a peer outside the key-value data: the Raft log, Raft snapshots, and SST files awaiting ingestion.
+//! Durable state of a peer outside the key-value data: the Raft log, Raft snapshots, and SST files awaiting
+//! ingestion.
 
 pub(crate) mod ingest;
 pub(crate) mod peer_storage;

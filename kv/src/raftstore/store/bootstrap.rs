@@ -29,7 +29,7 @@ pub enum Error {
     },
     /// The directory has data without Raft logs, or Raft logs without data.
     #[error(
-        "the data directory {dir} is incomplete: {what}; restore the missing files, or use an empty directory"
+        "the data directory {dir} is incomplete: {reason}; restore the missing files, or use an empty directory"
     )]
     Incomplete {
         /// The store's data directory.

@@ -109,7 +109,7 @@ impl RaftStore {
     }
 
     /// Loads all peers and builds the components, without starting threads.
-    #[expect(clippy::disallowed_methods, reason = "one message per region and kind waits at most")]
+    #[expect(clippy::disallowed_methods, reason = "at most one message per region and kind is queued")]
     pub(crate) fn assemble(
         options: StoreOptions,
         clock: MonotonicClock,
@@ -473,7 +473,7 @@ impl RaftKv for RaftStore {
     fn try_snapshot(&self, ctx: &kvrpcpb::Context) -> Option<RegionResult<RegionSnapshot>> {
         let registry = &self.ctx.registry;
         let (handle, delegate) = match self.check_request(ctx) {
-            Ok(found) => found,
+            Ok(checked) => checked,
             Err(error) => return Some(Err(error)),
         };
         if !registry.has_valid_lease(&handle, &delegate) {
@@ -612,16 +612,16 @@ impl RaftKv for RaftStore {
     }
 
     fn regions(&self) -> Vec<(Arc<metapb::Region>, bool)> {
-        let all = self.ctx.registry.all();
-        all.into_iter().map(|h| h.delegate()).map(|p| (Arc::clone(&p.region), p.is_leader)).collect()
+        let handles = self.ctx.registry.all();
+        handles.into_iter().map(|h| h.delegate()).map(|p| (Arc::clone(&p.region), p.is_leader)).collect()
     }
 
     fn unsafe_destroy_range(&self, start: &[u8], end: &[u8]) -> std::result::Result<(), Error> {
         let (from, to) = (key::data_key(start), key::data_end_key(end));
         self.ctx.engine.destroy_range(&from, &to)?;
         for handle in self.ctx.registry.all() {
-            let (own_from, own_to) = data_range(&handle.delegate().region);
-            if own_from < to && from < own_to {
+            let (region_start, region_end) = data_range(&handle.delegate().region);
+            if region_start < to && from < region_end {
                 // Re-estimate the size from the SST files, so that emptied regions get merged.
                 handle.approximate_size.store(0, Ordering::Relaxed);
                 handle.unchecked_bytes.store(0, Ordering::Relaxed);

@@ -31,8 +31,8 @@ pub struct RecoveryReport {
     pub regions: usize,
 }
 
-/// Recovers the regions that have lost their quorum. `others` lists the other surviving stores, each of which
-/// must be recovered the same way.
+/// Recovers the regions that have lost their quorum. `other_survivors` lists the other surviving stores, each
+/// of which must be recovered the same way.
 ///
 /// # Errors
 ///

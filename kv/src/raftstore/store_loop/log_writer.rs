@@ -42,7 +42,7 @@ fn write(log: &RaftLog, batch: &mut RaftLogBatch, sync: bool) -> Result<()> {
     }
     crash_point!("raftstore::persist::before");
     let start = Instant::now();
-    log.write(batch, sync && !injected_bug!(AnswerBeforeSync))?;
+    log.write(batch, sync && !injected_bug!(AckBeforeSync))?;
     metrics::RAFT_LOG_WRITE_SECONDS.observe(start.elapsed().as_secs_f64());
     crash_point!("raftstore::persist::after");
     Ok(())

@@ -151,7 +151,7 @@ async fn run_stream(
                 None => return,
             },
             response = responses.next() => match response {
-                Some(Ok(answer)) if requests_heartbeat(&answer) => drop(due.regions.insert(answer.region_id())),
+                Some(Ok(reply)) if requests_heartbeat(&reply) => drop(due.regions.insert(reply.region_id())),
                 Some(Ok(response)) => execute_step(ctx, pd, response),
                 Some(Err(error)) => {
                     tracing::warn!(%error, "the region heartbeat stream failed");

@@ -83,7 +83,7 @@ impl RegionWorker {
 pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()> {
     crash_point!("raftstore::snapshot::before_apply");
     let region = task.data.region.as_ref();
-    let region = region.ok_or_else(|| Error::Corruption("a snapshot without its region".to_owned()))?;
+    let region = region.ok_or_else(|| Error::Corruption("snapshot has no region metadata".to_owned()))?;
     for region in task.old.iter().chain([region]) {
         clear_data(engine, region)?;
     }

@@ -166,8 +166,8 @@ fn blocked(props: &PrewriteProps, mutation: &Mutation, others: &[Lock]) -> Error
     Error::locked(to_lock_info(&others, key))
 }
 
-/// Checks the transaction's own lock. `others` are conflicting locks that coexist with it because it is
-/// shared.
+/// Checks the transaction's own lock. `blocking` holds the conflicting locks that coexist with it because it
+/// is shared.
 fn check_own_lock(
     props: &PrewriteProps,
     mutation: &Mutation,

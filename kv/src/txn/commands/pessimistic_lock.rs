@@ -208,7 +208,7 @@ fn key_lock_request(mutation: &Mutation) -> KeyLockRequest {
 fn parse_request(req: PessimisticLockRequest) -> Result<LockCommand> {
     let force = req.wake_up_mode() == PessimisticLockWakeUpMode::WakeUpModeForceLock;
     if force && req.mutations.len() > 1 {
-        return Err(Error::InvalidRequest("force lock takes one key".into()));
+        return Err(Error::InvalidRequest("force lock requires exactly one key".into()));
     }
     let is_lock = |m: &&Mutation| matches!(m.op(), Op::PessimisticLock | Op::SharedPessimisticLock);
     if let Some(m) = req.mutations.iter().find(|m| !is_lock(m)) {

@@ -74,7 +74,7 @@ impl Scheduler {
             }
             PrewriteOutcome::Locked(errors) => response.errors = errors,
             PrewriteOutcome::FallBack => {
-                return Err(Error::InvalidRequest("two-phase prewrite has no limit".into()));
+                return Err(Error::InvalidRequest("a two-phase prewrite cannot fall back".into()));
             }
         }
         Ok(response)

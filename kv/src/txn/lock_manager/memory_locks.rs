@@ -276,7 +276,7 @@ impl RegionView {
         true
     }
 
-    /// Removes the lock of one transaction on `encoded`, if there is one; the caller holds the key's latch.
+    /// Removes one transaction's lock on an encoded key, if it has one. The caller must hold the key's latch.
     pub fn remove(&self, encoded: &[u8], start_ts: Timestamp) {
         match self.with(|locks| remove_lock(locks, encoded, start_ts)) {
             Some(Some(freed)) => drop(self.inner.bytes.fetch_sub(freed, Ordering::Relaxed)),

@@ -1,4 +1,5 @@
-//! In-memory concurrency control: latches, in-flight and pessimistic lock tables, lock wait queues, and deadlock detection.
+//! In-memory concurrency control: latches, in-flight and pessimistic lock tables, lock wait queues, and
+//! deadlock detection.
 
 pub mod concurrency;
 pub mod deadlock;

@@ -1,4 +1,5 @@
-//! The read path: ordering a read against in-flight writes, then serving it from the version cache, the leader or a follower.
+//! The read path: orders a read against in-flight writes, then serves it from the version cache, the leader
+//! or a follower.
 
 pub mod cached;
 pub mod replica;

@@ -166,7 +166,7 @@ impl Scheduler {
     ///
     /// Panics if called twice.
     pub fn set_store_rpc(&self, store_rpc: Arc<dyn StoreRpc>) {
-        assert!(self.0.store_rpc.set(store_rpc).is_ok(), "connected twice");
+        assert!(self.0.store_rpc.set(store_rpc).is_ok(), "the store RPC client is already set");
     }
 
     /// Returns the RPC client for other stores, if it is set.
@@ -275,7 +275,7 @@ impl Scheduler {
             if !self.0.pd_clock.has_reached(ts, CLOCK_TOLERANCE) {
                 self.required_timestamp().await?;
                 if !self.0.pd_clock.has_reached(ts, CLOCK_TOLERANCE) {
-                    return Err(Error::InvalidRequest(format!("timestamp {ts} lies in the future")));
+                    return Err(Error::InvalidRequest(format!("timestamp {ts} is in the future")));
                 }
             }
             self.0.concurrency.update_max_ts(ts);

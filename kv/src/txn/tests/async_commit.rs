@@ -40,8 +40,8 @@ async fn future_reads_are_rejected() {
     let s = TxnHarness::new();
     let ahead = Timestamp::compose(60_000, 0).0;
     assert!(!s.get("a", ahead).await.unwrap_err().abort.is_empty());
-    let at = s.prewrite(one_phase(10, vec![put("a", "1")])).await.unwrap().one_pc_commit_ts;
-    assert!(at < ahead, "the commit is visible to new transactions");
+    let commit_ts = s.prewrite(one_phase(10, vec![put("a", "1")])).await.unwrap().one_pc_commit_ts;
+    assert!(commit_ts < ahead, "the commit is visible to new transactions");
 }
 
 #[tokio::test]
@@ -55,10 +55,10 @@ async fn check_only_prewrite_returns_min_commit_ts() {
 #[tokio::test]
 async fn resolved_transaction_is_not_committed_at_another_timestamp() {
     let s = TxnHarness::new();
-    let at = s.prewrite(async_commit(10, vec![put("a", "1"), put("b", "1")])).await.unwrap().min_commit_ts;
+    let commit_ts = s.prewrite(async_commit(10, vec![put("a", "1"), put("b", "1")])).await.unwrap().min_commit_ts;
     let resolve = ResolveLockRequest {
         start_version: 10,
-        commit_version: at,
+        commit_version: commit_ts,
         keys: vec![b("a")],
         ..Default::default()
     };
@@ -66,12 +66,12 @@ async fn resolved_transaction_is_not_committed_at_another_timestamp() {
     // The client falls back to two-phase commit.
     let commit = |keys: &[&str]| CommitRequest {
         start_version: 10,
-        commit_version: at + 5,
+        commit_version: commit_ts + 5,
         keys: keys.iter().map(|k| b(k)).collect(),
         ..Default::default()
     };
     assert!(s.scheduler.commit(&commit(&["a", "b"])).await.is_err(), "a transaction has one timestamp");
-    assert_eq!(s.scheduler.commit(&commit(&["a"])).await.unwrap().commit_version, at);
+    assert_eq!(s.scheduler.commit(&commit(&["a"])).await.unwrap().commit_version, commit_ts);
 }
 
 #[tokio::test]
@@ -113,8 +113,8 @@ async fn async_commit_locks_and_their_commit() {
     assert_eq!((&locks[0].secondaries[..], &locks[1].secondaries[..]), (&[b("b")][..], &[][..]));
     assert!(s.commit(10, 2_000_000, &["a"]).await.is_err());
     s.commit(10, 2_000_001, &["a", "b"]).await.unwrap();
-    let late = s.prewrite(async_commit(10, vec![put("a", "1"), put("b", "1")])).await.unwrap();
-    assert_eq!(late.min_commit_ts, 2_000_001);
+    let late_retry = s.prewrite(async_commit(10, vec![put("a", "1"), put("b", "1")])).await.unwrap();
+    assert_eq!(late_retry.min_commit_ts, 2_000_001);
 }
 
 #[tokio::test]
@@ -138,24 +138,24 @@ async fn exceeding_max_commit_ts_falls_back_to_two_phases() {
 #[tokio::test]
 async fn overlapped_rollback_is_preserved() {
     let s = TxnHarness::new();
-    let at = s.prewrite(async_commit(10, vec![put("a", "1")])).await.unwrap().min_commit_ts;
+    let commit_ts = s.prewrite(async_commit(10, vec![put("a", "1")])).await.unwrap().min_commit_ts;
     // Another transaction started at exactly that timestamp and gets a protected rollback on the same key.
-    let cleanup = CleanupRequest { key: b("a"), start_version: at, ..Default::default() };
+    let cleanup = CleanupRequest { key: b("a"), start_version: commit_ts, ..Default::default() };
     s.scheduler.cleanup(&cleanup).await.unwrap();
-    s.commit(10, at, &["a"]).await.unwrap();
-    s.expect("a", at, Some("1")).await;
-    assert!(s.prewrite(prewrite_request(at, vec![put("a", "2")])).await.is_err());
+    s.commit(10, commit_ts, &["a"]).await.unwrap();
+    s.expect("a", commit_ts, Some("1")).await;
+    assert!(s.prewrite(prewrite_request(commit_ts, vec![put("a", "2")])).await.is_err());
     s.scheduler.cleanup(&cleanup).await.unwrap();
     // The reverse order: the rollback comes after the commit.
-    let start = at + 10;
-    let at = s.prewrite(async_commit(start, vec![put("b", "1")])).await.unwrap().min_commit_ts;
-    s.commit(start, at, &["b"]).await.unwrap();
+    let start = commit_ts + 10;
+    let commit_ts = s.prewrite(async_commit(start, vec![put("b", "1")])).await.unwrap().min_commit_ts;
+    s.commit(start, commit_ts, &["b"]).await.unwrap();
     s.scheduler
-        .cleanup(&CleanupRequest { key: b("b"), start_version: at, ..Default::default() })
+        .cleanup(&CleanupRequest { key: b("b"), start_version: commit_ts, ..Default::default() })
         .await
         .unwrap();
-    s.expect("b", at, Some("1")).await;
-    assert!(s.prewrite(prewrite_request(at, vec![put("b", "2")])).await.is_err());
+    s.expect("b", commit_ts, Some("1")).await;
+    assert!(s.prewrite(prewrite_request(commit_ts, vec![put("b", "2")])).await.is_err());
 }
 
 #[tokio::test]
@@ -165,7 +165,7 @@ async fn readers_wait_for_writes_in_flight() {
     // Sync `max_ts` first, so that the next prewrite proceeds directly to its write.
     let first = s.prewrite(one_phase(10, vec![put("z", "1")])).await.unwrap().one_pc_commit_ts;
     let mut write = Box::pin(scheduler.prewrite(one_phase(first + 1, vec![put("a", "1")])));
-    assert!((&mut write).now_or_never().is_none(), "the write is under way");
+    assert!((&mut write).now_or_never().is_none(), "the write is in flight");
     s.expect("a", u64::MAX, None).await;
     let read = s.scheduler.clone();
     let read = tokio::spawn(async move {
@@ -174,6 +174,6 @@ async fn readers_wait_for_writes_in_flight() {
     tokio::task::yield_now().await;
     // The writer is cancelled, but the write still completes.
     drop(write);
-    let found = tokio::time::timeout(Duration::from_secs(5), read).await.unwrap().unwrap().unwrap();
-    assert_eq!(found.value, b("1"));
+    let response = tokio::time::timeout(Duration::from_secs(5), read).await.unwrap().unwrap().unwrap();
+    assert_eq!(response.value, b("1"));
 }

@@ -181,20 +181,20 @@ async fn missed_notifications_are_detected() {
 
 #[tokio::test]
 async fn cached_region_end_is_discarded_after_merge() {
-    let script = TxnHarness::new();
-    script.write(10, 11, ["a", "m", "x"].map(|key| mutation(Op::Put, key, "v")).into()).await;
-    let found = async |version, keys: &[&str]| {
+    let harness = TxnHarness::new();
+    harness.write(10, 11, ["a", "m", "x"].map(|key| mutation(Op::Put, key, "v")).into()).await;
+    let count_pairs = async |version, keys: &[&str]| {
         let region_epoch = Some(rutile_proto::metapb::RegionEpoch { conf_ver: 1, version });
         let context = Some(Context { region_epoch, ..Context::default() });
         let keys = keys.iter().map(|key| b(key)).collect();
         let request = BatchGetRequest { context, keys, version: 20, ..BatchGetRequest::default() };
-        script.scheduler.batch_get(&request).await.unwrap().pairs.len()
+        harness.scheduler.batch_get(&request).await.unwrap().pairs.len()
     };
-    script.kv.set_end(b"m");
+    harness.kv.set_end(b"m");
     for _ in 0..5 {
-        assert_eq!(found(2, &["a"]).await, 1);
+        assert_eq!(count_pairs(2, &["a"]).await, 1);
     }
-    assert!(script.kv.cache_flow.total().1 > 0, "it is read from memory");
-    script.kv.set_end(b"z");
-    assert_eq!(found(3, &["a", "m"]).await, 2);
+    assert!(harness.kv.cache_flow.total().1 > 0, "the read is served from the cache");
+    harness.kv.set_end(b"z");
+    assert_eq!(count_pairs(3, &["a", "m"]).await, 2);
 }

@@ -10,9 +10,9 @@ use super::{TxnHarness, mutation, put};
 use crate::mvcc::key::Key;
 use crate::txn::gc::{Sweep, find_garbage, garbage_rule};
 
-const LONG: &str = "a value of more than two hundred and fifty-five bytes lies in another column family than its record; \
-    this one is made long enough by saying so at some length, and then by going on about it for a while, since nothing \
-    else is asked of it than to be long, which is easy, but takes its time; so here it ends";
+const LONG: &str = "a value of more than two hundred and fifty-five bytes is stored apart from its write record; \
+    this text is only padding that makes the value longer than the short value limit, so that the tests in this file \
+    also cover the removal of values from the default column family by garbage collection";
 
 impl TxnHarness {
     /// Removes all garbage, as the GC worker does. Returns the number of keys that had garbage.
@@ -41,55 +41,55 @@ impl TxnHarness {
 
 #[tokio::test]
 async fn the_newest_version_at_the_safe_point_stays() {
-    let script = TxnHarness::new();
+    let harness = TxnHarness::new();
     for (start_ts, value) in [(10, LONG), (20, "b"), (30, LONG), (40, "d")] {
-        script.write(start_ts, start_ts + 5, vec![put("k", value)]).await;
+        harness.write(start_ts, start_ts + 5, vec![put("k", value)]).await;
     }
-    script.rollback(26, &["k"]).await.unwrap();
-    assert_eq!(script.collect_garbage(36).await, 1);
-    script.expect("k", 36, Some(LONG)).await;
-    script.expect("k", 50, Some("d")).await;
-    assert_eq!(script.versions("k").await.0, 2);
-    let error = script.get("k", 35).await.unwrap_err();
+    harness.rollback(26, &["k"]).await.unwrap();
+    assert_eq!(harness.collect_garbage(36).await, 1);
+    harness.expect("k", 36, Some(LONG)).await;
+    harness.expect("k", 50, Some("d")).await;
+    assert_eq!(harness.versions("k").await.0, 2);
+    let error = harness.get("k", 35).await.unwrap_err();
     assert!(error.abort.contains("safe point 36"), "{error:?}");
-    assert_eq!(script.collect_garbage(36).await, 0, "nothing is left");
-    assert_eq!(script.collect_garbage(45).await, 1);
-    assert_eq!(script.versions("k").await, (1, 0));
-    script.expect("k", 45, Some("d")).await;
+    assert_eq!(harness.collect_garbage(36).await, 0, "nothing is left");
+    assert_eq!(harness.collect_garbage(45).await, 1);
+    assert_eq!(harness.versions("k").await, (1, 0));
+    harness.expect("k", 45, Some("d")).await;
 }
 
 #[tokio::test]
 async fn a_deleted_key_leaves_nothing() {
-    let script = TxnHarness::new();
-    script.write(10, 11, vec![put("k", LONG)]).await;
-    script.write(20, 21, vec![mutation(Op::Del, "k", "")]).await;
-    script.write(30, 31, vec![put("other", "x")]).await;
-    script.collect_garbage(20).await;
-    assert_eq!(script.versions("k").await, (2, 1), "the removal is newer than the safe point");
-    script.collect_garbage(21).await;
-    assert_eq!(script.versions("k").await, (0, 0));
-    script.expect("k", 21, None).await;
-    script.expect("other", 40, Some("x")).await;
+    let harness = TxnHarness::new();
+    harness.write(10, 11, vec![put("k", LONG)]).await;
+    harness.write(20, 21, vec![mutation(Op::Del, "k", "")]).await;
+    harness.write(30, 31, vec![put("other", "x")]).await;
+    harness.collect_garbage(20).await;
+    assert_eq!(harness.versions("k").await, (2, 1), "the delete is newer than the safe point");
+    harness.collect_garbage(21).await;
+    assert_eq!(harness.versions("k").await, (0, 0));
+    harness.expect("k", 21, None).await;
+    harness.expect("other", 40, Some("x")).await;
 }
 
 #[tokio::test]
 async fn compaction_filter_drops_only_safe_records() {
-    let script = TxnHarness::new();
+    let harness = TxnHarness::new();
     for (start_ts, value) in [(10, LONG), (20, "b"), (30, "c"), (40, "d")] {
-        script.write(start_ts, start_ts + 5, vec![put("k", value)]).await;
+        harness.write(start_ts, start_ts + 5, vec![put("k", value)]).await;
     }
-    script.rollback(36, &["k"]).await.unwrap();
-    script.write(10, 11, vec![put("gone", "a"), put("once", "a")]).await;
-    script.write(20, 21, vec![mutation(Op::Del, "gone", "")]).await;
-    script.kv.engine.set_gc_rule(garbage_rule(Timestamp(38)));
-    script.kv.engine.compact_versions();
-    assert_eq!(script.versions("k").await, (3, 1), "the long one, the one at the safe point, the newer one");
-    assert_eq!(script.versions("gone").await, (1, 0), "the removal");
-    for (key, value) in [("k", Some("c")), ("gone", None), ("once", Some("a"))] {
-        script.expect(key, 38, value).await;
+    harness.rollback(36, &["k"]).await.unwrap();
+    harness.write(10, 11, vec![put("deleted", "a"), put("once", "a")]).await;
+    harness.write(20, 21, vec![mutation(Op::Del, "deleted", "")]).await;
+    harness.kv.engine.set_gc_rule(garbage_rule(Timestamp(38)));
+    harness.kv.engine.compact_versions();
+    assert_eq!(harness.versions("k").await, (3, 1), "the long value, the version at the safe point and the newer version remain");
+    assert_eq!(harness.versions("deleted").await, (1, 0), "only the delete record remains");
+    for (key, value) in [("k", Some("c")), ("deleted", None), ("once", Some("a"))] {
+        harness.expect(key, 38, value).await;
     }
-    script.collect_garbage(38).await;
-    assert_eq!((script.versions("k").await, script.versions("gone").await), ((2, 0), (0, 0)));
+    harness.collect_garbage(38).await;
+    assert_eq!((harness.versions("k").await, harness.versions("deleted").await), ((2, 0), (0, 0)));
 }
 
 #[test]
@@ -103,35 +103,35 @@ fn large_regions_are_swept_again_after_many_writes() {
 
 #[tokio::test]
 async fn transactions_below_the_safe_point_are_rejected() {
-    let script = TxnHarness::new();
-    script.collect_garbage(100).await;
-    let error = script.prewrite(super::prewrite_request(99, vec![put("k", "v")])).await.unwrap_err();
+    let harness = TxnHarness::new();
+    harness.collect_garbage(100).await;
+    let error = harness.prewrite(super::prewrite_request(99, vec![put("k", "v")])).await.unwrap_err();
     assert!(error.abort.contains("safe point"), "{error:?}");
-    let error = script.lock(super::lock_request(99, 120, &["k"])).await.unwrap_err();
+    let error = harness.lock(super::lock_request(99, 120, &["k"])).await.unwrap_err();
     assert!(error.abort.contains("safe point"), "{error:?}");
-    script.write(100, 101, vec![put("k", "v")]).await;
-    script.expect("k", u64::MAX, Some("v")).await;
+    harness.write(100, 101, vec![put("k", "v")]).await;
+    harness.expect("k", u64::MAX, Some("v")).await;
 }
 
 #[tokio::test]
 async fn gc_spans_multiple_batches() {
-    let script = TxnHarness::new();
+    let harness = TxnHarness::new();
     for ts in 0..2100 {
-        script.write(10 + 2 * ts, 11 + 2 * ts, vec![put("hot", "v")]).await;
+        harness.write(10 + 2 * ts, 11 + 2 * ts, vec![put("hot", "v")]).await;
     }
     for i in 0..200 {
         let key = format!("k{i:03}");
-        script.write(6000, 6001, vec![put(&key, "old")]).await;
-        script
+        harness.write(6000, 6001, vec![put(&key, "old")]).await;
+        harness
             .write(6002, 6003, vec![if i % 2 == 0 { put(&key, "new") } else { mutation(Op::Del, &key, "") }])
             .await;
     }
-    assert_eq!(script.collect_garbage(7000).await, 201);
-    assert_eq!(script.versions("hot").await.0, 1);
-    assert_eq!(script.versions("k000").await.0, 1);
-    assert_eq!(script.versions("k001").await.0, 0);
-    let all = script.scan(ScanRequest { version: 8000, limit: 1000, ..Default::default() }).await;
-    assert_eq!(all.len(), 101);
+    assert_eq!(harness.collect_garbage(7000).await, 201);
+    assert_eq!(harness.versions("hot").await.0, 1);
+    assert_eq!(harness.versions("k000").await.0, 1);
+    assert_eq!(harness.versions("k001").await.0, 0);
+    let pairs = harness.scan(ScanRequest { version: 8000, limit: 1000, ..Default::default() }).await;
+    assert_eq!(pairs.len(), 101);
 }
 
 #[derive(Clone, Debug)]
@@ -161,10 +161,10 @@ proptest! {
     /// For any history, reads at or above the safe point are unchanged, and at most one record per key
     /// remains at or below it.
     #[test]
-    fn reads_above_the_safe_point_never_change(steps in steps(), back in 0u64..60) {
+    fn reads_above_the_safe_point_never_change(steps in steps(), lag in 0u64..60) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let script = TxnHarness::new();
+            let harness = TxnHarness::new();
             let mut history: BTreeMap<(usize, u64), Option<String>> = BTreeMap::new();
             let mut ts = 10;
             let mut safe_point = 0;
@@ -174,34 +174,34 @@ proptest! {
                 match step {
                     GcStep::Put(k, long) => {
                         let value = format!("{}{ts}", if long { LONG } else { "" });
-                        script.write(ts, ts + 5, vec![put(&name(k), &value)]).await;
+                        harness.write(ts, ts + 5, vec![put(&name(k), &value)]).await;
                         history.insert((k, ts + 5), Some(value));
                     }
                     GcStep::Delete(k) => {
-                        script.write(ts, ts + 5, vec![mutation(Op::Del, &name(k), "")]).await;
+                        harness.write(ts, ts + 5, vec![mutation(Op::Del, &name(k), "")]).await;
                         history.insert((k, ts + 5), None);
                     }
-                    GcStep::Lock(k) => script.write(ts, ts + 5, vec![mutation(Op::Lock, &name(k), "")]).await,
-                    GcStep::Rollback(k) => script.rollback(ts, &[&name(k)]).await.unwrap(),
+                    GcStep::Lock(k) => harness.write(ts, ts + 5, vec![mutation(Op::Lock, &name(k), "")]).await,
+                    GcStep::Rollback(k) => harness.rollback(ts, &[&name(k)]).await.unwrap(),
                     GcStep::Collect => {
-                        safe_point = safe_point.max(ts.saturating_sub(back));
-                        script.collect_garbage(safe_point).await;
+                        safe_point = safe_point.max(ts.saturating_sub(lag));
+                        harness.collect_garbage(safe_point).await;
                     }
                 }
                 for k in 0..4 {
                     for at in (safe_point..=ts + 9).filter(|at| at % 5 == 0 || *at == safe_point) {
                         let seen = history.range((k, 0)..=(k, at)).next_back().and_then(|(_, v)| v.clone());
-                        assert_eq!(script.get(&name(k), at).await.unwrap(), seen, "key{k} at {at}");
+                        assert_eq!(harness.get(&name(k), at).await.unwrap(), seen, "key{k} at {at}");
                     }
                 }
             }
             let end = ts + 10;
-            script.collect_garbage(end).await;
+            harness.collect_garbage(end).await;
             for k in 0..4 {
                 let key = Key::from_raw(&super::b(&format!("key{k}")));
-                let left = script.versions(std::str::from_utf8(key.raw()).unwrap()).await;
-                let lives = history.range((k, 0)..=(k, end)).next_back().is_some_and(|(_, v)| v.is_some());
-                assert_eq!(left.0, usize::from(lives));
+                let left = harness.versions(std::str::from_utf8(key.raw()).unwrap()).await;
+                let exists = history.range((k, 0)..=(k, end)).next_back().is_some_and(|(_, v)| v.is_some());
+                assert_eq!(left.0, usize::from(exists));
             }
         });
     }

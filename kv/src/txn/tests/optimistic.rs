@@ -60,10 +60,10 @@ async fn prewrite_conflicts() {
     let e = s.prewrite(prewrite_request(40, vec![put("c", "1"), put("a", "3"), put("b", "3")])).await;
     assert_eq!(e.unwrap_err().locked.unwrap().lock_version, 30);
     s.expect("c", 50, None).await;
-    assert_eq!(s.locks(100).await.len(), 2, "nothing of a failed prewrite is written");
+    assert_eq!(s.locks(100).await.len(), 2, "a failed prewrite writes nothing");
     // All locked keys are reported.
-    let all = s.scheduler.prewrite(prewrite_request(40, vec![put("a", "3"), put("b", "3")])).await.unwrap();
-    assert_eq!(all.errors.len(), 2);
+    let response = s.scheduler.prewrite(prewrite_request(40, vec![put("a", "3"), put("b", "3")])).await.unwrap();
+    assert_eq!(response.errors.len(), 2);
     // Prewrite is idempotent.
     s.prewrite(prewrite_request(30, vec![put("a", "2")])).await.unwrap();
 }
@@ -71,14 +71,14 @@ async fn prewrite_conflicts() {
 #[tokio::test]
 async fn insert_fails_if_key_exists() {
     let s = TxnHarness::new();
-    s.write(10, 20, vec![put("a", "1"), put("gone", "1")]).await;
-    s.write(21, 22, vec![mutation(Op::Lock, "a", ""), mutation(Op::Del, "gone", "")]).await;
+    s.write(10, 20, vec![put("a", "1"), put("deleted", "1")]).await;
+    s.write(21, 22, vec![mutation(Op::Lock, "a", ""), mutation(Op::Del, "deleted", "")]).await;
     for op in [Op::Insert, Op::CheckNotExists] {
         let e = s.prewrite(prewrite_request(30, vec![mutation(op, "a", "2")])).await.unwrap_err();
         assert_eq!(e.already_exist.unwrap().key, b("a"));
         s.prewrite(prewrite_request(30, vec![mutation(op, "new", "2")])).await.unwrap();
     }
-    s.prewrite(prewrite_request(31, vec![mutation(Op::Insert, "gone", "2")])).await.unwrap();
+    s.prewrite(prewrite_request(31, vec![mutation(Op::Insert, "deleted", "2")])).await.unwrap();
     assert_eq!(s.locks(100).await.len(), 2, "CheckNotExists leaves no lock");
 }
 
@@ -152,8 +152,8 @@ async fn cleanup_respects_lock_ttl() {
     s.scheduler.cleanup(&cleanup(0)).await.unwrap();
     assert!(s.prewrite(prewrite_request(start, vec![put("a", "1")])).await.is_err());
     s.write(start + 1, start + 2, vec![put("c", "1")]).await;
-    let late = CleanupRequest { key: b("c"), start_version: start + 1, ..Default::default() };
-    assert_eq!(s.scheduler.cleanup(&late).await.unwrap().commit_version, start + 2);
+    let after_commit = CleanupRequest { key: b("c"), start_version: start + 1, ..Default::default() };
+    assert_eq!(s.scheduler.cleanup(&after_commit).await.unwrap().commit_version, start + 2);
 }
 
 #[tokio::test]
@@ -173,8 +173,8 @@ async fn changed_since_scan_returns_changed_keys() {
     assert_eq!(s.scan(changed(35, 45, 10)).await, Vec::<String>::new());
     let locked = s.scheduler.scan(&changed(35, 60, 10)).await.unwrap().error.unwrap();
     assert_eq!(locked.locked.unwrap().lock_version, 50);
-    let own = Context { resolved_locks: vec![50], ..Default::default() };
-    let passed = ScanRequest { context: Some(own), ..changed(35, 60, 10) };
+    let bypass = Context { resolved_locks: vec![50], ..Default::default() };
+    let passed = ScanRequest { context: Some(bypass), ..changed(35, 60, 10) };
     assert_eq!(s.scan(passed).await, Vec::<String>::new());
 }
 

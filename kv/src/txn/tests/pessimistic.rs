@@ -112,7 +112,7 @@ async fn lost_locks_are_amended_when_nothing_changed() {
     let e = s.prewrite(pessimistic_prewrite(10, 10, vec![put("b", "1")])).await.unwrap_err();
     assert!(!e.abort.is_empty() && e.locked.is_none());
     let e = s.prewrite(pessimistic_prewrite(30, 30, vec![put("a", "1")])).await.unwrap_err();
-    assert!(!e.abort.is_empty(), "another transaction's lock where ours should be");
+    assert!(!e.abort.is_empty(), "another transaction holds the lock");
 }
 
 #[tokio::test]

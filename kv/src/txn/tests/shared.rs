@@ -58,14 +58,14 @@ async fn exclusive_lock_waits_for_all_shared_holders() {
     s.unlock(11, 11, &["p"]).await;
     exclusive.await.unwrap().unwrap();
     // Shared requests in turn wait for the exclusive holder.
-    let others = [
+    let waiters = [
         spawn_waiter(&s, shared_lock_request(30, 30, &["p"])),
         spawn_waiter(&s, shared_lock_request(31, 31, &["p"])),
     ];
     until_waiting(&s, 2).await;
     s.unlock(20, 20, &["p"]).await;
-    for other in others {
-        other.await.unwrap().unwrap();
+    for waiter in waiters {
+        waiter.await.unwrap().unwrap();
     }
     assert_eq!(s.locks(u64::MAX).await[0].shared_lock_infos.len(), 2);
 }
@@ -91,8 +91,8 @@ async fn prewritten_shared_locks_coexist() {
     assert!(s.locks(u64::MAX).await.is_empty());
     assert_eq!(s.kv.count(Cf::Lock), 0);
     // A writer that started before these commits gets a write conflict.
-    let late = s.prewrite(prewrite_request(39, vec![put("p", "2")])).await.unwrap_err();
-    assert_eq!(late.conflict.unwrap().conflict_commit_ts, 41);
+    let error = s.prewrite(prewrite_request(39, vec![put("p", "2")])).await.unwrap_err();
+    assert_eq!(error.conflict.unwrap().conflict_commit_ts, 41);
     assert!(s.lock(lock_request(39, 39, &["p"])).await.unwrap_err().conflict.is_some());
     // Another shared lock does not.
     s.lock(shared_lock_request(39, 39, &["p"])).await.unwrap();
@@ -151,12 +151,12 @@ async fn exclusive_waiter_is_not_starved() {
     s.lock(shared_lock_request(10, 10, &["p"])).await.unwrap();
     let exclusive = spawn_waiter(&s, lock_request(20, 20, &["p"]));
     until_waiting(&s, 1).await;
-    let late = spawn_waiter(&s, shared_lock_request(30, 30, &["p"]));
+    let shared = spawn_waiter(&s, shared_lock_request(30, 30, &["p"]));
     until_waiting(&s, 2).await;
     s.unlock(10, 10, &["p"]).await;
     exclusive.await.unwrap().unwrap();
     s.unlock(20, 20, &["p"]).await;
-    late.await.unwrap().unwrap();
+    shared.await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -187,8 +187,8 @@ async fn shared_primary_records_transaction_status() {
     };
     assert_eq!(s.scheduler.check_txn_status(&status(11)).await.unwrap().lock_ttl, 9000);
     s.commit(10, 40, &["p"]).await.unwrap();
-    let taken = s.commit(11, 40, &["p"]).await.unwrap_err();
-    assert_eq!(taken.commit_ts_expired.unwrap().min_commit_ts, 41);
+    let error = s.commit(11, 40, &["p"]).await.unwrap_err();
+    assert_eq!(error.commit_ts_expired.unwrap().min_commit_ts, 41);
     s.commit(11, 41, &["p"]).await.unwrap();
     for (start_ts, commit_ts) in [(10, 40), (11, 41)] {
         assert_eq!(s.scheduler.check_txn_status(&status(start_ts)).await.unwrap().commit_version, commit_ts);

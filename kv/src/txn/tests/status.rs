@@ -104,16 +104,16 @@ async fn secondaries_determine_async_commit_status() {
         start_version: START,
         ..Default::default()
     };
-    let all = s.scheduler.check_secondary_locks(&secondaries(&["a", "b"])).await.unwrap();
-    assert_eq!((all.locks.len(), all.commit_ts), (2, 0));
-    assert_eq!(all.locks[0].secondaries, [b("b")]);
+    let locked = s.scheduler.check_secondary_locks(&secondaries(&["a", "b"])).await.unwrap();
+    assert_eq!((locked.locks.len(), locked.commit_ts), (2, 0));
+    assert_eq!(locked.locks[0].secondaries, [b("b")]);
     let missing = s.scheduler.check_secondary_locks(&secondaries(&["b", "c"])).await.unwrap();
     assert_eq!((missing.locks.len(), missing.commit_ts), (0, 0));
     assert!(s.prewrite(prewrite_request(START, vec![put("c", "1")])).await.is_err());
-    let at = all.locks.iter().map(|l| l.min_commit_ts).max().unwrap();
-    s.commit(START, at, &["a"]).await.unwrap();
-    let one = s.scheduler.check_secondary_locks(&secondaries(&["b", "a"])).await.unwrap();
-    assert_eq!((one.locks.len(), one.commit_ts), (0, at));
+    let commit_ts = locked.locks.iter().map(|l| l.min_commit_ts).max().unwrap();
+    s.commit(START, commit_ts, &["a"]).await.unwrap();
+    let committed = s.scheduler.check_secondary_locks(&secondaries(&["b", "a"])).await.unwrap();
+    assert_eq!((committed.locks.len(), committed.commit_ts), (0, commit_ts));
 }
 
 #[tokio::test]

@@ -113,7 +113,7 @@ impl TestCluster {
 
     pub async fn wait_leader(&self, key: &[u8]) -> (usize, metapb::Region) {
         wait_until("the region has a leader", || self.leader(key).is_some()).await;
-        self.leader(key).expect("just seen")
+        self.leader(key).expect("the region has a leader")
     }
 
     /// Returns store `i`'s peer of a key's region, according to that store.
@@ -130,7 +130,7 @@ impl TestCluster {
             let store = &self.store(leader).store;
             match store.change_peers(region.id(), region.region_epoch, changes.to_vec()).await {
                 Ok(region) => return region,
-                Err(error) => assert!(Instant::now() < deadline, "members do not change: {error:?}"),
+                Err(error) => assert!(Instant::now() < deadline, "the membership change timed out: {error:?}"),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -177,7 +177,7 @@ impl TestCluster {
             if leader == to {
                 return;
             }
-            assert!(Instant::now() < deadline, "the leadership does not move");
+            assert!(Instant::now() < deadline, "the leader transfer timed out");
             let peer = region.peers.iter().find(|p| p.store_id == self.id(to) && p.role() == PeerRole::Voter);
             if let Some(peer) = peer {
                 self.store(leader).store.transfer_leader(region.id(), *peer);

@@ -129,8 +129,8 @@ impl PdClient for MemoryPd {
         Ok(())
     }
     async fn get_store(&self, StoreId(store_id): StoreId) -> Result<metapb::Store> {
-        let known = self.stores.lock().get(&store_id).cloned();
-        known.ok_or_else(|| Error::Rejected(format!("invalid store ID {store_id}, not found")))
+        let store = self.stores.lock().get(&store_id).cloned();
+        store.ok_or_else(|| Error::Rejected(format!("invalid store ID {store_id}, not found")))
     }
     async fn get_all_stores(&self) -> Result<Vec<metapb::Store>> {
         Ok(self.stores.lock().values().cloned().collect())
@@ -155,7 +155,7 @@ impl PdClient for MemoryPd {
         mut heartbeats: mpsc::Receiver<pdpb::RegionHeartbeatRequest>,
     ) -> Result<BoxStream<'static, Result<pdpb::RegionHeartbeatResponse>>> {
         let pd = self.clone();
-        #[expect(clippy::disallowed_methods, reason = "a test sends few")]
+        #[expect(clippy::disallowed_methods, reason = "a test sends only a few responses")]
         let (tx, rx) = mpsc::unbounded_channel();
         self.response_streams.lock().push(tx);
         tokio::spawn(async move {
@@ -183,10 +183,11 @@ impl PdClient for MemoryPd {
     }
 }
 
-/// Runs an async test alone in a child process, for tests that measure process-wide memory, CPU time or metrics.
+/// Runs an async test alone in a child process, for tests that measure process-wide memory, CPU time or
+/// metrics.
 ///
-/// The test binary is executed again with `--exact` and the name of the function that defines `test`, which must be
-/// an async block written in the test function itself.
+/// The test binary is executed again with `--exact` and the name of the function that defines `test`, which
+/// must be an async block written in the test function itself.
 pub fn run_in_own_process<F: Future<Output = ()>>(test: F) {
     const CHILD: &str = "RUTILE_ISOLATED_TEST";
     if std::env::var_os(CHILD).is_some() {

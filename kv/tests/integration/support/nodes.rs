@@ -123,7 +123,7 @@ impl TestNodes {
             if leader == to {
                 return;
             }
-            assert!(Instant::now() < deadline, "the leadership of {key} does not move");
+            assert!(Instant::now() < deadline, "the leader transfer for {key} timed out");
             let raft = self.nodes[leader].raft();
             let region = raft.region_of_key(&txn_pd_key(key.as_bytes())).unwrap();
             let peer = region.peers.iter().find(|p| p.store_id() == self.nodes[to].store_id()).unwrap();

@@ -25,7 +25,7 @@ async fn definition(source: &mut Conn, what: String) -> Result<String> {
 
 impl Migration {
     /// Copies definitions and rows, and returns the snapshot's position. `is_retry` means that existing
-    /// tables are from an earlier attempt whose snapshot is gone.
+    /// tables are from an earlier attempt whose snapshot no longer exists.
     ///
     /// # Errors
     ///

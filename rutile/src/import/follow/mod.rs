@@ -74,7 +74,7 @@ pub async fn run(url: &str, args: &ImportArgs) -> Result<()> {
         match migration.follow(&mut signals, &mut connected).await {
             Ok(replay) => {
                 return tokio::select! {
-                    ended = migration.cut_over(replay) => ended,
+                    result = migration.cut_over(replay) => result,
                     () = signals.wait() => Err(Error::Import("interrupted; rerun the command to resume".to_owned())),
                 };
             }

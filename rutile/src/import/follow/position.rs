@@ -114,10 +114,10 @@ mod tests {
     #[test]
     fn gtid_set_with_gap_is_incomplete_until_filled() {
         let set = |text| BinlogPosition::parse_mysql(text).unwrap();
-        let mut at = set("a:1-5:7,\nb:1");
-        assert!(at.contains(&set("a:2-5")) && !at.contains(&set("a:1-7")));
-        at.add(&set("a:6"));
-        assert_eq!(at.to_string(), "a:1-7,b:1-1");
+        let mut position = set("a:1-5:7,\nb:1");
+        assert!(position.contains(&set("a:2-5")) && !position.contains(&set("a:1-7")));
+        position.add(&set("a:6"));
+        assert_eq!(position.to_string(), "a:1-7,b:1-1");
         assert!(
             BinlogPosition::File("log.1000000".into(), 4)
                 .contains(&BinlogPosition::File("log.999999".into(), 900))

@@ -19,6 +19,7 @@ use crate::remote::{literal, quoted};
 /// store anything that the source holds.
 pub const SESSION_SETUP: &str = "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0";
 
+/// A column of a `TargetTable`.
 pub struct TargetColumn {
     pub name: String,
     ty: String,
@@ -36,6 +37,8 @@ pub struct TargetTable {
 }
 
 impl TargetTable {
+    /// Reads a table's definition from the target.
+    ///
     /// # Errors
     ///
     /// Fails if the table does not exist on the target or the query fails.

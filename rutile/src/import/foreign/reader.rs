@@ -30,6 +30,8 @@ pub struct ForeignDumpReader {
 }
 
 impl ForeignDumpReader {
+    /// Opens a dump, decompressing it if necessary.
+    ///
     /// # Errors
     ///
     /// Fails if the file cannot be opened.
@@ -145,7 +147,7 @@ fn is_complete(statement: &[u8]) -> bool {
         let mut found = statement.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         words
             .split(' ')
-            .all(|word| found.next().is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes())))
+            .all(|word| found.next().is_some_and(|token| token.eq_ignore_ascii_case(word.as_bytes())))
     };
     let last = statement.trim_ascii().rsplit(u8::is_ascii_whitespace).next().unwrap_or_default();
     let has_body = begins("create trigger")

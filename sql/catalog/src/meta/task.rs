@@ -21,7 +21,9 @@ pub struct BackgroundTask {
     pub done: u64,
     /// Total work in the same unit as `done`. May be an estimate.
     pub total: u64,
+    /// Start time in milliseconds since the Unix epoch.
     pub begun_ms: u64,
+    /// Time of the last progress update in milliseconds since the Unix epoch.
     pub noted_ms: u64,
     /// `done` on success, otherwise the reason for failure. `None` while the task has not ended.
     pub end: Option<String>,

@@ -91,7 +91,7 @@ impl Bindings {
         match enabled {
             None => self.all.retain(|binding| !matches(binding)),
             Some(enabled) => {
-                self.all.iter_mut().filter(|known| matches(known)).for_each(|known| known.enabled = enabled);
+                self.all.iter_mut().filter(|entry| matches(entry)).for_each(|entry| entry.enabled = enabled);
             }
         }
         count

@@ -13,8 +13,8 @@ pub fn canonical_name(name: &str) -> Option<&'static str> {
     const NAMES: [&str; 8] =
         ["ARCHIVE", "BLACKHOLE", "CSV", INNODB, "MEMORY", "MERGE", "MRG_MYISAM", "MyISAM"];
     let name = if name.eq_ignore_ascii_case("heap") { "MEMORY" } else { name };
-    let known = NAMES.into_iter().find(|known| known.eq_ignore_ascii_case(name));
-    known.map(|known| if known == "MERGE" { "MRG_MYISAM" } else { known })
+    let engine = NAMES.into_iter().find(|engine| engine.eq_ignore_ascii_case(name));
+    engine.map(|engine| if engine == "MERGE" { "MRG_MYISAM" } else { engine })
 }
 
 impl TableInfo {

@@ -43,11 +43,11 @@ pub struct AccountOptions {
     pub lifetime_days: Option<u64>,
     /// When the password was set, in milliseconds since the Unix epoch.
     pub changed_ms: i64,
-    /// PASSWORD HISTORY, `None` is `password_history`.
+    /// PASSWORD HISTORY. `None` uses `password_history`.
     pub history: Option<u64>,
-    /// PASSWORD REUSE INTERVAL, `None` is `password_reuse_interval`.
+    /// PASSWORD REUSE INTERVAL. `None` uses `password_reuse_interval`.
     pub reuse_days: Option<u64>,
-    /// PASSWORD REQUIRE CURRENT, `None` is `password_require_current`.
+    /// PASSWORD REQUIRE CURRENT. `None` uses `password_require_current`.
     pub require_current: Option<bool>,
     /// FAILED_LOGIN_ATTEMPTS: consecutive failures before the account is locked. 0 disables locking.
     pub failed_logins: u64,

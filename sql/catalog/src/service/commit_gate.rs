@@ -23,16 +23,16 @@ const LEASE_WAIT: Duration = Duration::from_secs(50);
 pub struct SchemaGate {
     catalog: Arc<Catalog>,
     /// The lease expiration count at which the tables were last known to be unchanged.
-    lapses: AtomicU64,
+    expirations: AtomicU64,
     /// The tables used by the transaction. `None` for a statement that is simply retried from the start.
     tables: Option<TouchedTables>,
 }
 
 impl SchemaGate {
-    /// Creates a validator. `lapses` is the lease expiration count from before the transaction first used the
+    /// Creates a validator. `expirations` is the lease expiration count from before the transaction first used the
     /// schema.
-    pub fn new(catalog: &Arc<Catalog>, lapses: u64, tables: Option<TouchedTables>) -> Arc<SchemaGate> {
-        Arc::new(SchemaGate { catalog: Arc::clone(catalog), lapses: AtomicU64::new(lapses), tables })
+    pub fn new(catalog: &Arc<Catalog>, expirations: u64, tables: Option<TouchedTables>) -> Arc<SchemaGate> {
+        Arc::new(SchemaGate { catalog: Arc::clone(catalog), expirations: AtomicU64::new(expirations), tables })
     }
 
     /// Waits until the commit is likely to be admitted. Waiting here avoids waiting after prewrite, while
@@ -44,19 +44,19 @@ impl SchemaGate {
     /// while it was expired.
     pub async fn wait(&self) -> Result<()> {
         match self.catalog.has_lease() {
-            true if self.catalog.lease().lapses == self.lapses.load(Ordering::Relaxed) => Ok(()),
+            true if self.catalog.lease().expirations == self.expirations.load(Ordering::Relaxed) => Ok(()),
             _ => self.validate(Timestamp::ZERO).await,
         }
     }
 
     async fn validate(&self, ts: Timestamp) -> Result<()> {
         let lease = self.catalog.await_lease(ts, LEASE_WAIT).await?;
-        if lease.lapses != self.lapses.load(Ordering::Relaxed) {
+        if lease.expirations != self.expirations.load(Ordering::Relaxed) {
             let schema = self.catalog.snapshot();
             if !self.tables.as_ref().is_some_and(|tables| tables.are_current(&schema)) {
                 return Err(Error::SchemaChanged);
             }
-            self.lapses.store(lease.lapses, Ordering::Relaxed);
+            self.expirations.store(lease.expirations, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -66,14 +66,14 @@ impl SchemaGate {
 impl CommitGate for SchemaGate {
     fn max_commit_ts(&self) -> Timestamp {
         let lease = self.catalog.lease();
-        if lease.lapses == self.lapses.load(Ordering::Relaxed) { lease.until } else { Timestamp::ZERO }
+        if lease.expirations == self.expirations.load(Ordering::Relaxed) { lease.until } else { Timestamp::ZERO }
     }
 
     async fn allows_commit(&self, ts: Timestamp) -> bool {
-        let passed = self.validate(ts).await;
-        if let Err(error) = &passed {
+        let result = self.validate(ts).await;
+        if let Err(error) = &result {
             tracing::info!(%error, "commit rejected by schema validation");
         }
-        passed.is_ok()
+        result.is_ok()
     }
 }

@@ -1,10 +1,10 @@
 //! The catalog of one SQL server: the cached schema snapshot, schema changes and schema reload.
 //!
-//! A schema change is a pure function from the current snapshot to a list of `Change`s, which are written in
-//! one optimistic transaction together with the next schema version. Every change writes the version key, so
-//! changes are serialized: the later one gets a write conflict, reloads and is decided again. Each server
-//! polls the version every `REFRESH_MS`, and more often during an online schema change, because each step
-//! waits for all servers to catch up (see `servers`).
+//! A schema change is a pure function from the current snapshot to a list of `CatalogChange`s, which are
+//! written in one optimistic transaction together with the next schema version. Every change writes the
+//! version key, so changes are serialized: the later one gets a write conflict, reloads the schema and is
+//! recomputed. Each server polls the version every `REFRESH_MS`, and more often during an online schema
+//! change, because each step waits for all servers to catch up (see `servers`).
 
 pub mod active_changes;
 pub(crate) mod bootstrap;

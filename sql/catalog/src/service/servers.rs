@@ -3,9 +3,9 @@
 //!
 //! A server writes its entry at startup, whenever the entry changes, and once a second, from a dedicated
 //! thread that statements cannot delay. The lease is measured in cluster timestamps, and every commit
-//! timestamp must lie within it (see `gate`). Other servers can therefore proceed as soon as their timestamps
-//! pass the lease, however slow or isolated its holder is. After its lease expires, a server commits nothing
-//! until it has rewritten its entry and reloaded the schema.
+//! timestamp must lie within it (see `commit_gate`). Other servers can therefore proceed as soon as their
+//! timestamps pass the lease, however slow or isolated its holder is. After its lease expires, a server
+//! commits nothing until it has rewritten its entry and reloaded the schema.
 //!
 //! A server that has recently missed renewals is *unresponsive*: other servers take over its work, in
 //! particular its DDL jobs.

@@ -42,7 +42,7 @@ fn dropped_table(schema: &InfoSchema, id: TableId) -> Vec<DroppedTable> {
     std::iter::once(record).chain(parts.map(|part| DroppedTable::garbage(part, None))).collect()
 }
 
-/// Writes changes into a transaction, with what data is to be removed later ([`crate::gc`]).
+/// Writes `changes` into a transaction, and records the data that [`crate::gc`] must delete later.
 ///
 /// # Errors
 ///

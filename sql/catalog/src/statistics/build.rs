@@ -76,8 +76,8 @@ fn prefix_ndvs(index: &IndexInfo, hashes: &HashMap<usize, Vec<u64>>, reader: &Sa
     let mut found = Vec::with_capacity(index.columns.len());
     let state = hasher();
     for (position, column) in index.columns.iter().enumerate() {
-        let Some(own) = hashes.get(&column.offset) else { break };
-        prefix_hashes.iter_mut().zip(own).for_each(|(all, own)| *all = state.hash_one((*all, *own)));
+        let Some(column_hashes) = hashes.get(&column.offset) else { break };
+        prefix_hashes.iter_mut().zip(column_hashes).for_each(|(prefix, hash)| *prefix = state.hash_one((*prefix, *hash)));
         let mut occurrences: Vec<(u64, u32)> =
             prefix_hashes.iter().copied().zip(reader.blocks.iter().copied()).collect();
         occurrences.sort_unstable();

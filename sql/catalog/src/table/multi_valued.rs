@@ -121,6 +121,7 @@ impl<'r> IndexRows<'r> {
         IndexRows::PerElement(values.into_iter().map(with).collect())
     }
 
+    /// Iterates over the rows, one per index entry.
     pub fn rows(&self) -> impl Iterator<Item = &[Datum]> {
         let (single, per_element) = match self {
             IndexRows::Single(row) => (Some(*row), &[][..]),

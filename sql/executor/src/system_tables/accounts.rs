@@ -274,8 +274,8 @@ pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row
     rows
 }
 
-/// Returns the rows of `ROLE_TABLE_GRANTS` or, with `of_columns`, `ROLE_COLUMN_GRANTS`: the privileges of the
-/// active roles.
+/// Returns the rows of `ROLE_TABLE_GRANTS` or, with `column_level`, `ROLE_COLUMN_GRANTS`: the privileges of
+/// the active roles.
 pub fn role_grants(of_columns: bool, ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.access();
     let mut rows = Vec::new();

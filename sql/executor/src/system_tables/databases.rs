@@ -24,7 +24,7 @@ pub fn schemata(ctx: &StatementContext) -> Vec<Row> {
         .collect()
 }
 
-/// `SCHEMATA_EXTENSIONS`: databases have no options.
+/// Returns the rows of `SCHEMATA_EXTENSIONS`. Databases have no options.
 pub fn extensions(ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.access();
     let visible = ctx.schema.databases().filter(|entry| access.sees_database(&entry.info.name));

@@ -12,6 +12,8 @@ use rutile_catalog::model::{DatabaseInfo, PartitionInfo, Partitioning, TableInfo
 use rutile_catalog::table::estimate;
 use rutile_error::Result;
 
+/// Returns the rows of `PARTITIONS`.
+///
 /// # Errors
 ///
 /// Fails if a row count cannot be estimated.
@@ -44,7 +46,7 @@ fn comment_of(partition: &PartitionInfo) -> Option<&str> {
     partition.options.iter().find(|(name, _)| name == "COMMENT").map(|(_, comment)| comment.as_str())
 }
 
-/// The columns from PARTITION_NAME to PARTITION_DESCRIPTION.
+/// Returns the values of the columns from `PARTITION_NAME` to `PARTITION_DESCRIPTION`.
 fn partition_columns(
     partitioning: &Partitioning,
     position: usize,

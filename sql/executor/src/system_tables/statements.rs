@@ -12,7 +12,7 @@ fn names(summary: &Summary) -> [Datum; 2] {
     [os(summary.database.as_deref()), os(digest)]
 }
 
-/// `events_statements_summary_by_digest`
+/// Returns the rows of `events_statements_summary_by_digest`.
 pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
     let row = |(summary, totals): (std::sync::Arc<Summary>, Totals)| {
         let mut row = Row::from(names(&summary));
@@ -50,7 +50,7 @@ pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
     ctx.environment.statements().list().into_iter().map(row).collect()
 }
 
-/// `events_statements_histogram_by_digest`
+/// Returns the rows of `events_statements_histogram_by_digest`.
 pub fn histograms(ctx: &StatementContext) -> Vec<Row> {
     let mut rows = Vec::new();
     for (summary, totals) in ctx.environment.statements().list() {
@@ -67,7 +67,7 @@ pub fn histograms(ctx: &StatementContext) -> Vec<Row> {
     rows
 }
 
-/// `mysql.slow_log`
+/// Returns the rows of `mysql.slow_log`.
 pub fn slow_log(ctx: &StatementContext) -> Vec<Row> {
     let row = |entry: SlowLogEntry| {
         let seconds = Duration(entry.execution.elapsed.as_micros() as i64);

@@ -11,6 +11,8 @@ use rutile_catalog::model::{
 use rutile_error::Result;
 use rutile_planner::context::StatementContext;
 
+/// Returns the rows of `TABLES`.
+///
 /// # Errors
 ///
 /// Fails if a row count or AUTO_INCREMENT value cannot be read.

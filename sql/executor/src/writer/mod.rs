@@ -4,7 +4,7 @@
 //!
 //! | transaction | detected by | reported |
 //! |---|---|---|
-//! | autocommit, optimistic | the store, at prewrite (`insert` flag) | at commit, see [`duplicate_of_key`] |
+//! | autocommit, optimistic | the store, at prewrite (`insert` flag) | at commit, see `duplicate_key_error` |
 //! | pessimistic | locking the keys with an existence check | by the statement |
 //! | explicit, optimistic | reading the keys at the start timestamp | by the statement |
 //!

@@ -65,7 +65,7 @@ impl AssignTarget<'_> {
 /// Converts a value to a column's type. A value that does not fit becomes the nearest valid value with a
 /// warning, unless the statement is strict (`EvalContext::on_bad_value`).
 ///
-/// NULL is passed through: the caller applies defaults and then checks NOT NULL with [`not_null`]. A
+/// NULL is passed through: the caller applies defaults and then checks NOT NULL with [`check_not_null`]. A
 /// TIMESTAMP stays in the session time zone; the table layer converts it with `local_to_utc` on write and
 /// `utc_to_local` on read.
 ///
@@ -395,7 +395,7 @@ fn is_date_shaped(text: &str) -> bool {
     parse::parse_datetime(text, lax).is_some()
 }
 
-/// 1970-01-01 00:00:01 to 2038-01-19 03:14:07 UTC.
+/// Returns true if `time` is in the TIMESTAMP range, 1970-01-01 00:00:01 to 2038-01-19 03:14:07 UTC.
 fn timestamp_in_range(ctx: &EvalContext, time: Time) -> bool {
     let seconds = ctx.time_zone.to_unix_micros(time).div_euclid(1_000_000);
     (1..=i64::from(i32::MAX)).contains(&seconds) && !time.has_zero_in_date()

@@ -132,6 +132,7 @@ impl ScalarFunction {
         ScalarFunction { lazy: Some(lazy), ..self }
     }
 
+    /// Sets the function's volatility.
     #[must_use]
     pub const fn volatility(self, volatility: Volatility) -> ScalarFunction {
         ScalarFunction { volatility, ..self }

@@ -1,4 +1,4 @@
-//! The built-in functions, one file per family.
+//! The built-in functions, one module per family.
 
 pub mod agg;
 pub mod arith;

@@ -9,8 +9,7 @@
 //!
 //! - `case(when1, then1, …, [else])`, `in(x, a, b, …)`, `between(x, low, high)`
 //! - `like(x, pattern, [escape])`
-//! - Time units are string literals: `date_add(d, n, 'DAY')`, `extract('YEAR', d)`, `timestampdiff('DAY', a,
-//!   b)`
+//! - `date_add(d, n, 'DAY')`, `extract('YEAR', d)`, `timestampdiff('DAY', a, b)`: units are string literals
 //! - `trim(x, [remstr], ['BOTH' | 'LEADING' | 'TRAILING'])`
 //! - `getvar('a')`, `setvar('a', x)`
 

@@ -192,7 +192,7 @@ impl XPathEvaluator<'_> {
         let count = found.len();
         let mut found = Self::numbered(found);
         if axis != Axis::Parent {
-            found.iter_mut().for_each(|found| found.position = count - 1 - found.position);
+            found.iter_mut().for_each(|matched| matched.position = count - 1 - matched.position);
         }
         found
     }
@@ -200,7 +200,7 @@ impl XPathEvaluator<'_> {
     /// Returns the text nodes that are direct children of the given nodes, without duplicates.
     fn texts(&self, found: &[NodeMatch]) -> Vec<&str> {
         let mut parents = vec![false; self.document.nodes.len()];
-        found.iter().for_each(|found| parents[found.node] = true);
+        found.iter().for_each(|matched| parents[matched.node] = true);
         let nodes = self.document.nodes.iter().enumerate();
         let own = nodes.filter(|(_, node)| node.kind == XmlNodeKind::Text && parents[node.parent]);
         own.map(|(index, _)| self.document.content(index)).collect()

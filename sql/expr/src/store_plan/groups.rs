@@ -129,7 +129,7 @@ impl GroupStates {
         }
     }
 
-    /// Adds rows to their groups, of which there are now `total`. `firsts` is a subset of the rows that
+    /// Adds rows to their groups, of which there are now `total`. `first_rows` is a subset of the rows that
     /// includes the first row of each group.
     fn add(&mut self, all: GroupedRows<'_>, firsts: GroupedRows<'_>, total: usize) -> Result<()> {
         let mut state = self.grouping.keys.len();
@@ -151,7 +151,7 @@ impl GroupStates {
         self.accumulators.iter().map(|accumulator| accumulator.size()).sum()
     }
 
-    /// Emits the groups selected by `which`. `columns` holds their keys.
+    /// Emits the groups selected by `emit_to`. `columns` holds their keys.
     fn emit(&mut self, mut columns: Vec<ArrayRef>, which: EmitTo) -> Result<RecordBatch> {
         for accumulator in &mut self.accumulators {
             match self.phase {

@@ -73,11 +73,11 @@ fn apply_step(
             let schema = Arc::clone(&output);
             (rows.map(move |rows| Ok(batch::project(&rows?, &exprs, &schema, &ctx)?)).boxed(), output)
         }
-        StoreStep::Aggregate { group, calls, streaming: streams } if !group.is_empty() => {
+        StoreStep::Aggregate { group, calls, streaming } if !group.is_empty() => {
             let grouping = Grouping::new(group, calls, &schema, &ctx)?;
             let schema = grouping.partial_schema()?;
             (
-                if *streams {
+                if *streaming {
                     grouping.stream_aggregate(AggregatePhase::Partial, rows)
                 } else {
                     grouping.partial(rows)

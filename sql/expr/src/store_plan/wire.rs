@@ -164,7 +164,7 @@ fn encode_step(step: &StoreStep) -> copr::Step {
             WireStep::Filter(copr::Filter { predicates: encode_all(predicates) })
         }
         StoreStep::Project(exprs) => WireStep::Project(copr::Project { exprs: encode_all(exprs) }),
-        StoreStep::Aggregate { group, calls, streaming: streams } => {
+        StoreStep::Aggregate { group, calls, streaming } => {
             let call = |call: &AggregateCall| copr::AggregateCall {
                 name: call.name.clone(),
                 args: encode_all(&call.args),
@@ -173,7 +173,7 @@ fn encode_step(step: &StoreStep) -> copr::Step {
                 separator: call.separator.clone(),
             };
             let calls = calls.iter().map(call).collect();
-            WireStep::Aggregate(copr::Aggregate { group: encode_all(group), calls, streams: *streams })
+            WireStep::Aggregate(copr::Aggregate { group: encode_all(group), calls, streams: *streaming })
         }
         StoreStep::TopN { keys, limit } => {
             WireStep::TopN(copr::TopN { keys: encode_keys(keys), limit: *limit as u64 })

@@ -16,8 +16,8 @@ proptest! {
     ) {
         let (numbers, texts): (Vec<_>, Vec<_>) = rows.iter().cloned().unzip();
         let columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(numbers)), Arc::new(StringArray::from(texts))];
-        let encoded = batch_of(columns.iter().cloned().map(encode).collect(), rows.len()).unwrap();
-        let unencoded = batch_of(columns, rows.len()).unwrap();
+        let encoded = batch_from_columns(columns.iter().cloned().map(encode).collect(), rows.len()).unwrap();
+        let unencoded = batch_from_columns(columns, rows.len()).unwrap();
         let ctx = EvalContext::default();
         let call = |name, args| registry::resolve(&ctx, name, args).unwrap();
         let number = Expr::column(0, "n", FieldType::bigint());
@@ -30,7 +30,7 @@ proptest! {
             call("-", vec![number, Expr::int(2)]),
         ];
         let passing = filter_mask(&encoded, &predicates.each_ref(), &ctx).unwrap();
-        let got = decode_batch(&select(&encoded, &passing, &[0, 1]).unwrap(), &unencoded.schema()).unwrap();
-        prop_assert_eq!(got, batch::filter(unencoded, &predicates, &ctx).unwrap());
+        let actual = decode_batch(&select(&encoded, &passing, &[0, 1]).unwrap(), &unencoded.schema()).unwrap();
+        prop_assert_eq!(actual, batch::filter(unencoded, &predicates, &ctx).unwrap());
     }
 }

@@ -25,6 +25,7 @@ impl ArchiveReader {
         }
     }
 
+    /// Reads a varint.
     pub fn varint(&mut self) -> u32 {
         varint(self.data, &mut self.pos)
     }

@@ -5,9 +5,15 @@ use super::decimal::Decimal;
 use super::time::Time;
 use super::time::duration::Duration;
 
-/// A value. The variants are those of the Arrow representation: every signed integer is `Int`; unsigned integers, YEAR, BIT,
-/// ENUM (index) and SET (bits) are `UInt`; FLOAT and DOUBLE are `Double`; DATE, DATETIME and TIMESTAMP are `Time`; TIME is `Duration`;
-/// strings with a character set are `String`; binary strings and JSON documents are `Bytes`.
+/// A SQL value. The variants follow the Arrow representation:
+///
+/// - `Int`: all signed integers.
+/// - `UInt`: unsigned integers, YEAR, BIT, ENUM (index) and SET (bits).
+/// - `Double`: FLOAT and DOUBLE.
+/// - `Time`: DATE, DATETIME and TIMESTAMP.
+/// - `Duration`: TIME.
+/// - `String`: strings with a character set.
+/// - `Bytes`: binary strings and JSON documents.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub enum Datum {
     #[default]

@@ -82,8 +82,8 @@ pub struct FieldType {
     pub unsigned: bool,
     pub not_null: bool,
     pub zerofill: bool,
-    /// Characters of a string (bytes if binary), precision of a DECIMAL, bits of a BIT, display width otherwise.
-    /// [`LENGTH_UNSPECIFIED`] when unknown.
+    /// Length in characters of a string (bytes if binary), precision of a DECIMAL, number of bits of a BIT,
+    /// and display width otherwise. [`LENGTH_UNSPECIFIED`] if unknown.
     pub flen: u32,
     /// Scale of a DECIMAL, fractional seconds digits of a temporal, digits of FLOAT(M,D); else
     /// [`NOT_FIXED_DECIMALS`] for FLOAT and DOUBLE and 0 for the rest.
@@ -306,7 +306,7 @@ impl FieldType {
         matches!(self.family(), Family::String | Family::Enum)
     }
 
-    /// TEXT and BLOB types.
+    /// Returns true for the TEXT and BLOB types.
     #[must_use]
     pub fn is_blob(&self) -> bool {
         use MysqlType as T;
@@ -323,13 +323,13 @@ impl FieldType {
         matches!(self.family(), Family::Int | Family::Double | Family::Decimal)
     }
 
-    /// DATE, DATETIME, TIMESTAMP or TIME.
+    /// Returns true for DATE, DATETIME, TIMESTAMP and TIME.
     #[must_use]
     pub fn is_temporal(&self) -> bool {
         matches!(self.family(), Family::Time | Family::Duration)
     }
 
-    /// A temporal with a date part.
+    /// Returns true for DATE, DATETIME and TIMESTAMP.
     #[must_use]
     pub fn is_temporal_with_date(&self) -> bool {
         self.family() == Family::Time
@@ -453,7 +453,8 @@ impl FieldType {
         }
     }
 
-    /// The type as SHOW CREATE TABLE writes it, without character set and collation: `int unsigned`, `varchar(20)`.
+    /// Returns the type as SHOW CREATE TABLE prints it, without character set and collation: `int unsigned`,
+    /// `varchar(20)`.
     #[must_use]
     pub fn sql_name(&self) -> String {
         use MysqlType as T;

@@ -1,4 +1,4 @@
-//! MySQL data types: value representation, formatting, conversion, comparison and column assignment.
+//! MySQL data types: value representation, parsing, formatting, character sets and collations.
 
 mod archive;
 pub mod charset;

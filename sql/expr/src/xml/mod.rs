@@ -67,6 +67,7 @@ pub enum Comparison {
 }
 
 impl Comparison {
+    /// Returns true if operands with this ordering satisfy the comparison.
     #[must_use]
     pub fn holds(self, order: Ordering) -> bool {
         match self {

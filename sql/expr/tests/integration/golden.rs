@@ -96,9 +96,9 @@ fn expression_results_match_mysql() {
                 if rows.iter().all(|r| *r == rows[0]) { rows[0].clone() } else { format!("{rows:?}") }
             });
             if got != expected {
-                failures.push(format!("{text}\n    wanted {expected}\n    got    {got}"));
+                failures.push(format!("{text}\n    expected {expected}\n    actual   {got}"));
             } else if batch != expected {
-                failures.push(format!("{text}\n    wanted {expected}\n    batch  {batch}"));
+                failures.push(format!("{text}\n    expected {expected}\n    batch    {batch}"));
             }
         }
     }
@@ -140,7 +140,7 @@ fn column_assignment_matches_mysql() {
             let got = guarded(|| assign(is_strict, column_type, text)).unwrap_or_else(|_| "PANIC".into());
             if got != expected {
                 failures.push(format!(
-                    "{column_type} <- {text} (strict {is_strict})\n    wanted {expected}\n    got    {got}"
+                    "{column_type} <- {text} (strict {is_strict})\n    expected {expected}\n    actual   {got}"
                 ));
             }
         }

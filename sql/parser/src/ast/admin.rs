@@ -424,7 +424,8 @@ pub enum GrantLevel {
     },
 }
 
-/// One privilege: its name in upper case (`SELECT`, `ALL`, `CREATE TEMPORARY TABLES`, a dynamic one) and its columns.
+/// One privilege: its name in upper case (`SELECT`, `ALL`, `CREATE TEMPORARY TABLES` or a dynamic privilege)
+/// and its columns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Privilege {
     pub name: String,

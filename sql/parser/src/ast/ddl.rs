@@ -43,7 +43,8 @@ impl DataType {
     }
 }
 
-/// Type names; synonyms are folded (`INTEGER` is `Int`, `DEC` is `Decimal`, `CHARACTER VARYING` is `VarChar`).
+/// The name of a data type. Synonyms are folded: `INTEGER` is `Int`, `DEC` is `Decimal` and `CHARACTER
+/// VARYING` is `VarChar`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum TypeName {
     TinyInt,

@@ -46,7 +46,7 @@ pub struct Assignment {
     pub value: Expr,
 }
 
-/// `UPDATE`, of one or several tables.
+/// A single-table or multi-table `UPDATE`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Update {
     pub with: Option<With>,
@@ -59,14 +59,15 @@ pub struct Update {
     pub limit: Option<Limit>,
 }
 
-/// `DELETE`, of one table or several.
+/// A single-table or multi-table `DELETE`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Delete {
     pub with: Option<With>,
     pub ignore: bool,
     pub low_priority: bool,
     pub quick: bool,
-    /// The tables or aliases rows are deleted from; empty in the single-table form, where it is `from`'s only table.
+    /// The tables or aliases to delete rows from. Empty in the single-table form, whose target is the only
+    /// table in `from`.
     pub targets: Vec<ObjectName>,
     pub from: Vec<TableRef>,
     pub where_: Option<Expr>,

@@ -13,8 +13,9 @@ pub enum Literal {
     Decimal(String),
     /// A number with an exponent, as written.
     Float(String),
-    /// The bytes between the quotes, escapes resolved. `charset` is the introducer's name in lower case (`_latin1'…'`,
-    /// `N'…'` is `utf8mb3`); without one the bytes are in the connection's character set.
+    /// A string literal: the bytes between the quotes, with escapes resolved. `charset` is the introducer's
+    /// name in lower case (`_latin1'…'`; `N'…'` is `utf8mb3`). Without an introducer, the bytes are in the
+    /// connection's character set.
     Str {
         value: Vec<u8>,
         charset: Option<String>,
@@ -199,7 +200,8 @@ pub enum Expr {
         args: Vec<Expr>,
         charset: Option<String>,
     },
-    /// `INTERVAL value unit`: the right side of `+`, `-` (or the left of `+`) and the second argument of `DATE_ADD` and the like.
+    /// `INTERVAL value unit`: an operand of `+`, the right operand of `-`, or the second argument of
+    /// functions such as `DATE_ADD`.
     Interval {
         value: Box<Expr>,
         unit: IntervalUnit,
@@ -264,6 +266,7 @@ pub struct OrderItem {
     pub desc: bool,
 }
 
+/// A unary operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum UnaryOp {
     Not,
@@ -272,6 +275,7 @@ pub enum UnaryOp {
     BitNot,
 }
 
+/// A binary operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum BinaryOp {
     Or,

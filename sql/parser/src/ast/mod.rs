@@ -172,7 +172,7 @@ pub enum Statement {
 }
 
 impl Statement {
-    /// Whether MySQL commits the open transaction before this statement runs.
+    /// Returns true if MySQL commits the open transaction before this statement runs.
     pub fn commits_implicitly(&self) -> bool {
         use Statement as S;
         match self {

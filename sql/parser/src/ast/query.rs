@@ -57,6 +57,7 @@ pub enum SetExpr {
     },
 }
 
+/// A set operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SetOp {
     Union,
@@ -159,6 +160,7 @@ pub struct IndexHint {
     pub indexes: Vec<Ident>,
 }
 
+/// The kind of an index hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IndexHintKind {
     Use,
@@ -184,6 +186,7 @@ pub struct Join {
     pub constraint: JoinConstraint,
 }
 
+/// The join type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JoinKind {
     /// `JOIN`, `INNER JOIN`, `CROSS JOIN`: all the same in MySQL.
@@ -225,6 +228,7 @@ impl Locking {
         Locking { strength: LockStrength::Share, of: Vec::new(), wait: LockWaitOption::Wait };
 }
 
+/// The lock mode of a locking read: `FOR UPDATE` or `FOR SHARE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockStrength {
     Update,
@@ -269,6 +273,7 @@ pub struct Frame {
     pub end: FrameBound,
 }
 
+/// The unit of a window frame: `ROWS` or `RANGE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FrameUnit {
     Rows,

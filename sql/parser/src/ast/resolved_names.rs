@@ -38,38 +38,47 @@ fn node_address<T>(node: &T) -> usize {
 }
 
 impl ResolvedNames {
+    /// Records the target of a column reference.
     pub fn record_column(&mut self, name: &ColumnName, resolved: ResolvedColumn) {
         self.columns.insert(node_address(name), resolved);
     }
 
+    /// Records the qualified name of a table reference.
     pub fn record_table(&mut self, factor: &TableFactor, name: ObjectName) {
         self.tables.insert(node_address(factor), name);
     }
 
+    /// Records the columns that a wildcard expands to.
     pub fn record_wildcard(&mut self, item: &SelectItem, columns: Vec<ColumnName>) {
         self.wildcards.insert(node_address(item), columns);
     }
 
+    /// Records the column pairs that a USING or NATURAL join compares.
     pub fn record_join_columns(&mut self, join: &Join, pairs: Vec<(ColumnName, ColumnName)>) {
         self.join_columns.insert(node_address(join), pairs);
     }
 
+    /// Records the fractional seconds precision of a function call's result.
     pub fn record_fsp(&mut self, function: &Function, fsp: u8) {
         self.fsps.insert(node_address(function), fsp);
     }
 
+    /// Returns the fractional seconds precision of a function call's result.
     pub fn fsp(&self, function: &Function) -> Option<u8> {
         self.fsps.get(&node_address(function)).copied()
     }
 
+    /// Records that the names of `query` were resolved on `copy`.
     pub fn record_copy(&mut self, query: &Query, copy: Rc<Query>) {
         self.copies.insert(node_address(query), copy);
     }
 
+    /// Returns the target of a column reference.
     pub fn column(&self, name: &ColumnName) -> Option<&ResolvedColumn> {
         self.columns.get(&node_address(name))
     }
 
+    /// Returns the qualified name of a table reference.
     pub fn table(&self, factor: &TableFactor) -> Option<&ObjectName> {
         self.tables.get(&node_address(factor))
     }

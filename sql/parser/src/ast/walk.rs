@@ -46,7 +46,7 @@ impl Expr {
             Expr::Function(function) => {
                 function.args.iter().chain(function.order_by.iter().map(|item| &item.expr)).collect()
             }
-            Expr::Trim { remove: what, from, .. } => what.as_deref().into_iter().chain([&**from]).collect(),
+            Expr::Trim { remove, from, .. } => remove.as_deref().into_iter().chain([&**from]).collect(),
         }
     }
 

@@ -181,10 +181,12 @@ impl<'a> Parser<'a> {
         if self.height > DEPTH_MAX { Err(Error::TooDeep) } else { Ok(()) }
     }
 
+    /// Returns true if the current token is of this kind.
     pub fn is(&self, kind: Tok) -> bool {
         self.tok.kind == kind
     }
 
+    /// Consumes the current token if it is of this kind.
     pub fn eat(&mut self, kind: Tok) -> bool {
         let found = self.tok.kind == kind;
         if found {
@@ -193,6 +195,8 @@ impl<'a> Parser<'a> {
         found
     }
 
+    /// Consumes and returns the current token, which must be of this kind.
+    ///
     /// # Errors
     ///
     /// Returns a syntax error if the current token is of another kind.
@@ -205,10 +209,12 @@ impl<'a> Parser<'a> {
         token.kind == Tok::Word && self.bytes(token).eq_ignore_ascii_case(keyword.as_bytes())
     }
 
+    /// Returns true if the current token is this keyword.
     pub fn is_kw(&self, keyword: &str) -> bool {
         self.token_is(self.tok, keyword)
     }
 
+    /// Returns true if the current token is one of these keywords.
     pub fn is_any(&self, keywords: &[&str]) -> bool {
         self.tok.kind == Tok::Word && keywords.iter().any(|keyword| self.is_kw(keyword))
     }
@@ -218,6 +224,7 @@ impl<'a> Parser<'a> {
         self.token_is(self.peek(), keyword)
     }
 
+    /// Consumes the current token if it is this keyword.
     pub fn eat_kw(&mut self, keyword: &str) -> bool {
         let found = self.is_kw(keyword);
         if found {
@@ -245,6 +252,8 @@ impl<'a> Parser<'a> {
         true
     }
 
+    /// Consumes the current token, which must be this keyword.
+    ///
     /// # Errors
     ///
     /// Returns a syntax error if the current token is not this keyword.
@@ -252,6 +261,8 @@ impl<'a> Parser<'a> {
         if self.eat_kw(keyword) { Ok(()) } else { Err(self.error()) }
     }
 
+    /// Consumes a sequence of required keywords.
+    ///
     /// # Errors
     ///
     /// Returns a syntax error at the first keyword that does not match.
@@ -372,6 +383,8 @@ impl<'a> Parser<'a> {
         Ok(list)
     }
 
+    /// Parses a comma-separated list of object names.
+    ///
     /// # Errors
     ///
     /// Returns a syntax error if the input does not match this rule.
@@ -379,6 +392,8 @@ impl<'a> Parser<'a> {
         self.comma_list(Self::object_name)
     }
 
+    /// Consumes an optional `IF EXISTS` and returns true if it was present.
+    ///
     /// # Errors
     ///
     /// Returns a syntax error if IF is not followed by EXISTS.
@@ -391,6 +406,8 @@ impl<'a> Parser<'a> {
         Ok(true)
     }
 
+    /// Consumes an optional `IF NOT EXISTS` and returns true if it was present.
+    ///
     /// # Errors
     ///
     /// Returns a syntax error if IF is not followed by NOT EXISTS.

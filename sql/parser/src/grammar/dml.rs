@@ -104,6 +104,8 @@ impl Parser<'_> {
         Ok(row)
     }
 
+    /// Parses a comma-separated list of `column = value` assignments.
+    ///
     /// # Errors
     ///
     /// Returns a syntax error if the input does not match this rule.
@@ -117,6 +119,8 @@ impl Parser<'_> {
         })
     }
 
+    /// Parses UPDATE.
+    ///
     /// # Errors
     ///
     /// Returns a syntax error if the input does not match this rule.
@@ -155,6 +159,8 @@ impl Parser<'_> {
         Ok(limit)
     }
 
+    /// Parses DELETE.
+    ///
     /// # Errors
     ///
     /// Returns a syntax error if the input does not match this rule.

@@ -91,7 +91,7 @@ impl Parser<'_> {
         loop {
             if self.is_kw("INTO") {
                 if query.into.is_some() {
-                    return Err(Error::SeveralInto);
+                    return Err(Error::MultipleIntoClauses);
                 }
                 query.into = Some(self.into_clause()?);
             } else if self.is_kw("FOR") && (self.next_is("UPDATE") || self.next_is("SHARE")) {
@@ -197,7 +197,7 @@ impl Parser<'_> {
         }
         if self.eat_kw("FROM") {
             if self.eat_kw("DUAL") {
-                // No table at all.
+                // DUAL stands for no table.
             } else {
                 select.from = self.table_refs()?;
             }

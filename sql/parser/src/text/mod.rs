@@ -1,4 +1,4 @@
-//! Transformations of SQL text that work on tokens: digests, parameterization, and optimizer hint substitution.
+//! Token-level transformations of SQL text: digests, parameterization and optimizer hint substitution.
 
 pub mod digest;
 pub mod hint_transfer;

@@ -428,7 +428,7 @@ impl Binder<'_> {
         let target = match named[..] {
             [] => 0,
             [one] => one,
-            _ => return Err(Error::JoinViewChangesSeveral { view: view.name }),
+            _ => return Err(Error::ViewMultiUpdate { view: view.name }),
         };
         let scan = &scans[target];
         let checks = view.checks.iter().map(|condition| self.check_of_new_row(condition, scan, &scans));

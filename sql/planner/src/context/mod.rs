@@ -234,7 +234,7 @@ pub struct ProcessInfo {
     pub host: String,
     /// Current database.
     pub database: Option<String>,
-    /// `HibernateState`, `Query`, `Execute` …
+    /// The `Command` column: `Sleep`, `Query`, `Execute`, …
     pub command: &'static str,
     /// Seconds in this state.
     pub seconds: u64,

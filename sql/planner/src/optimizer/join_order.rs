@@ -343,7 +343,7 @@ impl<'g> Search<'g> {
         rows
     }
 
-    /// Estimates the selectivity of joining a node to the nodes in `have` on their common equivalence
+    /// Estimates the selectivity of joining a node to the nodes in `joined` on their common equivalence
     /// classes.
     fn class_selectivity(&self, have: Mask, index: usize) -> f64 {
         // Group the column pairs by partner node, so that they count as one composite key.

@@ -147,10 +147,12 @@ pub struct InsertPlan<P = PhysicalPlan> {
     /// defaults.
     pub columns: Vec<usize>,
     pub source: InsertSource<P>,
-    /// Expression defaults: offset of the column, and the expression over the new row (`Expr::Column(offset)`).
+    /// Expression defaults: the offset of each column, and its expression over the new row
+    /// (`Expr::Column(offset)`).
     pub defaults: Vec<(usize, Expr)>,
-    /// `ON DUPLICATE KEY UPDATE`. Columns of the expressions, with n = `table.columns.len()`: `0..n` the existing row,
-    /// `n..2n` the row that was to be inserted (`VALUES(c)` or the row alias), `2n..` the source query's columns.
+    /// `ON DUPLICATE KEY UPDATE`. With n = `table.columns.len()`, the expressions refer to the existing row
+    /// as `0..n`, to the row that would have been inserted (`VALUES(c)` or the row alias) as `n..2n`, and to
+    /// the source query's columns as `2n..`.
     pub on_duplicate: Vec<Assignment>,
     pub ignore: bool,
     pub replace: bool,
@@ -193,8 +195,8 @@ pub struct Assignment {
 pub struct DmlTarget {
     pub db: String,
     pub table: Arc<TableInfo>,
-    /// `table.columns[i]` is column `first_column + i` of the reader's output, for all columns of the table; the row's key
-    /// follows, NULL where an outer join found no row.
+    /// Position of the table's first column in the reader's output: `table.columns[i]` is at `first_column +
+    /// i`. The row key follows the last column, and is NULL where an outer join found no row.
     pub first_column: usize,
     /// The partitions named in the statement's PARTITION clause.
     pub partitions: Option<Arc<[usize]>>,

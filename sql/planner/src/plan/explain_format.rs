@@ -17,7 +17,7 @@ pub enum Format {
     Traditional,
     /// Like `Row`, but without numbers after the operator names, for comparing plans.
     Brief,
-    /// MySQL's tree format: one text value with a line per iterator.
+    /// MySQL's tree format: one text value that lists the iterators.
     Tree,
     /// MySQL's JSON format, version 1 or 2.
     Json(u8),
@@ -65,11 +65,11 @@ impl Format {
         partitions: PartitionsFn<'_>,
     ) -> Vec<Vec<Option<String>>> {
         let one = |text: String| vec![vec![Some(text)]];
-        let lines = || describe(&explain.target, measure, partitions);
+        let nodes = || describe(&explain.target, measure, partitions);
         let root = || build_tree(&explain.target, measure);
         match self {
             Format::Row | Format::Brief => {
-                let rows = node_rows(&lines(), explain.analyze, self == Format::Row);
+                let rows = node_rows(&nodes(), explain.analyze, self == Format::Row);
                 rows.into_iter().map(|row| row.into_iter().map(Some).collect()).collect()
             }
             Format::Traditional => query_block::table(&query_block::document(&root())),
@@ -80,10 +80,10 @@ impl Format {
             }
             Format::Json(1) => one(format!("{:#}", query_block::document(&root()))),
             Format::Json(_) => one(format!("{:#}", document(explain, &root()))),
-            Format::TidbJson => one(tidb_json(&lines(), explain.analyze)),
+            Format::TidbJson => one(tidb_json(&nodes(), explain.analyze)),
             Format::Dot => {
                 let mut text = String::new();
-                lines().iter().for_each(|line| dot(line, &mut text));
+                nodes().iter().for_each(|node| dot(node, &mut text));
                 one(text)
             }
         }
@@ -91,15 +91,15 @@ impl Format {
 }
 
 /// Formats a plan with one row per node.
-pub fn node_rows(lines: &[ExplainNode], analyze: bool, numbered: bool) -> Vec<Vec<String>> {
+pub fn node_rows(nodes: &[ExplainNode], analyze: bool, numbered: bool) -> Vec<Vec<String>> {
     let mut table = RowFormatter { rows: Vec::new(), analyze, numbered };
-    lines.iter().for_each(|line| table.add(line, "", ""));
+    nodes.iter().for_each(|node| table.add(node, "", ""));
     table.rows
 }
 
 /// Formats a plan as a `TIDB_JSON` document.
-pub fn tidb_json(lines: &[ExplainNode], analyze: bool) -> String {
-    let all = Value::Array(lines.iter().map(|line| json(line, analyze)).collect());
+pub fn tidb_json(nodes: &[ExplainNode], analyze: bool) -> String {
+    let all = Value::Array(nodes.iter().map(|node| json(node, analyze)).collect());
     format!("{all:#}")
 }
 
@@ -120,17 +120,17 @@ fn document(explain: &ExplainPlan, root: &ExplainStep) -> Value {
     })
 }
 
-fn id(line: &ExplainNode) -> String {
-    format!("{}_{}", line.name, line.serial)
+fn id(node: &ExplainNode) -> String {
+    format!("{}_{}", node.name, node.serial)
 }
 
-fn estimate(line: &ExplainNode) -> String {
-    line.rows.map_or_else(|| "N/A".to_owned(), |rows| format!("{rows:.2}"))
+fn estimate(node: &ExplainNode) -> String {
+    node.rows.map_or_else(|| "N/A".to_owned(), |rows| format!("{rows:.2}"))
 }
 
 /// Returns the actual row count and execution info of a node.
-fn actual(line: &ExplainNode) -> (String, &str) {
-    match &line.runtime_stats {
+fn actual(node: &ExplainNode) -> (String, &str) {
+    match &node.runtime_stats {
         Some(measured) => (measured.rows.to_string(), &measured.text),
         None => ("N/A".to_owned(), ""),
     }
@@ -143,19 +143,19 @@ struct RowFormatter {
 }
 
 impl RowFormatter {
-    /// Adds the rows for `line` and its descendants, with their tree-drawing prefixes.
-    fn add(&mut self, line: &ExplainNode, branch: &str, indent: &str) {
-        let id = if self.numbered { id(line) } else { line.name.to_owned() };
-        let mut row = vec![format!("{branch}{id}"), estimate(line), line.task.into(), line.object.clone()];
+    /// Adds the rows for `node` and its descendants, with their tree-drawing prefixes.
+    fn add(&mut self, node: &ExplainNode, branch: &str, indent: &str) {
+        let id = if self.numbered { id(node) } else { node.name.to_owned() };
+        let mut row = vec![format!("{branch}{id}"), estimate(node), node.task.into(), node.object.clone()];
         if self.analyze {
-            let (rows, run) = actual(line);
+            let (rows, run) = actual(node);
             row.insert(2, rows);
             row.push(run.to_owned());
         }
-        row.push(line.info.clone());
+        row.push(node.info.clone());
         self.rows.push(row);
-        for (i, input) in line.inputs.iter().enumerate() {
-            let last = i + 1 == line.inputs.len();
+        for (i, input) in node.inputs.iter().enumerate() {
+            let last = i + 1 == node.inputs.len();
             let branch = format!("{indent}{}", if last { "└─" } else { "├─" });
             let below = format!("{indent}{}", if last { "  " } else { "│ " });
             self.add(input, &branch, &below);
@@ -163,17 +163,17 @@ impl RowFormatter {
     }
 }
 
-fn json(line: &ExplainNode, analyze: bool) -> Value {
+fn json(node: &ExplainNode, analyze: bool) -> Value {
     let mut object = json!({
-        "id": id(line),
-        "estRows": estimate(line),
-        "taskType": line.task,
-        "accessObject": line.object,
-        "operatorInfo": line.info,
-        "subOperators": line.inputs.iter().map(|input| json(input, analyze)).collect::<Vec<_>>(),
+        "id": id(node),
+        "estRows": estimate(node),
+        "taskType": node.task,
+        "accessObject": node.object,
+        "operatorInfo": node.info,
+        "subOperators": node.inputs.iter().map(|input| json(input, analyze)).collect::<Vec<_>>(),
     });
     if analyze {
-        let (rows, run) = actual(line);
+        let (rows, run) = actual(node);
         object["actRows"] = rows.into();
         object["executeInfo"] = run.into();
     }
@@ -183,24 +183,24 @@ fn json(line: &ExplainNode, analyze: bool) -> Value {
 fn dot(root: &ExplainNode, text: &mut String) {
     let _ = writeln!(text, "digraph {} {{\n  node [shape=box];", id(root));
     let mut stack = vec![root];
-    while let Some(line) = stack.pop() {
-        let parts = [id(line), line.object.clone(), line.info.clone(), actual_label(line)];
+    while let Some(node) = stack.pop() {
+        let parts = [id(node), node.object.clone(), node.info.clone(), actual_label(node)];
         let label: Vec<_> =
             parts.into_iter().filter(|part| !part.is_empty()).map(|part| escaped(&part)).collect();
-        let style = if line.task == "store" { ", style=filled, fillcolor=lightgrey" } else { "" };
-        let _ = writeln!(text, "  \"{}\" [label=\"{}\"{style}];", id(line), label.join("\\n"));
-        for input in &line.inputs {
-            let _ = writeln!(text, "  \"{}\" -> \"{}\";", id(line), id(input));
+        let style = if node.task == "store" { ", style=filled, fillcolor=lightgrey" } else { "" };
+        let _ = writeln!(text, "  \"{}\" [label=\"{}\"{style}];", id(node), label.join("\\n"));
+        for input in &node.inputs {
+            let _ = writeln!(text, "  \"{}\" -> \"{}\";", id(node), id(input));
         }
-        stack.extend(line.inputs.iter().rev());
+        stack.extend(node.inputs.iter().rev());
     }
     text.push_str("}\n");
 }
 
-fn actual_label(line: &ExplainNode) -> String {
-    match (&line.runtime_stats, line.rows) {
+fn actual_label(node: &ExplainNode) -> String {
+    match (&node.runtime_stats, node.rows) {
         (Some(measured), _) => format!("rows:{}, {}", measured.rows, measured.text),
-        (None, Some(_)) => format!("rows:{}", estimate(line)),
+        (None, Some(_)) => format!("rows:{}", estimate(node)),
         (None, None) => String::new(),
     }
 }

@@ -246,6 +246,7 @@ pub struct IndexHint {
     pub indexes: Vec<String>,
 }
 
+/// The kind of an index hint: USE, FORCE or IGNORE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IndexHintKind {
     Use,
@@ -288,7 +289,8 @@ pub enum JoinKind {
     Semi,
     /// Left rows without a match.
     Anti,
-    /// `NOT IN`: nothing passes when the right side holds a NULL, nor does a left NULL unless the right side is empty.
+    /// `NOT IN`: like `Anti`, but outputs no rows if the right side contains a NULL. A left NULL is output
+    /// only if the right side is empty.
     NullAwareAnti,
     /// All left rows, each with an extra column that is 1 if it has a match and 0 otherwise.
     Mark,

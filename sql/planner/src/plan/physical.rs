@@ -314,7 +314,8 @@ pub struct PhysicalLock {
     pub limit: Option<LimitClause>,
 }
 
-/// Window functions over an input that is sorted by partition, then by the window's order. Output: the input's columns, then the calls.
+/// Window functions over an input that is sorted by partition, then by the window's order. Outputs the input
+/// columns followed by the calls.
 #[derive(Debug, Clone)]
 pub struct PhysicalWindow {
     pub input: Box<PhysicalPlan>,

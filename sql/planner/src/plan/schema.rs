@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use rutile_expr::types::FieldType;
 
-/// A column's identity within one statement. In a logical plan `Expr::Column` holds this id, whatever node computes it; the
-/// optimizer's last step replaces it by the position in the input batch.
+/// Identifies a column within one statement. In a logical plan, `Expr::Column` holds this id regardless of
+/// which node computes the column. Physical planning replaces it by the position in the input batch.
 pub type ColumnId = usize;
 
 /// One column of a node's output.
@@ -50,6 +50,7 @@ pub struct Schema {
 /// Maximum number of columns for a linear search; wider schemas use a map.
 const LINEAR_SEARCH_COLUMNS_MAX: usize = 16;
 
+/// A shared reference to a [`Schema`].
 pub type SchemaRef = Arc<Schema>;
 
 impl OutputColumn {

@@ -343,7 +343,7 @@ enum DataEffect {
 impl DataEffect {
     fn of(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> Result<DataEffect> {
         if old.is_virtual() != new.is_virtual() {
-            return Err(Error::NotForGenerated { what: "Changing the STORED status" });
+            return Err(Error::UnsupportedActionOnGeneratedColumn { what: "Changing the STORED status" });
         }
         let is_compatible = keeps_stored_form(old, new, indexed);
         Ok(match (&old.generated, &new.generated) {

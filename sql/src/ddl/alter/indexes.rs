@@ -53,6 +53,8 @@ pub fn drop_foreign_key(altered: &mut AlteredTable, name: &str) -> bool {
     keys.len() < count_before
 }
 
+/// Applies `edit` to an index of the target definition.
+///
 /// # Errors
 ///
 /// Returns `KeyDoesNotExist` if the index does not exist.
@@ -63,6 +65,8 @@ pub fn edit_index(altered: &mut AlteredTable, name: &str, edit: impl FnOnce(&mut
     Ok(())
 }
 
+/// Renames an index of the target definition.
+///
 /// # Errors
 ///
 /// Returns `KeyDoesNotExist` if the index does not exist, or `WrongNameForIndex` if either name is PRIMARY.

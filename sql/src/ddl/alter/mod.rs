@@ -96,6 +96,8 @@ fn has_indexes_not_in(table: &TableInfo, other: &TableInfo) -> bool {
     table.indexes.iter().any(|index| !has(index.id))
 }
 
+/// Executes ALTER TABLE.
+///
 /// # Errors
 ///
 /// Fails if an action is invalid, existing rows violate the new definition, or the job times out or is
@@ -104,6 +106,8 @@ pub async fn execute(alter: &AlterTable, ctx: &StatementContext, catalog: &Arc<C
     run(&alter.table, &alter.actions, ctx, catalog).await
 }
 
+/// Executes CREATE INDEX.
+///
 /// # Errors
 ///
 /// Fails if the index is invalid, existing rows violate it, or the job times out or is cancelled.
@@ -117,6 +121,8 @@ pub async fn create_index(
     run(&create.table, &actions, ctx, catalog).await
 }
 
+/// Executes DROP INDEX.
+///
 /// # Errors
 ///
 /// Fails if the index does not exist or is still needed, or the job times out or is cancelled.

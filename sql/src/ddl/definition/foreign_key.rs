@@ -1,4 +1,5 @@
-//! Foreign keys in CREATE, ALTER, RENAME and DROP TABLE. How writes heed them is in [`rutile_catalog::table::foreign_key`].
+//! Foreign keys in CREATE, ALTER, RENAME and DROP TABLE. The checks that writes perform are in
+//! `rutile_catalog::table::foreign_key`.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ pub struct ForeignKeyDef {
 }
 
 impl ForeignKeyDef {
-    /// `column … REFERENCES …`
+    /// Creates the definition for `column … REFERENCES …`.
     pub fn of_column(column: &str, reference: &Reference) -> ForeignKeyDef {
         ForeignKeyDef {
             name: None,
@@ -34,7 +35,7 @@ impl ForeignKeyDef {
         }
     }
 
-    /// `[CONSTRAINT name] FOREIGN KEY [index] (columns) REFERENCES …`
+    /// Creates the definition for `[CONSTRAINT name] FOREIGN KEY [index] (columns) REFERENCES …`.
     ///
     /// # Errors
     ///
@@ -242,7 +243,7 @@ fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
             (_, Cascade) => "ON UPDATE CASCADE",
             _ => continue,
         };
-        return Err(Error::ForeignKeyChangesGenerated { clause: clause.to_owned() });
+        return Err(Error::WrongFkOptionForGeneratedColumn { clause: clause.to_owned() });
     }
     if [key.on_delete, key.on_update].iter().any(|action| matches!(action, Cascade | SetNull)) {
         for column in table.columns.iter().filter(|column| !column.is_virtual()) {

@@ -63,13 +63,13 @@ pub fn check(table: &TableInfo) -> Result<()> {
                 return Err(Error::GeneratedRefersToAutoIncrement { column: column.name.clone() });
             }
             if other >= offset && target.generated.is_some() {
-                return Err(Error::GeneratedRefersToLater);
+                return Err(Error::GeneratedColumnNonPrior);
             }
         }
     }
     let mut key = table.primary().into_iter().flat_map(|primary| &primary.columns);
     match key.any(|part| table.columns[part.offset].is_virtual()) {
-        true => Err(Error::NotForGenerated { what: "Defining a virtual generated column as primary key" }),
+        true => Err(Error::UnsupportedActionOnGeneratedColumn { what: "Defining a virtual generated column as primary key" }),
         false => Ok(()),
     }
 }

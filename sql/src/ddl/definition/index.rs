@@ -16,7 +16,7 @@ pub const FUNCTIONAL: &str = "functional_index";
 /// The name of the primary key.
 pub const PRIMARY: &str = "PRIMARY";
 
-/// Builds an index definition. `taken` returns whether a name is in use.
+/// Builds an index definition. `name_in_use` returns whether another index has a name.
 ///
 /// # Errors
 ///

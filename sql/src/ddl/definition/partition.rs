@@ -122,10 +122,12 @@ pub fn set_partitioning(
     Ok(())
 }
 
+/// Returns the error for a partitioned temporary table (1562).
 pub fn no_temporary() -> Error {
     Error::PartitionNoTemporary
 }
 
+/// Returns the error for too many partitions (1499).
 pub fn too_many() -> Error {
     Error::TooManyPartitions
 }
@@ -395,6 +397,7 @@ pub fn check(table: &TableInfo, ctx: &StatementContext) -> Result<()> {
     Ok(())
 }
 
+/// Returns the error for a foreign key on a partitioned table (1506).
 pub fn no_foreign_keys() -> Error {
     Error::ForeignKeyOnPartitioned
 }

@@ -455,6 +455,7 @@ fn is_transient(error: &Error) -> bool {
     is_outage(error) || matches!(error, Error::QueryInterrupted | Error::WriteConflict { .. })
 }
 
+/// Returns the error of a cancelled DDL job (8214).
 pub fn cancelled() -> Error {
     Error::CancelledDdlJob
 }

@@ -142,7 +142,8 @@ struct Store {
     entries: BTreeSet<(IndexId, Vec<i64>)>,
 }
 
-/// The operations of a server that sees the definition `table`, following the rules of `table/mutate.rs`.
+/// The operations of a server that sees the definition `table`, following the rules of
+/// `rutile_executor::writer`.
 impl Store {
     fn read(&self, table: &TableInfo) -> Option<Vec<i64>> {
         let row = self.row.as_ref()?;

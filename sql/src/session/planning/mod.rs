@@ -1,4 +1,5 @@
-//! The session's entry points into the binder and optimizer, and the translation of commit errors.
+//! The session's entry points into the binder and optimizer: SQL bindings, plan baselines and the
+//! non-prepared plan cache.
 
 pub(crate) mod baseline;
 pub mod non_prepared;

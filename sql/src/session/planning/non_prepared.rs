@@ -1,9 +1,9 @@
 //! Non-prepared plan cache. A statement that is sent repeatedly as text with different literals is parsed and
 //! planned once.
 //!
-//! The literals are replaced with parameters (`parser::normalize`), and the remaining text is the key of a
-//! server-wide cache. The second time a key is seen, the statement is planned with parameters. The plan is
-//! cached only if no parameter value could lead to a better one, which holds for point gets and handle
+//! The literals are replaced with parameters (`normalize::parameterize`), and the remaining text is the key
+//! of a server-wide cache. The second time a key is seen, the statement is planned with parameters. The plan
+//! is cached only if no parameter value could lead to a better one, which holds for point gets and handle
 //! ranges. All other statements are planned with their literals every time.
 
 use std::sync::Arc;

@@ -30,7 +30,7 @@ struct LockedTable {
 }
 
 impl LockedTables {
-    /// Checks that the locks allow reading the table, or writing it if `changes` is set.
+    /// Checks that the locks allow reading the table, or writing it if `is_write` is set.
     fn check(&self, database: &str, table: &str, changes: bool) -> Result<()> {
         let LockScope::Named(tables) = &self.scope else {
             return if changes { Err(conflicting_lock()) } else { Ok(()) };
@@ -84,16 +84,16 @@ impl Session {
 
     /// Runs FLUSH. Only PRIVILEGES, LOGS, SLOW LOGS and `TABLES [names] WITH READ LOCK` have an effect.
     pub(crate) async fn flush(&mut self, statement: &Statement, ctx: &Arc<StatementContext>) -> Result<()> {
-        let Statement::Flush { targets: what, .. } = statement else { return Ok(()) };
-        if what.contains(&FlushTarget::Privileges) {
+        let Statement::Flush { targets, .. } = statement else { return Ok(()) };
+        if targets.contains(&FlushTarget::Privileges) {
             self.import_accounts().await?;
         }
-        let is_log = |what: &FlushTarget| matches!(what, FlushTarget::Other(text) if text == "LOGS" || text == "SLOW LOGS");
-        if what.iter().any(is_log) {
+        let is_log = |target: &FlushTarget| matches!(target, FlushTarget::Other(text) if text == "LOGS" || text == "SLOW LOGS");
+        if targets.iter().any(is_log) {
             self.reopen_slow_log().await?;
         }
-        for what in what {
-            let FlushTarget::Tables { names, read_lock: true } = what else { continue };
+        for target in targets {
+            let FlushTarget::Tables { names, read_lock: true } = target else { continue };
             if !names.is_empty() {
                 let tables: Vec<_> =
                     names.iter().map(|name| (name.clone(), None, TableLockType::Read)).collect();

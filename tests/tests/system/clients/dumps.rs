@@ -64,7 +64,7 @@ fn dumps_round_trip() -> Result<()> {
             let dumped = dump(&program, &db, &[options, &["all_there_is"]].concat(), &first)?;
             load(&db, &copy, &first)?;
             run(client("mysql", &db).args(["-e", &format!("CREATE DATABASE {imported}")]))?;
-            import(&db, &dir.path().join("noted"), &["--database", &imported, &first.to_string_lossy()])?;
+            import(&db, &dir.path().join("checkpoint"), &["--database", &imported, &first.to_string_lossy()])?;
             ensure!(dumped.len() > 10_000, "{program} {options:?} has written {} bytes", dumped.len());
             for copy in [copy, imported] {
                 let again = dump(&program, &db, &[options, &[copy.as_str()]].concat(), &second)?;
@@ -85,7 +85,7 @@ fn import_resumes_from_checkpoint() -> Result<()> {
     }
     let mut db = Playground::start()?;
     let dir = tempfile::tempdir()?;
-    let (file, checkpoint) = (dir.path().join("dump.sql"), dir.path().join("noted"));
+    let (file, checkpoint) = (dir.path().join("dump.sql"), dir.path().join("checkpoint"));
     let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
     let text = |value: &str| {
         format!(
@@ -125,7 +125,7 @@ fn imports_csv_and_parquet() -> Result<()> {
     }
     let mut db = Playground::start()?;
     let dir = tempfile::tempdir()?;
-    let checkpoint = dir.path().join("noted");
+    let checkpoint = dir.path().join("checkpoint");
     let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
     let import = |args: &[&str]| import(&db, &checkpoint, args);
     let import_error =
@@ -176,7 +176,7 @@ fn imports_postgres_and_sqlite_dumps() -> Result<()> {
     let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
     for dialect in ["postgres", "sqlite"] {
         let file = clients_dir().join(format!("sql/shop.{dialect}.sql")).to_string_lossy().into_owned();
-        import(&db, &dir.path().join("noted"), &["--dialect", dialect, "--database", dialect, &file])?;
+        import(&db, &dir.path().join("checkpoint"), &["--dialect", dialect, "--database", dialect, &file])?;
         let suppliers = query(&format!("SELECT * FROM {dialect}.supplier"))?;
         ensure!(
             suppliers == "1\tSmith & Sons\t1999-12-31\n2\tO'Neil\tNULL\n3\tsmith & sons\tNULL\n",

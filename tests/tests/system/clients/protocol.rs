@@ -71,7 +71,7 @@ impl RawConn {
         let mut query = vec![3];
         query.extend_from_slice(sql.as_bytes());
         let count = self.command(&query)?;
-        ensure!(count == [1], "{sql} answered {count:?}");
+        ensure!(count == [1], "{sql} returned {count:?}");
         self.read_result()
     }
 
@@ -116,7 +116,7 @@ fn bound_parameter_types_persist_across_executions() -> Result<()> {
     let playground = Playground::start()?;
     let mut raw = RawConn::log_in(&playground)?;
     let prepared = raw.command(b"\x16SELECT ? + 1")?;
-    ensure!(prepared[0] == 0, "prepare answered {prepared:?}");
+    ensure!(prepared[0] == 0, "prepare returned {prepared:?}");
     let id = &prepared[1..5];
     (0..4).try_for_each(|_| raw.read().map(|_| ()))?;
     for bound in [true, false, false] {
@@ -128,7 +128,7 @@ fn bound_parameter_types_persist_across_executions() -> Result<()> {
         }
         execute.extend_from_slice(&41i64.to_le_bytes());
         let count = raw.command(&execute)?;
-        ensure!(count == [1], "execute answered {count:?}");
+        ensure!(count == [1], "execute returned {count:?}");
         let rows = raw.read_result()?;
         ensure!(rows == [[&[0, 0][..], &42i64.to_le_bytes()].concat()], "{rows:?}");
     }
@@ -162,7 +162,7 @@ fn misbehaving_client_does_not_affect_others() -> Result<()> {
     ensure!(raw.read()?[0] == 0 && raw.read()?[0] == 0, "pipelined pings");
     raw.write(0, b"\x03SELECT SLEEP(100)")?;
     drop(raw);
-    ensure!(bystander.rows("SELECT 1")? == [vec![1, b'1']], "witness");
+    ensure!(bystander.rows("SELECT 1")? == [vec![1, b'1']], "the other connection still works");
     Ok(())
 }
 
@@ -264,7 +264,7 @@ fn server_survives_mutated_packets() -> Result<()> {
             while raw.read().is_ok() {}
         }
     }
-    ensure!(bystander.rows("SELECT 1")? == [vec![1, b'1']], "witness");
+    ensure!(bystander.rows("SELECT 1")? == [vec![1, b'1']], "the other connection still works");
     let log = playground.log();
     ensure!(!log.contains("panic"), "{log}");
     Ok(())

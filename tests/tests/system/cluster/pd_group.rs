@@ -111,7 +111,7 @@ async fn timestamps_increase_over_killed_and_paused_leaders() {
             while !stop.load(std::sync::atomic::Ordering::Relaxed) {
                 let before = newest.get();
                 if let Ok(ts) = client.timestamp().await {
-                    assert!(ts > before, "{ts} was given out after {before}");
+                    assert!(ts > before, "{ts} was allocated after {before}");
                     newest.raise(ts);
                     count += 1;
                 }
@@ -158,7 +158,7 @@ async fn misconfigured_members_fail_with_one_line_error() {
     // A member list that differs from the one the directory was created with.
     let other = group.members().replace(&group.peers[(victim + 1) % 3], "127.0.0.1:1");
     let text = error_line(group.command(victim, &group.data(victim), &other).output().unwrap());
-    assert!(text.contains("127.0.0.1:1") && text.contains("was made for"), "{text}");
+    assert!(text.contains("127.0.0.1:1") && text.contains("was created for"), "{text}");
     // A member list that differs from the other members'.
     let fresh = group.cluster.dir().join("fresh");
     let text = error_line(group.command(victim, &fresh, &other).output().unwrap());

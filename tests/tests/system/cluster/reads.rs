@@ -91,13 +91,13 @@ async fn follower_reads_and_stale_reads() -> Result<()> {
     two_tables(&cluster, &mut writer).await?;
     // Read through the other server, whose region cache has not seen the writes.
     let mut reader = rutile_tests::process::connect(cluster.sql[1].port, "d").await?;
-    let all = "SELECT a.v, b.v FROM a JOIN b USING (id) ORDER BY id";
+    let select_all = "SELECT a.v, b.v FROM a JOIN b USING (id) ORDER BY id";
     for kind in ["follower", "leader-and-follower", "leader"] {
         reader.query_drop(format!("SET rutile_replica_read = '{kind}'")).await?;
         for round in 0..10 {
             writer.query_drop(format!("UPDATE d.a SET v = {round} WHERE id <= 3")).await?;
             writer.query_drop(format!("UPDATE d.b SET v = {round} WHERE id <= 3")).await?;
-            let rows: Vec<(i64, i64)> = reader.query(all).await?;
+            let rows: Vec<(i64, i64)> = reader.query(select_all).await?;
             ensure!(rows == [(round, round); 3], "{kind}, round {round}: {rows:?}");
             let row: Option<i64> = reader.exec_first("SELECT v FROM b WHERE id = ?", (2,)).await?;
             ensure!(row == Some(round), "{kind}, round {round}: {row:?}");
@@ -117,13 +117,13 @@ async fn follower_reads_and_stale_reads() -> Result<()> {
     let begin = format!("START TRANSACTION READ ONLY AS OF TIMESTAMP '{then}'");
     for _ in 0..3 {
         reader.query_drop(&begin).await?;
-        let rows: Vec<(i64, i64)> = reader.query(all).await?;
+        let rows: Vec<(i64, i64)> = reader.query(select_all).await?;
         ensure!(rows == [(9, 9); 3], "{rows:?}");
         let error = reader.query_drop("UPDATE a SET v = 0").await.unwrap_err();
         ensure!(code(&error) == 1792, "{error}");
         reader.query_drop("COMMIT").await?;
     }
-    let rows: Vec<(i64, i64)> = reader.query(all).await?;
+    let rows: Vec<(i64, i64)> = reader.query(select_all).await?;
     ensure!(rows == [(77, 9); 3], "{rows:?}");
     for (bad, reason) in [("NOW() + INTERVAL 1 HOUR", "future"), ("'yesterday'", "not a date")] {
         let statement = format!("START TRANSACTION READ ONLY AS OF TIMESTAMP {bad}");

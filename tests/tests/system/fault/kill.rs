@@ -1,6 +1,7 @@
 //! `kill -9` under load: measures the time until writes resume and the errors that clients see.
 //!
-//! `KILLS=10 cargo test --release --workspace --test fault -- kill --nocapture` prints the measurements.
+//! `KILLS=10 cargo test --release --workspace --test system -- fault::kill --nocapture` prints the
+//! measurements.
 
 use std::time::{Duration, Instant};
 
@@ -84,8 +85,8 @@ async fn kill_under_load() {
         cluster[servers[victim]].kill();
         durations.push(load.wait_for_progress(Instant::now()).await);
         let failures = load.take_failures();
-        let others: Vec<_> = failures.iter().filter(|(w, _)| w % servers.len() != victim).collect();
-        assert!(others.is_empty(), "clients of the other server saw errors: {others:?}");
+        let unaffected: Vec<_> = failures.iter().filter(|(w, _)| w % servers.len() != victim).collect();
+        assert!(unaffected.is_empty(), "clients of the other server saw errors: {unaffected:?}");
         failed += failures.len();
         cluster[servers[victim]].spawn().unwrap();
         wait_for_restart(&cluster, servers[victim]).await;

@@ -1,8 +1,11 @@
 //! Randomized fault injection under a client workload, and self-tests that the checkers detect anomalies.
 //!
 //! A run injects at least `FAULTS` faults and continues until `FAULT_SECONDS` have passed:
-//! `FAULTS=200 FAULT_SECONDS=3600 FAULT_SEED=7 cargo test --release --workspace --test fault -- clients_see
-//! --nocapture`
+//!
+//! ```text
+//! FAULTS=200 FAULT_SECONDS=3600 FAULT_SEED=7 \
+//!   cargo test --release --workspace --test system -- clients_see_no_fault --nocapture
+//! ```
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -109,17 +112,17 @@ async fn checkers_detect_lost_synced_writes() {
         let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status();
         assert!(copied.expect("cp runs").success());
     };
-    let stash = |at: NodeId| cluster.data_dir(at).with_extension("stash");
-    let kill_stores = || cluster.with_role(Role::Kv).for_each(|at| cluster[at].kill());
+    let stash = |node: NodeId| cluster.data_dir(node).with_extension("stash");
+    let kill_stores = || cluster.with_role(Role::Kv).for_each(|node| cluster[node].kill());
     kill_stores();
-    victims.iter().for_each(|at| copy(&cluster.data_dir(*at), &stash(*at)));
+    victims.iter().for_each(|node| copy(&cluster.data_dir(*node), &stash(*node)));
     cluster.heal().await;
     workload.wait_for_progress().await;
     kill_stores();
-    victims.iter().for_each(|at| copy(&stash(*at), &cluster.data_dir(*at)));
+    victims.iter().for_each(|node| copy(&stash(*node), &cluster.data_dir(*node)));
     // Keep the intact store down; otherwise it would become leader and repair the other two.
     let third = cluster.with_role(Role::Kv).nth(2).expect("three stores");
-    victims.iter().for_each(|at| cluster[*at].spawn().unwrap());
+    victims.iter().for_each(|node| cluster[*node].spawn().unwrap());
     workload.wait_for_progress().await;
     cluster[third].spawn().unwrap();
     let violations = workload.check().await;

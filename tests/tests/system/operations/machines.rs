@@ -109,6 +109,7 @@ pub fn start(shell: &Shell, name: &str, port: u16, line: &str) -> Result<ServerP
     ServerProcess::start(shell.dir(), name, port, line.split_whitespace().map(str::to_owned).collect())
 }
 
+/// A cluster with TLS, in which each machine runs PD, a store and a SQL server.
 pub struct TlsCluster {
     pub pd: Vec<ServerProcess>,
     pub kv: Vec<ServerProcess>,

@@ -17,8 +17,8 @@ use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, source
 async fn rolling_restart_causes_no_errors_and_loses_no_locks() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     use mysql_async::prelude::Queryable;
-    let mut all = TlsCluster::start(3)?;
-    let port = all.sql[0].port;
+    let mut cluster = TlsCluster::start(3)?;
+    let port = cluster.sql[0].port;
     sql(port, "CREATE DATABASE sbtest; CREATE TABLE sbtest.held (id INT PRIMARY KEY) SELECT 1 AS id")?;
     let mut holder = rutile_tests::process::connect(port, "sbtest").await?;
     holder.query_drop("BEGIN; SELECT * FROM held FOR UPDATE").await?;
@@ -26,66 +26,66 @@ async fn rolling_restart_causes_no_errors_and_loses_no_locks() -> Result<()> {
     let sysbench = format!(
         "sysbench oltp_read_write --mysql-host=127.0.0.1 --mysql-port={port} --mysql-user=root --rand-type=uniform --table-size=20000 --mysql-ignore-errors=1"
     );
-    all.shell.run(&format!("{sysbench} prepare"))?;
-    let mut load = all
+    cluster.shell.run(&format!("{sysbench} prepare"))?;
+    let mut load = cluster
         .shell
         .spawn(&format!("{sysbench} --threads=4 --time=600 --report-interval=1 run >load.log 2>&1"))?;
     for n in 0..3 {
         for process in
-            [&mut all.pd[n], &mut all.kv[n]].into_iter().chain(all.sql.get_mut(n).filter(|_| n > 0))
+            [&mut cluster.pd[n], &mut cluster.kv[n]].into_iter().chain(cluster.sql.get_mut(n).filter(|_| n > 0))
         {
-            all.shell.wait("sleep 1; tail -n 1 load.log | grep 'tps: [1-9]' || ! cat load.log")?;
+            cluster.shell.wait("sleep 1; tail -n 1 load.log | grep 'tps: [1-9]' || ! cat load.log")?;
             process.stop()?;
             process.restart()?;
         }
-        expect_contains(&all.kv[n].log(), "leader transfer finished remaining=0")?;
+        expect_contains(&cluster.kv[n].log(), "leader transfer finished remaining=0")?;
         expect_failure(sql(port, "SELECT * FROM sbtest.held FOR UPDATE NOWAIT"), "3572")?;
     }
     holder.query_drop("DELETE FROM held; COMMIT").await?;
-    ensure!(load.0.try_wait()?.is_none(), "{}", all.shell.run("cat load.log")?);
+    ensure!(load.0.try_wait()?.is_none(), "{}", cluster.shell.run("cat load.log")?);
     Ok(())
 }
 
 /// Replaces a lost machine's PD member with an empty one.
-fn replace_pd_member(all: &mut TlsCluster, n: usize) -> Result<()> {
-    all.shell.run(&format!("rm -rf pd{n}"))?;
-    all.pd[n].args.push("--replace".to_owned());
-    all.pd[n].restart()?;
-    wait_until("it has the state", || Ok(all.pd[n].log().contains("installed a snapshot")))
+fn replace_pd_member(cluster: &mut TlsCluster, n: usize) -> Result<()> {
+    cluster.shell.run(&format!("rm -rf pd{n}"))?;
+    cluster.pd[n].args.push("--replace".to_owned());
+    cluster.pd[n].restart()?;
+    wait_until("it has the state", || Ok(cluster.pd[n].log().contains("installed a snapshot")))
 }
 
 #[test]
 fn all_pd_members_can_be_replaced_in_turn() -> Result<()> {
-    let mut all = TlsCluster::start(3)?;
-    sql(all.sql[0].port, "CREATE DATABASE d; CREATE TABLE d.t (n INT)")?;
+    let mut cluster = TlsCluster::start(3)?;
+    sql(cluster.sql[0].port, "CREATE DATABASE d; CREATE TABLE d.t (n INT)")?;
     for n in 0..3 {
-        all.pd[n].kill();
-        all.shell.run(&format!("rm -rf pd{n}"))?;
-        ensure!(all.pd[n].restart().is_err(), "a member comes back without its votes");
+        cluster.pd[n].kill();
+        cluster.shell.run(&format!("rm -rf pd{n}"))?;
+        ensure!(cluster.pd[n].restart().is_err(), "a member comes back without its votes");
         // The replacement uses another address.
-        let ([old, ..], [new]) = (all.other_ports[n], ports::free()?);
-        for arg in all.pd[n..].iter_mut().flat_map(|member| &mut member.args) {
+        let ([old, ..], [new]) = (cluster.other_ports[n], ports::free()?);
+        for arg in cluster.pd[n..].iter_mut().flat_map(|member| &mut member.args) {
             *arg = arg.replace(&format!(":{old}"), &format!(":{new}"));
         }
-        replace_pd_member(&mut all, n)?;
-        sql(all.sql[0].port, "INSERT INTO d.t VALUES (1)")?;
+        replace_pd_member(&mut cluster, n)?;
+        sql(cluster.sql[0].port, "INSERT INTO d.t VALUES (1)")?;
     }
-    all.pd.iter_mut().try_for_each(|member| member.restart())?;
-    wait_until("it serves", || Ok(sql(all.sql[0].port, "SELECT COUNT(*) FROM d.t")? == "3"))
+    cluster.pd.iter_mut().try_for_each(|member| member.restart())?;
+    wait_until("it serves", || Ok(sql(cluster.sql[0].port, "SELECT COUNT(*) FROM d.t")? == "3"))
 }
 
 #[test]
 fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
-    let mut all = TlsCluster::start(3)?;
-    let port = all.sql[0].port;
+    let mut cluster = TlsCluster::start(3)?;
+    let port = cluster.sql[0].port;
     // With only two stores up, the survivor takes part in every write.
-    all.kv[2].kill();
+    cluster.kv[2].kill();
     sql(port, &format!("source {}", source("tests/releases/shop.sql").display()))?;
     let recover = "rutile recover --pd-dir pd0 --kv-dir kv0";
-    expect_failure(all.shell.run(recover), "stop it first")?;
-    all.pd.iter_mut().chain(&mut all.kv).chain(&mut all.sql).for_each(|process| process.kill());
-    all.shell.run(recover)?;
-    for process in [&mut all.pd[0], &mut all.kv[0], &mut all.sql[0]] {
+    expect_failure(cluster.shell.run(recover), "stop it first")?;
+    cluster.pd.iter_mut().chain(&mut cluster.kv).chain(&mut cluster.sql).for_each(|process| process.kill());
+    cluster.shell.run(recover)?;
+    for process in [&mut cluster.pd[0], &mut cluster.kv[0], &mut cluster.sql[0]] {
         process.restart()?;
     }
     ensure!(
@@ -95,19 +95,19 @@ fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
         )? == "2000"
     );
     ensure!(
-        all.pd[1].restart().is_err() && all.kv[1].restart().is_err(),
+        cluster.pd[1].restart().is_err() && cluster.kv[1].restart().is_err(),
         "abandoned members must not rejoin"
     );
     for n in 1..3 {
-        replace_pd_member(&mut all, n)?;
-        all.shell.run(&format!("rm -rf kv{n}"))?;
-        all.kv[n].restart()?;
+        replace_pd_member(&mut cluster, n)?;
+        cluster.shell.run(&format!("rm -rf kv{n}"))?;
+        cluster.kv[n].restart()?;
     }
-    all.wait_for_replicas()?;
-    all.pd[0].kill();
-    all.kv[0].kill();
+    cluster.wait_for_replicas()?;
+    cluster.pd[0].kill();
+    cluster.kv[0].kill();
     wait_until("the new ones serve", || Ok(sql(port, "SELECT COUNT(*) FROM shop.item")? == "2000"))?;
-    expect_failure(all.admin("doctor"), "is unreachable")
+    expect_failure(cluster.admin("doctor"), "is unreachable")
 }
 
 #[test]

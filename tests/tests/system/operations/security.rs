@@ -34,9 +34,9 @@ fn external_address_requires_certificates() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_roles_limit_access() -> Result<()> {
-    let all = TlsCluster::start(1)?;
+    let cluster = TlsCluster::start(1)?;
     let (shell, pd, kv, [_, status, console]) =
-        (&all.shell, all.pd[0].port, all.kv[0].port, all.other_ports[0]);
+        (&cluster.shell, cluster.pd[0].port, cluster.kv[0].port, cluster.other_ports[0]);
     for port in [pd, status, console] {
         expect_contains(&curl(shell, "", port, "/status")?, "\"version\"")?;
         expect_contains(&curl(shell, "", port, "/metrics")?, "rutile_certificate_expiry")?;
@@ -65,10 +65,10 @@ async fn certificate_roles_limit_access() -> Result<()> {
         }
     }
     expect_failure(
-        shell.run(&format!("rutile ctl --certs client --pd {} stores", all.pd_endpoints)),
+        shell.run(&format!("rutile ctl --certs client --pd {} stores", cluster.pd_endpoints)),
         "rutile cert admin",
     )?;
-    expect_failure(shell.run(&format!("rutile ctl --pd {} stores", all.pd_endpoints)), "--certs")?;
+    expect_failure(shell.run(&format!("rutile ctl --pd {} stores", cluster.pd_endpoints)), "--certs")?;
     expect_failure(shell.run("timeout 20 rutile kv --certs admin"), "rutile cert node")?;
 
     let config = tikv_client::Config::default().with_security(
@@ -77,17 +77,17 @@ async fn certificate_roles_limit_access() -> Result<()> {
         shell.path("client/tls.key"),
     );
     let client =
-        tikv_client::TransactionClient::new_with_config(vec![all.pd_endpoints.clone()], config).await?;
+        tikv_client::TransactionClient::new_with_config(vec![cluster.pd_endpoints.clone()], config).await?;
     let mut txn = client.begin_pessimistic().await?;
     txn.put("k".to_owned(), "v").await?;
     txn.commit().await?;
-    expect_contains(&all.admin("ctl mvcc k")?, "\"v\"")
+    expect_contains(&cluster.admin("ctl mvcc k")?, "\"v\"")
 }
 
 #[test]
 fn invalid_certificates_are_rejected_and_renewed_ones_reloaded() -> Result<()> {
-    let all = TlsCluster::start(1)?;
-    let (shell, kv) = (&all.shell, all.kv[0].port);
+    let cluster = TlsCluster::start(1)?;
+    let (shell, kv) = (&cluster.shell, cluster.kv[0].port);
     shell.run("rutile cert node expired 127.0.0.1 --days 0; rutile cert ca other; rutile cert node foreign 127.0.0.1 --ca other; sleep 1.1")?;
     expect_contains(&curl(shell, "admin", kv, "/vitals")?, "now_ms")?;
     for who in ["expired", "foreign"] {
@@ -95,30 +95,30 @@ fn invalid_certificates_are_rejected_and_renewed_ones_reloaded() -> Result<()> {
     }
     expect_failure(shell.run("timeout 20 rutile kv --certs expired"), "expired")?;
     expect_failure(
-        shell.run(&format!("rutile ctl --certs foreign --pd {} tso", all.pd_endpoints)),
+        shell.run(&format!("rutile ctl --certs foreign --pd {} tso", cluster.pd_endpoints)),
         "UnknownIssuer",
     )?;
-    let by_name = format!("rutile ctl --certs admin --pd localhost:{} tso", all.pd[0].port);
+    let by_name = format!("rutile ctl --certs admin --pd localhost:{} tso", cluster.pd[0].port);
     expect_failure(shell.run(&by_name), "not valid for name")?;
 
     shell.run("cp foreign/tls.key node/")?;
-    all.admin("ctl tso")?;
+    cluster.admin("ctl tso")?;
     shell.run("rutile cert node node 127.0.0.1 localhost --days 3")?;
     shell.run(&by_name)?;
-    shell.run(&format!("mysql --no-defaults -h localhost --protocol tcp -P {} -u root --ssl-ca authority/ca.crt --ssl-verify-server-cert -e 'DO 1'", all.sql[0].port))?;
-    expect_failure(all.admin("doctor"), "or its CA expires in")
+    shell.run(&format!("mysql --no-defaults -h localhost --protocol tcp -P {} -u root --ssl-ca authority/ca.crt --ssl-verify-server-cert -e 'DO 1'", cluster.sql[0].port))?;
+    expect_failure(cluster.admin("doctor"), "or its CA expires in")
 }
 
 #[test]
 fn audit_log_records_logins_and_grants_without_secrets() -> Result<()> {
-    let all = TlsCluster::start(1)?;
-    let port = all.sql[0].port;
+    let cluster = TlsCluster::start(1)?;
+    let port = cluster.sql[0].port;
     sql(
         port,
         "CREATE USER eve IDENTIFIED BY 'hunter2'; PREPARE p FROM 'GRANT SELECT ON *.* TO eve'; EXECUTE p",
     )?;
     let as_eve = |password, statement| {
-        all.shell
+        cluster.shell
             .run(&format!("mysql --no-defaults -h127.0.0.1 -P{port} -ueve -p{password} -e \"{statement}\""))
     };
     expect_failure(as_eve("hunter3", "DO 1"), "1045")?;
@@ -129,7 +129,7 @@ fn audit_log_records_logins_and_grants_without_secrets() -> Result<()> {
         ),
         "1227",
     )?;
-    let logs: String = all.processes().map(|process| process.log()).collect();
+    let logs: String = cluster.processes().map(|process| process.log()).collect();
     for words in
         ["CREATE USER eve", "GRANT SELECT ON *.* TO eve", "\"error\":1045", "\"error\":1227", "s3://b/f"]
     {

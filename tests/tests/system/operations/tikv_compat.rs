@@ -119,25 +119,25 @@ async fn proxy(port: u16, to: u16) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sql_layer_runs_on_tikv() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, [pd, own_pd, kv, own_kv, port]) = (Shell::new()?, ports::free()?);
-    proxy(pd, own_pd).await?;
-    proxy(kv, own_kv).await?;
+    let (shell, [pd, backend_pd, kv, backend_kv, port]) = (Shell::new()?, ports::free()?);
+    proxy(pd, backend_pd).await?;
+    proxy(kv, backend_kv).await?;
     let (dir, pd_flag) = (shell.dir().display(), format!("--pd 127.0.0.1:{pd}"));
     let _processes = [
         start(
             &shell,
             "pd",
-            own_pd,
+            backend_pd,
             &format!(
-                "pd --data-dir {dir}/pd --client-addr 127.0.0.1:{own_pd} --advertise-client-addr 127.0.0.1:{pd}"
+                "pd --data-dir {dir}/pd --client-addr 127.0.0.1:{backend_pd} --advertise-client-addr 127.0.0.1:{pd}"
             ),
         )?,
         start(
             &shell,
             "kv",
-            own_kv,
+            backend_kv,
             &format!(
-                "kv --data-dir {dir}/kv --addr 127.0.0.1:{own_kv} --advertise-addr 127.0.0.1:{kv} {pd_flag}"
+                "kv --data-dir {dir}/kv --addr 127.0.0.1:{backend_kv} --advertise-addr 127.0.0.1:{kv} {pd_flag}"
             ),
         )?,
         start(
@@ -159,7 +159,7 @@ async fn sql_layer_runs_on_tikv() -> Result<()> {
     ensure!(shop("SELECT COUNT(*), SUM(v) FROM big WHERE v % 2 GROUP BY v > 0")? == "10000\t100000000");
     expect_failure(shop(&format!("BACKUP DATABASE shop TO 'file://{dir}/backup'")), "mysqldump")?;
     wait_until("heartbeats come", || {
-        Ok(!shell.run(&format!("curl -s 127.0.0.1:{own_pd}/metrics"))?.contains("region_heartbeats_total 0"))
+        Ok(!shell.run(&format!("curl -s 127.0.0.1:{backend_pd}/metrics"))?.contains("region_heartbeats_total 0"))
     })?;
 
     let mut other = process::connect(port, "shop").await?;
@@ -173,7 +173,7 @@ async fn sql_layer_runs_on_tikv() -> Result<()> {
             )),
             "1205",
         )?;
-        println!("a lock is waited for {:?}", started.elapsed());
+        println!("the lock wait took {:?}", started.elapsed());
     }
     shop("INSERT INTO big VALUES (30000, 0)")?;
     expect_contains(&format!("{:?}", other.query_drop("COMMIT").await), "1213")?;
@@ -210,8 +210,8 @@ async fn pd_serves_requests_that_tikv_sends() -> Result<()> {
     let (mut storage, key) = (meta::meta_storage_client::MetaStorageClient::new(channel.clone()), || {
         Bytes::from("resource_group/settings")
     });
-    let found = storage.get(meta::GetRequest { key: key(), ..Default::default() }).await?.into_inner();
-    let start_revision = found.header.unwrap_or_default().revision + 1;
+    let response = storage.get(meta::GetRequest { key: key(), ..Default::default() }).await?.into_inner();
+    let start_revision = response.header.unwrap_or_default().revision + 1;
     let mut watch = storage
         .watch(meta::WatchRequest { key: key(), start_revision, ..Default::default() })
         .await?

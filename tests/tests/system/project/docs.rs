@@ -262,7 +262,7 @@ impl Page {
     fn links(&self) -> Vec<String> {
         let mut links = Vec::new();
         for paragraph in self.prose.split("\n\n") {
-            // Every second piece between backticks is a code span.
+            // Every second segment between backticks is a code span.
             let text: String = paragraph.split('`').step_by(2).collect();
             let inline = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
             let definitions = text.lines().filter_map(|line| {

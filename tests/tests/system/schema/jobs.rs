@@ -42,7 +42,7 @@ pub async fn new_job(conn: &mut Conn) -> Result<JobRow> {
         if let Some(job) = running_job(conn).await? {
             return Ok(job);
         }
-        ensure!(start.elapsed() < Duration::from_secs(30), "no job runs");
+        ensure!(start.elapsed() < Duration::from_secs(30), "no job is running");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -148,7 +148,7 @@ async fn rebuild_and_backfill_fail_over() -> Result<()> {
         let all = format!("SELECT COUNT(*) FROM s.c{round}");
         let (matching, all): (Option<i64>, Option<i64>) =
             (conn.query_first(matching).await?, conn.query_first(all).await?);
-        ensure!(matching == all && all > Some(4000), "{matching:?} rows of {all:?} are there");
+        ensure!(matching == all && all > Some(4000), "only {matching:?} of {all:?} rows match");
         if was_interrupted {
             break;
         }
@@ -191,14 +191,14 @@ async fn admin_check_detects_index_corruption() -> Result<()> {
             txn.put(key, last.value().clone()).await?;
         }
         txn.commit().await?;
-        let found = conn.query_drop(format!("ADMIN CHECK TABLE {table}")).await;
-        ensure!(matches!(&found, Err(mysql_async::Error::Server(e)) if e.code == 8223), "{fault}: {found:?}");
+        let result = conn.query_drop(format!("ADMIN CHECK TABLE {table}")).await;
+        ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 8223), "{fault}: {result:?}");
         let messages: Vec<(String, String, String, String)> =
             conn.query(format!("CHECK TABLE {table}")).await?;
         ensure!(messages.last().is_some_and(|last| last.3 == "Corrupt"), "{fault}: {messages:?}");
         conn.query_drop(format!("ADMIN CHECK INDEX {table} other")).await?;
-        let found = conn.query_drop(format!("ADMIN CHECK INDEX {table} k")).await;
-        ensure!(matches!(&found, Err(mysql_async::Error::Server(e)) if e.code == 8223), "{fault}: {found:?}");
+        let result = conn.query_drop(format!("ADMIN CHECK INDEX {table} k")).await;
+        ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 8223), "{fault}: {result:?}");
     }
     db.stop()
 }
@@ -321,7 +321,7 @@ async fn jobs_on_one_table_are_queued() -> Result<()> {
         if waiting.len() == 2 {
             break waiting;
         }
-        ensure!(start.elapsed() < Duration::from_secs(30), "{waiting:?} wait");
+        ensure!(start.elapsed() < Duration::from_secs(30), "queued jobs: {waiting:?}");
     };
     ensure!(waiting.iter().all(|job| job.table == "t"), "{waiting:?}");
     let created = jobs(&mut conn, "STATE = 'queueing' AND QUERY LIKE 'CREATE INDEX%'").await?;

@@ -63,8 +63,8 @@ async fn add_index_waits_for_older_transactions() -> Result<()> {
     conn.query_drop("CREATE TABLE s.t (id INT PRIMARY KEY, k INT, u INT, KEY (u))").await?;
     conn.query_drop("CREATE TABLE s.other (id INT PRIMARY KEY)").await?;
     conn.query_drop("INSERT INTO s.t VALUES (1, 10, 100), (2, 20, 200)").await?;
-    for (place, server) in [db.ports.sql, second.port].into_iter().enumerate() {
-        let first = 10 * (place as i64 + 1);
+    for (i, server) in [db.ports.sql, second.port].into_iter().enumerate() {
+        let first = 10 * (i as i64 + 1);
         let mut writer = rutile_tests::process::connect(server, "s").await?;
         writer.query_drop("BEGIN").await?;
         writer.query_drop(format!("INSERT INTO t VALUES ({first}, {first}, {first})")).await?;
@@ -73,10 +73,10 @@ async fn add_index_waits_for_older_transactions() -> Result<()> {
         idle.query_drop("BEGIN").await?;
         idle.query_drop(format!("INSERT INTO other VALUES ({first})")).await?;
         let mut changer = db.connect("s").await?;
-        let statement = format!("ALTER TABLE t ADD INDEX k{place} (k)");
+        let statement = format!("ALTER TABLE t ADD INDEX k{i} (k)");
         let change = tokio::spawn(async move { changer.query_drop(statement).await });
         let changing =
-            format!("SELECT COUNT(*) FROM information_schema.statistics WHERE index_name = 'k{place}'");
+            format!("SELECT COUNT(*) FROM information_schema.statistics WHERE index_name = 'k{i}'");
         wait_until(&mut conn, WAITING, 1).await?;
         writer.query_drop(format!("INSERT INTO t VALUES ({}, 7, 7)", first + 1)).await?;
         writer.query_drop(format!("UPDATE t SET k = k + 1 WHERE id = {first}")).await?;
@@ -85,7 +85,7 @@ async fn add_index_waits_for_older_transactions() -> Result<()> {
         writer.query_drop("COMMIT").await?;
         change.await??;
         wait_until(&mut conn, &changing, 1).await?;
-        check_index(&mut conn, "s.t", &format!("k{place}"), "k").await?;
+        check_index(&mut conn, "s.t", &format!("k{i}"), "k").await?;
         idle.query_drop("COMMIT").await?;
     }
     drop(second);
@@ -213,8 +213,8 @@ async fn inserts_during_alter_of_empty_table_are_preserved() -> Result<()> {
         conn.query_drop(format!("CREATE TABLE s.t{round} (id INT NOT NULL, k INT)")).await?;
         let server = if round % 2 == 0 { db.ports.sql } else { second.port };
         let mut writer = rutile_tests::process::connect(server, "").await?;
-        let known = format!("SELECT COUNT(*) FROM information_schema.tables WHERE table_name = 't{round}'");
-        wait_until(&mut writer, &known, 1).await?;
+        let table_exists = format!("SELECT COUNT(*) FROM information_schema.tables WHERE table_name = 't{round}'");
+        wait_until(&mut writer, &table_exists, 1).await?;
         let writing = tokio::spawn(async move {
             for id in 0..40 {
                 writer.query_drop(format!("INSERT INTO s.t{round} VALUES ({id}, {id})")).await?;
@@ -255,21 +255,21 @@ async fn drop_and_truncate_wait_for_open_transactions() -> Result<()> {
             ensure!(!change.is_finished(), "{ending} did not wait for the transaction");
             // A transaction that holds the metadata lock continues. A new statement waits for the DDL.
             writer.query_drop("INSERT INTO s.t VALUES (2)").await?;
-            let mut late = rutile_tests::process::connect(server, "").await?;
-            let late = tokio::spawn(async move { late.query_drop("INSERT INTO s.t VALUES (3)").await });
+            let mut new_conn = rutile_tests::process::connect(server, "").await?;
+            let insert = tokio::spawn(async move { new_conn.query_drop("INSERT INTO s.t VALUES (3)").await });
             writer.query_drop("COMMIT").await?;
             change.await?.with_context(|| ending.to_owned())?;
             // A server that has not loaded the change yet may insert before it.
-            let late = late.await?;
+            let inserted = insert.await?;
             match ending {
                 "TRUNCATE s.t" => {
-                    late.context("an INSERT after TRUNCATE")?;
+                    inserted.context("an INSERT after TRUNCATE")?;
                     if server == db.ports.sql {
                         wait_until(&mut conn, "SELECT COALESCE(SUM(id), 0) FROM s.t", 3).await?;
                     }
                 }
                 _ if server == db.ports.sql => {
-                    ensure!(late.is_err(), "{ending}: a row went into a table that is gone");
+                    ensure!(inserted.is_err(), "{ending}: a row was inserted into a dropped table");
                 }
                 _ => {}
             }
@@ -340,7 +340,7 @@ async fn planning_does_not_block_ddl_on_other_tables() -> Result<()> {
         let change = conn.query_drop(format!("ALTER TABLE s.other ADD INDEX k{round} (k)"));
         tokio::time::timeout(Duration::from_secs(20), change)
             .await
-            .context("the change waits for a planner")??;
+            .context("the DDL was blocked by a statement being planned")??;
         check_index(&mut conn, "s.other", &format!("k{round}"), "k").await?;
     }
     stop.store(true, Ordering::Relaxed);
@@ -453,7 +453,7 @@ async fn online_rebuild_preserves_concurrent_writes() -> Result<()> {
     }
     stop.store(true, Ordering::Relaxed);
     for writer in writers {
-        ensure!(writer.await?? > 0, "a writer has done nothing");
+        ensure!(writer.await?? > 0, "a writer made no progress");
     }
     conn.query_drop("ADMIN CHECK TABLE t").await?;
     for index in ["a", "u", "w"] {

@@ -123,9 +123,9 @@ async fn unique_backfill_detects_concurrent_duplicates() -> Result<()> {
                 if stop.load(Ordering::Relaxed) {
                     break;
                 }
-                let (own, other) = (i * 7919 % (ROWS / 3) * 3 + writer, i * 104_729 % ROWS);
-                for value in [other, own + ROWS * (i % 50 + 1)] {
-                    let update = format!("UPDATE s.t SET u = {value} WHERE id = {own}");
+                let (id, other) = (i * 7919 % (ROWS / 3) * 3 + writer, i * 104_729 % ROWS);
+                for value in [other, id + ROWS * (i % 50 + 1)] {
+                    let update = format!("UPDATE s.t SET u = {value} WHERE id = {id}");
                     match conn.query_drop(update).await {
                         Err(mysql_async::Error::Server(e)) if e.code == 1062 => {}
                         result => result?,

@@ -58,7 +58,7 @@ async fn job_finishes_when_cancelled_too_late() -> Result<()> {
     before.query_drop(format!("ADMIN CANCEL DDL JOBS {}; COMMIT", job.id)).await?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     later.query_drop("COMMIT").await?;
-    match tokio::time::timeout(TIMEOUT, change).await.context("the job does not end")?? {
+    match tokio::time::timeout(TIMEOUT, change).await.context("the job did not finish")?? {
         Err(mysql_async::Error::Server(error)) if error.code == 8214 => {}
         done => done?,
     }

@@ -28,33 +28,33 @@ async fn global_bindings_apply_on_all_servers_and_survive_restart() -> Result<()
     ] {
         conn.query_drop(sql).await?;
     }
-    let mut elsewhere = connect(other.port, "d").await?;
-    let by = |index: &str, (plan, bound): &(String, bool)| plan.contains(&format!("using {index}")) && *bound;
+    let mut remote_conn = connect(other.port, "d").await?;
+    let is_bound_to = |index: &str, (plan, bound): &(String, bool)| plan.contains(&format!("using {index}")) && *bound;
     conn.query_drop("CREATE GLOBAL BINDING FOR SELECT * FROM t WHERE b = 1 AND c = 1 USING SELECT * FROM t FORCE INDEX (kc) WHERE b = 1 AND c = 1")
         .await?;
-    for (conn, value) in [(&mut conn, 2), (&mut elsewhere, 3)] {
+    for (conn, value) in [(&mut conn, 2), (&mut remote_conn, 3)] {
         // Run three times to go through all stages of the non-prepared plan cache.
         for _ in 0..3 {
-            let found = plan(conn, &format!("SELECT * FROM t WHERE b = {value} AND c = 7")).await?;
-            ensure!(by("kc", &found), "{found:?}");
+            let actual = plan(conn, &format!("SELECT * FROM t WHERE b = {value} AND c = 7")).await?;
+            ensure!(is_bound_to("kc", &actual), "{actual:?}");
         }
     }
     // A session binding takes precedence.
     conn.query_drop("CREATE BINDING USING SELECT /*+ INDEX(t kb) */ * FROM t WHERE b = 1 AND c = 1").await?;
-    let found = plan(&mut conn, "SELECT * FROM t WHERE b = 1 AND c = 1").await?;
-    ensure!(by("kb", &found), "{found:?}");
-    let found = plan(&mut elsewhere, "SELECT * FROM t WHERE b = 1 AND c = 1").await?;
-    ensure!(by("kc", &found), "{found:?}");
+    let actual = plan(&mut conn, "SELECT * FROM t WHERE b = 1 AND c = 1").await?;
+    ensure!(is_bound_to("kb", &actual), "{actual:?}");
+    let actual = plan(&mut remote_conn, "SELECT * FROM t WHERE b = 1 AND c = 1").await?;
+    ensure!(is_bound_to("kc", &actual), "{actual:?}");
     let rejected = conn.query_drop("CREATE BINDING FOR SELECT a FROM t USING SELECT b FROM t").await;
     ensure!(rejected.is_err_and(|error| error.to_string().contains("the same but for their hints")));
 
-    drop((conn, elsewhere, other));
+    drop((conn, remote_conn, other));
     db.stop()?;
     db.spawn()?;
     let mut conn = db.connect("d").await?;
-    let found = plan(&mut conn, "SELECT * FROM t WHERE b = 1 AND c = 1").await?;
-    ensure!(by("kc", &found), "{found:?}");
-    let shown: Vec<(String, String, String, String)> = {
+    let actual = plan(&mut conn, "SELECT * FROM t WHERE b = 1 AND c = 1").await?;
+    ensure!(is_bound_to("kc", &actual), "{actual:?}");
+    let bindings: Vec<(String, String, String, String)> = {
         let rows: Vec<mysql_async::Row> = conn.query("SHOW GLOBAL BINDINGS").await?;
         let cell = |row: &mysql_async::Row, name: &str| row.get::<String, _>(name).unwrap_or_default();
         rows.iter()
@@ -68,11 +68,11 @@ async fn global_bindings_apply_on_all_servers_and_survive_restart() -> Result<()
             })
             .collect()
     };
-    ensure!(shown.len() == 1 && shown[0].1 == "d" && shown[0].2 == "enabled", "{shown:?}");
-    ensure!(shown[0].0 == "SELECT * FROM `t` WHERE `b` = ? AND `c` = ?", "{shown:?}");
+    ensure!(bindings.len() == 1 && bindings[0].1 == "d" && bindings[0].2 == "enabled", "{bindings:?}");
+    ensure!(bindings[0].0 == "SELECT * FROM `t` WHERE `b` = ? AND `c` = ?", "{bindings:?}");
     conn.query_drop("SET BINDING DISABLED FOR SELECT * FROM t WHERE b = 1 AND c = 1").await?;
     ensure!(!plan(&mut conn, "SELECT * FROM t WHERE b = 1 AND c = 1").await?.1);
-    conn.query_drop(format!("DROP GLOBAL BINDING FOR SQL DIGEST '{}'", shown[0].3)).await?;
+    conn.query_drop(format!("DROP GLOBAL BINDING FOR SQL DIGEST '{}'", bindings[0].3)).await?;
     let left: Vec<mysql_async::Row> = conn.query("SHOW GLOBAL BINDINGS").await?;
     ensure!(left.is_empty());
     drop(conn);
@@ -127,7 +127,7 @@ async fn new_plan_replaces_baseline_only_if_faster() -> Result<()> {
     // The first read after so many changes pays for the cleanup, so get it out of the way.
     conn.query_drop("SELECT SUM(n) FROM t").await?;
     conn.query_drop("SELECT SUM(n) FROM t FORCE INDEX (kf) WHERE flag > ''").await?;
-    ensure!(is_lookup(&mut conn).await?, "the new statistics suggest it");
+    ensure!(is_lookup(&mut conn).await?, "the new statistics should favor an index lookup");
     conn.query_drop(QUERY).await?;
     ensure!(wait_for_verifications(&mut conn, 2).await? == (1, 1));
     ensure!(!is_lookup(&mut conn).await?);

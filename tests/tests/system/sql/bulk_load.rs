@@ -92,8 +92,8 @@ async fn bulk_load_preserves_concurrent_writes() -> Result<()> {
         conn.query_drop("INSERT INTO t SELECT * FROM source").await?;
         ended.store(true, Ordering::Relaxed);
         let written = writing.await??;
-        let found = counts(&mut conn, "t").await?;
-        ensure!(found == (ROWS + written, ROWS + written), "{found:?} instead of {written} more than {ROWS}");
+        let actual = counts(&mut conn, "t").await?;
+        ensure!(actual == (ROWS + written, ROWS + written), "expected {ROWS} + {written} rows, got {actual:?}");
     }
     db.stop()
 }

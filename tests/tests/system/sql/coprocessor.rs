@@ -53,7 +53,7 @@ async fn compare(conn: &mut Conn) -> Result<()> {
     let pushed_down = query_results(conn, true).await?;
     conn.query_drop("COMMIT").await?;
     for ((query, local_rows), pushed_rows) in QUERIES.iter().zip(&local).zip(&pushed_down) {
-        ensure!(local_rows == pushed_rows, "{query}:\nhere\n{local_rows}\nin the stores\n{pushed_rows}");
+        ensure!(local_rows == pushed_rows, "{query}:\nlocal\n{local_rows}\npushed down\n{pushed_rows}");
     }
     Ok(())
 }
@@ -116,7 +116,7 @@ async fn gather_info(conn: &mut Conn, query: &str) -> Result<String> {
     let lines: Vec<Row> = conn.query(format!("EXPLAIN ANALYZE {query}")).await?;
     let cell = |row: &Row, at: usize| row.get::<String, _>(at).unwrap_or_default();
     let line = lines.iter().find(|row| cell(row, 0).contains("Gather"));
-    let line = line.with_context(|| format!("nothing is gathered for {query}"))?;
+    let line = line.with_context(|| format!("no Gather operator in the plan of {query}"))?;
     Ok((0..line.len()).map(|at| cell(line, at)).find(|text| text.contains("regions:")).unwrap_or_default())
 }
 
@@ -160,8 +160,8 @@ async fn pushdown_matches_local_execution() -> Result<()> {
     ensure!(number(&info, "regions:")? >= 20, "{info}");
     ensure!(number(&info, "scanned keys:")? == ROWS as u64, "{info}");
     let rows = gather_info(&mut conn, "SELECT * FROM t WHERE id >= 0 AND v >= 0").await?;
-    let (few, all) = (number(&info, "bytes:")?, number(&rows, "bytes:")?);
-    println!("{few} bytes for the groups, {all} for the rows");
+    let (group_bytes, row_bytes) = (number(&info, "bytes:")?, number(&rows, "bytes:")?);
+    println!("{group_bytes} bytes for the groups, {row_bytes} for the rows");
 
     // The transaction's own writes are visible.
     conn.query_drop("BEGIN").await?;
@@ -273,8 +273,8 @@ async fn repeated_scans_see_every_write() -> Result<()> {
                         updated => updated?,
                     }
                     moved += 1;
-                    let own = format!("SELECT COUNT(*) FROM t WHERE id = {to} AND v < -{writer}.5");
-                    ensure!(conn.query_first::<u64, _>(own).await? == Some(0), "no such row");
+                    let query = format!("SELECT COUNT(*) FROM t WHERE id = {to} AND v < -{writer}.5");
+                    ensure!(conn.query_first::<u64, _>(query).await? == Some(0), "no such row");
                 }
                 // Occasionally pause long enough for two scans without a write in between.
                 let pause = if moved % 5 == 0 { 300 } else { 5 };
@@ -328,13 +328,13 @@ async fn coprocessor_cache_is_used_until_data_changes() -> Result<()> {
         let mut reader = db.connect("c").await?;
         reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
         older.push((reader, expected));
-        for (reader, then) in &mut older {
-            ensure!(reader.query_first(sum).await? == *then, "an older snapshot in round {round}");
+        for (reader, old_sum) in &mut older {
+            ensure!(reader.query_first(sum).await? == *old_sum, "an older snapshot in round {round}");
         }
         conn.query_drop(format!("UPDATE u SET v = v + 1 WHERE id = {}", round * 40_000)).await?;
     }
-    let some: Vec<i64> = conn.query("SELECT id FROM u WHERE id % 1000 = 0").await?;
-    ensure!(some.into_iter().eq((0..ROWS * 10).step_by(1000)));
+    let ids: Vec<i64> = conn.query("SELECT id FROM u WHERE id % 1000 = 0").await?;
+    ensure!(ids.into_iter().eq((0..ROWS * 10).step_by(1000)));
     let timed = "SELECT MAX(NOW(6) + INTERVAL v SECOND) FROM u";
     ensure!(conn.query_first::<String, _>(timed).await? != conn.query_first(timed).await?);
     db.stop()

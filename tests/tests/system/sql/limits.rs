@@ -153,8 +153,8 @@ async fn exceeding_memory_quota_fails_only_that_statement() -> Result<()> {
     let joined = "SELECT COUNT(*) FROM b.t x JOIN b.t y ON CONCAT(x.c, x.a) = CONCAT(y.c, y.a)";
     ensure!(value_of(&mut conn, joined).await? == text("131072"));
     let outer = "SELECT COUNT(*), COUNT(y.a) FROM b.t x LEFT JOIN b.t y ON x.a = y.a + 1 AND x.c = y.c WHERE x.a >= 0";
-    let (rows, found): (i64, i64) = conn.query_first(outer).await?.expect("counts");
-    ensure!(rows == 131_072 && (1..rows).contains(&found), "{rows} rows, {found} partners");
+    let (rows, matched): (i64, i64) = conn.query_first(outer).await?.expect("counts");
+    ensure!(rows == 131_072 && (1..rows).contains(&matched), "{rows} rows, {matched} matches");
     let without =
         "SELECT COUNT(x.c) FROM b.t x WHERE NOT EXISTS (SELECT * FROM b.t y WHERE y.a + 0 = x.a + 0)";
     ensure!(value_of(&mut conn, without).await? == text("0"));
@@ -238,9 +238,9 @@ async fn any_running_statement_can_be_cancelled() -> Result<()> {
     conn.query_drop("SET max_execution_time = 0").await?;
     // A client disconnect cancels its statement.
     for sql in SLOW_STATEMENTS {
-        let mut gone = db.connect("b").await?;
-        let id = gone.id();
-        let running = tokio::spawn(async move { gone.query_drop(sql).await });
+        let mut client = db.connect("b").await?;
+        let id = client.id();
+        let running = tokio::spawn(async move { client.query_drop(sql).await });
         wait_until_executing(&mut conn, id).await?;
         running.abort();
         let _ = running.await;
@@ -273,9 +273,9 @@ async fn server_recovers_after_schema_lease_expires() -> Result<()> {
     conn.query_drop("CREATE TABLE b.changed (a INT PRIMARY KEY)").await?;
     conn.query_drop("BEGIN").await?;
     conn.query_drop("INSERT INTO b.t VALUES (1)").await?;
-    let mut late = rutile_tests::process::connect(server.port, "").await?;
-    late.query_drop("BEGIN").await?;
-    late.query_drop("INSERT INTO b.changed VALUES (1)").await?;
+    let mut stale = rutile_tests::process::connect(server.port, "").await?;
+    stale.query_drop("BEGIN").await?;
+    stale.query_drop("INSERT INTO b.changed VALUES (1)").await?;
     let pid = nix::unistd::Pid::from_raw(server.pid() as i32);
     kill(pid, Signal::SIGSTOP)?;
     // DDL waits only for the paused server's lease to expire.
@@ -283,8 +283,8 @@ async fn server_recovers_after_schema_lease_expires() -> Result<()> {
     other.query_drop("ALTER TABLE b.changed ADD INDEX (a)").await?;
     kill(pid, Signal::SIGCONT)?;
     conn.query_drop("COMMIT").await?;
-    ensure!(error_of(&mut late, "COMMIT").await? == SCHEMA_CHANGED);
-    ensure!(error_of(&mut late, "INSERT INTO b.changed VALUES (2)").await? == 0);
+    ensure!(error_of(&mut stale, "COMMIT").await? == SCHEMA_CHANGED);
+    ensure!(error_of(&mut stale, "INSERT INTO b.changed VALUES (2)").await? == 0);
     conn.query_drop("INSERT INTO b.t VALUES (2)").await?;
     conn.query_drop("ALTER TABLE b.t ADD COLUMN c INT").await?;
     ensure!(value_of(&mut conn, "SELECT COUNT(*) FROM b.t").await? == text("2"));
@@ -318,20 +318,20 @@ async fn large_rows_are_streamed_and_memory_is_released() -> Result<()> {
     {
         let mut result = conn.query_iter("SELECT c FROM b.t").await?;
         // Regions respond in any order.
-        let mut found = std::collections::BTreeSet::new();
+        let mut seen = std::collections::BTreeSet::new();
         while let Some(next) = result.next().await? {
             let Some(Value::Bytes(text)) = next.get(0) else { bail!("no text") };
             ensure!(text.len() == 60_000_000, "{} bytes", text.len());
-            found.insert(text[0]);
+            seen.insert(text[0]);
         }
-        ensure!(found.len() == ROWS, "{found:?}");
+        ensure!(seen.len() == ROWS, "{seen:?}");
     }
     conn.query_drop("ANALYZE TABLE b.t").await?;
     ensure!(error_of(&mut conn, "SELECT c FROM b.t ORDER BY c DESC").await? == OUT_OF_MEMORY);
     conn.query_drop("DELETE FROM b.t").await?;
     let deadline = Instant::now() + Duration::from_secs(30);
     while resident_mib(server.pid())? > idle + 200 {
-        ensure!(Instant::now() < deadline, "{} MiB remain of {idle}", resident_mib(server.pid())?);
+        ensure!(Instant::now() < deadline, "{} MiB still resident, {idle} when idle", resident_mib(server.pid())?);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     db.stop()

@@ -33,8 +33,8 @@ async fn slow_log_matches_mysql_format() -> Result<()> {
     let mut conn = db.connect("").await?;
     let dir = tempfile::tempdir()?;
     let path = dir.path().join("slow.log");
-    let name_file = format!("SET GLOBAL slow_query_log_file = '{}'", path.display());
-    let setup = ["CREATE DATABASE d", "CREATE TABLE d.t (a INT PRIMARY KEY, b INT)", &name_file];
+    let set_log_file = format!("SET GLOBAL slow_query_log_file = '{}'", path.display());
+    let setup = ["CREATE DATABASE d", "CREATE TABLE d.t (a INT PRIMARY KEY, b INT)", &set_log_file];
     run(&mut conn, &setup).await?;
     run(&mut conn, &["SET GLOBAL slow_query_log = ON", "SET long_query_time = 0", "USE d"]).await?;
     run(&mut conn, &["INSERT INTO t VALUES (1, 1), (2, 2)", "SELECT * FROM t WHERE b = 1"]).await?;

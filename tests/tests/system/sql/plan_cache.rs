@@ -132,8 +132,8 @@ async fn parameters_may_change_their_types() -> Result<()> {
         (Value::Double(5.0), vec![3]),
         (Value::NULL, vec![2]),
     ] {
-        let found: Vec<i32> = conn.exec(&select, (value.clone(), value.clone())).await?;
-        ensure!(found == expected, "{value:?}: {found:?}");
+        let actual: Vec<i32> = conn.exec(&select, (value.clone(), value.clone())).await?;
+        ensure!(actual == expected, "{value:?}: {actual:?}");
     }
     let echo = conn.prep("SELECT ?").await?;
     let largest: Option<u64> = conn.exec_first(&echo, (LARGEST,)).await?;

@@ -106,7 +106,7 @@ async fn locked_tables_are_locked_on_every_server() -> Result<()> {
     let waiting = tokio::spawn(async move { other.query_drop("INSERT INTO t VALUES (2)").await });
     owner.query_drop("INSERT INTO l.t VALUES (1)").await?;
     tokio::time::sleep(Duration::from_millis(200)).await;
-    ensure!(!waiting.is_finished(), "it waits for the lock");
+    ensure!(!waiting.is_finished(), "the INSERT did not wait for the lock");
     owner.query_drop("UNLOCK TABLES").await?;
     waiting.await??;
     let count: Option<u8> = owner.query_first("SELECT COUNT(*) FROM l.t").await?;
@@ -132,7 +132,7 @@ async fn temporary_table_is_full_when_memory_quota_is_exhausted() -> Result<()> 
             0 => rows += 1,
             error => break error,
         }
-        ensure!(rows < 2000, "400 MB in a server that may take 64");
+        ensure!(rows < 2000, "400 MB were stored despite a 64 MiB quota");
     };
     ensure!(error == TABLE_FULL, "error {error} after {rows} rows");
     let count: Option<u32> = conn.query_first("SELECT COUNT(*) FROM f.t").await?;

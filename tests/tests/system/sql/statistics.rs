@@ -51,8 +51,8 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
     let mut conn = db.connect("").await?;
     conn.query_drop("SET GLOBAL rutile_auto_analyze = OFF").await?;
     let other = SqlServer::start(&db)?;
-    let mut elsewhere = connect(other.port, "").await?;
-    elsewhere.query_drop("SET GLOBAL rutile_auto_analyze = OFF").await?;
+    let mut remote_conn = connect(other.port, "").await?;
+    remote_conn.query_drop("SET GLOBAL rutile_auto_analyze = OFF").await?;
     fill(&mut conn).await?;
     // Without statistics, every value uses the index.
     ensure!(by_index(&plan(&mut conn, COMMON).await?));
@@ -65,21 +65,21 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
         "{result:?}"
     );
     ensure!(plans_differ(&mut conn).await?, "{}", plan(&mut conn, COMMON).await?);
-    until_async("the other server knows it", async || plans_differ(&mut elsewhere).await).await?;
+    until_async("the other server has loaded the statistics", async || plans_differ(&mut remote_conn).await).await?;
 
     let cardinality = "SELECT index_name, seq_in_index, cardinality FROM information_schema.statistics \
                        WHERE table_schema = 'd' ORDER BY 1, 2";
-    let found: Vec<(String, u32, u64)> = conn.query(cardinality).await?;
-    let found: Vec<u64> = found.into_iter().map(|(_, _, cardinality)| cardinality).collect();
-    ensure!(found == [2, 50, 51, 8000], "{found:?}");
+    let cardinalities: Vec<(String, u32, u64)> = conn.query(cardinality).await?;
+    let actual: Vec<u64> = cardinalities.into_iter().map(|(_, _, cardinality)| cardinality).collect();
+    ensure!(actual == [2, 50, 51, 8000], "{actual:?}");
     let rows: Option<u64> =
         conn.query_first("SELECT table_rows FROM information_schema.tables WHERE table_schema = 'd'").await?;
     ensure!(rows == Some(8000), "{rows:?}");
     Box::pin(histograms(&mut conn)).await?;
 
     // Changes made through one server are counted on the other.
-    elsewhere.query_drop("DELETE FROM d.t WHERE id < 500").await?;
-    until_async("the first server knows of the change", async || {
+    remote_conn.query_drop("DELETE FROM d.t WHERE id < 500").await?;
+    until_async("the first server sees the modify count", async || {
         let meta: Vec<Row> = conn.query("SHOW STATS_META WHERE Table_name = 't'").await?;
         let meta = meta.first().context("a table that was analyzed")?;
         let cell = |name: &str| meta.get::<u64, _>(name);
@@ -89,7 +89,7 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
     let health: Vec<(String, String, String, u64)> = conn.query("SHOW STATS_HEALTHY").await?;
     ensure!(health == [("d".to_owned(), "t".to_owned(), String::new(), 93)], "{health:?}");
 
-    drop((conn, elsewhere, other));
+    drop((conn, remote_conn, other));
     db.stop()?;
     db.spawn()?;
     let mut conn = db.connect("").await?;

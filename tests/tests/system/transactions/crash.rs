@@ -161,6 +161,6 @@ async fn sigkill_loses_no_acknowledged_commit() -> Result<()> {
         check(&db, &mut next).await.with_context(context)?;
         println!("round {round}: ready after {ready:?}, {} rows", next.values().sum::<u32>());
     }
-    ensure!(watched > 0 && next.values().all(|n| *n > 0), "the load did nothing");
+    ensure!(watched > 0 && next.values().all(|n| *n > 0), "the workload made no progress");
     db.stop()
 }

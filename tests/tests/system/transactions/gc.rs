@@ -70,7 +70,7 @@ async fn dropped_table_data_remains_until_safe_point_passes() -> Result<()> {
     reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
     writer.query_drop("DROP TABLE g.a, g.b").await?;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    ensure!(stored_keys(&kv).await? >= 1500, "a transaction is open that could read them");
+    ensure!(stored_keys(&kv).await? >= 1500, "the data was deleted while an open transaction could read it");
     reader.query_drop("COMMIT").await?;
     until_async("the dropped tables are deleted", async || Ok(stored_keys(&kv).await? < 1000)).await?;
     let count: Option<u64> = writer.query_first("SELECT COUNT(*) FROM g.c").await?;
@@ -93,8 +93,8 @@ async fn dropped_table_is_recoverable_until_gc() -> Result<()> {
     writer.query_drop("RECOVER TABLE g.t").await?;
     writer.query_drop("INSERT INTO g.t (v) VALUES (30)").await?;
     writer.query_drop("TRUNCATE g.t").await?;
-    let taken = writer.query_drop("RECOVER TABLE g.t").await;
-    ensure!(matches!(&taken, Err(mysql_async::Error::Server(e)) if e.code == 1050), "{taken:?}");
+    let result = writer.query_drop("RECOVER TABLE g.t").await;
+    ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 1050), "{result:?}");
     writer.query_drop("FLASHBACK TABLE g.t TO before_it").await?;
     let rows: Vec<i32> = writer.query("SELECT v FROM g.before_it WHERE v > 10 ORDER BY v").await?;
     ensure!(rows == [20, 30], "{rows:?}");
@@ -107,8 +107,8 @@ async fn dropped_table_is_recoverable_until_gc() -> Result<()> {
     writer.query_drop("DROP TABLE g.gone").await?;
     wait_for_safe_point(&kv, &kv.current_timestamp().await?).await?;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let late = writer.query_drop("RECOVER TABLE g.gone").await;
-    ensure!(matches!(&late, Err(mysql_async::Error::Server(e)) if e.code == 1105), "{late:?}");
+    let result = writer.query_drop("RECOVER TABLE g.gone").await;
+    ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 1105), "{result:?}");
     // The recovered table is no longer subject to deletion by GC.
     let rows: Vec<i32> = writer.query("SELECT v FROM g.before_it ORDER BY id").await?;
     ensure!(rows == [10, 20, 30], "{rows:?}");

@@ -97,7 +97,7 @@ async fn work(mut conn: Conn, worker: i64, isolation: &str, select: &str) -> Res
         };
         conn.query_drop(format!("UPDATE jobs SET status = 'done', worker = {worker} WHERE id = {job}"))
             .await?;
-        ensure!(conn.affected_rows() == 1, "job {job} was taken twice");
+        ensure!(conn.affected_rows() == 1, "job {job} was claimed twice");
         conn.query_drop("COMMIT").await?;
         done.push(job);
     }
@@ -110,13 +110,13 @@ async fn a_job_queue_hands_out_each_job_once() -> Result<()> {
     let db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE q; USE q").await?;
-    let taking = "SELECT id FROM jobs WHERE status = 'new' LIMIT 1 FOR UPDATE";
+    let unordered = "SELECT id FROM jobs WHERE status = 'new' LIMIT 1 FOR UPDATE";
     let by_order = "SELECT id FROM jobs WHERE status = 'new' ORDER BY priority, id LIMIT 1 FOR UPDATE";
     let skipping = "SELECT id FROM jobs WHERE status = 'new' ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED";
     for index in ["", ", KEY (status)"] {
         for isolation in ["REPEATABLE READ", "READ COMMITTED"] {
-            for select in [taking, by_order, skipping] {
-                let what = format!("{select} ({isolation}{index})");
+            for select in [unordered, by_order, skipping] {
+                let case = format!("{select} ({isolation}{index})");
                 conn.query_drop("DROP TABLE IF EXISTS jobs").await?;
                 let columns = "id INT PRIMARY KEY, status VARCHAR(9), priority INT, worker INT";
                 conn.query_drop(format!("CREATE TABLE jobs ({columns}{index})")).await?;
@@ -128,15 +128,15 @@ async fn a_job_queue_hands_out_each_job_once() -> Result<()> {
                     let (conn, isolation, select) = (db.connect("q").await?, isolation, select);
                     workers.push(tokio::spawn(async move { work(conn, worker, isolation, select).await }));
                 }
-                let mut taken = BTreeMap::new();
+                let mut claims = BTreeMap::new();
                 for worker in workers {
                     let jobs = tokio::time::timeout(Duration::from_secs(60), worker).await;
-                    for job in jobs.with_context(|| format!("{what}: a worker hangs"))??? {
-                        *taken.entry(job).or_insert(0) += 1;
+                    for job in jobs.with_context(|| format!("{case}: a worker hangs"))??? {
+                        *claims.entry(job).or_insert(0) += 1;
                     }
                 }
-                ensure!(taken.len() as i64 == JOBS, "{what}: {} jobs done", taken.len());
-                ensure!(taken.values().all(|times| *times == 1), "{what}: {taken:?}");
+                ensure!(claims.len() as i64 == JOBS, "{case}: {} jobs done", claims.len());
+                ensure!(claims.values().all(|times| *times == 1), "{case}: {claims:?}");
             }
         }
     }
@@ -169,8 +169,8 @@ async fn nowait_and_skip_locked_handle_locked_rows() -> Result<()> {
             ensure!(code(&waiting) == Some(1205), "{condition}: {waiting:?}");
         }
         // Only the tables that are named are locked.
-        let of = "SELECT t.id FROM t JOIN other ON t.id = other.id FOR UPDATE OF other NOWAIT";
-        let rows: Vec<i64> = conn.query(of).await?;
+        let sql = "SELECT t.id FROM t JOIN other ON t.id = other.id FOR UPDATE OF other NOWAIT";
+        let rows: Vec<i64> = conn.query(sql).await?;
         ensure!(rows.len() == 2, "{rows:?}");
         conn.query_drop("COMMIT").await?;
     }
@@ -210,7 +210,7 @@ async fn condition_is_reevaluated_after_lock_wait() -> Result<()> {
             second.query_drop("COMMIT").await
         });
         wait_for_update(&db).await?;
-        ensure!(!waiting.is_finished(), "{condition}: it did not wait");
+        ensure!(!waiting.is_finished(), "{condition}: the UPDATE did not wait");
         first.query_drop("COMMIT").await?;
         waiting.await??;
         let changed: Vec<i64> = first.query("SELECT id FROM t WHERE n = 1").await?;
@@ -237,7 +237,7 @@ async fn read_committed_unlocks_non_matching_rows() -> Result<()> {
         Ok::<_, mysql_async::Error>(second)
     });
     wait_for_update(&db).await?;
-    ensure!(!waiting.is_finished(), "it did not wait");
+    ensure!(!waiting.is_finished(), "the UPDATE did not wait");
     first.query_drop("COMMIT").await?;
     let mut second = waiting.await??;
     let free: Vec<i64> = first.query("SELECT id FROM t FOR UPDATE SKIP LOCKED").await?;
@@ -289,9 +289,9 @@ async fn missing_rows_are_locked_only_under_repeatable_read() -> Result<()> {
         locking.query_drop(format!("SET SESSION TRANSACTION ISOLATION LEVEL {isolation}")).await?;
         for (condition, column, value) in [("name = 'Ada'", "name", "'Ada'"), ("id = 77", "id", "77")] {
             locking.query_drop("BEGIN").await?;
-            let found: Option<i64> =
+            let row: Option<i64> =
                 locking.query_first(format!("SELECT id FROM t WHERE {condition} FOR UPDATE")).await?;
-            ensure!(found.is_none());
+            ensure!(row.is_none());
             let start = Instant::now();
             let insert = format!("INSERT INTO t ({column}) VALUES ({value})");
             let actual = code(&inserting.query_drop(insert).await);
@@ -322,11 +322,11 @@ async fn deadlock_victim_is_fully_rolled_back() -> Result<()> {
     let codes = (code(&first), code(&second));
     a.query_drop("COMMIT").await?;
     b.query_drop("COMMIT").await?;
-    let found: Vec<i64> = a.query("SELECT v FROM t ORDER BY id").await?;
+    let values: Vec<i64> = a.query("SELECT v FROM t ORDER BY id").await?;
     match codes {
-        (Some(1213), None) => ensure!(found == [21, 20], "{found:?}"),
-        (None, Some(1213)) => ensure!(found == [10, 11], "{found:?}"),
-        _ => anyhow::bail!("{codes:?}, {found:?}"),
+        (Some(1213), None) => ensure!(values == [21, 20], "{values:?}"),
+        (None, Some(1213)) => ensure!(values == [10, 11], "{values:?}"),
+        _ => anyhow::bail!("{codes:?}, {values:?}"),
     }
     Ok(())
 }

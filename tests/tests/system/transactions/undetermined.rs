@@ -94,23 +94,23 @@ async fn forward(mut client: TcpStream, store: SocketAddr, faults: Arc<ProxyFaul
 /// Starts a store that advertises the proxy's address, and a SQL server with a table.
 async fn behind_proxy() -> Result<(Cluster, Arc<ProxyFaults>, Conn)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let (port, rules) = (listener.local_addr()?.port(), Arc::new(ProxyFaults::default()));
+    let (port, faults) = (listener.local_addr()?.port(), Arc::new(ProxyFaults::default()));
     let mut cluster = Cluster::start()?;
     cluster.add_store(|_| port)?;
     let store = SocketAddr::from(([127, 0, 0, 1], cluster.stores[0].port));
-    tokio::spawn(proxy(listener, store, Arc::clone(&rules)));
+    tokio::spawn(proxy(listener, store, Arc::clone(&faults)));
     cluster.add_sql()?;
     let mut conn = cluster.connect("").await?;
     conn.query_drop("CREATE DATABASE d").await?;
     conn.query_drop("CREATE TABLE d.t (id INT PRIMARY KEY, n INT, note VARCHAR(400), KEY (note))").await?;
     conn.query_drop("INSERT INTO d.t VALUES (1, 0, ''), (2, 0, '')").await?;
-    Ok((cluster, rules, conn))
+    Ok((cluster, faults, conn))
 }
 
 /// Waits until the request with the needle has been forwarded and a response has been dropped.
-async fn wait_for_dropped_response(rules: &ProxyFaults) -> Result<()> {
+async fn wait_for_dropped_response(faults: &ProxyFaults) -> Result<()> {
     let start = Instant::now();
-    while rules.seen.load(Ordering::SeqCst) == 0 || rules.dropped.load(Ordering::SeqCst) == 0 {
+    while faults.seen.load(Ordering::SeqCst) == 0 || faults.dropped.load(Ordering::SeqCst) == 0 {
         ensure!(start.elapsed() < Duration::from_secs(60), "the commit was not sent");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -119,12 +119,12 @@ async fn wait_for_dropped_response(rules: &ProxyFaults) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_commit_response_is_reported_as_undetermined() -> Result<()> {
-    let (cluster, rules, mut conn) = behind_proxy().await?;
+    let (cluster, faults, mut conn) = behind_proxy().await?;
     let mut explicit = cluster.connect("d").await?;
     let mut autocommit = cluster.connect("d").await?;
     explicit.query_drop("BEGIN").await?;
     explicit.query_drop("UPDATE t SET n = n + 1, note = 'needle in a transaction' WHERE id = 1").await?;
-    rules.arm("needle");
+    faults.arm("needle");
     let commits = tokio::spawn(async move { (explicit.query_drop("COMMIT").await, explicit) });
     let autocommit = tokio::spawn(async move {
         (
@@ -132,30 +132,30 @@ async fn lost_commit_response_is_reported_as_undetermined() -> Result<()> {
             autocommit,
         )
     });
-    wait_for_dropped_response(&rules).await?;
-    rules.down.store(true, Ordering::SeqCst);
-    for (what, task) in [("COMMIT", commits), ("an autocommit UPDATE", autocommit)] {
+    wait_for_dropped_response(&faults).await?;
+    faults.down.store(true, Ordering::SeqCst);
+    for (label, task) in [("COMMIT", commits), ("an autocommit UPDATE", autocommit)] {
         let (result, mut conn) = task.await?;
-        let error = result.err().with_context(|| format!("{what} reported success"))?;
-        let mysql_async::Error::Server(server_error) = &error else { anyhow::bail!("{what}: {error}") };
+        let error = result.err().with_context(|| format!("{label} reported success"))?;
+        let mysql_async::Error::Server(server_error) = &error else { anyhow::bail!("{label}: {error}") };
         // A statement that was still reading when responses stopped has sent no commit, and reports that.
-        let unsent = what != "COMMIT" && server_error.code == 9005;
+        let unsent = label != "COMMIT" && server_error.code == 9005;
         if unsent {
             continue;
         }
         ensure!(
             server_error.code == 1105 && server_error.message.contains("result undetermined"),
-            "{what}: {error}"
+            "{label}: {error}"
         );
         // The connection is closed.
         let next = conn.query_drop("SELECT 1").await;
         ensure!(
             next.as_ref().is_err_and(|e| !matches!(e, mysql_async::Error::Server(_))),
-            "{what}: {next:?}"
+            "{label}: {next:?}"
         );
     }
     // After the network recovers, the outcome is visible and nothing was applied twice.
-    rules.reset();
+    faults.reset();
     let rows: Vec<i64> = conn.query("SELECT n FROM d.t ORDER BY id").await?;
     println!("outcome of both commits: {rows:?}");
     ensure!(rows.len() == 2 && rows.iter().all(|n| *n == 0 || *n == 1), "{rows:?}");
@@ -165,10 +165,10 @@ async fn lost_commit_response_is_reported_as_undetermined() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_returns_true_result_after_network_recovers() -> Result<()> {
-    let (cluster, rules, mut conn) = behind_proxy().await?;
+    let (cluster, faults, mut conn) = behind_proxy().await?;
     let mut sum = 0;
     for round in 0..6 {
-        rules.arm("needle");
+        faults.arm("needle");
         let mut other = cluster.connect("d").await?;
         let autocommit = round % 2 == 0;
         let update = format!("UPDATE t SET n = n + 1, note = 'needle {round}' WHERE id = 1");
@@ -183,10 +183,10 @@ async fn commit_returns_true_result_after_network_recovers() -> Result<()> {
             };
             (result.await, other)
         });
-        wait_for_dropped_response(&rules).await?;
-        rules.down.store(true, Ordering::SeqCst);
+        wait_for_dropped_response(&faults).await?;
+        faults.down.store(true, Ordering::SeqCst);
         tokio::time::sleep(Duration::from_millis(300)).await;
-        rules.reset();
+        faults.reset();
         let (result, mut other) = task.await?;
         // The commit may have been retried, but it is idempotent.
         result.with_context(|| format!("round {round}"))?;

@@ -39,7 +39,7 @@ impl SnapshotFiles {
             let cf = Cf::from_name(name).filter(|cf| Cf::DATA.contains(cf));
             match cf {
                 Some(cf) if path.is_file() => Ok((cf, path)),
-                _ => Err(Error::Corruption(format!("{}: the file of a snapshot is missing", path.display()))),
+                _ => Err(Error::Corruption(format!("{}: snapshot file is missing", path.display()))),
             }
         };
         data.cfs.iter().map(file).collect()
@@ -88,7 +88,7 @@ pub fn receive(
     let metadata = raft.get_snapshot().get_metadata();
     let data = RaftSnapshotData::decode(&raft.get_snapshot().data[..]).map_err(|e| e.to_string())?;
     if data.version != VERSION {
-        return Err(format!("a snapshot of version {}, not {VERSION}", data.version));
+        return Err(format!("unsupported snapshot version {}, expected {VERSION}", data.version));
     }
     let files = SnapshotFiles::new(engine, message.region_id(), metadata.index, metadata.term);
     std::fs::create_dir_all(&files.dir).map_err(|e| e.to_string())?;
@@ -97,7 +97,7 @@ pub fn receive(
     let result = write_files(engine, chunks, &temporary).and_then(|written| {
         let names: Vec<String> = written.iter().map(|cf| cf.name().to_owned()).collect();
         if names != data.cfs {
-            return Err(format!("files of {names:?} in a snapshot of {:?}", data.cfs));
+            return Err(format!("snapshot has column families {names:?}, expected {:?}", data.cfs));
         }
         for cf in written {
             std::fs::rename(temporary(cf), files.path(cf.name())).map_err(|e| e.to_string())?;
@@ -129,7 +129,7 @@ fn write_files(
         if family == END {
             let expected: Vec<u64> = (0..3).filter_map(|_| chunk.try_get_u64_le().ok()).collect();
             if expected != counts {
-                return Err(format!("{counts:?} entries in a snapshot of {expected:?}"));
+                return Err(format!("snapshot has {counts:?} entries, expected {expected:?}"));
             }
             if let Some((_, writer)) = writer.take() {
                 writer.finish().map_err(|e| e.to_string())?;
@@ -155,17 +155,17 @@ fn write_files(
             counts[cf as usize] += 1;
         }
     }
-    Err("the snapshot was not sent to its end".to_owned())
+    Err("snapshot stream ended prematurely".to_owned())
 }
 
 /// Verifies a chunk's checksum and returns its column family byte.
 fn verify_chunk(chunk: &mut Bytes) -> std::result::Result<u8, String> {
     if chunk.len() < 5 {
-        return Err("a chunk of a snapshot is too short".to_owned());
+        return Err("snapshot chunk is too short".to_owned());
     }
     let crc = chunk.get_u32_le();
     if crc32fast::hash(chunk) != crc {
-        return Err("a chunk of a snapshot does not match its checksum".to_owned());
+        return Err("snapshot chunk checksum mismatch".to_owned());
     }
     Ok(chunk.get_u8())
 }
@@ -174,6 +174,6 @@ fn take_bytes(chunk: &mut Bytes) -> std::result::Result<Bytes, String> {
     let len = prost::encoding::decode_varint(chunk).map_err(|e| e.to_string())?;
     match usize::try_from(len) {
         Ok(len) if len <= chunk.len() => Ok(chunk.split_to(len)),
-        _ => Err("a chunk of a snapshot ends within an entry".to_owned()),
+        _ => Err("snapshot chunk ends within an entry".to_owned()),
     }
 }

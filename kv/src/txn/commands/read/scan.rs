@@ -101,7 +101,7 @@ async fn changed_keys(
     req: &ScanRequest,
 ) -> Result<ScanResponse> {
     if req.reverse {
-        return Err(Error::InvalidRequest("changed_since scans forward".to_owned()));
+        return Err(Error::InvalidRequest("changed_since does not support reverse scans".to_owned()));
     }
     let (since, limit) = (Timestamp(req.changed_since), req.limit as usize);
     let work = move || changed_since(&snapshot, journal.as_deref(), &lower, &upper, &options, since, limit);

@@ -232,12 +232,12 @@ impl TableInfo {
     ///
     /// # Errors
     ///
-    /// Returns `PartitionsOfPlainTable` if the table is not partitioned, or `UnknownPartition`.
+    /// Returns `PartitionClauseOnNonpartitioned` if the table is not partitioned, or `UnknownPartition`.
     pub fn named_partitions(&self, names: &[String]) -> Result<Option<Arc<[usize]>>> {
         if names.is_empty() {
             return Ok(None);
         }
-        let partitioning = self.partitioning.as_ref().ok_or(Error::PartitionsOfPlainTable)?;
+        let partitioning = self.partitioning.as_ref().ok_or(Error::PartitionClauseOnNonpartitioned)?;
         let mut positions = Vec::new();
         for name in names {
             let unknown = || Error::UnknownPartition { partition: name.clone(), table: self.name.clone() };

@@ -151,7 +151,7 @@ impl<'a> Inserter<'a> {
         &self.plan.table
     }
 
-    /// `Records: 3  Duplicates: 0  Warnings: 0`
+    /// Sets the info string of the OK packet, for example `Records: 3  Duplicates: 0  Warnings: 0`.
     pub(crate) fn set_info(&self) {
         let InsertCounts { records, inserted, deleted, updated } = self.counts;
         let duplicates = if self.plan.ignore { records - inserted } else { deleted + updated };

@@ -26,6 +26,7 @@ pub enum BitOp {
 }
 
 impl BitOp {
+    /// Returns the SQL name of the aggregate.
     pub fn name(self) -> &'static str {
         match self {
             BitOp::And => "bit_and",
@@ -34,6 +35,7 @@ impl BitOp {
         }
     }
 
+    /// Returns the identity element, which is the result for an empty input.
     pub fn identity(self) -> u64 {
         if self == BitOp::And { u64::MAX } else { 0 }
     }

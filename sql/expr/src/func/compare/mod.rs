@@ -220,7 +220,7 @@ fn ints(values: Vec<i64>, nulls: Option<NullBuffer>) -> EvalValue {
     EvalValue::Array(Arc::new(Int64Array::new(values.into(), nulls)))
 }
 
-/// Compares arrays of one primitive type with an operation known at compile time, so that the loop is branch-free.
+/// Compares arrays of one primitive type. The operation is known at compile time, so the loop is branch-free.
 fn primitive<T: ArrowPrimitiveType>(
     name: &str,
     a: &PrimitiveArray<T>,

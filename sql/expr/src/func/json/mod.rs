@@ -1,4 +1,4 @@
-//! JSON functions that read documents or make them. Those that change one are in [`self::modify`].
+//! JSON functions that create and search documents. Functions that modify documents are in `modify`.
 
 pub(crate) mod modify;
 pub(crate) mod schema;

@@ -1,6 +1,8 @@
-//! The bracket expressions of [`super::syntax`]: ranges, POSIX classes, sets within sets and what they have in common.
+//! Translates ICU bracket expressions to PCRE2: ranges, POSIX classes, nested sets, intersection and
+//! difference.
 //!
-//! PCRE2 has no sets of sets: they become alternatives and look-aheads, each matching one character.
+//! PCRE2 has no nested sets or set operations, so they become alternations and lookaheads that each match one
+//! character.
 
 use super::syntax::{DEPTH_MAX, RegexError, Translator, push_literal};
 use crate::error::Result;

@@ -1,4 +1,5 @@
-//! Regular expressions: [`self::syntax`] reads the patterns, PCRE2 carries them out, within limits of time and memory.
+//! REGEXP functions. Patterns are translated from ICU syntax by `syntax` and executed by PCRE2, with limits
+//! on time and memory.
 
 pub(crate) mod class;
 pub(crate) mod syntax;

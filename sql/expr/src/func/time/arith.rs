@@ -17,7 +17,7 @@ use crate::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Ti
 
 use Arg::{Int, Number, Str};
 
-/// Registry entries for these functions.
+/// Registry entries for the date and time arithmetic functions.
 pub static ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::custom(ScalarFunction::strict("date_add", date_add), 2, 3, resolve_date_add),
     FunctionEntry::custom(ScalarFunction::strict("date_sub", date_add), 2, 3, resolve_date_add),

@@ -13,7 +13,7 @@ use crate::types::time::parse::DateRules;
 use crate::types::time::{Parts, date_of_day_number, day_number};
 use crate::types::{Collation, Datum, Duration, FieldType, Locale, MysqlType, Time};
 
-/// Registry entries for these functions.
+/// Registry entries for the date formatting and parsing functions.
 pub static ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::custom(ScalarFunction::strict("date_format", date_format), 2, 3, resolve_date_format),
     FunctionEntry::fixed(

@@ -33,7 +33,7 @@ const fn now_like(name: &'static str, scalar: crate::expr::ScalarFn, ret: regist
     )
 }
 
-/// Registry entries for these functions.
+/// Registry entries for the current time and date part functions.
 pub static ENTRIES: &[FunctionEntry] = &[
     now_like("now", now, fsp_datetime),
     now_like("utc_timestamp", utc_timestamp, fsp_datetime),

@@ -156,6 +156,7 @@ impl Interval {
         }
     }
 
+    /// Returns the interval with the opposite sign.
     #[must_use]
     pub fn negate(self) -> Interval {
         Interval { months: self.months.saturating_neg(), micros: -self.micros }

@@ -18,6 +18,7 @@ pub enum Ranking {
 }
 
 impl Ranking {
+    /// Finds a ranking function by its lowercase SQL name.
     pub fn from_name(name: &str) -> Option<Ranking> {
         Some(match name {
             "row_number" => Ranking::RowNumber,
@@ -34,6 +35,7 @@ impl Ranking {
         matches!(self, Ranking::PercentRank | Ranking::CumeDist)
     }
 
+    /// Computes the function's value for each row.
     pub fn eval(self, rows: &WindowRows) -> ArrayRef {
         match self {
             Ranking::RowNumber => {

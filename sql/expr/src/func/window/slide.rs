@@ -89,7 +89,7 @@ mod tests {
             },
             combine: |a: Option<(u32, u32)>, b: Option<(u32, u32)>| match (a, b) {
                 (Some(a), Some(b)) => {
-                    assert_eq!(a.1, b.0, "rows are joined in order");
+                    assert_eq!(a.1, b.0, "rows are combined in order");
                     Some((a.0, b.1))
                 }
                 (a, b) => a.or(b),

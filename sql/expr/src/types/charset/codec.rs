@@ -10,7 +10,7 @@
 //! varint(length), omitted if 1
 //! ```
 //!
-//! Byte sequences are converted to codes by `number`.
+//! Byte sequences are converted to codes by `bytes_to_code`.
 
 use std::sync::OnceLock;
 

@@ -21,7 +21,7 @@ macro_rules! charsets {
             pub const ALL: &'static [Charset] = &[$(Charset::$variant,)*];
         }
 
-        static INFO: &[Info] = &[$(Info {
+        static INFO: &[CharsetInfo] = &[$(CharsetInfo {
             name: $name,
             description: $description,
             char_bytes_max: $char_bytes_max,

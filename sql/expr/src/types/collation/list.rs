@@ -46,7 +46,7 @@ macro_rules! collations {
             pub const ALL: &'static [Collation] = &[$(Collation::$variant,)*];
         }
 
-        pub(crate) static INFO: &[Info] = &[$(Info {
+        pub(crate) static INFO: &[CollationInfo] = &[$(CollationInfo {
             id: $id,
             name: $name,
             charset: Charset::$charset,
@@ -240,7 +240,7 @@ collations! {
     Koi8rBin = 74, "koi8r_bin", Koi8r, Weights(WeightTable::Encoded(Charset::Koi8r)), Space, 1;
     Koi8uGeneralCi = 22, "koi8u_general_ci", Koi8u, Weights(WeightTable::PrimaryOf(&t::KOI8U_GENERAL)), Space, 1;
     Koi8uBin = 75, "koi8u_bin", Koi8u, Weights(WeightTable::Encoded(Charset::Koi8u)), Space, 1;
-    Latin2CzechCs = 2, "latin2_czech_cs", Latin2, Weights(WeightTable::CzechOfLatin2(&t::LATIN2_CZECH)), Space, 4;
+    Latin2CzechCs = 2, "latin2_czech_cs", Latin2, Weights(WeightTable::Latin2Czech(&t::LATIN2_CZECH)), Space, 4;
     Latin2GeneralCi = 9, "latin2_general_ci", Latin2, Weights(WeightTable::PrimaryOf(&t::LATIN2_GENERAL)), Space, 1;
     Latin2HungarianCi = 21, "latin2_hungarian_ci", Latin2, Weights(WeightTable::PrimaryOf(&t::LATIN2_HUNGARIAN)), Space, 1;
     Latin2CroatianCi = 27, "latin2_croatian_ci", Latin2, Weights(WeightTable::PrimaryOf(&t::LATIN2_CROATIAN)), Space, 1;

@@ -73,6 +73,7 @@ pub struct Weights {
 }
 
 impl Weights {
+    /// Returns the weights of one level.
     pub fn level(&self, level: usize) -> &[u16] {
         let start = if level == 0 { 0 } else { usize::from(self.ends[level - 1]) };
         &self.all[start..usize::from(self.ends[level])]
@@ -131,6 +132,7 @@ impl Tailoring {
         self.overrides.get_or_init(|| read_overrides(&mut ArchiveReader::find(ARCHIVE, self.name)))
     }
 
+    /// Returns the fast-path weights of common characters, computing them on first use.
     pub fn common(&self) -> &CommonWeights {
         self.common.get_or_init(|| {
             let begins = |code| self.overrides().contractions.iter().any(|(chars, _)| chars[0] == code);

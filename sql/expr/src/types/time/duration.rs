@@ -60,7 +60,7 @@ impl Duration {
         (Duration(clamped), clamped == self.0)
     }
 
-    /// Rounded to `fsp` fractional digits (half away from zero).
+    /// Rounds to `fsp` fractional digits, half away from zero.
     #[must_use]
     pub fn round(self, fsp: u8) -> Duration {
         let unit = 10i64.pow(6 - u32::from(fsp.min(6)));

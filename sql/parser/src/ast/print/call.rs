@@ -49,14 +49,14 @@ impl Printer<'_> {
             Expr::Extract { unit, expr } => {
                 format!("extract({} from {})", unit.name().to_lowercase(), self.expr(expr)?)
             }
-            Expr::Trim { side, remove: what, from } => {
+            Expr::Trim { side, remove, from } => {
                 let side = match side {
                     TrimSide::Both => "",
                     TrimSide::Leading => "leading ",
                     TrimSide::Trailing => "trailing ",
                 };
-                match what {
-                    Some(what) => format!("trim({side}{} from {})", self.expr(what)?, self.expr(from)?),
+                match remove {
+                    Some(remove) => format!("trim({side}{} from {})", self.expr(remove)?, self.expr(from)?),
                     None if side.is_empty() => format!("trim({})", self.expr(from)?),
                     None => format!("trim({side}from {})", self.expr(from)?),
                 }

@@ -1,5 +1,5 @@
-//! Parses TiDB-style administrative statements: ADMIN (DDL jobs, consistency checks), RECOVER TABLE and
-//! FLASHBACK TABLE.
+//! Parses administrative statements. This file covers ADMIN (DDL jobs, consistency checks), RECOVER TABLE and
+//! FLASHBACK TABLE. The submodules cover accounts, backups and plan bindings.
 
 pub(crate) mod account;
 pub(crate) mod backup;

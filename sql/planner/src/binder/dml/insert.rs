@@ -342,7 +342,7 @@ fn on_duplicate_source_columns(
     named
 }
 
-/// Returns `query` with the columns in `named` appended to its select list.
+/// Returns `query` with `extra_columns` appended to its select list.
 fn with_extra_columns(query: &ast::Query, named: &[ast::ColumnName]) -> ast::Query {
     let mut query = query.clone();
     if let ast::SetExpr::Select(select) = &mut query.body {

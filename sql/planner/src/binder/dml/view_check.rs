@@ -43,7 +43,7 @@ impl Binder<'_> {
             let is_base_table = |target: &usize| view.has_base_scan(&scans[*target]);
             let own: Vec<usize> = (0..targets.len()).filter(|i| is_base_table(&targets[*i])).collect();
             if own.len() > 1 {
-                return Err(Error::JoinViewChangesSeveral { view: view.name.clone() });
+                return Err(Error::ViewMultiUpdate { view: view.name.clone() });
             }
             if own.is_empty() {
                 continue;

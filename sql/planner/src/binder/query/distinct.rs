@@ -41,7 +41,7 @@ impl Binder<'_> {
     }
 }
 
-/// Deduplicates rows on `selected`, taking the `others` columns from an arbitrary row of each group.
+/// Deduplicates rows on `selected`, taking the `extra` columns from an arbitrary row of each group.
 pub(crate) fn distinct_on(
     plan: LogicalPlan,
     selected: &[OutputColumn],

@@ -41,8 +41,8 @@ impl Binder<'_> {
         if from.scope.tables.len() > TABLES_MAX { Err(Error::TooManyTables) } else { Ok(from) }
     }
 
-    /// Binds a list of table references. `before` holds the columns of the tables to their left, for LATERAL
-    /// references.
+    /// Binds a list of table references. `left_scope` holds the columns of the tables to their left, for
+    /// LATERAL references.
     fn bind_list(
         &mut self,
         refs: &[ast::TableRef],
@@ -124,7 +124,7 @@ impl Binder<'_> {
         }
         if let Some(view) = &table.view {
             if !factor.partitions.is_empty() {
-                return Err(Error::PartitionsOfPlainTable);
+                return Err(Error::PartitionClauseOnNonpartitioned);
             }
             return self.bind_view(&db, &table, view, alias);
         }

@@ -51,7 +51,7 @@ pub(crate) fn lock_scans(
         }
     });
     if let Some(table) = locked_twice {
-        return Err(Error::LockedTwice { table });
+        return Err(Error::DuplicateTableLock { table });
     }
     if let Some(denied) = denied {
         return Err(denied);

@@ -368,7 +368,7 @@ impl Binder<'_> {
             let mut keys = Vec::with_capacity(order_by.len());
             for (number, item) in order_by.iter().enumerate() {
                 if let ast::Expr::Column(ast::ColumnName { table: Some(table), .. }) = &item.expr {
-                    return Err(Error::OrderByOneSelect { table: table.clone() });
+                    return Err(Error::TableNameNotAllowedHere { table: table.clone() });
                 }
                 let bound = match ordinal(&item.expr) {
                     Some(number) => at_ordinal(&schema.columns, number, Clause::OrderBy).map(column_expr),

@@ -149,7 +149,7 @@ impl Binder<'_> {
         }
         let Some(columns) = state.columns.clone() else { return Err(Error::RecursionWithoutSeed { name }) };
         if state.depth != self.depth || state.is_read {
-            return Err(Error::RecursionReadTwice { name });
+            return Err(Error::CteRecursiveRequiresSingleReference { name });
         }
         state.is_read = true;
         let schema = self.columns_of(cte, &columns);
@@ -239,7 +239,7 @@ fn check_recursive_reference(name: &str, number: usize, plan: &LogicalPlan) -> R
                 JoinKind::Right => child_index == 0,
                 _ => join.straight && child_index == 1,
             };
-            if is_inner_side { Err(Error::RecursionReadLate { name: name() }) } else { Ok(true) }
+            if is_inner_side { Err(Error::CteRecursiveForbiddenJoinOrder { name: name() }) } else { Ok(true) }
         }
         _ => Ok(true),
     }

@@ -84,7 +84,7 @@ impl Windows {
         }
         let inherited = self.spec(base, self.find(base)?.1, depth + 1)?;
         if !partition_by.is_empty() {
-            return Err(Error::WindowPartitionsAgain);
+            return Err(Error::WindowNoChildPartitioning);
         }
         if inherited.frame.is_some() {
             return Err(Error::WindowHasFrame { window: base.clone() });
@@ -92,7 +92,7 @@ impl Windows {
         match (order_by.is_empty(), inherited.order_by.is_empty()) {
             (true, _) => Ok(WindowSpec { frame: own.frame, ..inherited }),
             (false, true) => Ok(WindowSpec { partition_by: inherited.partition_by, ..own }),
-            (false, false) => Err(Error::WindowOrdersAgain { window: name.to_owned(), base: base.clone() }),
+            (false, false) => Err(Error::WindowNoRedefineOrderBy { window: name.to_owned(), base: base.clone() }),
         }
     }
 
@@ -357,9 +357,9 @@ impl Binder<'_> {
                 let unit = crate::binder::expr::unit_expr(*unit);
                 self.call(if grows { "date_add" } else { "date_sub" }, vec![key.clone(), amount, unit])?
             }
-            (_, true) => return Err(Error::RangeFrameOfTimes { window: window() }),
+            (_, true) => return Err(Error::WindowRangeFrameTemporalType { window: window() }),
             (ast::Expr::Interval { .. }, false) => {
-                return Err(Error::RangeFrameOfNumbers { window: window() });
+                return Err(Error::WindowRangeFrameNumericType { window: window() });
             }
             (by, false) => {
                 let by = self.bind_expr(by, names)?;

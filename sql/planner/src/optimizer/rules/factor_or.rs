@@ -124,7 +124,7 @@ fn derive(
     }
 }
 
-/// Calls `each` on every disjunct of a disjunction.
+/// Calls `visit` on every disjunct of a disjunction.
 pub fn split_or(expr: Expr, each: &mut dyn FnMut(Expr)) {
     match expr {
         Expr::Call(call) if call.func.name == "or" => {

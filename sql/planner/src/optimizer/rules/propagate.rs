@@ -67,9 +67,9 @@ fn derive_conditions(conditions: &[Expr]) -> Vec<Expr> {
         let column = equated_column(&parts[next]);
         for link in column.and_then(|column| links.get(&column)).into_iter().flatten() {
             let Some(new) = substitute(&parts[next], link) else { continue };
-            let known = equated_column(&new).map(|column| constants.entry(column).or_default());
-            if let Some(known) = known.filter(|known| !known.iter().any(|known| same_expr(known, &new))) {
-                known.push(new.clone());
+            let existing = equated_column(&new).map(|column| constants.entry(column).or_default());
+            if let Some(existing) = existing.filter(|list| !list.iter().any(|other| same_expr(other, &new))) {
+                existing.push(new.clone());
                 parts.push(new);
             }
         }

@@ -95,7 +95,7 @@ fn empty_plan(schema: &SchemaRef) -> LogicalPlan {
     LogicalPlan::Values { rows: Vec::new(), schema: schema.clone() }
 }
 
-/// Calls `each` on every conjunct of a conjunction.
+/// Calls `visit` on every conjunct of a conjunction.
 pub fn split_and(expr: Expr, each: &mut dyn FnMut(Expr)) {
     match expr {
         Expr::Call(call) if call.func.name == "and" => {

@@ -46,7 +46,7 @@ pub(super) fn unknown_user_warning(name: &AccountName) -> (u16, String) {
     (error.code(), error.to_string())
 }
 
-/// Errors 1141 and 1147.
+/// Returns error 1141 or 1147 for a grant that does not exist.
 fn no_such_grant(name: &AccountName, scope: &GrantScope) -> Error {
     let (user, host) = (name.user.clone(), name.host.clone());
     match scope {

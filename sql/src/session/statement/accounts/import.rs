@@ -72,7 +72,7 @@ impl Session {
                     found.insert(account.name.clone(), account);
                 }
                 Err(Some(reason)) => {
-                    let warning = Error::AccountLeftOut {
+                    let warning = Error::AccountSkipped {
                         account: row.account().to_string(),
                         reason: reason.to_string(),
                     };

@@ -12,17 +12,17 @@ use rutile_parser::ast;
 use rutile_parser::ast::SetRole;
 use rutile_planner::context::Environment;
 
-/// Error 3523.
+/// Returns error 3523 for an unknown role.
 pub(super) fn unknown_role_error(name: &AccountName) -> Error {
     Error::UnknownAuthId { id: name.quoted() }
 }
 
-/// Error 3628.
+/// Returns error 3628 for a role that is listed in `mandatory_roles`.
 pub(super) fn mandatory_role_error(role: &AccountName) -> Error {
     Error::MandatoryRole { role: role.quoted() }
 }
 
-/// Error 3530.
+/// Returns error 3530 for a role that is not granted to the account.
 fn not_granted(role: &AccountName, to: &AccountName) -> Error {
     Error::RoleNotGranted { role: role.quoted(), user: to.quoted() }
 }
@@ -65,8 +65,8 @@ impl Session {
     /// ROLE_ADMIN.
     fn check_role_admin(&self, roles: &[AccountName]) -> Result<()> {
         let snapshot = self.instance.catalog.snapshot();
-        let own = snapshot.accounts().get(&self.state.account.read());
-        let has = |role: &AccountName| own.is_some_and(|own| own.roles.get(role) == Some(&true));
+        let account = snapshot.accounts().get(&self.state.account.read());
+        let has = |role: &AccountName| account.is_some_and(|account| account.roles.get(role) == Some(&true));
         match roles.iter().all(has) {
             true => Ok(()),
             false => self.state.access().check_server("WITH ADMIN, ROLE_ADMIN, SUPER"),

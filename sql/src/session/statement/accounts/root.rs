@@ -9,8 +9,8 @@ use rutile_error::Result;
 const PASSWORD_LENGTH: usize = 20;
 
 impl Instance {
-    /// Sets the root password if root has none. Uses `given` if present. Otherwise, if `generate` is set and
-    /// no account has ever been changed, generates a password and returns it.
+    /// Sets the root password if root has none. Uses `initial_password` if present. Otherwise, if `generate`
+    /// is set and no account has ever been changed, generates a password and returns it.
     ///
     /// # Errors
     ///

@@ -331,7 +331,7 @@ fn only_users(alter: &CreateUser) -> CreateUser {
     }
 }
 
-/// `Authorization ID … does not exist.`
+/// Returns the error `Authorization ID … does not exist.`
 fn unknown_id(name: &str) -> Error {
     Error::UserDoesNotExist { user: name.to_owned() }
 }

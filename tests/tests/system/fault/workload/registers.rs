@@ -55,27 +55,27 @@ struct History {
 pub struct Registers {
     pub count: OpCounters,
     histories: Mutex<BTreeMap<(RegisterApi, usize), History>>,
-    by_access: Mutex<BTreeMap<RegisterApi, u64>>,
+    by_api: Mutex<BTreeMap<RegisterApi, u64>>,
 }
 
 struct RegisterClient {
-    access: RegisterApi,
+    api: RegisterApi,
     session: FailoverClient,
     clients: Arc<WorkloadContext>,
 }
 
 impl Registers {
     pub fn counts(&self) -> [u64; 3] {
-        let counts = self.by_access.lock();
+        let counts = self.by_api.lock();
         [RegisterApi::Sql, RegisterApi::Raw, RegisterApi::Txn]
-            .map(|access| counts.get(&access).copied().unwrap_or(0))
+            .map(|api| counts.get(&api).copied().unwrap_or(0))
     }
 
     /// Returns the first register in `slot` that is not retired.
-    fn choose(&self, access: RegisterApi, slot: usize) -> usize {
+    fn choose(&self, api: RegisterApi, slot: usize) -> usize {
         let histories = self.histories.lock();
         let full = |id: &usize| {
-            histories.get(&(access, *id)).is_some_and(|h| h.ops.len() >= OPS_MIN || h.unknown >= UNKNOWN_MAX)
+            histories.get(&(api, *id)).is_some_and(|h| h.ops.len() >= OPS_MIN || h.unknown >= UNKNOWN_MAX)
         };
         (slot..).step_by(WINDOW).find(|id| !full(id)).expect("the id range is unbounded")
     }
@@ -103,33 +103,33 @@ impl Registers {
     }
 
     /// Runs random operations until the workload stops.
-    pub async fn operate(self: Arc<Self>, clients: Arc<WorkloadContext>, task: usize, access: RegisterApi) {
+    pub async fn operate(self: Arc<Self>, clients: Arc<WorkloadContext>, task: usize, api: RegisterApi) {
         let mut rng = StdRng::seed_from_u64(task as u64);
         let session = clients.session(task);
-        let mut connection = RegisterClient { access, session, clients: clients.clone() };
+        let mut connection = RegisterClient { api, session, clients: clients.clone() };
         let mut value = task as u64 + 1;
         while clients.is_running() {
-            let id = self.choose(access, rng.random_range(0..WINDOW));
+            let id = self.choose(api, rng.random_range(0..WINDOW));
             value += 16;
             let op =
-                choose_op(access, id, task, value, rng.random_range(0..10), || self.latest((access, id)));
+                choose_op(api, id, task, value, rng.random_range(0..10), || self.latest((api, id)));
             let start = clients.now();
             let done = tokio::time::timeout(OPERATION_TIMEOUT, connection.run(id, op)).await;
             match (done.unwrap_or_else(|_| Err(StatementFailure::Unknown("timed out".into()))), op) {
                 (Ok(kind), _) => {
-                    self.record((access, id), kind, start, clients.now());
+                    self.record((api, id), kind, start, clients.now());
                     self.count.record_success();
-                    *self.by_access.lock().entry(access).or_default() += 1;
+                    *self.by_api.lock().entry(api).or_default() += 1;
                 }
                 (Err(StatementFailure::Unknown(_)), RegisterOp::Write(new)) => {
-                    self.record((access, id), OpKind::Write(new), start, NEVER);
-                    if access == RegisterApi::Raw {
-                        self.retire((access, id));
+                    self.record((api, id), OpKind::Write(new), start, NEVER);
+                    if api == RegisterApi::Raw {
+                        self.retire((api, id));
                     }
                     self.count.record_failure(true).await;
                 }
                 (Err(StatementFailure::Unknown(_)), RegisterOp::Swap(old, new)) => {
-                    self.record((access, id), OpKind::Swap(old, new), start, NEVER);
+                    self.record((api, id), OpKind::Swap(old, new), start, NEVER);
                     self.count.record_failure(true).await;
                 }
                 (Err(_), _) => self.count.record_failure(false).await,
@@ -142,22 +142,22 @@ impl Registers {
     pub async fn check(&self, clients: &Arc<WorkloadContext>) -> Vec<String> {
         let keys: Vec<(RegisterApi, usize)> = self.histories.lock().keys().copied().collect();
         let mut violations = vec![];
-        for (access, id) in keys {
+        for (api, id) in keys {
             let mut connection =
-                RegisterClient { access, session: clients.session(0), clients: clients.clone() };
+                RegisterClient { api, session: clients.session(0), clients: clients.clone() };
             let start = clients.now();
             match connection.read(id, false).await {
-                Ok(value) => self.record((access, id), OpKind::Read(value), start, clients.now()),
+                Ok(value) => self.record((api, id), OpKind::Read(value), start, clients.now()),
                 Err(failure) => {
-                    violations.push(format!("register {id} ({access:?}) cannot be read: {failure}"))
+                    violations.push(format!("register {id} ({api:?}) cannot be read: {failure}"))
                 }
             }
         }
-        for ((access, id), history) in self.histories.lock().iter() {
+        for ((api, id), history) in self.histories.lock().iter() {
             assert!(history.ops.len() <= OPS_MAX);
             if !is_linearizable(&history.ops) {
                 violations.push(format!(
-                    "non-linearizable history of register {id} ({access:?}): {:?}",
+                    "non-linearizable history of register {id} ({api:?}): {:?}",
                     history.ops
                 ));
             }
@@ -169,14 +169,14 @@ impl Registers {
 /// Chooses the next operation. A raw put is resent if its response is lost, so it may apply twice. Therefore
 /// a raw key is either put by a single, sequential writer or modified only by compare-and-swap.
 fn choose_op(
-    access: RegisterApi,
+    api: RegisterApi,
     id: usize,
     task: usize,
     value: u64,
     roll: u32,
     latest: impl FnOnce() -> u64,
 ) -> RegisterOp {
-    match (access, roll) {
+    match (api, roll) {
         (RegisterApi::Sql, 0..3) | (RegisterApi::Txn, 0..5) => RegisterOp::Write(value),
         (RegisterApi::Sql, 3..6) => RegisterOp::Swap(latest(), value),
         (RegisterApi::Raw, 0..5) if id % WINDOW >= 2 => RegisterOp::Swap(latest(), value),
@@ -202,7 +202,7 @@ impl RegisterClient {
 
     async fn read(&mut self, id: usize, stale: bool) -> Result<u64, StatementFailure> {
         let client = &self.clients.client;
-        let value = match self.access {
+        let value = match self.api {
             RegisterApi::Sql => {
                 let (rows, _) = self.session.run("SELECT v FROM registers WHERE id = ?", (id,)).await?;
                 return Ok(rows.first().copied().unwrap_or(0));
@@ -223,7 +223,7 @@ impl RegisterClient {
 
     async fn write(&mut self, id: usize, value: u64) -> Result<(), StatementFailure> {
         let (client, text) = (&self.clients.client, value.to_string());
-        match self.access {
+        match self.api {
             RegisterApi::Sql => {
                 let statement = "INSERT INTO registers VALUES (?, ?) ON DUPLICATE KEY UPDATE v = VALUES(v)";
                 self.session.change(statement, (id, value)).await.map(drop)
@@ -242,7 +242,7 @@ impl RegisterClient {
     }
 
     async fn swap(&mut self, id: usize, old: u64, new: u64) -> Result<bool, StatementFailure> {
-        match self.access {
+        match self.api {
             RegisterApi::Sql if old == 0 => {
                 match self.session.change("INSERT INTO registers VALUES (?, ?)", (id, new)).await {
                     Err(StatementFailure::Rejected(1062, _)) => Ok(false),

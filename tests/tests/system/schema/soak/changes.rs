@@ -129,7 +129,7 @@ fn choose(shown: &str, table: usize, rng: &mut StdRng) -> String {
             (true, true) => feature.drop,
         };
     if table != PARENTS && table != CHILDREN && rng.random_bool(0.5) {
-        return clause(PARTITIONS.choose(rng).expect("some")).to_owned();
+        return clause(PARTITIONS.choose(rng).expect("PARTITIONS is not empty")).to_owned();
     }
     let mut features: Vec<&SchemaFeature> = COMMON.iter().collect();
     match table {
@@ -147,7 +147,7 @@ fn choose(shown: &str, table: usize, rng: &mut StdRng) -> String {
     chosen.join(", ")
 }
 
-/// Alters a table whose definition was `shown` a moment ago. Returns whether the ALTER succeeded.
+/// Alters a table whose most recently read definition is `create_table`. Returns whether the ALTER succeeded.
 async fn alter(client: &mut SoakClient, table: &str, shown: &str, clauses: &str) -> bool {
     let soak = client.soak.clone();
     let start = std::time::Instant::now();

@@ -3,10 +3,11 @@
 //! and clients may see only expected errors.
 //!
 //! ```sh
-//! SCHEMA_SOAK_SECONDS=3600 SCHEMA_SOAK_SEED=7 cargo test --release --workspace --test schema_soak -- --nocapture
+//! SCHEMA_SOAK_SECONDS=3600 SCHEMA_SOAK_SEED=7 \
+//!     cargo test --release --workspace --test system -- schema::soak --nocapture
 //! ```
 //!
-//! The default duration is 180 s. The seed determines all random choices, but not their timing.
+//! The default duration is 20 s. The seed determines all random choices, but not their timing.
 
 mod cases;
 mod changes;
@@ -167,8 +168,8 @@ async fn tables_change_while_clients_write_and_servers_die() -> Result<()> {
     });
     let mut cluster = run(&soak, cluster, length).await?;
     println!("{:8} regions in the end", cluster.regions()?.len());
-    for (what, count) in soak.counts.lock().unwrap().iter() {
-        println!("{count:8} {what}");
+    for (event, count) in soak.counts.lock().unwrap().iter() {
+        println!("{count:8} {event}");
     }
     let violations = soak.violations.lock().unwrap();
     if !violations.is_empty() {

@@ -194,8 +194,8 @@ impl Writer {
 
     /// Returns the recent statements that touched a row.
     fn history(&self, table: usize, id: i64) -> String {
-        let done = self.recent.iter().filter(|done| done.table == table && done.ids.contains(&id));
-        done.map(|done| format!("\n  {:.2} server {}: {}", done.seconds, done.server, done.text)).collect()
+        let done = self.recent.iter().filter(|entry| entry.table == table && entry.ids.contains(&id));
+        done.map(|entry| format!("\n  {:.2} server {}: {}", entry.seconds, entry.server, entry.text)).collect()
     }
 
     /// Counts a failure, and reports a violation if it is unexpected.
