@@ -1,16 +1,18 @@
-# One image for every role: docker build -t rutile . && docker run -p 4000:4000 rutile
-# Root's password is printed at the first start, unless it is given: docker run -e RUTILE_ROOT_PASSWORD=… -p 4000:4000 rutile
+# One image serves every role: docker build -t rutile . && docker run -p 4000:4000 rutile
+# The root password is generated and printed on first start, unless it is set:
+#   docker run -e RUTILE_ROOT_PASSWORD=… -p 4000:4000 rutile
 FROM rust:1.95-bookworm AS build
 RUN apt-get update \
  && apt-get install -y --no-install-recommends build-essential clang libclang-dev pkg-config \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-ENV CARGO_TARGET_DIR=/target
+# Compile the bundled RocksDB, so that the executable is self-contained.
+ENV CARGO_TARGET_DIR=/target ROCKSDB_COMPILE=1
 RUN cargo build --profile dist --locked --workspace --bin rutile
 
 FROM debian:bookworm-slim
-# For buckets.
+# CA certificates for object storage.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 RUN useradd --system --uid 999 --create-home --home-dir /var/lib/rutile rutile
 COPY --from=build /target/dist/rutile /usr/local/bin/rutile

@@ -1,50 +1,56 @@
-# Rutile: two commands do everything: `make run` and `make test`.
+# `make run` starts a database and `make test` runs the tests. CONTRIBUTING.md describes the other targets.
 SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
-VENV := $(HOME)/.cache/rutile/venv
-export RUTILE_VENV := $(VENV)
+export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench run build test slt slt-peer fuzz-sql lint fmt bench bench-tpch soak dist
+.PHONY: setup setup-bench rocksdb build run lint fmt test-build test slt slt-peer fuzz-sql bench bench-tpch soak dist
 
-setup: ## packages, Rust, Python and Maven dependencies that building and testing need
+setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
 
-setup-bench:
+setup-bench: ## Also install the packages that the benchmarks need.
 	@scripts/setup.sh bench
 
-build:
-	cargo build --release --locked --workspace
+rocksdb: ## Use a prebuilt RocksDB if one is available.
+	@scripts/rocksdb.sh
 
-run: ## build and start a database, and print how to connect
+build: rocksdb ## Build release/rutile and the test tools in the target directory.
+	cargo build --release --locked --workspace --bins
+
+run: ## Build and start a database, and print how to connect.
 	@scripts/setup.sh run
 	cargo build --release --locked --workspace --bin rutile
 	@exec $(CARGO_TARGET_DIR)/release/rutile playground $(RUN_ARGS)
 
-lint:
+# Clippy and rustdoc link nothing. Any value of ROCKSDB_LIB_DIR keeps them from compiling the bundled RocksDB.
+lint: export ROCKSDB_LIB_DIR ?= $(or $(shell sed -n 's/^ROCKSDB_LIB_DIR = "\(.*\)"/\1/p' .cargo/rocksdb.toml 2>/dev/null),/usr/lib)
+lint: ## Check formatting, Clippy's lints and the API documentation.
 	cargo fmt --all --check
-	cargo clippy --release --locked --workspace --all-targets -- -D warnings
+	cargo clippy --locked --workspace --all-targets -- -D warnings
+	RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps --lib
 
 fmt:
 	cargo fmt --all
 
-test: setup ## unit, SQL, cluster, crash and real-client tests
-	cargo build --release --locked --workspace
-	cargo test --release --locked --workspace --no-fail-fast
+test-build: rocksdb ## Compile the tests without running them.
+	scripts/test.sh --workspace --no-run
 
-slt: build ## only the SQL cases
-	cargo test --release --locked --workspace --test slt
+test: setup ## Run the unit, SQL, cluster, fault and client tests.
+	scripts/test.sh --workspace --no-fail-fast
 
-slt-peer: ## the same SQL cases against another MySQL server: make slt-peer MYSQL_PEER=host:port
-	@[ -n "$(MYSQL_PEER)" ] || { echo "say which server: make slt-peer MYSQL_PEER=host:port"; exit 2; }
+slt: rocksdb ## Run only the SQL cases.
+	scripts/test.sh --workspace --test slt
+
+slt-peer: rocksdb ## Run the SQL cases against another MySQL server: make slt-peer MYSQL_PEER=host:port
+	@[ -n "$(MYSQL_PEER)" ] || { echo "name the server: make slt-peer MYSQL_PEER=host:port"; exit 2; }
 	cargo build --release --locked --workspace --bin rutile-slt
 	MYSQL_PEER=$(MYSQL_PEER) $(CARGO_TARGET_DIR)/release/rutile-slt check
 
-fuzz-sql: ## random statements, beside a MySQL given as MYSQL_PEER=host:port: FUZZ_SECONDS=60 FUZZ_SEED=…
-	cargo build --release --locked --workspace --bins
+fuzz-sql: build ## Run random statements, compared with MYSQL_PEER=host:port if set. Options: FUZZ_SECONDS, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-fuzz
 
-bench: setup-bench ## sysbench beside MariaDB (and a MySQL given as MYSQL_PEER=host:port), on three stores beside Galera, raw access beside etcd
+bench: setup-bench ## Run the benchmarks beside MariaDB, Galera, etcd and, if set, MYSQL_PEER=host:port.
 	cargo build --release --locked --workspace --bins --examples
 	scripts/bench-sysbench.sh
 	BENCH_NODES=3 scripts/bench-sysbench.sh
@@ -55,11 +61,11 @@ bench: setup-bench ## sysbench beside MariaDB (and a MySQL given as MYSQL_PEER=h
 	scripts/bench-raw.sh
 	scripts/bench-operating.sh
 
-bench-tpch: setup-bench ## the 22 queries of TPC-H beside MariaDB, answers compared with DuckDB's: make bench-tpch TPCH_SCALE=1
+bench-tpch: setup-bench ## Run TPC-H beside MariaDB and check the results against DuckDB. Option: TPCH_SCALE.
 	cargo build --release --locked --workspace --bin rutile
 	scripts/bench-tpch.sh
 
-soak: build ## long runs: faults and schema changes for an hour each (FAULT_SECONDS, SCHEMA_SOAK_SECONDS), ROUNDS=200 faults at least, as many crashes, SIMULATIONS=2000, SEEDS=100 of registers
+soak: build ## Run the randomized tests for hours. docs/testing.md lists the options.
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 cargo test --release --locked --workspace --lib -- sim::tests --nocapture
 	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test system -- transactions::crash:: --nocapture
 	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 \
@@ -68,5 +74,5 @@ soak: build ## long runs: faults and schema changes for an hour each (FAULT_SECO
 	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test system -- operations::port_fuzz:: --nocapture
 	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test integration -- linearizability:: --nocapture
 
-dist:
-	cargo build --profile dist --locked --workspace --bin rutile
+dist: ## Build a self-contained executable, dist/rutile, with the bundled RocksDB.
+	ROCKSDB_COMPILE=1 cargo build --profile dist --locked --workspace --bin rutile

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Installs what building, testing and (with "bench") benchmarking need on Debian 12; with "run", only what building needs. Safe to run again.
+# Installs the build and test dependencies on Debian 12. With "run", installs only the build dependencies; with
+# "bench", also those of the benchmarks. The script is idempotent.
 set -euo pipefail
 venv="${RUTILE_VENV:-$HOME/.cache/rutile/venv}"
 sudo=""; [ "$(id -u)" = 0 ] || sudo=sudo
@@ -11,7 +12,7 @@ packages=(build-essential clang libclang-dev pkg-config mariadb-client)
 missing=()
 for p in "${packages[@]}"; do
   dpkg-query -W -f '${Status}' "$p" 2>/dev/null | grep -q 'ok installed' && continue
-  # Another JDK or Maven on the PATH serves as well as Debian's.
+  # Accept any JDK or Maven on the PATH.
   case $p in
     default-jdk-headless) command -v javac >/dev/null && continue ;;
     maven) command -v mvn >/dev/null && continue ;;
@@ -21,7 +22,7 @@ done
 if [ ${#missing[@]} -gt 0 ]; then
   echo "installing: ${missing[*]}"
   $sudo apt-get update -qq
-  # Servers installed for tests and benchmarks shall not start by themselves.
+  # Do not start the servers that these packages install.
   DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 $sudo apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
 fi
 

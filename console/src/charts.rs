@@ -52,15 +52,15 @@ pub fn line(
 ) -> Markup {
     let points: Vec<(u64, f64)> =
         samples.iter().filter_map(|sample| Some((period.slot_of(sample), value(sample)?))).collect();
-    let top = points.iter().map(|(_, value)| *value).filter(|value| *value > 0.0).reduce(f64::max);
+    let max_value = points.iter().map(|(_, value)| *value).filter(|value| *value > 0.0).reduce(f64::max);
     let first = period.first_slot();
-    svg((380, 140), &format!("{label}, at most {}", unit(top.unwrap_or(0.0))), false, |area| {
+    svg((380, 140), &format!("{label}, at most {}", unit(max_value.unwrap_or(0.0))), false, |area| {
         let mut chart = ChartBuilder::on(&area)
             .margin(8)
             .margin_right(24)
             .x_label_area_size(16)
             .y_label_area_size(56)
-            .build_cartesian_2d(first..first + SLOTS, 0.0..top.unwrap_or(1.0) * 1.1)?;
+            .build_cartesian_2d(first..first + SLOTS, 0.0..max_value.unwrap_or(1.0) * 1.1)?;
         chart
             .configure_mesh()
             .disable_x_mesh()

@@ -49,8 +49,8 @@ pub fn check(survey: &Survey) -> Vec<Finding> {
 }
 
 impl Findings {
-    fn add(&mut self, level: Severity, topic: &'static str, what: String, advice: &'static str) {
-        self.0.push(Finding { level, topic, message: what, advice });
+    fn add(&mut self, level: Severity, topic: &'static str, message: String, advice: &'static str) {
+        self.0.push(Finding { level, topic, message, advice });
     }
 
     fn check_cluster(&mut self, survey: &Survey) {
@@ -138,11 +138,7 @@ impl Findings {
         }
     }
 
-    fn check_process(
-        &mut self,
-        ProcessStatus { name, vitals, clock_offset_ms: ahead_ms }: &ProcessStatus,
-        now_s: u64,
-    ) {
+    fn check_process(&mut self, ProcessStatus { name, vitals, clock_offset_ms }: &ProcessStatus, now_s: u64) {
         let vitals = match vitals {
             Ok(vitals) => vitals,
             Err(reason) if reason.contains("ertificate") => {
@@ -162,8 +158,8 @@ impl Findings {
                 );
             }
         };
-        if ahead_ms.abs() > CLOCK_SKEW_MS_MAX {
-            let message = format!("the clock of {name} differs by {ahead_ms} ms from PD's");
+        if clock_offset_ms.abs() > CLOCK_SKEW_MS_MAX {
+            let message = format!("the clock of {name} differs by {clock_offset_ms} ms from PD's");
             self.add(
                 Severity::Warning,
                 "clocks",
@@ -216,10 +212,10 @@ mod tests {
             open_files_max: Some(65_536),
             certificate_expires_s: Some(99 * DAY_S),
         };
-        let process = |vitals, ahead_ms| ProcessStatus {
+        let process = |vitals, clock_offset_ms| ProcessStatus {
             name: "store 1 at a:1".into(),
             vitals: Ok(vitals),
-            clock_offset_ms: ahead_ms,
+            clock_offset_ms,
         };
         let mut survey = Survey { processes: vec![process(healthy.clone(), 20)], ..Survey::default() };
         assert!(check(&survey).is_empty());

@@ -49,8 +49,9 @@ pub fn strips(samples: &[HistorySample], period: Period, weight: impl Fn(&Spot) 
     let mut strips = Vec::new();
     for (total, owner, keys) in owners {
         // A scan that starts at the table or index prefix does not indicate where the keys are.
-        let mut real = keys.keys().filter(|key| !keys::split(key).1.is_empty()).map(Vec::as_slice);
-        let bounds = (real.clone().next().unwrap_or_default(), real.next_back().unwrap_or_default());
+        let mut full_keys = keys.keys().filter(|key| !keys::split(key).1.is_empty()).map(Vec::as_slice);
+        let bounds =
+            (full_keys.clone().next().unwrap_or_default(), full_keys.next_back().unwrap_or_default());
         let mut strip =
             Strip { owner, bands: vec![[0.0; SLOTS as usize]; count], hottest: (Vec::new(), 0.0) };
         for (key, accesses) in &keys {
@@ -66,11 +67,12 @@ pub fn strips(samples: &[HistorySample], period: Period, weight: impl Fn(&Spot) 
 }
 
 /// Returns the key's relative position, from 0 at the smallest key to 1 at the largest.
-fn position(key: &[u8], (least, greatest): (&[u8], &[u8])) -> f64 {
-    let common = least.iter().zip(greatest).take_while(|(a, b)| a == b).count();
-    let number =
-        |key: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| key.get(common + at).copied().unwrap_or(0)));
-    number(key).saturating_sub(number(least)) as f64 / (number(greatest) - number(least)).max(1) as f64
+fn position(key: &[u8], (min_key, max_key): (&[u8], &[u8])) -> f64 {
+    let common = min_key.iter().zip(max_key).take_while(|(a, b)| a == b).count();
+    let number = |key: &[u8]| {
+        u64::from_be_bytes(std::array::from_fn(|index| key.get(common + index).copied().unwrap_or(0)))
+    };
+    number(key).saturating_sub(number(min_key)) as f64 / (number(max_key) - number(min_key)).max(1) as f64
 }
 
 #[cfg(test)]

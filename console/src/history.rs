@@ -114,11 +114,11 @@ impl HistorySample {
                 client,
                 format!("{}{}", period.prefix(), slot % SLOTS).as_bytes(),
                 |stored: Option<HistorySample>| {
-                    let Some(mut known) = stored.filter(|stored| period.slot_of(stored) == slot) else {
+                    let Some(mut merged) = stored.filter(|stored| period.slot_of(stored) == slot) else {
                         return Some(self.clone());
                     };
-                    known.add(self);
-                    Some(known)
+                    merged.add(self);
+                    Some(merged)
                 },
             )
             .await?;
@@ -161,7 +161,7 @@ impl Period {
     ///
     /// Fails if the samples cannot be read from the cluster.
     pub async fn read(self, client: &Client) -> Result<Vec<HistorySample>> {
-        let mut samples: Vec<HistorySample> = meta::all(client, self.prefix().as_bytes()).await?;
+        let mut samples: Vec<HistorySample> = meta::scan_records(client, self.prefix().as_bytes()).await?;
         let first = self.first_slot();
         samples.retain(|sample| (first..first + SLOTS).contains(&self.slot_of(sample)));
         samples.sort_by_key(|sample| sample.until_s);

@@ -10,7 +10,7 @@ pub enum KeyOwner {
     /// The rows of a table, or the entries of one of its indexes.
     Table(TableId, Option<i64>),
     /// Keys written by other clients of the KV store.
-    Others,
+    External,
 }
 
 /// Splits a key into its owner and the bytes after the owner's prefix.
@@ -31,7 +31,7 @@ pub fn split(key: &[u8]) -> (KeyOwner, &[u8]) {
             if catalog_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
                 KeyOwner::Catalog
             } else {
-                KeyOwner::Others
+                KeyOwner::External
             },
             key,
         )
@@ -45,12 +45,15 @@ pub fn name(owner: KeyOwner, schema: &InfoSchema) -> String {
     };
     let direct = schema.table_by_id(id).map(|(database, table)| (database, table));
     let Some((database, table)) =
-        direct.or_else(|| schema.all_tables().find(|(_, table)| table.physical_of(id).is_some()))
+        direct.or_else(|| schema.all_tables().find(|(_, table)| table.physical_by_id(id).is_some()))
     else {
         return format!("table {id}, not in use");
     };
-    let partition =
-        table.partitioning.iter().flat_map(|all| all.physical()).find(|partition| partition.id == id);
+    let partition = table
+        .partitioning
+        .iter()
+        .flat_map(|partitioning| partitioning.physical())
+        .find(|partition| partition.id == id);
     let partition = partition.map(|partition| format!(", partition {}", partition.name));
     let index = index.map(|id| {
         table

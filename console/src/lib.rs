@@ -21,12 +21,12 @@ mod units;
 
 use std::sync::{Arc, OnceLock};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_net::AccessPolicy;
 use rutile_sql::instance::Instance;
 use rutile_sql::server::status;
 use tokio::net::TcpListener;
-use futures::future::BoxFuture;
 
 /// State shared by the pages and the recorder.
 struct Console {
@@ -38,17 +38,21 @@ struct Console {
 }
 
 /// Serves the status port and records history until the server stops.
-pub fn serve(instance: Arc<Instance>, listener: TcpListener, extra_metrics: fn() -> BoxFuture<'static, String)> {
-Box::pin(async move {
-    let console = Arc::new(Console {
-        instance: Arc::clone(&instance),
-        survey: Mutex::default(),
-        secret: OnceLock::new(),
-    });
-    let router =
-        status::router(Arc::clone(&instance), extra_metrics).merge(pages::router(Arc::clone(&console)));
-    let serving =
-        rutile_net::serve(listener, router, AccessPolicy::OPEN, instance.shutdown.cancelled(), drop);
-    tokio::join!(serving, recorder::run(&console), servers::run_heartbeat(&console));
-})
+pub fn serve(
+    instance: Arc<Instance>,
+    listener: TcpListener,
+    extra_metrics: fn() -> String,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let console = Arc::new(Console {
+            instance: Arc::clone(&instance),
+            survey: Mutex::default(),
+            secret: OnceLock::new(),
+        });
+        let router =
+            status::router(Arc::clone(&instance), extra_metrics).merge(pages::router(Arc::clone(&console)));
+        let serving =
+            rutile_net::serve(listener, router, AccessPolicy::OPEN, instance.shutdown.cancelled(), drop);
+        tokio::join!(serving, recorder::run(&console), servers::run_heartbeat(&console));
+    })
 }

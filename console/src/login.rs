@@ -51,7 +51,7 @@ pub async fn secret(console: &Console) -> Result<&hmac::Key> {
 }
 
 /// Returns the client host in the form used to match accounts.
-fn host_of(RemoteAddr(from): RemoteAddr) -> String {
+fn client_host(RemoteAddr(from): RemoteAddr) -> String {
     match from.ip().to_canonical() {
         ip if ip.is_loopback() => "localhost".to_owned(),
         ip => ip.to_string(),
@@ -76,7 +76,7 @@ fn signed_payload(claim: &str, account: &Account) -> Vec<u8> {
 }
 
 /// Returns the account and its privileges if it is currently allowed to log in from `host`.
-fn account_of(console: &Console, user: &str, host: &str) -> Option<(Arc<Account>, SecurityContext)> {
+fn find_login_account(console: &Console, user: &str, host: &str) -> Option<(Arc<Account>, SecurityContext)> {
     let (schema, globals) = (console.instance.catalog.snapshot(), console.instance.globals());
     let account = schema.accounts().find(user, host)?;
     let requires_tls = account.options.tls == Tls::Ssl
@@ -86,7 +86,7 @@ fn account_of(console: &Console, user: &str, host: &str) -> Option<(Arc<Account>
         || requires_tls && !tls::is_enabled()
         || account.options.is_expired(lifetime_days, now_ms() as i64);
     (!is_denied && schema.accounts().allows_login_from(account, host))
-        .then(|| (Arc::clone(account), schema.accounts().access_of(&account.name)))
+        .then(|| (Arc::clone(account), schema.accounts().security_context(&account.name)))
 }
 
 /// Authenticates a request by its session cookie.
@@ -100,15 +100,15 @@ pub async fn authenticate(console: &Console, caller: RemoteAddr, headers: &Heade
         .find_map(|cookie| cookie.strip_prefix(&name))?;
     let (claim, signature) = session.rsplit_once('.')?;
     let (user, until_s) = claim.split_once('.')?;
-    let (user, host) = (String::from_utf8(hex::decode(user).ok()?).ok()?, host_of(caller));
-    let (account, access) = account_of(console, &user, &host)?;
+    let (user, host) = (String::from_utf8(hex::decode(user).ok()?).ok()?, client_host(caller));
+    let (account, access) = find_login_account(console, &user, &host)?;
     hmac::verify(
         secret(console).await.ok()?,
         &signed_payload(claim, &account),
         &hex::decode(signature).ok()?,
     )
     .ok()?;
-    let is_valid = until_s.parse::<u64>().ok()? > now_ms() / 1000 && access.check_server("PROCESS").is_ok();
+    let is_valid = until_s.parse::<u64>().ok()? > now_ms() / 1000 && access.check_global("PROCESS").is_ok();
     is_valid.then(|| ConsoleUser { user, host, access: Arc::new(access) })
 }
 
@@ -125,7 +125,7 @@ pub async fn log_in(
     user: &str,
     input_password: String,
 ) -> Result<String> {
-    let host = host_of(caller);
+    let host = client_host(caller);
     let session = async {
         let denied = Error::AccessDenied {
             user: user.to_owned(),
@@ -135,16 +135,18 @@ pub async fn log_in(
         // Guard against DNS rebinding: an empty password is accepted only if the server was addressed by IP
         // or as localhost.
         let is_direct = site == "localhost" || site.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        let found = account_of(console, user, &host).filter(|_| is_direct || !input_password.is_empty());
+        let login_account =
+            find_login_account(console, user, &host).filter(|_| is_direct || !input_password.is_empty());
         let is_verified =
-            verify_password(found.as_ref().map(|(account, _)| Arc::clone(account)), input_password).await;
-        let Some((account, access)) = found else { return Err(denied) };
+            verify_password(login_account.as_ref().map(|(account, _)| Arc::clone(account)), input_password)
+                .await;
+        let Some((account, access)) = login_account else { return Err(denied) };
         console.instance.account_limiter.check_blocked(&account, &host, Instant::now())?;
         console.instance.account_limiter.record_login_attempt(&account, is_verified, Instant::now());
         if !is_verified {
             return Err(denied);
         }
-        access.check_server("PROCESS")?;
+        access.check_global("PROCESS")?;
         let claim = format!("{}.{}", hex::encode(user), now_ms() / 1000 + SESSION_TTL_S);
         let signature = hmac::sign(secret(console).await?, &signed_payload(&claim, &account));
         Ok(format!("{claim}.{}", hex::encode(signature)))

@@ -102,8 +102,8 @@ impl Recorder {
         sample.record(client).await?;
         for (id, snapshot) in &mut self.snapshots {
             if sample.statements.contains_key(id) && until_s > snapshot.described_s + DESCRIBE_INTERVAL_S {
-                meta::update(client, &Description::key(*id), |before| {
-                    Some(snapshot.description(*id, before))
+                meta::update(client, &Description::key(*id), |stored| {
+                    Some(snapshot.description(*id, stored))
                 })
                 .await?;
                 snapshot.described_s = until_s;
@@ -117,15 +117,16 @@ impl Recorder {
     }
 
     fn add_statements(&mut self, sample: &mut HistorySample, statements: Vec<(Arc<Summary>, Totals)>) {
-        let mut before = std::mem::take(&mut self.snapshots);
+        let mut previous_snapshots = std::mem::take(&mut self.snapshots);
         for (summary, totals) in statements {
             let mut hasher = DefaultHasher::new();
             (&summary.database, summary.digest.as_ref().map(|(hash, _)| hash)).hash(&mut hasher);
             let id = hasher.finish();
             // Ignore the previous snapshot if the summary was reset in between.
-            let snapshot = before.remove(&id).filter(|known| known.totals.first_seen == totals.first_seen);
+            let snapshot =
+                previous_snapshots.remove(&id).filter(|known| known.totals.first_seen == totals.first_seen);
             let (previous, described_s) =
-                snapshot.map(|known| (known.totals, known.described_s)).unwrap_or_default();
+                snapshot.map(|snapshot| (snapshot.totals, snapshot.described_s)).unwrap_or_default();
             if totals.count > previous.count {
                 let cost = StatementTotals {
                     count: totals.count - previous.count,
@@ -164,7 +165,9 @@ impl StatementSnapshot {
     fn description(&self, id: u64, stored: Option<Description>) -> Description {
         let mut plans = self.totals.plans.clone();
         let stored_plans = stored.into_iter().flat_map(|stored| stored.plans);
-        plans.extend(stored_plans.filter(|other| self.totals.plans.iter().all(|local| local.outline != other.outline)));
+        plans.extend(
+            stored_plans.filter(|other| self.totals.plans.iter().all(|local| local.outline != other.outline)),
+        );
         plans.sort_by_key(|plan| std::cmp::Reverse(plan.seen_ms));
         plans.truncate(PLANS_MAX);
         Description { id, database: self.database.clone(), text: self.text.clone(), plans }
@@ -188,13 +191,13 @@ async fn add_stores(sample: &mut HistorySample, survey: &Survey, client: &Client
 
 /// Deletes the descriptions that no slot references any more.
 async fn sweep(client: &Client) -> Result<()> {
-    let described: Vec<Description> = meta::all(client, DESCRIPTIONS.as_bytes()).await?;
+    let descriptions: Vec<Description> = meta::scan_records(client, DESCRIPTIONS.as_bytes()).await?;
     let mut referenced = BTreeSet::new();
     for period in PERIODS {
         referenced
             .extend(period.read(client).await?.into_iter().flat_map(|sample| sample.statements.into_keys()));
     }
-    for description in described {
+    for description in descriptions {
         if !referenced.contains(&description.id) {
             meta::update(client, &Description::key(description.id), |_| None::<Description>).await?;
         }

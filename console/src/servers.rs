@@ -141,7 +141,7 @@ impl ServerEntry {
     /// Fails if the entries cannot be read or deleted.
     pub async fn list(client: &Client) -> Result<Vec<ServerEntry>> {
         let (entries, now_ms) = (
-            meta::all::<ServerEntry>(client, PREFIX.as_bytes()).await?,
+            meta::scan_records::<ServerEntry>(client, PREFIX.as_bytes()).await?,
             client.timestamp().await?.physical_ms(),
         );
         let (live, dead): (Vec<_>, Vec<_>) =
@@ -154,12 +154,12 @@ impl ServerEntry {
 
     /// Returns this server's current entry, followed by the other servers' entries if the cluster responds.
     pub(crate) async fn all(console: &Console) -> Vec<ServerEntry> {
-        let others = crate::timeout::with_timeout(ServerEntry::list(&console.instance.client))
+        let registered = crate::timeout::with_timeout(ServerEntry::list(&console.instance.client))
             .await
             .unwrap_or_default();
-        let own = ServerEntry::local(console, sessions(&console.instance, 0));
-        let id = own.id;
-        [own].into_iter().chain(others.into_iter().filter(|other| other.id != id)).collect()
+        let local = ServerEntry::local(console, sessions(&console.instance, 0));
+        let id = local.id;
+        [local].into_iter().chain(registered.into_iter().filter(|other| other.id != id)).collect()
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use rutile_client::Client;
-use rutile_net::{Vitals, http, now_ms};
+use rutile_net::{Vitals, http, now_ms, strip_scheme};
 use rutile_proto::ids::StoreId;
 use rutile_proto::release::Release;
 use rutile_sql::backup::log::LogBackup;
@@ -86,7 +86,7 @@ impl Topology {
             })
             .collect();
         let (_, leader) = members.first().ok_or("PD has no members")?;
-        let (stores, cluster, moves) = tokio::join!(
+        let (stores, cluster, operators) = tokio::join!(
             get::<Stores>(leader, "/pd/api/v1/stores"),
             get(leader, "/pd/api/v1/cluster"),
             get(leader, "/pd/api/v1/operators")
@@ -95,7 +95,7 @@ impl Topology {
             members,
             stores: stores?.stores,
             cluster: cluster?,
-            operators: moves.unwrap_or_default(),
+            operators: operators.unwrap_or_default(),
         })
     }
 }
@@ -115,7 +115,7 @@ impl ProcessStatus {
         let before_ms = now_ms();
         let request = async {
             match http::call(address, "GET", Vitals::PATH, None).await {
-                Ok(answer) => Ok(serde_json::from_value(answer).unwrap_or_default()),
+                Ok(response) => Ok(serde_json::from_value(response).unwrap_or_default()),
                 // The process is up, but is an older release or another implementation.
                 Err(http::Error::Rejected(_)) => Ok(Vitals::default()),
                 Err(http::Error::Unreachable { reason, .. }) => Err(reason),
@@ -128,8 +128,9 @@ impl ProcessStatus {
             .map(|vitals| vitals.now_ms)
             .filter(|report_time_ms| *report_time_ms > 0)
             .unwrap_or(before_ms);
-        let ahead_ms = reported_ms as i64 - reported_ms.clamp(before_ms, now_ms().max(before_ms)) as i64;
-        ProcessStatus { name: format!("{name} at {address}"), vitals, clock_offset_ms: ahead_ms }
+        let clock_offset_ms =
+            reported_ms as i64 - reported_ms.clamp(before_ms, now_ms().max(before_ms)) as i64;
+        ProcessStatus { name: format!("{name} at {address}"), vitals, clock_offset_ms }
     }
 }
 
@@ -151,16 +152,16 @@ pub struct Survey {
 impl Survey {
     /// Surveys the cluster. Takes at most a few seconds.
     pub async fn take(client: &Client) -> Survey {
-        let map = match Topology::read(client).await {
+        let topology = match Topology::read(client).await {
             Ok(map) => map,
             Err(reason) => return Survey { pd_error: Some(reason), ..Survey::default() },
         };
-        let mut probes: Vec<_> = map
+        let mut probes: Vec<_> = topology
             .members
             .iter()
             .map(|(name, address)| ProcessStatus::probe(format!("placement driver {name}"), address))
             .collect();
-        for Store { store, .. } in &map.stores {
+        for Store { store, .. } in &topology.stores {
             if Release::from_store_version(&store.version) > Release::FIRST {
                 probes.push(ProcessStatus::probe(format!("store {}", store.id), &store.address));
             }
@@ -170,11 +171,11 @@ impl Survey {
             with_timeout(ServerEntry::list(client)),
             with_timeout(LogBackup::list(client))
         );
-        let own_ahead_ms = -processes[0].clock_offset_ms;
+        let local_clock_offset_ms = -processes[0].clock_offset_ms;
         processes
             .iter_mut()
             .filter(|process| process.vitals.is_ok())
-            .for_each(|process| process.clock_offset_ms += own_ahead_ms);
+            .for_each(|process| process.clock_offset_ms += local_clock_offset_ms);
         processes.extend(servers.into_iter().flatten().map(|entry| ProcessStatus {
             name: format!("SQL server at {}", entry.address),
             vitals: Ok(entry.vitals),
@@ -182,12 +183,12 @@ impl Survey {
         }));
         Survey {
             now_ms: now_ms(),
-            topology: map,
+            topology,
             processes,
             pd_error: None,
             catalog_error: logs.as_ref().err().cloned(),
             logs: logs.unwrap_or_default(),
-            local_clock_offset_ms: own_ahead_ms,
+            local_clock_offset_ms,
         }
     }
 }

@@ -3,9 +3,9 @@
 /// Formats a value with three significant digits and a suitable unit. Each unit is `step` times the previous
 /// one.
 fn scaled(mut value: f64, step: f64, units: &[&str]) -> String {
-    let mut at = 0;
-    while value >= step && at + 1 < units.len() {
-        (value, at) = (value / step, at + 1);
+    let mut unit_index = 0;
+    while value >= step && unit_index + 1 < units.len() {
+        (value, unit_index) = (value / step, unit_index + 1);
     }
     let digits = if value >= 100.0 {
         1.0
@@ -14,7 +14,7 @@ fn scaled(mut value: f64, step: f64, units: &[&str]) -> String {
     } else {
         100.0
     };
-    format!("{}{}", (value * digits).round() / digits, units[at])
+    format!("{}{}", (value * digits).round() / digits, units[unit_index])
 }
 
 pub fn count(value: f64) -> String {

@@ -366,7 +366,7 @@ impl Config {
 
     /// Returns the address that other processes connect to.
     #[must_use]
-    pub fn advertised(&self) -> &str {
+    pub fn advertised_addr(&self) -> &str {
         if self.advertise_addr.is_empty() { &self.addr } else { &self.advertise_addr }
     }
 

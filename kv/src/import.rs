@@ -120,23 +120,23 @@ impl SstFileSet<'_> {
 
     fn put(
         &mut self,
-        family: usize,
+        cf_index: usize,
         ts: Timestamp,
         key: &Bytes,
         data_key: &[u8],
         value: &[u8],
     ) -> Result<(), String> {
-        if self.open[family].is_none() {
-            let (cf, options) = &self.options[family];
+        if self.open[cf_index].is_none() {
+            let (cf, options) = &self.options[cf_index];
             let unique = NEXT_FILE_ID.fetch_add(1, Ordering::Relaxed);
             let temporary = self.dir.join(format!("{}-{unique}.{}.tmp", self.meta.region_id(), cf.name()));
             let writer = SstWriter::create(options, &temporary).map_err(|e| e.to_string())?;
             let range = Some(Range { start: key.clone(), end: Bytes::new() });
             let meta = SstMeta { cf_name: cf.name().to_owned(), range, ..self.meta.clone() };
             let meta = SstMeta { total_kvs: 0, total_bytes: 0, commit_ts: ts.0, ..meta };
-            self.open[family] = Some(PendingSst { writer, temporary, meta });
+            self.open[cf_index] = Some(PendingSst { writer, temporary, meta });
         }
-        let Some(file) = &mut self.open[family] else { return Ok(()) };
+        let Some(file) = &mut self.open[cf_index] else { return Ok(()) };
         file.writer.put(data_key, value).map_err(|e| e.to_string())?;
         file.meta.commit_ts = file.meta.commit_ts.min(ts.0);
         file.meta.total_kvs += 1;
@@ -153,7 +153,7 @@ impl SstFileSet<'_> {
             let text = |e: std::io::Error| e.to_string();
             writer.finish().map_err(|e| e.to_string())?;
             meta.length = std::fs::metadata(&temporary).map_err(text)?.len();
-            let (_, path) = ingest::file_of(self.engine, &meta).ok_or("SST file has an invalid id")?;
+            let (_, path) = ingest::sst_location(self.engine, &meta).ok_or("SST file has an invalid id")?;
             std::fs::rename(&temporary, path).map_err(text)?;
             metas.push(meta);
         }

@@ -20,7 +20,7 @@ fn counter(name: &str, help: &str) -> IntCounter {
 }
 
 /// Registers a gauge with one value for each store in the process.
-fn by_store(name: &str, help: &str) -> IntGaugeVec {
+fn per_store_gauge(name: &str, help: &str) -> IntGaugeVec {
     let gauge = IntGaugeVec::new(Opts::new(name, help), &["store"]).expect("metric names are constants");
     let _ = REGISTRY.register(Box::new(gauge.clone()));
     gauge
@@ -63,15 +63,15 @@ pub static MERGE_ROLLBACKS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_merge_rollbacks_total", "Region merges rolled back because their target changed")
 });
 /// Number of times a peer became the leader.
-pub static LEADERSHIPS: LazyLock<IntCounter> = LazyLock::new(|| {
+pub static LEADER_ELECTIONS_WON: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_leaderships_total", "Times that a peer became the leader of its region")
 });
 /// Number of regions with a peer on a store, as of its last heartbeat.
 pub static REGIONS: LazyLock<IntGaugeVec> =
-    LazyLock::new(|| by_store("rutile_kv_regions", "Regions with a peer on the store"));
+    LazyLock::new(|| per_store_gauge("rutile_kv_regions", "Regions with a peer on the store"));
 /// Number of regions led by a store, as of its last heartbeat.
 pub static LEADERS: LazyLock<IntGaugeVec> =
-    LazyLock::new(|| by_store("rutile_kv_leaders", "Regions that the store leads"));
+    LazyLock::new(|| per_store_gauge("rutile_kv_leaders", "Regions that the store leads"));
 /// Merges applied.
 pub static MERGES: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_merges_total", "Region merges applied"));
@@ -149,7 +149,7 @@ pub fn render() -> String {
         &SPLITS,
         &MERGES,
         &MERGE_ROLLBACKS,
-        &LEADERSHIPS,
+        &LEADER_ELECTIONS_WON,
         &CONSISTENCY_CHECKS,
         &CONSISTENCY_ERRORS,
         &SPLIT_SCANS,

@@ -111,8 +111,8 @@ fn read(dir: &Path) -> Result<Files, String> {
 }
 
 fn certificates(name: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
-    found.filter(|certs| !certs.is_empty()).ok_or_else(|| format!("{name} holds no certificate in PEM form"))
+    let parsed = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
+    parsed.filter(|certs| !certs.is_empty()).ok_or_else(|| format!("{name} holds no certificate in PEM form"))
 }
 
 fn expires_s(certificate: &CertificateDer<'_>) -> u64 {

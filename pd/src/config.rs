@@ -73,7 +73,7 @@ impl Config {
 
     /// Returns whether more than one member is configured.
     #[must_use]
-    pub fn is_group(&self) -> bool {
+    pub fn is_multi_member(&self) -> bool {
         self.initial_cluster.split(',').filter(|member| !member.trim().is_empty()).count() > 1
     }
 
@@ -89,7 +89,7 @@ impl Config {
     ///
     /// Returns `Error::Config` if a value is out of range or `initial-cluster` is invalid.
     pub fn validate(&self) -> Result<()> {
-        let fail = |what: &str| Err(Error::Config(what.into()));
+        let fail = |message: &str| Err(Error::Config(message.into()));
         if self.name.is_empty() {
             return fail("name must not be empty: clients skip members without a name");
         }
@@ -127,7 +127,7 @@ pub struct Member {
 /// Parses `initial-cluster`. Returns the members sorted by name, and the index of this member among them.
 pub(crate) fn initial_members(config: &Config) -> Result<(Vec<Member>, usize)> {
     let fail = |text: String| Err(Error::Config(text));
-    let mut all = Vec::new();
+    let mut members = Vec::new();
     for part in config.initial_cluster.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty()) else {
             return fail(format!("initial-cluster must read name=http://host:port,…, not \"{part}\""));
@@ -137,25 +137,25 @@ pub(crate) fn initial_members(config: &Config) -> Result<(Vec<Member>, usize)> {
         if url.strip_prefix("http://").is_none_or(|address| !address.contains(':') || address.contains('/')) {
             return fail(format!("initial-cluster: \"{url}\" is not http://host:port"));
         }
-        if all.iter().any(|m: &Member| m.name == name || m.peer_url == url) {
+        if members.iter().any(|m: &Member| m.name == name || m.peer_url == url) {
             return fail(format!("initial-cluster names {name} or {url} twice"));
         }
-        all.push(Member { raft_id: 0, name: name.into(), peer_url: url });
+        members.push(Member { raft_id: 0, name: name.into(), peer_url: url });
     }
-    if all.is_empty() {
-        all.push(Member { raft_id: 0, name: config.name.clone(), peer_url: config.peer_url() });
+    if members.is_empty() {
+        members.push(Member { raft_id: 0, name: config.name.clone(), peer_url: config.peer_url() });
     }
-    if !matches!(all.len(), 1 | 3 | 5) {
-        return fail(format!("initial-cluster names {} members; 1, 3 or 5 are supported", all.len()));
+    if !matches!(members.len(), 1 | 3 | 5) {
+        return fail(format!("initial-cluster names {} members; 1, 3 or 5 are supported", members.len()));
     }
-    all.sort_by(|a, b| a.name.cmp(&b.name));
-    for (raft_id, member) in (1..).zip(&mut all) {
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    for (raft_id, member) in (1..).zip(&mut members) {
         member.raft_id = raft_id;
     }
-    let Some(own) = all.iter().position(|member| member.name == config.name) else {
+    let Some(local_index) = members.iter().position(|member| member.name == config.name) else {
         return fail(format!("initial-cluster does not name this member, \"{}\"", config.name));
     };
-    Ok((all, own))
+    Ok((members, local_index))
 }
 
 #[cfg(test)]
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn validation() {
+    fn invalid_values_are_rejected() {
         assert!(Config::default().validate().is_ok());
         let two = Config { initial_cluster: "pd-1=http://a:1,pd-2=http://b:1".into(), ..Config::default() };
         assert!(two.validate().unwrap_err().to_string().contains("2 members"));

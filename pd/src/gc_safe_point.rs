@@ -38,7 +38,7 @@ pub struct ServiceSafePoint {
 /// All safe points of the cluster.
 pub struct SafePoints {
     store: Arc<ReplicatedStore>,
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 /// Result of advancing the transaction safe point.
@@ -56,7 +56,7 @@ impl SafePoints {
     /// Creates the safe point manager on top of the replicated store.
     #[must_use]
     pub fn new(store: Arc<ReplicatedStore>) -> Self {
-        SafePoints { store, writing: Mutex::new(()) }
+        SafePoints { store, write_lock: Mutex::new(()) }
     }
 
     /// Returns the GC safe point.
@@ -78,7 +78,7 @@ impl SafePoints {
     ///
     /// Fails if the update cannot be replicated.
     pub async fn update_gc(&self, safe_point: u64, now: Timestamp) -> Result<u64> {
-        let _writing = self.writing.lock().await;
+        let _guard = self.write_lock.lock().await;
         let old = self.gc();
         if safe_point <= old || safe_point > now.0 {
             return Ok(old);
@@ -94,7 +94,7 @@ impl SafePoints {
     /// Returns `Error::Invalid` if `target` is above `now` or below the current value. Also fails if the
     /// update cannot be replicated.
     pub async fn advance_txn(&self, target: u64, now: Timestamp, now_s: i64) -> Result<AdvanceResult> {
-        let _writing = self.writing.lock().await;
+        let _guard = self.write_lock.lock().await;
         let old = self.txn();
         if target > now.0 {
             return Err(Error::Invalid(format!("the txn safe point {target} is in the future")));
@@ -102,12 +102,12 @@ impl SafePoints {
         if target < old {
             return Err(Error::Invalid(format!("the txn safe point cannot go back from {old} to {target}")));
         }
-        let holder = self
+        let blocking_service = self
             .services(now_s)
             .into_iter()
             .filter(|service| service.service_id.as_ref() != GC_WORKER && service.safe_point < target)
             .min_by_key(|service| service.safe_point);
-        let (new, blocker) = match holder {
+        let (new, blocker) = match blocking_service {
             Some(service) => {
                 let name = String::from_utf8_lossy(&service.service_id).into_owned();
                 (service.safe_point.max(old), format!("service {name} holds {}", service.safe_point))
@@ -133,7 +133,7 @@ impl SafePoints {
         safe_point: u64,
         now_s: i64,
     ) -> Result<ServiceSafePoint> {
-        let _writing = self.writing.lock().await;
+        let _guard = self.write_lock.lock().await;
         let key = [SERVICE_PREFIX, &id].concat();
         if ttl_s <= 0 {
             self.store.write_system(SystemBatch::default().delete(key)).await?;

@@ -11,16 +11,16 @@ use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
 
 pub(crate) const RESERVED_KEY: &[u8] = b"id/reserved";
-const BATCH: u64 = 128;
+const BATCH_SIZE: u64 = 128;
 
 /// Allocates unique ids.
 pub struct IdAllocator {
     store: Arc<ReplicatedStore>,
-    range: Mutex<Range>,
+    range: Mutex<IdRange>,
 }
 
 /// Ids `last + 1 ..= reserved` are available.
-struct Range {
+struct IdRange {
     last: u64,
     reserved: u64,
 }
@@ -30,7 +30,7 @@ impl IdAllocator {
     #[must_use]
     pub fn open(store: Arc<ReplicatedStore>) -> Self {
         let reserved = store.system_get_u64(RESERVED_KEY);
-        IdAllocator { store, range: Mutex::new(Range { last: reserved, reserved }) }
+        IdAllocator { store, range: Mutex::new(IdRange { last: reserved, reserved }) }
     }
 
     /// Allocates `count` consecutive ids and returns the largest.
@@ -45,7 +45,7 @@ impl IdAllocator {
         }
         let mut range = self.range.lock().await;
         if range.last + count > range.reserved {
-            let reserved = range.last + count.max(BATCH);
+            let reserved = range.last + count.max(BATCH_SIZE);
             self.store
                 .write_system(SystemBatch::default().put(RESERVED_KEY, reserved.to_be_bytes().to_vec()))
                 .await?;

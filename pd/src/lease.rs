@@ -79,7 +79,7 @@ impl Leases {
     }
 
     /// Returns the remaining TTL in seconds, or `None` if the lease does not exist.
-    pub fn seconds_left(&self, id: i64) -> Option<i64> {
+    pub fn remaining_ttl_s(&self, id: i64) -> Option<i64> {
         let deadline = *self.deadlines.lock().get(&id)?;
         Some(deadline.saturating_duration_since(Instant::now()).as_secs() as i64)
     }

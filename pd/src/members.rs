@@ -51,7 +51,7 @@ impl MemberRecord {
 /// The member list and the identity of the local member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
-    all: Vec<Member>,
+    members: Vec<Member>,
     local_index: usize,
     /// Random id of the local data directory.
     pub incarnation: u64,
@@ -77,13 +77,13 @@ impl Members {
     /// Returns `Error::Config` if the list is malformed, has duplicates, omits this member or does not have
     /// 1, 3 or 5 members.
     pub fn parse(config: &Config) -> Result<Self> {
-        let (all, own) = initial_members(config)?;
-        let successor_id = if config.replace && all.len() > 1 {
-            rutile_net::now_ms() * MEMBER_SLOTS + all[own].raft_id
+        let (members, local_index) = initial_members(config)?;
+        let successor_id = if config.replace && members.len() > 1 {
+            rutile_net::now_ms() * MEMBER_SLOTS + members[local_index].raft_id
         } else {
             0
         };
-        Ok(Members { all, local_index: own, incarnation: 0, successor_id })
+        Ok(Members { members, local_index, incarnation: 0, successor_id })
     }
 
     /// Writes this member's identity to a new data directory, or verifies the identity of an existing one.
@@ -94,7 +94,7 @@ impl Members {
     /// identity file is unreadable, unwritable or corrupt.
     pub fn claim(&mut self, dir: &Path) -> Result<()> {
         let path = dir.join(IDENTITY_FILE);
-        let members = self.list();
+        let members = self.to_initial_cluster();
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return self.create(&path, members),
@@ -108,11 +108,11 @@ impl Members {
                 "data directory {dir} was created for {stored}, but the configuration says {configured}"
             )))
         };
-        if identity.name != self.local().name && self.is_group() {
+        if identity.name != self.local().name && self.is_multi_member() {
             return mismatch(&format!("member {}", identity.name), &format!("member {}", self.local().name));
         }
         let is_single = |list: &str| !list.contains(',');
-        if identity.members != members && (!is_single(&identity.members) || self.is_group()) {
+        if identity.members != members && (!is_single(&identity.members) || self.is_multi_member()) {
             return mismatch(&identity.members, &members);
         }
         self.successor_id = identity.successor_id.unwrap_or(0);
@@ -122,7 +122,7 @@ impl Members {
     }
 
     fn create(&mut self, path: &Path, members: String) -> Result<()> {
-        if self.is_group() && path.parent().is_some_and(|dir| dir.join("raft").is_dir()) {
+        if self.is_multi_member() && path.parent().is_some_and(|dir| dir.join("raft").is_dir()) {
             let dir = path.parent().unwrap_or(path).display();
             return Err(Error::Config(format!(
                 "data directory {dir} was created by a single-member PD, but the \
@@ -147,7 +147,7 @@ impl Members {
     /// Returns the local member.
     #[must_use]
     pub fn local(&self) -> &Member {
-        &self.all[self.local_index]
+        &self.members[self.local_index]
     }
 
     /// Returns the local member's Raft id.
@@ -174,31 +174,32 @@ impl Members {
     /// Returns all members, sorted by name.
     #[must_use]
     pub fn all(&self) -> &[Member] {
-        &self.all
+        &self.members
     }
 
     /// Returns all members except the local one.
-    pub fn others(&self) -> impl Iterator<Item = &Member> {
-        let own = self.local().raft_id;
-        self.all.iter().filter(move |member| member.raft_id != own)
+    pub fn peers(&self) -> impl Iterator<Item = &Member> {
+        let local_id = self.local().raft_id;
+        self.members.iter().filter(move |member| member.raft_id != local_id)
     }
 
     /// Returns the member whose slot matches `raft_id`.
     #[must_use]
     pub fn by_raft_id(&self, raft_id: u64) -> Option<&Member> {
-        self.all.iter().find(|member| member.raft_id == raft_id % MEMBER_SLOTS)
+        self.members.iter().find(|member| member.raft_id == raft_id % MEMBER_SLOTS)
     }
 
     /// Returns whether there is more than one member.
     #[must_use]
-    pub fn is_group(&self) -> bool {
-        self.all.len() > 1
+    pub fn is_multi_member(&self) -> bool {
+        self.members.len() > 1
     }
 
     /// Formats the list in `initial-cluster` syntax, sorted by name.
     #[must_use]
-    pub fn list(&self) -> String {
-        let entries: Vec<String> = self.all.iter().map(|m| format!("{}={}", m.name, m.peer_url)).collect();
+    pub fn to_initial_cluster(&self) -> String {
+        let entries: Vec<String> =
+            self.members.iter().map(|m| format!("{}={}", m.name, m.peer_url)).collect();
         entries.join(",")
     }
 
@@ -213,28 +214,31 @@ impl Members {
         &self,
         other: &Introduction,
         cluster_id: u64,
-        known: Option<&MemberRecord>,
+        stored: Option<&MemberRecord>,
     ) -> std::result::Result<(), String> {
-        let (me, name) = (&self.local().name, &other.name);
-        let list = self.list();
+        let (local_name, name) = (&self.local().name, &other.name);
+        let list = self.to_initial_cluster();
         // A replacement member may have a different address.
         let names = other.members.split(',').filter_map(|member| member.split('=').next());
         let has_moved = (self.successor_id != 0 || other.successor_id != 0)
-            && names.eq(self.all.iter().map(|member| &member.name));
+            && names.eq(self.members.iter().map(|member| &member.name));
         if other.members != list && !has_moved {
-            return Err(format!("member {name} has initial-cluster {}, but {me} has {list}", other.members));
+            return Err(format!(
+                "member {name} has initial-cluster {}, but {local_name} has {list}",
+                other.members
+            ));
         }
-        if name == me || !self.all.iter().any(|member| member.name == *name) {
-            return Err(format!("{name} introduced itself to {me}: two members have one name"));
+        if name == local_name || !self.members.iter().any(|member| member.name == *name) {
+            return Err(format!("{name} introduced itself to {local_name}: two members have one name"));
         }
         if cluster_id != 0 && other.cluster_id != 0 && other.cluster_id != cluster_id {
             return Err(format!(
-                "member {name} belongs to cluster {}, but {me} belongs to cluster {cluster_id}",
+                "member {name} belongs to cluster {}, but {local_name} belongs to cluster {cluster_id}",
                 other.cluster_id
             ));
         }
-        match known {
-            Some(known) if !known.admits(other.incarnation, other.successor_id) => Err(format!(
+        match stored {
+            Some(record) if !record.admits(other.incarnation, other.successor_id) => Err(format!(
                 "member {name} has another data directory than before: a member that lost its directory cannot \
                  come back; start one in its place on an empty directory, with --replace"
             )),
@@ -256,10 +260,10 @@ mod tests {
     #[test]
     fn lists_are_sorted_and_strict() {
         let members = Members::parse(&config("b", THREE)).unwrap();
-        assert_eq!((members.local().raft_id, members.is_group()), (2, true));
-        assert_eq!(members.list(), "a=http://h1:1,b=http://h2:1,c=http://h3:1");
-        assert_eq!(members.others().map(|m| m.raft_id).collect::<Vec<_>>(), [1, 3]);
-        assert!(!Members::parse(&config("x", "")).unwrap().is_group());
+        assert_eq!((members.local().raft_id, members.is_multi_member()), (2, true));
+        assert_eq!(members.to_initial_cluster(), "a=http://h1:1,b=http://h2:1,c=http://h3:1");
+        assert_eq!(members.peers().map(|m| m.raft_id).collect::<Vec<_>>(), [1, 3]);
+        assert!(!Members::parse(&config("x", "")).unwrap().is_multi_member());
         for (name, bad, word) in [
             ("a", "a=http://h1:1,b=http://h2:1", "1, 3 or 5"),
             ("d", THREE, "does not name"),
@@ -292,15 +296,15 @@ mod tests {
         let members = Members::parse(&config("a", THREE)).unwrap();
         let good = Introduction {
             name: "b".into(),
-            members: members.list(),
+            members: members.to_initial_cluster(),
             cluster_id: 7,
             incarnation: 1,
             ..Default::default()
         };
-        let known = MemberRecord { incarnation: 1, ..Default::default() };
-        assert_eq!(members.check(&good, 7, Some(&known)), Ok(()));
+        let stored = MemberRecord { incarnation: 1, ..Default::default() };
+        assert_eq!(members.check(&good, 7, Some(&stored)), Ok(()));
         assert_eq!(members.check(&good, 0, None), Ok(()));
-        let rejection = |other: Introduction| members.check(&other, 7, Some(&known)).unwrap_err();
+        let rejection = |other: Introduction| members.check(&other, 7, Some(&stored)).unwrap_err();
         assert!(
             rejection(Introduction { members: "b=http://x:1".into(), ..good.clone() })
                 .contains("initial-cluster")

@@ -107,16 +107,16 @@ impl Metrics {
     }
 
     /// Awaits a write and records its latency.
-    pub async fn time_write<T>(&self, change: impl Future<Output = T>) -> T {
+    pub async fn time_write<T>(&self, write: impl Future<Output = T>) -> T {
         let start = Instant::now();
-        let result = change.await;
+        let result = write.await;
         self.write_seconds.observe(start.elapsed().as_secs_f64());
         result
     }
 
     /// Encodes all metrics in the Prometheus text format.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn encode_text(&self) -> String {
         TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap_or_default()
     }
 }

@@ -42,7 +42,7 @@ impl WallClock for SystemClock {
 
 /// Allocates timestamps while this member is the leader.
 pub struct Tso {
-    group: Arc<ReplicatedStore>,
+    store: Arc<ReplicatedStore>,
     clock: Arc<dyn WallClock>,
     window_ms: u64,
     /// Raft term in which timestamps are allocated, or 0 if inactive.
@@ -57,9 +57,9 @@ pub struct Tso {
 impl Tso {
     /// Creates an allocator that is inactive until [`Tso::activate`] is called.
     #[must_use]
-    pub fn new(group: Arc<ReplicatedStore>, clock: Arc<dyn WallClock>, window_ms: u64) -> Arc<Self> {
+    pub fn new(store: Arc<ReplicatedStore>, clock: Arc<dyn WallClock>, window_ms: u64) -> Arc<Self> {
         Arc::new(Tso {
-            group,
+            store,
             clock,
             window_ms,
             term: AtomicU64::new(0),
@@ -75,12 +75,12 @@ impl Tso {
     ///
     /// Fails if this member is not the leader or the window cannot be persisted.
     pub async fn open(
-        group: Arc<ReplicatedStore>,
+        store: Arc<ReplicatedStore>,
         clock: Arc<dyn WallClock>,
         window_ms: u64,
     ) -> Result<Arc<Self>> {
-        let term = group.leadership().term;
-        let tso = Self::new(group, clock, window_ms);
+        let term = store.leadership().term;
+        let tso = Self::new(store, clock, window_ms);
         tso.activate(term).await?;
         Ok(tso)
     }
@@ -93,7 +93,7 @@ impl Tso {
     /// Fails if this member is not the leader in `term` or the window cannot be persisted.
     pub async fn activate(self: &Arc<Self>, term: u64) -> Result<()> {
         self.deactivate();
-        let old_end_ms = self.group.system_get_u64(WINDOW_KEY);
+        let old_end_ms = self.store.system_get_u64(WINDOW_KEY);
         let start_ms = self.clock.now_ms().max(old_end_ms).max(self.last().physical_ms() + 1);
         self.last.fetch_max(Timestamp::compose(start_ms, 0).0, Ordering::AcqRel);
         self.term.store(term, Ordering::Release);
@@ -148,11 +148,11 @@ impl Tso {
                 Ok(_) => {
                     // Check the lease after taking the timestamp. This proves that no other leader had
                     // allocated a larger one.
-                    if !self.group.holds_lease(term) {
+                    if !self.store.holds_lease(term) {
                         return Err(Error::NotLeader);
                     }
                     if next.physical_ms() + self.window_ms / 2 > window_end_ms {
-                        self.extend_ahead(next.physical_ms());
+                        self.extend_in_background(next.physical_ms());
                     }
                     return Ok(Ok(next));
                 }
@@ -179,19 +179,19 @@ impl Tso {
             return Err(Error::NotLeader);
         }
         let (end_ms, batch) = self.window_batch(from_ms);
-        self.group.in_term(term).write_system(batch).await?;
+        self.store.in_term(term).write_system(batch).await?;
         self.raise_window(end_ms);
         Ok(())
     }
 
-    fn extend_ahead(self: &Arc<Self>, from_ms: u64) {
+    fn extend_in_background(self: &Arc<Self>, from_ms: u64) {
         if self.extending.swap(true, Ordering::AcqRel) {
             return;
         }
         let term = self.term.load(Ordering::Acquire);
         let (end_ms, batch) = self.window_batch(from_ms);
         let this = self.clone();
-        self.group.in_term(term).propose_with(CommandOp::System(batch), move |result| {
+        self.store.in_term(term).propose_with(CommandOp::System(batch), move |result| {
             match result {
                 Ok(ApplyResult::System { applied: true }) => this.raise_window(end_ms),
                 // The next request that needs the window reports the error to its caller.
@@ -218,7 +218,7 @@ impl Tso {
         }
         self.deactivate();
         let end_ms = self.last().physical_ms() + 1;
-        self.group
+        self.store
             .in_term(term)
             .write_system(SystemBatch::default().put(WINDOW_KEY, end_ms.to_be_bytes().to_vec()))
             .await?;

@@ -96,12 +96,12 @@ pub fn decode_bytes_into(input: &mut &[u8], out: &mut impl BufMut) -> Result<()>
 ///
 /// Returns `CodecError::UnexpectedEof` if the input is truncated.
 pub fn encoded_prefix_len(input: &[u8]) -> Result<usize> {
-    let mut at = GROUP_SIZE_BYTES;
+    let mut offset = GROUP_SIZE_BYTES;
     loop {
-        match input.get(at) {
+        match input.get(offset) {
             None => return Err(CodecError::UnexpectedEof),
-            Some(&MARKER) => at += GROUP_SIZE_BYTES + 1,
-            Some(_) => return Ok(at + 1),
+            Some(&MARKER) => offset += GROUP_SIZE_BYTES + 1,
+            Some(_) => return Ok(offset + 1),
         }
     }
 }

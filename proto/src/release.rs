@@ -49,7 +49,7 @@ impl Release {
     #[must_use]
     pub fn from_store_version(version: &str) -> Release {
         match version.strip_prefix(STORE_PREFIX) {
-            Some(own) => Release::parse(own),
+            Some(release) => Release::parse(release),
             None => Release::parse(version).filter(|release| *release == Release::FIRST),
         }
         .unwrap_or(Release::FOREIGN)

@@ -154,7 +154,13 @@ async fn run(stores: Vec<Store>, load: Workload) -> Result<()> {
     micros.sort_unstable();
     ensure!(!micros.is_empty(), "no operation completed");
     let quantile = |share: f64| f64::from(micros[((micros.len() - 1) as f64 * share) as usize]) / 1000.0;
-    println!("{:.0} {:.2} {:.2} {:.2}", micros.len() as f64 / seconds, quantile(0.5), quantile(0.99), quantile(1.0));
+    println!(
+        "{:.0} {:.2} {:.2} {:.2}",
+        micros.len() as f64 / seconds,
+        quantile(0.5),
+        quantile(0.99),
+        quantile(1.0)
+    );
     Ok(())
 }
 

@@ -59,7 +59,8 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
 ///
 /// Fails if the server is unreachable or the statement fails.
 pub async fn restore(args: &RestoreArgs) -> Result<()> {
-    let renamed = args.renamed.as_ref().map(|name| format!("AS {}", dotted(name))).unwrap_or_default();
+    let renamed =
+        args.renamed.as_ref().map(|name| format!("AS {}", quote_qualified(name))).unwrap_or_default();
     let as_of =
         args.as_of.as_ref().map(|time| format!("AS OF TIMESTAMP {}", literal(time))).unwrap_or_default();
     let statement = format!(
@@ -71,29 +72,29 @@ pub async fn restore(args: &RestoreArgs) -> Result<()> {
     run(&RemoteServer::from_args(&args.server)?, &statement, "Restored").await.map(drop)
 }
 
-fn dotted(name: &str) -> String {
+fn quote_qualified(name: &str) -> String {
     name.splitn(2, '.').map(quoted).collect::<Vec<_>>().join(".")
 }
 
 fn scope(args: &TransferArgs) -> String {
-    let list = |names: &[String], each: fn(&str) -> String| {
-        names.iter().map(|name| each(name)).collect::<Vec<_>>().join(", ")
+    let list = |names: &[String], quote: fn(&str) -> String| {
+        names.iter().map(|name| quote(name)).collect::<Vec<_>>().join(", ")
     };
     match (&args.database[..], &args.table[..]) {
         ([], []) => "DATABASE *".to_owned(),
         (databases, []) => format!("DATABASE {}", list(databases, quoted)),
-        (_, tables) => format!("TABLE {}", list(tables, dotted)),
+        (_, tables) => format!("TABLE {}", list(tables, quote_qualified)),
     }
 }
 
 fn options(args: &TransferArgs) -> Result<String> {
     let password = args.encryption_password_file.as_deref().map(read_secret).transpose()?;
-    let given = [
+    let clauses = [
         args.rate_limit.map(|rate| format!("RATE_LIMIT = {rate} MB/SECOND")),
         args.jobs.map(|jobs| format!("CONCURRENCY = {jobs}")),
         password.map(|password| format!("ENCRYPTION_PASSWORD = {}", literal(&password))),
     ];
-    Ok(given.into_iter().flatten().collect::<Vec<_>>().join(" "))
+    Ok(clauses.into_iter().flatten().collect::<Vec<_>>().join(" "))
 }
 
 /// Runs the statement, showing its progress, and prints a summary. Returns whether the result includes a
@@ -117,8 +118,14 @@ async fn run(server: &RemoteServer, statement: &str, verb: &str) -> Result<bool>
         never = show_progress => never,
     };
     eprint!("{clear}");
-    let (location, as_of, tables, bytes, checksum, seconds): (String, String, u64, u64, Option<String>, String) =
-        result?.unwrap_or_default();
+    let (location, as_of, tables, bytes, checksum, seconds): (
+        String,
+        String,
+        u64,
+        u64,
+        Option<String>,
+        String,
+    ) = result?.unwrap_or_default();
     for (_, _, warning) in conn.query::<(String, u16, String), _>("SHOW WARNINGS").await? {
         eprintln!("warning: {warning}");
     }

@@ -110,11 +110,11 @@ fn issue(IssueArgs { dir, ca, days }: &IssueArgs, role: CertRole, hosts: &[Strin
 
 /// Writes a file atomically, because a running process may reload it at any time.
 fn write(dir: &Path, name: &str, text: &str, mode: u32) -> CertResult {
-    let written = || {
+    let write_file = || {
         std::fs::create_dir_all(dir)?;
         let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(dir)?;
         file.write_all(text.as_bytes())?;
         file.persist(dir.join(name))?.sync_all()
     };
-    Ok(written().map_err(|error| format!("{}: {error}", dir.join(name).display()))?)
+    Ok(write_file().map_err(|error| format!("{}: {error}", dir.join(name).display()))?)
 }

@@ -105,9 +105,9 @@ impl PlaygroundConfig {
         }
         let fixed = [self.sql_port, self.status_port, self.pd_port];
         let stores = u32::from(self.kv_port)..=last;
-        for (at, port) in fixed.iter().enumerate() {
+        for (index, port) in fixed.iter().enumerate() {
             let is_duplicate =
-                fixed[..at].contains(port) || (self.kv_port != 0 && stores.contains(&u32::from(*port)));
+                fixed[..index].contains(port) || (self.kv_port != 0 && stores.contains(&u32::from(*port)));
             if *port != 0 && is_duplicate {
                 return Err(Error::Config(format!(
                     "port {port} is assigned to two services; change one of them"

@@ -18,7 +18,7 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
         .await
         .map_err(|error| Error::PdUnreachable { endpoints: args.pd.join(","), reason: error.to_string() })?;
     let survey = Survey::take(&client).await;
-    let found = findings::check(&survey);
+    let all_findings = findings::check(&survey);
     say!(
         "cluster {}, release {}, {} processes checked",
         client.cluster_id(),
@@ -26,7 +26,7 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
         survey.processes.len()
     );
     for topic in TOPICS {
-        let mut topic_findings = found.iter().filter(|finding| finding.topic == topic).peekable();
+        let mut topic_findings = all_findings.iter().filter(|finding| finding.topic == topic).peekable();
         match (topic_findings.peek(), topic) {
             (None, _) if survey.pd_error.is_some() => {}
             (None, "backups") if survey.logs.is_empty() => {
@@ -40,7 +40,7 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
             say!("{level}  {topic}: {}\n         {}", finding.message, finding.advice);
         }
     }
-    match found.iter().any(|finding| finding.level == Severity::Problem) {
+    match all_findings.iter().any(|finding| finding.level == Severity::Problem) {
         true => Err(Error::Ctl("the cluster is unhealthy".to_owned())),
         false => Ok(()),
     }

@@ -10,7 +10,7 @@ pub enum Error {
     #[error(
         "port {address} ({service}) is already in use; stop the process that uses it or choose another with {flag}"
     )]
-    PortTaken {
+    PortInUse {
         /// `host:port`.
         address: String,
         /// The service that the port is for.

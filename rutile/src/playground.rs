@@ -50,7 +50,7 @@ impl SqlServer {
         extra_metrics: fn() -> String,
     ) -> Result<SqlServer> {
         let console_url =
-            rutile_net::url(&reachable(status.local_addr().unwrap_or(config.status_addr)).to_string());
+            rutile_net::url(&dial_address(status.local_addr().unwrap_or(config.status_addr)).to_string());
         let sql = rutile_sql::server::Server::start(config, client, port)
             .await
             .map_err(|error| Error::Sql(error.to_string()))?;
@@ -92,7 +92,8 @@ struct Ports {
 
 impl Ports {
     fn claim(config: &PlaygroundConfig, stores: usize) -> Result<Self> {
-        let claim = |port: u16, service, flag| Port::claim(&join(&config.host, port), service, flag);
+        let claim =
+            |port: u16, service, flag| Port::claim(&join_host_port(&config.host, port), service, flag);
         let kv_port = |i: usize| if config.kv_port == 0 { 0 } else { config.kv_port + i as u16 };
         Ok(Ports {
             sql: claim(config.sql_port, "MySQL protocol", "--sql-port")?,
@@ -126,7 +127,7 @@ impl Playground {
 
         let pd_config = rutile_pd::Config {
             data_dir: data_dir.join("pd"),
-            client_addr: reachable(addresses.pd).to_string(),
+            client_addr: dial_address(addresses.pd).to_string(),
             replicas_max: config.pd.replicas_max.min(stores as u32),
             ..config.pd.clone()
         };
@@ -178,20 +179,20 @@ impl Playground {
 
     /// Returns the startup banner with connection instructions.
     #[must_use]
-    pub fn greeting(&self) -> String {
+    pub fn banner(&self) -> String {
         let Addresses { sql, pd, kv, .. } = &self.addresses;
         let console = &self.sql.console_url;
-        let sql = reachable(*sql);
+        let sql = dial_address(*sql);
         let password =
             self.sql.sql.root_password().map(|password| format!(" -p\n{}", root_password_notice(password)));
-        let kv: Vec<String> = kv.iter().map(|addr| reachable(*addr).to_string()).collect();
+        let kv: Vec<String> = kv.iter().map(|addr| dial_address(*addr).to_string()).collect();
         format!(
             "Rutile {} is ready.\n  SQL      mysql -h {} -P {} -u root{}\n  KV       PD at {}, stores at {}\n  Console  {console}/\n  Status   {console}/status\n  Data     {}\nCtrl-C stops it.",
             env!("CARGO_PKG_VERSION"),
             sql.ip(),
             sql.port(),
             password.unwrap_or_default(),
-            reachable(*pd),
+            dial_address(*pd),
             kv.join(", "),
             self.data_dir.display(),
         )
@@ -223,7 +224,7 @@ async fn start_stores(
         let kv_config = rutile_kv::Config {
             data_dir: store_dir(data_dir, i + 1),
             addr: port.local_addr()?.to_string(),
-            advertise_addr: reachable(port.local_addr()?).to_string(),
+            advertise_addr: dial_address(port.local_addr()?).to_string(),
             status_addr: String::new(),
             ..config.kv.clone()
         };
@@ -247,7 +248,7 @@ fn local_client(pd: &rutile_pd::Server, stores: &[StoreNode]) -> Result<Client> 
 pub fn store_error(error: &node::Error) -> Error {
     match error {
         node::Error::Engine(rutile_kv::engine::Error::Locked { dir }) => {
-            unusable(dir, "another rutile process is using it")
+            data_dir_error(dir, "another rutile process is using it")
         }
         other => Error::Kv(other.to_string()),
     }
@@ -257,7 +258,7 @@ pub fn store_error(error: &node::Error) -> Error {
 fn data_dir(config: &PlaygroundConfig) -> Result<(PathBuf, Option<tempfile::TempDir>)> {
     if config.ephemeral {
         let temporary = tempfile::Builder::new().prefix("rutile-").tempdir();
-        let temporary = temporary.map_err(|e| unusable(&std::env::temp_dir(), &e.to_string()))?;
+        let temporary = temporary.map_err(|e| data_dir_error(&std::env::temp_dir(), &e.to_string()))?;
         return Ok((temporary.path().to_path_buf(), Some(temporary)));
     }
     prepare_dir(&config.data_dir)?;
@@ -270,19 +271,19 @@ fn data_dir(config: &PlaygroundConfig) -> Result<(PathBuf, Option<tempfile::Temp
 ///
 /// Fails with `DataDir` if it cannot be created or written.
 pub fn prepare_dir(dir: &Path) -> Result<()> {
-    std::fs::create_dir_all(dir).map_err(|e| unusable(dir, &e.to_string()))?;
+    std::fs::create_dir_all(dir).map_err(|e| data_dir_error(dir, &e.to_string()))?;
     let probe = dir.join(format!(".probe-{}", std::process::id()));
-    std::fs::write(&probe, b"").map_err(|e| unusable(dir, &e.to_string()))?;
-    std::fs::remove_file(&probe).map_err(|e| unusable(dir, &e.to_string()))
+    std::fs::write(&probe, b"").map_err(|e| data_dir_error(dir, &e.to_string()))?;
+    std::fs::remove_file(&probe).map_err(|e| data_dir_error(dir, &e.to_string()))
 }
 
-fn unusable(dir: &Path, reason: &str) -> Error {
+fn data_dir_error(dir: &Path, reason: &str) -> Error {
     Error::DataDir { path: dir.display().to_string(), reason: reason.to_string() }
 }
 
 fn pd_error(error: rutile_pd::Error, data_dir: &Path) -> Error {
     match error {
-        rutile_pd::Error::Locked { .. } => unusable(data_dir, "another rutile process is using it"),
+        rutile_pd::Error::Locked { .. } => data_dir_error(data_dir, "another rutile process is using it"),
         other => Error::Pd(other),
     }
 }
@@ -299,12 +300,12 @@ fn store_dir(data_dir: &Path, i: usize) -> PathBuf {
 
 /// Formats `host:port`, with brackets around an IPv6 host.
 #[must_use]
-pub fn join(host: &str, port: u16) -> String {
+pub fn join_host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Returns the address to dial for a listening address, replacing a wildcard with loopback.
-fn reachable(address: SocketAddr) -> SocketAddr {
+fn dial_address(address: SocketAddr) -> SocketAddr {
     let mut address = address;
     if address.ip().is_unspecified() {
         address.set_ip(match address {

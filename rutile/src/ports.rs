@@ -66,14 +66,14 @@ impl Port {
 ///
 /// Returns a message if the name cannot be resolved.
 pub fn resolve(address: &str) -> std::result::Result<SocketAddr, String> {
-    let mut found = address.to_socket_addrs().map_err(|e| e.to_string())?;
-    found.next().ok_or_else(|| "the name has no address".into())
+    let mut addresses = address.to_socket_addrs().map_err(|e| e.to_string())?;
+    addresses.next().ok_or_else(|| "the name has no address".into())
 }
 
 fn bind_error(error: &std::io::Error, address: &str, service: &'static str, flag: &'static str) -> Error {
     let address = address.to_string();
     if error.kind() == std::io::ErrorKind::AddrInUse {
-        return Error::PortTaken { address, service, flag };
+        return Error::PortInUse { address, service, flag };
     }
     Error::Address { address, service, reason: error.to_string(), flag }
 }

@@ -12,7 +12,9 @@ use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
 use crate::config::{self, PlaygroundConfig};
 use crate::error::{Error, Result};
 use crate::logging;
-use crate::playground::{Playground, SqlServer, join, prepare_dir, root_password_notice, store_error};
+use crate::playground::{
+    Playground, SqlServer, join_host_port, prepare_dir, root_password_notice, store_error,
+};
 use crate::ports::Port;
 use crate::signals::StopSignals;
 use crate::{security, waiting};
@@ -28,10 +30,10 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
         return config::print(&config);
     }
     logging::init(&config.log_level)?;
-    security::init_server_tls(&args.common, &[&join(&config.host, config.sql_port)])?;
+    security::init_server_tls(&args.common, &[&join_host_port(&config.host, config.sql_port)])?;
     let mut signals = StopSignals::install()?;
     let playground = Playground::start(config).await?;
-    println!("{}", playground.greeting());
+    println!("{}", playground.banner());
     let failure = tokio::select! {
         () = signals.wait() => None,
         reason = playground.failed() => Some(reason),
@@ -54,11 +56,11 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
     let mut signals = StopSignals::install()?;
     security::init_server_tls(
         &args.common,
-        &[&config.client_addr, if config.is_group() { &config.peer_addr } else { "" }],
+        &[&config.client_addr, if config.is_multi_member() { &config.peer_addr } else { "" }],
     )?;
     prepare_dir(&config.data_dir)?;
     let port = Port::claim(&config.client_addr, "placement driver", "--client-addr")?;
-    let peer_port = match config.is_group() {
+    let peer_port = match config.is_multi_member() {
         true => Some(Port::claim(&config.peer_addr, "other placement drivers", "--peer-addr")?),
         false => None,
     };
@@ -96,8 +98,9 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     let endpoints = endpoints(&args.pd);
     let pd = Arc::new(GrpcPdClient::new(endpoints.clone()));
     let connect = async || pd.cluster_id().await;
-    let found = waiting::until(&waiting_for_pd(&endpoints), status.as_ref(), &mut signals, connect).await?;
-    if found.is_none() {
+    let cluster_id =
+        waiting::until(&waiting_for_pd(&endpoints), status.as_ref(), &mut signals, connect).await?;
+    if cluster_id.is_none() {
         return Ok(());
     }
     let store = StoreNode::start(config, pd).await.map_err(|error| store_error(&error))?;
@@ -154,8 +157,8 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     let status = std_listener(status.listen()?)?;
     let endpoints = endpoints(&args.pd);
     let connect = async || Client::connect(&endpoints).await;
-    let found = waiting::until(&waiting_for_pd(&endpoints), Some(&status), &mut signals, connect).await?;
-    let Some(client) = found else { return Ok(()) };
+    let client = waiting::until(&waiting_for_pd(&endpoints), Some(&status), &mut signals, connect).await?;
+    let Some(client) = client else { return Ok(()) };
     // Any read succeeds once the first store has bootstrapped the first region.
     let read = async || client.snapshot(Timestamp::MAX).get(b"m").await;
     let store = "the first store: start one with `rutile kv`";
@@ -174,6 +177,6 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
 
 /// Returns the given PD endpoints, or the default if there are none.
 #[must_use]
-pub fn endpoints(given: &[String]) -> Vec<String> {
-    if given.is_empty() { vec!["127.0.0.1:2379".into()] } else { given.to_vec() }
+pub fn endpoints(configured: &[String]) -> Vec<String> {
+    if configured.is_empty() { vec!["127.0.0.1:2379".into()] } else { configured.to_vec() }
 }

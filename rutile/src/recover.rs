@@ -20,20 +20,24 @@ pub async fn run(args: &RecoverArgs) -> Result<()> {
             return Err(Error::Ctl(format!("{} is not the data directory of a {component}", dir.display())));
         }
         if std::fs::File::open(dir.join("LOCK")).is_ok_and(|lock| lock.try_lock().is_err()) {
-            return Err(Error::Ctl(format!("the {component} on {} is running: stop it first", dir.display())));
+            return Err(Error::Ctl(format!(
+                "the {component} on {} is running: stop it first",
+                dir.display()
+            )));
         }
     }
     let mut survivors = args.survivors.clone();
     if let Some(dir) = &args.kv_dir {
         let config = rutile_kv::Config { data_dir: dir.clone(), ..rutile_kv::Config::default() };
-        let done = node::recover(&config, &survivors).await.map_err(|error| Error::Kv(error.to_string()))?;
+        let summary =
+            node::recover(&config, &survivors).await.map_err(|error| Error::Kv(error.to_string()))?;
         say!(
             "Store {} recovered with {} regions. Add new stores with empty data directories.",
-            done.store_id,
-            done.regions
+            summary.store_id,
+            summary.regions
         );
         say!("Recent writes may be lost, including parts of transactions: run ADMIN CHECK TABLE.");
-        survivors.push(done.store_id);
+        survivors.push(summary.store_id);
     }
     if let Some(dir) = &args.pd_dir {
         rutile_pd::recover(dir, &survivors)?;

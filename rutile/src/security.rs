@@ -14,10 +14,10 @@ pub fn certs_dir(flag: &Option<PathBuf>) -> Option<PathBuf> {
     flag.clone().or_else(|| std::env::var_os("RUTILE_CERTS").filter(|dir| !dir.is_empty()).map(PathBuf::from))
 }
 
-fn install(flag: &Option<PathBuf>, needed: CertRole, command: &str) -> Result<()> {
+fn install(flag: &Option<PathBuf>, required: CertRole, command: &str) -> Result<()> {
     let Some(dir) = certs_dir(flag) else { return Ok(()) };
     match tls::install(&dir).map_err(|error| Error::Config(error.to_string()))? {
-        role if role >= needed => Ok(()),
+        role if role >= required => Ok(()),
         role => Err(Error::Config(format!(
             "{} has the certificate of a {}; this needs one from `rutile cert {command}`",
             dir.display(),

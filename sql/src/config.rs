@@ -96,12 +96,12 @@ impl Config {
     ///
     /// Fails if the password file cannot be read or is empty.
     pub fn root_password(&self) -> Result<Option<String>, String> {
-        let given = match &self.root_password_file {
+        let configured = match &self.root_password_file {
             Some(file) => std::fs::read_to_string(file)
                 .map_err(|error| format!("root_password_file {}: {error}", file.display()))?,
             None => std::env::var(ROOT_PASSWORD_VARIABLE).unwrap_or_default(),
         };
-        let password = given.trim_end_matches(['\r', '\n']);
+        let password = configured.trim_end_matches(['\r', '\n']);
         match password.is_empty() {
             true if self.root_password_file.is_some() => Err("root_password_file is empty".to_owned()),
             true => Ok(None),

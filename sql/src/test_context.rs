@@ -115,7 +115,7 @@ pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
         client: client.clone(),
         catalog: None,
         schema: Arc::new(InfoSchema::new(1, [(db, tables.to_vec())])),
-        lease_lapses: 0,
+        lease_expirations: 0,
         database: Some("test".to_owned()),
         text: bytes::Bytes::new(),
         eval: Arc::new(EvalContext::default()),

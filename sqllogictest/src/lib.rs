@@ -102,7 +102,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02X}")).collect()
 }
 
-fn kind(column: MysqlColumnType) -> DefaultColumnType {
+fn column_type(column: MysqlColumnType) -> DefaultColumnType {
     use MysqlColumnType::*;
     match column {
         MYSQL_TYPE_TINY | MYSQL_TYPE_SHORT | MYSQL_TYPE_LONG | MYSQL_TYPE_LONGLONG | MYSQL_TYPE_INT24
@@ -139,7 +139,7 @@ impl AsyncDB for SltConnection {
             result.drop_result().await?;
             return Ok(DBOutput::StatementComplete(affected));
         };
-        let types = columns.iter().map(|c| kind(c.column_type())).collect();
+        let types = columns.iter().map(|c| column_type(c.column_type())).collect();
         let rows: Vec<Row> = result.collect().await?;
         result.drop_result().await?;
         let rows = rows.into_iter().map(|r| r.unwrap().into_iter().map(cell).collect()).collect();
@@ -167,17 +167,17 @@ impl AsyncDB for SltConnection {
 ///
 /// Fails if a directory cannot be read.
 pub fn files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let mut found = vec![];
+    let mut paths = vec![];
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
-            found.extend(files(&path)?);
+            paths.extend(files(&path)?);
         } else if path.extension().is_some_and(|e| e == "slt") {
-            found.push(path);
+            paths.push(path);
         }
     }
-    found.sort();
-    Ok(found)
+    paths.sort();
+    Ok(paths)
 }
 
 /// Returns the directory of the cases: in the package that cargo is running, or else relative to the working

@@ -1,4 +1,4 @@
--- Contents of the data directories of earlier releases, which scripts/release-data.sh creates.
+-- Data for the `VERSION` archives, loaded by scripts/release-data.sh.
 CREATE DATABASE shop;
 USE shop;
 CREATE TABLE item (

@@ -124,8 +124,8 @@ impl Network {
 
     /// Drops all packets from `from` to `to`.
     pub fn block(&self, from: u8, to: u8) {
-        let (at, set, other) = if to == CLIENT_HOST { (from, "to", to) } else { (to, "from", from) };
-        self.nft(at, &format!("add element ip fault {set} {{ {} }}", self.address(other))).unwrap();
+        let (host, set, other) = if to == CLIENT_HOST { (from, "to", to) } else { (to, "from", from) };
+        self.nft(host, &format!("add element ip fault {set} {{ {} }}", self.address(other))).unwrap();
     }
 
     /// Drops all packets between two hosts, in both directions.
@@ -154,8 +154,8 @@ impl Network {
     /// Removes all network faults.
     pub fn heal(&self) {
         for host in self.hosts.lock().unwrap().iter() {
-            for what in ["set ip fault from", "set ip fault to", "chain ip fault lossy"] {
-                self.nft(*host, &format!("flush {what}")).unwrap();
+            for object in ["set ip fault from", "set ip fault to", "chain ip fault lossy"] {
+                self.nft(*host, &format!("flush {object}")).unwrap();
             }
             // This fails harmlessly if no qdisc was added.
             drop(run("tc", &["-n", &self.namespace(*host), "qdisc", "del", "dev", "eth0", "root"]));

@@ -194,8 +194,8 @@ impl ServerProcess {
 
     /// Returns the panic and error lines of the process's log.
     pub fn error_log_lines(&self) -> Vec<String> {
-        let bad = |line: &&str| line.contains("panicked at") || line.contains(" ERROR ");
-        self.log().lines().filter(bad).map(|line| format!("{}: {line}", self.name)).collect()
+        let is_error = |line: &&str| line.contains("panicked at") || line.contains(" ERROR ");
+        self.log().lines().filter(is_error).map(|line| format!("{}: {line}", self.name)).collect()
     }
 }
 

@@ -95,6 +95,6 @@ pub fn env_number(name: &str, default: u64) -> u64 {
 }
 
 /// Prints a prominent notice that part of a test is skipped in this environment.
-pub fn skip(what: &str, why: &str) {
-    eprintln!("\n*** NOT TESTED HERE: {what}: {why} ***\n");
+pub fn skip(subject: &str, reason: &str) {
+    eprintln!("\n*** NOT TESTED HERE: {subject}: {reason} ***\n");
 }

@@ -18,13 +18,13 @@ const SLOW_POLL: Duration = Duration::from_millis(50);
 /// # Errors
 ///
 /// Fails after [`TIMEOUT`], with `description` and the last error of `condition`.
-pub fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+pub fn wait_until(description: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
     loop {
         match condition() {
             Ok(true) => return Ok(()),
-            Ok(false) => ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {what}"),
-            Err(error) if start.elapsed() >= TIMEOUT => return Err(error.context(what.to_owned())),
+            Ok(false) => ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {description}"),
+            Err(error) if start.elapsed() >= TIMEOUT => return Err(error.context(description.to_owned())),
             Err(_) => {}
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -36,10 +36,10 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Re
 /// # Errors
 ///
 /// Returns the first error of `condition`, or a timeout error after [`TIMEOUT`].
-pub async fn until_async(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+pub async fn until_async(description: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
-    while !holds().await? {
-        ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
+    while !condition().await? {
+        ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {description}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
@@ -60,6 +60,6 @@ pub async fn holds_within<F: Future<Output = bool>>(
 
 /// Asserts that `condition` becomes true within [`TIMEOUT`], for tests that panic instead of returning
 /// errors.
-pub async fn eventually<F: Future<Output = bool>>(what: &str, condition: impl FnMut() -> F) {
-    assert!(holds_within(TIMEOUT, condition).await, "timed out waiting until {what}");
+pub async fn eventually<F: Future<Output = bool>>(description: &str, condition: impl FnMut() -> F) {
+    assert!(holds_within(TIMEOUT, condition).await, "timed out waiting until {description}");
 }

@@ -46,15 +46,15 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     let mut changes = html! {};
     for job in jobs.iter().take(ROWS_MAX) {
         let progress = if job.state.is_finished() { None } else { meta::progress(&snapshot, job.id).await? };
-        let (advance, state) = (
+        let (report, state) = (
             job.progress_report(progress.as_ref()),
             if job.state == JobState::Done { BackgroundTask::DONE } else { job.state.name() },
         );
         let subject = format!("{}.{}", job.database, job.table);
         changes.0 += &row(
             [&job.kind, subject.trim_end_matches('.'), state],
-            advance.percent,
-            advance.remaining_s,
+            report.percent,
+            report.remaining_s,
             job.created_ms as u64,
         )
         .0;

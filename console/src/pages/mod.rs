@@ -45,10 +45,14 @@ pub fn router(console: Arc<Console>) -> Router {
         .route("/", get(async |request: PageRequest| request.page(overview::page(&request)).await))
         .route("/cluster", get(async |request: PageRequest| request.page(cluster::page(&request)).await))
         .route("/heat", get(async |request: PageRequest| request.page(heat::page(&request)).await))
-        .route("/statements", get(async |request: PageRequest| request.page(statements::page(&request)).await))
+        .route(
+            "/statements",
+            get(async |request: PageRequest| request.page(statements::page(&request)).await),
+        )
         .route(
             "/sessions",
-            get(async |request: PageRequest| request.page(sessions::page(&request)).await).post(sessions::kill),
+            get(async |request: PageRequest| request.page(sessions::page(&request)).await)
+                .post(sessions::kill),
         )
         .route("/jobs", get(async |request: PageRequest| request.page(jobs::page(&request)).await))
         .route("/login", get(async || login_page(None)).post(log_in))
@@ -168,7 +172,7 @@ impl PageRequest {
         let content = tokio::time::timeout(TIMEOUT, content)
             .await
             .map_err(|_| "The cluster is not responding.".to_owned())
-            .and_then(|made| made.map_err(|error| error.to_string()));
+            .and_then(|result| result.map_err(|error| error.to_string()));
         let status = if content.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let title = PAGES.iter().find(|(path, _)| *path == self.path).map_or("", |(_, title)| title);
         let is_live = !self.query.live.is_empty();
@@ -254,15 +258,15 @@ async fn log_in(
     Extension(caller): Extension<RemoteAddr>,
     uri: Uri,
     headers: HeaderMap,
-    Form(given): Form<Credentials>,
+    Form(credentials): Form<Credentials>,
 ) -> Response {
     let site = site(&uri, &headers);
     match login::log_in(
         &console,
         caller,
         site.as_ref().map_or("", Authority::host),
-        &given.user,
-        given.password,
+        &credentials.user,
+        credentials.password,
     )
     .await
     {

@@ -30,7 +30,7 @@ async fn lock_waits(address: String) -> Result<Vec<WaitForEntry>, axum::BoxError
 /// Currently never fails: stores and servers that do not respond are skipped.
 pub async fn page(request: &PageRequest) -> Result<Markup> {
     let (instance, can_kill) =
-        (&request.console.instance, request.user.access.check_server(KILL_PRIVILEGES).is_ok());
+        (&request.console.instance, request.user.access.check_global(KILL_PRIVILEGES).is_ok());
     let stores = with_timeout(instance.client.pd().all_stores()).await.unwrap_or_default();
     let requests: Vec<_> = stores.into_iter().map(|store| with_timeout(lock_waits(store.address))).collect();
     let (servers, waits) =
@@ -88,13 +88,13 @@ fn buttons(server: &ServerEntry, session: &ActiveSession) -> Markup {
 /// Handles a kill request and writes it to the audit log.
 pub async fn kill(request: PageRequest, Form(kill): Form<KillRequest>) -> Response {
     let (instance, user) = (&request.console.instance, &request.user);
-    let done = async {
-        user.access.check_server(KILL_PRIVILEGES)?;
+    let result = async {
+        user.access.check_global(KILL_PRIVILEGES)?;
         kill.submit(instance).await
     }
     .await;
     let (error, statement) =
-        (done.as_ref().map_or_else(Error::code, |()| 0), format!("KILL {}", kill.connection));
+        (result.as_ref().map_or_else(Error::code, |()| 0), format!("KILL {}", kill.connection));
     instance.audit.add(Event {
         event: "console",
         user: &user.user,
@@ -102,7 +102,7 @@ pub async fn kill(request: PageRequest, Form(kill): Form<KillRequest>) -> Respon
         error,
         statement: Some(&statement),
     });
-    match done {
+    match result {
         Ok(()) => Redirect::to("/sessions").into_response(),
         Err(error) => (StatusCode::FORBIDDEN, error.to_string()).into_response(),
     }

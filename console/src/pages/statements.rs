@@ -29,9 +29,9 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     let (costs, total_micros) =
         (costliest(costs, ROWS_MAX), samples.iter().map(|sample| sample.all.micros).sum::<u64>().max(1));
     let keys = costs.iter().map(|(id, _)| Description::key(*id).into()).collect();
-    let found = client.snapshot(client.timestamp().await?).batch_get(keys).await?;
+    let descriptions = client.snapshot(client.timestamp().await?).batch_get(keys).await?;
     let described = costs.iter().filter_map(|(id, cost)| {
-        Some((meta::decode::<Description>(&[], found.get(&Description::key(*id)[..])?).ok()?, cost))
+        Some((meta::decode::<Description>(&[], descriptions.get(&Description::key(*id)[..])?).ok()?, cost))
     });
     Ok(html! {
         .bar { (request.periods(period)) span.quiet { "Sorted by total time across all SQL servers." } }

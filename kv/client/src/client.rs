@@ -59,7 +59,7 @@ impl Client {
             copr_cache: Arc::clone(&self.core.copr_cache),
             cluster: Arc::clone(&self.core.cluster),
             resolver: Arc::clone(&self.core.resolver),
-            open: Arc::clone(&self.core.open),
+            active_ts: Arc::clone(&self.core.active_ts),
             release: Arc::clone(&self.core.release),
             private: Some(Arc::clone(&private)),
         };
@@ -139,7 +139,7 @@ impl Client {
     /// Returns the oldest timestamp of this client's open transactions and snapshots.
     #[must_use]
     pub fn oldest_open_ts(&self) -> Option<Timestamp> {
-        self.core.open.oldest()
+        self.core.active_ts.oldest()
     }
 
     /// Resolves the locks of all abandoned transactions that started at or before `safe_point`. This is the

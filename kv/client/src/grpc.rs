@@ -85,7 +85,7 @@ impl GrpcTransport {
         loop {
             let mut electing = false;
             for endpoint in endpoints {
-                let id = match members_of(endpoint).await {
+                let id = match query_members(endpoint).await {
                     Ok(members) => members.header.as_ref().map_or(0, |h| h.cluster_id),
                     Err(error) => {
                         last_error = format!("{endpoint}: {}", error.message);
@@ -137,7 +137,7 @@ impl GrpcTransport {
     async fn find_leader(&self) -> Result<PdClient<Channel>, TransportError> {
         let endpoints = self.endpoints.lock().clone();
         let mut last_error = TransportError::not_sent("no placement driver");
-        let mut responses: FuturesUnordered<_> = endpoints.iter().map(|e| members_of(e)).collect();
+        let mut responses: FuturesUnordered<_> = endpoints.iter().map(|e| query_members(e)).collect();
         let mut tried: Vec<String> = Vec::new();
         while let Some(response) = responses.next().await {
             let members = match response {
@@ -159,7 +159,7 @@ impl GrpcTransport {
             if tried.contains(&url) {
                 continue;
             }
-            match leader_at(&url).await {
+            match connect_to_leader(&url).await {
                 Ok(client) => return Ok(client),
                 Err(error) => last_error = error,
             }
@@ -173,7 +173,7 @@ impl GrpcTransport {
     fn add_endpoints(&self, members: &pdpb::GetMembersResponse) {
         let mut endpoints = self.endpoints.lock();
         for url in members.members.iter().flat_map(|member| &member.client_urls) {
-            if !endpoints.iter().any(|known| strip_scheme(known) == strip_scheme(url)) {
+            if !endpoints.iter().any(|endpoint| strip_scheme(endpoint) == strip_scheme(url)) {
                 endpoints.push(url.clone());
             }
         }
@@ -249,16 +249,17 @@ async fn channel(address: &str, timeout: Duration) -> Result<Channel, TransportE
     endpoint.dial().await.map_err(|e| TransportError::not_sent(format!("{address}: {}", root_cause(&e))))
 }
 
-async fn members_of(endpoint: &str) -> Result<pdpb::GetMembersResponse, TransportError> {
+async fn query_members(endpoint: &str) -> Result<pdpb::GetMembersResponse, TransportError> {
     let mut client = PdClient::new(pd_channel(endpoint).await?);
     fetch_members(&mut client, endpoint).await
 }
 
 /// Connects to a member and verifies that it is the leader.
-async fn leader_at(url: &str) -> Result<PdClient<Channel>, TransportError> {
+async fn connect_to_leader(url: &str) -> Result<PdClient<Channel>, TransportError> {
     let mut client = PdClient::new(pd_channel(url).await?);
     let members = fetch_members(&mut client, url).await?;
-    let is_leader = members.leader.is_some_and(|leader| leader.client_urls.iter().any(|known| known == url));
+    let is_leader =
+        members.leader.is_some_and(|leader| leader.client_urls.iter().any(|leader_url| leader_url == url));
     if is_leader {
         Ok(client)
     } else {
@@ -288,7 +289,7 @@ fn not_executed(status: Status) -> TransportError {
 }
 
 /// Classifies a failed call as either rejected before execution or of unknown outcome.
-fn store_failure(status: &Status) -> TransportError {
+fn to_transport_error(status: &Status) -> TransportError {
     let message = format!("{:?}: {}", status.code(), status.message());
     match status.code() {
         Code::Unimplemented
@@ -407,7 +408,7 @@ impl Transport for GrpcTransport {
             Ok(response) => Ok(response),
             Err(status) => {
                 self.invalidate_leader().await;
-                Err(store_failure(&status))
+                Err(to_transport_error(&status))
             }
         }
     }
@@ -421,7 +422,7 @@ impl Transport for GrpcTransport {
             }
             Err(request) => {
                 let call = dispatch_store(connection.client.clone(), request);
-                call.await.map_err(|status| store_failure(&status))
+                call.await.map_err(|status| to_transport_error(&status))
             }
         }
     }
@@ -440,7 +441,7 @@ impl Transport for GrpcTransport {
         let batch = |batch| WriteRequest { chunk: Some(Chunk::Batch(batch)), context: None };
         let requests = std::iter::once(head).chain(batches.into_iter().map(batch));
         let response = client.write(futures::stream::iter(requests)).await;
-        response.map(tonic::Response::into_inner).map_err(|status| store_failure(&status))
+        response.map(tonic::Response::into_inner).map_err(|status| to_transport_error(&status))
     }
 
     async fn ingest(
@@ -450,7 +451,7 @@ impl Transport for GrpcTransport {
     ) -> Result<IngestResponse, TransportError> {
         let mut client = self.connection(store).await?.imports.clone();
         let response = client.multi_ingest(request).await;
-        response.map(tonic::Response::into_inner).map_err(|status| store_failure(&status))
+        response.map(tonic::Response::into_inner).map_err(|status| to_transport_error(&status))
     }
 
     fn with_dedicated_connections(&self) -> Option<Arc<dyn Transport>> {

@@ -40,8 +40,8 @@ impl Client {
     ///
     /// Returns `Error::Pd` if the TSO request fails.
     pub async fn ingest_timestamp(&self) -> Result<Timestamp> {
-        let taken = self.core.cluster.transport().tso(2).await;
-        taken.map_err(|error| Error::Pd(error.message))
+        let result = self.core.cluster.transport().tso(2).await;
+        result.map_err(|error| Error::Pd(error.message))
     }
 
     /// Commits pairs, sorted by key, at `ts`. They become visible one region at a time. At low priority, the
@@ -70,10 +70,10 @@ impl Client {
                 }
             };
             // The files remain valid after a leader change.
-            let same = |previous: &UploadedFiles| {
+            let is_same_region = |previous: &UploadedFiles| {
                 previous.region.id() == region.id() && previous.region.epoch() == region.epoch()
             };
-            let files = match uploaded.take().filter(same) {
+            let files = match uploaded.take().filter(is_same_region) {
                 Some(previous) => previous.files,
                 None => {
                     match self.write_files(&region, ts, &remaining[..count], priority, &mut backoff).await? {
@@ -140,11 +140,11 @@ impl Client {
             async move { (store, transport.write_files(store, priority, meta, batches).await) }
         });
         let results = join_all(writes).await;
-        let (mut done, mut files, mut failure) = (0, None, None);
+        let (mut succeeded, mut files, mut failure) = (0, None, None);
         for (store, result) in results {
             match result {
                 Ok(WriteResponse { error: None, metas }) => {
-                    done += 1;
+                    succeeded += 1;
                     if Some(store) == region.leader_store() {
                         files = Some(metas);
                     }
@@ -158,7 +158,7 @@ impl Client {
         }
         // Peers without the file will receive a snapshot. With a majority, the file is as durable as the log
         // entry that refers to it.
-        if files.is_some() && done > region.peers().len() / 2 {
+        if files.is_some() && succeeded > region.peers().len() / 2 {
             return Ok(files);
         }
         if let Some((store, message)) = failure {

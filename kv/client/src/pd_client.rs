@@ -57,7 +57,7 @@ impl PdClient {
     pub async fn region(&self, pd_key: &[u8]) -> Result<Option<RegionAndLeader>> {
         let region_key = Bytes::copy_from_slice(pd_key);
         let response = call!(self, GetRegion, GetRegionRequest { region_key: region_key });
-        Ok(region_of(response))
+        Ok(to_region_and_leader(response))
     }
 
     /// Returns the left neighbor of the region that contains `pd_key`.
@@ -69,7 +69,7 @@ impl PdClient {
     pub async fn prev_region(&self, pd_key: &[u8]) -> Result<Option<RegionAndLeader>> {
         let region_key = Bytes::copy_from_slice(pd_key);
         let response = call!(self, GetPrevRegion, GetRegionRequest { region_key: region_key });
-        Ok(region_of(response))
+        Ok(to_region_and_leader(response))
     }
 
     /// Returns the region with the given id.
@@ -80,7 +80,7 @@ impl PdClient {
     #[allow(clippy::needless_update)]
     pub async fn region_by_id(&self, id: RegionId) -> Result<Option<RegionAndLeader>> {
         let response = call!(self, GetRegionById, GetRegionByIdRequest { region_id: id.get() });
-        Ok(region_of(response))
+        Ok(to_region_and_leader(response))
     }
 
     /// Returns at most `limit` regions (0 for all) from `start` to `end`, which are in PD form.
@@ -214,7 +214,7 @@ fn check_header(header: Option<&pdpb::ResponseHeader>) -> Result<()> {
     }
 }
 
-fn region_of(response: pdpb::GetRegionResponse) -> Option<RegionAndLeader> {
+fn to_region_and_leader(response: pdpb::GetRegionResponse) -> Option<RegionAndLeader> {
     let region = response.region?;
     Some(RegionAndLeader { region, leader: response.leader.filter(|p| p.id() != PeerId::UNSET) })
 }

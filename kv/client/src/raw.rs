@@ -60,22 +60,24 @@ impl RawClient {
     /// Fails if a region stays unavailable beyond the backoff budget.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<KvPair>> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
-        let mut found = Vec::with_capacity(keys.len());
+        let mut pairs = Vec::with_capacity(keys.len());
         let mut pending = keys;
         while !pending.is_empty() {
-            let taken = std::mem::take(&mut pending);
-            for (region, keys) in self.cluster.group_by_region(taken, append_key, &mut backoff).await? {
+            let batch = std::mem::take(&mut pending);
+            for (region, keys) in self.cluster.group_by_region(batch, append_key, &mut backoff).await? {
                 for chunk in keys.chunks(BATCH_KEYS_MAX) {
                     let request =
                         RawBatchGetRequest { keys: chunk.to_vec(), cf: self.cf(), ..Default::default() };
                     match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                        SendOutcome::Response(response) => found.extend(response.pairs.into_iter().map(pair)),
+                        SendOutcome::Response(response) => {
+                            pairs.extend(response.pairs.into_iter().map(from_proto_pair))
+                        }
                         SendOutcome::Relocate => pending.extend_from_slice(chunk),
                     }
                 }
             }
         }
-        Ok(found)
+        Ok(pairs)
     }
 
     /// Writes a value that expires after `ttl_secs`, or never if it is 0.
@@ -107,8 +109,8 @@ impl RawClient {
         let mut pending = pairs;
         let pd_key = |p: &KvPair, out: &mut Vec<u8>| out.extend_from_slice(&p.key);
         while !pending.is_empty() {
-            let taken = std::mem::take(&mut pending);
-            for (region, pairs) in self.cluster.group_by_region(taken, pd_key, &mut backoff).await? {
+            let batch = std::mem::take(&mut pending);
+            for (region, pairs) in self.cluster.group_by_region(batch, pd_key, &mut backoff).await? {
                 for chunk in pairs.chunks(BATCH_KEYS_MAX) {
                     let stored = |p: &KvPair| kvrpcpb::KvPair {
                         key: p.key.clone(),
@@ -158,8 +160,8 @@ impl RawClient {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut pending = keys;
         while !pending.is_empty() {
-            let taken = std::mem::take(&mut pending);
-            for (region, keys) in self.cluster.group_by_region(taken, append_key, &mut backoff).await? {
+            let batch = std::mem::take(&mut pending);
+            for (region, keys) in self.cluster.group_by_region(batch, append_key, &mut backoff).await? {
                 for chunk in keys.chunks(BATCH_KEYS_MAX) {
                     let request = RawBatchDeleteRequest {
                         keys: chunk.to_vec(),
@@ -217,23 +219,23 @@ impl RawClient {
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let limit = options.limit.unwrap_or(usize::MAX);
         let mut rest = range;
-        let mut found: Vec<KvPair> = Vec::new();
-        while found.len() < limit && !rest.is_empty() {
+        let mut pairs: Vec<KvPair> = Vec::new();
+        while pairs.len() < limit && !rest.is_empty() {
             let region = if options.reverse {
                 self.cluster.locate_before(&rest.end, &mut backoff).await?
             } else {
                 self.cluster.locate(&rest.start, &mut backoff).await?
             };
-            let page_limit = (limit - found.len()).min(SCAN_PAGE_SIZE);
+            let page_limit = (limit - pairs.len()).min(SCAN_PAGE_SIZE);
             let request = self.scan_request(&rest, page_limit, options);
             let response = match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
                 SendOutcome::Response(reply) => reply,
                 SendOutcome::Relocate => continue,
             };
             let exhausted = response.kvs.len() < page_limit;
-            found.extend(response.kvs.into_iter().map(pair));
+            pairs.extend(response.kvs.into_iter().map(from_proto_pair));
             let bound = if options.reverse { region.start_key() } else { region.end_key() };
-            let next = match found.last() {
+            let next = match pairs.last() {
                 Some(last) if !exhausted && options.reverse => last.key.clone(),
                 Some(last) if !exhausted => Bytes::from([&last.key[..], &[0]].concat()),
                 _ if bound.is_empty() => break,
@@ -245,7 +247,7 @@ impl RawClient {
                 rest.start = next;
             }
         }
-        Ok(found)
+        Ok(pairs)
     }
 
     fn scan_request(&self, range: &KeyRange, limit: usize, options: ScanOptions) -> RawScanRequest {
@@ -312,8 +314,8 @@ impl RawClient {
             }
             if let SendOutcome::Response(response) = sent? {
                 check_error(response.error)?;
-                let before = (!response.previous_not_exist).then_some(response.previous_value);
-                return Ok((response.succeed, before));
+                let previous = (!response.previous_not_exist).then_some(response.previous_value);
+                return Ok((response.succeed, previous));
             }
         }
     }
@@ -327,7 +329,7 @@ fn append_key(key: &Bytes, out: &mut Vec<u8>) {
     out.extend_from_slice(key);
 }
 
-fn pair(stored: kvrpcpb::KvPair) -> KvPair {
+fn from_proto_pair(stored: kvrpcpb::KvPair) -> KvPair {
     KvPair { key: stored.key, value: stored.value }
 }
 

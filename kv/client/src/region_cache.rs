@@ -38,9 +38,9 @@ impl Region {
         }
         let first_voter =
             || meta.peers.iter().position(|p| p.role() == metapb::PeerRole::Voter && !p.is_witness);
-        let led_by =
+        let leader_index =
             leader.and_then(|l| meta.peers.iter().position(|p| p.id() == l.id())).or_else(first_voter);
-        Some(Region { id, epoch, leader: AtomicUsize::new(led_by.unwrap_or(0)), meta })
+        Some(Region { id, epoch, leader: AtomicUsize::new(leader_index.unwrap_or(0)), meta })
     }
 
     /// Returns the region id.
@@ -256,10 +256,10 @@ impl RegionCache {
             return Ok(region);
         }
         // No key used by this client starts with nine 0xFF bytes.
-        let at: &[u8] = if pd_end.is_empty() { &[0xFF; 9] } else { pd_end };
-        let mut response = Box::pin(self.pd.region(at)).await?;
-        if response.as_ref().is_some_and(|a| a.region.start_key == at) {
-            response = Box::pin(self.pd.prev_region(at)).await?;
+        let probe_key: &[u8] = if pd_end.is_empty() { &[0xFF; 9] } else { pd_end };
+        let mut response = Box::pin(self.pd.region(probe_key)).await?;
+        if response.as_ref().is_some_and(|a| a.region.start_key == probe_key) {
+            response = Box::pin(self.pd.prev_region(probe_key)).await?;
         }
         self.fill(response, |map| map.get_before(pd_end))
     }

@@ -218,14 +218,14 @@ impl ClusterHandle {
         for item in items {
             key.clear();
             pd_key(&item, &mut key);
-            let at = match groups.iter().rposition(|(region, _)| region.contains(&key)) {
-                Some(at) => at,
+            let group_index = match groups.iter().rposition(|(region, _)| region.contains(&key)) {
+                Some(index) => index,
                 None => {
                     groups.push((self.locate(&key, backoff).await?, Vec::with_capacity(items_left)));
                     groups.len() - 1
                 }
             };
-            groups[at].1.push(item);
+            groups[group_index].1.push(item);
             items_left -= 1;
         }
         Ok(groups)

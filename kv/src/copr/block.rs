@@ -68,10 +68,10 @@ impl ColumnBlock {
     #[must_use]
     pub fn key_column(range: &Range, keys: &BinaryArray) -> CachedColumn {
         let common = common_len(range);
-        let mut short =
+        let mut suffixes =
             BinaryBuilder::with_capacity(keys.len(), keys.value_data().len() - keys.len() * common);
-        (0..keys.len()).for_each(|at| short.append_value(&keys.value(at)[common..]));
-        CachedColumn::unencoded(Arc::new(short.finish()))
+        (0..keys.len()).for_each(|at| suffixes.append_value(&keys.value(at)[common..]));
+        CachedColumn::unencoded(Arc::new(suffixes.finish()))
     }
 
     /// Returns the columns of a scan, or `None` if any is missing.
@@ -96,8 +96,8 @@ impl ColumnBlock {
                 Some(keys) => keys,
                 None => keys.insert(self.keys.read()?),
             };
-            let (Ok(at) | Err(at)) = search_keys(keys.as_binary(), &key[common..]);
-            Ok(at)
+            let (Ok(position) | Err(position)) = search_keys(keys.as_binary(), &key[common..]);
+            Ok(position)
         };
         let rows = |range: &Range| {
             let start = if range.start <= self.range.start { 0 } else { position(&range.start)? };
@@ -174,34 +174,34 @@ impl ColumnBlock {
         })?;
         let (keys, visible) = (self.keys.read()?, visible.finish());
         let mut splice = Splice::default();
-        let (mut at, mut new) = (0, 0);
+        let (mut old_row, mut new_row) = (0, 0);
         for key in changed {
             let key = codec::decode_bytes_exact(key).map_err(crate::mvcc::Error::from)?;
             let key = &key[common..];
             let position = search_keys(keys.as_binary(), key);
             let (Ok(to) | Err(to)) = position;
-            splice.push(0, at, to);
-            at = to + usize::from(position.is_ok());
-            if new < visible.len() && visible.value(new) == key {
-                splice.push(1, new, new + 1);
-                new += 1;
+            splice.push(0, old_row, to);
+            old_row = to + usize::from(position.is_ok());
+            if new_row < visible.len() && visible.value(new_row) == key {
+                splice.push(1, new_row, new_row + 1);
+                new_row += 1;
             }
         }
-        splice.push(0, at, self.rows);
+        splice.push(0, old_row, self.rows);
         let columns = self.columns.iter().zip(decoder.finish_stored());
         let columns = columns
             .map(|(old, new)| Ok(CachedColumn::new(splice.apply(&dictionary::decode(&old.read()?)?, &new)?)));
-        let settled = scanner.take_stable_since();
+        let stable_since = scanner.take_stable_since();
         let block = ColumnBlock {
             range: self.range.clone(),
             rows: splice.rows(),
             keys: CachedColumn::unencoded(splice.apply(&keys, &visible)?),
-            ts: self.ts.max(settled.unwrap_or_default()),
+            ts: self.ts.max(stable_since.unwrap_or_default()),
             applied: snapshot.applied_index().map_err(crate::txn::Error::from)?,
             spec: Arc::clone(&self.spec),
             columns: columns.collect::<Result<_, Error>>()?,
         };
-        Ok(PatchedBlock { block, cacheable: settled.is_some() })
+        Ok(PatchedBlock { block, cacheable: stable_since.is_some() })
     }
 }
 

@@ -162,7 +162,7 @@ impl ColumnCache {
     }
 
     fn reader(self: &Arc<Self>, part: Arc<CachePart>, scan: &ScanInfo<'_>) -> Option<CacheReader> {
-        if !scan.snapshot.changes().is_some_and(|own| Arc::ptr_eq(own, &part.changed)) {
+        if !scan.snapshot.changes().is_some_and(|changes| Arc::ptr_eq(changes, &part.changed)) {
             return None;
         }
         let (applied, ts) = (scan.snapshot.applied_index().ok()?, scan.ts);
@@ -198,7 +198,7 @@ impl ColumnCache {
 
 impl PartState {
     /// Returns the start key and entry of the block that contains `key`.
-    fn at(&mut self, key: &Bytes) -> Option<(Bytes, &mut CachedBlock)> {
+    fn block_containing(&mut self, key: &Bytes) -> Option<(Bytes, &mut CachedBlock)> {
         let (start, cached) = self.blocks.range_mut::<Bytes, _>(..=key).next_back()?;
         (*key < cached.block.range.end).then(|| (start.clone(), cached))
     }
@@ -225,7 +225,7 @@ impl CacheReader {
         let range = &ranges[0];
         let mut state = self.part.state.lock();
         loop {
-            let Some((start, cached)) = state.at(&range.start) else { return state.gap(range) };
+            let Some((start, cached)) = state.block_containing(&range.start) else { return state.gap(range) };
             let block = Arc::clone(&cached.block);
             let end = block.range.end.clone().min(range.end.clone());
             if block.ts > self.ts || block.applied > self.applied {
@@ -262,7 +262,7 @@ impl CacheReader {
     /// Returns the start key of the block that contains `key`.
     #[must_use]
     pub fn block_start(&self, key: &Bytes) -> Option<Bytes> {
-        self.part.state.lock().at(key).map(|(start, _)| start)
+        self.part.state.lock().block_containing(key).map(|(start, _)| start)
     }
 
     /// Evicts a block.
@@ -297,7 +297,7 @@ impl CacheReader {
             block = Arc::new(spilled);
         }
         let mut state = self.part.state.lock();
-        if let Some((_, CachedBlock { block: existing, .. })) = state.at(&block.range.start) {
+        if let Some((_, CachedBlock { block: existing, .. })) = state.block_containing(&block.range.start) {
             let since = existing.applied.min(block.applied);
             let changed = || self.changed_since(&block.range, since).is_none_or(|keys| !keys.is_empty());
             if existing.range != block.range {

@@ -28,7 +28,7 @@ enum Values {
     InFile(SpillLocation),
 }
 
-fn bounds_of<T: ArrowNumericType>(array: &ArrayRef) -> Option<ArrayRef> {
+fn min_max<T: ArrowNumericType>(array: &ArrayRef) -> Option<ArrayRef> {
     let values = array.as_primitive::<T>();
     let bounds = PrimitiveArray::<T>::from_iter_values([min(values)?, max(values)?]);
     Some(Arc::new(bounds.with_data_type(array.data_type().clone())))
@@ -42,9 +42,9 @@ impl CachedColumn {
         let array = dictionary::encode(plain);
         let distinct = array.as_any_dictionary_opt().map_or(&array, |dictionary| dictionary.values());
         let bounds = match distinct.data_type() {
-            DataType::Int64 => bounds_of::<Int64Type>(distinct),
-            DataType::UInt64 => bounds_of::<UInt64Type>(distinct),
-            DataType::Decimal128(..) => bounds_of::<Decimal128Type>(distinct),
+            DataType::Int64 => min_max::<Int64Type>(distinct),
+            DataType::UInt64 => min_max::<UInt64Type>(distinct),
+            DataType::Decimal128(..) => min_max::<Decimal128Type>(distinct),
             _ => None,
         };
         CachedColumn { bounds, has_nulls, ..CachedColumn::unencoded(array) }
@@ -130,14 +130,15 @@ impl ZoneMapFilter {
     #[must_use]
     pub fn evaluate(&self, column: &CachedColumn, ctx: &EvalContext) -> Option<bool> {
         let args = [EvalValue::Array(Arc::clone(column.bounds.as_ref()?)), self.value.clone()];
-        let mut all = !column.has_nulls;
+        let mut all_pass = !column.has_nulls;
         for test in &self.tests {
             let passes = test.apply(ctx, &args, 2).ok()?;
-            match rutile_expr::expr::eval::truth_of(ctx, &passes, &test.field_type, 2).ok()?.true_count() {
+            match rutile_expr::expr::eval::to_bool_array(ctx, &passes, &test.field_type, 2).ok()?.true_count()
+            {
                 0 => return Some(false),
-                ends => all &= ends == 2,
+                passing_bounds => all_pass &= passing_bounds == 2,
             }
         }
-        all.then_some(true)
+        all_pass.then_some(true)
     }
 }

@@ -65,12 +65,12 @@ impl Endpoint {
         if request.tp != wire::REQUEST_KIND {
             return None;
         }
-        let failed = match self.run(request).await {
+        let failure = match self.run(request).await {
             Ok(response) => return Some(response),
             Err(failed) => failed,
         };
         let mut response = coprocessor::Response::default();
-        match failed {
+        match failure {
             Error::Txn(error) => match (error.lock_info().cloned(), error) {
                 (Some(lock), _) => response.locked = Some(lock),
                 (None, error) => match error.split() {
@@ -82,7 +82,7 @@ impl Endpoint {
                 },
             },
             Error::Expr(error) => response.other_error = error.to_string(),
-            Error::Cancelled | Error::Unreadable(_) => response.other_error = failed.to_string(),
+            Error::Cancelled | Error::Unreadable(_) => response.other_error = failure.to_string(),
         }
         Some(response)
     }
@@ -151,7 +151,7 @@ impl Endpoint {
             can_be_cached: version > 0 && cacheable,
             cuts: page.split_keys,
             cache_last_version: version,
-            range: stopped_at.map(|at| consumed(covered, at, desc)),
+            range: stopped_at.map(|key| covered_range(covered, key, desc)),
             ..coprocessor::Response::default()
         })
     }
@@ -192,7 +192,7 @@ fn busy(reason: &str) -> Error {
 
 /// Validates the request's ranges and returns them in scan order.
 fn ranges(request: &coprocessor::Request, desc: bool) -> Result<VecDeque<Range>, Error> {
-    let invalid = |what: &str| Error::Txn(txn::Error::InvalidRequest(what.to_owned()));
+    let invalid = |reason: &str| Error::Txn(txn::Error::InvalidRequest(reason.to_owned()));
     if request.ranges.is_empty() {
         return Err(invalid("no ranges"));
     }
@@ -233,9 +233,9 @@ fn check_ranges(ranges: &VecDeque<Range>, snapshot: &RegionSnapshot) -> Result<(
 }
 
 /// Returns the part of the ranges that a response covers.
-fn consumed((lowest, highest): (Bytes, Bytes), at: Bytes, desc: bool) -> coprocessor::KeyRange {
+fn covered_range((lowest, highest): (Bytes, Bytes), stopped_at: Bytes, desc: bool) -> coprocessor::KeyRange {
     match desc {
-        false => coprocessor::KeyRange { start: lowest, end: at },
-        true => coprocessor::KeyRange { start: at, end: highest },
+        false => coprocessor::KeyRange { start: lowest, end: stopped_at },
+        true => coprocessor::KeyRange { start: stopped_at, end: highest },
     }
 }

@@ -72,12 +72,12 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
         .first()
         .and_then(StoreStep::required_columns)
         .unwrap_or_else(|| (0..input.spec.columns.len()).collect());
-    let collects = steps.iter().any(StoreStep::is_blocking);
+    let is_blocking = steps.iter().any(StoreStep::is_blocking);
     let bounds = PageBounds {
-        rows: if collects || rows_max == 0 { usize::MAX } else { rows_max as usize },
-        bytes: if collects { usize::MAX } else { PAGE_BYTES_MAX },
+        rows: if is_blocking || rows_max == 0 { usize::MAX } else { rows_max as usize },
+        bytes: if is_blocking { usize::MAX } else { PAGE_BYTES_MAX },
         keys: if parts > 1 { SPLIT_AFTER_KEYS } else { u64::MAX },
-        time: if collects { COLLECT_TIME_MAX } else { ROWS_TIME_MAX },
+        time: if is_blocking { COLLECT_TIME_MAX } else { ROWS_TIME_MAX },
     };
     let schema = input.spec.arrow();
     let source = BatchSource::new(input, bounds);
@@ -98,14 +98,14 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
     let progress = source.lock().progress().clone();
     let split_keys = if parts > 1 { source.lock().split_keys(parts)? } else { Vec::new() };
     let (warnings, count) = wire::encode_warnings(&ctx.warnings);
-    let mut answer = copr::Answer { warnings, warning_count: count, ..copr::Answer::default() };
+    let mut body = copr::Answer { warnings, warning_count: count, ..copr::Answer::default() };
     match result {
         Ok((batches, schema)) => {
             let batches = coalesce(batches, &schema)?;
             let sizes = batches.iter().map(|batch| {
                 batch.columns().iter().map(|array| array.get_array_memory_size() as u64).sum::<u64>()
             });
-            answer.summary = Some(copr::Summary {
+            body.summary = Some(copr::Summary {
                 scanned_keys: progress.scanned_keys,
                 scanned_bytes: progress.scanned_bytes,
                 kept_keys: progress.cached_keys,
@@ -115,12 +115,12 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
                 time_ns: started.elapsed().as_nanos() as u64,
                 memory_max_bytes: sizes.sum(),
             });
-            answer.rows = wire::encode_batches(&schema, &batches)?;
+            body.rows = wire::encode_batches(&schema, &batches)?;
         }
-        Err(error) => answer.error = Some(wire::encode_error(&error)),
+        Err(error) => body.error = Some(wire::encode_error(&error)),
     }
-    let clean = answer.error.is_none() && answer.warning_count == 0;
-    Ok(PageResult { data: answer.encode_to_vec().into(), progress, split_keys, clean })
+    let clean = body.error.is_none() && body.warning_count == 0;
+    Ok(PageResult { data: body.encode_to_vec().into(), progress, split_keys, clean })
 }
 
 /// Coalesces small batches, because every batch has a fixed cost in each operator.

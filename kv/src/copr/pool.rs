@@ -85,17 +85,17 @@ impl Pool {
             let shared = Arc::clone(shared);
             let run = move || {
                 prepare();
-                work(&shared);
+                run_worker(&shared);
             };
             std::thread::Builder::new().name(name).stack_size(STACK_BYTES).spawn(run)
         };
-        let both = (0..threads).flat_map(|number| {
+        let spawned = (0..threads).flat_map(|number| {
             [
                 spawn(format!("copr-{number}"), &foreground, || ()),
                 spawn(format!("copr-low-{number}"), &background, background::lower_priority),
             ]
         });
-        let threads = both.collect::<Result<_, _>>()?;
+        let threads = spawned.collect::<Result<_, _>>()?;
         Ok(Pool { foreground, background, threads })
     }
 
@@ -125,17 +125,17 @@ impl Drop for Pool {
             shared.queues.lock().stopped = true;
             shared.ready.notify_all();
         }
-        let own = std::thread::current().id();
+        let current_thread = std::thread::current().id();
         for thread in self.threads.drain(..) {
             // The pool may be dropped by one of its own jobs, and a thread cannot join itself.
-            if thread.thread().id() != own {
+            if thread.thread().id() != current_thread {
                 let _ = thread.join();
             }
         }
     }
 }
 
-fn work(shared: &Shared) {
+fn run_worker(shared: &Shared) {
     loop {
         let mut queues = shared.queues.lock();
         let job = loop {

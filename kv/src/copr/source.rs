@@ -204,13 +204,13 @@ impl BatchSource {
             return Ok(Vec::new());
         };
         let remaining = Range { start: start.clone(), end: last.end.clone() };
-        let cuts = split_keys::for_range(&remaining, parts, &self.input.snapshot)?.into_iter();
-        let align = |cut: Bytes| {
-            self.cache_reader.as_ref().and_then(|reading| reading.block_start(&cut)).unwrap_or(cut)
+        let keys = split_keys::for_range(&remaining, parts, &self.input.snapshot)?.into_iter();
+        let align = |key: Bytes| {
+            self.cache_reader.as_ref().and_then(|reader| reader.block_start(&key)).unwrap_or(key)
         };
-        let mut cuts: Vec<Bytes> = cuts.map(align).filter(|cut| cut > start).collect();
-        cuts.dedup();
-        Ok(cuts)
+        let mut keys: Vec<Bytes> = keys.map(align).filter(|key| key > start).collect();
+        keys.dedup();
+        Ok(keys)
     }
 
     fn page_is_full(&self) -> bool {
@@ -234,18 +234,18 @@ impl BatchSource {
         loop {
             self.input.ctx.check_killed()?;
             let next = self.input.ranges.front();
-            let found = if next.is_some() && !self.page_is_full() {
+            let batch = if next.is_some() && !self.page_is_full() {
                 self.step()?
             } else if self.decoder.rows() > 0 {
                 self.flush_decoder()?
             } else {
-                let at =
+                let resume_key =
                     |range: &Range| if self.input.desc { range.end.clone() } else { range.start.clone() };
-                self.progress.stopped_at = next.map(at);
+                self.progress.stopped_at = next.map(resume_key);
                 return Ok(None);
             };
-            if let Some(found) = found {
-                let size = |at: &usize| dictionary::decoded_size(found.column(*at));
+            if let Some(found) = batch {
+                let size = |column: &usize| dictionary::decoded_size(found.column(*column));
                 self.output_rows += found.num_rows();
                 self.output_bytes += self.input.projection.iter().map(size).sum::<usize>();
                 return Ok(Some(found));
@@ -258,7 +258,7 @@ impl BatchSource {
         let Some(reader) = self.cache_reader.as_ref().filter(|_| self.scanner.is_none()) else {
             return self.read();
         };
-        let (taken, block) = match reader.next(&self.input.ranges) {
+        let (result, block) = match reader.next(&self.input.ranges) {
             ScanSegment::Uncached { end, rows } => return self.read_to(&end, rows),
             // Patching a block costs more than reading a few rows.
             ScanSegment::Dirty { block, .. } if self.is_lookup => return self.read_to(&block.range.end, 0),
@@ -270,12 +270,12 @@ impl BatchSource {
                 block,
             ),
         };
-        if let (Err(Error::Unreadable(error)), Some(reader)) = (&taken, &self.cache_reader) {
+        if let (Err(Error::Unreadable(error)), Some(reader)) = (&result, &self.cache_reader) {
             tracing::warn!(%error, "failed to read a column cache spill file; reading from the engine instead");
             reader.evict(&block);
             return self.read_to(&block.range.end, 0);
         }
-        taken
+        result
     }
 
     /// Rereads a cached block's changed keys in the first range, and replaces the block in the cache if
@@ -284,10 +284,10 @@ impl BatchSource {
         let ScanInput { snapshot, options, ctx, ranges, .. } = &self.input;
         let part =
             Range { start: ranges[0].start.clone(), end: (&block.range.end).min(&ranges[0].end).clone() };
-        let PatchedBlock { block, cacheable: lasts } = block.patched(&part, keys, snapshot, options, ctx)?;
+        let PatchedBlock { block, cacheable } = block.patched(&part, keys, snapshot, options, ctx)?;
         let block = Arc::new(block);
-        self.progress.newer_seen |= !lasts;
-        if let Some(reader) = self.cache_reader.as_ref().filter(|_| lasts && part == block.range) {
+        self.progress.newer_seen |= !cacheable;
+        if let Some(reader) = self.cache_reader.as_ref().filter(|_| cacheable && part == block.range) {
             reader.put(Arc::clone(&block));
         }
         Ok(block)
@@ -309,8 +309,8 @@ impl BatchSource {
         let evaluate =
             |zone_filter: &ZoneMapFilter| zone_filter.evaluate(columns[zone_filter.column], &self.input.ctx);
         let zone_results: Vec<Option<bool>> =
-            self.zone_filters.iter().map(|limits| limits.as_ref().and_then(evaluate)).collect();
-        let mut found = None;
+            self.zone_filters.iter().map(|filter| filter.as_ref().and_then(evaluate)).collect();
+        let mut batch = None;
         if zone_results.contains(&Some(false)) {
             self.progress.skipped_keys += rows as u64;
         } else {
@@ -323,14 +323,14 @@ impl BatchSource {
             self.progress.spilled_keys +=
                 if columns.iter().any(|column| column.is_spilled()) { rows as u64 } else { 0 };
             self.input.snapshot.count_read(rows, bytes);
-            found = self.filtered(arrays, rows, &zone_results)?;
+            batch = self.filtered(arrays, rows, &zone_results)?;
         }
         self.progress.scanned_keys += rows as u64;
         self.progress.cached_keys += rows.saturating_sub(changed) as u64;
         self.input.ranges.drain(..ranges - 1);
         self.split_first_range(&block.range.end);
         self.input.ranges.pop_front();
-        Ok(found)
+        Ok(batch)
     }
 
     /// Filters and projects stored columns, or returns `None` if no row passes. Conditions already decided by
@@ -341,18 +341,20 @@ impl BatchSource {
         rows: usize,
         zone_results: &[Option<bool>],
     ) -> Result<Option<RecordBatch>, Error> {
-        let ScanInput { spec, ctx, filter, projection: wanted, .. } = &self.input;
+        let ScanInput { spec, ctx, filter, projection, .. } = &self.input;
         let arrays =
             spec.columns.iter().zip(arrays).map(|(column, array)| column.to_session_values(array, ctx));
-        let all = dictionary::batch_of(arrays.collect(), rows)?;
+        let batch = dictionary::batch_from_columns(arrays.collect(), rows)?;
         let undecided =
-            filter.iter().enumerate().filter(|(at, _)| zone_results.get(*at).is_none_or(Option::is_none));
+            filter.iter().enumerate().filter(|(i, _)| zone_results.get(*i).is_none_or(Option::is_none));
         let passing = dictionary::filter_mask(
-            &all,
+            &batch,
             &undecided.map(|(_, condition)| condition).collect::<Vec<_>>(),
             ctx,
         )?;
-        Ok((passing.count_set_bits() > 0).then(|| dictionary::select(&all, &passing, wanted)).transpose()?)
+        Ok((passing.count_set_bits() > 0)
+            .then(|| dictionary::select(&batch, &passing, projection))
+            .transpose()?)
     }
 
     /// Splits the first range in two at `end`.
@@ -388,8 +390,8 @@ impl BatchSource {
             )
         });
         let more = self.decode(&mut scanner, keys.as_mut())?;
-        let settled = scanner.take_stable_since();
-        self.progress.newer_seen |= settled.is_none();
+        let stable_since = scanner.take_stable_since();
+        self.progress.newer_seen |= stable_since.is_none();
         let left = &mut self.input.ranges[0];
         match if more { scanner.last_key()? } else { None } {
             Some(last) if self.input.desc => left.end = last.into(),
@@ -403,7 +405,7 @@ impl BatchSource {
             self.input.ranges.pop_front();
         }
         let rows = self.decoder.rows();
-        if let (Some(reader), Some(mut keys), Some(ts)) = (&self.cache_reader, keys, settled)
+        if let (Some(reader), Some(mut keys), Some(ts)) = (&self.cache_reader, keys, stable_since)
             && rows > 0
         {
             let columns: Vec<CachedColumn> =

@@ -70,7 +70,7 @@ impl SpillFiles {
     /// cached.
     pub fn write(&self, array: &ArrayRef) -> Option<SpillLocation> {
         let segment = self.open()?;
-        let batch = dictionary::batch_of(vec![Arc::clone(array)], array.len()).ok()?;
+        let batch = dictionary::batch_from_columns(vec![Arc::clone(array)], array.len()).ok()?;
         let bytes = wire::encode_batches(&batch.schema(), &[batch]).ok()?;
         self.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         let offset = segment.len.fetch_add(bytes.len() as u64, Ordering::Relaxed);

@@ -28,8 +28,9 @@ fn between(first: &[u8], last: &[u8], parts: usize) -> Vec<Bytes> {
     let number =
         |key: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| key.get(common + at).copied().unwrap_or(0)));
     let step = number(last).saturating_sub(number(first)) / parts as u64;
-    let cut = |part: u64| [&first[..common], &(number(first) + part * step).to_be_bytes()].concat().into();
-    (1..parts as u64).filter(|_| step > 0).map(cut).collect()
+    let split_key =
+        |part: u64| [&first[..common], &(number(first) + part * step).to_be_bytes()].concat().into();
+    (1..parts as u64).filter(|_| step > 0).map(split_key).collect()
 }
 
 #[cfg(test)]

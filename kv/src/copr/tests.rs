@@ -35,7 +35,7 @@ fn key(handle: i64) -> Bytes {
     key.into()
 }
 
-fn row_of(v: i64, text: &str) -> Bytes {
+fn encode_row(v: i64, text: &str) -> Bytes {
     let mut out = Vec::new();
     row::encode(&[(1, &Datum::Int(v)), (2, &Datum::Bytes(text.as_bytes().to_vec()))], &mut out);
     out.into()
@@ -69,10 +69,15 @@ fn call(name: &str, args: Vec<Expr>) -> Expr {
 }
 
 fn request(steps: Vec<StoreStep>, desc: bool, ts: u64) -> coprocessor::Request {
-    request_of(spec(), steps, desc, ts)
+    request_with_scan(spec(), steps, desc, ts)
 }
 
-fn request_of(scan: Arc<ScanSpec>, steps: Vec<StoreStep>, desc: bool, ts: u64) -> coprocessor::Request {
+fn request_with_scan(
+    scan: Arc<ScanSpec>,
+    steps: Vec<StoreStep>,
+    desc: bool,
+    ts: u64,
+) -> coprocessor::Request {
     let plan = StorePlan { scan, desc, steps };
     coprocessor::Request {
         tp: wire::REQUEST_KIND,
@@ -146,21 +151,21 @@ impl Store {
     /// Returns the rows of one page.
     async fn rows(&self, request: coprocessor::Request) -> (Vec<Vec<Datum>>, coprocessor::Response) {
         let response = self.send(request).await;
-        (rows_of(&response), response)
+        (decode_rows(&response), response)
     }
 }
 
-fn rows_of(response: &coprocessor::Response) -> Vec<Vec<Datum>> {
+fn decode_rows(response: &coprocessor::Response) -> Vec<Vec<Datum>> {
     assert_eq!(response.other_error, "");
-    let answer = copr::Answer::decode(response.data.clone()).unwrap();
-    assert!(answer.error.is_none(), "{:?}", answer.error);
+    let output = copr::Answer::decode(response.data.clone()).unwrap();
+    assert!(output.error.is_none(), "{:?}", output.error);
     let mut rows = Vec::new();
-    for batch in wire::decode_batches(answer.rows).unwrap() {
-        for at in 0..batch.num_rows() {
+    for batch in wire::decode_batches(output.rows).unwrap() {
+        for row in 0..batch.num_rows() {
             let value = |array: &arrow::array::ArrayRef| {
                 let is_int = array.data_type() == &arrow::datatypes::DataType::Int64;
                 let ty = if is_int { FieldType::bigint() } else { blob() };
-                rutile_expr::array::datum_at(array, &ty, at)
+                rutile_expr::array::datum_at(array, &ty, row)
             };
             rows.push(batch.columns().iter().map(value).collect());
         }
@@ -172,7 +177,7 @@ async fn store_with_rows(count: i64) -> Store {
     let store = Store::new();
     // Every third value is too long to be inlined in its write record.
     let text = |i: i64| if i % 3 == 0 { "long".repeat(100) } else { format!("text {i}") };
-    let rows: Vec<_> = (1..=count).map(|i| (i, row_of(i % 10, &text(i)))).collect();
+    let rows: Vec<_> = (1..=count).map(|i| (i, encode_row(i % 10, &text(i)))).collect();
     store.write(10, 20, &rows).await;
     store
 }
@@ -239,11 +244,11 @@ async fn aggregate_top_n_and_limit() {
 #[tokio::test]
 async fn versions_and_locks() {
     let store = store_with_rows(10).await;
-    store.write(40, 50, &[(5, row_of(77, "new"))]).await;
+    store.write(40, 50, &[(5, encode_row(77, "new"))]).await;
     let value = |rows: &[Vec<Datum>]| ints(rows, 1)[4];
     assert_eq!(value(&store.rows(request(Vec::new(), false, 45)).await.0), 5);
     assert_eq!(value(&store.rows(request(Vec::new(), false, 55)).await.0), 77);
-    store.prewrite(60, &[(6, row_of(88, "locked"))]).await;
+    store.prewrite(60, &[(6, encode_row(88, "locked"))]).await;
     assert_eq!(store.rows(request(Vec::new(), false, 55)).await.0.len(), 10);
     let response = store.send(request(Vec::new(), false, 65)).await;
     assert_eq!(response.locked.expect("a blocking lock").lock_version, 60);
@@ -262,7 +267,7 @@ async fn unchanged_region_hits_the_coprocessor_cache() {
     assert!(first.can_be_cached);
     cacheable.cache_if_match_version = first.cache_last_version;
     assert!(store.send(cacheable.clone()).await.is_cache_hit);
-    store.write(40, 50, &[(5, row_of(77, "new"))]).await;
+    store.write(40, 50, &[(5, encode_row(77, "new"))]).await;
     let again = store.send(cacheable).await;
     assert!(!again.is_cache_hit);
     // A later snapshot would see more than this one.
@@ -279,7 +284,9 @@ async fn bad_requests_are_rejected_with_a_reason() {
         assert!(response.data.is_empty());
         response.other_error
     };
-    assert!(error_for(&|r| r.data = Bytes::from_static(b"\xff\xff garbage")).await.contains("malformed plan"));
+    assert!(
+        error_for(&|r| r.data = Bytes::from_static(b"\xff\xff garbage")).await.contains("malformed plan")
+    );
     assert!(error_for(&|r| r.data = Bytes::new()).await.contains("version"));
     assert!(error_for(&|r| r.ranges.clear()).await.contains("no ranges"));
     assert!(error_for(&|r| r.ranges[0].end = Bytes::new()).await.contains("without bounds"));

@@ -134,11 +134,11 @@ impl Engine {
         let upper = [key, &[u8::MAX; TS_SIZE_BYTES + 1]].concat();
         let options = IterOptions { upper, prefix_seek: true, ..IterOptions::default() };
         let mut cursor = Arc::new(self.snapshot()).iter(Cf::Write, options);
-        let (mut found, mut valid) = (Vec::new(), cursor.seek(newest)?);
+        let (mut keys, mut valid) = (Vec::new(), cursor.seek(newest)?);
         while valid {
-            found.push(cursor.key().to_vec());
+            keys.push(cursor.key().to_vec());
             valid = cursor.next()?;
         }
-        Ok(found)
+        Ok(keys)
     }
 }

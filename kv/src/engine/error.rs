@@ -52,7 +52,7 @@ impl From<rocksdb::Error> for Error {
 impl From<raft_engine::Error> for Error {
     fn from(e: raft_engine::Error) -> Self {
         match e {
-            raft_engine::Error::Corruption(what) => Error::Corruption(format!("raft log: {what}")),
+            raft_engine::Error::Corruption(message) => Error::Corruption(format!("raft log: {message}")),
             e => Error::RaftLog(e.to_string()),
         }
     }

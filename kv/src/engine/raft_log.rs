@@ -94,8 +94,8 @@ impl RaftLog {
             Err(raft_engine::Error::Other(e)) if e.to_string().contains("lock") => {
                 Err(Error::Locked { dir: dir.to_owned() })
             }
-            Err(raft_engine::Error::Corruption(what)) => {
-                Err(Error::Corruption(format!("{}: {what}", dir.display())))
+            Err(raft_engine::Error::Corruption(message)) => {
+                Err(Error::Corruption(format!("{}: {message}", dir.display())))
             }
             Err(e) => Err(e.into()),
         }
@@ -116,7 +116,7 @@ impl RaftLog {
         }
     }
 
-    fn with<T>(&self, f: impl FnOnce(&Logs) -> raft_engine::Result<T>) -> Result<T> {
+    fn with_engine<T>(&self, f: impl FnOnce(&Logs) -> raft_engine::Result<T>) -> Result<T> {
         match self.engine.read().as_ref() {
             Some(engine) => f(engine).map_err(|e| self.with_dir_context(e)),
             None => Err(Error::RaftLog("closed".to_owned())),
@@ -141,7 +141,7 @@ impl RaftLog {
     ///
     /// Fails if the log is closed or the write fails.
     pub fn write(&self, batch: &mut RaftLogBatch, sync: bool) -> Result<()> {
-        self.with(|engine| engine.write(&mut batch.batch, sync)).map(drop)
+        self.with_engine(|engine| engine.write(&mut batch.batch, sync)).map(drop)
     }
 
     /// Returns the store identity.
@@ -150,7 +150,7 @@ impl RaftLog {
     ///
     /// Fails if the log is closed or the record is corrupt.
     pub fn ident(&self) -> Result<Option<StoreIdent>> {
-        self.decoded(RegionId(STORE_KEY_SPACE), IDENT_KEY)
+        self.get_decoded(RegionId(STORE_KEY_SPACE), IDENT_KEY)
     }
 
     /// Returns a region's hard state.
@@ -159,7 +159,7 @@ impl RaftLog {
     ///
     /// Fails if the log is closed or the record is corrupt.
     pub fn hard_state(&self, region_id: RegionId) -> Result<Option<HardState>> {
-        self.with(|engine| engine.get_message(region_id.get(), HARD_STATE_KEY))
+        self.with_engine(|engine| engine.get_message(region_id.get(), HARD_STATE_KEY))
     }
 
     /// Returns a region's truncated state.
@@ -168,7 +168,7 @@ impl RaftLog {
     ///
     /// Fails if the log is closed or the record is corrupt.
     pub fn truncated(&self, region_id: RegionId) -> Result<Option<RaftTruncatedState>> {
-        self.decoded(region_id, TRUNCATED_KEY)
+        self.get_decoded(region_id, TRUNCATED_KEY)
     }
 
     /// Returns the snapshot being applied to a region. Its index and term are those of the truncated state.
@@ -177,7 +177,7 @@ impl RaftLog {
     ///
     /// Fails if the log is closed or the record is corrupt.
     pub fn applying(&self, region_id: RegionId) -> Result<Option<RaftSnapshotData>> {
-        self.decoded(region_id, APPLYING_KEY)
+        self.get_decoded(region_id, APPLYING_KEY)
     }
 
     /// Returns the ids of all regions with stored data.
@@ -186,7 +186,7 @@ impl RaftLog {
     ///
     /// Fails if the log is closed.
     pub fn regions(&self) -> Result<Vec<RegionId>> {
-        let mut regions = self.with(|engine| Ok(engine.raft_groups()))?;
+        let mut regions = self.with_engine(|engine| Ok(engine.raft_groups()))?;
         regions.retain(|id| *id != STORE_KEY_SPACE);
         Ok(regions.into_iter().map(RegionId).collect())
     }
@@ -197,7 +197,7 @@ impl RaftLog {
     ///
     /// Fails if the log is closed.
     pub fn last_index(&self, region_id: RegionId) -> Result<Option<u64>> {
-        self.with(|engine| Ok(engine.last_index(region_id.get())))
+        self.with_engine(|engine| Ok(engine.last_index(region_id.get())))
     }
 
     /// Returns the entry at `index`.
@@ -206,7 +206,7 @@ impl RaftLog {
     ///
     /// Fails if the log is closed or the entry cannot be read.
     pub fn entry(&self, region_id: RegionId, index: u64) -> Result<Option<Entry>> {
-        self.with(|engine| engine.get_entry::<EntryCodec>(region_id.get(), index))
+        self.with_engine(|engine| engine.get_entry::<EntryCodec>(region_id.get(), index))
     }
 
     /// Returns the entries in `[low, high)`, limited to `bytes_max` bytes but at least one entry.
@@ -222,7 +222,7 @@ impl RaftLog {
         bytes_max: Option<usize>,
     ) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        self.with(|engine| {
+        self.with_engine(|engine| {
             engine.fetch_entries_to::<EntryCodec>(region_id.get(), low, high, bytes_max, &mut entries)
         })?;
         Ok(entries)
@@ -234,13 +234,13 @@ impl RaftLog {
     ///
     /// Fails if the log is closed.
     pub fn is_empty(&self) -> Result<bool> {
-        self.with(|engine| Ok(engine.is_empty()))
+        self.with_engine(|engine| Ok(engine.is_empty()))
     }
 
     /// Returns the total size of the log files.
     #[must_use]
     pub fn used_size_bytes(&self) -> u64 {
-        self.with(|engine| Ok(engine.get_used_size() as u64)).unwrap_or(0)
+        self.with_engine(|engine| Ok(engine.get_used_size() as u64)).unwrap_or(0)
     }
 
     /// Removes obsolete files and returns the regions whose logs prevent further purging.
@@ -249,19 +249,21 @@ impl RaftLog {
     ///
     /// Fails if the log is closed or a file operation fails.
     pub fn purge(&self) -> Result<Vec<RegionId>> {
-        Ok(self.with(Logs::purge_expired_files)?.into_iter().map(RegionId).collect())
+        Ok(self.with_engine(Logs::purge_expired_files)?.into_iter().map(RegionId).collect())
     }
 
-    fn decoded<M: prost::Message + Default>(&self, region_id: RegionId, key: &[u8]) -> Result<Option<M>> {
-        let Some(bytes) = self.with(|engine| Ok(engine.get(region_id.get(), key)))? else { return Ok(None) };
+    fn get_decoded<M: prost::Message + Default>(&self, region_id: RegionId, key: &[u8]) -> Result<Option<M>> {
+        let Some(bytes) = self.with_engine(|engine| Ok(engine.get(region_id.get(), key)))? else {
+            return Ok(None);
+        };
         let decoded = M::decode(&bytes[..]);
         decoded.map(Some).map_err(|e| Error::Corruption(format!("{}: {e}", self.dir.display())))
     }
 
     fn with_dir_context(&self, e: raft_engine::Error) -> Error {
         match e {
-            raft_engine::Error::Corruption(what) => {
-                Error::Corruption(format!("{}: {what}", self.dir.display()))
+            raft_engine::Error::Corruption(message) => {
+                Error::Corruption(format!("{}: {message}", self.dir.display()))
             }
             e => e.into(),
         }

@@ -101,8 +101,8 @@ impl LogFile {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    fn corrupt(&self, offset: usize, what: &str) -> Error {
-        Error::Corruption(format!("{} at byte {offset}: {what}", self.path.display()))
+    fn corrupt(&self, offset: usize, reason: &str) -> Error {
+        Error::Corruption(format!("{} at byte {offset}: {reason}", self.path.display()))
     }
 }
 
@@ -169,8 +169,8 @@ fn verify_file(file: &LogFile, may_be_torn: bool) -> Result<()> {
     let data = fs::read(&file.path).map_err(|e| Error::io(&file.path, &e))?;
     let Some(Header { mut offset, signature }) = header(&data, file.seq) else {
         // A file torn during creation holds only part of the header and zeros.
-        let created =
-            data.iter().zip(MAGIC).all(|(have, want)| have == want || *have == 0) && all_zero(tail(&data));
+        let created = data.iter().zip(MAGIC).all(|(actual, expected)| actual == expected || *actual == 0)
+            && all_zero(tail(&data));
         return if may_be_torn && created {
             Ok(())
         } else {

@@ -320,8 +320,8 @@ fn open_error(dir: &Path, e: rocksdb::Error) -> Error {
     let text = e.to_string();
     match Error::from(e) {
         _ if text.contains("/LOCK") => Error::Locked { dir: dir.to_owned() },
-        Error::Corruption(what) if !what.contains('/') => {
-            Error::Corruption(format!("{}: {what}", dir.display()))
+        Error::Corruption(message) if !message.contains('/') => {
+            Error::Corruption(format!("{}: {message}", dir.display()))
         }
         error => error,
     }

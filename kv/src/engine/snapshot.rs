@@ -56,17 +56,17 @@ impl EngineSnapshot {
 
     /// Creates an iterator, which keeps this snapshot alive.
     pub fn iter(self: &Arc<Self>, cf: Cf, options: IterOptions) -> EngineIterator {
-        let mut read = ReadOptions::default();
+        let mut read_options = ReadOptions::default();
         if !options.lower.is_empty() {
-            read.set_iterate_lower_bound(options.lower);
+            read_options.set_iterate_lower_bound(options.lower);
         }
         if !options.upper.is_empty() {
-            read.set_iterate_upper_bound(options.upper);
+            read_options.set_iterate_upper_bound(options.upper);
         }
-        read.set_total_order_seek(!options.prefix_seek);
-        read.set_prefix_same_as_start(options.prefix_seek);
-        read.fill_cache(!options.skip_cache);
-        let raw = self.snapshot.raw_iterator_cf_opt(self.inner.handle(cf), read);
+        read_options.set_total_order_seek(!options.prefix_seek);
+        read_options.set_prefix_same_as_start(options.prefix_seek);
+        read_options.fill_cache(!options.skip_cache);
+        let raw = self.snapshot.raw_iterator_cf_opt(self.inner.handle(cf), read_options);
         // SAFETY: the iterator borrows from the database behind `self.inner`; `EngineIterator` holds this
         // snapshot (and with it the database) and drops the raw iterator first.
         let raw = unsafe {

@@ -37,22 +37,22 @@ pub fn changed_since(
     check_locks(snapshot, bounds(), options)?;
     let mut changed = Vec::new();
     let mut writes = snapshot.iter(Cf::Write, bounds());
-    let mut rest = None;
+    let mut resume_key = None;
     while changed.len() < limit
         && let Some(journal) = journal
         && let Some(keys) =
-            journal.changed_since(rest.as_deref().unwrap_or(lower), upper, since, limit - changed.len())
+            journal.changed_since(resume_key.as_deref().unwrap_or(lower), upper, since, limit - changed.len())
     {
         let Some(last) = keys.last() else { return Ok(changed) };
-        rest = Some(append_ts(last, Timestamp::ZERO));
+        resume_key = Some(append_ts(last, Timestamp::ZERO));
         for key in &keys {
             writes.seek(&append_ts(key, options.ts))?;
-            if is_changed(&mut writes, key, options.ts, since)? {
+            if has_changed(&mut writes, key, options.ts, since)? {
                 changed.push(Bytes::from(codec::decode_bytes_exact(key)?));
             }
         }
     }
-    match &rest {
+    match &resume_key {
         Some(rest) => writes.seek(rest)?,
         None => writes.seek_to_first()?,
     };
@@ -60,7 +60,7 @@ pub fn changed_since(
     while writes.valid() && changed.len() < limit {
         encoded.clear();
         encoded.extend_from_slice(split_ts(writes.key())?.0);
-        if is_changed(&mut writes, &encoded, options.ts, since)? {
+        if has_changed(&mut writes, &encoded, options.ts, since)? {
             changed.push(Bytes::from(codec::decode_bytes_exact(&encoded)?));
         }
         skip_key(&mut writes, &encoded)?;
@@ -75,15 +75,15 @@ pub(super) fn check_locks(
     options: &ReadOptions,
 ) -> Result<()> {
     let mut locks = snapshot.iter(Cf::Lock, bounds);
-    let mut found = locks.seek_to_first()?;
-    while found {
+    let mut valid = locks.seek_to_first()?;
+    while valid {
         if let Some(lock) = Lock::parse_exclusive(locks.value())? {
             let raw = Bytes::from(codec::decode_bytes_exact(locks.key())?);
             if lock_effect(&lock, &raw, options) != LockEffect::Ignore {
                 return Err(lock_error(&lock, raw, options));
             }
         }
-        found = locks.next()?;
+        valid = locks.next()?;
     }
     Ok(())
 }
@@ -94,7 +94,7 @@ pub(super) fn is_at_key(writes: &RegionIterator, encoded: &[u8]) -> bool {
 
 /// Returns whether the key has a put or delete in `(since, until]`. The cursor must be on its newest version,
 /// or on the newest up to `until`.
-fn is_changed(
+fn has_changed(
     writes: &mut RegionIterator,
     encoded: &[u8],
     until: Timestamp,

@@ -101,7 +101,7 @@ impl Export<'_> {
                 if content == Content::History && !is_new && !request.whole {
                     break;
                 }
-                let value = value_of(&write, encoded, &mut self.values)?;
+                let value = load_value(&write, encoded, &mut self.values)?;
                 self.response.read_bytes += value.map_or(0, <[u8]>::len) as u64;
                 if content != Content::Checksum && (is_new || request.whole && value.is_some()) {
                     self.file.add(&self.key, commit_ts, value);
@@ -123,7 +123,7 @@ impl Export<'_> {
     }
 }
 
-fn value_of<'a>(
+fn load_value<'a>(
     write: &WriteRef<'a>,
     encoded: &[u8],
     values: &'a mut RegionIterator,

@@ -47,7 +47,7 @@ impl Key {
 
     /// Returns the PD form with a timestamp suffix, as used in the `write` and `default` column families.
     #[must_use]
-    pub fn at(&self, ts: Timestamp) -> Vec<u8> {
+    pub fn with_ts(&self, ts: Timestamp) -> Vec<u8> {
         append_ts(&self.encoded, ts)
     }
 }
@@ -68,8 +68,8 @@ pub fn append_ts(encoded: &[u8], ts: Timestamp) -> Vec<u8> {
 /// Returns `CodecError::UnexpectedEof` if the key is shorter than a timestamp.
 #[inline]
 pub fn split_ts(key: &[u8]) -> Result<(&[u8], Timestamp), CodecError> {
-    let at = key.len().checked_sub(TS_LEN).ok_or(CodecError::UnexpectedEof)?;
-    let (encoded, mut ts) = key.split_at(at);
+    let ts_offset = key.len().checked_sub(TS_LEN).ok_or(CodecError::UnexpectedEof)?;
+    let (encoded, mut ts) = key.split_at(ts_offset);
     Ok((encoded, Timestamp(codec::decode_u64_desc(&mut ts)?)))
 }
 
@@ -81,9 +81,9 @@ mod tests {
     fn key_forms_round_trip() {
         let key = Key::from_raw(&Bytes::from_static(b"abc"));
         assert_eq!(Key::from_encoded(key.encoded()).unwrap(), key);
-        let versioned = key.at(Timestamp(9));
+        let versioned = key.with_ts(Timestamp(9));
         assert_eq!(split_ts(&versioned).unwrap(), (key.encoded(), Timestamp(9)));
-        assert!(key.at(Timestamp(10)) < versioned);
+        assert!(key.with_ts(Timestamp(10)) < versioned);
         assert!(split_ts(b"short").is_err());
     }
 }

@@ -340,8 +340,8 @@ mod tests {
         assert_eq!(stored, b"H\x08L\0\x01\0\x08L\0\x02\0");
         assert_eq!(parse_locks(&stored).unwrap()[..], both);
         assert_eq!(Lock::parse_exclusive(&stored).unwrap(), None);
-        let one = sample();
-        assert_eq!(parse_locks(&locks_to_bytes(std::slice::from_ref(&one))).unwrap()[..], [one]);
+        let exclusive = sample();
+        assert_eq!(parse_locks(&locks_to_bytes(std::slice::from_ref(&exclusive))).unwrap()[..], [exclusive]);
         assert!(parse_locks(b"").is_err());
     }
 
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn which_locks_block_reads() {
+    fn lock_blocks_read_by_type_and_timestamp() {
         let mut lock = sample();
         assert!(lock.blocks_read(b"k", Timestamp(100), &[]));
         assert!(!lock.blocks_read(b"k", Timestamp(99), &[]));

@@ -89,7 +89,7 @@ impl ReadOptions {
 
     /// Creates options for snapshot isolation at `ts`, with no bypassed locks.
     #[must_use]
-    pub fn at(ts: Timestamp) -> Self {
+    pub fn for_ts(ts: Timestamp) -> Self {
         ReadOptions { ts, ..ReadOptions::default() }
     }
 
@@ -113,8 +113,8 @@ fn lock_effect(lock: &lock::Lock, raw_key: &[u8], options: &ReadOptions) -> Lock
     match options.isolation {
         kvrpcpb::IsolationLevel::Rc => LockEffect::Ignore,
         kvrpcpb::IsolationLevel::RcCheckTs => {
-            let inert = matches!(lock.lock_type, lock::LockType::Lock | lock::LockType::Pessimistic);
-            if inert || options.bypass_locks.contains(&lock.start_ts.0) {
+            let writes_nothing = matches!(lock.lock_type, lock::LockType::Lock | lock::LockType::Pessimistic);
+            if writes_nothing || options.bypass_locks.contains(&lock.start_ts.0) {
                 LockEffect::Ignore
             } else {
                 LockEffect::Block

@@ -49,7 +49,7 @@ impl<'a> PointGetter<'a> {
                 LockEffect::Ignore => {}
                 LockEffect::Block => return Err(lock_error(&lock, key.raw().clone(), self.options)),
                 LockEffect::ReadThrough => match lock.lock_type {
-                    LockType::Put => return self.value_of_lock(key, lock).map(Some),
+                    LockType::Put => return self.load_lock_value(key, lock).map(Some),
                     LockType::Delete => return Ok(None),
                     LockType::Lock | LockType::Pessimistic => {}
                 },
@@ -58,7 +58,7 @@ impl<'a> PointGetter<'a> {
         self.get_committed(key)
     }
 
-    fn value_of_lock(&self, key: &Key, lock: Lock) -> Result<VersionedValue> {
+    fn load_lock_value(&self, key: &Key, lock: Lock) -> Result<VersionedValue> {
         let value = match lock.short_value {
             Some(value) => value,
             None => load_long_value(self.snapshot, key.encoded(), lock.start_ts)?,
@@ -75,7 +75,7 @@ impl<'a> PointGetter<'a> {
         if options.isolation == IsolationLevel::RcCheckTs {
             check_no_newer_version(cursor, key, options.ts)?;
         }
-        let mut valid = cursor.seek(&key.at(options.ts))?;
+        let mut valid = cursor.seek(&key.with_ts(options.ts))?;
         let mut steps = 0;
         while valid {
             let (encoded, commit_ts) = split_ts(cursor.key())?;
@@ -97,7 +97,7 @@ impl<'a> PointGetter<'a> {
             }
             steps += 1;
             valid = if steps % STEPS_BEFORE_SEEK_MAX == 0 && !commit_ts.is_zero() {
-                cursor.seek(&key.at(commit_ts.prev()))?
+                cursor.seek(&key.with_ts(commit_ts.prev()))?
             } else {
                 cursor.next()?
             };
@@ -107,7 +107,7 @@ impl<'a> PointGetter<'a> {
 }
 
 fn check_no_newer_version(cursor: &mut RegionIterator, key: &Key, ts: Timestamp) -> Result<()> {
-    let mut valid = cursor.seek(&key.at(Timestamp::MAX))?;
+    let mut valid = cursor.seek(&key.with_ts(Timestamp::MAX))?;
     while valid {
         let (encoded, commit_ts) = split_ts(cursor.key())?;
         if encoded != key.encoded() || commit_ts <= ts {

@@ -63,7 +63,7 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn load_locks(&self, key: &Key) -> Result<KeyLocks> {
-        if self.cache.as_ref().is_some_and(|known| known.is_unlocked(key.encoded())) {
+        if self.cache.as_ref().is_some_and(|cache| cache.is_unlocked(key.encoded())) {
             return Ok(KeyLocks::default());
         }
         let stored = self.snapshot.get(Cf::Lock, key.encoded())?;
@@ -76,10 +76,10 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the record is corrupt.
     pub fn seek_write(&mut self, key: &Key, ts: Timestamp) -> Result<Option<(Timestamp, Write)>> {
-        let found = self.cache.as_ref().and_then(|known| known.newest_record(key.encoded(), ts));
-        self.is_from_cache = found.is_some();
-        match found {
-            Some(found) => Ok(found),
+        let cached = self.cache.as_ref().and_then(|cache| cache.newest_record(key.encoded(), ts));
+        self.is_from_cache = cached.is_some();
+        match cached {
+            Some(record) => Ok(record),
             None => self.seek_stored(key, ts),
         }
     }
@@ -89,7 +89,7 @@ impl MvccReader {
         let cursor = self.write_cursor.get_or_insert_with(|| {
             snapshot.iter(Cf::Write, IterOptions { prefix_seek: true, ..IterOptions::default() })
         });
-        cursor.seek(&key.at(ts))?;
+        cursor.seek(&key.with_ts(ts))?;
         current_write(cursor, key)
     }
 
@@ -117,14 +117,14 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or a record is corrupt.
     pub fn visible_write(&mut self, key: &Key, ts: Timestamp) -> Result<Option<(Timestamp, Write)>> {
-        let mut found = self.seek_write(key, ts)?;
-        while let Some((_, write)) = &found {
+        let mut record = self.seek_write(key, ts)?;
+        while let Some((_, write)) = &record {
             match write.write_type {
                 WriteType::Put | WriteType::Delete => break,
-                WriteType::Lock | WriteType::Rollback => found = self.next_write(key)?,
+                WriteType::Lock | WriteType::Rollback => record = self.next_write(key)?,
             }
         }
-        Ok(found)
+        Ok(record)
     }
 
     /// Returns the value of `key` at `ts`, ignoring locks.
@@ -134,7 +134,7 @@ impl MvccReader {
     /// Fails if storage cannot be read, a record is corrupt or the value is missing.
     pub fn value_at(&mut self, key: &Key, ts: Timestamp) -> Result<Option<Bytes>> {
         match self.visible_write(key, ts)? {
-            Some((_, write)) => self.value_of(key, &write),
+            Some((_, write)) => self.load_value(key, &write),
             None => Ok(None),
         }
     }
@@ -144,7 +144,7 @@ impl MvccReader {
     /// # Errors
     ///
     /// Fails with `ValueMissing` if a long value is not in the `default` CF, or if storage cannot be read.
-    pub fn value_of(&self, key: &Key, write: &Write) -> Result<Option<Bytes>> {
+    pub fn load_value(&self, key: &Key, write: &Write) -> Result<Option<Bytes>> {
         match (write.write_type, &write.short_value) {
             (WriteType::Put, Some(value)) => Ok(Some(value.clone())),
             (WriteType::Put, None) => {
@@ -163,8 +163,8 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or a record is corrupt.
     pub fn txn_record(&mut self, key: &Key, start_ts: Timestamp) -> Result<TxnRecord> {
-        let mut found = self.seek_write(key, Timestamp::MAX)?;
-        while let Some((commit_ts, write)) = found {
+        let mut record = self.seek_write(key, Timestamp::MAX)?;
+        while let Some((commit_ts, write)) = record {
             if write.start_ts == start_ts {
                 return Ok(TxnRecord::Own { commit_ts, write });
             }
@@ -177,7 +177,7 @@ impl MvccReader {
             if commit_ts < start_ts {
                 break;
             }
-            found = self.next_write(key)?;
+            record = self.next_write(key)?;
         }
         Ok(TxnRecord::None { overlapped: None })
     }
@@ -197,17 +197,17 @@ impl MvccReader {
     ) -> Result<Vec<(Key, Lock)>> {
         let options = IterOptions { lower: start.to_vec(), upper: end.to_vec(), ..IterOptions::default() };
         let mut cursor = self.snapshot.iter(Cf::Lock, options);
-        let mut found = Vec::new();
+        let mut locks = Vec::new();
         let mut valid = cursor.seek_to_first()?;
-        while valid && (limit == 0 || found.len() < limit) {
+        while valid && (limit == 0 || locks.len() < limit) {
             for lock in parse_locks(cursor.value())? {
                 if filter(&lock) {
-                    found.push((Key::from_encoded(cursor.key())?, lock));
+                    locks.push((Key::from_encoded(cursor.key())?, lock));
                 }
             }
             valid = cursor.next()?;
         }
-        Ok(found)
+        Ok(locks)
     }
 }
 

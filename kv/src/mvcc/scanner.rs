@@ -140,7 +140,7 @@ impl MvccScanner {
     ) -> std::result::Result<(), E> {
         for key in keys {
             self.write.seek(key).map_err(Error::from)?;
-            if self.on_key(key)
+            if self.is_on_key(key)
                 && self.visit_fast_path(visitor)?.is_none()
                 && let Some(version) = self.step_committed()?
             {
@@ -197,16 +197,16 @@ impl MvccScanner {
             skip_cache: self.options.skip_cache,
         };
         let mut locks = self.snapshot.iter(Cf::Lock, bounds);
-        let mut found = locks.seek_to_first()?;
-        self.newer_seen |= found;
-        while found {
+        let mut valid = locks.seek_to_first()?;
+        self.newer_seen |= valid;
+        while valid {
             if let Some(lock) = Lock::parse_exclusive(locks.value())? {
                 let raw = raw_key(locks.key())?;
                 if lock_effect(&lock, &raw, &self.options) != LockEffect::Ignore {
                     return Err(lock_error(&lock, raw, &self.options));
                 }
             }
-            found = locks.next()?;
+            valid = locks.next()?;
         }
         Ok(())
     }
@@ -249,7 +249,7 @@ impl MvccScanner {
                 // Lock and Rollback records carry no data.
                 (WriteType::Lock | WriteType::Rollback, _) => {
                     self.write.next().map_err(Error::from)?;
-                    if self.on_key(encoded) {
+                    if self.is_on_key(encoded) {
                         continue;
                     }
                     return Ok(None);
@@ -435,7 +435,7 @@ impl MvccScanner {
         if self.reverse { self.committed_backward(encoded) } else { self.committed_forward(encoded) }
     }
 
-    fn on_key(&self, encoded: &[u8]) -> bool {
+    fn is_on_key(&self, encoded: &[u8]) -> bool {
         self.write.valid() && split_ts(self.write.key()).is_ok_and(|(k, _)| k == encoded)
     }
 
@@ -443,7 +443,7 @@ impl MvccScanner {
     fn committed_forward(&mut self, encoded: &[u8]) -> Result<Option<VersionedValue>> {
         let ts = self.options.ts;
         let mut steps = 0;
-        while self.on_key(encoded) {
+        while self.is_on_key(encoded) {
             let (_, commit_ts) = split_ts(self.write.key())?;
             if commit_ts <= ts {
                 break;
@@ -471,7 +471,7 @@ impl MvccScanner {
     /// Returns the value of the first Put or Delete at or after the cursor, which must be on a version at or
     /// below the read timestamp.
     fn newest_from_here(&mut self, encoded: &[u8]) -> Result<Option<VersionedValue>> {
-        while self.on_key(encoded) {
+        while self.is_on_key(encoded) {
             let (_, commit_ts) = split_ts(self.write.key())?;
             let write = WriteRef::parse(self.write.value())?;
             match write.write_type {
@@ -494,9 +494,9 @@ impl MvccScanner {
     /// Finds the visible version, moving from the oldest version to newer ones.
     fn committed_backward(&mut self, encoded: &[u8]) -> Result<Option<VersionedValue>> {
         let ts = self.options.ts;
-        let mut best: Option<(Timestamp, Write)> = None;
+        let mut newest_visible: Option<(Timestamp, Write)> = None;
         let mut steps = 0;
-        while self.on_key(encoded) {
+        while self.is_on_key(encoded) {
             let (_, commit_ts) = split_ts(self.write.key())?;
             let write = WriteRef::parse(self.write.value())?;
             let is_data = matches!(write.write_type, WriteType::Put | WriteType::Delete);
@@ -510,7 +510,7 @@ impl MvccScanner {
                     break;
                 }
             } else if is_data {
-                best = Some((commit_ts, write.to_owned()));
+                newest_visible = Some((commit_ts, write.to_owned()));
             }
             steps += 1;
             if steps > STEPS_BEFORE_SEEK_MAX && self.options.isolation != IsolationLevel::RcCheckTs {
@@ -522,7 +522,7 @@ impl MvccScanner {
             self.write.prev()?;
         }
         self.skip_key(encoded)?;
-        let Some((commit_ts, write)) = best.filter(|(_, w)| w.write_type == WriteType::Put) else {
+        let Some((commit_ts, write)) = newest_visible.filter(|(_, w)| w.write_type == WriteType::Put) else {
             return Ok(None);
         };
         let value = match write.short_value {
@@ -541,13 +541,13 @@ impl MvccScanner {
             return Ok(());
         }
         let mut steps = 0;
-        while self.on_key(encoded) {
+        while self.is_on_key(encoded) {
             steps += 1;
             match (self.reverse, steps > STEPS_BEFORE_SEEK_MAX) {
                 (false, false) => self.write.next()?,
                 (false, true) => {
                     self.write.seek(&append_ts(encoded, Timestamp::ZERO))?;
-                    if self.on_key(encoded) { self.write.next()? } else { self.write.valid() }
+                    if self.is_on_key(encoded) { self.write.next()? } else { self.write.valid() }
                 }
                 (true, false) => self.write.prev()?,
                 (true, true) => self.write.seek_for_prev(&append_ts(encoded, Timestamp::MAX))?,

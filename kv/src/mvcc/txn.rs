@@ -60,7 +60,7 @@ pub fn merge_shared_locks(reader: &MvccReader, changes: Vec<SharedLockChange>) -
 
 /// All changes of a command.
 #[derive(Debug, Default)]
-pub struct TxnParts {
+pub struct TxnChanges {
     /// Writes to replicate.
     pub modifies: Vec<Modify>,
     /// Shared lock changes, replicated after they are merged with the other locks on their keys.
@@ -76,7 +76,7 @@ pub struct TxnParts {
 /// Buffers the changes of one command.
 #[derive(Debug, Default)]
 pub struct MvccTxn {
-    parts: TxnParts,
+    changes: TxnChanges,
 }
 
 impl MvccTxn {
@@ -89,39 +89,39 @@ impl MvccTxn {
     /// Returns whether there are no changes, either persisted or in memory.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.parts.modifies.is_empty() && self.parts.shared.is_empty() && self.parts.memory.is_empty()
+        self.changes.modifies.is_empty() && self.changes.shared.is_empty() && self.changes.memory.is_empty()
     }
 
     /// Returns the number of writes to replicate.
     #[must_use]
     pub fn modify_count(&self) -> usize {
-        self.parts.modifies.len()
+        self.changes.modifies.len()
     }
 
     /// Returns the buffered changes.
     #[must_use]
-    pub fn into_parts(self) -> TxnParts {
-        self.parts
+    pub fn into_changes(self) -> TxnChanges {
+        self.changes
     }
 
     fn put(&mut self, cf: Cf, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        self.parts.modifies.push(Modify::Put(cf, key.into(), value.into()));
+        self.changes.modifies.push(Modify::Put(cf, key.into(), value.into()));
     }
 
     fn delete(&mut self, cf: Cf, key: impl Into<Bytes>) {
-        self.parts.modifies.push(Modify::Delete(cf, key.into()));
+        self.changes.modifies.push(Modify::Delete(cf, key.into()));
     }
 
     /// Marks the command as adding data.
     pub fn set_adds_data(&mut self) {
-        self.parts.adds_data = true;
+        self.changes.adds_data = true;
     }
 
     /// Persists a lock. An exclusive lock replaces any existing lock record.
     pub fn put_lock(&mut self, key: &Key, lock: &Lock) {
         if lock.shared {
             let (start_ts, lock) = (lock.start_ts, Some(lock.clone()));
-            self.parts.shared.push(SharedLockChange { key: key.clone(), start_ts, lock });
+            self.changes.shared.push(SharedLockChange { key: key.clone(), start_ts, lock });
             return;
         }
         self.put(Cf::Lock, Bytes::copy_from_slice(key.encoded()), lock.to_bytes());
@@ -138,20 +138,20 @@ impl MvccTxn {
 
     /// Sets an in-memory pessimistic lock. The scheduler persists it instead if the memory limit is reached.
     pub fn put_memory_lock(&mut self, key: &Key, lock: Lock) {
-        self.parts.memory.push(MemoryLockChange::Put(key.clone(), lock));
+        self.changes.memory.push(MemoryLockChange::Put(key.clone(), lock));
     }
 
     /// Removes an in-memory lock that is being replaced by a persisted one.
     pub fn replace_memory_lock(&mut self, key: &Key, start_ts: Timestamp) {
-        self.parts.memory.push(MemoryLockChange::Remove(key.clone(), start_ts));
+        self.changes.memory.push(MemoryLockChange::Remove(key.clone(), start_ts));
     }
 
     /// Releases a lock, in memory or in storage, and records the key so that its waiters are woken.
     pub fn unlock(&mut self, key: &Key, lock: &Lock, in_memory: bool) {
         if in_memory {
-            self.parts.memory.push(MemoryLockChange::Remove(key.clone(), lock.start_ts));
+            self.changes.memory.push(MemoryLockChange::Remove(key.clone(), lock.start_ts));
         } else if lock.shared {
-            self.parts.shared.push(SharedLockChange {
+            self.changes.shared.push(SharedLockChange {
                 key: key.clone(),
                 start_ts: lock.start_ts,
                 lock: None,
@@ -159,31 +159,31 @@ impl MvccTxn {
         } else {
             self.delete(Cf::Lock, Bytes::copy_from_slice(key.encoded()));
         }
-        self.parts.released.push(key.clone());
+        self.changes.released.push(key.clone());
     }
 
     /// Writes a value that is too long to inline to the `default` CF.
     pub fn put_value(&mut self, key: &Key, start_ts: Timestamp, value: Bytes) {
-        self.put(Cf::Default, key.at(start_ts), value);
+        self.put(Cf::Default, key.with_ts(start_ts), value);
     }
 
     /// Deletes a long value from the `default` CF.
     pub fn delete_value(&mut self, key: &Key, start_ts: Timestamp) {
-        self.delete(Cf::Default, key.at(start_ts));
+        self.delete(Cf::Default, key.with_ts(start_ts));
     }
 
     /// Writes a commit or rollback record.
     pub fn put_write(&mut self, key: &Key, commit_ts: Timestamp, write: &Write) {
-        self.put(Cf::Write, key.at(commit_ts), write.to_bytes());
+        self.put(Cf::Write, key.with_ts(commit_ts), write.to_bytes());
     }
 
     /// Deletes a commit or rollback record.
     pub fn delete_write(&mut self, key: &Key, commit_ts: Timestamp) {
-        self.delete(Cf::Write, key.at(commit_ts));
+        self.delete(Cf::Write, key.with_ts(commit_ts));
     }
 
     /// Deletes a write record and all older records of its key that a replica still has.
     pub fn delete_writes_from(&mut self, key: &Key, commit_ts: Timestamp) {
-        self.parts.modifies.push(Modify::DeleteVersions(key.at(commit_ts).into()));
+        self.changes.modifies.push(Modify::DeleteVersions(key.with_ts(commit_ts).into()));
     }
 }

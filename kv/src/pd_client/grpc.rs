@@ -60,9 +60,9 @@ impl GrpcPdClient {
         let mut last_error = Error::Unavailable("no endpoint given".to_owned());
         // Probe all endpoints concurrently, so that an unresponsive one causes no delay.
         let mut responses: FuturesUnordered<_> = endpoints.iter().map(|e| Self::get_members(e)).collect();
-        while let Some(answer) = responses.next().await {
-            let (members, _) = match answer {
-                Ok(answer) => answer,
+        while let Some(result) = responses.next().await {
+            let (members, _) = match result {
+                Ok(response) => response,
                 Err(e) => {
                     last_error = e;
                     continue;
@@ -86,8 +86,8 @@ impl GrpcPdClient {
             let members = stub.get_members(pdpb::GetMembersRequest::default()).await.map_err(unavailable)?;
             Ok((members.into_inner(), stub))
         };
-        let answer = tokio::time::timeout(PROBE_TIMEOUT, request).await;
-        answer.unwrap_or_else(|_| Err(Error::Unavailable(format!("{url} is not responding"))))
+        let result = tokio::time::timeout(PROBE_TIMEOUT, request).await;
+        result.unwrap_or_else(|_| Err(Error::Unavailable(format!("{url} is not responding"))))
     }
 
     /// Connects to the member that is reported as leader, and verifies that it agrees.

@@ -23,7 +23,9 @@ pub enum Error {
     #[error("the cluster is already bootstrapped")]
     AlreadyBootstrapped,
     /// PD belongs to a different cluster.
-    #[error("cluster ID mismatch: PD belongs to cluster {actual}, but this store belongs to cluster {expected}")]
+    #[error(
+        "cluster ID mismatch: PD belongs to cluster {actual}, but this store belongs to cluster {expected}"
+    )]
     ClusterMismatch {
         /// The store's cluster ID.
         expected: u64,

@@ -238,7 +238,7 @@ pub trait RaftKv: Send + Sync + 'static {
     ) -> Option<Arc<FlowCounter>>;
 
     /// Returns the local region that contains an encoded key.
-    fn region_of_key(&self, key: &[u8]) -> Option<Arc<metapb::Region>>;
+    fn region_by_key(&self, key: &[u8]) -> Option<Arc<metapb::Region>>;
 
     /// Returns all local regions in key order, each with whether this store leads it.
     fn regions(&self) -> Vec<(Arc<metapb::Region>, bool)>;

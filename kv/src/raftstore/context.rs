@@ -143,11 +143,11 @@ impl StoreContext {
         publish();
     }
 
-    pub(crate) fn store_of(&self, region_id: RegionId) -> &Sender<StoreMsg> {
+    pub(crate) fn store_sender(&self, region_id: RegionId) -> &Sender<StoreMsg> {
         &self.stores[(region_id.get() % self.stores.len() as u64) as usize]
     }
 
-    pub(crate) fn applier_of(&self, region_id: RegionId) -> &Sender<ApplyMsg> {
+    pub(crate) fn apply_sender(&self, region_id: RegionId) -> &Sender<ApplyMsg> {
         &self.appliers[(region_id.get() % self.appliers.len() as u64) as usize]
     }
 

@@ -36,7 +36,7 @@ pub(crate) fn region_state(region_id: RegionId) -> [u8; 10] {
 }
 
 /// Returns the region ID if `key` is the key of a `RegionLocalState`.
-pub(crate) fn region_of_state(key: &[u8]) -> Option<RegionId> {
+pub(crate) fn decode_region_state_key(key: &[u8]) -> Option<RegionId> {
     match key {
         [LOCAL_PREFIX, id @ .., REGION_STATE] => Some(RegionId(u64::from_be_bytes(id.try_into().ok()?))),
         _ => None,
@@ -49,8 +49,8 @@ mod tests {
 
     #[test]
     fn round_trip() {
-        assert_eq!(region_of_state(&region_state(RegionId(7))), Some(RegionId(7)));
-        assert_eq!(region_of_state(&apply_state(RegionId(7))), None);
+        assert_eq!(decode_region_state_key(&region_state(RegionId(7))), Some(RegionId(7)));
+        assert_eq!(decode_region_state_key(&apply_state(RegionId(7))), None);
         assert!(
             region_state(RegionId(u64::MAX))[..] < *REGIONS_MAX
                 && region_state(RegionId::UNSET)[..] > *REGIONS_MIN

@@ -48,7 +48,7 @@ pub(crate) enum StoreMsg {
     /// Confirm leadership for a read.
     ReadIndex {
         region_id: RegionId,
-        at: Duration,
+        requested_at: Duration,
         callback: ReadCallback,
     },
     /// Invoke the callback when an index is applied.
@@ -88,7 +88,7 @@ pub(crate) enum StoreMsg {
     Create {
         region: Arc<metapb::Region>,
         campaign: bool,
-        created: Box<dyn FnOnce() + Send>,
+        on_created: Box<dyn FnOnce() + Send>,
     },
     /// A message to a peer was lost.
     Unreachable {
@@ -218,7 +218,7 @@ pub(crate) struct SnapshotTask {
     pub(crate) index: u64,
     pub(crate) term: u64,
     /// The peer's previous region metadata; filled in by the apply thread.
-    pub(crate) old: Option<metapb::Region>,
+    pub(crate) old_region: Option<metapb::Region>,
 }
 
 /// A request to checksum a region's data at an index.
@@ -227,7 +227,7 @@ pub(crate) struct HashTask {
     pub(crate) index: u64,
     pub(crate) snapshot: Arc<EngineSnapshot>,
     /// Versions to exclude, because replicas drop them at different times.
-    pub(crate) garbage: GcRule,
+    pub(crate) gc_rule: GcRule,
 }
 
 /// A request to clean up a destroyed peer.
@@ -240,7 +240,7 @@ pub(crate) struct ClearTask {
     /// The region that this one was merged into.
     pub(crate) target: Option<metapb::Region>,
     /// The peer's previous region metadata; filled in by the apply thread.
-    pub(crate) old: Option<metapb::Region>,
+    pub(crate) old_region: Option<metapb::Region>,
 }
 
 /// An event for the PD worker.

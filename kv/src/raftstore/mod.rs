@@ -55,13 +55,13 @@ pub(crate) mod store;
 mod store_loop;
 pub(crate) mod worker;
 
+pub use self::region::change_journal::ChangeJournal;
 pub use admin::split::split_bound;
 pub use api::{
     LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver, RegionResult,
     WriteCallback, WriteData,
 };
 pub use context::{NoopTransport, RaftRouter, RaftTransport};
-pub use region::changed_key_index::ChangeJournal;
 pub use region::dirty_keys::{DirtyKeyTracker, RegionChanges};
 pub use region::snapshot::{FlowCounter, RegionIterator, RegionSnapshot};
 pub use storage::peer_storage::FIRST_TERM;

@@ -140,8 +140,8 @@ impl RegionHandle {
         Arc::clone(&self.delegate.read())
     }
 
-    pub(crate) fn is_current(&self, seen: &Arc<ReadDelegate>) -> bool {
-        Arc::ptr_eq(&self.delegate.read(), seen)
+    pub(crate) fn is_current(&self, delegate: &Arc<ReadDelegate>) -> bool {
+        Arc::ptr_eq(&self.delegate.read(), delegate)
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
@@ -160,7 +160,7 @@ impl RegionHandle {
 
     /// Returns whether a notification is due now that `index` is applied, and clears the request if so.
     pub(crate) fn take_apply_notification(&self, index: u64) -> bool {
-        let due = |at: u64| (at <= index).then_some(u64::MAX);
+        let due = |notify_index: u64| (notify_index <= index).then_some(u64::MAX);
         self.notify_index.fetch_update(Ordering::SeqCst, Ordering::SeqCst, due).is_ok()
     }
 
@@ -254,8 +254,8 @@ impl Registry {
     pub(crate) fn reserve(&self, region_id: RegionId, start: &[u8], end: &[u8]) -> bool {
         let ranges = self.ranges.write();
         let mut reserved = self.reserved.lock();
-        let others = |handle: &RegionHandle| handle.region_id != region_id;
-        if self.overlaps_locked(&ranges, &reserved, (start, end), region_id, others) {
+        let is_other_region = |handle: &RegionHandle| handle.region_id != region_id;
+        if self.overlaps_locked(&ranges, &reserved, (start, end), region_id, is_other_region) {
             return false;
         }
         reserved.push((region_id, key::data_key(start).into(), key::data_end_key(end).into()));
@@ -265,10 +265,10 @@ impl Registry {
     /// Follows the chain of known remote merges from a region and returns the last one.
     fn final_merge(&self, handle: &RegionHandle) -> Option<RemoteMerge> {
         const STEPS_MAX: usize = 64;
-        let merged_of = |handle: &RegionHandle| handle.merged.lock().as_deref().cloned();
-        let mut last = merged_of(handle)?;
+        let remote_merge = |handle: &RegionHandle| handle.merged.lock().as_deref().cloned();
+        let mut last = remote_merge(handle)?;
         for _ in 0..STEPS_MAX {
-            let next = self.get(last.target.id()).and_then(|target| merged_of(&target));
+            let next = self.get(last.target.id()).and_then(|target| remote_merge(&target));
             match next.filter(|next| next.version() > last.version()) {
                 Some(next) => last = next,
                 None => break,
@@ -336,15 +336,15 @@ impl Registry {
     /// Returns the region, followed by its left neighbors that may have been split off since `version`.
     fn current_regions(&self, region: &metapb::Region, version: u64) -> Vec<metapb::Region> {
         const SIBLINGS_MAX: u64 = 16;
-        let mut found = vec![region.clone()];
-        let newer = region.region_epoch.unwrap_or_default().version.saturating_sub(version);
+        let mut regions = vec![region.clone()];
+        let version_gap = region.region_epoch.unwrap_or_default().version.saturating_sub(version);
         let ids: Vec<RegionId> = {
             let ranges = self.ranges.read();
             let before = ranges.range(..key::data_end_key(&region.end_key)).rev();
-            before.take(newer.min(SIBLINGS_MAX) as usize).map(|(_, id)| *id).collect()
+            before.take(version_gap.min(SIBLINGS_MAX) as usize).map(|(_, id)| *id).collect()
         };
-        found.extend(ids.into_iter().filter_map(|id| self.get(id)).map(|h| (*h.delegate().region).clone()));
-        found
+        regions.extend(ids.into_iter().filter_map(|id| self.get(id)).map(|h| (*h.delegate().region).clone()));
+        regions
     }
 
     /// Looks up the addressed region and validates the request, in the same order as TiKV.
@@ -413,8 +413,8 @@ impl Registry {
     }
 
     /// Extends the lease after a quorum confirmed leadership as of `at`.
-    pub(crate) fn extend_lease(&self, handle: &RegionHandle, at: Duration, lease: Duration) {
-        let until = (at + lease).as_nanos() as u64;
+    pub(crate) fn extend_lease(&self, handle: &RegionHandle, confirmed_at: Duration, lease: Duration) {
+        let until = (confirmed_at + lease).as_nanos() as u64;
         let _ = handle.lease_until.fetch_update(Ordering::AcqRel, Ordering::Acquire, |old| {
             (old == LEASE_UNBOUNDED || old < until).then_some(until)
         });
@@ -471,27 +471,27 @@ mod tests {
         let registry = Registry::new(StoreId(1), MonotonicClock::system());
         let r = region(1, "", "", 3);
         let handle = insert_leader(&registry, Arc::clone(&r));
-        let good = ctx(&r);
-        assert!(registry.check(&good).is_ok());
-        let with = |change: fn(&mut kvrpcpb::Context)| {
-            let mut ctx = good.clone();
+        let valid_ctx = ctx(&r);
+        assert!(registry.check(&valid_ctx).is_ok());
+        let error_with = |change: fn(&mut kvrpcpb::Context)| {
+            let mut ctx = valid_ctx.clone();
             change(&mut ctx);
             registry.check(&ctx).err().unwrap()
         };
-        assert!(with(|c| c.region_id = 9).region_not_found.is_some());
+        assert!(error_with(|c| c.region_id = 9).region_not_found.is_some());
         assert!(
-            with(|c| c.peer = Some(metapb::Peer { id: 7, store_id: 2, ..Default::default() }))
+            error_with(|c| c.peer = Some(metapb::Peer { id: 7, store_id: 2, ..Default::default() }))
                 .store_not_match
                 .is_some()
         );
         assert!(
-            with(|c| c.peer = Some(metapb::Peer { id: 7, store_id: 1, ..Default::default() }))
+            error_with(|c| c.peer = Some(metapb::Peer { id: 7, store_id: 1, ..Default::default() }))
                 .mismatch_peer_id
                 .is_some()
         );
-        assert!(with(|c| c.term = 4).stale_command.is_some());
+        assert!(error_with(|c| c.term = 4).stale_command.is_some());
         for version in [2, 4] {
-            let mut ctx = good.clone();
+            let mut ctx = valid_ctx.clone();
             ctx.region_epoch = Some(metapb::RegionEpoch { conf_ver: 1, version });
             assert!(registry.check(&ctx).err().unwrap().epoch_not_match.is_some());
         }
@@ -499,7 +499,10 @@ mod tests {
             &handle,
             ReadDelegate { region: r, term: 7, is_leader: false, merging: false, leader: None },
         );
-        assert!(with(|c| c.region_epoch = None).not_leader.is_some(), "leadership comes before the epoch");
+        assert!(
+            error_with(|c| c.region_epoch = None).not_leader.is_some(),
+            "leadership comes before the epoch"
+        );
     }
 
     #[test]
@@ -525,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_need_leadership_and_an_applied_entry_of_the_term() {
+    fn lease_requires_applied_entry_of_current_term() {
         let registry = Registry::new(StoreId(1), MonotonicClock::system());
         let handle = insert_leader(&registry, region(1, "", "", 1));
         assert!(!registry.has_valid_lease(&handle, &handle.delegate()));

@@ -11,9 +11,9 @@ use rutile_proto::ids::RegionId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
     /// Writes are acknowledged before they are synced.
-    AnswerBeforeSync,
+    AckBeforeSync,
     /// Entries with a stale epoch are applied.
-    ForgetEpoch,
+    SkipEpochCheck,
     /// A merge starts although a source peer may lack an SST file.
     MergeUnapplied,
 }

@@ -40,7 +40,7 @@ impl RawValue {
 impl RawApi {
     /// Returns the API version of a request.
     #[must_use]
-    pub fn of(ctx: &Context) -> Self {
+    pub fn from_context(ctx: &Context) -> Self {
         match ctx.api_version() {
             ApiVersion::V1 => RawApi::V1,
             ApiVersion::V1ttl => RawApi::V1Ttl,
@@ -158,8 +158,8 @@ impl RawApi {
         if !has_expiry {
             return Ok(RawValue { value: stored, expires_at: None });
         }
-        let at = stored.len().checked_sub(EXPIRY_LEN).ok_or_else(malformed)?;
-        let expiry = stored.split_off(at);
+        let expiry_offset = stored.len().checked_sub(EXPIRY_LEN).ok_or_else(malformed)?;
+        let expiry = stored.split_off(expiry_offset);
         let expires_at = codec::decode_u64(&mut &expiry[..]).map_err(|_| malformed())?;
         Ok(RawValue { value: stored, expires_at: (expires_at != 0).then_some(expires_at) })
     }

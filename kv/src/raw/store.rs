@@ -107,12 +107,12 @@ impl RawStore {
     ///
     /// Fails on a region or engine error, or if the request is invalid for its API version.
     pub async fn get(&self, ctx: &Context, cf: &str, key: &Bytes) -> Result<Option<RawValue>> {
-        let api = RawApi::of(ctx);
+        let api = RawApi::from_context(ctx);
         let cf = api.cf(cf)?;
         let snapshot = self.snapshot(ctx).await?;
-        let found = self.read(&snapshot, api, cf, key)?;
-        snapshot.count_read(1, key.len() + found.as_ref().map_or(0, |found| found.value.len()));
-        Ok(found)
+        let raw_value = self.read(&snapshot, api, cf, key)?;
+        snapshot.count_read(1, key.len() + raw_value.as_ref().map_or(0, |found| found.value.len()));
+        Ok(raw_value)
     }
 
     /// Returns the pairs that exist, in request order.
@@ -121,13 +121,13 @@ impl RawStore {
     ///
     /// Fails on a region or engine error, or if the request is invalid for its API version.
     pub async fn batch_get(&self, ctx: &Context, cf: &str, keys: &[Bytes]) -> Result<Vec<KvPair>> {
-        let api = RawApi::of(ctx);
+        let api = RawApi::from_context(ctx);
         let cf = api.cf(cf)?;
         let snapshot = self.snapshot(ctx).await?;
         let mut pairs = Vec::with_capacity(keys.len());
         for key in keys {
-            if let Some(found) = self.read(&snapshot, api, cf, key)? {
-                pairs.push(KvPair { key: key.clone(), value: found.value, ..KvPair::default() });
+            if let Some(raw_value) = self.read(&snapshot, api, cf, key)? {
+                pairs.push(KvPair { key: key.clone(), value: raw_value.value, ..KvPair::default() });
             }
         }
         snapshot.count_read(keys.len(), pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum());
@@ -147,7 +147,7 @@ impl RawStore {
         pairs: impl IntoIterator<Item = (Bytes, Bytes, u64)>,
         atomic: bool,
     ) -> Result<()> {
-        let api = RawApi::of(ctx);
+        let api = RawApi::from_context(ctx);
         let cf = api.cf(cf)?;
         let now = (self.clock)();
         let mut modifies = Vec::new();
@@ -163,7 +163,7 @@ impl RawStore {
     ///
     /// Fails on a region error, or if the request is invalid for its API version.
     pub async fn delete(&self, ctx: &Context, cf: &str, keys: &[Bytes], atomic: bool) -> Result<()> {
-        let api = RawApi::of(ctx);
+        let api = RawApi::from_context(ctx);
         let cf = api.cf(cf)?;
         let mut modifies = Vec::with_capacity(keys.len());
         for key in keys {
@@ -177,7 +177,7 @@ impl RawStore {
         for modify in &modifies {
             let (Modify::Put(_, key, _) | Modify::Delete(_, key)) = modify else { continue };
             if !rutile_proto::key::in_range(key, &region.start_key, &region.end_key) {
-                let user_key = RawApi::of(ctx).user_key(key)?;
+                let user_key = RawApi::from_context(ctx).user_key(key)?;
                 return Err(key_not_in_region(&user_key, &region));
             }
         }
@@ -209,7 +209,7 @@ impl RawStore {
     ///
     /// Fails on a region or engine error, or if the column family is invalid.
     pub async fn delete_range(&self, ctx: &Context, cf: &str, start: &[u8], end: &[u8]) -> Result<()> {
-        let api = RawApi::of(ctx);
+        let api = RawApi::from_context(ctx);
         let cf = api.cf(cf)?;
         let (region, _) = self.raft.check(ctx)?;
         let (lower, upper) = api.range(start, end)?;
@@ -248,9 +248,9 @@ impl RawStore {
         // Scan as API V1, so that expired keys are included.
         let ctx = Context { api_version: kvrpcpb::ApiVersion::V1.into(), ..ctx.clone() };
         loop {
-            let found =
+            let pairs =
                 self.scan_ranges(&ctx, "", &[(start, end.clone())], (false, true), DELETE_BATCH_KEYS).await?;
-            let keys: Vec<Bytes> = found.into_iter().map(|pair| pair.key).collect();
+            let keys: Vec<Bytes> = pairs.into_iter().map(|pair| pair.key).collect();
             let Some(last) = keys.last() else { return Ok(()) };
             start = [last, &[0][..]].concat().into();
             self.delete(&ctx, "", &keys, false).await?;
@@ -298,7 +298,7 @@ impl RawStore {
         (reverse, key_only): (bool, bool),
         limit: usize,
     ) -> Result<Vec<KvPair>> {
-        let api = RawApi::of(ctx);
+        let api = RawApi::from_context(ctx);
         let cf = api.cf(cf)?;
         let snapshot = self.snapshot(ctx).await?;
         let mut scans = Vec::with_capacity(ranges.len());
@@ -341,7 +341,7 @@ impl RawStore {
     /// Fails on a region or engine error, or if a stored pair is invalid for the API version.
     pub async fn checksum(&self, req: &kvrpcpb::RawChecksumRequest) -> Result<(u64, u64, u64)> {
         let ctx = req.context.clone().unwrap_or_default();
-        let api = RawApi::of(&ctx);
+        let api = RawApi::from_context(&ctx);
         let snapshot = self.snapshot(&ctx).await?;
         let mut scans = Vec::with_capacity(req.ranges.len());
         for range in &req.ranges {
@@ -382,7 +382,7 @@ impl RawStore {
     /// Fails on a region or engine error, or if the request is invalid for its API version.
     pub async fn compare_and_swap(&self, req: &kvrpcpb::RawCasRequest) -> Result<(bool, Option<Bytes>)> {
         let ctx = req.context.clone().unwrap_or_default();
-        let api = RawApi::of(&ctx);
+        let api = RawApi::from_context(&ctx);
         let cf = api.cf(&req.cf)?;
         let stored_key = api.key(&req.key)?;
         let now = (self.clock)();
@@ -393,15 +393,15 @@ impl RawStore {
         };
         let latches = self.latches.acquire([&stored_key[..]].into_iter()).await;
         let snapshot = self.snapshot(&ctx).await?;
-        let before = self.read(&snapshot, api, cf, &req.key)?.map(|v| v.value);
+        let previous = self.read(&snapshot, api, cf, &req.key)?.map(|v| v.value);
         let expected = if req.previous_not_exist { None } else { Some(&req.previous_value) };
-        if before.as_ref() != expected {
-            return Ok((false, before));
+        if previous.as_ref() != expected {
+            return Ok((false, previous));
         }
         let term = snapshot.term();
         drop(snapshot);
         self.write_latched(Context { term, ..ctx }, vec![modify], latches).await?;
-        Ok((true, before))
+        Ok((true, previous))
     }
 
     /// Returns the current time in Unix seconds.

@@ -28,7 +28,7 @@ fn keys(pairs: &[KvPair]) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn put_get_delete_by_family() {
+async fn put_get_delete_per_column_family() {
     let (raw, _) = store();
     let v1 = ctx(ApiVersion::V1);
     raw.put(&v1, "", [(b("k"), b("d"), 0)], false).await.unwrap();

@@ -24,7 +24,7 @@ const RESPONSES_PER_MESSAGE_MAX: usize = 128;
 /// Maximum number of in-flight requests per stream. Reading pauses at this limit.
 const IN_PROGRESS_MAX: usize = 4096;
 
-type Finished = Result<(u64, Response), Status>;
+type CompletedRequest = Result<(u64, Response), Status>;
 
 /// Serves the requests of one stream until it ends.
 pub fn serve(
@@ -34,7 +34,7 @@ pub fn serve(
     let (responses, mut finished) = mpsc::channel(1024);
     tokio::spawn(read_requests(service, requests, responses));
     async_stream::stream! {
-        let mut batch: Vec<Finished> = Vec::with_capacity(RESPONSES_PER_MESSAGE_MAX);
+        let mut batch: Vec<CompletedRequest> = Vec::with_capacity(RESPONSES_PER_MESSAGE_MAX);
         while finished.recv_many(&mut batch, RESPONSES_PER_MESSAGE_MAX).await > 0 {
             let mut message = BatchCommandsResponse::default();
             let mut failure = None;
@@ -61,7 +61,7 @@ pub fn serve(
 async fn read_requests(
     service: Service,
     mut requests: Streaming<BatchCommandsRequest>,
-    responses: mpsc::Sender<Finished>,
+    responses: mpsc::Sender<CompletedRequest>,
 ) {
     let in_progress = Arc::new(Semaphore::new(IN_PROGRESS_MAX));
     while let Ok(Some(batch)) = requests.message().await {

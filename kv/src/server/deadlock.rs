@@ -66,7 +66,7 @@ enum DetectorRole {
 }
 
 fn role(raft: &dyn RaftKv) -> DetectorRole {
-    let region = raft.region_of_key(b"");
+    let region = raft.region_by_key(b"");
     match region.and_then(|region| raft.peer_status(region.id())) {
         Some(state) if state.is_leader => {
             DetectorRole::Local { region_id: state.region.id(), term: state.term }
@@ -134,13 +134,13 @@ fn apply(
         DeadlockRequestType::CleanUp => graph.remove_waiter(waiter),
         DeadlockRequestType::Detect => {
             let edge = Edge { holder, key: entry.key.clone(), session_id, reported_at: now };
-            if let Err(mut found) = graph.add(waiter, edge) {
-                found.wait_chain.pop();
+            if let Err(mut cycle) = graph.add(waiter, edge) {
+                cycle.wait_chain.pop();
                 return Some(DeadlockResponse {
                     entry: Some(entry),
-                    deadlock_key_hash: found.deadlock_key_hash,
-                    wait_chain: found.wait_chain,
-                    deadlock_key: found.deadlock_key,
+                    deadlock_key_hash: cycle.deadlock_key_hash,
+                    wait_chain: cycle.wait_chain,
+                    deadlock_key: cycle.deadlock_key,
                 });
             }
         }
@@ -328,7 +328,7 @@ impl DetectorClient {
         loop {
             for request in requests.drain(..) {
                 match session.detector.handle(session.id, request) {
-                    Ok(found) => self.report_suspect(found),
+                    Ok(suspect) => self.report_suspect(suspect),
                     Err(_) => return SessionEnd::Restart,
                 }
             }
@@ -383,13 +383,13 @@ impl DetectorClient {
         *idle_polls >= IDLE_POLLS_MAX || self.lock_wait.take_updates_dropped()
     }
 
-    fn report_suspect(&self, found: Option<DeadlockResponse>) {
-        if let Some(found) = found
-            && let Err(mpsc::error::TrySendError::Full(found)) = self.suspects.try_send(found)
+    fn report_suspect(&self, suspect: Option<DeadlockResponse>) {
+        if let Some(found) = suspect
+            && let Err(mpsc::error::TrySendError::Full(dropped)) = self.suspects.try_send(found)
         {
             // The wait times out and its transaction retries.
             tracing::debug!(
-                txn = found.entry.map_or(0, |e| e.txn),
+                txn = dropped.entry.map_or(0, |e| e.txn),
                 "too many suspected deadlocks to confirm"
             );
         }
@@ -439,17 +439,17 @@ impl Confirmer {
     async fn collect_edges(&mut self) -> EdgeSet {
         let started_at = Instant::now();
         let mut edges = EdgeSet::new();
-        let mut take = |entries: Vec<WaitForEntry>| {
+        let mut add_edges = |entries: Vec<WaitForEntry>| {
             let elapsed_ms = started_at.elapsed().as_millis() as u64 + 1;
-            let old = entries.into_iter().filter(|entry| entry.wait_time >= elapsed_ms);
-            edges.extend(old.map(|entry| (entry.txn, entry.wait_for_txn, entry.key)));
+            let preexisting = entries.into_iter().filter(|entry| entry.wait_time >= elapsed_ms);
+            edges.extend(preexisting.map(|entry| (entry.txn, entry.wait_for_txn, entry.key)));
         };
-        take(self.lock_wait.edges(|| ()));
+        add_edges(self.lock_wait.edges(|| ()));
         let stores = self.pd.get_all_stores().await.unwrap_or_default();
-        let others =
+        let other_stores =
             stores.into_iter().filter(|s| s.id() != self.store_id && s.state() != StoreState::Tombstone);
         let mut requests = Vec::new();
-        for store in others {
+        for store in other_stores {
             let client = match self.clients.get(&store.id()) {
                 Some(client) => client.clone(),
                 None => match dial(&*self.pd, store.id()).await {
@@ -461,7 +461,7 @@ impl Confirmer {
         }
         for (store_id, response) in futures::future::join_all(requests).await {
             match response {
-                Some(entries) => take(entries),
+                Some(entries) => add_edges(entries),
                 // The store may come back at a different address.
                 None => drop(self.clients.remove(&store_id)),
             }
@@ -496,8 +496,8 @@ async fn fetch_edges(
     mut client: DeadlockClient<Channel>,
 ) -> (StoreId, Option<Vec<WaitForEntry>>) {
     let request = tokio::time::timeout(CALL_TIMEOUT, client.get_wait_for_entries(WaitForEntriesRequest {}));
-    let answer = request.await.ok().and_then(Result::ok);
-    (store_id, answer.map(|answer| answer.into_inner().entries))
+    let response = request.await.ok().and_then(Result::ok);
+    (store_id, response.map(|response| response.into_inner().entries))
 }
 
 #[cfg(test)]
@@ -513,14 +513,14 @@ mod tests {
     fn detects_cycles_across_sessions() {
         use DeadlockRequestType::{CleanUp, CleanUpWaitFor, Detect};
         let (mut graph, now) = (WaitForGraph::default(), Instant::now());
-        let mut send = |owner, request| apply(&mut graph, owner, request, now);
+        let mut send = |session_id, request| apply(&mut graph, session_id, request, now);
         assert!(send(1, request(Detect, 10, 20, "a")).is_none());
         assert!(send(2, request(Detect, 20, 30, "b")).is_none());
-        let found = send(3, request(Detect, 30, 10, "c")).unwrap();
-        assert_eq!(found.entry.unwrap().txn, 30);
-        let chain: Vec<_> = found.wait_chain.iter().map(|e| (e.txn, e.wait_for_txn, &e.key[..])).collect();
+        let cycle = send(3, request(Detect, 30, 10, "c")).unwrap();
+        assert_eq!(cycle.entry.unwrap().txn, 30);
+        let chain: Vec<_> = cycle.wait_chain.iter().map(|e| (e.txn, e.wait_for_txn, &e.key[..])).collect();
         assert_eq!(chain, [(10, 20, &b"a"[..]), (20, 30, &b"b"[..])]);
-        assert_eq!((&found.deadlock_key[..], found.deadlock_key_hash), (&b"b"[..], key_hash(b"b")));
+        assert_eq!((&cycle.deadlock_key[..], cycle.deadlock_key_hash), (&b"b"[..], key_hash(b"b")));
         assert!(send(1, request(CleanUpWaitFor, 10, 20, "a")).is_none());
         assert!(send(3, request(Detect, 30, 10, "c")).is_none(), "the cycle is broken");
         assert!(send(1, request(Detect, 10, 20, "a")).is_some());

@@ -83,7 +83,7 @@ impl GrpcService {
 
     /// Builds the SST import service for a tonic server.
     #[must_use]
-    pub fn imports(service: Service) -> ImportSstServer<ImportService> {
+    pub fn import_server(service: Service) -> ImportSstServer<ImportService> {
         ImportSstServer::new(ImportService(service)).max_decoding_message_size(MESSAGE_SIZE_BYTES_MAX)
     }
 }

@@ -79,9 +79,9 @@ mod tests {
         for _ in 0..100_000 {
             samples.record(KeyAccess::Write, [&key; 10]);
         }
-        let taken = samples.take();
-        let writes: u64 = taken.iter().map(|sample| sample.writes).sum();
-        assert!(taken.len() <= SAMPLES_MAX && (600_000..1_400_000).contains(&writes), "{writes}");
+        let drained = samples.take();
+        let writes: u64 = drained.iter().map(|sample| sample.writes).sum();
+        assert!(drained.len() <= SAMPLES_MAX && (600_000..1_400_000).contains(&writes), "{writes}");
         assert!(samples.take().is_empty());
     }
 }

@@ -53,7 +53,7 @@ use crate::import::Importer;
 use crate::pd_client::{self, PdClient};
 use crate::raftstore::store::{bootstrap, recover};
 use crate::raftstore::{RaftKv, RaftStore, StoreOptions};
-use crate::txn::gc::{GcWorker, garbage_rule};
+use crate::txn::gc::{GcWorker, gc_rule_for};
 
 /// Time that in-flight requests get to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -165,8 +165,8 @@ impl StoreNode {
     pub fn start(config: Config, pd: Arc<dyn PdClient>) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             config.validate()?;
-            let opening = config.clone();
-            let opened = tokio::task::spawn_blocking(move || OpenedStorage::open(&opening)).await;
+            let open_config = config.clone();
+            let opened = tokio::task::spawn_blocking(move || OpenedStorage::open(&open_config)).await;
             let OpenedStorage { lock, raft_log, engine } =
                 opened.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))?;
             let (failed_tx, failed) = watch::channel(None);
@@ -189,7 +189,7 @@ impl StoreNode {
             // Set before any checksum is computed, because compactions in an earlier run may have dropped
             // versions up to this point.
             let safe_point = pd.gc_safe_point().await?;
-            engine.set_gc_rule(garbage_rule(safe_point));
+            engine.set_gc_rule(gc_rule_for(safe_point));
             let raft = RaftStore::start(options).await?;
             if config.raft.split_at_bootstrap {
                 bootstrap::split_keyspace(&raft).await;
@@ -280,7 +280,7 @@ impl StoreNode {
             stop: self.server_tasks.lock().stop.subscribe(),
         });
         let routes = tonic::service::Routes::new(GrpcService::server(self.service.clone(), receiver))
-            .add_service(GrpcService::imports(self.service.clone()))
+            .add_service(GrpcService::import_server(self.service.clone()))
             .add_service(self.deadlocks.clone())
             .add_service(HealthServer::new(self.health.clone()));
         self.serve(
@@ -390,7 +390,7 @@ fn store_meta(config: &Config, store_id: StoreId, start_timestamp: i64) -> metap
         |(key, value): (&String, &String)| metapb::StoreLabel { key: key.clone(), value: value.clone() };
     metapb::Store {
         id: store_id.get(),
-        address: config.advertised().to_owned(),
+        address: config.advertised_addr().to_owned(),
         labels: config.labels.iter().map(label).collect(),
         version: Release::current().store_version(),
         status_address: config.status_addr.clone(),

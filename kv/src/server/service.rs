@@ -77,7 +77,7 @@ fn raw_error_pair(error: &raw::Error) -> KvPair {
     KvPair { error: Some(Box::new(error)), ..KvPair::default() }
 }
 
-fn text_of(error: txn::Error) -> Result<String, errorpb::Error> {
+fn error_message(error: txn::Error) -> Result<String, errorpb::Error> {
     match error {
         txn::Error::Region(e) => Err(*e),
         e => Ok(e.to_string()),
@@ -224,7 +224,7 @@ impl Service {
     pub async fn kv_delete_range(&self, req: DeleteRangeRequest) -> DeleteRangeResponse {
         match self.0.scheduler.delete_range(&req).await {
             Ok(response) => response,
-            Err(e) => match text_of(e) {
+            Err(e) => match error_message(e) {
                 Ok(error) => DeleteRangeResponse { error, ..Default::default() },
                 Err(error) => DeleteRangeResponse { region_error: Some(error), ..Default::default() },
             },
@@ -235,7 +235,7 @@ impl Service {
     pub async fn mvcc_get_by_key(&self, req: MvccGetByKeyRequest) -> MvccGetByKeyResponse {
         match self.0.scheduler.mvcc_get_by_key(&req).await {
             Ok(response) => response,
-            Err(e) => match text_of(e) {
+            Err(e) => match error_message(e) {
                 Ok(error) => MvccGetByKeyResponse { error, ..Default::default() },
                 Err(error) => MvccGetByKeyResponse { region_error: Some(error), ..Default::default() },
             },
@@ -249,9 +249,9 @@ impl Service {
         self.0.scheduler.memory_locks().remove_range(&start, &end);
         let raft = self.raft().clone();
         let range = (start.clone(), end.clone());
-        let done = tokio::task::spawn_blocking(move || raft.unsafe_destroy_range(&range.0, &range.1)).await;
+        let result = tokio::task::spawn_blocking(move || raft.unsafe_destroy_range(&range.0, &range.1)).await;
         self.0.scheduler.resolved_ts().remove_locks(&start, &end);
-        let error = match done {
+        let error = match result {
             Ok(Ok(())) => String::new(),
             Ok(Err(e)) => e.to_string(),
             Err(e) => e.to_string(),
@@ -329,14 +329,14 @@ impl Service {
             let error = Some(errorpb::Error { message: refusal.clone(), ..Default::default() });
             return IngestResponse { error, refusal, ..Default::default() };
         }
-        let done = match &self.0.importer {
+        let result = match &self.0.importer {
             Some(importer) => importer.ingest(&req.context.unwrap_or_default(), req.ssts).await,
             None => Err(errorpb::Error {
                 message: "SST import is not enabled on this store".into(),
                 ..Default::default()
             }),
         };
-        IngestResponse { error: done.err(), overlapped: true, ..Default::default() }
+        IngestResponse { error: result.err(), overlapped: true, ..Default::default() }
     }
 
     /// Returns an error, because coprocessor plugins are not supported.
@@ -391,7 +391,7 @@ impl Service {
         self.0.samples.record(KeyAccess::Read, [&req.key]);
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.get(&ctx, &req.cf, &req.key).await {
-            Ok(Some(found)) => RawGetResponse { value: found.value, ..Default::default() },
+            Ok(Some(raw_value)) => RawGetResponse { value: raw_value.value, ..Default::default() },
             Ok(None) => RawGetResponse { not_found: true, ..Default::default() },
             Err(e) => with_text!(RawGetResponse, e),
         }
@@ -495,9 +495,9 @@ impl Service {
     pub async fn raw_get_key_ttl(&self, req: RawGetKeyTtlRequest) -> RawGetKeyTtlResponse {
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.get(&ctx, &req.cf, &req.key).await {
-            Ok(Some(found)) => {
+            Ok(Some(raw_value)) => {
                 let now = self.0.raw.now_secs();
-                let ttl = found.expires_at.map_or(0, |at| at.saturating_sub(now).max(1));
+                let ttl = raw_value.expires_at.map_or(0, |at| at.saturating_sub(now).max(1));
                 RawGetKeyTtlResponse { ttl, ..Default::default() }
             }
             Ok(None) => RawGetKeyTtlResponse { not_found: true, ..Default::default() },
@@ -509,10 +509,10 @@ impl Service {
     pub async fn raw_compare_and_swap(&self, req: RawCasRequest) -> RawCasResponse {
         self.0.samples.record(KeyAccess::Write, [&req.key]);
         match self.0.raw.compare_and_swap(&req).await {
-            Ok((succeed, before)) => RawCasResponse {
+            Ok((succeed, previous)) => RawCasResponse {
                 succeed,
-                previous_not_exist: before.is_none(),
-                previous_value: before.unwrap_or_default(),
+                previous_not_exist: previous.is_none(),
+                previous_value: previous.unwrap_or_default(),
                 ..Default::default()
             },
             Err(e) => with_text!(RawCasResponse, e),

@@ -37,12 +37,12 @@ impl World {
                 }
                 for entry in live.log.entries(region_id, first, last + 1, None).expect("the log can be read")
                 {
-                    let at = (region_id, entry.index, entry.term);
+                    let position = (region_id, entry.index, entry.term);
                     let id = self.nodes[i].id;
-                    let (other, data) = seen.entry(at).or_insert_with(|| (id, entry.data.to_vec()));
+                    let (other, data) = seen.entry(position).or_insert_with(|| (id, entry.data.to_vec()));
                     assert!(
                         data[..] == entry.data[..],
-                        "the logs of stores {other} and {id} differ at {at:?}"
+                        "the logs of stores {other} and {id} differ at {position:?}"
                     );
                 }
             }
@@ -53,7 +53,7 @@ impl World {
     /// returns the reason why it has not.
     fn converged(&self) -> Result<Vec<(usize, Arc<metapb::Region>)>, String> {
         if self.is_busy() || self.running().len() < self.nodes.len() {
-            let admin_requests: Vec<_> = self.admin.iter().map(|(_, what, _)| what).collect();
+            let admin_requests: Vec<_> = self.admin.iter().map(|(_, description, _)| description).collect();
             return Err(format!(
                 "{} client operations are pending; admin requests: {admin_requests:?}",
                 self.pending.len()
@@ -71,7 +71,7 @@ impl World {
             if is_joint(&region) {
                 return Err(format!("region {} is in a joint configuration", region.id()));
             }
-            self.members_agree(i, &region)?;
+            self.check_members_agree(i, &region)?;
             start = region.end_key.clone();
             regions.push((i, region));
             if start.is_empty() {
@@ -89,7 +89,7 @@ impl World {
         Ok(regions)
     }
 
-    fn members_agree(&self, leader: usize, region: &metapb::Region) -> Result<(), String> {
+    fn check_members_agree(&self, leader: usize, region: &metapb::Region) -> Result<(), String> {
         let handle = |i: usize| self.store(i).and_then(|s| s.ctx.registry.get(region.id()));
         let applied = handle(leader).map_or(0, |h| h.applied_index());
         // Entries that a crashed leader left in the log may still be committed.
@@ -142,7 +142,7 @@ impl World {
             let mut iter = Arc::new(live.engine.snapshot()).iter(Cf::Raft, states);
             let mut valid = iter.seek_to_first().expect("the engine can be read");
             while valid {
-                if keys::region_of_state(iter.key()).is_some()
+                if keys::decode_region_state_key(iter.key()).is_some()
                     && let Ok(state) = RegionLocalState::decode(iter.value())
                     && state.state() != PeerState::Normal
                 {
@@ -202,7 +202,7 @@ impl World {
                 let live = self.nodes[self.index_of(store_id)].live.as_ref().expect("the store is running");
                 let snapshot = Arc::new(live.engine.snapshot());
                 let task =
-                    HashTask { region: Arc::clone(region), index: 0, snapshot, garbage: Default::default() };
+                    HashTask { region: Arc::clone(region), index: 0, snapshot, gc_rule: Default::default() };
                 region::hash(&task).expect("the engine can be read")
             };
             let hashes: Vec<(StoreId, u64)> =

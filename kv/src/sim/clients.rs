@@ -42,7 +42,7 @@ pub(super) struct PendingOp {
 }
 
 /// Returns the key of a register.
-pub(super) fn key_of(register: usize) -> Bytes {
+pub(super) fn register_key(register: usize) -> Bytes {
     format!("k{register:03}").into_bytes().into()
 }
 
@@ -94,11 +94,11 @@ impl World {
         let history = self.histories.entry(register).or_default();
         history.push(Op { kind, start, end });
         if history.len() == OPS_PER_REGISTER
-            && let Some(at) = self.registers.iter().position(|r| *r == register)
+            && let Some(index) = self.registers.iter().position(|r| *r == register)
         {
             match self.unused_registers.pop() {
-                Some(next) => self.registers[at] = next,
-                None => drop(self.registers.swap_remove(at)),
+                Some(next) => self.registers[index] = next,
+                None => drop(self.registers.swap_remove(index)),
             }
         }
     }
@@ -111,21 +111,21 @@ impl World {
         }
         let register = self.registers[self.rng.random_range(0..self.registers.len())];
         let history = self.histories.get(&register).map_or(0, Vec::len);
-        let open = self.pending.iter().filter(|p| p.register == register).count();
-        if history + open >= OPS_PER_REGISTER {
+        let in_flight = self.pending.iter().filter(|p| p.register == register).count();
+        if history + in_flight >= OPS_PER_REGISTER {
             return;
         }
-        let any = running[self.rng.random_range(0..running.len())];
+        let random_node = running[self.rng.random_range(0..running.len())];
         let node = match self.rng.random_range(0..4) {
-            0 => any,
-            _ => self.leader(&key_of(register)).map_or(any, |(i, _)| i),
+            0 => random_node,
+            _ => self.leader(&register_key(register)).map_or(random_node, |(i, _)| i),
         };
         let write = self.rng.random_bool(0.45).then_some(self.next_value);
         self.next_value += 1;
         let replica = self.rng.random_bool(0.2);
         let task = self.task(node, register, write, replica);
         let start = self.next_stamp();
-        let region = self.store(node).and_then(|s| s.region_of_key(&key_of(register)));
+        let region = self.store(node).and_then(|s| s.region_by_key(&register_key(register)));
         let (id, region_id) = (self.nodes[node].id, region.map_or(0, |r| r.id));
         self.record(
             "request",
@@ -138,10 +138,10 @@ impl World {
 
     fn task(&self, node: usize, register: usize, write: Option<u64>, replica: bool) -> SimFuture<OpOutcome> {
         let store = Arc::clone(self.store(node).expect("the store is running"));
-        let key = key_of(register);
+        let key = register_key(register);
         Box::pin(async move {
-            let Some(region) = store.region_of_key(&key) else { return OpOutcome::Rejected };
-            let mut ctx = store.context_of(&region);
+            let Some(region) = store.region_by_key(&key) else { return OpOutcome::Rejected };
+            let mut ctx = store.context_for(&region);
             let Some(value) = write else {
                 ctx.replica_read = replica;
                 let Ok(snapshot) = store.snapshot(&ctx).await else { return OpOutcome::Rejected };
@@ -166,7 +166,7 @@ impl World {
         let deadline = self.now + 20_000 * MS;
         loop {
             assert!(self.now < deadline, "register {register} cannot be read");
-            let Some((node, _)) = self.leader(&key_of(register)) else {
+            let Some((node, _)) = self.leader(&register_key(register)) else {
                 self.step();
                 continue;
             };

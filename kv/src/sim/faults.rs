@@ -8,7 +8,7 @@ use rand::seq::SliceRandom;
 use rutile_proto::import_sstpb::{Pair, SstMeta, WriteBatch};
 use rutile_proto::metapb::{self, PeerRole};
 
-use super::clients::{REGISTERS_MAX, key_of};
+use super::clients::{REGISTERS_MAX, register_key};
 use super::net::FaultRates;
 use super::world::{MS, World};
 use crate::import::Importer;
@@ -40,10 +40,10 @@ impl World {
     fn ingest(&mut self) {
         let key = self.random_key();
         let Some((leader, region)) = self.leader(&key) else { return };
-        let mut others: Vec<usize> = region.peers.iter().map(|p| self.index_of(p.store_id())).collect();
-        others.retain(|i| *i != leader && self.store(*i).is_some());
-        others.shuffle(&mut self.rng);
-        let Some(others) = others.get(..region.peers.len() / 2) else { return };
+        let mut followers: Vec<usize> = region.peers.iter().map(|p| self.index_of(p.store_id())).collect();
+        followers.retain(|i| *i != leader && self.store(*i).is_some());
+        followers.shuffle(&mut self.rng);
+        let Some(recipients) = followers.get(..region.peers.len() / 2) else { return };
         self.record("ingest", &[region.id]);
         let uuid = self.now.to_be_bytes().to_vec().into();
         let meta =
@@ -53,10 +53,10 @@ impl World {
             let importer = Importer::new(Arc::clone(self.store(i).expect("the store is running")));
             importer.write(&meta, [batch.clone()].into_iter()).expect("a file can be written")
         };
-        others.iter().for_each(|i| drop(write(*i)));
+        recipients.iter().for_each(|i| drop(write(*i)));
         let (files, store) = (write(leader), Arc::clone(self.store(leader).expect("the store is running")));
         self.spawn_admin(leader, format!("ingest {}", region.id()), async move {
-            drop(store.ingest(&store.context_of(&region), files).await)
+            drop(store.ingest(&store.context_for(&region), files).await)
         });
     }
 
@@ -97,8 +97,8 @@ impl World {
                 self.nodes[i].paused_until = until;
             }
             _ => {
-                let (i, by) = (self.random_node(), self.rng.random_range(MS..2000 * MS));
-                self.advance_clock(i, by);
+                let (i, jump) = (self.random_node(), self.rng.random_range(MS..2000 * MS));
+                self.advance_clock(i, jump);
             }
         }
     }
@@ -108,7 +108,7 @@ impl World {
     }
 
     fn random_key(&mut self) -> bytes::Bytes {
-        key_of(self.rng.random_range(0..REGISTERS_MAX))
+        register_key(self.rng.random_range(0..REGISTERS_MAX))
     }
 
     /// Heals all faults.
@@ -174,7 +174,7 @@ impl World {
         let store = Arc::clone(self.store(i).expect("the store is running"));
         let key = key.clone();
         self.spawn_admin(i, format!("split {}", region.id()), async move {
-            let _ = store.split(&store.context_of(&region), vec![key]).await;
+            let _ = store.split(&store.context_for(&region), vec![key]).await;
         });
     }
 
@@ -191,18 +191,18 @@ impl World {
 
     /// Requests that the region containing `source` be merged into the region containing `target`.
     pub(super) fn merge_into(&mut self, source: &[u8], target: &[u8]) {
-        let (Some((i, region)), Some((_, into))) = (self.leader(source), self.leader(target)) else { return };
-        if region.id() == into.id() {
+        let (Some((i, region)), Some((_, target_region))) = (self.leader(source), self.leader(target)) else {
+            return;
+        };
+        if region.id() == target_region.id() {
             return;
         }
-        self.record("merge", &[region.id, into.id]);
+        self.record("merge", &[region.id, target_region.id]);
         let store = Arc::clone(self.store(i).expect("the store is running"));
-        let description = format!("merge {} into {}", region.id(), into.id());
-        self.spawn_admin(
-            i,
-            description,
-            async move { drop(store.merge(region.id(), (*into).clone()).await) },
-        );
+        let description = format!("merge {} into {}", region.id(), target_region.id());
+        self.spawn_admin(i, description, async move {
+            drop(store.merge(region.id(), (*target_region).clone()).await)
+        });
     }
 
     fn transfer(&mut self) {
@@ -232,10 +232,11 @@ impl World {
         let id = self.nodes[i].id;
         let voters: Vec<_> = region.peers.iter().filter(|p| p.role() == PeerRole::Voter).copied().collect();
         let learner = region.peers.iter().find(|p| p.role() == PeerRole::Learner).copied();
-        let free = self.nodes.iter().map(|n| n.id).find(|s| region.peers.iter().all(|p| p.store_id() != *s));
+        let free_store =
+            self.nodes.iter().map(|n| n.id).find(|s| region.peers.iter().all(|p| p.store_id() != *s));
         let leaving =
             voters.iter().filter(|p| p.store_id() != id).min_by_key(|_| self.rng.random::<u32>()).copied();
-        let changes = match (learner, free, leaving) {
+        let changes = match (learner, free_store, leaving) {
             (Some(learner), _, Some(leaving)) if self.rng.random_bool(0.4) => {
                 vec![(AddNode, learner), (AddLearnerNode, leaving)]
             }
@@ -296,10 +297,10 @@ impl World {
     /// Truncates a random store's logs up to the flushed index, even if a follower still needs the entries.
     pub(super) fn truncate_random_logs(&mut self) {
         let i = self.random_node();
-        self.truncate_logs_of(i);
+        self.truncate_store_logs(i);
     }
 
-    pub(super) fn truncate_logs_of(&mut self, i: usize) {
+    pub(super) fn truncate_store_logs(&mut self, i: usize) {
         let keep = self.rng.random_range(0..4);
         let flush = self.rng.random_bool(0.7);
         let Some(live) = &self.nodes[i].live else { return };
@@ -324,7 +325,7 @@ impl World {
         let Some((i, region)) = self.leader(&key) else { return };
         let store = self.store(i).expect("the store is running");
         let check = crate::raftstore::messages::StoreMsg::CheckConsistency { region_id: region.id() };
-        let _ = store.ctx.store_of(region.id()).send(check);
+        let _ = store.ctx.store_sender(region.id()).send(check);
     }
 }
 

@@ -37,17 +37,17 @@ impl SimPd {
     /// Handles a region heartbeat.
     pub(super) fn on_heartbeat(&self, region: &metapb::Region) {
         let mut regions = self.regions.lock();
-        let stale = |known: &metapb::Region| {
-            if known.id() == region.id() {
-                epoch(known) > epoch(region)
+        let is_superseded_by = |existing: &metapb::Region| {
+            if existing.id() == region.id() {
+                epoch(existing) > epoch(region)
             } else {
-                epoch(known).0 > epoch(region).0
+                epoch(existing).0 > epoch(region).0
             }
         };
-        if regions.values().any(|known| overlap(known, region) && stale(known)) {
+        if regions.values().any(|existing| overlap(existing, region) && is_superseded_by(existing)) {
             return;
         }
-        regions.retain(|_, known| !overlap(known, region));
+        regions.retain(|_, existing| !overlap(existing, region));
         regions.insert(region.id(), region.clone());
     }
 

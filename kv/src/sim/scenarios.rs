@@ -8,7 +8,7 @@ use rand::Rng;
 use rutile_proto::ids::RegionId;
 use rutile_proto::metapb::{self, PeerRole};
 
-use super::clients::key_of;
+use super::clients::register_key;
 use super::world::{MS, World};
 use crate::raftstore::RaftKv;
 use crate::raftstore::sim_hooks;
@@ -18,7 +18,7 @@ const LEFT: usize = 50;
 const RIGHT: usize = 150;
 
 fn middle() -> Bytes {
-    key_of(100)
+    register_key(100)
 }
 
 impl World {
@@ -39,7 +39,7 @@ impl World {
         let mut world = World::with_leader(seed);
         world.split_at(&middle());
         world.run_until("there are two regions", |w| {
-            let ids = (w.region_id(&key_of(LEFT)), w.region_id(&key_of(RIGHT)));
+            let ids = (w.region_id(&register_key(LEFT)), w.region_id(&register_key(RIGHT)));
             ids.0.is_some() && ids.1.is_some() && ids.0 != ids.1
         });
         world.run_for(30);
@@ -95,13 +95,13 @@ fn split_regions_elect_leaders_immediately() {
                 let handle = registry.get(region.id())?;
                 (handle.applied_term() == handle.delegate().term).then_some(region.id())
             };
-            let halves = (serves(&key_of(LEFT)), serves(&key_of(RIGHT)));
+            let halves = (serves(&register_key(LEFT)), serves(&register_key(RIGHT)));
             halves.1 == Some(region.id()) && halves.0.is_some_and(|id| id != region.id())
         });
-        let took = (world.now - started_at) / MS;
+        let elapsed_ms = (world.now - started_at) / MS;
         // The election timeout is 100 ms and the heartbeat interval 20 ms; each hop takes a step of about 1
         // ms.
-        assert!(took < 60, "seed {seed}: {took} ms until the split regions had leaders");
+        assert!(elapsed_ms < 60, "seed {seed}: {elapsed_ms} ms until the split regions had leaders");
         world.finish_and_check();
     }
 }
@@ -128,32 +128,34 @@ fn follower_with_full_apply_backlog_drops_appends() {
 }
 
 #[test]
-fn a_merge_is_rolled_back_when_its_target_changes() {
+fn merge_rolls_back_when_target_changes() {
     let mut world = World::with_two_regions(3);
-    world.must_transfer_leader(&key_of(LEFT), 0);
-    world.must_transfer_leader(&key_of(RIGHT), 1);
+    world.must_transfer_leader(&register_key(LEFT), 0);
+    world.must_transfer_leader(&register_key(RIGHT), 1);
     world.run_for(50);
-    let (_, source) = world.leader(&key_of(LEFT)).unwrap();
+    let (_, source) = world.leader(&register_key(LEFT)).unwrap();
     // Store 2 leads the target but does not receive the prepare, and the target changes in the meantime.
     world.net.blocked_links.push((world.nodes[0].id, world.nodes[1].id));
-    world.merge_into(&key_of(LEFT), &key_of(RIGHT));
+    world.merge_into(&register_key(LEFT), &register_key(RIGHT));
     let merging = |w: &World| {
         let handle = w.store(0).and_then(|s| s.ctx.registry.get(source.id()));
         handle.is_some_and(|h| h.delegate().merging)
     };
     world.run_until("the source is merging", merging);
-    world.split_at(&key_of(170));
+    world.split_at(&register_key(170));
     let version = |r: &metapb::Region| r.region_epoch.unwrap_or_default().version;
-    world.run_until("the target has changed", |w| w.region_id(&key_of(RIGHT)) != w.region_id(&key_of(190)));
+    world.run_until("the target has changed", |w| {
+        w.region_id(&register_key(RIGHT)) != w.region_id(&register_key(190))
+    });
     world.net.blocked_links.clear();
     world.run_until("the merge is rolled back", |w| {
-        w.leader(&key_of(LEFT))
+        w.leader(&register_key(LEFT))
             .is_some_and(|(_, r)| r.id() == source.id() && version(&r) == version(&source) + 2)
     });
     world.run_for(100);
     world.finish_and_check();
     assert!(
-        world.region_id(&key_of(LEFT)) == Some(source.id()),
+        world.region_id(&register_key(LEFT)) == Some(source.id()),
         "the merge was committed despite the rollback"
     );
 }
@@ -171,13 +173,13 @@ fn snapshot_is_applied_while_its_region_splits() {
         for i in 0..3 {
             let live = world.nodes[i].live.as_ref().unwrap();
             live.engine.flush().unwrap();
-            world.truncate_logs_of(i);
+            world.truncate_store_logs(i);
         }
         world.run_for(30);
         world.net.blocked_links.clear();
         world.run_until("a snapshot is in flight", |w| w.net.packets.iter().any(|p| p.snapshot.is_some()));
-        for at in [30, 70, 130, 170] {
-            world.split_at(&key_of(at));
+        for register in [30, 70, 130, 170] {
+            world.split_at(&register_key(register));
             let steps = world.rng.random_range(0..4);
             (0..steps).for_each(|_| world.step());
         }
@@ -192,17 +194,19 @@ fn membership_changes_while_a_peer_is_partitioned() {
     for seed in 1..=4 {
         let mut world = World::with_leader(seed);
         let (leader, region) = world.leader(b"").unwrap();
-        let lost = (leader + 1) % 3;
-        world.isolate(lost, seed % 2 == 0, true);
-        let coming =
+        let isolated = (leader + 1) % 3;
+        world.isolate(isolated, seed % 2 == 0, true);
+        let added =
             metapb::Peer { id: world.pd.alloc_id(), store_id: world.nodes[3].id.get(), ..Default::default() };
-        let leaving = *region.peers.iter().find(|p| p.store_id() == world.nodes[lost].id).unwrap();
-        world.must_change_peer(&key_of(0), AddLearnerNode, coming);
-        world.must_change_peer(&key_of(0), AddNode, coming);
-        world.must_change_peer(&key_of(0), RemoveNode, leaving);
+        let removed = *region.peers.iter().find(|p| p.store_id() == world.nodes[isolated].id).unwrap();
+        world.must_change_peer(&register_key(0), AddLearnerNode, added);
+        world.must_change_peer(&register_key(0), AddNode, added);
+        world.must_change_peer(&register_key(0), RemoveNode, removed);
         world.run_for(50);
         world.net.blocked_links.clear();
-        world.run_until("the isolated peer is destroyed", |w| w.store(lost).is_some_and(|s| s.regions().is_empty()));
+        world.run_until("the isolated peer is destroyed", |w| {
+            w.store(isolated).is_some_and(|s| s.regions().is_empty())
+        });
         world.finish_and_check();
     }
 }
@@ -212,7 +216,7 @@ fn regions_merge_while_their_leaders_change() {
     let mut merged = 0;
     for seed in 1..=6 {
         let mut world = World::with_two_regions(seed);
-        let (source, target) = (key_of(LEFT), key_of(RIGHT));
+        let (source, target) = (register_key(LEFT), register_key(RIGHT));
         for _ in 0..3 {
             world.merge_into(&source, &target);
             let steps = world.rng.random_range(0..12);
@@ -240,7 +244,7 @@ pub(super) fn mixed_scenario(seed: u64, crash_at: Option<u64>) -> (World, u64) {
     let mut world = World::with_two_regions(seed);
     let before = sim_hooks::crash_points_passed();
     sim_hooks::crash_in(crash_at);
-    world.merge_into(&key_of(LEFT), &key_of(RIGHT));
+    world.merge_into(&register_key(LEFT), &register_key(RIGHT));
     world.run_for(100);
     let (leader, region) = world.leader(b"").map_or((0, None), |(i, r)| (i, Some(r)));
     if let Some(region) = region {
@@ -248,12 +252,12 @@ pub(super) fn mixed_scenario(seed: u64, crash_at: Option<u64>) -> (World, u64) {
             metapb::Peer { id: world.pd.alloc_id(), store_id: world.nodes[3].id.get(), ..Default::default() };
         world.propose_conf_change(leader, &region, vec![(AddLearnerNode, peer)]);
     }
-    (0..4).for_each(|i| world.truncate_logs_of(i));
+    (0..4).for_each(|i| world.truncate_store_logs(i));
     world.run_for(100);
-    world.split_at(&key_of(70));
+    world.split_at(&register_key(70));
     world.run_for(60);
-    world.transfer_to(&key_of(LEFT), (leader + 1) % 3);
-    let removed = world.leader(&key_of(RIGHT)).and_then(|(i, region): (usize, Arc<metapb::Region>)| {
+    world.transfer_to(&register_key(LEFT), (leader + 1) % 3);
+    let removed = world.leader(&register_key(RIGHT)).and_then(|(i, region): (usize, Arc<metapb::Region>)| {
         let id = world.nodes[i].id;
         let peer =
             region.peers.iter().find(|p| p.store_id() != id && p.role() == PeerRole::Voter).copied()?;

@@ -26,15 +26,15 @@ fn run(seed: u64, bug: Option<Bug>) -> Report {
     let mut world = World::new(seed, STORES, bug);
     world.run_until("the first region has a leader", |w| w.leader(b"").is_some());
     let end = world.now + FAULT_DURATION_MS * MS;
-    let mut logs_at = end / 2;
+    let mut check_logs_at = end / 2;
     while world.now < end {
         world.step();
         if world.rng.random_bool(0.04) {
             world.random_fault();
         }
-        if world.now > logs_at {
+        if world.now > check_logs_at {
             world.check_logs();
-            logs_at = u64::MAX;
+            check_logs_at = u64::MAX;
         }
     }
     world.finish_and_check();
@@ -82,10 +82,9 @@ fn seeds_satisfy_all_invariants() {
     let seeds = seeds("1-10,20,78,118,188,243,811,1439,1556,1810,2528,2594");
     let mut total = 0;
     for seed in seeds.iter().copied() {
-        let Report { crash_points: edges, ops, crashes, snapshots, .. } =
-            replayable(seed, || run(seed, None));
+        let Report { crash_points, ops, crashes, snapshots, .. } = replayable(seed, || run(seed, None));
         println!(
-            "seed {seed}: {ops} operations, {crashes} crashes, {snapshots} snapshots, {edges} crash points"
+            "seed {seed}: {ops} operations, {crashes} crashes, {snapshots} snapshots, {crash_points} crash points"
         );
         total += ops;
     }
@@ -95,9 +94,9 @@ fn seeds_satisfy_all_invariants() {
 #[test]
 fn same_seed_gives_same_trace() {
     let seed = seeds("11")[0];
-    let (one, two) = (run(seed, None).trace, run(seed, None).trace);
-    assert_eq!(one, two, "seed {seed} runs differently each time");
-    assert_ne!(one, run(seed + 1, None).trace);
+    let (first, second) = (run(seed, None).trace, run(seed, None).trace);
+    assert_eq!(first, second, "seed {seed} runs differently each time");
+    assert_ne!(first, run(seed + 1, None).trace);
 }
 
 /// Crashes at every N-th crash point of a fixed scenario. `SIM_EDGES=1` tests all of them, and `SIM_EDGE=17`
@@ -110,20 +109,25 @@ fn crash_at_any_point_loses_no_data() {
         super::scenarios::mixed_scenario(seed, Some(point));
         return;
     }
-    let all = super::scenarios::mixed_scenario(seed, None).1;
-    let step = number("SIM_EDGES").unwrap_or((all / 20).max(1));
+    let point_count = super::scenarios::mixed_scenario(seed, None).1;
+    let step = number("SIM_EDGES").unwrap_or((point_count / 20).max(1));
     let mut crashed = 0;
-    for point in (1..=all).step_by(step as usize) {
+    for point in (1..=point_count).step_by(step as usize) {
         let run = || super::scenarios::mixed_scenario(seed, Some(point)).0.crashes;
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(crashes) => crashed += crashes,
             Err(panic) => {
-                eprintln!("failed with a crash at point {point} of {all}; SIM_EDGE={point} replays it");
+                eprintln!(
+                    "failed with a crash at point {point} of {point_count}; SIM_EDGE={point} replays it"
+                );
                 std::panic::resume_unwind(panic);
             }
         }
     }
-    assert!(crashed == all.div_ceil(step), "{crashed} crashes at every {step}th of {all} crash points");
+    assert!(
+        crashed == point_count.div_ceil(step),
+        "{crashed} crashes at every {step}th of {point_count} crash points"
+    );
 }
 
 /// Fault mixes: the probability per step, and the action.
@@ -165,23 +169,23 @@ fn peers_missing_sst_files_catch_up() {
 /// Returns whether one of about twenty seeds detects the bug and passes without it.
 fn is_detected(bug: Bug, fault_mix: (f64, fn(&mut World))) -> bool {
     (2..=20).any(|seed| {
-        let found = catch_unwind(AssertUnwindSafe(|| run_under_load(seed, Some(bug), fault_mix))).is_err();
-        if found {
+        let detected = catch_unwind(AssertUnwindSafe(|| run_under_load(seed, Some(bug), fault_mix))).is_err();
+        if detected {
             println!("{bug:?} is detected with seed {seed}");
             replayable(seed, || run_under_load(seed, None, fault_mix));
         }
-        found
+        detected
     })
 }
 
 #[test]
 fn detects_acknowledgement_before_sync() {
-    assert!(is_detected(Bug::AnswerBeforeSync, CRASHES));
+    assert!(is_detected(Bug::AckBeforeSync, CRASHES));
 }
 
 #[test]
 fn detects_applying_stale_epochs() {
-    assert!(is_detected(Bug::ForgetEpoch, REGION_CHANGES));
+    assert!(is_detected(Bug::SkipEpochCheck, REGION_CHANGES));
 }
 
 #[test]

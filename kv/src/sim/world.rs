@@ -185,9 +185,9 @@ impl World {
         world
     }
 
-    fn add_node(&mut self, id: StoreId, first: Option<&metapb::Region>) {
+    fn add_node(&mut self, id: StoreId, first_region: Option<&metapb::Region>) {
         let dir = temporary_dir();
-        if let Some(region) = first {
+        if let Some(region) = first_region {
             let engine = Engine::open(&dir.path().join("db"), &self.config.engine).expect("an engine");
             bootstrap::write_first_region(&engine, region).expect("a first region");
         }
@@ -309,8 +309,8 @@ impl World {
     pub(super) fn leader(&self, key: &[u8]) -> Option<(usize, Arc<metapb::Region>)> {
         let leadership = |i: usize| {
             let store = self.store(i)?;
-            let region = store.region_of_key(key)?;
-            let (_, delegate) = store.ctx.registry.check(&store.context_of(&region)).ok()?;
+            let region = store.region_by_key(key)?;
+            let (_, delegate) = store.ctx.registry.check(&store.context_for(&region)).ok()?;
             let version = delegate.region.region_epoch.unwrap_or_default().version;
             Some(((version, delegate.term), i, Arc::clone(&delegate.region)))
         };
@@ -454,10 +454,10 @@ impl World {
                     if let Some(target) = target.as_ref().filter(|_| !self.net.is_blocked(from, to)) {
                         // Sometimes the connection breaks before the last chunk.
                         let chunks = source.chunks().map(|chunk| chunk.expect("the engine can be read"));
-                        let all: Vec<Bytes> = chunks.collect();
-                        let count = if self.rng.random_bool(0.1) { all.len() - 1 } else { all.len() };
+                        let chunks: Vec<Bytes> = chunks.collect();
+                        let count = if self.rng.random_bool(0.1) { chunks.len() - 1 } else { chunks.len() };
                         let received =
-                            target.router.receive_snapshot(packet.message, all.into_iter().take(count));
+                            target.router.receive_snapshot(packet.message, chunks.into_iter().take(count));
                         delivered = received.is_ok();
                         self.snapshots += u64::from(delivered);
                     } else {
@@ -522,8 +522,8 @@ impl World {
     }
 
     /// Moves a store's clock forward.
-    pub(super) fn advance_clock(&self, i: usize, by: u64) {
-        self.nodes[i].clock.fetch_add(by, Ordering::Relaxed);
+    pub(super) fn advance_clock(&self, i: usize, nanos: u64) {
+        self.nodes[i].clock.fetch_add(nanos, Ordering::Relaxed);
     }
 }
 

@@ -48,8 +48,8 @@ const WRITE_HEAVY_RECORDS: u64 = 500_000;
 
 /// Returns the compaction filter rule for a safe point.
 #[must_use]
-pub fn garbage_rule(safe_point: Timestamp) -> GcRule {
-    let record = |bytes: &[u8]| {
+pub fn gc_rule_for(safe_point: Timestamp) -> GcRule {
+    let classify = |bytes: &[u8]| {
         let write = WriteRef::parse(bytes).ok()?;
         Some(match write.write_type {
             WriteType::Put if write.short_value.is_none() => WriteRecordKind::LongVersion,
@@ -57,7 +57,7 @@ pub fn garbage_rule(safe_point: Timestamp) -> GcRule {
             WriteType::Lock | WriteType::Rollback => WriteRecordKind::LockOrRollback,
         })
     };
-    GcRule { safe_point, classify: record }
+    GcRule { safe_point, classify }
 }
 
 /// The parameters and statistics of one GC scan of a region.
@@ -75,7 +75,7 @@ pub(crate) struct Sweep {
 /// A region's last sweep, with its epoch version and write count at that time.
 struct LastSweep {
     sweep: Sweep,
-    at: Instant,
+    finished_at: Instant,
     version: u64,
     written: u64,
 }
@@ -151,30 +151,35 @@ impl GcWorker {
             return;
         }
         let Some(safe_point) = self.recent_safe_points.pop_front().filter(|ts| !ts.is_zero()) else { return };
-        self.raft.engine().set_gc_rule(garbage_rule(safe_point));
-        let mut led: Vec<Arc<metapb::Region>> =
+        self.raft.engine().set_gc_rule(gc_rule_for(safe_point));
+        let mut leader_regions: Vec<Arc<metapb::Region>> =
             self.scheduler.raft().regions().into_iter().filter(|r| r.1).map(|r| r.0).collect();
-        self.last_sweeps.retain(|id, _| led.iter().any(|region| region.id() == *id));
-        led.retain(|region| {
-            self.last_sweeps.get(&region.id()).is_none_or(|done| done.sweep.safe_point < safe_point)
+        self.last_sweeps.retain(|id, _| leader_regions.iter().any(|region| region.id() == *id));
+        leader_regions.retain(|region| {
+            self.last_sweeps.get(&region.id()).is_none_or(|last| last.sweep.safe_point < safe_point)
         });
-        for region in led {
+        for region in leader_regions {
             let (version, written) =
                 (region.region_epoch.unwrap_or_default().version, self.raft.written_keys(region.id()));
             let last = self
                 .last_sweeps
                 .get(&region.id())
                 .filter(|last| last.version == version && last.written <= written);
-            let since = written - last.map_or(0, |last| last.written);
-            if last.is_some_and(|last| !last.sweep.is_outdated(since, last.at.elapsed())) {
+            let written_since = written - last.map_or(0, |last| last.written);
+            if last.is_some_and(|last| !last.sweep.is_outdated(written_since, last.finished_at.elapsed())) {
                 continue;
             }
-            let sweep =
-                Sweep { safe_point, rely_on_compaction: since >= WRITE_HEAVY_RECORDS, ..Sweep::default() };
+            let sweep = Sweep {
+                safe_point,
+                rely_on_compaction: written_since >= WRITE_HEAVY_RECORDS,
+                ..Sweep::default()
+            };
             match collect_region(&self.scheduler, &region, sweep).await {
                 Ok(sweep) => {
-                    self.last_sweeps
-                        .insert(region.id(), LastSweep { sweep, at: Instant::now(), version, written });
+                    self.last_sweeps.insert(
+                        region.id(),
+                        LastSweep { sweep, finished_at: Instant::now(), version, written },
+                    );
                 }
                 // The region moved or changed; the next poll picks up its new state.
                 Err(error) => tracing::debug!(%error, region_id = %region.id(), "GC of the region postponed"),
@@ -195,11 +200,12 @@ async fn collect_region(scheduler: &Scheduler, region: &metapb::Region, mut swee
     let mut from = Some(region.start_key.to_vec());
     while let Some(lower) = from {
         let snapshot = scheduler.snapshot(&ctx).await?;
-        let found =
-            background::run(move || find_garbage(&snapshot, lower, &mut sweep).map(|found| (found, sweep)))
-                .await;
+        let scanned = background::run(move || {
+            find_garbage(&snapshot, lower, &mut sweep).map(|garbage| (garbage, sweep))
+        })
+        .await;
         let ((keys, next), counted) =
-            found.map_err(|e| Error::InvalidRequest(format!("the GC scan was interrupted: {e}")))??;
+            scanned.map_err(|e| Error::InvalidRequest(format!("the GC scan was interrupted: {e}")))??;
         while !keys.is_empty() && scheduler.collect_garbage(&ctx, &keys, sweep.safe_point).await? {}
         (from, sweep) = (next, counted);
     }
@@ -217,7 +223,7 @@ pub(crate) fn find_garbage(
     let mut keys: Vec<Key> = Vec::new();
     let mut current = Vec::new();
     let mut covered = false;
-    let mut compaction = GcFilter::new(garbage_rule(sweep.safe_point));
+    let mut compaction = GcFilter::new(gc_rule_for(sweep.safe_point));
     let mut valid = cursor.seek_to_first().map_err(crate::mvcc::Error::from)?;
     while valid {
         let (encoded, commit_ts) = split_ts(cursor.key()).map_err(crate::mvcc::Error::from)?;

@@ -178,7 +178,7 @@ impl TestKv {
             cache.on_changes_missed();
         }
         if let Some(fill) = cache.as_ref().and_then(|cache| cache.fill(Vec::new())) {
-            fill.read(&self.snapshot_now()).unwrap();
+            fill.load(&self.snapshot_now()).unwrap();
         }
     }
 
@@ -294,7 +294,7 @@ impl RaftKv for TestKv {
         is_registered.then(|| Arc::clone(&self.cache_flow))
     }
 
-    fn region_of_key(&self, _: &[u8]) -> Option<Arc<metapb::Region>> {
+    fn region_by_key(&self, _: &[u8]) -> Option<Arc<metapb::Region>> {
         Some(self.region.lock().clone())
     }
 

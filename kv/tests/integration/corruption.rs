@@ -10,13 +10,13 @@ use rand::{Rng, SeedableRng};
 use rutile_kv::config::Config;
 
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
-    let mut found: Vec<PathBuf> = fs::read_dir(dir)
+    let mut paths: Vec<PathBuf> = fs::read_dir(dir)
         .unwrap()
         .map(|e| e.unwrap().path())
         .filter(|p| p.extension().is_some_and(|e| e == extension))
         .collect();
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -58,11 +58,11 @@ async fn prepare_killed_store(dir: &Path) -> (Config, MemoryPd) {
 }
 
 async fn count(store: &TestStore) -> usize {
-    let mut found = 0;
+    let mut present = 0;
     for i in 0..ENTRIES {
-        found += usize::from(store.get(format!("k{i:02}").as_bytes()).await.is_some());
+        present += usize::from(store.get(format!("k{i:02}").as_bytes()).await.is_some());
     }
-    found
+    present
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,7 +89,7 @@ async fn bit_flip_in_raft_log_is_detected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_torn_tail_is_tolerated_and_a_hole_is_not() {
+async fn torn_tail_is_tolerated_but_hole_is_rejected() {
     let base = tempfile::tempdir().unwrap();
     let original = base.path().join("original");
     let (config, pd) = prepare_killed_store(&original).await;

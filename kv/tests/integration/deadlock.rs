@@ -20,7 +20,7 @@ async fn three_regions() -> TestNodes {
         if i > 0 {
             nodes.split(key).await;
         }
-        nodes.lead(key, i).await;
+        nodes.transfer_leader(key, i).await;
     }
     nodes
 }
@@ -65,7 +65,7 @@ async fn run_deadlock_cycle(nodes: &TestNodes, keys: &[&str]) {
     let started_at = Instant::now();
     let requests = (0..keys.len()).map(|i| {
         let (txn, next) = (txns[i], keys[(i + 1) % keys.len()]);
-        let (own, txns) = (keys[i], &txns);
+        let (held_key, txns) = (keys[i], &txns);
         async move {
             let result = lock(nodes, next, txn).await;
             let aborted = result.is_err();
@@ -74,22 +74,22 @@ async fn run_deadlock_cycle(nodes: &TestNodes, keys: &[&str]) {
                 assert_eq!(&deadlock.lock_key[..], next.as_bytes());
                 assert_eq!(deadlock.lock_ts, txns[(i + 1) % txns.len()].0);
                 // The key that the victim holds closes the cycle.
-                assert_eq!(&deadlock.deadlock_key[..], own.as_bytes());
-                assert_eq!(deadlock.deadlock_key_hash, key_hash(own.as_bytes()));
+                assert_eq!(&deadlock.deadlock_key[..], held_key.as_bytes());
+                assert_eq!(deadlock.deadlock_key_hash, key_hash(held_key.as_bytes()));
                 let mut waiting: Vec<u64> = deadlock.wait_chain.iter().map(|e| e.txn).collect();
                 assert_eq!(waiting.last(), Some(&txn.0));
                 waiting.sort_unstable();
                 assert_eq!(waiting, txns.iter().map(|ts| ts.0).collect::<Vec<_>>());
-                unlock(nodes, own, txn).await;
+                unlock(nodes, held_key, txn).await;
                 return (aborted, started_at.elapsed());
             }
-            unlock(nodes, own, txn).await;
+            unlock(nodes, held_key, txn).await;
             unlock(nodes, next, txn).await;
             (aborted, started_at.elapsed())
         }
     });
     let results = futures::future::join_all(requests).await;
-    let victims: Vec<_> = results.iter().filter(|(told, _)| *told).collect();
+    let victims: Vec<_> = results.iter().filter(|(aborted, _)| *aborted).collect();
     assert_eq!(victims.len(), 1, "exactly one of {} is aborted", keys.len());
     println!("cycle of {}: detected after {:?}", keys.len(), victims[0].1);
 }
@@ -101,7 +101,7 @@ async fn deadlock_is_detected_before_and_after_detector_moves() {
     run_deadlock_cycle(&nodes, &["b2", "c2"]).await;
     run_deadlock_cycle(&nodes, &["a3", "b3", "c3"]).await;
     // Move the detector to another store, which starts with an empty graph.
-    nodes.lead("a", 2).await;
+    nodes.transfer_leader("a", 2).await;
     run_deadlock_cycle(&nodes, &["b4", "c4"]).await;
     run_deadlock_cycle(&nodes, &["a5", "b5", "c5"]).await;
     nodes.shutdown().await;
@@ -119,7 +119,7 @@ async fn new_detector_receives_existing_waits() {
         // Wait until the first edge exists under the old detector.
         let waiting = || nodes.nodes[2].service().scheduler().lock_wait().waiter_count() == 1;
         crate::support::cluster::wait_until("the first transaction is waiting", waiting).await;
-        nodes.lead("a", 1).await;
+        nodes.transfer_leader("a", 1).await;
         lock(&nodes, "b1", second).await
     };
     let (waits, closes) = futures::future::join(
@@ -152,7 +152,7 @@ async fn report_forged_wait(nodes: &TestNodes, wait: &WaitForEntry, registered: 
     };
     loop {
         let (leader, _) = nodes.wait_leader("a").await;
-        let address = nodes.pd.address_of(nodes.nodes[leader].store_id().get());
+        let address = nodes.pd.store_address(nodes.nodes[leader].store_id().get());
         let mut client = DeadlockClient::connect(format!("http://{address}")).await.unwrap();
         let (forged, probe) = (wait.clone(), probe.clone());
         let requests = async_stream::stream! {

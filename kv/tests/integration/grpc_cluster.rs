@@ -21,9 +21,9 @@ async fn put(nodes: &[Option<StoreNode>], key: &str, value: &[u8]) {
     for _ in 0..400 {
         for node in nodes.iter().flatten() {
             let store = node.raft();
-            let Some(region) = store.region_of_key(key.as_bytes()) else { continue };
+            let Some(region) = store.region_by_key(key.as_bytes()) else { continue };
             let put = Modify::Put(Cf::Default, Bytes::from(key.to_owned()), Bytes::copy_from_slice(value));
-            let ctx = store.context_of(&region);
+            let ctx = store.context_for(&region);
             let write = store.write(&ctx, WriteData::new(vec![put]));
             if let Ok(Ok(())) = tokio::time::timeout(Duration::from_secs(2), write).await {
                 return;
@@ -52,7 +52,7 @@ async fn three_nodes_replicate_over_the_network() {
     }
     put(&nodes, "first", b"v").await;
     let first = nodes[0].as_ref().unwrap();
-    let region = first.raft().region_of_key(b"").unwrap();
+    let region = first.raft().region_by_key(b"").unwrap();
     for node in nodes[1..].iter().flatten() {
         let id = pd.alloc_ids(1).await.unwrap();
         let peer = metapb::Peer { id, store_id: node.store_id().get(), ..Default::default() };

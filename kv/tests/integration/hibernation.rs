@@ -32,7 +32,7 @@ async fn read_from_hibernating_region() {
         config.resolved_ts.advance_interval = ReadableDuration::ms(30);
     })
     .await;
-    nodes.lead("k", 0).await;
+    nodes.transfer_leader("k", 0).await;
     nodes.write("k", "v", nodes.timestamp().await).await;
     let sent = wait_for_hibernation().await;
     for _ in 0..3 {

@@ -50,33 +50,33 @@ async fn ingest(
     region: &metapb::Region,
     files: Vec<SstMeta>,
 ) -> Result<(), errorpb::Error> {
-    let ctx = store.store.context_of(region);
+    let ctx = store.store.context_for(region);
     Importer::new(store.store.clone()).ingest(&ctx, files).await
 }
 
 /// Returns whether a store's engine contains row `i` as it was written.
 fn has_row(store: &TestStore, i: usize) -> bool {
-    let mut at = data_key(&txn_pd_key(&key(i)));
-    codec::encode_u64_desc(&mut at, TS);
-    let record = store.engine.get(Cf::Write, &at).unwrap();
+    let mut versioned_key = data_key(&txn_pd_key(&key(i)));
+    codec::encode_u64_desc(&mut versioned_key, TS);
+    let record = store.engine.get(Cf::Write, &versioned_key).unwrap();
     match value(i).len() {
-        LONG => record.is_some() && store.engine.get(Cf::Default, &at).unwrap() == Some(value(i)),
+        LONG => record.is_some() && store.engine.get(Cf::Default, &versioned_key).unwrap() == Some(value(i)),
         _ => record.is_some_and(|record| record.ends_with(&value(i))),
     }
 }
 
-fn files_of(config: &Config) -> usize {
+fn import_file_count(config: &Config) -> usize {
     std::fs::read_dir(config.data_dir.join("import")).map_or(0, Iterator::count)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_outlive_a_crash_before_the_flush() {
+async fn ingested_files_survive_crash_before_flush() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let config = crate::support::config(dir.path());
     let store = TestStore::start(&config, &pd).await;
     store.put(b"before", b"1").await;
     store.engine.flush().unwrap();
-    let region = store.store.region_of_key(b"").unwrap();
+    let region = store.store.region_by_key(b"").unwrap();
     // The writes before and after the ingestion are only in the memtable.
     store.put(b"memory", b"2").await;
     let files = write(&store, &region, 1, 0..1000);
@@ -86,19 +86,18 @@ async fn files_outlive_a_crash_before_the_flush() {
     ingest(&store, &region, files.clone()).await.unwrap();
     store.put(b"after", b"3").await;
     assert!((0..1000).all(|i| has_row(&store, i)));
-    assert_eq!(files_of(&config), 4);
+    assert_eq!(import_file_count(&config), 4);
     store.crash().await;
 
     let store = TestStore::start(&config, &pd).await;
-    wait_until("the log is replayed", || store.engine.get(Cf::Default, b"zafter").unwrap().is_some())
-        .await;
+    wait_until("the log is replayed", || store.engine.get(Cf::Default, b"zafter").unwrap().is_some()).await;
     assert!((0..1000).all(|i| has_row(&store, i)));
     assert_eq!(store.get(b"memory").await.as_deref(), Some(&b"2"[..]));
-    assert_eq!(files_of(&config), 4, "a future entry may still reference the other files");
+    assert_eq!(import_file_count(&config), 4, "a future entry may still reference the other files");
     // Ingestion is idempotent.
     ingest(&store, &region, files).await.unwrap();
     store.engine.flush().unwrap();
-    wait_until("flushed files are deleted", || files_of(&config) == 2).await;
+    wait_until("flushed files are deleted", || import_file_count(&config) == 2).await;
     store.crash().await;
     let store = TestStore::start(&config, &pd).await;
     assert!((0..1000).all(|i| has_row(&store, i)));
@@ -109,12 +108,12 @@ async fn files_outlive_a_crash_before_the_flush() {
 async fn ingest_is_rejected_after_split() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let store = TestStore::start(&crate::support::config(dir.path()), &pd).await;
-    let region = store.store.region_of_key(b"").unwrap();
+    let region = store.store.region_by_key(b"").unwrap();
     let files = write(&store, &region, 1, 0..100);
     store.split(&[&txn_pd_key(&key(50))]).await;
     let error = ingest(&store, &region, files.clone()).await.unwrap_err();
     assert!(error.epoch_not_match.is_some(), "{error:?}");
-    let right = store.store.region_of_key(&txn_pd_key(&key(50))).unwrap();
+    let right = store.store.region_by_key(&txn_pd_key(&key(50))).unwrap();
     let error = ingest(&store, &right, files).await.unwrap_err();
     assert!(error.epoch_not_match.is_some(), "{error:?}");
     let files = write(&store, &right, 2, 40..100);

@@ -21,20 +21,20 @@ const CLIENTS: usize = 4;
 const OPS_PER_KEY_MAX: usize = 120;
 const FAULTS: usize = 10;
 
-struct Run {
+struct TestRun {
     cluster: RwLock<TestCluster>,
     histories: Mutex<BTreeMap<usize, Vec<Op>>>,
     epoch: Instant,
     finished: std::sync::atomic::AtomicBool,
 }
 
-impl Run {
+impl TestRun {
     fn now(&self) -> u64 {
         self.epoch.elapsed().as_nanos() as u64
     }
 
     /// Performs one operation on a store that may or may not be the leader.
-    async fn operate(&self, key: usize, store: usize, write: Option<u64>, replica: bool) {
+    async fn run_operation(&self, key: usize, store: usize, write: Option<u64>, replica: bool) {
         let cluster = self.cluster.read().await;
         if !cluster.running().contains(&store) {
             return;
@@ -85,7 +85,7 @@ impl Run {
             };
             let write = rng.random_bool(0.4).then_some(next);
             next += CLIENTS as u64;
-            self.operate(key, store, write, rng.random_bool(0.3)).await;
+            self.run_operation(key, store, write, rng.random_bool(0.3)).await;
             tokio::time::sleep(Duration::from_millis(rng.random_range(1..12))).await;
         }
     }
@@ -155,7 +155,7 @@ impl Run {
 async fn run(seed: u64) {
     let cluster = TestCluster::start(STORES).await;
     cluster.replicate(b"").await;
-    let run = Arc::new(Run {
+    let run = Arc::new(TestRun {
         cluster: RwLock::new(cluster),
         histories: Mutex::default(),
         epoch: Instant::now(),

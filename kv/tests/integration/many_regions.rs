@@ -17,20 +17,20 @@ const REGION_SIZE_BYTES_MAX: usize = 4096;
 const IDLE_CPU_PERCENT: f64 = 2.5;
 
 /// Bytes allocated and not freed.
-static LIVE: AtomicUsize = AtomicUsize::new(0);
+static LIVE_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 struct CountingAllocator;
 
 // SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        LIVE.fetch_add(layout.size(), Ordering::Relaxed);
+        LIVE_BYTES.fetch_add(layout.size(), Ordering::Relaxed);
         // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
-        LIVE.fetch_sub(layout.size(), Ordering::Relaxed);
+        LIVE_BYTES.fetch_sub(layout.size(), Ordering::Relaxed);
         // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(ptr, layout) }
     }
@@ -54,7 +54,7 @@ fn ten_thousand_regions_are_cheap() {
 
 async fn measure_idle_regions() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
-    pd.forget_heartbeats();
+    pd.ignore_heartbeats();
     let config = config(dir.path());
     let store = TestStore::start(&config, &pd).await;
     let keys: Vec<String> = (0..REGIONS).map(|i| format!("k{i:06}")).collect();
@@ -65,26 +65,26 @@ async fn measure_idle_regions() {
     assert_eq!(store.store.regions().len(), REGIONS + 1);
     store.close().await;
 
-    let before = LIVE.load(Ordering::Relaxed);
+    let before = LIVE_BYTES.load(Ordering::Relaxed);
     let start = Instant::now();
     let store = TestStore::start(&config, &pd).await;
-    let took = start.elapsed();
+    let startup_time = start.elapsed();
     assert!(store.store.regions().iter().all(|(_, is_leader)| *is_leader));
 
     // The store is idle once the first heartbeats are sent and the peers are unloaded.
     let (mut last, mut idle, mut bytes_per_region) = (cpu_time(), f64::MAX, usize::MAX);
     for _ in 0..60 {
-        let at = Instant::now();
+        let sampled_at = Instant::now();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        idle = (cpu_time() - last).as_secs_f64() / at.elapsed().as_secs_f64() * 100.0;
+        idle = (cpu_time() - last).as_secs_f64() / sampled_at.elapsed().as_secs_f64() * 100.0;
         last = cpu_time();
-        bytes_per_region = LIVE.load(Ordering::Relaxed).saturating_sub(before) / REGIONS;
+        bytes_per_region = LIVE_BYTES.load(Ordering::Relaxed).saturating_sub(before) / REGIONS;
         if idle < IDLE_CPU_PERCENT && bytes_per_region < REGION_SIZE_BYTES_MAX {
             break;
         }
     }
     println!(
-        "{REGIONS} regions: start {took:?}, {bytes_per_region} bytes each, {idle:.1} % of a core when idle"
+        "{REGIONS} regions: start {startup_time:?}, {bytes_per_region} bytes each, {idle:.1} % of a core when idle"
     );
     assert!(bytes_per_region < REGION_SIZE_BYTES_MAX, "{bytes_per_region} bytes for each region");
     store.put(b"k005000", b"v").await;

@@ -12,11 +12,11 @@ use rutile_proto::metapb;
 async fn merge(cluster: &TestCluster, source: &[u8], target: &[u8]) {
     for _ in 0..400 {
         let (leader, region) = cluster.wait_leader(source).await;
-        let (_, into) = cluster.wait_leader(target).await;
-        if region.id == into.id {
+        let (_, target_region) = cluster.wait_leader(target).await;
+        if region.id == target_region.id {
             return;
         }
-        let _ = cluster.store(leader).store.merge(region.id(), into).await;
+        let _ = cluster.store(leader).store.merge(region.id(), target_region).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     panic!("the regions do not merge");
@@ -78,7 +78,7 @@ async fn store_that_missed_a_merge_catches_up() {
         }
         wait_regions(&cluster, &[0, 1, 2], 2).await;
         for key in [b"a", b"z"] {
-            cluster.transfer(key, leader).await;
+            cluster.transfer_leader(key, leader).await;
             for i in 0..3 {
                 cluster.wait_value(i, key, Some(b"1")).await;
             }
@@ -125,7 +125,7 @@ async fn splits_and_merges_under_load_and_faults_lose_nothing() {
             let split_key = format!("{:02}", rng.random_range(1..40));
             let (leader, region) = cluster.wait_leader(split_key.as_bytes()).await;
             let store = &cluster.store(leader).store;
-            let _ = store.split(&store.context_of(&region), vec![split_key.clone().into()]).await;
+            let _ = store.split(&store.context_for(&region), vec![split_key.clone().into()]).await;
             if rng.random_bool(0.3) {
                 let victim = rng.random_range(0..3);
                 cluster.net.isolate(&[cluster.id(victim)]);

@@ -203,7 +203,7 @@ async fn large_regions_split_automatically() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn destroyed_ranges_stay_gone_after_a_crash() {
+async fn destroyed_range_stays_deleted_after_crash() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let config = config(dir.path());
     let store = TestStore::start(&config, &pd).await;
@@ -219,7 +219,7 @@ async fn destroyed_ranges_stay_gone_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_another_cluster_is_refused() {
+async fn data_dir_of_another_cluster_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     TestStore::start(&config, &MemoryPd::new(7)).await.close().await;
@@ -228,7 +228,7 @@ async fn a_directory_of_another_cluster_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logs_shrink_and_stay_usable() {
+async fn truncated_logs_remain_replayable() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let config = config(dir.path());
     let store = TestStore::start(&config, &pd).await;
@@ -250,7 +250,7 @@ async fn logs_shrink_and_stay_usable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_refuses_writes_and_serves_reads() {
+async fn full_disk_rejects_writes_and_serves_reads() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let mut config = config(dir.path());
     let store = TestStore::start(&config, &pd).await;
@@ -275,7 +275,7 @@ async fn a_full_disk_refuses_writes_and_serves_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logs_and_data_of_different_stores_are_refused() {
+async fn logs_and_data_of_different_stores_are_rejected() {
     let pd = MemoryPd::new(7);
     let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for dir in [&first, &second] {

@@ -23,7 +23,7 @@ fn stale(ctx: &mut Context) {
     ctx.stale_read = true;
 }
 
-fn without_resolving(config: &mut Config) {
+fn disable_resolved_ts(config: &mut Config) {
     config.resolved_ts.advance_interval = ReadableDuration::ms(0);
 }
 
@@ -42,8 +42,8 @@ async fn read(nodes: &TestNodes, i: usize, key: &str, ts: Timestamp, kind: fn(&m
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_see_every_acknowledged_write() {
-    let nodes = TestNodes::start(3, without_resolving).await;
-    nodes.lead("k", 0).await;
+    let nodes = TestNodes::start(3, disable_resolved_ts).await;
+    nodes.transfer_leader("k", 0).await;
     for round in 0..40 {
         let text = format!("v{round}");
         nodes.write("k", &text, nodes.timestamp().await).await;
@@ -86,8 +86,8 @@ async fn followers_see_every_acknowledged_write() {
 /// that the leader does not know about.
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_read_raises_the_leaders_max_ts() {
-    let nodes = TestNodes::start(3, without_resolving).await;
-    nodes.lead("k", 0).await;
+    let nodes = TestNodes::start(3, disable_resolved_ts).await;
+    nodes.transfer_leader("k", 0).await;
     nodes.write("k", "old", nodes.timestamp().await).await;
 
     // A plain Raft read index gives up-to-date data, but does not report the read timestamp to the leader.
@@ -109,9 +109,9 @@ async fn follower_read_raises_the_leaders_max_ts() {
 
 /// A write has its commit timestamp but is not yet replicated. The read waits for it or reports it as a lock.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_followers_read_waits_for_writes_in_flight() {
-    let nodes = TestNodes::start(3, without_resolving).await;
-    nodes.lead("k", 0).await;
+async fn follower_read_waits_for_in_flight_writes() {
+    let nodes = TestNodes::start(3, disable_resolved_ts).await;
+    nodes.transfer_leader("k", 0).await;
     let start_ts = nodes.timestamp().await;
     let leader = nodes.nodes[0].service();
     let mut in_flight = leader.scheduler().concurrency().in_flight();
@@ -126,7 +126,7 @@ async fn a_followers_read_waits_for_writes_in_flight() {
     assert_eq!(response.error.expect("locked").locked.expect("locked").lock_version, start_ts.0);
     // Repeat the check over gRPC, with key ranges.
     let mut client =
-        TikvClient::connect(format!("http://{}", nodes.pd.address_of(nodes.nodes[0].store_id().get())))
+        TikvClient::connect(format!("http://{}", nodes.pd.store_address(nodes.nodes[0].store_id().get())))
             .await
             .unwrap();
     let mut request = ReadIndexRequest {
@@ -143,7 +143,7 @@ async fn a_followers_read_waits_for_writes_in_flight() {
         "{response:?}"
     );
     request.context = Some(nodes.context(1, "k"));
-    let address = nodes.pd.address_of(nodes.nodes[1].store_id().get());
+    let address = nodes.pd.store_address(nodes.nodes[1].store_id().get());
     let mut follower = TikvClient::connect(format!("http://{address}")).await.unwrap();
     let response = follower.read_index(request).await.unwrap().into_inner();
     assert!(response.region_error.expect("a follower rejects the request").not_leader.is_some());
@@ -163,7 +163,7 @@ async fn a_followers_read_waits_for_writes_in_flight() {
 async fn stale_reads_are_bounded_by_locks() {
     let nodes =
         TestNodes::start(3, |config| config.resolved_ts.advance_interval = ReadableDuration::ms(20)).await;
-    nodes.lead("k", 0).await;
+    nodes.transfer_leader("k", 0).await;
     let first = nodes.write("k", "first", nodes.timestamp().await).await;
     let old = nodes.timestamp().await;
     for i in 0..3 {
@@ -211,7 +211,7 @@ async fn stale_reads_are_bounded_by_locks() {
 /// Stale reads taken during splits and leader transfers must match what the leader later returns for the same
 /// timestamp.
 #[tokio::test(flavor = "multi_thread")]
-async fn stale_reads_under_load_are_never_wrong() {
+async fn stale_reads_under_load_match_leader_reads() {
     let nodes = Arc::new(
         TestNodes::start(3, |config| config.resolved_ts.advance_interval = ReadableDuration::ms(10)).await,
     );
@@ -225,7 +225,7 @@ async fn stale_reads_under_load_are_never_wrong() {
         if leader != 2 {
             nodes.split(key).await;
         }
-        nodes.lead(key, leader).await;
+        nodes.transfer_leader(key, leader).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     stop.store(true, Ordering::SeqCst);
@@ -299,8 +299,8 @@ async fn stale_read_loop(
         match &response.region_error {
             // Reads at the current safe timestamp are the most likely to expose a bug.
             Some(e) => {
-                let safe = e.data_is_not_ready.as_ref().map_or(0, |e| e.safe_ts);
-                read_ts = if safe == 0 { nodes.timestamp().await } else { Timestamp(safe) };
+                let safe_ts = e.data_is_not_ready.as_ref().map_or(0, |e| e.safe_ts);
+                read_ts = if safe_ts == 0 { nodes.timestamp().await } else { Timestamp(safe_ts) };
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             None => {
@@ -315,10 +315,10 @@ async fn stale_read_loop(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_without_its_leader_serves_stale_reads_only() {
+async fn leaderless_follower_serves_only_stale_reads() {
     let nodes =
         TestNodes::start(2, |config| config.resolved_ts.advance_interval = ReadableDuration::ms(20)).await;
-    nodes.lead("k", 0).await;
+    nodes.transfer_leader("k", 0).await;
     nodes.write("k", "v", nodes.timestamp().await).await;
     let ts = nodes.timestamp().await;
     assert_eq!(value(&read(&nodes, 1, "k", ts, stale).await), Some("v".into()));

@@ -7,7 +7,7 @@ use rutile_kv::engine::Cf;
 use rutile_kv::mvcc::write::{Write, WriteType};
 use rutile_kv::raftstore::RaftKv;
 use rutile_kv::raftstore::{Modify, WriteData};
-use rutile_kv::txn::gc::garbage_rule;
+use rutile_kv::txn::gc::gc_rule_for;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::Context;
 use rutile_proto::metapb::PeerRole;
@@ -17,7 +17,7 @@ use crate::support::cluster::{TestCluster, wait_until};
 use crate::support::net::{FilterAction, endpoints, kind};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_has_all_acknowledged_writes() {
+async fn new_leader_has_all_acknowledged_writes() {
     let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     for i in 0..100 {
@@ -37,7 +37,7 @@ async fn a_new_leader_has_all_acknowledged_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minority_neither_writes_nor_reads() {
+async fn minority_serves_neither_writes_nor_reads() {
     let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     cluster.put(b"k", b"old").await;
@@ -45,7 +45,8 @@ async fn a_minority_neither_writes_nor_reads() {
     cluster.net.isolate(&[cluster.id(old)]);
     let lost = tokio::time::timeout(Duration::from_millis(600), cluster.try_put(old, b"k", b"lost")).await;
     assert!(!matches!(lost, Ok(Ok(()))), "a minority acknowledged a write");
-    wait_until("the majority elects a new leader", || cluster.leader(b"k").is_some_and(|(i, _)| i != old)).await;
+    wait_until("the majority elects a new leader", || cluster.leader(b"k").is_some_and(|(i, _)| i != old))
+        .await;
     cluster.put(b"k", b"new").await;
     // The old leader's lease expires before a new leader is elected, and it cannot confirm its leadership.
     let stale = tokio::time::timeout(Duration::from_secs(1), cluster.try_get(old, b"k", false)).await;
@@ -134,7 +135,7 @@ async fn forged_messages_do_not_crash_stores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_one_way_partition_does_not_depose_the_leader() {
+async fn one_way_partition_does_not_depose_leader() {
     let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
@@ -183,7 +184,7 @@ async fn followers_catch_up_from_the_log_and_from_snapshots() {
     let (leader, region) = cluster.wait_leader(b"").await;
     let store = &cluster.store(leader).store;
     let delete = rutile_kv::raftstore::Modify::Delete(rutile_kv::engine::Cf::Default, "deleted".into());
-    let ctx = store.context_of(&region);
+    let ctx = store.context_for(&region);
     store.write(&ctx, rutile_kv::raftstore::WriteData::new(vec![delete])).await.unwrap();
     for i in cluster.running() {
         cluster.store(i).engine.flush().unwrap();
@@ -193,15 +194,15 @@ async fn followers_catch_up_from_the_log_and_from_snapshots() {
     cluster.restart(offline).await;
     cluster.wait_value(offline, b"cut", Some(b"v")).await;
     assert!(cluster.net.snapshots() > snapshots, "the log was truncated, so a snapshot is required");
-    assert_eq!(cluster.local(offline, b"deleted"), None, "a snapshot replaces the existing data");
-    assert_eq!(cluster.local(offline, b"s199").unwrap().len(), 1000);
+    assert_eq!(cluster.get_local(offline, b"deleted"), None, "a snapshot replaces the existing data");
+    assert_eq!(cluster.get_local(offline, b"s199").unwrap().len(), 1000);
     // Data received by snapshot survives a crash, and the peer keeps replicating.
     cluster.crash(offline).await;
     cluster.restart(offline).await;
     cluster.put(b"again", b"v").await;
     cluster.wait_value(offline, b"again", Some(b"v")).await;
-    assert_eq!(cluster.local(offline, b"s0").unwrap().len(), 1000);
-    cluster.transfer(b"", offline).await;
+    assert_eq!(cluster.get_local(offline, b"s0").unwrap().len(), 1000);
+    cluster.transfer_leader(b"", offline).await;
     assert_eq!(cluster.get(b"s100").await.unwrap().len(), 1000);
     cluster.shutdown().await;
 }
@@ -223,10 +224,10 @@ async fn members_change_under_load() {
     let changes = async {
         cluster.replicate(b"").await;
         for i in [3, 2, 1] {
-            cluster.transfer(b"", (i + 1) % 4).await;
+            cluster.transfer_leader(b"", (i + 1) % 4).await;
             cluster.remove_peer(b"", i).await;
             wait_until("the removed peer destroys itself", || cluster.peer(i, b"").is_none()).await;
-            wait_until("its data is deleted", || cluster.local(i, b"first").is_none()).await;
+            wait_until("its data is deleted", || cluster.get_local(i, b"first").is_none()).await;
             cluster.add_peer(b"", i).await;
             cluster.wait_value(i, b"first", Some(b"v")).await;
         }
@@ -243,13 +244,13 @@ async fn members_change_under_load() {
 async fn peer_removed_while_offline_destroys_itself() {
     let mut cluster = TestCluster::start(4).await;
     cluster.replicate(b"").await;
-    cluster.transfer(b"", 0).await;
+    cluster.transfer_leader(b"", 0).await;
     cluster.crash(3).await;
     cluster.remove_peer(b"", 3).await;
     cluster.put(b"k", b"v").await;
     cluster.restart(3).await;
     wait_until("the peer learns that it was removed", || cluster.peer(3, b"").is_none()).await;
-    wait_until("its data is deleted", || cluster.local(3, b"replicated").is_none()).await;
+    wait_until("its data is deleted", || cluster.get_local(3, b"replicated").is_none()).await;
     // The peer stays removed after a crash, and a later peer on the same store is a new one.
     cluster.crash(3).await;
     cluster.restart(3).await;
@@ -261,25 +262,25 @@ async fn peer_removed_while_offline_destroys_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_joint_configuration_outlives_its_leader() {
+async fn joint_configuration_survives_leader_crash() {
     let mut cluster = TestCluster::start(4).await;
     for i in 1..3 {
         cluster.add_peer(b"", i).await;
     }
     cluster.put(b"k", b"1").await;
-    cluster.transfer(b"", 0).await;
+    cluster.transfer_leader(b"", 0).await;
     let (_, region) = cluster.wait_leader(b"").await;
     let leaving = region.peers.iter().find(|p| p.store_id == cluster.id(2)).copied().unwrap();
     let joining = cluster.new_peer(3).await;
-    cluster.change(b"", &[(ConfChangeType::AddLearnerNode, joining)]).await;
+    cluster.change_peers(b"", &[(ConfChangeType::AddLearnerNode, joining)]).await;
     let changes = [(ConfChangeType::AddNode, joining), (ConfChangeType::AddLearnerNode, leaving)];
-    let joint = cluster.change(b"", &changes).await;
+    let joint = cluster.change_peers(b"", &changes).await;
     assert!(joint.peers.iter().any(|p| p.role() == PeerRole::IncomingVoter));
     cluster.crash(0).await;
     cluster.put(b"k", b"2").await;
     // A leader cannot demote itself.
-    cluster.transfer(b"", 1).await;
-    let left = cluster.change(b"", &[]).await;
+    cluster.transfer_leader(b"", 1).await;
+    let left = cluster.change_peers(b"", &[]).await;
     let role = |id: u64| left.peers.iter().find(|p| p.id == id).unwrap().role();
     assert_eq!((role(joining.id), role(leaving.id)), (PeerRole::Voter, PeerRole::Learner));
     cluster.restart(0).await;
@@ -288,7 +289,7 @@ async fn a_joint_configuration_outlives_its_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_placement_driver_changes_members_and_leaders() {
+async fn pd_operators_change_members_and_leaders() {
     let cluster = TestCluster::start(3).await;
     cluster.put(b"k", b"v").await;
     let (_, region) = cluster.wait_leader(b"").await;
@@ -300,7 +301,7 @@ async fn the_placement_driver_changes_members_and_leaders() {
             let role = if change_type == 2 { PeerRole::Learner } else { PeerRole::Voter };
             wait_until("the member is added", || {
                 let step = Some(step);
-                cluster.pd.order(pdpb::RegionHeartbeatResponse {
+                cluster.pd.send_operator_step(pdpb::RegionHeartbeatResponse {
                     region_id: id,
                     change_peer: step,
                     ..Default::default()
@@ -316,7 +317,7 @@ async fn the_placement_driver_changes_members_and_leaders() {
     let to = region.peers.iter().find(|p| p.store_id == cluster.id(2)).copied().unwrap();
     wait_until("store 2 leads", || {
         let step = pdpb::TransferLeader { peer: Some(to), ..Default::default() };
-        cluster.pd.order(pdpb::RegionHeartbeatResponse {
+        cluster.pd.send_operator_step(pdpb::RegionHeartbeatResponse {
             region_id: id,
             transfer_leader: Some(step),
             ..Default::default()
@@ -328,7 +329,7 @@ async fn the_placement_driver_changes_members_and_leaders() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn followers_serve_reads_that_the_leader_confirms() {
+async fn follower_reads_see_acknowledged_writes() {
     let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, _) = cluster.wait_leader(b"").await;
@@ -450,7 +451,7 @@ async fn idle_regions_hibernate_and_wake() {
 
 /// Returns the `write` CF key of the test key's version at `ts`.
 fn version(ts: u64) -> Vec<u8> {
-    rutile_kv::mvcc::key::Key::from_raw(&"versioned".into()).at(Timestamp(ts))
+    rutile_kv::mvcc::key::Key::from_raw(&"versioned".into()).with_ts(Timestamp(ts))
 }
 
 /// Returns the number of versions of the test key on each store.
@@ -470,7 +471,7 @@ async fn modify(cluster: &TestCluster, modifies: Vec<Modify>) {
 /// Writes two versions below the safe point, then compacts only the first store.
 async fn write_versions(cluster: &TestCluster, timestamps: [u64; 2]) {
     let record = Write::new(WriteType::Put, Timestamp(1), Some("v".into())).to_bytes();
-    (0..3).for_each(|i| cluster.store(i).engine.set_gc_rule(garbage_rule(Timestamp(100))));
+    (0..3).for_each(|i| cluster.store(i).engine.set_gc_rule(gc_rule_for(Timestamp(100))));
     modify(
         cluster,
         timestamps.map(|ts| Modify::Put(Cf::Write, version(ts).into(), record.clone().into())).into(),
@@ -524,7 +525,7 @@ async fn leader_transfer_to_a_peer_applying_a_snapshot_is_safe() {
     for round in 0..10 {
         for i in 1..3 {
             let peer = cluster.new_peer(i).await;
-            cluster.change(b"", &[(ConfChangeType::AddNode, peer)]).await;
+            cluster.change_peers(b"", &[(ConfChangeType::AddNode, peer)]).await;
             // Transfer immediately, whether or not the peer has its snapshot.
             for _ in 0..20 {
                 let (leader, region) = cluster.wait_leader(b"").await;
@@ -538,7 +539,7 @@ async fn leader_transfer_to_a_peer_applying_a_snapshot_is_safe() {
             cluster.wait_value(i, b"round", Some(value.as_bytes())).await;
             assert!(cluster.store(i).engine.failure().is_none(), "store {i} failed");
         }
-        cluster.transfer(b"", 0).await;
+        cluster.transfer_leader(b"", 0).await;
         for i in 1..3 {
             cluster.remove_peer(b"", i).await;
             wait_until("the peer is destroyed", || cluster.peer(i, b"").is_none()).await;

@@ -72,8 +72,8 @@ pub struct RaftCluster {
     store: Arc<ReplicatedStore>,
     view: RwLock<ClusterState>,
     dirty: Mutex<DirtyRegions>,
-    dirtied: Notify,
-    changing: tokio::sync::Mutex<()>,
+    dirty_notify: Notify,
+    write_lock: tokio::sync::Mutex<()>,
 }
 
 impl RaftCluster {
@@ -96,8 +96,8 @@ impl RaftCluster {
             store,
             view: RwLock::new(view),
             dirty: Mutex::default(),
-            dirtied: Notify::new(),
-            changing: tokio::sync::Mutex::new(()),
+            dirty_notify: Notify::new(),
+            write_lock: tokio::sync::Mutex::new(()),
         }))
     }
 
@@ -124,7 +124,7 @@ impl RaftCluster {
         region: Region,
         now_ms: u64,
     ) -> Result<std::result::Result<(), RegisterError>> {
-        let _changing = self.changing.lock().await;
+        let _guard = self.write_lock.lock().await;
         if self.view().bootstrapped {
             return Ok(Err(RegisterError::AlreadyBootstrapped));
         }
@@ -162,7 +162,7 @@ impl RaftCluster {
         store: Store,
         now_ms: u64,
     ) -> Result<std::result::Result<(), RegisterError>> {
-        let _changing = self.changing.lock().await;
+        let _guard = self.write_lock.lock().await;
         if !self.view().bootstrapped {
             return Ok(Err(RegisterError::NotBootstrapped));
         }
@@ -192,7 +192,7 @@ impl RaftCluster {
         state: StoreState,
         now_ms: u64,
     ) -> Result<std::result::Result<(), String>> {
-        let _changing = self.changing.lock().await;
+        let _guard = self.write_lock.lock().await;
         let Some(info) = self.view().stores.get(id).cloned() else {
             return Ok(Err(format!("invalid store ID {id}, not found")));
         };
@@ -300,7 +300,7 @@ impl RaftCluster {
                 dirty.changed.remove(removed_id);
                 dirty.removed.insert(*removed_id);
             }
-            self.dirtied.notify_one();
+            self.dirty_notify.notify_one();
         }
         update
     }
@@ -308,11 +308,11 @@ impl RaftCluster {
     /// Persists changed regions in the background, sleeping while there are none. Runs until dropped.
     pub async fn run_flush(self: Arc<Self>) {
         loop {
-            self.dirtied.notified().await;
+            self.dirty_notify.notified().await;
             tokio::time::sleep(FLUSH_DELAY).await;
             if let Err(error) = self.flush().await {
                 tracing::warn!(%error, "failed to persist regions, retrying");
-                self.dirtied.notify_one();
+                self.dirty_notify.notify_one();
             }
         }
     }
@@ -325,7 +325,7 @@ impl RaftCluster {
     pub async fn flush(&self) -> Result<()> {
         loop {
             let mut batch = SystemBatch::default();
-            let taken = {
+            let flushing = {
                 let view = self.view();
                 let mut dirty = self.dirty.lock();
                 let rest = dirty.changed.iter().nth(FLUSH_REGIONS_MAX).copied();
@@ -341,7 +341,7 @@ impl RaftCluster {
                 }
                 taken
             };
-            for id in &taken.removed {
+            for id in &flushing.removed {
                 batch = batch.delete(id_key(REGION_PREFIX, id.get()));
             }
             if batch.puts.is_empty() && batch.deletes.is_empty() {
@@ -350,7 +350,7 @@ impl RaftCluster {
             if let Err(error) = self.store.write_system(batch).await {
                 let view = self.view();
                 let mut dirty = self.dirty.lock();
-                for id in taken.changed.into_iter().chain(taken.removed) {
+                for id in flushing.changed.into_iter().chain(flushing.removed) {
                     if view.regions.by_id(id).is_some() {
                         dirty.changed.insert(id);
                     } else {
@@ -374,8 +374,8 @@ fn encode_region(info: &RegionInfo) -> Vec<u8> {
 
 fn load(store: &ReplicatedStore, now_ms: u64) -> Result<ClusterState> {
     let state = store.read();
-    let corrupt = |what: &str, e: prost::DecodeError| {
-        Error::Undetermined(format!("failed to decode a stored {what}: {e}"))
+    let corrupt = |kind: &str, e: prost::DecodeError| {
+        Error::Undetermined(format!("failed to decode a stored {kind}: {e}"))
     };
     let mut view = ClusterState {
         bootstrapped: state.system_get(BOOTSTRAPPED_KEY).is_some(),
@@ -398,7 +398,7 @@ fn load(store: &ReplicatedStore, now_ms: u64) -> Result<ClusterState> {
 }
 
 fn check_first_region(store: &Store, region: &Region) -> std::result::Result<(), String> {
-    let fail = |what: &str| Err(format!("invalid bootstrap request: {what}"));
+    let fail = |reason: &str| Err(format!("invalid bootstrap request: {reason}"));
     if region.id() == RegionId::UNSET || region.region_epoch.is_none() {
         return fail("the region needs an id and an epoch");
     }

@@ -91,9 +91,9 @@ impl RegionInfo {
 
     /// Returns whether this region's range contains that of `other`.
     fn covers(&self, other: &RegionInfo) -> bool {
-        let (own, other) = (&self.meta, &other.meta);
-        own.start_key <= other.start_key
-            && (own.end_key.is_empty() || !other.end_key.is_empty() && other.end_key <= own.end_key)
+        let (this, other) = (&self.meta, &other.meta);
+        this.start_key <= other.start_key
+            && (this.end_key.is_empty() || !other.end_key.is_empty() && other.end_key <= this.end_key)
     }
 
     /// Returns whether the region is in joint consensus.
@@ -122,7 +122,7 @@ pub enum RegionUpdate {
 #[derive(Debug, Default)]
 pub struct RegionTree {
     by_start: BTreeMap<Bytes, Arc<RegionInfo>>,
-    start_of: HashMap<RegionId, Bytes>,
+    start_key_by_id: HashMap<RegionId, Bytes>,
 }
 
 impl RegionTree {
@@ -141,7 +141,7 @@ impl RegionTree {
     /// Returns the region with the given id.
     #[must_use]
     pub fn by_id(&self, id: RegionId) -> Option<&Arc<RegionInfo>> {
-        self.by_start.get(self.start_of.get(&id)?)
+        self.by_start.get(self.start_key_by_id.get(&id)?)
     }
 
     /// Returns the region that contains `key`, which must be in PD's encoded form.
@@ -201,8 +201,8 @@ impl RegionTree {
         if overlapping.iter().any(|other| epoch.version < other.epoch().version) {
             return RegionUpdate::Stale;
         }
-        let same = existing.as_ref().is_some_and(|known| {
-            known.meta == region.meta && known.leader == region.leader && overlapping.is_empty()
+        let is_unchanged = existing.as_ref().is_some_and(|previous| {
+            previous.meta == region.meta && previous.leader == region.leader && overlapping.is_empty()
         });
         if let Some(previous) = existing {
             if previous.meta == region.meta && previous.meta_changed_ms != 0 {
@@ -216,11 +216,11 @@ impl RegionTree {
         let removed: Vec<RegionId> = overlapping.iter().map(|other| other.meta.id()).collect();
         for other in overlapping {
             self.by_start.remove(&other.meta.start_key);
-            self.start_of.remove(&other.meta.id());
+            self.start_key_by_id.remove(&other.meta.id());
         }
-        self.start_of.insert(region.meta.id(), region.meta.start_key.clone());
+        self.start_key_by_id.insert(region.meta.id(), region.meta.start_key.clone());
         self.by_start.insert(region.meta.start_key.clone(), Arc::new(region));
-        if same { RegionUpdate::Statistics } else { RegionUpdate::Changed { removed } }
+        if is_unchanged { RegionUpdate::Statistics } else { RegionUpdate::Changed { removed } }
     }
 }
 

@@ -44,25 +44,25 @@ pub fn range(state: &StateMachine, request: &RangeRequest) -> Result<RangeRespon
         state.check_revision(request.revision)?;
     }
     let revision = if request.revision > 0 { request.revision } else { state.revision };
-    let mut found = match bounds(&request.key, &request.range_end) {
+    let mut matched = match bounds(&request.key, &request.range_end) {
         Some(bounds) => state.keys_at(bounds, revision),
         None => Vec::new(),
     };
-    let count = found.len() as i64;
+    let count = matched.len() as i64;
     let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
-    found.retain(|kv| {
+    matched.retain(|kv| {
         within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
             && within(kv.create_revision, request.min_create_revision, request.max_create_revision)
     });
-    sort(&mut found, request);
+    sort(&mut matched, request);
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-    let more = found.len() > limit;
-    found.truncate(limit);
+    let more = matched.len() > limit;
+    matched.truncate(limit);
     let kvs =
         if request.count_only {
             Vec::new()
         } else {
-            found
+            matched
                 .into_iter()
                 .map(|kv| {
                     if request.keys_only {
@@ -76,7 +76,7 @@ pub fn range(state: &StateMachine, request: &RangeRequest) -> Result<RangeRespon
     Ok(RangeResponse { header: header(state), kvs, more: more && !request.count_only, count })
 }
 
-fn sort(found: &mut [&KeyValue], request: &RangeRequest) {
+fn sort(kvs: &mut [&KeyValue], request: &RangeRequest) {
     use range_request::{SortOrder, SortTarget};
     let order = request.sort_order();
     let target = request.sort_target();
@@ -85,13 +85,13 @@ fn sort(found: &mut [&KeyValue], request: &RangeRequest) {
     }
     match target {
         SortTarget::Key => {}
-        SortTarget::Version => found.sort_by_key(|kv| kv.version),
-        SortTarget::Create => found.sort_by_key(|kv| kv.create_revision),
-        SortTarget::Mod => found.sort_by_key(|kv| kv.mod_revision),
-        SortTarget::Value => found.sort_by(|a, b| a.value.cmp(&b.value)),
+        SortTarget::Version => kvs.sort_by_key(|kv| kv.version),
+        SortTarget::Create => kvs.sort_by_key(|kv| kv.create_revision),
+        SortTarget::Mod => kvs.sort_by_key(|kv| kv.mod_revision),
+        SortTarget::Value => kvs.sort_by(|a, b| a.value.cmp(&b.value)),
     }
     if order == SortOrder::Descend {
-        found.reverse();
+        kvs.reverse();
     }
 }
 
@@ -160,9 +160,9 @@ fn check(state: &StateMachine, txn: &TxnRequest, depth: usize) -> Result<(), Etc
         return Err("etcdserver: key is not provided".into());
     }
     for ops in [&txn.success, &txn.failure] {
-        let mut put = BTreeSet::new();
+        let mut put_keys = BTreeSet::new();
         for op in ops {
-            check_op(state, op, &mut put, depth)?;
+            check_op(state, op, &mut put_keys, depth)?;
         }
     }
     Ok(())
@@ -171,7 +171,7 @@ fn check(state: &StateMachine, txn: &TxnRequest, depth: usize) -> Result<(), Etc
 fn check_op(
     state: &StateMachine,
     op: &RequestOp,
-    put: &mut BTreeSet<Bytes>,
+    put_keys: &mut BTreeSet<Bytes>,
     depth: usize,
 ) -> Result<(), EtcdError> {
     let no_key = || Err("etcdserver: key is not provided".to_string());
@@ -193,7 +193,7 @@ fn check_op(
             if (r.ignore_value || r.ignore_lease) && !state.keys.contains_key(&r.key) {
                 return Err("etcdserver: key not found".into());
             }
-            if !put.insert(r.key.clone()) {
+            if !put_keys.insert(r.key.clone()) {
                 return Err("etcdserver: duplicate key given in txn request".into());
             }
             Ok(())
@@ -321,7 +321,7 @@ fn holds(state: &StateMachine, compare: &Compare) -> bool {
 fn holds_for(compare: &Compare, kv: Option<&KeyValue>) -> bool {
     use compare::{CompareResult, CompareTarget, TargetUnion};
     use std::cmp::Ordering;
-    let number = |of: fn(&KeyValue) -> i64| kv.map_or(0, of);
+    let number = |field: fn(&KeyValue) -> i64| kv.map_or(0, field);
     let ordering = match (compare.target(), &compare.target_union) {
         (CompareTarget::Value, target) => {
             let Some(kv) = kv else { return false };

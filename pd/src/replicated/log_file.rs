@@ -210,15 +210,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("raft-1.log");
         let (_, content) = sample(&path);
-        for at in 0..content.len() {
+        for offset in 0..content.len() {
             let mut bad = content.clone();
-            bad[at] ^= 0x10;
+            bad[offset] ^= 0x10;
             std::fs::write(&path, &bad).unwrap();
             let last_length = content.len() - 40 * 3 - HEADER_SIZE_BYTES + 4;
-            if (last_length..last_length + 4).contains(&at) {
+            if (last_length..last_length + 4).contains(&offset) {
                 continue; // A corrupt length in the last record is indistinguishable from a torn write.
             }
-            let error = read(&path).expect_err(&format!("flip at {at}")).to_string();
+            let error = read(&path).expect_err(&format!("flip at {offset}")).to_string();
             assert!(error.contains("raft-1.log"), "{error}");
         }
     }

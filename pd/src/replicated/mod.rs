@@ -72,7 +72,7 @@ pub struct Leadership {
     /// The leader's Raft id, or 0 if unknown.
     pub leader: u64,
     /// Whether this member is the leader and has applied all entries of earlier terms.
-    pub leading: bool,
+    pub is_leader: bool,
 }
 
 /// Statistics of the Raft group, for metrics and status reports.
@@ -102,7 +102,7 @@ pub struct GroupStats {
 
 struct Shared {
     state: RwLock<StateMachine>,
-    role: watch::Sender<Leadership>,
+    leadership: watch::Sender<Leadership>,
     lease: LeaderLease,
     revision: watch::Sender<i64>,
     stats: GroupStats,
@@ -205,7 +205,7 @@ impl ReplicatedStore {
         (requests, receiver): (mpsc::Sender<RaftRequest>, mpsc::Receiver<RaftRequest>),
         options: GroupOptions,
     ) -> Result<Self> {
-        let fresh = !dir.exists();
+        let is_new = !dir.exists();
         let (log, image) = RaftStorage::open(dir, &options.voters)?;
         if !log.voters().iter().all(|id| options.voters.contains(&(id % MEMBER_SLOTS))) {
             return Err(Error::Config(format!(
@@ -221,13 +221,13 @@ impl ReplicatedStore {
         let tick = options.election_timeout / ELECTION_TICKS as u32;
         let shared = Arc::new(Shared {
             state: RwLock::new(state),
-            role: watch::channel(Leadership::default()).0,
+            leadership: watch::channel(Leadership::default()).0,
             // Subtract two ticks because followers count ticks rather than time, and 10% for clock drift.
             lease: LeaderLease::new(single_member, tick * (ELECTION_TICKS as u32 - 2) * 9 / 10),
             revision,
             stats: GroupStats::default(),
         });
-        let mut node = RaftNode::new(options, log, shared.clone(), fresh)?;
+        let mut node = RaftNode::new(options, log, shared.clone(), is_new)?;
         if single_member {
             node.become_leader()?;
         } else {
@@ -319,13 +319,13 @@ impl ReplicatedStore {
     /// Returns this member's view of the leadership.
     #[must_use]
     pub fn leadership(&self) -> Leadership {
-        *self.shared.role.borrow()
+        *self.shared.leadership.borrow()
     }
 
     /// Subscribes to leadership changes.
     #[must_use]
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
-        self.shared.role.subscribe()
+        self.shared.leadership.subscribe()
     }
 
     /// Returns whether this member holds the leader lease in `term`, so that no other member can be the
@@ -352,7 +352,7 @@ impl ReplicatedStore {
     pub async fn transfer_leader(&self, to: u64, timeout: Duration) -> bool {
         let mut leadership = self.watch_leadership();
         drop(self.requests.send(RaftRequest::TransferLeader(to)).await);
-        let stepped_down = leadership.wait_for(|role| !role.leading);
+        let stepped_down = leadership.wait_for(|role| !role.is_leader);
         tokio::time::timeout(timeout, stepped_down).await.is_ok_and(|role| role.is_ok())
     }
 
@@ -385,7 +385,7 @@ impl ReplicatedStore {
         let hard_state = HardState { term: log.hard_state().term + 1, ..HardState::default() };
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (log.last_entry() + 1, hard_state.term);
+        (metadata.index, metadata.term) = (log.last_entry_index() + 1, hard_state.term);
         metadata.mut_conf_state().voters = vec![raft_id];
         log.install(&snapshot, &hard_state, state.image())
     }

@@ -80,14 +80,14 @@ pub(super) struct RaftNode {
     no_vote_until: Option<Instant>,
     /// Replacement members that should become voters.
     successors: Vec<u64>,
-    role: Leadership,
+    leadership: Leadership,
 }
 
 impl RaftNode {
     /// # Errors
     ///
     /// Returns `Error::Raft` if the Raft configuration is invalid.
-    pub fn new(options: GroupOptions, log: RaftStorage, shared: Arc<Shared>, fresh: bool) -> Result<Self> {
+    pub fn new(options: GroupOptions, log: RaftStorage, shared: Arc<Shared>, is_new: bool) -> Result<Self> {
         let applied = log.snapshot_index();
         let config = raft::Config {
             id: options.raft_id,
@@ -116,9 +116,9 @@ impl RaftNode {
             ticks: 0,
             heartbeats: HashMap::new(),
             next_heartbeat: 1,
-            no_vote_until: (!fresh).then(|| Instant::now() + options.election_timeout),
+            no_vote_until: (!is_new).then(|| Instant::now() + options.election_timeout),
             successors: Vec::new(),
-            role: Leadership::default(),
+            leadership: Leadership::default(),
         })
     }
 
@@ -218,7 +218,7 @@ impl RaftNode {
         self.raft.tick();
         self.ticks += 1;
         let transferring = self.raft.raft.lead_transferee.is_some();
-        if self.role.leading && !transferring && self.ticks.is_multiple_of(HEARTBEAT_TICKS) {
+        if self.leadership.is_leader && !transferring && self.ticks.is_multiple_of(HEARTBEAT_TICKS) {
             let number = self.next_heartbeat;
             self.next_heartbeat += 1;
             self.heartbeats.insert(number, Instant::now());
@@ -310,7 +310,7 @@ impl RaftNode {
         stats.syncs.fetch_add(1, Ordering::Relaxed);
         stats.sync_us.fetch_add(elapsed.as_micros() as u64, Ordering::Relaxed);
         stats.size_bytes.store(self.raft.store().log_size_bytes(), Ordering::Relaxed);
-        stats.last_index.store(self.raft.store().last_entry(), Ordering::Relaxed);
+        stats.last_index.store(self.raft.store().last_entry_index(), Ordering::Relaxed);
     }
 
     fn send(&mut self, messages: Vec<Message>) {
@@ -396,26 +396,26 @@ impl RaftNode {
     fn publish_leadership(&mut self) {
         let raft = &self.raft.raft;
         let is_leader = raft.state == StateRole::Leader;
-        let role = Leadership {
+        let leadership = Leadership {
             term: raft.term,
             leader: if raft.leader_id == INVALID_ID { 0 } else { raft.leader_id },
-            leading: is_leader && self.applied_term == raft.term,
+            is_leader: is_leader && self.applied_term == raft.term,
         };
-        if role == self.role {
+        if leadership == self.leadership {
             return;
         }
-        let lost = (!is_leader || role.term != self.role.term) && !self.pending.is_empty();
-        if !role.leading {
+        let lost = (!is_leader || leadership.term != self.leadership.term) && !self.pending.is_empty();
+        if !leadership.is_leader {
             self.shared.lease.expire();
             self.heartbeats.clear();
-        } else if !self.role.leading {
+        } else if !self.leadership.is_leader {
             self.shared.stats.elections_won.fetch_add(1, Ordering::Relaxed);
             if self.single_member {
-                self.shared.lease.renew(role.term, Instant::now());
+                self.shared.lease.renew(leadership.term, Instant::now());
             }
         }
-        self.role = role;
-        self.shared.role.send_replace(role);
+        self.leadership = leadership;
+        self.shared.leadership.send_replace(leadership);
         if lost {
             for (_, reply) in self.pending.drain() {
                 reply(Err(Error::Undetermined("the placement driver's leader changed".into())));
@@ -425,8 +425,8 @@ impl RaftNode {
 
     fn publish_step_down(&mut self) {
         self.shared.lease.expire();
-        self.role = Leadership { leader: 0, leading: false, ..self.role };
-        self.shared.role.send_replace(self.role);
+        self.leadership = Leadership { leader: 0, is_leader: false, ..self.leadership };
+        self.shared.leadership.send_replace(self.leadership);
     }
 
     fn maybe_compact(&mut self) -> Result<()> {

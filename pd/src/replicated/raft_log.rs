@@ -262,7 +262,7 @@ impl RaftStorage {
     }
 
     /// Returns the index of the last entry.
-    pub fn last_entry(&self) -> u64 {
+    pub fn last_entry_index(&self) -> u64 {
         self.last()
     }
 
@@ -303,9 +303,9 @@ impl Storage for RaftStorage {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
         let offset = self.snapshot_index + 1;
-        let mut found = self.entries[(low - offset) as usize..(high - offset) as usize].to_vec();
-        raft::util::limit_size(&mut found, max_size.into());
-        Ok(found)
+        let mut entries = self.entries[(low - offset) as usize..(high - offset) as usize].to_vec();
+        raft::util::limit_size(&mut entries, max_size.into());
+        Ok(entries)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
@@ -365,11 +365,11 @@ fn push_entry(
     if index <= snapshot_index {
         return Ok(());
     }
-    let at = (index - snapshot_index - 1) as usize;
-    if at > entries.len() {
+    let offset = (index - snapshot_index - 1) as usize;
+    if offset > entries.len() {
         return Err(format!("entry {index} follows a gap"));
     }
-    entries.truncate(at);
+    entries.truncate(offset);
     entries.push(entry);
     Ok(())
 }

@@ -184,18 +184,18 @@ impl StateMachine {
         if revision >= self.revision {
             return current.map(|(_, kv)| kv).collect();
         }
-        let mut found: BTreeMap<&Bytes, &KeyValue> =
+        let mut visible: BTreeMap<&Bytes, &KeyValue> =
             current.filter(|(_, kv)| kv.mod_revision <= revision).collect();
         for (key, versions) in self.history.range::<[u8], _>(bounds) {
-            let at = versions.partition_point(|version| version.mod_revision <= revision);
-            if let Some(version) = at.checked_sub(1).map(|at| &versions[at])
+            let end = versions.partition_point(|version| version.mod_revision <= revision);
+            if let Some(version) = end.checked_sub(1).map(|at| &versions[at])
                 && version.version != 0
-                && !found.contains_key(key)
+                && !visible.contains_key(key)
             {
-                found.insert(key, version);
+                visible.insert(key, version);
             }
         }
-        found.into_values().collect()
+        visible.into_values().collect()
     }
 
     /// Returns one of PD's internal records.

@@ -15,7 +15,7 @@ use crate::cluster::region_tree::RegionInfo;
 
 /// Returns the number of new peers that a goal requires.
 #[must_use]
-pub fn new_peers(region: &RegionInfo, goal: &Goal) -> u64 {
+pub fn new_peer_count(region: &RegionInfo, goal: &Goal) -> u64 {
     let Goal::Place { voters, .. } = goal else { return 0 };
     voters.iter().filter(|id| region.meta.peers.iter().all(|peer| peer.store_id() != **id)).count() as u64
 }
@@ -35,7 +35,7 @@ pub fn build(
         Goal::LeaveJoint => leave_joint(cluster, region),
         Goal::Place { voters, leader } => {
             let can_lead = |id| cluster.stores.get(&id).is_some_and(|store| store.health == StoreHealth::Up);
-            place(region, voters, *leader, can_lead, new_ids)
+            build_placement(region, voters, *leader, can_lead, new_ids)
         }
         Goal::MergeInto { .. } => Err("a merge requires two regions".into()),
     }
@@ -49,7 +49,7 @@ pub fn build(
 ///
 /// Fails if `voters` is empty or excludes `leader`, `new_ids` runs out, or no store can replace a leader that
 /// is removed.
-pub fn place(
+pub fn build_placement(
     region: &RegionInfo,
     voters: &BTreeSet<StoreId>,
     leader: Option<StoreId>,
@@ -92,16 +92,16 @@ pub fn place(
         candidates().find(|store| stays(store)).or_else(|| candidates().next())
     });
     let transferee = if is_demoted(leader_store) || leader.is_some() {
-        transferee.filter(|heir| *heir != leader_store)
+        transferee.filter(|store| *store != leader_store)
     } else {
         None
     };
     if is_demoted(leader_store) && transferee.is_none() {
         return Err("no store can take over from the leader being removed".into());
     }
-    let early = transferee.filter(|heir| stays(heir));
-    steps.extend(early.map(OperatorStep::TransferLeader));
-    let late = transferee.filter(|_| early.is_none()).map(OperatorStep::TransferLeader);
+    let early_transferee = transferee.filter(|store| stays(store));
+    steps.extend(early_transferee.map(OperatorStep::TransferLeader));
+    let late_transfer = transferee.filter(|_| early_transferee.is_none()).map(OperatorStep::TransferLeader);
     match (promote.len(), demote.len()) {
         (0, 0) => {}
         (1, 0) => steps.push(OperatorStep::Promote(promote[0])),
@@ -110,13 +110,13 @@ pub fn place(
         _ => {
             steps.push(OperatorStep::EnterJoint { promote, demote: demote.clone() });
             if is_demoted(leader_store) {
-                steps.extend(late.clone());
+                steps.extend(late_transfer.clone());
             }
             steps.push(OperatorStep::LeaveJoint);
         }
     }
     if !is_demoted(leader_store) {
-        steps.extend(late);
+        steps.extend(late_transfer);
     }
     steps.extend(leaving.into_iter().map(OperatorStep::Remove));
     Ok(steps)
@@ -168,7 +168,7 @@ mod tests {
     }
 
     fn plan(from: &str, to: &[u64], leader: Option<u64>) -> String {
-        let steps = place(
+        let steps = build_placement(
             &region(from),
             &to.iter().copied().map(StoreId).collect(),
             leader.map(StoreId),
@@ -229,10 +229,18 @@ mod tests {
         ] {
             assert_eq!(plan(from, to, leader), steps, "{from} to {to:?} led by {leader:?}");
         }
-        assert!(place(&region("1L 2 3"), &BTreeSet::new(), None, |_| true, (1..).map(PeerId)).is_err());
         assert!(
-            place(&region("1L 2"), &BTreeSet::from([StoreId(2)]), None, |_| false, (1..).map(PeerId))
-                .is_err()
+            build_placement(&region("1L 2 3"), &BTreeSet::new(), None, |_| true, (1..).map(PeerId)).is_err()
+        );
+        assert!(
+            build_placement(
+                &region("1L 2"),
+                &BTreeSet::from([StoreId(2)]),
+                None,
+                |_| false,
+                (1..).map(PeerId)
+            )
+            .is_err()
         );
     }
 }

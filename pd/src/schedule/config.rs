@@ -126,7 +126,7 @@ impl ScheduleConfig {
     /// # Errors
     ///
     /// Returns a message for the user if the setting is unknown or the value is invalid.
-    pub fn set(&self, name: &str, text: &str) -> Result<Self, String> {
+    pub fn with_setting(&self, name: &str, text: &str) -> Result<Self, String> {
         let mut fields = serde_json::to_value(self).map_err(|e| e.to_string())?;
         let field = fields.get_mut(name).ok_or_else(|| format!("there is no setting \"{name}\""))?;
         *field = match field {
@@ -151,16 +151,21 @@ mod tests {
     #[test]
     fn settings_are_checked_by_name_and_type() {
         let config = ScheduleConfig::default();
-        assert_eq!(config.set("max-replicas", "5").unwrap().max_replicas, 5);
-        assert_eq!(config.set("location-labels", "zone, host").unwrap().location_labels, ["zone", "host"]);
-        assert!(!config.set("paused-schedulers", "balance-region").unwrap().is_enabled(BALANCE_REGION));
+        assert_eq!(config.with_setting("max-replicas", "5").unwrap().max_replicas, 5);
+        assert_eq!(
+            config.with_setting("location-labels", "zone, host").unwrap().location_labels,
+            ["zone", "host"]
+        );
+        assert!(
+            !config.with_setting("paused-schedulers", "balance-region").unwrap().is_enabled(BALANCE_REGION)
+        );
         for (name, text, word) in [
             ("max-replicas", "0", "between 1 and 15"),
             ("max-replicas", "many", "must be a number"),
             ("max-replica", "3", "no setting"),
             ("paused-schedulers", "balance", "no scheduler"),
         ] {
-            assert!(config.set(name, text).unwrap_err().contains(word), "{name} {text}");
+            assert!(config.with_setting(name, text).unwrap_err().contains(word), "{name} {text}");
         }
     }
 }

@@ -84,7 +84,7 @@ impl OperatorController {
             return None;
         }
         running.sent_ms = now_ms;
-        running.operator.current()?.to_response(region).filter(has_action)
+        running.operator.current_step()?.to_response(region).filter(has_action)
     }
 
     /// Returns the commands to send without waiting for a heartbeat: first steps of new operators and overdue
@@ -95,7 +95,7 @@ impl OperatorController {
         for (id, running) in &mut self.running {
             let operator = &mut running.operator;
             let Some(region) = regions.by_id(*id) else {
-                let merged = matches!(operator.current(), Some(OperatorStep::Merge(_)));
+                let merged = matches!(operator.current_step(), Some(OperatorStep::Merge(_)));
                 finished
                     .push((*id, if merged { OperatorStatus::Success } else { OperatorStatus::Cancelled }));
                 continue;
@@ -105,7 +105,7 @@ impl OperatorController {
                 finished.push((*id, operator.status));
                 continue;
             }
-            let Some(response) = operator.current().and_then(|step| step.to_response(region)) else {
+            let Some(response) = operator.current_step().and_then(|step| step.to_response(region)) else {
                 continue;
             };
             let wait_ms = if has_action(&response) { RESEND_INTERVAL_MS } else { POLL_INTERVAL_MS };
@@ -123,10 +123,10 @@ impl OperatorController {
     /// Cancels the operators that depend on one of `stores`, which are down or being removed. The checkers
     /// clean up any partial changes.
     pub fn cancel_for_stores(&mut self, stores: &[StoreId]) {
-        let stranded =
+        let is_affected =
             |running: &RunningOperator| stores.iter().any(|store| running.operator.depends_on(*store));
         let ids: Vec<RegionId> =
-            self.running.iter().filter(|(_, running)| stranded(running)).map(|(id, _)| *id).collect();
+            self.running.iter().filter(|(_, running)| is_affected(running)).map(|(id, _)| *id).collect();
         for id in ids {
             self.finish(id, OperatorStatus::Cancelled);
         }
@@ -194,12 +194,12 @@ impl OperatorController {
         let mut influence = Influence::default();
         for operator in self.running() {
             influence.busy.insert(operator.region_id);
-            for store in operator.adds() {
+            for store in operator.added_stores() {
                 let store = influence.stores.entry(store).or_default();
                 store.adding += 1;
                 store.peers += 1;
             }
-            for store in operator.removes() {
+            for store in operator.removed_stores() {
                 let store = influence.stores.entry(store).or_default();
                 store.removing += 1;
                 store.peers -= 1;
@@ -256,7 +256,7 @@ mod tests {
     fn heartbeats_advance_operator_steps() {
         use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
         let start = region(1, &[(1, Voter), (2, Voter), (3, Voter)], 1);
-        let steps = builder::place(
+        let steps = builder::build_placement(
             &start,
             &BTreeSet::from([1, 2, 4].map(StoreId)),
             None,

@@ -38,25 +38,25 @@ impl LoadKind {
 
 /// Returns the regions that are hot for this kind of load, hottest first.
 #[must_use]
-pub fn hot_regions<'a>(view: &ClusterView<'a>, flow: LoadKind) -> Vec<&'a Arc<RegionInfo>> {
+pub fn hot_regions<'a>(view: &ClusterView<'a>, kind: LoadKind) -> Vec<&'a Arc<RegionInfo>> {
     let mut hot: Vec<&Arc<RegionInfo>> = view
         .regions
         .iter()
-        .filter(|region| flow.hot_heartbeats(region) >= view.config.hot_region_heartbeats)
+        .filter(|region| kind.hot_heartbeats(region) >= view.config.hot_region_heartbeats)
         .collect();
-    hot.sort_by_key(|region| (std::cmp::Reverse(flow.bytes_per_s(region)), region.meta.id()));
+    hot.sort_by_key(|region| (std::cmp::Reverse(kind.bytes_per_s(region)), region.meta.id()));
     hot
 }
 
 /// Proposes one move that reduces the maximum store load, if there is one.
 #[must_use]
-pub fn schedule(view: &ClusterView<'_>, flow: LoadKind) -> Option<Proposal> {
-    let hot = hot_regions(view, flow);
+pub fn schedule(view: &ClusterView<'_>, kind: LoadKind) -> Option<Proposal> {
+    let hot = hot_regions(view, kind);
     let mut load: BTreeMap<StoreId, u64> =
         view.stores.values().filter(|store| store.can_take_leader()).map(|store| (store.id, 0)).collect();
     for region in &hot {
         if let Some(sum) = region.leader.and_then(|leader| load.get_mut(&leader.store_id())) {
-            *sum += flow.bytes_per_s(region);
+            *sum += kind.bytes_per_s(region);
         }
     }
     let (source, heaviest) =
@@ -67,7 +67,7 @@ pub fn schedule(view: &ClusterView<'_>, flow: LoadKind) -> Option<Proposal> {
         .filter(|region| view.is_healthy(region));
     // A move helps only if the target's new load is more than 10% below the source's current load.
     let helps = |region: &RegionInfo, target: StoreId| {
-        let after = load.get(&target).copied().unwrap_or(u64::MAX).saturating_add(flow.bytes_per_s(region));
+        let after = load.get(&target).copied().unwrap_or(u64::MAX).saturating_add(kind.bytes_per_s(region));
         after < heaviest && (heaviest - after) * 10 > heaviest
     };
     for region in candidates {
@@ -81,7 +81,7 @@ pub fn schedule(view: &ClusterView<'_>, flow: LoadKind) -> Option<Proposal> {
             let labels = &view.config.location_labels;
             let from = view.stores.get(&source)?;
             let current_isolation = isolation(labels, from, view.stores_of(region));
-            let mut others = view
+            let mut other_stores = view
                 .stores
                 .values()
                 .filter(|store| store.can_take_peer(view.config) && !peer_stores.contains(&store.id))
@@ -90,13 +90,13 @@ pub fn schedule(view: &ClusterView<'_>, flow: LoadKind) -> Option<Proposal> {
                     isolation(labels, store, remaining) >= current_isolation
                 })
                 .map(|store| store.id);
-            let Some(target) = best(&mut others) else { continue };
+            let Some(target) = best(&mut other_stores) else { continue };
             let mut voters = peer_stores.clone();
             voters.remove(&source);
             voters.insert(target);
             (voters, target)
         };
-        let reason = if flow == LoadKind::Read { "move-hot-read-region" } else { "move-hot-write-region" };
+        let reason = if kind == LoadKind::Read { "move-hot-read-region" } else { "move-hot-write-region" };
         let goal = Goal::Place { voters, leader: Some(leader) };
         return Some(Proposal { region_id: region.meta.id(), reason, kind: OperatorKind::Hot, goal });
     }

@@ -27,7 +27,7 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
     let previous = before.filter(|previous| is_small(view, previous) && allowed(&region.meta.start_key));
     let target = match (previous, next) {
         (Some(a), Some(b)) if b.approximate_size_bytes < a.approximate_size_bytes => b,
-        (Some(one), _) | (None, Some(one)) => one,
+        (Some(neighbor), _) | (None, Some(neighbor)) => neighbor,
         (None, None) => return None,
     };
     let fits = region.approximate_size_bytes + target.approximate_size_bytes

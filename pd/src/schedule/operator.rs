@@ -221,7 +221,7 @@ pub struct Operator {
     /// The steps, in execution order.
     pub steps: Vec<OperatorStep>,
     /// Number of completed steps.
-    pub done: usize,
+    pub completed_steps: usize,
     /// Creation time, in Unix milliseconds.
     pub created_ms: u64,
     /// Start time of the current step, in Unix milliseconds.
@@ -248,7 +248,7 @@ impl Operator {
             kind,
             epoch: region.epoch(),
             steps,
-            done: 0,
+            completed_steps: 0,
             created_ms: now_ms,
             step_started_ms: now_ms,
             region_size_bytes: region.approximate_size_bytes,
@@ -258,23 +258,23 @@ impl Operator {
 
     /// Returns the step in progress.
     #[must_use]
-    pub fn current(&self) -> Option<&OperatorStep> {
-        self.steps.get(self.done)
+    pub fn current_step(&self) -> Option<&OperatorStep> {
+        self.steps.get(self.completed_steps)
     }
 
     /// Advances past the steps that a heartbeat shows as complete. Marks the operator as successful after the
     /// last step, or as cancelled if the epoch changed unexpectedly.
     pub fn advance(&mut self, region: &RegionInfo, now_ms: u64) {
-        while self.current().is_some_and(|step| step.is_done(region, self.epoch.version)) {
-            self.done += 1;
+        while self.current_step().is_some_and(|step| step.is_done(region, self.epoch.version)) {
+            self.completed_steps += 1;
             self.step_started_ms = now_ms;
         }
-        if self.current().is_none() {
+        if self.current_step().is_none() {
             self.status = OperatorStatus::Success;
             return;
         }
         let epoch = region.epoch();
-        let changes: u64 = self.steps[..=self.done].iter().map(OperatorStep::conf_changes).sum();
+        let changes: u64 = self.steps[..=self.completed_steps].iter().map(OperatorStep::conf_changes).sum();
         let is_merge =
             self.steps.iter().any(|s| matches!(s, OperatorStep::Merge(_) | OperatorStep::AwaitMerge { .. }));
         let changed_externally = epoch.conf_ver > self.epoch.conf_ver + changes;
@@ -285,7 +285,7 @@ impl Operator {
 
     /// Marks the operator as timed out if the current step is overdue.
     pub fn check_timeout(&mut self, now_ms: u64) {
-        if let Some(step) = self.current()
+        if let Some(step) = self.current_step()
             && now_ms.saturating_sub(self.step_started_ms) > step.timeout_ms(self.region_size_bytes)
         {
             self.status = OperatorStatus::Timeout;
@@ -293,16 +293,16 @@ impl Operator {
     }
 
     /// Iterates over the stores to which the remaining steps add a peer.
-    pub fn adds(&self) -> impl Iterator<Item = StoreId> + '_ {
-        self.steps[self.done.min(self.steps.len())..].iter().filter_map(|step| match step {
+    pub fn added_stores(&self) -> impl Iterator<Item = StoreId> + '_ {
+        self.steps[self.completed_steps.min(self.steps.len())..].iter().filter_map(|step| match step {
             OperatorStep::AddLearner(peer) => Some(peer.store_id()),
             _ => None,
         })
     }
 
     /// Iterates over the stores from which the remaining steps remove a peer.
-    pub fn removes(&self) -> impl Iterator<Item = StoreId> + '_ {
-        self.steps[self.done.min(self.steps.len())..].iter().filter_map(|step| match step {
+    pub fn removed_stores(&self) -> impl Iterator<Item = StoreId> + '_ {
+        self.steps[self.completed_steps.min(self.steps.len())..].iter().filter_map(|step| match step {
             OperatorStep::Remove(peer) => Some(peer.store_id()),
             _ => None,
         })
@@ -311,13 +311,13 @@ impl Operator {
     /// Returns whether the remaining steps add a peer to `store` or move the leader there.
     #[must_use]
     pub fn depends_on(&self, store: StoreId) -> bool {
-        self.leader_target() == Some(store) || self.adds().any(|added| added == store)
+        self.leader_target() == Some(store) || self.added_stores().any(|added| added == store)
     }
 
     /// Returns the store to which the remaining steps move the leader.
     #[must_use]
     pub fn leader_target(&self) -> Option<StoreId> {
-        let rest = &self.steps[self.done.min(self.steps.len())..];
+        let rest = &self.steps[self.completed_steps.min(self.steps.len())..];
         rest.iter().rev().find_map(|step| match step {
             OperatorStep::TransferLeader(store) => Some(*store),
             _ => None,
@@ -328,13 +328,13 @@ impl Operator {
 impl fmt::Display for Operator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "region {} {} ({}):", self.region_id, self.reason, self.kind.name())?;
-        for (at, step) in self.steps.iter().enumerate() {
-            let mark = match at.cmp(&self.done) {
+        for (index, step) in self.steps.iter().enumerate() {
+            let mark = match index.cmp(&self.completed_steps) {
                 std::cmp::Ordering::Less => "done ",
                 std::cmp::Ordering::Equal => "now ",
                 std::cmp::Ordering::Greater => "",
             };
-            write!(f, "{} {mark}{step}", if at == 0 { "" } else { ";" })?;
+            write!(f, "{} {mark}{step}", if index == 0 { "" } else { ";" })?;
         }
         Ok(())
     }

@@ -39,11 +39,11 @@ pub fn best_store<'a>(
     staying: &[StoreId],
 ) -> Option<(&'a StoreView, u64)> {
     let labels = &view.config.location_labels;
-    let held =
+    let has_peer =
         |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id) || staying.contains(&id);
     view.stores
         .values()
-        .filter(|store| store.can_take_peer(view.config) && !held(store.id))
+        .filter(|store| store.can_take_peer(view.config) && !has_peer(store.id))
         .map(|store| {
             let others = staying.iter().filter_map(|id| view.stores.get(id));
             (store, isolation(labels, store, others))
@@ -60,13 +60,13 @@ mod tests {
     #[test]
     fn widest_differing_label_determines_distance() {
         let labels = ["zone".to_owned(), "host".to_owned()];
-        let at = |zone: &str, host: &str| {
+        let location = |zone: &str, host: &str| {
             BTreeMap::from([("zone".to_owned(), zone.to_owned()), ("host".to_owned(), host.to_owned())])
         };
-        assert_eq!(distance(&labels, &at("a", "1"), &at("b", "1")), 100);
-        assert_eq!(distance(&labels, &at("a", "1"), &at("a", "2")), 1);
-        assert_eq!(distance(&labels, &at("a", "1"), &at("a", "1")), 0);
+        assert_eq!(distance(&labels, &location("a", "1"), &location("b", "1")), 100);
+        assert_eq!(distance(&labels, &location("a", "1"), &location("a", "2")), 1);
+        assert_eq!(distance(&labels, &location("a", "1"), &location("a", "1")), 0);
         assert_eq!(distance(&labels, &BTreeMap::new(), &BTreeMap::new()), 0);
-        assert_eq!(distance(&[], &at("a", "1"), &at("b", "2")), 0);
+        assert_eq!(distance(&[], &location("a", "1"), &location("b", "2")), 0);
     }
 }

@@ -27,7 +27,7 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
         replace_dead,
         add_missing,
         promote_or_remove_learner,
-        replace_leaving,
+        replace_offline,
         remove_extra,
         improve_location,
     ];
@@ -38,7 +38,11 @@ fn propose(region: &RegionInfo, reason: &'static str, goal: Goal) -> Proposal {
     Proposal { region_id: region.meta.id(), reason, kind: OperatorKind::Replica, goal }
 }
 
-fn place(region: &RegionInfo, reason: &'static str, voters: BTreeSet<StoreId>) -> Option<Proposal> {
+fn propose_placement(
+    region: &RegionInfo,
+    reason: &'static str,
+    voters: BTreeSet<StoreId>,
+) -> Option<Proposal> {
     Some(propose(region, reason, Goal::Place { voters, leader: None }))
 }
 
@@ -72,7 +76,7 @@ fn replace(
         let remaining: Vec<StoreId> = voters.iter().copied().collect();
         voters.insert(best_store(view, region, &remaining)?.0.id);
     }
-    place(region, reason, voters)
+    propose_placement(region, reason, voters)
 }
 
 fn replace_dead(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
@@ -80,11 +84,11 @@ fn replace_dead(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal>
     replace(view, region, peer, "replace-dead-replica")
 }
 
-fn replace_leaving(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
-    let leaves = |peer: &&Peer| {
+fn replace_offline(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
+    let is_offline = |peer: &&Peer| {
         view.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Offline)
     };
-    let peer = region.meta.peers.iter().find(leaves)?;
+    let peer = region.meta.peers.iter().find(is_offline)?;
     replace(view, region, peer, "replace-leaving-replica")
 }
 
@@ -95,7 +99,7 @@ fn add_missing(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> 
     let mut voters = voters(region);
     let existing: Vec<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();
     voters.insert(best_store(view, region, &existing)?.0.id);
-    place(region, "add-missing-replica", voters)
+    propose_placement(region, "add-missing-replica", voters)
 }
 
 /// Promotes a learner left behind by an operator if a voter is missing, and removes it otherwise.
@@ -105,9 +109,9 @@ fn promote_or_remove_learner(view: &ClusterView<'_>, region: &RegionInfo) -> Opt
     let usable = view.stores.get(&learner.store_id()).is_some_and(|store| store.health == StoreHealth::Up);
     if voters.len() < view.target_replica_count() && usable {
         voters.insert(learner.store_id());
-        return place(region, "promote-learner", voters);
+        return propose_placement(region, "promote-learner", voters);
     }
-    place(region, "remove-learner", voters)
+    propose_placement(region, "remove-learner", voters)
 }
 
 fn remove_extra(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
@@ -126,7 +130,7 @@ fn remove_extra(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal>
         })?
         .id;
     voters.remove(&worst);
-    place(region, "remove-extra-replica", voters)
+    propose_placement(region, "remove-extra-replica", voters)
 }
 
 fn improve_location(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
@@ -146,5 +150,5 @@ fn improve_location(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Propo
         return None;
     }
     voters.insert(better.id);
-    place(region, "improve-location", voters)
+    propose_placement(region, "improve-location", voters)
 }

@@ -33,7 +33,7 @@ pub enum StoreHealth {
 impl StoreHealth {
     /// Derives the health from the store's state and the age of its last heartbeat.
     #[must_use]
-    pub fn of(store: &StoreInfo, config: &ScheduleConfig, now_ms: u64) -> Self {
+    pub fn from_store(store: &StoreInfo, config: &ScheduleConfig, now_ms: u64) -> Self {
         let heartbeat_age_s = now_ms.saturating_sub(store.last_seen_ms) / 1000;
         match store.meta.state() {
             StoreState::Tombstone => StoreHealth::Tombstone,
@@ -142,7 +142,7 @@ impl<'a> ClusterView<'a> {
     ) -> Self {
         let mut views = BTreeMap::new();
         for store in stores.iter() {
-            let health = StoreHealth::of(store, config, now_ms);
+            let health = StoreHealth::from_store(store, config, now_ms);
             if health != StoreHealth::Tombstone {
                 let pending = influence.stores.get(&store.meta.id()).copied().unwrap_or_default();
                 views.insert(store.meta.id(), store_view(store, health, config, now_ms, pending));

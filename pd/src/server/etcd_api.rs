@@ -106,7 +106,9 @@ impl PdService {
             match self.metrics.time_write(leader_state.store.propose(CommandOp::Etcd(request))).await? {
                 ApplyResult::Etcd(response) => response,
                 ApplyResult::Rejected(text) => return Err(etcd_error_status(text)),
-                other => return Err(Status::internal(format!("unexpected result of a transaction: {other:?}"))),
+                other => {
+                    return Err(Status::internal(format!("unexpected result of a transaction: {other:?}")));
+                }
             }
         };
         self.fill_txn_headers(&mut response);
@@ -216,8 +218,8 @@ impl PdService {
     /// Fails if this member is not the leader, the target is unknown or the transfer times out.
     pub async fn move_leader(&self, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
         self.leader_state()?;
-        let all = self.members.all().iter();
-        let target = all.into_iter().find(|member| self.member_id_of(&member.name) == request.target_id);
+        let members = self.members.all().iter();
+        let target = members.into_iter().find(|member| self.member_id_of(&member.name) == request.target_id);
         let target = target.ok_or_else(|| Status::not_found("etcdserver: member not found"))?;
         if target != self.members.local()
             && !self.store.transfer_leader(target.raft_id, TRANSFER_TIMEOUT).await
@@ -285,7 +287,7 @@ impl PdService {
     ) -> Result<LeaseTimeToLiveResponse, Status> {
         let leader_state = self.leader_state()?;
         let header = Some(self.etcd_header());
-        let left = leader_state.leases.seconds_left(request.id);
+        let left = leader_state.leases.remaining_ttl_s(request.id);
         let state = self.store.read();
         let (Some(lease), Some(ttl)) = (state.lease(request.id), left) else {
             return Ok(LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() });

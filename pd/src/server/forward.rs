@@ -49,7 +49,7 @@ impl Channels {
 
 /// Returns the URL to forward a request to, or `None` if it is handled locally.
 fn destination(service: &PdService, request: &Request) -> Option<String> {
-    if !service.members.is_group() || request.headers().contains_key(FORWARDED_BY) {
+    if !service.members.is_multi_member() || request.headers().contains_key(FORWARDED_BY) {
         return None;
     }
     if let Some(url) = request.headers().get(FORWARDED_HOST).and_then(|url| url.to_str().ok()) {
@@ -101,8 +101,9 @@ async fn send(service: &PdService, url: &str, request: Request) -> Result<Respon
     for hop in [header::HOST, header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE] {
         parts.headers.remove(hop);
     }
-    let by = HeaderValue::from_str(&service.config.name).unwrap_or(HeaderValue::from_static("member"));
-    parts.headers.insert(FORWARDED_BY, by);
+    let forwarded_by =
+        HeaderValue::from_str(&service.config.name).unwrap_or(HeaderValue::from_static("member"));
+    parts.headers.insert(FORWARDED_BY, forwarded_by);
     let request = axum::http::Request::from_parts(parts, tonic::body::Body::new(body));
     std::future::poll_fn(|cx| GrpcService::poll_ready(&mut channel, cx)).await.map_err(failed)?;
     let response = GrpcService::call(&mut channel, request).await.map_err(failed)?;

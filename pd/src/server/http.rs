@@ -62,14 +62,14 @@ impl IntoResponse for NotLeader {
 async fn regions(State(service): Service) -> Result<Json<Value>, NotLeader> {
     let leader_state = service.leader_state()?;
     let view = leader_state.cluster.view();
-    let regions: Vec<Value> = view.regions.iter().map(|info| region(info)).collect();
+    let regions: Vec<Value> = view.regions.iter().map(|info| region_json(info)).collect();
     Ok(Json(json!({ "count": regions.len(), "regions": regions })))
 }
 
 async fn region_by_id(State(service): Service, Path(id): Path<RegionId>) -> Result<Response, NotLeader> {
     let leader_state = service.leader_state()?;
     let view = leader_state.cluster.view();
-    Ok(json_or_not_found(view.regions.by_id(id).map(|info| region(info)), "region not found"))
+    Ok(json_or_not_found(view.regions.by_id(id).map(|info| region_json(info)), "region not found"))
 }
 
 async fn region_by_key(State(service): Service, Path(key): Path<String>) -> Result<Response, NotLeader> {
@@ -79,7 +79,7 @@ async fn region_by_key(State(service): Service, Path(key): Path<String>) -> Resu
     };
     let leader_state = service.leader_state()?;
     let view = leader_state.cluster.view();
-    Ok(json_or_not_found(view.regions.by_key(&key).map(|info| region(info)), "region not found"))
+    Ok(json_or_not_found(view.regions.by_key(&key).map(|info| region_json(info)), "region not found"))
 }
 
 async fn stores(State(service): Service) -> Result<Json<Value>, NotLeader> {
@@ -161,25 +161,25 @@ fn under_replicated_count(
         view.stores.iter().filter(|store| !store.is_tombstone()).count().min(config.max_replicas as usize);
     let is_live = |peer: &&Peer| {
         view.stores.get(peer.store_id()).is_some_and(|store| {
-            matches!(StoreHealth::of(store, config, now_ms), StoreHealth::Up | StoreHealth::Offline)
+            matches!(StoreHealth::from_store(store, config, now_ms), StoreHealth::Up | StoreHealth::Offline)
         })
     };
     view.regions.iter().filter(|region| region.meta.peers.iter().filter(is_live).count() < target).count()
 }
 
 async fn hot_write(State(service): Service) -> Result<Json<Value>, NotLeader> {
-    hot(&service, LoadKind::Write)
+    hot_regions_json(&service, LoadKind::Write)
 }
 
 async fn hot_read(State(service): Service) -> Result<Json<Value>, NotLeader> {
-    hot(&service, LoadKind::Read)
+    hot_regions_json(&service, LoadKind::Read)
 }
 
 /// Lists the hot regions, hottest first.
-fn hot(service: &PdService, flow: LoadKind) -> Result<Json<Value>, NotLeader> {
+fn hot_regions_json(service: &PdService, kind: LoadKind) -> Result<Json<Value>, NotLeader> {
     let leader_state = service.leader_state()?;
     let regions: Vec<Value> = leader_state.with_view(service.clock.now_ms(), |cluster, _| {
-        hot_region::hot_regions(cluster, flow).into_iter().map(|info| region(info)).collect()
+        hot_region::hot_regions(cluster, kind).into_iter().map(|info| region_json(info)).collect()
     });
     Ok(Json(json!({ "count": regions.len(), "regions": regions })))
 }
@@ -196,7 +196,7 @@ async fn metrics(State(service): Service) -> String {
 
         let (config, now_ms) = (leader_state.scheduling.config(), service.clock.now_ms());
         for store in view.stores.iter() {
-            let state = StoreHealth::of(store, &config, now_ms).name();
+            let state = StoreHealth::from_store(store, &config, now_ms).name();
             service.metrics.store_states.with_label_values(&[state]).inc();
             if let Some(stats) = store.stats.filter(|_| !store.is_tombstone()) {
                 for (kind, bytes) in
@@ -238,7 +238,7 @@ async fn metrics(State(service): Service) -> String {
     ] {
         service.metrics.raft.with_label_values(&[name]).set(value);
     }
-    service.metrics.text() + &rutile_net::Vitals::metrics()
+    service.metrics.encode_text() + &rutile_net::Vitals::metrics()
 }
 
 fn json_or_not_found(value: Option<Value>, missing: &str) -> Response {
@@ -248,7 +248,7 @@ fn json_or_not_found(value: Option<Value>, missing: &str) -> Response {
     }
 }
 
-fn region(info: &RegionInfo) -> Value {
+fn region_json(info: &RegionInfo) -> Value {
     let epoch = info.epoch();
     json!({
         "id": info.meta.id(),
@@ -299,7 +299,7 @@ fn store_json(
             "version": info.meta.version,
             "labels": labels.map(|l| json!({ "key": l.key, "value": l.value })).collect::<Vec<_>>(),
             "state": info.meta.state,
-            "state_name": StoreHealth::of(info, config, now_ms).name(),
+            "state_name": StoreHealth::from_store(info, config, now_ms).name(),
             "node_state_name": info.meta.node_state().as_str_name(),
             "last_heartbeat": info.last_heartbeat_ms.saturating_mul(1_000_000),
         },
@@ -333,9 +333,9 @@ fn store_json(
 /// Formats a byte count in human-readable units.
 fn format_size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let at = (0..units.len() - 1).take_while(|at| bytes >> (10 * (at + 1)) > 0).count();
-    let scaled = bytes as f64 / (1u64 << (10 * at)) as f64;
-    format!("{scaled:.4}").trim_end_matches('0').trim_end_matches('.').to_owned() + units[at]
+    let exponent = (0..units.len() - 1).take_while(|at| bytes >> (10 * (at + 1)) > 0).count();
+    let scaled = bytes as f64 / (1u64 << (10 * exponent)) as f64;
+    format!("{scaled:.4}").trim_end_matches('0').trim_end_matches('.').to_owned() + units[exponent]
 }
 
 fn member(member: &Member) -> Value {

@@ -32,7 +32,7 @@ pub fn router() -> Router<Arc<PdService>> {
         .route("/pd/api/v1/operators/records", get(operator_records))
         .route("/pd/api/v1/operators/{region}", get(operator).delete(cancel_operator))
         .route("/pd/api/v1/schedulers", get(schedulers).post(start_scheduler))
-        .route("/pd/api/v1/schedulers/{name}", post(start_named).delete(stop_named))
+        .route("/pd/api/v1/schedulers/{name}", post(enable_scheduler).delete(disable_scheduler))
         .route("/pd/api/v1/config", get(config).post(set_config))
         .route("/pd/api/v1/config/schedule", get(schedule_config).post(set_config))
         .route("/pd/api/v1/config/replicate", get(replication_config).post(set_config))
@@ -161,7 +161,7 @@ async fn add_operator(State(service): Service, Json(request): Json<NewOperator>)
             now_ms,
         ))?;
     } else {
-        let goal = goal_of(&leader_state, &request, &region, now_ms)?;
+        let goal = goal_from_request(&leader_state, &request, &region, now_ms)?;
         let proposal = Proposal { region_id, reason: "admin", kind: OperatorKind::Admin, goal };
         leader_state.start_proposal(&proposal, &format!("admin-{name}"), now_ms).await?;
     }
@@ -169,25 +169,25 @@ async fn add_operator(State(service): Service, Json(request): Json<NewOperator>)
     Ok(Json(json!("The operator is created.")))
 }
 
-fn goal_of(
+fn goal_from_request(
     leader_state: &LeaderState,
     request: &NewOperator,
     region: &RegionInfo,
     now_ms: u64,
 ) -> Result<Goal, ApiError> {
-    fn needs<T>(field: Option<T>, name: &str) -> Result<T, ApiError> {
+    fn required<T>(field: Option<T>, name: &str) -> Result<T, ApiError> {
         field.ok_or_else(|| ApiError::BadRequest(format!("{name} is missing")))
     }
     let voters = || -> BTreeSet<StoreId> { region.meta.peers.iter().map(|peer| peer.store_id()).collect() };
     let place = |voters: BTreeSet<StoreId>, leader: Option<StoreId>| Goal::Place { voters, leader };
     let goal = match request.name.as_str() {
-        "transfer-leader" => place(voters(), Some(needs(request.to_store_id, "to_store_id")?)),
+        "transfer-leader" => place(voters(), Some(required(request.to_store_id, "to_store_id")?)),
         "add-peer" => {
-            let store = needs(request.store_id, "store_id")?;
+            let store = required(request.store_id, "store_id")?;
             place(voters().into_iter().chain([store]).collect(), None)
         }
         "remove-peer" => {
-            let store = needs(request.store_id, "store_id")?;
+            let store = required(request.store_id, "store_id")?;
             if !voters().contains(&store) {
                 return Err(ApiError::BadRequest(format!(
                     "region {} has no peer on store {store}",
@@ -197,8 +197,10 @@ fn goal_of(
             place(voters().into_iter().filter(|id| *id != store).collect(), None)
         }
         "transfer-peer" => {
-            let (from, to) =
-                (needs(request.from_store_id, "from_store_id")?, needs(request.to_store_id, "to_store_id")?);
+            let (from, to) = (
+                required(request.from_store_id, "from_store_id")?,
+                required(request.to_store_id, "to_store_id")?,
+            );
             if !voters().contains(&from) {
                 return Err(ApiError::BadRequest(format!(
                     "region {} has no peer on store {from}",
@@ -208,7 +210,7 @@ fn goal_of(
             place(voters().into_iter().filter(|id| *id != from).chain([to]).collect(), None)
         }
         "transfer-region" => place(request.to_store_ids.iter().copied().collect(), None),
-        "merge-region" => Goal::MergeInto { target: needs(request.target_region_id, "target_region_id")? },
+        "merge-region" => Goal::MergeInto { target: required(request.target_region_id, "target_region_id")? },
         other => {
             return Err(ApiError::BadRequest(format!(
                 "there is no operator \"{other}\"; there are transfer-leader, add-peer, remove-peer, transfer-peer, \
@@ -253,11 +255,11 @@ async fn start_scheduler(service: Service, Json(request): Json<SchedulerName>) -
     set_scheduler_enabled(service, &request.name, true).await
 }
 
-async fn start_named(service: Service, Path(name): Path<String>) -> ApiResult {
+async fn enable_scheduler(service: Service, Path(name): Path<String>) -> ApiResult {
     set_scheduler_enabled(service, &name, true).await
 }
 
-async fn stop_named(service: Service, Path(name): Path<String>) -> ApiResult {
+async fn disable_scheduler(service: Service, Path(name): Path<String>) -> ApiResult {
     set_scheduler_enabled(service, &name, false).await
 }
 
@@ -281,10 +283,10 @@ async fn set_scheduler_enabled(State(service): Service, name: &str, enabled: boo
 
 async fn config(State(service): Service) -> ApiResult {
     let leader_state = service.leader_state()?;
-    let mut all = serde_json::to_value(&service.config).unwrap_or_default();
-    all["schedule"] = serde_json::to_value(&*leader_state.scheduling.config()).unwrap_or_default();
-    all["replication"] = replication(&leader_state.scheduling.config());
-    Ok(Json(all))
+    let mut json = serde_json::to_value(&service.config).unwrap_or_default();
+    json["schedule"] = serde_json::to_value(&*leader_state.scheduling.config()).unwrap_or_default();
+    json["replication"] = replication(&leader_state.scheduling.config());
+    Ok(Json(json))
 }
 
 fn replication(config: &ScheduleConfig) -> Value {
@@ -313,7 +315,7 @@ async fn set_config(
             Value::Array(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
             other => other.to_string(),
         };
-        config = config.set(short, &text).map_err(ApiError::BadRequest)?;
+        config = config.with_setting(short, &text).map_err(ApiError::BadRequest)?;
     }
     leader_state.set_config(config).await?;
     Ok(Json(json!("The config is updated.")))
@@ -380,9 +382,9 @@ async fn progress(State(service): Service, Path(id): Path<StoreId>) -> ApiResult
     let config = leader_state.scheduling.config();
     Ok(Json(json!({
         "store_id": id,
-        "state_name": StoreHealth::of(store, &config, service.clock.now_ms()).name(),
+        "state_name": StoreHealth::from_store(store, &config, service.clock.now_ms()).name(),
         "region_count": with_peer.count(),
         "leader_count": with_leader.count(),
-        "operator_count": leader_state.scheduling.controller.lock().running().filter(|o| o.removes().any(|s| s == id)).count(),
+        "operator_count": leader_state.scheduling.controller.lock().running().filter(|o| o.removed_stores().any(|s| s == id)).count(),
     })))
 }

@@ -95,8 +95,8 @@ impl PdService {
     pub(super) fn step_down(&self) -> Option<Arc<LeaderState>> {
         self.tso.deactivate();
         let leader_state = self.leader_state.write().take();
-        if let Some(leadership) = &leader_state {
-            leadership.stop();
+        if let Some(state) = &leader_state {
+            state.stop();
         }
         leader_state
     }
@@ -107,12 +107,12 @@ impl PdService {
         let mut leader_term = 0;
         loop {
             let role: Leadership = *leadership.borrow_and_update();
-            if leader_term != 0 && (!role.leading || role.term != leader_term) {
+            if leader_term != 0 && (!role.is_leader || role.term != leader_term) {
                 tracing::info!(term = leader_term, "this member is no longer the leader");
                 drop(self.step_down());
                 leader_term = 0;
             }
-            if role.leading && leader_term == 0 {
+            if role.is_leader && leader_term == 0 {
                 match self.become_leader(role.term).await {
                     Ok(()) => {
                         tracing::info!(term = role.term, "this member became the leader");
@@ -158,8 +158,8 @@ impl PdService {
             if stored.as_ref() == Some(&record) {
                 continue;
             }
-            if stored.is_some_and(|known| !known.admits(record.incarnation, record.successor_id))
-                && self.members.is_group()
+            if stored.is_some_and(|existing| !existing.admits(record.incarnation, record.successor_id))
+                && self.members.is_multi_member()
             {
                 continue; // This member is rejected when it next introduces itself.
             }
@@ -168,7 +168,7 @@ impl PdService {
         if !batch.puts.is_empty() {
             store.write_system(batch).await?;
         }
-        let records = self.members.others().filter_map(|member| self.member_record(&member.name));
+        let records = self.members.peers().filter_map(|member| self.member_record(&member.name));
         store
             .set_successors(
                 records

@@ -16,16 +16,20 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{PdService, watch};
 
 /// Implements the meta storage and resource manager gRPC services.
-pub struct Api(pub Arc<PdService>);
+pub struct MetaStorageApi(pub Arc<PdService>);
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
 fn header(etcd_header: Option<etcd::ResponseHeader>, error: Option<Error>) -> Option<ResponseHeader> {
-    etcd_header.map(|of| ResponseHeader { cluster_id: of.cluster_id, revision: of.revision, error })
+    etcd_header.map(|header| ResponseHeader {
+        cluster_id: header.cluster_id,
+        revision: header.revision,
+        error,
+    })
 }
 
 #[tonic::async_trait]
-impl MetaStorage for Api {
+impl MetaStorage for MetaStorageApi {
     async fn get(&self, request: Request<GetRequest>) -> RpcResult<GetResponse> {
         let GetRequest { key, range_end, limit, revision, .. } = request.into_inner();
         let response = self
@@ -80,7 +84,7 @@ impl MetaStorage for Api {
 }
 
 #[tonic::async_trait]
-impl ResourceManager for Api {
+impl ResourceManager for MetaStorageApi {
     async fn list_resource_groups(
         &self,
         _: Request<ListResourceGroupsRequest>,

@@ -106,7 +106,7 @@ impl Server {
                 clock,
             });
             let mut tasks = Vec::new();
-            if service.members.is_group() {
+            if service.members.is_multi_member() {
                 peers::check_accepted_by_peers(&service).await.map_err(Error::Rejected)?;
                 for (raft_id, queue) in queues {
                     tasks.push(tokio::spawn(peers::run_sender(
@@ -182,7 +182,7 @@ impl Server {
             if let Err(error) = service.tso.close().await {
                 tracing::warn!(%error, "failed to release the timestamp window; the next start skips past it");
             }
-            if service.members.is_group()
+            if service.members.is_multi_member()
                 && !service.store.transfer_leader(0, SHUTDOWN_TRANSFER_TIMEOUT).await
             {
                 tracing::info!("leader transfer timed out during shutdown");

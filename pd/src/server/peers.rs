@@ -51,7 +51,7 @@ impl GrpcPeerTransport {
     /// Creates the transport and the queues that the sender tasks must drain.
     pub fn new(members: &Members, inbox: Inbox) -> (Self, Queues) {
         let (mut queues, mut receivers) = (HashMap::new(), Vec::new());
-        for member in members.others() {
+        for member in members.peers() {
             let (sender, receiver) = mpsc::channel(QUEUE_MAX);
             queues.insert(member.raft_id, sender);
             receivers.push((member.raft_id, receiver));
@@ -179,9 +179,9 @@ fn into_chunks(message: &Message) -> Vec<Chunk> {
     let bytes = Bytes::from(message.write_to_bytes().expect("raft messages always encode"));
     let count = bytes.len().div_ceil(CHUNK_SIZE_BYTES).max(1);
     (0..count)
-        .map(|at| {
-            let end = ((at + 1) * CHUNK_SIZE_BYTES).min(bytes.len());
-            Chunk { from: None, data: bytes.slice(at * CHUNK_SIZE_BYTES..end), last: at + 1 == count }
+        .map(|index| {
+            let end = ((index + 1) * CHUNK_SIZE_BYTES).min(bytes.len());
+            Chunk { from: None, data: bytes.slice(index * CHUNK_SIZE_BYTES..end), last: index + 1 == count }
         })
         .collect()
 }
@@ -212,23 +212,23 @@ pub async fn check_accepted_by_peers(service: &PdService) -> Result<(), String> 
             _ => Ok(()), // The member is unreachable or not ready.
         }
     };
-    let checks = service.members.others().map(|member| check(service.peer_url(member)));
+    let checks = service.members.peers().map(|member| check(service.peer_url(member)));
     futures::future::join_all(checks).await.into_iter().collect()
 }
 
 /// Builds the router for the peer port.
 pub fn router(service: Arc<PdService>, inbox: Inbox) -> axum::Router {
-    let server = PeerServer::new(Api { service, inbox }).max_decoding_message_size(4 * CHUNK_SIZE_BYTES);
+    let server = PeerServer::new(PeerApi { service, inbox }).max_decoding_message_size(4 * CHUNK_SIZE_BYTES);
     tonic::service::Routes::new(server).prepare().into_axum_router()
 }
 
-struct Api {
+struct PeerApi {
     service: Arc<PdService>,
     inbox: Inbox,
 }
 
 #[tonic::async_trait]
-impl Peer for Api {
+impl Peer for PeerApi {
     async fn introduce(&self, request: Request<Introduction>) -> Result<Response<Introduction>, Status> {
         let other = request.into_inner();
         self.service.check_introduction(&other)?;
@@ -273,7 +273,7 @@ impl PdService {
     pub(super) fn introduction(&self) -> Introduction {
         Introduction {
             name: self.members.local().name.clone(),
-            members: self.members.list(),
+            members: self.members.to_initial_cluster(),
             cluster_id: self.cluster_id(),
             incarnation: self.members.incarnation,
             client_url: self.config.client_url(),
@@ -312,7 +312,7 @@ impl PdService {
             .lock()
             .get(&member.name)
             .map(|introduction| (introduction.successor_id, introduction.peer_url.clone()));
-        let stored = self.member_record(&member.name).map(|known| (known.successor_id, known.peer_url));
+        let stored = self.member_record(&member.name).map(|record| (record.successor_id, record.peer_url));
         introduced
             .max(stored)
             .filter(|(successor_id, _)| *successor_id != 0)

@@ -178,8 +178,8 @@ impl PdService {
                 }
             }
             if split_ids.len() == keys.len() || tokio::time::Instant::now() >= deadline {
-                let done = percentage(split_ids.len(), keys.len());
-                return Ok((split_ids, done));
+                let finished_percentage = percentage(split_ids.len(), keys.len());
+                return Ok((split_ids, finished_percentage));
             }
             for (id, keys) in pending {
                 let region = leader_state.cluster.view().regions.by_id(id).cloned();

@@ -33,7 +33,7 @@ pub fn recover(dir: &Path, stores: &[StoreId]) -> Result<()> {
         let mut batch = SystemBatch::default()
             .put(tso::WINDOW_KEY, window_end_ms.to_be_bytes().to_vec())
             .put(id_alloc::RESERVED_KEY, (number(id_alloc::RESERVED_KEY) + ID_MARGIN).to_be_bytes().to_vec());
-        for member in members.others() {
+        for member in members.peers() {
             let key = [RECORD_PREFIX, member.name.as_bytes()].concat();
             let record =
                 state.system_get(&key).and_then(|bytes| MemberRecord::decode(bytes).ok()).unwrap_or_default();

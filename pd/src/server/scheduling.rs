@@ -97,11 +97,11 @@ impl LeaderState {
     /// # Errors
     ///
     /// Returns `Error::Invalid` if the configuration is invalid. Also fails if it cannot be replicated.
-    pub async fn set_config(&self, changed: ScheduleConfig) -> Result<()> {
-        changed.validate().map_err(Error::Invalid)?;
-        let json = serde_json::to_vec(&changed).map_err(|e| Error::Invalid(e.to_string()))?;
+    pub async fn set_config(&self, config: ScheduleConfig) -> Result<()> {
+        config.validate().map_err(Error::Invalid)?;
+        let json = serde_json::to_vec(&config).map_err(|e| Error::Invalid(e.to_string()))?;
         self.store.write_system(SystemBatch::default().put(CONFIG_KEY, json)).await?;
-        *self.scheduling.config.write() = Arc::new(changed);
+        *self.scheduling.config.write() = Arc::new(config);
         self.scheduling.wake();
         Ok(())
     }
@@ -136,7 +136,7 @@ impl LeaderState {
         if let Goal::MergeInto { target } = proposal.goal {
             return self.start_merge(&region, target, proposal.kind, reason, now_ms);
         }
-        let ids = new_ids(&self.ids, builder::new_peers(&region, &proposal.goal)).await?;
+        let ids = new_ids(&self.ids, builder::new_peer_count(&region, &proposal.goal)).await?;
         let steps = self.with_view(now_ms, |cluster, _| {
             builder::build(cluster, &region, &proposal.goal, ids.map(PeerId))
         });
@@ -166,12 +166,12 @@ impl LeaderState {
         let target = view.regions.by_id(target).cloned();
         drop(view);
         let target = target.ok_or_else(|| Error::Invalid("the target region does not exist".into()))?;
-        let neighbours = source.meta.end_key == target.meta.start_key && !source.meta.end_key.is_empty()
+        let are_adjacent = source.meta.end_key == target.meta.start_key && !source.meta.end_key.is_empty()
             || target.meta.end_key == source.meta.start_key && !target.meta.end_key.is_empty();
         let stores = |region: &RegionInfo| -> BTreeSet<StoreId> {
             region.meta.peers.iter().map(|p| p.store_id()).collect()
         };
-        if !neighbours || stores(source) != stores(&target) {
+        if !are_adjacent || stores(source) != stores(&target) {
             let text = "only neighbours whose peers are on the same stores can be merged";
             return Err(Error::Invalid(text.into()));
         }
@@ -272,11 +272,11 @@ impl PdService {
         let single_store =
             leader_state.cluster.view().stores.iter().filter(|store| !store.is_tombstone()).count() < 2;
         if !single_store {
-            let lost: Vec<StoreId> = leader_state.with_view(now_ms, |cluster, _| {
-                let lost = cluster.stores.values().filter(|store| store.health != StoreHealth::Up);
-                lost.map(|store| store.id).collect()
+            let unavailable: Vec<StoreId> = leader_state.with_view(now_ms, |cluster, _| {
+                let stores = cluster.stores.values().filter(|store| store.health != StoreHealth::Up);
+                stores.map(|store| store.id).collect()
             });
-            leader_state.scheduling.controller.lock().cancel_for_stores(&lost);
+            leader_state.scheduling.controller.lock().cancel_for_stores(&unavailable);
             let begin = std::time::Instant::now();
             for proposal in leader_state.propose(now_ms) {
                 if let Err(error) = leader_state.start_proposal(&proposal, proposal.reason, now_ms).await {

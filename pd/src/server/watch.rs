@@ -30,7 +30,7 @@ struct Watcher {
     progress_notify: bool,
     fragment: bool,
     /// Whether no event has been sent since the last progress tick.
-    quiet: bool,
+    is_idle: bool,
 }
 
 impl Watcher {
@@ -44,7 +44,7 @@ impl Watcher {
             no_delete: filters(watch_create_request::FilterType::Nodelete),
             progress_notify: request.progress_notify,
             fragment: request.fragment,
-            quiet: true,
+            is_idle: true,
             next_revision: if request.start_revision > 0 { request.start_revision } else { revision + 1 },
         }
     }
@@ -116,11 +116,11 @@ impl Watches {
         let mut responses = Vec::new();
         let revision = self.service.store.read().revision();
         for (id, watcher) in &mut self.by_id {
-            if watcher.progress_notify && watcher.quiet && watcher.next_revision > revision {
+            if watcher.progress_notify && watcher.is_idle && watcher.next_revision > revision {
                 let header = Some(self.service.etcd_header_at(revision));
                 responses.push(WatchResponse { header, watch_id: *id, ..Default::default() });
             }
-            watcher.quiet = true;
+            watcher.is_idle = true;
         }
         responses
     }
@@ -146,13 +146,13 @@ impl Watches {
                 .filter(|event| watcher.matches(event))
                 .map(|event| if watcher.prev_kv { event } else { Event { prev_kv: None, ..event } })
                 .collect();
-            watcher.quiet &= matched.is_empty();
+            watcher.is_idle &= matched.is_empty();
             let parts = split_events(matched, watcher.fragment);
-            for (at, events) in (1..).zip(&parts) {
+            for (number, events) in (1..).zip(&parts) {
                 responses.push(WatchResponse {
                     header: Some(self.service.etcd_header_at(revision)),
                     watch_id: *id,
-                    fragment: watcher.fragment && at < parts.len(),
+                    fragment: watcher.fragment && number < parts.len(),
                     events: events.clone(),
                     ..Default::default()
                 });
@@ -191,7 +191,7 @@ fn split_events(events: Vec<Event>, allow_fragments: bool) -> Vec<Vec<Event>> {
 
 /// Waits until this member is no longer the leader in `term`.
 pub(super) async fn wait_for_term_end(leadership: &mut tokio::sync::watch::Receiver<Leadership>, term: u64) {
-    drop(leadership.wait_for(|role| !role.leading || role.term != term).await);
+    drop(leadership.wait_for(|role| !role.is_leader || role.term != term).await);
 }
 
 /// Serves a stream of watch requests until the client closes it or leadership is lost.

@@ -87,12 +87,12 @@ impl Group {
 }
 
 fn has_etcdctl() -> bool {
-    let found =
+    let installed =
         Command::new("etcdctl").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
-    if !found {
+    if !installed {
         eprintln!("SKIPPED: etcdctl is not installed; scripts/setup.sh installs it");
     }
-    found
+    installed
 }
 
 fn revision(json: &str) -> i64 {

@@ -46,7 +46,7 @@ impl Case {
         for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
             let words: Vec<&str> = line.split('[').next().unwrap().split_whitespace().collect();
             match words[0] {
-                "set" => case.config = case.config.set(words[1], words[2]).unwrap(),
+                "set" => case.config = case.config.with_setting(words[1], words[2]).unwrap(),
                 "store" => case.store(&words[1..], &options(line)),
                 "region" => case.region(&words[1..], &options(line)),
                 other => panic!("\"{other}\" in a golden file"),

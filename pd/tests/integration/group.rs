@@ -25,7 +25,7 @@ struct Network {
 
 struct TestTransport {
     network: Arc<Mutex<Network>>,
-    own: u64,
+    local_id: u64,
 }
 
 impl PeerTransport for TestTransport {
@@ -36,14 +36,14 @@ impl PeerTransport for TestTransport {
         if let Some(inbox) = network.inboxes.get(&to).filter(|_| passes) {
             inbox.step(message);
         }
-        if snapshot && let Some(own) = network.inboxes.get(&self.own) {
-            own.try_report_snapshot(to, passes);
+        if snapshot && let Some(local_inbox) = network.inboxes.get(&self.local_id) {
+            local_inbox.try_report_snapshot(to, passes);
         }
     }
 }
 
 struct Member {
-    group: Arc<ReplicatedStore>,
+    store: Arc<ReplicatedStore>,
     tso: Arc<Tso>,
 }
 
@@ -78,18 +78,18 @@ impl Group {
             voters: (1..=self.size).collect(),
             log_size_bytes_max: self.log_size_bytes_max,
             election_timeout: Duration::from_millis(400),
-            transport: Box::new(TestTransport { network: self.network.clone(), own: id }),
+            transport: Box::new(TestTransport { network: self.network.clone(), local_id: id }),
         };
-        let group =
+        let store =
             Arc::new(ReplicatedStore::open_member(&self.path(id), (inbox, receiver), options).unwrap());
-        let tso = Tso::new(group.clone(), Arc::new(SystemClock), 500);
-        self.members.insert(id, Member { group, tso });
+        let tso = Tso::new(store.clone(), Arc::new(SystemClock), 500);
+        self.members.insert(id, Member { store, tso });
     }
 
     fn stop_member(&mut self, id: u64) {
         self.network.lock().inboxes.remove(&id);
         if let Some(member) = self.members.remove(&id) {
-            member.group.shutdown();
+            member.store.shutdown();
         }
     }
 
@@ -108,47 +108,47 @@ impl Group {
 
     /// Waits for a leader other than `excluded` that holds the lease, and returns its id.
     async fn leader_other_than(&self, excluded: u64) -> u64 {
-        let mut found = 0;
+        let mut leader = 0;
         wait_until("a leader is elected", || {
             let is_leader = |(id, m): &(&u64, &Member)| {
-                let role = m.group.leadership();
-                **id != excluded && role.leading && m.group.holds_lease(role.term)
+                let role = m.store.leadership();
+                **id != excluded && role.is_leader && m.store.holds_lease(role.term)
             };
-            found = self.members.iter().find(is_leader).map_or(0, |(id, _)| *id);
-            found != 0
+            leader = self.members.iter().find(is_leader).map_or(0, |(id, _)| *id);
+            leader != 0
         })
         .await;
-        found
+        leader
     }
 
     async fn leader(&self) -> u64 {
         self.leader_other_than(0).await
     }
 
-    fn group_of(&self, id: u64) -> &Arc<ReplicatedStore> {
-        &self.members[&id].group
+    fn store(&self, id: u64) -> &Arc<ReplicatedStore> {
+        &self.members[&id].store
     }
 
     async fn put(&self, id: u64, key: &str, value: &str) -> bool {
         let batch = SystemBatch::default().put(key.to_owned(), value.to_owned());
-        matches!(self.group_of(id).write_system(batch).await, Ok(true))
+        matches!(self.store(id).write_system(batch).await, Ok(true))
     }
 
     fn get(&self, id: u64, key: &str) -> Option<String> {
-        let value = self.group_of(id).system_get(key.as_bytes())?;
+        let value = self.store(id).system_get(key.as_bytes())?;
         Some(String::from_utf8(value.to_vec()).unwrap())
     }
 }
 
-async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let waited = async {
-        while !holds() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(90), waited)
         .await
-        .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+        .unwrap_or_else(|_| panic!("timed out waiting until {description}"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -159,9 +159,9 @@ async fn writes_replicate_and_followers_reject_them() {
         assert!(group.put(leader, "k", "v").await);
         for id in 1..=size {
             wait_until("the member has the record", || group.get(id, "k").is_some()).await;
-            assert_eq!(group.group_of(id).leadership().leader, leader);
+            assert_eq!(group.store(id).leadership().leader, leader);
             if id != leader {
-                let error = group.group_of(id).write_system(SystemBatch::default()).await.unwrap_err();
+                let error = group.store(id).write_system(SystemBatch::default()).await.unwrap_err();
                 assert_eq!(error.to_string(), "not leader");
                 assert!(group.members[&id].tso.allocate(1).await.is_err());
             }
@@ -176,7 +176,7 @@ async fn isolated_leader_loses_lease_before_new_election() {
     let mut last = Timestamp::ZERO;
     for round in 0..3 {
         let old = &group.members[&isolated];
-        let term = old.group.leadership().term;
+        let term = old.store.leadership().term;
         old.tso.activate(term).await.unwrap();
         let ts = old.tso.allocate(1).await.unwrap();
         assert!(ts > last, "round {round}: {ts} after {last}");
@@ -184,10 +184,10 @@ async fn isolated_leader_loses_lease_before_new_election() {
         group.isolate(isolated);
         // The old leader may keep serving until a new one is elected, but not afterwards.
         let next = group.leader_other_than(isolated).await;
-        assert!(!old.group.holds_lease(term), "two members hold the lease");
+        assert!(!old.store.holds_lease(term), "two members hold the lease");
         assert!(old.tso.allocate(1).await.is_err(), "the old leader still allocates timestamps");
         let new = &group.members[&next];
-        new.tso.activate(new.group.leadership().term).await.unwrap();
+        new.tso.activate(new.store.leadership().term).await.unwrap();
         for _ in 0..100 {
             let ts = new.tso.allocate(3).await.unwrap();
             assert!(ts.0 - 2 > last.0, "round {round}: {ts} after {last}");
@@ -196,8 +196,8 @@ async fn isolated_leader_loses_lease_before_new_election() {
         let lost = group.put(isolated, "lost", "x").await;
         assert!(!lost, "a write without a quorum was acknowledged");
         group.clear_filters();
-        wait_until("the old leader follows", || group.group_of(isolated).leadership().leader == next).await;
-        let old_term = old.group.in_term(term);
+        wait_until("the old leader follows", || group.store(isolated).leadership().leader == next).await;
+        let old_term = old.store.in_term(term);
         assert!(old_term.write_system(SystemBatch::default()).await.is_err(), "a write of an old term");
         isolated = next;
     }
@@ -214,8 +214,11 @@ async fn lagging_member_catches_up_by_snapshot() {
     }
     group.start_member(lagging);
     wait_until("the member caught up", || group.get(lagging, "k49") == group.get(leader, "k49")).await;
-    let installed = &group.group_of(lagging).stats().snapshots_installed;
-    assert!(installed.load(std::sync::atomic::Ordering::Relaxed) > 0, "the member caught up without a snapshot");
+    let installed = &group.store(lagging).stats().snapshots_installed;
+    assert!(
+        installed.load(std::sync::atomic::Ordering::Relaxed) > 0,
+        "the member caught up without a snapshot"
+    );
     // The installed snapshot survives a restart, and the member counts toward the quorum again.
     group.stop_member(lagging);
     group.stop_member(1 + lagging % 3);
@@ -232,11 +235,11 @@ async fn lagging_member_catches_up_by_snapshot() {
 async fn leader_transfer_takes_one_election() {
     let group = Group::start(3, 1 << 20);
     let leader = group.leader().await;
-    let term = group.group_of(leader).leadership().term;
-    assert!(group.group_of(leader).transfer_leader(0, Duration::from_secs(5)).await);
-    assert!(!group.group_of(leader).holds_lease(term));
+    let term = group.store(leader).leadership().term;
+    assert!(group.store(leader).transfer_leader(0, Duration::from_secs(5)).await);
+    assert!(!group.store(leader).holds_lease(term));
     let next = group.leader().await;
-    assert_eq!(group.group_of(next).leadership().term, term + 1, "one election, without a timeout");
+    assert_eq!(group.store(next).leadership().term, term + 1, "one election, without a timeout");
 }
 
 /// With message loss and member restarts, no acknowledged write is lost and all members converge.

@@ -107,7 +107,7 @@ impl SimCluster {
         }
         self.elect();
         for id in self.regions.keys().copied().collect::<Vec<_>>() {
-            let region = self.heartbeat_of(id);
+            let region = self.region_heartbeat(id);
             if self.is_dead(region.leader) {
                 continue;
             }
@@ -127,7 +127,7 @@ impl SimCluster {
         peer.is_none_or(|peer| self.dead.contains(&peer.store_id))
     }
 
-    fn heartbeat_of(&mut self, id: u64) -> RegionInfo {
+    fn region_heartbeat(&mut self, id: u64) -> RegionInfo {
         let now_ms = self.now_ms;
         self.catching_up.retain(|_, until| *until > now_ms);
         let mut region = self.regions[&id].clone();
@@ -262,18 +262,18 @@ impl SimCluster {
     }
 
     /// Runs until scheduling has been idle for a while, and returns the simulated seconds elapsed.
-    fn run_until_quiet(&mut self) -> u64 {
+    fn run_until_idle(&mut self) -> u64 {
         let begin = self.now_ms;
-        let mut quiet = 0;
+        let mut idle_ticks = 0;
         for seed in 0..20_000 {
             let before = self.operators;
             self.tick(seed * 7919);
-            quiet = if self.operators == before && self.controller.running().count() == 0 {
-                quiet + 1
+            idle_ticks = if self.operators == before && self.controller.running().count() == 0 {
+                idle_ticks + 1
             } else {
                 0
             };
-            if quiet > 20 {
+            if idle_ticks > 20 {
                 return (self.now_ms - begin) / 1000;
             }
         }
@@ -281,13 +281,13 @@ impl SimCluster {
     }
 
     fn assert_balanced(&self, stores: impl Iterator<Item = u64> + Clone) {
-        for (what, counts) in [
+        for (kind, counts) in [
             ("peers", stores.clone().map(|id| self.peers_on(id)).collect::<Vec<_>>()),
             ("leaders", stores.clone().map(|id| self.leaders_on(id)).collect()),
         ] {
             let (min, max) = (*counts.iter().min().unwrap(), *counts.iter().max().unwrap());
             let average = counts.iter().sum::<usize>() as f64 / counts.len() as f64;
-            assert!((max - min) as f64 <= (average * 0.1).max(2.0), "{what} are uneven: {counts:?}");
+            assert!((max - min) as f64 <= (average * 0.1).max(2.0), "{kind} are uneven: {counts:?}");
         }
     }
 }
@@ -296,14 +296,14 @@ impl SimCluster {
 fn fourth_store_is_balanced_and_then_decommissioned() {
     for regions in [1, 7, 100, 1000] {
         let mut cluster = SimCluster::new(3, regions, ScheduleConfig::default());
-        cluster.run_until_quiet();
+        cluster.run_until_idle();
         cluster.assert_balanced(1..=3);
         cluster.add_store(4, &[]);
-        let took = cluster.run_until_quiet();
+        let took = cluster.run_until_idle();
         cluster.assert_balanced(1..=4);
         println!("{regions} regions: balanced after {took} s and {} operators", cluster.operators);
         cluster.set_state(4, StoreState::Offline);
-        cluster.run_until_quiet();
+        cluster.run_until_idle();
         assert_eq!(cluster.peers_on(4), 0, "the store is empty");
         cluster.set_state(4, StoreState::Tombstone);
         assert!(cluster.regions.values().all(|region| region.meta.peers.len() == 3));
@@ -314,28 +314,28 @@ fn fourth_store_is_balanced_and_then_decommissioned() {
 #[test]
 fn dead_store_is_replaced_if_a_spare_store_exists() {
     let mut cluster = SimCluster::new(4, 60, ScheduleConfig::default());
-    cluster.run_until_quiet();
+    cluster.run_until_idle();
     cluster.dead.insert(2);
     for seed in 0..100 {
         cluster.tick(seed);
     }
     assert!(cluster.peers_on(2) > 0, "a short outage moves no replicas");
     cluster.now_ms += 1_800_000;
-    cluster.run_until_quiet();
+    cluster.run_until_idle();
     assert_eq!(cluster.peers_on(2), 0);
     assert!(cluster.regions.values().all(|region| region.meta.peers.len() == 3));
 
     // With three stores left, the next dead one cannot be replaced: its replicas stay where they are.
     cluster.dead.insert(3);
     cluster.now_ms += 1_800_000;
-    cluster.run_until_quiet();
+    cluster.run_until_idle();
     assert_eq!(cluster.peers_on(3), 60);
 }
 
 #[test]
 fn replicas_are_added_as_stores_join() {
     let mut cluster = SimCluster::new(1, 20, ScheduleConfig::default());
-    cluster.run_until_quiet();
+    cluster.run_until_idle();
     assert_eq!(cluster.operators, 0, "nothing to do for one store");
     for (stores, replicas) in [(2, 2), (3, 3), (5, 3)] {
         for id in 2..=stores {
@@ -350,7 +350,7 @@ fn replicas_are_added_as_stores_join() {
             assert!(waited < 1_000, "replicas were never added");
             cluster.tick_unchecked(waited);
         }
-        cluster.run_until_quiet_unchecked();
+        cluster.run_until_idle_unchecked();
         assert!(cluster.regions.values().all(|region| region.meta.peers.len() == replicas));
         cluster.assert_balanced(1..=stores);
     }
@@ -363,7 +363,7 @@ fn replicas_are_spread_over_zones() {
     for (id, zone) in [(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "c"), (6, "c")] {
         cluster.add_store(id, &[("zone", zone)]);
     }
-    cluster.run_until_quiet();
+    cluster.run_until_idle();
     let zone = |peer: &Peer| cluster.stores.get(peer.store_id()).unwrap().meta.labels[0].value.clone();
     for region in cluster.regions.values() {
         let zones: BTreeSet<String> = region.meta.peers.iter().map(zone).collect();
@@ -380,7 +380,7 @@ fn abandoned_joint_state_is_completed() {
     region.meta.peers[0].role = PeerRole::DemotingVoter as i32;
     region.meta.peers.push(learner);
     region.leader = Some(region.meta.peers[0]);
-    cluster.run_until_quiet();
+    cluster.run_until_idle();
     let region = &cluster.regions[&1];
     assert!(region.meta.peers.iter().all(|peer| peer.role() == PeerRole::Voter));
     assert_eq!(region.meta.peers.len(), 3);
@@ -389,7 +389,7 @@ fn abandoned_joint_state_is_completed() {
 #[test]
 fn hot_regions_move_off_the_hottest_store() {
     let mut cluster = SimCluster::new(3, 30, ScheduleConfig::default());
-    cluster.run_until_quiet();
+    cluster.run_until_idle();
     let led_by_1: Vec<u64> = cluster
         .regions
         .values()
@@ -422,10 +422,10 @@ impl SimCluster {
         self.dead = dead;
     }
 
-    fn run_until_quiet_unchecked(&mut self) {
+    fn run_until_idle_unchecked(&mut self) {
         let dead = self.dead.clone();
         self.dead.extend([u64::MAX, u64::MAX - 1, u64::MAX - 2]);
-        self.run_until_quiet();
+        self.run_until_idle();
         self.dead = dead;
     }
 }

@@ -96,8 +96,8 @@ impl Pd {
                 Ok(())
             }
             Some(OperatorCommand::Show { region: Some(region) }) => {
-                let found = self.http("GET", &format!("/operators/{region}"), None).await?;
-                let text = |name: &str| found[name].as_str().unwrap_or_default().to_owned();
+                let operator = self.http("GET", &format!("/operators/{region}"), None).await?;
+                let text = |name: &str| operator[name].as_str().unwrap_or_default().to_owned();
                 say!("{}\t{}", text("status"), text("operator"));
                 Ok(())
             }

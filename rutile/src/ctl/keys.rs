@@ -17,7 +17,7 @@ pub fn parse(text: &str) -> Result<Vec<u8>> {
     }
     (0..digits.len())
         .step_by(2)
-        .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).map_err(|_| bad()))
+        .map(|offset| u8::from_str_radix(&digits[offset..offset + 2], 16).map_err(|_| bad()))
         .collect()
 }
 

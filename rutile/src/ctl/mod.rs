@@ -65,14 +65,14 @@ async fn table_id(endpoints: &[String], table: &str) -> Result<i64> {
     let Some((database, name)) = table.split_once('.') else {
         return Err(Error::Ctl(format!("\"{table}\" is neither a table's id nor database.table")));
     };
-    let failed = |error: String| Error::Ctl(format!("cannot read the catalog: {error}"));
-    let client = rutile_client::Client::connect(endpoints).await.map_err(|e| failed(e.to_string()))?;
+    let catalog_error = |error: String| Error::Ctl(format!("cannot read the catalog: {error}"));
+    let client = rutile_client::Client::connect(endpoints).await.map_err(|e| catalog_error(e.to_string()))?;
     let catalog = rutile_catalog::meta::load(&client.snapshot(Timestamp::MAX)).await;
-    let catalog = catalog.map_err(|e| failed(e.to_string()))?;
+    let catalog = catalog.map_err(|e| catalog_error(e.to_string()))?;
     let same = |a: &str, b: &str| a.eq_ignore_ascii_case(b);
     let tables = catalog.databases.iter().filter(|(info, _)| same(&info.name, database));
-    let found = tables.flat_map(|(_, tables)| tables).find(|table| same(&table.name, name));
-    found.map(|table| table.id.0).ok_or_else(|| Error::Ctl(format!("there is no table {database}.{name}")))
+    let matching = tables.flat_map(|(_, tables)| tables).find(|table| same(&table.name, name));
+    matching.map(|table| table.id.0).ok_or_else(|| Error::Ctl(format!("there is no table {database}.{name}")))
 }
 
 async fn connect(endpoints: &[String]) -> Result<Pd> {
@@ -148,9 +148,9 @@ impl Pd {
         check(response.header)?;
         let ids: BTreeSet<RegionId> =
             response.regions.iter().filter_map(|region| Some(region.region.as_ref()?.id())).collect();
-        let all = self.http("GET", "/regions", None).await?;
+        let region_list = self.http("GET", "/regions", None).await?;
         say!("{}", show::REGION_HEADING);
-        for region in all["regions"].as_array().into_iter().flatten() {
+        for region in region_list["regions"].as_array().into_iter().flatten() {
             if region["id"].as_u64().is_some_and(|id| ids.contains(&RegionId(id))) {
                 say!("{}", show::region(region));
             }
@@ -176,7 +176,7 @@ impl Pd {
         let mut responses =
             self.stub.tso(tokio_stream::once(request)).await.map_err(status_error)?.into_inner();
         let response = responses.message().await.map_err(status_error)?;
-        let ts = response.and_then(|answer| answer.timestamp);
+        let ts = response.and_then(|response| response.timestamp);
         ts.map(|ts| Timestamp::from(&ts))
             .ok_or_else(|| Error::Ctl("the placement driver returned no timestamp".into()))
     }

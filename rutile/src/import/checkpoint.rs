@@ -27,7 +27,7 @@ impl Checkpoint {
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(failed(&path, &error)),
+            Err(error) => return Err(checkpoint_error(&path, &error)),
         };
         let mut lines = text.lines();
         if lines.next().is_some_and(|first| first != title) {
@@ -37,12 +37,12 @@ impl Checkpoint {
             )));
         }
         if text.is_empty() {
-            std::fs::write(&path, format!("{title}\n")).map_err(|error| failed(&path, &error))?;
+            std::fs::write(&path, format!("{title}\n")).map_err(|error| checkpoint_error(&path, &error))?;
         }
         Ok(Checkpoint { path, done: Mutex::new(lines.map(str::to_owned).collect()) })
     }
 
-    pub fn has(&self, table: &str) -> bool {
+    pub fn contains(&self, table: &str) -> bool {
         self.done.lock().contains(table)
     }
 
@@ -62,7 +62,7 @@ impl Checkpoint {
             file.write_all(format!("{table}\n").as_bytes())?;
             file.sync_data()
         };
-        write().map_err(|error| failed(&self.path, &error))?;
+        write().map_err(|error| checkpoint_error(&self.path, &error))?;
         done.insert(table.to_owned());
         Ok(())
     }
@@ -73,7 +73,7 @@ impl Checkpoint {
     }
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> Error {
+fn checkpoint_error(path: &Path, error: &std::io::Error) -> Error {
     Error::Import(format!("checkpoint {}: {error}", path.display()))
 }
 
@@ -81,8 +81,8 @@ fn failed(path: &Path, error: &std::io::Error) -> Error {
 fn title(sources: &[PathBuf]) -> Result<String> {
     let mut title = "import".to_owned();
     for source in sources {
-        let absolute = source.canonicalize().map_err(|error| failed(source, &error))?;
-        let size = absolute.metadata().map_or(0, |found| found.len());
+        let absolute = source.canonicalize().map_err(|error| checkpoint_error(source, &error))?;
+        let size = absolute.metadata().map_or(0, |metadata| metadata.len());
         title.push_str(&format!(" {}:{size}", absolute.display()));
     }
     Ok(title)

@@ -82,23 +82,23 @@ pub async fn begin(
 ///
 /// Fails if the load failed or the table cannot be truncated.
 pub async fn end(import: &Import, load: TableLoad) -> Result<()> {
-    let (name, done) = (load.name.quoted(), import.finish(load).await);
-    if done.is_err() && !import.args.append {
+    let (name, result) = (load.name.quoted(), import.finish(load).await);
+    if result.is_err() && !import.args.append {
         // The table was empty before, so restore that state for the next attempt.
         let mut conn = import.server.connect("").await?;
         conn.query_drop(format!("TRUNCATE TABLE {name}")).await.map_err(|error| client_error(&error))?;
     }
-    done
+    result
 }
 
 type Reader = BufReader<Box<dyn Read + Send>>;
 
 /// Opens a file and reads its first line. Returns the reader, positioned after the line, and the line.
 fn open(path: &Path, progress: &ImportProgress) -> Result<(Reader, String)> {
-    let failed = |error| Error::Import(format!("{} cannot be read: {error}", path.display()));
-    let mut reader = BufReader::new(file::open(path, progress).map_err(failed)?);
+    let read_error = |error| Error::Import(format!("{} cannot be read: {error}", path.display()));
+    let mut reader = BufReader::new(file::open(path, progress).map_err(read_error)?);
     let mut first = String::new();
-    reader.read_line(&mut first).map_err(failed)?;
+    reader.read_line(&mut first).map_err(read_error)?;
     Ok((reader, first))
 }
 
@@ -110,7 +110,7 @@ fn header(line: &str, args: &ImportArgs) -> Vec<String> {
 
 fn statement(name: &TableName, columns: &[String], args: &ImportArgs, is_crlf: bool) -> String {
     let text =
-        |text: &str| format!("'{}'", text.reindex('\\', "\\\\").reindex('\'', "''").reindex('\t', "\\t"));
+        |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''").replace('\t', "\\t"));
     let (mut fields, mut set) = (Vec::new(), Vec::new());
     for (index, column) in columns.iter().enumerate() {
         match &args.null {

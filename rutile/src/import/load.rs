@@ -20,7 +20,7 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 /// Maximum number of chunks queued for the server.
 const QUEUED_CHUNKS_MAX: usize = 4;
 /// Maximum number of warnings shown per table.
-const WARNINGS_SHOWN: usize = 5;
+const WARNINGS_MAX: usize = 5;
 
 /// A database-qualified table name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -64,7 +64,7 @@ pub async fn connect_like(
         .map_err(|error| client_error(&error))?;
     let texts: Vec<String> = row.map_or_else(Vec::new, |row| {
         (0..row.len())
-            .map(|place| row.get::<Option<String>, _>(place).flatten().unwrap_or_default())
+            .map(|index| row.get::<Option<String>, _>(index).flatten().unwrap_or_default())
             .collect()
     });
     let mut conn = server.connect(database).await?;
@@ -91,16 +91,16 @@ pub async fn column_encodings(
 ) -> Result<Vec<ColumnEncoding>> {
     let query = "SELECT column_name, data_type FROM information_schema.columns WHERE table_schema = ? AND \
                  table_name = ? ORDER BY ordinal_position";
-    let found: Vec<(String, String)> =
+    let table_columns: Vec<(String, String)> =
         conn.exec(query, (&name.database, &name.table)).await.map_err(|error| client_error(&error))?;
-    if found.is_empty() {
+    if table_columns.is_empty() {
         return Err(Error::Import(format!("there is no table {name}")));
     }
     if columns.is_empty() {
-        columns.extend(found.iter().map(|(column, _)| column.clone()));
+        columns.extend(table_columns.iter().map(|(column, _)| column.clone()));
     }
-    let form = |column: &String| {
-        let definition = found.iter().find(|(other, _)| other.eq_ignore_ascii_case(column));
+    let encoding = |column: &String| {
+        let definition = table_columns.iter().find(|(other, _)| other.eq_ignore_ascii_case(column));
         let Some((_, ty)) = definition else {
             return Err(Error::Import(format!("table {name} has no column {column}")));
         };
@@ -111,7 +111,7 @@ pub async fn column_encodings(
             _ => ColumnEncoding::Text,
         })
     };
-    columns.iter().map(form).collect()
+    columns.iter().map(encoding).collect()
 }
 
 /// Builds the LOAD DATA statement for lines in the format that the `values` module writes.
@@ -152,8 +152,8 @@ pub struct PendingLoads(JoinSet<Result<()>>);
 
 impl PendingLoads {
     /// Adds a load.
-    pub fn add(&mut self, end: impl Future<Output = Result<()>> + Send + 'static) {
-        self.0.spawn(end);
+    pub fn add(&mut self, completion: impl Future<Output = Result<()>> + Send + 'static) {
+        self.0.spawn(completion);
     }
 
     /// Waits until at most `remaining` loads are still running.
@@ -163,9 +163,9 @@ impl PendingLoads {
     /// Returns the error of the first load that failed.
     pub async fn wait_until(&mut self, remaining: usize) -> Result<()> {
         while self.0.len() > remaining
-            && let Some(ended) = self.0.join_next().await
+            && let Some(result) = self.0.join_next().await
         {
-            ended.map_err(|error| Error::Import(error.to_string()))??;
+            result.map_err(|error| Error::Import(error.to_string()))??;
         }
         Ok(())
     }
@@ -272,8 +272,8 @@ impl TableLoad {
     pub async fn finish(mut self) -> Result<(u64, Vec<String>)> {
         self.send().await;
         drop(self.sender);
-        let ended = self.running.await.map_err(|error| Error::Import(format!("{}: {error}", self.name)))?;
-        let LoadOutcome { mut conn, mut rows, warnings } = ended?;
+        let result = self.running.await.map_err(|error| Error::Import(format!("{}: {error}", self.name)))?;
+        let LoadOutcome { mut conn, mut rows, warnings } = result?;
         for statement in self.deferred {
             conn.query_drop(&statement[..]).await.map_err(|error| client_error(&error))?;
             rows += conn.affected_rows();
@@ -286,26 +286,29 @@ impl TableLoad {
 /// Returns the load's warnings, or an error if the server skipped rows.
 async fn check_warnings(conn: &mut Conn, name: &TableName, locations: &RowLocations) -> Result<Vec<String>> {
     let info = conn.info().into_owned();
-    let number = |what: &str| {
-        let (_, rest) = info.split_once(what)?;
+    let number = |label: &str| {
+        let (_, rest) = info.split_once(label)?;
         rest.split_whitespace().next()?.parse::<u64>().ok()
     };
     let (skipped, count) = (number("Skipped:").unwrap_or(0), number("Warnings:").unwrap_or(0));
     if count == 0 && skipped == 0 {
         return Ok(Vec::new());
     }
-    let found: Vec<(String, u16, String)> =
+    let warnings: Vec<(String, u16, String)> =
         conn.query("SHOW WARNINGS").await.map_err(|error| client_error(&error))?;
-    let places = locations.lock();
-    let mut texts: Vec<String> =
-        found.iter().map(|(_, _, message)| with_location(message, &places)).take(WARNINGS_SHOWN).collect();
+    let locations = locations.lock();
+    let mut texts: Vec<String> = warnings
+        .iter()
+        .map(|(_, _, message)| with_location(message, &locations))
+        .take(WARNINGS_MAX)
+        .collect();
     if skipped > 0 {
         let first = texts.first().map_or("", String::as_str);
         return Err(Error::Import(format!("{name}: {skipped} rows cannot be stored: {first}")));
     }
     texts.iter_mut().for_each(|text| *text = format!("{name}: {text}"));
-    if count > WARNINGS_SHOWN as u64 {
-        texts.push(format!("{name}: and {} more warnings", count - WARNINGS_SHOWN as u64));
+    if count > WARNINGS_MAX as u64 {
+        texts.push(format!("{name}: and {} more warnings", count - WARNINGS_MAX as u64));
     }
     Ok(texts)
 }
@@ -313,8 +316,8 @@ async fn check_warnings(conn: &mut Conn, name: &TableName, locations: &RowLocati
 /// Appends the source location to a message that ends in `at row N`.
 fn with_location(message: &str, locations: &[(u64, SourceLocation)]) -> String {
     let row = message.rsplit_once("at row ").and_then(|(_, row)| row.trim().parse::<u64>().ok());
-    let place = row.and_then(|row| locations.iter().rfind(|(first, _)| *first <= row));
-    match place {
+    let location = row.and_then(|row| locations.iter().rfind(|(first, _)| *first <= row));
+    match location {
         Some((first, location)) if row.is_some() => {
             format!("{message} (row {} of the statement at {location})", row.unwrap_or(*first) + 1 - first)
         }

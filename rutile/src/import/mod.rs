@@ -66,11 +66,12 @@ impl Import {
             }
             self.run_file(&database, std::slice::from_ref(path)).await?;
         }
-        let statements = sources.inserts.iter().filter(|(name, _)| !self.checkpoint.has(&name.to_string()));
+        let statements =
+            sources.inserts.iter().filter(|(name, _)| !self.checkpoint.contains(&name.to_string()));
         let statements = statements.map(|(name, files)| boxed(self.run_file(&name.database, files)));
-        let fields = sources.csv.iter().filter(|(name, _)| !self.checkpoint.has(&name.to_string()));
+        let fields = sources.csv.iter().filter(|(name, _)| !self.checkpoint.contains(&name.to_string()));
         let fields = fields.map(|(name, files)| boxed(csv::load(self, name.clone(), files)));
-        let columns = sources.parquet.iter().filter(|(name, _)| !self.checkpoint.has(&name.to_string()));
+        let columns = sources.parquet.iter().filter(|(name, _)| !self.checkpoint.contains(&name.to_string()));
         let columns = columns.map(|(name, files)| boxed(parquet::load(self, name.clone(), files)));
         let tables: Vec<_> = statements.chain(fields).chain(columns).collect();
         stream::iter(tables).buffer_unordered(self.jobs).try_collect::<()>().await?;
@@ -108,7 +109,7 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
     let server = RemoteServer::from_args(&args.to)?;
     let progress = ImportProgress::default();
     for file in sources.files() {
-        progress.expect_bytes(file.metadata().map_or(0, |found| found.len()));
+        progress.expect_bytes(file.metadata().map_or(0, |metadata| metadata.len()));
     }
     let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources)?;
     if checkpoint.count() > 0 {
@@ -123,9 +124,9 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
     let start = Instant::now();
     import.progress.show();
     let subject: Vec<_> = args.sources.iter().map(|path| path.display().to_string()).collect();
-    let done = import.progress.run_reported(&import.server, &subject.join(", "), import.run(sources)).await;
+    let result = import.progress.run_reported(&import.server, &subject.join(", "), import.run(sources)).await;
     import.progress.end();
-    match done {
+    match result {
         Ok(()) => {
             let (rows, tables) = (import.progress.rows(), import.checkpoint.count());
             let seconds = start.elapsed().as_secs_f64();

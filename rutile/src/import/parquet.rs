@@ -51,17 +51,20 @@ pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result
         let (builder, schema) = open(path)?;
         let indices = column_indices(&columns, &schema, path)?;
         let (size, file_metadata) =
-            (path.metadata().map_or(0, |found| found.len()), builder.metadata().file_metadata());
+            (path.metadata().map_or(0, |metadata| metadata.len()), builder.metadata().file_metadata());
         let total_rows = file_metadata.num_rows().max(1) as u64;
-        let failed = |error: &dyn std::fmt::Display| unreadable(path, error);
+        let read_error = |error: &dyn std::fmt::Display| unreadable(path, error);
         let reader: ParquetRecordBatchReader =
-            builder.with_batch_size(BATCH_ROWS).build().map_err(|error| failed(&error))?;
+            builder.with_batch_size(BATCH_ROWS).build().map_err(|error| read_error(&error))?;
         load.mark(SourceLocation { path: path.clone(), line: 1 });
         for batch in reader {
-            let batch = batch.map_err(|error| failed(&error))?;
-            let arrays = indices.iter().zip(&encodings).map(|(index, encoding)| texts(batch.column(*index), *encoding));
+            let batch = batch.map_err(|error| read_error(&error))?;
+            let arrays = indices
+                .iter()
+                .zip(&encodings)
+                .map(|(index, encoding)| texts(batch.column(*index), *encoding));
             let arrays =
-                arrays.collect::<std::result::Result<Vec<_>, _>>().map_err(|error| failed(&error))?;
+                arrays.collect::<std::result::Result<Vec<_>, _>>().map_err(|error| read_error(&error))?;
             for row in 0..batch.num_rows() {
                 append_line(&arrays, &encodings, row, &mut load.lines);
             }
@@ -111,12 +114,12 @@ fn names(schema: &Schema) -> Vec<String> {
 
 /// Returns the position of each column in the file's schema.
 fn column_indices(columns: &[String], schema: &Schema, path: &Path) -> Result<Vec<usize>> {
-    let place = |column: &String| {
+    let index_of = |column: &String| {
         schema.index_of(column).map_err(|_| {
             Error::Import(format!("{} has no column {column}, which the first file has", path.display()))
         })
     };
-    columns.iter().map(place).collect()
+    columns.iter().map(index_of).collect()
 }
 
 type Texts = std::result::Result<LargeBinaryArray, ArrowError>;
@@ -166,12 +169,12 @@ fn append_line(arrays: &[LargeBinaryArray], encodings: &[ColumnEncoding], row: u
 fn definition(name: &TableName, schema: &Schema) -> String {
     let columns = schema.fields().iter().map(|field| {
         let not_null = if field.is_nullable() { "" } else { " NOT NULL" };
-        format!("  {} {}{not_null}", quoted(field.name()), type_of(field.data_type()))
+        format!("  {} {}{not_null}", quoted(field.name()), mysql_type(field.data_type()))
     });
     format!("CREATE TABLE {} (\n{}\n);", name.quoted(), columns.collect::<Vec<_>>().join(",\n"))
 }
 
-fn type_of(ty: &DataType) -> String {
+fn mysql_type(ty: &DataType) -> String {
     let name = match ty {
         DataType::Boolean => "BOOLEAN",
         DataType::Int8 => "TINYINT",
@@ -194,7 +197,7 @@ fn type_of(ty: &DataType) -> String {
         | DataType::Decimal64(digits, scale)
         | DataType::Decimal128(digits, scale)
         | DataType::Decimal256(digits, scale) => return format!("DECIMAL({digits}, {scale})"),
-        DataType::Dictionary(_, value) => return type_of(value),
+        DataType::Dictionary(_, value) => return mysql_type(value),
         _ => "LONGTEXT",
     };
     name.to_owned()
@@ -212,7 +215,7 @@ mod tests {
 
     use super::*;
 
-    fn written(array: impl Array + 'static, encoding: ColumnEncoding) -> String {
+    fn encoded(array: impl Array + 'static, encoding: ColumnEncoding) -> String {
         let array: ArrayRef = Arc::new(array);
         let arrays = [texts(&array, encoding).expect("texts")];
         let mut lines = Vec::new();
@@ -223,25 +226,25 @@ mod tests {
     #[test]
     fn values_are_encoded_for_load_data() {
         assert_eq!(
-            written(BooleanArray::from(vec![Some(true), None, Some(false)]), ColumnEncoding::Text),
+            encoded(BooleanArray::from(vec![Some(true), None, Some(false)]), ColumnEncoding::Text),
             "1\n\\N\n0\n"
         );
         assert_eq!(
-            written(StringArray::from(vec!["a\tb", "c\\\n", ""]), ColumnEncoding::Text),
+            encoded(StringArray::from(vec!["a\tb", "c\\\n", ""]), ColumnEncoding::Text),
             "a\\tb\nc\\\\\\n\n\n"
         );
-        assert_eq!(written(BinaryArray::from(vec![&[0u8, 255][..]]), ColumnEncoding::Bytes), "00FF\n");
-        assert_eq!(written(Int64Array::from(vec![5]), ColumnEncoding::Bits), "05\n");
-        assert_eq!(written(Float64Array::from(vec![1.5, 1e300]), ColumnEncoding::Text), "1.5\n1e300\n");
-        assert_eq!(written(Date32Array::from(vec![-1]), ColumnEncoding::Text), "1969-12-31\n");
+        assert_eq!(encoded(BinaryArray::from(vec![&[0u8, 255][..]]), ColumnEncoding::Bytes), "00FF\n");
+        assert_eq!(encoded(Int64Array::from(vec![5]), ColumnEncoding::Bits), "05\n");
+        assert_eq!(encoded(Float64Array::from(vec![1.5, 1e300]), ColumnEncoding::Text), "1.5\n1e300\n");
+        assert_eq!(encoded(Date32Array::from(vec![-1]), ColumnEncoding::Text), "1969-12-31\n");
         let timestamps = TimestampMicrosecondArray::from(vec![1_000_000, 1_500_000]);
         let texts = "1970-01-01 00:00:01\n1970-01-01 00:00:01.500\n";
-        assert_eq!(written(timestamps.clone(), ColumnEncoding::Text), texts);
+        assert_eq!(encoded(timestamps.clone(), ColumnEncoding::Text), texts);
         let texts = "1970-01-01 00:00:01+00:00\n1970-01-01 00:00:01.500+00:00\n";
-        assert_eq!(written(timestamps.with_timezone("UTC"), ColumnEncoding::Text), texts);
+        assert_eq!(encoded(timestamps.with_timezone("UTC"), ColumnEncoding::Text), texts);
         let amounts = Decimal128Array::from(vec![-105]).with_precision_and_scale(5, 2).expect("decimals");
-        assert_eq!(written(amounts, ColumnEncoding::Text), "-1.05\n");
+        assert_eq!(encoded(amounts, ColumnEncoding::Text), "-1.05\n");
         let words: DictionaryArray<Int8Type> = vec!["x", "y", "x"].into_iter().collect();
-        assert_eq!(written(words, ColumnEncoding::Text), "x\ny\nx\n");
+        assert_eq!(encoded(words, ColumnEncoding::Text), "x\ny\nx\n");
     }
 }

@@ -87,18 +87,20 @@ impl ImportProgress {
         let (mut conn, id) = (server.connect("").await?, uuid::Uuid::new_v4().as_u64_pair().0 >> 1);
         let (end, mut ended) = tokio::sync::watch::channel(String::new());
         let working = async {
-            let done = work.await;
-            end.send_replace(literal(&done.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned())));
-            done
+            let result = work.await;
+            end.send_replace(literal(
+                &result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned()),
+            ));
+            result
         };
         let reporting = async {
             loop {
-                let (done, all, end) = (
+                let (done, total, end) = (
                     self.0.bytes.load(Relaxed),
                     self.0.total_bytes.load(Relaxed),
                     ended.borrow_and_update().clone(),
                 );
-                let note = format!("ADMIN NOTE IMPORT {id} {} {done} OF {all} {end}", literal(subject));
+                let note = format!("ADMIN NOTE IMPORT {id} {} {done} OF {total} {end}", literal(subject));
                 if conn.query_drop(note).await.is_err() || !end.is_empty() {
                     return;
                 }
@@ -116,19 +118,19 @@ impl ImportProgress {
 }
 
 fn line(counts: &Counts, elapsed: Duration) -> String {
-    let (bytes, all) = (counts.bytes.load(Relaxed), counts.total_bytes.load(Relaxed).max(1));
-    let (done, seconds) = (bytes.min(all), elapsed.as_secs_f64().max(0.001));
-    let bar: String = (0..WIDTH).map(|i| if i * all < done * WIDTH { '#' } else { '.' }).collect();
+    let (bytes, total) = (counts.bytes.load(Relaxed), counts.total_bytes.load(Relaxed).max(1));
+    let (done, seconds) = (bytes.min(total), elapsed.as_secs_f64().max(0.001));
+    let bar: String = (0..WIDTH).map(|i| if i * total < done * WIDTH { '#' } else { '.' }).collect();
     let left = match done {
         0 => String::new(),
-        done => format!(", {:.0} s left", seconds * (all - done) as f64 / done as f64),
+        done => format!(", {:.0} s left", seconds * (total - done) as f64 / done as f64),
     };
     let megabytes = |bytes: u64| bytes as f64 / 1e6;
     format!(
         "[{bar}] {:3}%  {:.0} of {:.0} MB, {:.1} MB/s{left}",
-        done * 100 / all,
+        done * 100 / total,
         megabytes(done),
-        megabytes(all),
+        megabytes(total),
         megabytes(done) / seconds
     )
 }

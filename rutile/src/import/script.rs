@@ -57,14 +57,14 @@ impl DumpRunner {
     pub async fn run(&mut self, path: &Path) -> Result<()> {
         let mut text = SqlReader::open(path, &self.import.progress)?;
         loop {
-            let done = match text.next()? {
+            let result = match text.next()? {
                 DumpItem::End => return Ok(()),
                 DumpItem::Statement(statement) => self.execute(&statement).await,
                 DumpItem::Rows { table, columns, replaces } => {
                     self.rows(&mut text, table, columns, replaces).await
                 }
             };
-            done.map_err(|error| text.add_location(error))?;
+            result.map_err(|error| text.add_location(error))?;
         }
     }
 
@@ -81,19 +81,21 @@ impl DumpRunner {
     }
 
     async fn execute(&mut self, statement: &[u8]) -> Result<()> {
-        match kind_of(statement) {
+        match classify(statement) {
             StatementKind::Ignored => return Ok(()),
-            StatementKind::Optional(what) => {
+            StatementKind::Optional(description) => {
                 self.end_load().await?;
                 self.pending.wait_until(0).await?;
                 if let Err(error) = self.control.query_drop(statement).await {
-                    self.import.progress.print_line(&format!("skipped {what}: {}", client_error(&error)));
+                    self.import
+                        .progress
+                        .print_line(&format!("skipped {description}: {}", client_error(&error)));
                 }
                 return Ok(());
             }
             StatementKind::Table(name) => {
                 let name = self.name(name).await?;
-                if self.import.checkpoint.has(&name.to_string()) {
+                if self.import.checkpoint.contains(&name.to_string()) {
                     return Ok(());
                 }
                 self.end_load().await?;
@@ -130,7 +132,7 @@ impl DumpRunner {
         replaces: bool,
     ) -> Result<()> {
         let name = self.name(table).await?;
-        if self.import.checkpoint.has(&name.to_string()) {
+        if self.import.checkpoint.contains(&name.to_string()) {
             return text.take_statement().map(drop);
         }
         let is_same_load =
@@ -142,22 +144,22 @@ impl DumpRunner {
         let Some(load) = &mut self.load else { return Ok(()) };
         load.mark(text.location());
         loop {
-            let (mut done, mut found) = (0, ParsedRow::Incomplete);
+            let (mut consumed, mut parsed) = (0, ParsedRow::Incomplete);
             let mut tokens = text.tokens(0);
             while load.lines.len() < CHUNK_BYTES {
-                found = row(&mut tokens, &load.encodings, &mut load.lines);
-                let (ParsedRow::Row(end) | ParsedRow::LastRow(end)) = found else { break };
-                (done, load.rows) = (end, load.rows + 1);
-                if found == ParsedRow::LastRow(end) {
+                parsed = row(&mut tokens, &load.encodings, &mut load.lines);
+                let (ParsedRow::Row(end) | ParsedRow::LastRow(end)) = parsed else { break };
+                (consumed, load.rows) = (end, load.rows + 1);
+                if parsed == ParsedRow::LastRow(end) {
                     break;
                 }
             }
-            text.advance(done);
+            text.advance(consumed);
             if load.lines.len() >= CHUNK_BYTES && !load.send().await {
                 // Finishing the load reports the actual error.
                 return self.end_load().await.and(Err(Error::Import("the server aborted the load".into())));
             }
-            match found {
+            match parsed {
                 ParsedRow::Row(_) => {}
                 ParsedRow::LastRow(_) => return Ok(()),
                 ParsedRow::Incomplete if text.is_eof() => {
@@ -183,9 +185,9 @@ impl DumpRunner {
         self.pending.wait_until(self.import.jobs.saturating_sub(1)).await?;
         let (mut conn, charset) =
             connect_like(&mut self.control, &self.import.server, &name.database).await?;
-        let forms = column_encodings(&mut conn, &name, &mut columns).await?;
-        let statement = statement(&name, &columns, &forms, &charset, replaces);
-        self.load = Some(TableLoad::begin(conn, statement, name, columns, forms, false));
+        let encodings = column_encodings(&mut conn, &name, &mut columns).await?;
+        let statement = statement(&name, &columns, &encodings, &charset, replaces);
+        self.load = Some(TableLoad::begin(conn, statement, name, columns, encodings, false));
         Ok(())
     }
 
@@ -198,7 +200,7 @@ impl DumpRunner {
     }
 }
 
-fn kind_of(statement: &[u8]) -> StatementKind {
+fn classify(statement: &[u8]) -> StatementKind {
     let mut lexer = Lexer::new(statement, false, true);
     let mut words = Vec::new();
     let mut name = Vec::new();
@@ -218,13 +220,13 @@ fn kind_of(statement: &[u8]) -> StatementKind {
             // `DEFINER=…`
             _ => {}
         }
-        let begins = |first: &str| words.len() == 2 && words[0] == first && words[1] == "table";
-        names_table |= begins("create") || begins("drop");
+        let starts_with = |first: &str| words.len() == 2 && words[0] == first && words[1] == "table";
+        names_table |= starts_with("create") || starts_with("drop");
         if name.len() == 2 {
             break;
         }
     }
-    let has = |word: &str| words.iter().any(|found| found == word);
+    let has = |word: &str| words.iter().any(|other| other == word);
     match words.first().map(String::as_str) {
         Some("lock" | "unlock") => StatementKind::Ignored,
         Some("alter") if has("keys") && (has("disable") || has("enable")) => StatementKind::Ignored,

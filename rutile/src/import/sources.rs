@@ -32,26 +32,26 @@ impl Sources {
     ///
     /// Fails if a path is unreadable or has an unsupported type, its table is unknown, or there are no files.
     pub fn find(args: &ImportArgs) -> Result<Sources> {
-        let mut found = Sources::default();
+        let mut sources = Sources::default();
         for path in &args.sources {
             let is_dir = std::fs::metadata(path).map_err(|error| unreadable(path, &error))?.is_dir();
             if !is_dir {
-                found.add(path, args, false)?;
+                sources.add(path, args, false)?;
                 continue;
             }
             let entries = std::fs::read_dir(path).map_err(|error| unreadable(path, &error))?;
             let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
             files.sort();
             for file in files.iter().filter(|file| file.is_file()) {
-                found.add(file, args, true)?;
+                sources.add(file, args, true)?;
             }
         }
         // Databases come before tables.
-        found.schemas.sort_by_key(|(_, path)| !path.to_string_lossy().contains("-schema-create."));
-        if found.files().next().is_none() {
+        sources.schemas.sort_by_key(|(_, path)| !path.to_string_lossy().contains("-schema-create."));
+        if sources.files().next().is_none() {
             return Err(Error::Import("there is nothing to import: no .sql, .csv or .parquet files".into()));
         }
-        Ok(found)
+        Ok(sources)
     }
 
     /// All files.
@@ -81,8 +81,8 @@ impl Sources {
                         )));
                     }
                 };
-                let found = if extension == "parquet" { &mut self.parquet } else { &mut self.csv };
-                found.entry(TableName { database, table }).or_default().push(path.to_owned());
+                let tables = if extension == "parquet" { &mut self.parquet } else { &mut self.csv };
+                tables.entry(TableName { database, table }).or_default().push(path.to_owned());
             }
             "lz4" | "bz2" | "xz" | "zip" => {
                 let message = format!(
@@ -108,8 +108,8 @@ impl Sources {
     /// `db-schema-create.sql`.
     fn add_mydumper_file(&mut self, stem: &str, path: &Path) {
         let path = path.to_owned();
-        let (what, kind) = stem.split_once("-schema").unwrap_or((stem, "rows"));
-        let mut parts = what.split('.').map(str::to_owned);
+        let (object_name, kind) = stem.split_once("-schema").unwrap_or((stem, "rows"));
+        let mut parts = object_name.split('.').map(str::to_owned);
         let (database, table) = (parts.next().unwrap_or_default(), parts.next());
         match (kind, table) {
             ("rows", Some(table)) => {

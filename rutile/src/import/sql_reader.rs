@@ -32,7 +32,7 @@ pub struct SqlReader {
     file: Box<dyn Read + Send>,
     buffer: Vec<u8>,
     /// Number of bytes of the buffer that have been consumed.
-    at: usize,
+    offset: usize,
     /// Line number at `offset`.
     line: u64,
     /// Line on which the last statement started.
@@ -64,7 +64,7 @@ impl SqlReader {
     pub fn open(path: &Path, progress: &ImportProgress) -> Result<SqlReader> {
         let file = file::open(path, progress).map_err(|error| unreadable(path, &error))?;
         let (path, buffer, delimiter) = (path.to_owned(), Vec::new(), b";".to_vec());
-        Ok(SqlReader { path, file, buffer, at: 0, line: 1, statement_line: 1, eof: false, delimiter })
+        Ok(SqlReader { path, file, buffer, offset: 0, line: 1, statement_line: 1, eof: false, delimiter })
     }
 
     /// Returns the location at which the last statement started.
@@ -74,7 +74,7 @@ impl SqlReader {
 
     /// Returns the buffered bytes that have not been consumed.
     pub fn rest(&self) -> &[u8] {
-        &self.buffer[self.at..]
+        &self.buffer[self.offset..]
     }
 
     /// Returns whether the end of the file has been reached, so that nothing follows `rest`.
@@ -84,9 +84,9 @@ impl SqlReader {
 
     /// Consumes `bytes` bytes.
     pub fn advance(&mut self, bytes: usize) {
-        let done = &self.buffer[self.at..self.at + bytes];
-        self.line += done.iter().filter(|byte| **byte == b'\n').count() as u64;
-        self.at += bytes;
+        let consumed = &self.buffer[self.offset..self.offset + bytes];
+        self.line += consumed.iter().filter(|byte| **byte == b'\n').count() as u64;
+        self.offset += bytes;
     }
 
     /// Reads more data into the buffer.
@@ -95,10 +95,10 @@ impl SqlReader {
     ///
     /// Fails if the file cannot be read.
     pub fn fill(&mut self) -> Result<()> {
-        self.buffer.drain(..std::mem::take(&mut self.at));
+        self.buffer.drain(..std::mem::take(&mut self.offset));
         let before = self.buffer.len();
-        let mut piece = (&mut self.file).take(READ_SIZE_BYTES.max(before) as u64);
-        let read = piece.read_to_end(&mut self.buffer).map_err(|error| unreadable(&self.path, &error))?;
+        let mut chunk = (&mut self.file).take(READ_SIZE_BYTES.max(before) as u64);
+        let read = chunk.read_to_end(&mut self.buffer).map_err(|error| unreadable(&self.path, &error))?;
         self.eof = read == 0;
         Ok(())
     }
@@ -117,11 +117,11 @@ impl SqlReader {
     }
 
     /// Calls `find` on the buffer, reading more data and retrying until it succeeds or the file ends.
-    fn with_enough<T>(&mut self, mut find: impl FnMut(&SqlReader) -> Option<T>) -> Result<Option<T>> {
+    fn fill_until<T>(&mut self, mut find: impl FnMut(&SqlReader) -> Option<T>) -> Result<Option<T>> {
         loop {
             match find(self) {
                 None if !self.eof => self.fill()?,
-                found => return Ok(found),
+                result => return Ok(result),
             }
         }
     }
@@ -135,7 +135,7 @@ impl SqlReader {
         loop {
             self.skip_blanks()?;
             self.statement_line = self.line;
-            let first = self.with_enough(|text| text.tokens(0).next_complete())?;
+            let first = self.fill_until(|text| text.tokens(0).next_complete())?;
             let Some((first, _)) = first.filter(|(token, _)| token.kind != Tok::Eof) else {
                 let left = self.rest().len();
                 self.advance(left);
@@ -146,7 +146,7 @@ impl SqlReader {
                 continue;
             }
             if self.delimiter == b";"
-                && let Some(Some((next, length))) = self.with_enough(SqlReader::rows)?
+                && let Some(Some((next, length))) = self.fill_until(SqlReader::parse_insert_head)?
             {
                 self.advance(length);
                 return Ok(next);
@@ -164,7 +164,7 @@ impl SqlReader {
     ///
     /// Fails if the file cannot be read.
     pub fn take_statement(&mut self) -> Result<Vec<u8>> {
-        let end = self.with_enough(SqlReader::end_of_statement)?;
+        let end = self.fill_until(SqlReader::end_of_statement)?;
         let (end, length) = end.unwrap_or((self.rest().len(), self.rest().len()));
         let statement = self.rest()[..end].to_vec();
         self.advance(length);
@@ -194,7 +194,7 @@ impl SqlReader {
 
     /// Handles a command such as `DELIMITER ;;`.
     fn change_delimiter(&mut self) -> Result<()> {
-        let line = self.with_enough(|text| text.rest().iter().position(|byte| *byte == b'\n'))?;
+        let line = self.fill_until(|text| text.rest().iter().position(|byte| *byte == b'\n'))?;
         let end = line.unwrap_or(self.rest().len());
         let delimiter = self.rest()["delimiter".len()..end].trim_ascii().to_vec();
         if delimiter.is_empty() {
@@ -222,7 +222,7 @@ impl SqlReader {
 
     /// Parses the head of an INSERT. Returns `None` if more input is needed, and `Some(None)` for any other
     /// statement.
-    fn rows(&self) -> Option<Option<(DumpItem, usize)>> {
+    fn parse_insert_head(&self) -> Option<Option<(DumpItem, usize)>> {
         let mut tokens = self.tokens(0);
         let word = |tokens: &Tokens<'_>, token: Token, text: &str| {
             token.kind == Tok::Word && tokens.text(token).eq_ignore_ascii_case(text.as_bytes())

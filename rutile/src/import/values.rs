@@ -37,27 +37,27 @@ pub enum ParsedRow {
 }
 
 /// Parses the next row and appends it to `line`.
-pub fn row(tokens: &mut Tokens<'_>, forms: &[ColumnEncoding], line: &mut Vec<u8>) -> ParsedRow {
+pub fn row(tokens: &mut Tokens<'_>, encodings: &[ColumnEncoding], line: &mut Vec<u8>) -> ParsedRow {
     let start = line.len();
-    let found = try_row(tokens, forms, line).unwrap_or(ParsedRow::Incomplete);
-    if matches!(found, ParsedRow::Unsupported | ParsedRow::Incomplete) {
+    let parsed = try_row(tokens, encodings, line).unwrap_or(ParsedRow::Incomplete);
+    if matches!(parsed, ParsedRow::Unsupported | ParsedRow::Incomplete) {
         line.truncate(start);
     }
-    found
+    parsed
 }
 
-fn try_row(tokens: &mut Tokens<'_>, forms: &[ColumnEncoding], line: &mut Vec<u8>) -> Option<ParsedRow> {
+fn try_row(tokens: &mut Tokens<'_>, encodings: &[ColumnEncoding], line: &mut Vec<u8>) -> Option<ParsedRow> {
     if tokens.next_complete()?.0.kind != Tok::LParen {
         return Some(ParsedRow::Unsupported);
     }
-    for (place, form) in forms.iter().enumerate() {
-        if place > 0 {
+    for (index, encoding) in encodings.iter().enumerate() {
+        if index > 0 {
             line.push(b'\t');
         }
-        if !value(tokens, *form, line)? {
+        if !value(tokens, *encoding, line)? {
             return Some(ParsedRow::Unsupported);
         }
-        let expected = if place + 1 == forms.len() { Tok::RParen } else { Tok::Comma };
+        let expected = if index + 1 == encodings.len() { Tok::RParen } else { Tok::Comma };
         if tokens.next_complete()?.0.kind != expected {
             return Some(ParsedRow::Unsupported);
         }
@@ -72,7 +72,7 @@ fn try_row(tokens: &mut Tokens<'_>, forms: &[ColumnEncoding], line: &mut Vec<u8>
 }
 
 /// Parses a value and appends it. Returns `Some(false)` if it is not a constant.
-fn value(tokens: &mut Tokens<'_>, form: ColumnEncoding, line: &mut Vec<u8>) -> Option<bool> {
+fn value(tokens: &mut Tokens<'_>, encoding: ColumnEncoding, line: &mut Vec<u8>) -> Option<bool> {
     let (mut token, _) = tokens.next_complete()?;
     let text = tokens.text(token);
     if token.kind == Tok::Word {
@@ -81,7 +81,7 @@ fn value(tokens: &mut Tokens<'_>, form: ColumnEncoding, line: &mut Vec<u8>) -> O
             return Some(true);
         }
         if text.eq_ignore_ascii_case(b"convert") {
-            return converted(tokens, form, line);
+            return parse_convert(tokens, encoding, line);
         }
         // `_binary 'text'`
         if text[0] != b'_' {
@@ -95,31 +95,31 @@ fn value(tokens: &mut Tokens<'_>, form: ColumnEncoding, line: &mut Vec<u8>) -> O
     }
     let text = tokens.text(token);
     match token.kind {
-        Tok::Int | Tok::Decimal | Tok::Float if form.is_text() => {
+        Tok::Int | Tok::Decimal | Tok::Float if encoding.is_text() => {
             line.extend_from_slice(sign.as_bytes());
             line.extend_from_slice(text);
         }
-        Tok::Int if form == ColumnEncoding::Bits => {
+        Tok::Int if encoding == ColumnEncoding::Bits => {
             let Some(number) = std::str::from_utf8(text).ok().and_then(|text| text.parse::<u64>().ok())
             else {
                 return Some(false);
             };
-            encode_value(&number.to_be_bytes(), form, line);
+            encode_value(&number.to_be_bytes(), encoding, line);
         }
         Tok::Str => {
             let (quote, inner) = (text[0], &text[1..text.len() - 1]);
-            match form.is_text() && !inner.iter().any(|byte| is_special(*byte) || *byte == quote) {
+            match encoding.is_text() && !inner.iter().any(|byte| is_special(*byte) || *byte == quote) {
                 true => line.extend_from_slice(inner),
-                false => encode_value(&unescape(inner, quote, true), form, line),
+                false => encode_value(&unescape(inner, quote, true), encoding, line),
             }
         }
         Tok::HexNum | Tok::HexStr => {
             let digits = if token.kind == Tok::HexNum { &text[2..] } else { &text[2..text.len() - 1] };
-            encode_value(&decode_digits(digits, 16), form, line);
+            encode_value(&decode_digits(digits, 16), encoding, line);
         }
         Tok::BitNum | Tok::BitStr => {
             let digits = if token.kind == Tok::BitNum { &text[2..] } else { &text[2..text.len() - 1] };
-            encode_value(&decode_digits(digits, 2), form, line);
+            encode_value(&decode_digits(digits, 2), encoding, line);
         }
         _ => return Some(false),
     }
@@ -127,9 +127,9 @@ fn value(tokens: &mut Tokens<'_>, form: ColumnEncoding, line: &mut Vec<u8>) -> O
 }
 
 /// Parses `CONVERT('text' USING utf8mb4)`, which mydumper writes for JSON.
-fn converted(tokens: &mut Tokens<'_>, form: ColumnEncoding, line: &mut Vec<u8>) -> Option<bool> {
+fn parse_convert(tokens: &mut Tokens<'_>, encoding: ColumnEncoding, line: &mut Vec<u8>) -> Option<bool> {
     let (open, _) = tokens.next_complete()?;
-    if open.kind != Tok::LParen || !value(tokens, form, line)? {
+    if open.kind != Tok::LParen || !value(tokens, encoding, line)? {
         return Some(false);
     }
     let (using, _) = tokens.next_complete()?;
@@ -155,9 +155,9 @@ fn is_special(byte: u8) -> bool {
 }
 
 /// Appends a value in the encoding that LOAD DATA expects.
-pub fn encode_value(bytes: &[u8], form: ColumnEncoding, line: &mut Vec<u8>) {
+pub fn encode_value(bytes: &[u8], encoding: ColumnEncoding, line: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    match form {
+    match encoding {
         ColumnEncoding::Text | ColumnEncoding::Json => {
             for &byte in bytes {
                 match byte {
@@ -171,7 +171,7 @@ pub fn encode_value(bytes: &[u8], form: ColumnEncoding, line: &mut Vec<u8>) {
         ColumnEncoding::Bytes | ColumnEncoding::Bits => {
             let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
             let skipped =
-                if form == ColumnEncoding::Bits { zeros.min(bytes.len().saturating_sub(1)) } else { 0 };
+                if encoding == ColumnEncoding::Bits { zeros.min(bytes.len().saturating_sub(1)) } else { 0 };
             for byte in &bytes[skipped..] {
                 line.push(DIGITS[usize::from(byte >> 4)]);
                 line.push(DIGITS[usize::from(byte & 15)]);

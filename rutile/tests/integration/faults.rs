@@ -173,10 +173,10 @@ async fn add_one(client: &Client, options: TxnOptions, keys: &[Bytes]) -> Result
 /// Returns the number stored under the keys, asserting that all are equal.
 async fn number(client: &Client, keys: &[Bytes], case: &str) -> u64 {
     let view = client.snapshot(client.timestamp().await.unwrap());
-    let found = view.batch_get(keys.to_vec()).await.unwrap();
-    assert_eq!(found.len(), keys.len(), "{case}");
-    let first = found[&keys[0]].clone();
-    assert!(found.values().all(|value| *value == first), "{case}: half of a transaction is visible");
+    let values = view.batch_get(keys.to_vec()).await.unwrap();
+    assert_eq!(values.len(), keys.len(), "{case}");
+    let first = values[&keys[0]].clone();
+    assert!(values.values().all(|value| *value == first), "{case}: half of a transaction is visible");
     std::str::from_utf8(&first).unwrap().parse().unwrap()
 }
 

@@ -1,5 +1,6 @@
 //! Tests of an in-process cluster through the KV client, over both the local and the gRPC transport.
 
+mod config_reference;
 mod faults;
 mod gc;
 mod orphan_locks;

@@ -151,8 +151,8 @@ async fn expect(client: &Client, keys: &[Bytes], value: &str, case: &str) {
 
 async fn expect_all(client: &Client, keys: &[Bytes], value: &str, case: &str) {
     let view = client.snapshot(client.timestamp().await.unwrap());
-    let found = view.batch_get(keys.to_vec()).await.unwrap();
-    assert!(found.len() == keys.len() && found.values().all(|v| v == value), "{case}: {found:?}");
+    let values = view.batch_get(keys.to_vec()).await.unwrap();
+    assert!(values.len() == keys.len() && values.values().all(|v| v == value), "{case}: {values:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,7 +223,9 @@ async fn async_commit_crash_before_all_prewrites_rolls_back() {
             let case = format!("{transport}, without key {missing}");
             let keys = four_regions(&client, &case).await;
             let crashed = CrashingClient::begin(&playground, &keys, true).await;
-            crashed.prewrite_all(keys.iter().enumerate().filter(|(i, _)| *i != missing).map(|(_, k)| k)).await;
+            crashed
+                .prewrite_all(keys.iter().enumerate().filter(|(i, _)| *i != missing).map(|(_, k)| k))
+                .await;
             for k in keys.iter().rev() {
                 assert_eq!(read(&client, k).await.as_deref(), Some("old"), "{case}");
             }

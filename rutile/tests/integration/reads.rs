@@ -31,14 +31,14 @@ async fn three_stores() -> Playground {
 }
 
 /// Makes sure that a key's region is led by a store other than `excluded_store`, and returns that store.
-async fn move_leader_off(playground: &Playground, key: &Bytes, not: Option<u64>) -> u64 {
+async fn move_leader_off(playground: &Playground, key: &Bytes, excluded_store: Option<u64>) -> u64 {
     let operators = format!("http://{}/pd/api/v1/operators", playground.addresses().pd);
     let start = std::time::Instant::now();
     loop {
         let client = grpc_client(playground).await;
         let (region, _) = client.regions(&KeyRange::point(key)).await.unwrap().swap_remove(0);
         let leader = region.leader().store_id;
-        if Some(leader) != not {
+        if Some(leader) != excluded_store {
             return leader;
         }
         assert!(start.elapsed() < Duration::from_secs(60), "the region of {key:?} did not change its leader");
@@ -122,8 +122,8 @@ async fn all_read_modes_see_committed_data() {
 async fn expect(client: &Client, ts: Timestamp, from: ReadFrom, keys: &[Bytes], value: &str, case: &str) {
     let view = client.snapshot(ts).read_from(from);
     assert_eq!(view.get(&keys[0]).await.unwrap().as_deref(), Some(value.as_bytes()), "{case}");
-    let found = view.batch_get(keys.to_vec()).await.unwrap();
-    assert!(found.len() == keys.len() && found.values().all(|v| v == value), "{case}: {found:?}");
+    let values = view.batch_get(keys.to_vec()).await.unwrap();
+    assert!(values.len() == keys.len() && values.values().all(|v| v == value), "{case}: {values:?}");
     let range = KeyRange::new(keys[0].clone(), Bytes::from([&keys[29][..], b"~"].concat()));
     for reverse in [false, true] {
         let options = ScanOptions { reverse, ..ScanOptions::default() };

@@ -13,7 +13,7 @@ const CALLERS: [usize; 3] = [1, 16, 256];
 
 /// Runs `callers` tasks in a closed loop and prints their combined rate.
 async fn measure<F: Future<Output = u64> + Send + 'static>(
-    what: &str,
+    label: &str,
     callers: usize,
     caller: impl Fn(Instant) -> F,
 ) {
@@ -23,7 +23,7 @@ async fn measure<F: Future<Output = u64> + Send + 'static>(
     for task in tasks {
         count += task.await.unwrap();
     }
-    println!("{what}, {callers} callers: {:.0}/s", count as f64 / start.elapsed().as_secs_f64());
+    println!("{label}, {callers} callers: {:.0}/s", count as f64 / start.elapsed().as_secs_f64());
 }
 
 #[ignore = "benchmark that takes several seconds"]

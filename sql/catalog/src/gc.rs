@@ -20,21 +20,21 @@ const ATTEMPTS_MAX: usize = 10;
 ///
 /// Returns the error of `decide`, a storage error, or `SchemaChanged` if every attempt raced with another
 /// schema change.
-pub async fn change<T>(
+pub async fn update_dropped_tables<T>(
     catalog: &Catalog,
     decide: impl Fn(Vec<DroppedTable>) -> Result<(T, Vec<CatalogChange>)>,
 ) -> Result<T> {
     for _ in 0..ATTEMPTS_MAX {
         let client = catalog.client();
         let snapshot = client.snapshot(client.timestamp().await?);
-        let version = meta::newest_version(&snapshot).await?;
+        let version = meta::latest_version(&snapshot).await?;
         if catalog.snapshot().version() != version {
             catalog.refresh().await?;
             continue;
         }
-        let (decided, changes) = decide(meta::dropped_tables(&snapshot).await?)?;
+        let (output, changes) = decide(meta::dropped_tables(&snapshot).await?)?;
         if changes.is_empty() {
-            return Ok(decided);
+            return Ok(output);
         }
         let changed = catalog.change(|schema, _| match schema.version() == version {
             true => Ok(changes.clone()),
@@ -42,7 +42,7 @@ pub async fn change<T>(
         });
         match changed.await {
             Err(Error::SchemaChanged) => {}
-            result => return result.map(|_| decided),
+            result => return result.map(|_| output),
         }
     }
     Err(Error::SchemaChanged)
@@ -53,13 +53,13 @@ pub async fn change<T>(
 /// # Errors
 ///
 /// Fails if a catalog update or a range deletion fails.
-pub async fn remove(catalog: &Catalog, safe_point: Timestamp) -> Result<()> {
+pub async fn delete_dropped_data(catalog: &Catalog, safe_point: Timestamp) -> Result<()> {
     let client = catalog.client();
     if meta::dropped_tables(&client.snapshot(client.timestamp().await?)).await?.is_empty() {
         return Ok(());
     }
     let at_safe_point = meta::dropped_tables(&client.snapshot(safe_point)).await?;
-    let dropped = change(catalog, |mut dropped| {
+    let dropped = update_dropped_tables(catalog, |mut dropped| {
         dropped.retain(|dropped| at_safe_point.contains(dropped));
         // Remove the definitions first, so that these tables can no longer be recovered.
         let recoverable = dropped.iter().filter(|dropped| dropped.definition.is_some());
@@ -109,9 +109,9 @@ mod tests {
         let index = |id, index| DroppedTable::garbage(TableId(id), Some(index));
         let dropped = vec![table(9), index(12, 2), table(4), index(3, 1), table(3), index(12, 1), table(5)];
         let ranges = coalesce_ranges(dropped);
-        let together: Vec<_> = ranges.iter().map(|(_, dropped)| dropped.clone()).collect();
+        let groups: Vec<_> = ranges.iter().map(|(_, dropped)| dropped.clone()).collect();
         assert_eq!(
-            together,
+            groups,
             [
                 vec![table(3), index(3, 1), table(4), table(5)],
                 vec![table(9)],

@@ -72,7 +72,7 @@ impl VersionsInUse {
     }
 
     /// Returns a connection whose transaction uses a definition of `tables` older than `version`.
-    pub fn user_of_older(&self, tables: &[TableId], version: i64) -> Option<u64> {
+    pub fn blocking_connection(&self, tables: &[TableId], version: i64) -> Option<u64> {
         let is_older =
             |outdated: &&OutdatedTable| outdated.version < version && tables.contains(&outdated.table);
         self.outdated.iter().find(is_older).map(|outdated| outdated.connection)
@@ -83,19 +83,19 @@ impl VersionsInUse {
 #[derive(Default)]
 pub struct MetadataLocks {
     /// Superseded schema versions, each with a weak reference to its pins.
-    old: Mutex<Vec<(i64, Weak<()>)>>,
-    transactions: DashMap<u64, Arc<HeldTables>>,
+    superseded: Mutex<Vec<(i64, Weak<()>)>>,
+    transactions: DashMap<u64, Arc<AccessedTables>>,
     next_id: AtomicU64,
 }
 
 /// The tables that a transaction has accessed, with their definitions at first access.
 #[derive(Default)]
-struct HeldTables {
+struct AccessedTables {
     connection: u64,
     tables: Mutex<Vec<Arc<TableInfo>>>,
 }
 
-impl HeldTables {
+impl AccessedTables {
     fn uses_older(&self, tables: &[TableId], version: i64) -> bool {
         self.tables.lock().iter().any(|used| used.version < version && tables.contains(&used.id))
     }
@@ -104,15 +104,15 @@ impl HeldTables {
 impl MetadataLocks {
     /// Records that a snapshot has been superseded.
     pub fn retire(&self, pin: &SchemaPin) {
-        let mut old = self.old.lock();
-        old.retain(|(_, token)| token.strong_count() > 0);
-        old.push((pin.schema.version(), Arc::downgrade(&pin.token)));
+        let mut superseded = self.superseded.lock();
+        superseded.retain(|(_, token)| token.strong_count() > 0);
+        superseded.push((pin.schema.version(), Arc::downgrade(&pin.token)));
     }
 
     /// Returns the oldest superseded version that is still pinned.
     fn oldest_pinned(&self) -> Option<i64> {
-        let old = self.old.lock();
-        old.iter().filter(|(_, token)| token.strong_count() > 0).map(|(version, _)| *version).min()
+        let superseded = self.superseded.lock();
+        superseded.iter().filter(|(_, token)| token.strong_count() > 0).map(|(version, _)| *version).min()
     }
 
     /// Returns the versions in use, given the latest schema `current`.
@@ -122,7 +122,7 @@ impl MetadataLocks {
         let mut outdated = BTreeMap::new();
         for transaction in &self.transactions {
             for table in transaction.tables.lock().iter() {
-                if current.table_by_id(table.id).is_some_and(|(_, now)| now.version > table.version) {
+                if current.table_by_id(table.id).is_some_and(|(_, latest)| latest.version > table.version) {
                     // Report the oldest version, because a schema change may be waiting on any version since.
                     let used = OutdatedTable {
                         table: table.id,
@@ -147,43 +147,43 @@ impl MetadataLocks {
     }
 
     /// Returns the connections whose transactions use a definition of `tables` older than `version`.
-    pub fn users_of_older(&self, tables: &[TableId], version: i64) -> Vec<u64> {
-        let users = self.transactions.iter().filter(|transaction| transaction.uses_older(tables, version));
-        let mut users: Vec<u64> = users.map(|transaction| transaction.connection).collect();
-        users.sort_unstable();
-        users.dedup();
-        users
+    pub fn blocking_connections(&self, tables: &[TableId], version: i64) -> Vec<u64> {
+        let blockers = self.transactions.iter().filter(|transaction| transaction.uses_older(tables, version));
+        let mut connections: Vec<u64> = blockers.map(|transaction| transaction.connection).collect();
+        connections.sort_unstable();
+        connections.dedup();
+        connections
     }
 
     /// Starts tracking a transaction or autocommit statement.
     pub fn begin(self: &Arc<Self>, start_schema: Arc<InfoSchema>, connection: u64) -> TransactionSchema {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let touched = Arc::new(HeldTables { connection, ..HeldTables::default() });
+        let touched = Arc::new(AccessedTables { connection, ..AccessedTables::default() });
         self.transactions.insert(id, Arc::clone(&touched));
-        TransactionSchema { usage: Arc::clone(self), id, touched, start_schema, view: Mutex::new(None) }
+        TransactionSchema { locks: Arc::clone(self), id, touched, start_schema, view: Mutex::new(None) }
     }
 }
 
 /// A shared handle to the tables that a transaction has accessed.
 #[derive(Clone)]
-pub struct TouchedTables(Arc<HeldTables>);
+pub struct TouchedTables(Arc<AccessedTables>);
 
 impl TouchedTables {
     /// Returns whether all of the tables are unchanged in `schema`.
     pub fn are_current(&self, schema: &InfoSchema) -> bool {
-        let same = |used: &Arc<TableInfo>| {
-            schema.table_by_id(used.id).is_some_and(|(_, now)| now.version == used.version)
+        let is_unchanged = |used: &Arc<TableInfo>| {
+            schema.table_by_id(used.id).is_some_and(|(_, latest)| latest.version == used.version)
         };
-        self.0.tables.lock().iter().all(same)
+        self.0.tables.lock().iter().all(is_unchanged)
     }
 }
 
 /// The schema view and metadata locks of a transaction or autocommit statement. Dropping it releases the
 /// locks.
 pub struct TransactionSchema {
-    usage: Arc<MetadataLocks>,
+    locks: Arc<MetadataLocks>,
     id: u64,
-    touched: Arc<HeldTables>,
+    touched: Arc<AccessedTables>,
     /// The schema at the start of the transaction, whose reads may be that old.
     start_schema: Arc<InfoSchema>,
     /// The cached view and the schema version that it was built from.
@@ -224,7 +224,7 @@ impl TransactionSchema {
     /// Returns whether a schema change is waiting for this transaction to end.
     pub fn blocks_ddl(&self, current: &InfoSchema) -> bool {
         self.touched.tables.lock().iter().any(|used| match current.table_by_id(used.id) {
-            Some((_, now)) => now.version != used.version && now.change.is_some(),
+            Some((_, latest)) => latest.version != used.version && latest.change.is_some(),
             // The table was rebuilt under a new ID.
             None => used.change.is_some(),
         })
@@ -275,7 +275,7 @@ impl TransactionSchema {
 
 impl Drop for TransactionSchema {
     fn drop(&mut self) {
-        self.usage.transactions.remove(&self.id);
+        self.locks.transactions.remove(&self.id);
     }
 }
 

@@ -139,13 +139,16 @@ impl TemporaryTables {
     /// # Errors
     ///
     /// Fails if the server's memory budget is exhausted.
-    pub fn charge(&self, more_bytes: usize) -> Result<(), rutile_expr::Error> {
+    pub fn charge(&self, additional_bytes: usize) -> Result<(), rutile_expr::Error> {
         let mut state = self.state.lock();
         if state.tables.is_empty() {
             return Ok(());
         }
-        let all = || Arc::new(MemoryTracker::with_budget(&self.budget, usize::MAX)).reserve();
-        state.reservation.get_or_insert_with(all).resize(self.keys.memory_bytes() + more_bytes)
+        let new_reservation = || Arc::new(MemoryTracker::with_budget(&self.budget, usize::MAX)).reserve();
+        state
+            .reservation
+            .get_or_insert_with(new_reservation)
+            .resize(self.keys.memory_bytes() + additional_bytes)
     }
 
     fn change(&self, change: impl FnOnce(&mut Vec<TemporaryTable>)) {

@@ -26,7 +26,11 @@ const DOUBLE_BITS_MAX: u64 = 53;
 ///
 /// Fails if a name is unknown, or returns `CollationCharsetMismatch` if the collation does not belong to the
 /// character set.
-pub fn collation_of(charset: Option<&str>, collate: Option<&str>, default: Collation) -> Result<Collation> {
+pub fn resolve_collation(
+    charset: Option<&str>,
+    collate: Option<&str>,
+    default: Collation,
+) -> Result<Collation> {
     let charset = match charset {
         None => None,
         Some("default") => Some(default.charset()),
@@ -89,7 +93,7 @@ pub fn field_type(column: &str, ty: &DataType, collate: Option<&str>, table: Col
         | T::Blob
         | T::MediumBlob
         | T::LongBlob => string(column, ty, collate, table)?,
-        T::Enum | T::Set => members(column, ty, collate, table)?,
+        T::Enum | T::Set => enum_or_set(column, ty, collate, table)?,
         T::Vector => vector(column, ty.length)?,
         T::Geometry(_) => return Err(Error::not_supported("spatial data types")),
         T::Signed | T::Unsigned => return Err(Error::internal("SIGNED is not a column type")),
@@ -101,15 +105,15 @@ pub fn field_type(column: &str, ty: &DataType, collate: Option<&str>, table: Col
     Ok(ft)
 }
 
-fn vector(column: &str, numbers: Option<u64>) -> Result<FieldType> {
-    let numbers = numbers.unwrap_or(VECTOR_DIMENSIONS_DEFAULT.into());
-    match u32::try_from(numbers) {
+fn vector(column: &str, dimensions: Option<u64>) -> Result<FieldType> {
+    let dimensions = dimensions.unwrap_or(VECTOR_DIMENSIONS_DEFAULT.into());
+    match u32::try_from(dimensions) {
         Ok(numbers) if numbers <= VECTOR_DIMENSIONS_MAX => {
             Ok(FieldType::new(MysqlType::Vector).with_flen(numbers * 4))
         }
         _ => Err(Error::ExceedsVectorMaxDimensions {
-            bytes: numbers.saturating_mul(4),
-            dimensions: numbers,
+            bytes: dimensions.saturating_mul(4),
+            dimensions,
             max_bytes: VECTOR_DIMENSIONS_MAX * 4,
             max_dimensions: VECTOR_DIMENSIONS_MAX,
             column: column.to_owned(),
@@ -206,7 +210,7 @@ fn temporal(column: &str, ty: &DataType, tp: MysqlType, width: u32) -> Result<Fi
 /// Resolves the collation of a character column.
 fn column_collation(ty: &DataType, collate: Option<&str>, table: Collation) -> Result<Collation> {
     let collate = collate.or(ty.collate.as_deref());
-    let collation = collation_of(ty.charset.as_deref(), collate, table)?;
+    let collation = resolve_collation(ty.charset.as_deref(), collate, table)?;
     Ok(if ty.binary && collate.is_none() { collation.charset().bin_collation() } else { collation })
 }
 
@@ -247,8 +251,8 @@ fn string(column: &str, ty: &DataType, collate: Option<&str>, table: Collation) 
 pub fn widen_for_collation(ty: &FieldType, collation: Collation) -> FieldType {
     let chars_bytes = |collation: Collation| u64::from(collation.charset().char_bytes_max());
     let (from, to) = (chars_bytes(ty.collation), chars_bytes(collation));
-    let grown = blob_for(u64::from(ty.flen) / from * to).filter(|_| ty.is_blob() && to > from);
-    let (tp, flen) = grown.unwrap_or((ty.tp, ty.flen));
+    let widened = blob_for(u64::from(ty.flen) / from * to).filter(|_| ty.is_blob() && to > from);
+    let (tp, flen) = widened.unwrap_or((ty.tp, ty.flen));
     FieldType { tp, flen, collation, ..ty.clone() }
 }
 
@@ -264,7 +268,7 @@ fn blob_for(bytes: u64) -> Option<(MysqlType, u32)> {
 }
 
 /// Resolves an ENUM or SET type.
-fn members(column: &str, ty: &DataType, collate: Option<&str>, table: Collation) -> Result<FieldType> {
+fn enum_or_set(column: &str, ty: &DataType, collate: Option<&str>, table: Collation) -> Result<FieldType> {
     let collation = column_collation(ty, collate, table)?;
     let (tp, name) = match ty.name {
         TypeName::Enum => (MysqlType::Enum, "ENUM"),

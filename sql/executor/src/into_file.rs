@@ -16,9 +16,9 @@ use rutile_planner::context::{ResultRows, StatementContext};
 use rutile_planner::plan::SchemaRef;
 
 /// Characters that have a special meaning after the escape character.
-const ESCAPES: &[u8] = b"ntrb0ZN";
+const ESCAPE_CHARS: &[u8] = b"ntrb0ZN";
 /// Characters that can occur in a number.
-const NUMBERS: &[u8] = b".0123456789e+-";
+const NUMERIC_CHARS: &[u8] = b".0123456789e+-";
 
 /// Returns `path` if `secure_file_priv` allows access to it.
 ///
@@ -131,7 +131,7 @@ struct OutfileFormat<'a> {
     /// Whether numbers may contain the separator and so need escaping.
     escapes_numbers: bool,
     /// Whether the field terminator is ambiguous and so is not escaped outside quotes.
-    leaves_field_end: bool,
+    is_ambiguous_field_end: bool,
     /// Whether rows have a fixed size: without terminators and enclosure, each field is padded with spaces to
     /// its display width.
     is_fixed: bool,
@@ -146,14 +146,14 @@ impl<'a> OutfileFormat<'a> {
         let charset = format.charset.as_deref().filter(|name| !name.eq_ignore_ascii_case("binary"));
         let field_end = format.fields_terminated.first().copied();
         let separator = format.enclosed.first().copied().or(field_end);
-        let among = |byte: Option<u8>, list: &[u8]| byte.is_some_and(|byte| list.contains(&byte));
-        let numbers = types.iter().any(|ty| !is_text(ty));
-        let texts = types.iter().any(|ty| is_text(ty));
-        let escapes_numbers = among(separator, NUMBERS);
+        let is_in = |byte: Option<u8>, list: &[u8]| byte.is_some_and(|byte| list.contains(&byte));
+        let has_numbers = types.iter().any(|ty| !is_text(ty));
+        let has_text = types.iter().any(|ty| is_text(ty));
+        let escapes_numbers = is_in(separator, NUMERIC_CHARS);
         let reads_as_escape =
-            format.enclosed.is_empty() && among(separator, ESCAPES) && (texts || escapes_numbers);
-        let bare_numbers = (format.optionally_enclosed || format.enclosed.is_empty()) && numbers;
-        let leaves_field_end = reads_as_escape || bare_numbers && among(field_end, NUMBERS);
+            format.enclosed.is_empty() && is_in(separator, ESCAPE_CHARS) && (has_text || escapes_numbers);
+        let bare_numbers = (format.optionally_enclosed || format.enclosed.is_empty()) && has_numbers;
+        let leaves_field_end = reads_as_escape || bare_numbers && is_in(field_end, NUMERIC_CHARS);
         if leaves_field_end {
             let warning = Error::AmbiguousFieldTerm;
             ctx.eval.warnings.push(
@@ -171,7 +171,7 @@ impl<'a> OutfileFormat<'a> {
             separator,
             line_end: format.lines_terminated.first().copied().or(field_end),
             escapes_numbers,
-            leaves_field_end,
+            is_ambiguous_field_end: leaves_field_end,
             is_fixed: format.fields_terminated.is_empty() && format.enclosed.is_empty(),
         })
     }
@@ -226,11 +226,12 @@ impl<'a> OutfileFormat<'a> {
     }
 
     fn put_byte(&self, byte: u8, escape: u8, quoted: bool, out: &mut Vec<u8>) {
-        let ends = if quoted { self.separator } else { self.field_end };
-        let is_special = byte == escape || Some(byte) == ends || Some(byte) == self.line_end || byte == 0;
-        if is_special && (quoted || !self.leaves_field_end || Some(byte) != self.field_end) {
+        let terminator = if quoted { self.separator } else { self.field_end };
+        let is_special =
+            byte == escape || Some(byte) == terminator || Some(byte) == self.line_end || byte == 0;
+        if is_special && (quoted || !self.is_ambiguous_field_end || Some(byte) != self.field_end) {
             // After the escape character this byte would have a special meaning, so double it instead.
-            let doubled = Some(byte) == self.separator && ESCAPES.contains(&byte);
+            let doubled = Some(byte) == self.separator && ESCAPE_CHARS.contains(&byte);
             out.push(if doubled { byte } else { escape });
             out.push(if byte == 0 { b'0' } else { byte });
         } else {

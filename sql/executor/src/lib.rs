@@ -52,7 +52,11 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                 let schema = Arc::clone(&query.schema);
                 if let Some(clause) = &plan.found_rows_limit {
                     let bounds = limit::bounds(clause, &ctx.eval)?;
-                    let rows = limit::counted(operator::open(query, &ctx)?, bounds, Arc::clone(statement));
+                    let rows = limit::limit_with_found_rows(
+                        operator::open(query, &ctx)?,
+                        bounds,
+                        Arc::clone(statement),
+                    );
                     return Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) });
                 }
                 if let PhysicalNode::PointGet(get) = &query.node {

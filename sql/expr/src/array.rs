@@ -45,8 +45,8 @@ pub enum DatumReader<'a> {
 }
 
 fn cast<'a, T: 'static>(array: &'a dyn Array, field_type: &FieldType) -> &'a T {
-    let found = array.as_any().downcast_ref::<T>();
-    found.unwrap_or_else(|| panic!("array type {:?} does not match {field_type:?}", array.data_type()))
+    let typed = array.as_any().downcast_ref::<T>();
+    typed.unwrap_or_else(|| panic!("array type {:?} does not match {field_type:?}", array.data_type()))
 }
 
 impl<'a> DatumReader<'a> {
@@ -74,7 +74,7 @@ impl<'a> DatumReader<'a> {
     /// Returns the value at `row`.
     #[must_use]
     pub fn get(&self, row: usize) -> Datum {
-        fn at<T, A: Array>(
+        fn datum_or_null<T, A: Array>(
             array: &A,
             row: usize,
             get: impl FnOnce(&A) -> T,
@@ -84,19 +84,24 @@ impl<'a> DatumReader<'a> {
         }
         match self {
             DatumReader::Null => Datum::Null,
-            DatumReader::Int(a) => at(*a, row, |a| a.value(row), Datum::Int),
-            DatumReader::Duration(a) => at(*a, row, |a| a.value(row), |v| Datum::Duration(Duration(v))),
-            DatumReader::UInt(a) => at(*a, row, |a| a.value(row), Datum::UInt),
-            DatumReader::Time(a) => at(*a, row, |a| a.value(row), |v| Datum::Time(Time(v))),
-            DatumReader::Double(a) => at(*a, row, |a| a.value(row), Datum::Double),
+            DatumReader::Int(a) => datum_or_null(*a, row, |a| a.value(row), Datum::Int),
+            DatumReader::Duration(a) => {
+                datum_or_null(*a, row, |a| a.value(row), |v| Datum::Duration(Duration(v)))
+            }
+            DatumReader::UInt(a) => datum_or_null(*a, row, |a| a.value(row), Datum::UInt),
+            DatumReader::Time(a) => datum_or_null(*a, row, |a| a.value(row), |v| Datum::Time(Time(v))),
+            DatumReader::Double(a) => datum_or_null(*a, row, |a| a.value(row), Datum::Double),
             DatumReader::Decimal128(a, scale) => {
-                at(*a, row, |a| a.value(row), |v| Datum::Decimal(Decimal::from_i128(v, *scale)))
+                datum_or_null(*a, row, |a| a.value(row), |v| Datum::Decimal(Decimal::from_i128(v, *scale)))
             }
-            DatumReader::Decimal256(a, scale) => {
-                at(*a, row, |a| a.value(row), |v| Datum::Decimal(Decimal::new(from_arrow_i256(v), *scale)))
-            }
-            DatumReader::String(a) => at(*a, row, |a| a.value(row).to_string(), Datum::String),
-            DatumReader::Bytes(a) => at(*a, row, |a| a.value(row).to_vec(), Datum::Bytes),
+            DatumReader::Decimal256(a, scale) => datum_or_null(
+                *a,
+                row,
+                |a| a.value(row),
+                |v| Datum::Decimal(Decimal::new(from_arrow_i256(v), *scale)),
+            ),
+            DatumReader::String(a) => datum_or_null(*a, row, |a| a.value(row).to_string(), Datum::String),
+            DatumReader::Bytes(a) => datum_or_null(*a, row, |a| a.value(row).to_vec(), Datum::Bytes),
         }
     }
 }
@@ -279,7 +284,10 @@ fn fit_decimal(value: &Datum, precision: u32, scale: u8) -> Result<Decimal> {
 /// # Errors
 ///
 /// Fails if a value cannot be appended; see [`ColumnBuilder::push`].
-pub fn array_of<'a>(field_type: &FieldType, values: impl IntoIterator<Item = &'a Datum>) -> Result<ArrayRef> {
+pub fn array_from_datums<'a>(
+    field_type: &FieldType,
+    values: impl IntoIterator<Item = &'a Datum>,
+) -> Result<ArrayRef> {
     let values = values.into_iter();
     let mut builder = ColumnBuilder::new(field_type, values.size_hint().0);
     for value in values {
@@ -297,8 +305,8 @@ pub fn repeat(field_type: &FieldType, value: &Datum, rows: usize) -> Result<Arra
     let mut builder = ColumnBuilder::new(field_type, rows);
     // Strings are appended one by one so that the total length is checked.
     if rows > 1 && !matches!(builder, ColumnBuilder::String(_) | ColumnBuilder::Bytes(_)) {
-        let one = repeat(field_type, value, 1)?;
-        return Ok(take(&one, &UInt32Array::from(vec![0; rows]), None)?);
+        let single_row = repeat(field_type, value, 1)?;
+        return Ok(take(&single_row, &UInt32Array::from(vec![0; rows]), None)?);
     }
     for _ in 0..rows {
         builder.push(value)?;

@@ -28,7 +28,7 @@ const BUSY_THRESHOLD: f64 = 0.3;
 
 /// A sample of the system-wide CPU time counters.
 struct CpuSample {
-    at: Instant,
+    sampled_at: Instant,
     foreground_ticks: u64,
     total_ticks: u64,
     is_busy: bool,
@@ -61,7 +61,7 @@ pub fn throttle() {
 /// Returns true if normal-priority threads of any process are keeping the CPUs busy.
 fn is_foreground_busy() -> bool {
     let mut last_sample = LAST_SAMPLE.lock();
-    if let Some(look) = last_sample.as_ref().filter(|sample| sample.at.elapsed() < SAMPLE_INTERVAL) {
+    if let Some(look) = last_sample.as_ref().filter(|sample| sample.sampled_at.elapsed() < SAMPLE_INTERVAL) {
         return look.is_busy;
     }
     // Fields: "cpu", user, nice (background threads), system, idle, ...
@@ -74,7 +74,7 @@ fn is_foreground_busy() -> bool {
         let total = total_ticks.saturating_sub(sample.total_ticks).max(1);
         foreground_ticks.saturating_sub(sample.foreground_ticks) as f64 / total as f64 > BUSY_THRESHOLD
     });
-    *last_sample = Some(CpuSample { at: Instant::now(), foreground_ticks, total_ticks, is_busy });
+    *last_sample = Some(CpuSample { sampled_at: Instant::now(), foreground_ticks, total_ticks, is_busy });
     is_busy
 }
 

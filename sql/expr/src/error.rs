@@ -279,7 +279,7 @@ impl From<arrow::error::ArrowError> for Error {
     fn from(e: arrow::error::ArrowError) -> Self {
         match e {
             arrow::error::ArrowError::ExternalError(inner) => match inner.downcast::<Error>() {
-                Ok(own) => *own,
+                Ok(error) => *error,
                 Err(other) => Error::Internal(other.to_string()),
             },
             other => Error::Internal(other.to_string()),
@@ -291,7 +291,7 @@ impl From<datafusion_common::DataFusionError> for Error {
     fn from(e: datafusion_common::DataFusionError) -> Self {
         match e {
             datafusion_common::DataFusionError::External(inner) => match inner.downcast::<Error>() {
-                Ok(own) => *own,
+                Ok(error) => *error,
                 Err(other) => Error::Internal(other.to_string()),
             },
             other => match other.find_root() {

@@ -66,8 +66,8 @@ fn encode_ascending(value: &Datum, part: &KeyPart<'_>, out: &mut Vec<u8>) -> Res
             codec::encode_bytes(out, &part.field_type.collation.sort_key(bytes));
         }
         (_, other) => {
-            let what = format!("{other:?} in an index of type {}", part.field_type.sql_name());
-            return Err(Error::Internal(what));
+            let message = format!("{other:?} in an index of type {}", part.field_type.sql_name());
+            return Err(Error::Internal(message));
         }
     }
     Ok(())

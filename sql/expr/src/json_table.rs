@@ -82,33 +82,33 @@ impl JsonTableSpec {
         first: usize,
         emit: &mut dyn FnMut(&[Datum]) -> Result<()>,
     ) -> Result<bool> {
-        let found = self.path.find(value);
-        for (ordinal, value) in found.iter().enumerate() {
-            let mut at = first;
+        let matches = self.path.find(value);
+        for (ordinal, value) in matches.iter().enumerate() {
+            let mut offset = first;
             for column in &self.columns {
                 if let JsonTableColumnSpec::Nested(table) = column {
-                    at += table.width();
+                    offset += table.width();
                     continue;
                 }
-                row[at] = column.value(ctx, *value, ordinal)?;
-                at += 1;
+                row[offset] = column.value(ctx, *value, ordinal)?;
+                offset += 1;
             }
-            let (mut at, mut nested) = (first, false);
+            let (mut offset, mut nested) = (first, false);
             for column in &self.columns {
                 let JsonTableColumnSpec::Nested(table) = column else {
-                    at += 1;
+                    offset += 1;
                     continue;
                 };
-                let end = at + table.width();
-                nested |= table.fill(ctx, *value, row, at, emit)?;
-                row[at..end].fill(Datum::Null);
-                at = end;
+                let end = offset + table.width();
+                nested |= table.fill(ctx, *value, row, offset, emit)?;
+                row[offset..end].fill(Datum::Null);
+                offset = end;
             }
             if !nested {
                 emit(row)?;
             }
         }
-        Ok(!found.is_empty())
+        Ok(!matches.is_empty())
     }
 }
 
@@ -117,12 +117,12 @@ impl JsonTableColumnSpec {
         match self {
             JsonTableColumnSpec::Ordinality => Ok(Datum::UInt(ordinal as u64 + 1)),
             JsonTableColumnSpec::Exists { path, name, ty } => {
-                let found = !path.find(row).is_empty();
-                assigned(ctx, Datum::Int(i64::from(found)), &FieldType::bigint(), name, ty)
+                let exists = !path.find(row).is_empty();
+                assign_to_column(ctx, Datum::Int(i64::from(exists)), &FieldType::bigint(), name, ty)
             }
             JsonTableColumnSpec::Value { path, name, ty, on_empty, on_error } => {
-                let found = path.find(row);
-                let value = match found.as_slice() {
+                let matches = path.find(row);
+                let value = match matches.as_slice() {
                     [] => {
                         return apply_fallback(
                             ctx,
@@ -132,7 +132,7 @@ impl JsonTableColumnSpec {
                             Error::MissingJsonValue { column: name.clone() },
                         );
                     }
-                    [one] => one.to_tree(),
+                    [single] => single.to_tree(),
                     many => Json::Array(many.iter().map(|value| value.to_tree()).collect()),
                 };
                 convert(ctx, &value, name, ty).or_else(|error| apply_fallback(ctx, on_error, name, ty, error))
@@ -189,10 +189,16 @@ pub fn convert(ctx: &EvalContext, value: &Json, name: &str, ty: &FieldType) -> R
             (Datum::String(text), FieldType::varchar(length, Collation::Utf8mb4Bin))
         }
     };
-    assigned(ctx, value, &from, name, ty)
+    assign_to_column(ctx, value, &from, name, ty)
 }
 
-fn assigned(ctx: &EvalContext, value: Datum, from: &FieldType, name: &str, ty: &FieldType) -> Result<Datum> {
+fn assign_to_column(
+    ctx: &EvalContext,
+    value: Datum,
+    from: &FieldType,
+    name: &str,
+    ty: &FieldType,
+) -> Result<Datum> {
     let target = AssignTarget { column: name, row: 1, field_type: ty };
     assign(ctx, value, from, &target).map_err(|_| Error::OutOfRangeOfTable { column: name.to_owned() })
 }

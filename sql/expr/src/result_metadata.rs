@@ -343,8 +343,8 @@ fn text_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         }
         "from_base64" => (u64::from(bytes(0)) * 3 / 4) as u32,
         "compress" => {
-            let packed = bytes(0);
-            packed.saturating_add((packed >> 12) + (packed >> 14) + (packed >> 25) + 18)
+            let input_bytes = bytes(0);
+            input_bytes.saturating_add((input_bytes >> 12) + (input_bytes >> 14) + (input_bytes >> 25) + 18)
         }
         "uncompress" => LONG_TEXT_CHARS,
         "uuid" | "bin_to_uuid" => 36,

@@ -98,8 +98,8 @@ fn encode_value(value: &Datum, out: &mut Vec<u8>) {
     }
 }
 
-fn corrupt(what: &str) -> Error {
-    Error::Corrupt { what: format!("row: {what}") }
+fn corrupt(reason: &str) -> Error {
+    Error::Corrupt { what: format!("row: {reason}") }
 }
 
 /// Decodes a signed integer.
@@ -193,18 +193,18 @@ impl<'a> RowView<'a> {
         let present = usize::from(u16::from_le_bytes([row[2], row[3]]));
         let nulls = usize::from(u16::from_le_bytes([row[4], row[5]]));
         let (id_size, end_size) = if large { (4, 4) } else { (1, 2) };
-        let nulls_at = HEADER_SIZE_BYTES + present * id_size;
-        let ends_at = nulls_at + nulls * id_size;
-        let values_at = ends_at + present * end_size;
-        if row.len() < values_at {
+        let nulls_offset = HEADER_SIZE_BYTES + present * id_size;
+        let ends_offset = nulls_offset + nulls * id_size;
+        let values_offset = ends_offset + present * end_size;
+        if row.len() < values_offset {
             return Err(corrupt("length"));
         }
         Ok(RowView {
             large,
-            present: &row[HEADER_SIZE_BYTES..nulls_at],
-            nulls: &row[nulls_at..ends_at],
-            ends: &row[ends_at..values_at],
-            values: &row[values_at..],
+            present: &row[HEADER_SIZE_BYTES..nulls_offset],
+            nulls: &row[nulls_offset..ends_offset],
+            ends: &row[ends_offset..values_offset],
+            values: &row[values_offset..],
         })
     }
 
@@ -220,9 +220,13 @@ impl<'a> RowView<'a> {
 
     fn end(&self, index: usize) -> usize {
         if self.large {
-            let at = index * 4;
-            u32::from_le_bytes([self.ends[at], self.ends[at + 1], self.ends[at + 2], self.ends[at + 3]])
-                as usize
+            let offset = index * 4;
+            u32::from_le_bytes([
+                self.ends[offset],
+                self.ends[offset + 1],
+                self.ends[offset + 2],
+                self.ends[offset + 3],
+            ]) as usize
         } else {
             usize::from(u16::from_le_bytes([self.ends[index * 2], self.ends[index * 2 + 1]]))
         }

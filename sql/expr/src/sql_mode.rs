@@ -78,8 +78,8 @@ impl SqlMode {
     pub fn parse(text: &str) -> Result<SqlMode, String> {
         let mut mode = SqlMode::default();
         for name in text.split(',').map(str::trim).filter(|n| !n.is_empty()) {
-            let found = SqlMode::NAMES.iter().find(|(n, _)| n.eq_ignore_ascii_case(name));
-            mode.0 |= found.ok_or_else(|| name.to_string())?.1.0;
+            let entry = SqlMode::NAMES.iter().find(|(n, _)| n.eq_ignore_ascii_case(name));
+            mode.0 |= entry.ok_or_else(|| name.to_string())?.1.0;
         }
         Ok(mode.expanded())
     }

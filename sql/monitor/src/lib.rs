@@ -23,5 +23,5 @@ pub struct Execution {
     /// The error number, or 0 on success.
     pub error: u16,
     /// Whether the statement did a full table scan.
-    pub scans: bool,
+    pub has_full_scan: bool,
 }

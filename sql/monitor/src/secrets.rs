@@ -7,17 +7,20 @@ use rutile_parser::lexer::{Lexer, Tok};
 const SECRET: &[u8] = b"'<secret>'";
 
 /// Returns whether `text` contains `word`, ignoring case.
-fn mentions(text: &[u8], word: &[u8]) -> bool {
+fn contains_ignore_case(text: &[u8], word: &[u8]) -> bool {
     let (lower, upper) = (word[0].to_ascii_lowercase(), word[0].to_ascii_uppercase());
     memchr::memchr2_iter(lower, upper, text)
-        .any(|at| text.get(at..at + word.len()).is_some_and(|found| found.eq_ignore_ascii_case(word)))
+        .any(|at| text.get(at..at + word.len()).is_some_and(|candidate| candidate.eq_ignore_ascii_case(word)))
 }
 
 /// Replaces passwords with `'<secret>'`: strings after IDENTIFIED, and after PASSWORD in statements on
 /// accounts or servers. The text need not parse. A string literal that itself contains such a statement is
 /// redacted entirely.
 pub fn redact(text: &[u8]) -> Cow<'_, [u8]> {
-    if !mentions(text, b"identified") && !mentions(text, b"password") && !mentions(text, b"://") {
+    if !contains_ignore_case(text, b"identified")
+        && !contains_ignore_case(text, b"password")
+        && !contains_ignore_case(text, b"://")
+    {
         return Cow::Borrowed(text);
     }
     let mut lexer = Lexer::new(text, false, true);
@@ -35,25 +38,25 @@ pub fn redact(text: &[u8]) -> Cow<'_, [u8]> {
         match token.kind {
             Tok::Eof => break,
             Tok::Word => {
-                let rows =
+                let dml_keywords =
                     ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "TABLE", "VALUES", "CALL"];
-                let is_row_statement = *is_dml.get_or_insert_with(|| is(&rows));
+                let is_row_statement = *is_dml.get_or_insert_with(|| is(&dml_keywords));
                 identified |= is(&["IDENTIFIED"]);
                 names_user |= expects_secret && is(&["FOR"]);
-                expects_secret = !is_row_statement && mentions(word, b"password")
+                expects_secret = !is_row_statement && contains_ignore_case(word, b"password")
                     || identified && is(&["BY", "AS", "REPLACE"])
                     || (expects_secret || names_user) && is(&["TO", "REPLACE"]);
             }
             // `Tok::Error` is the remainder of a text that ends inside a string.
-            Tok::Str | Tok::Error if expects_secret || mentions(word, b"identified") => {
+            Tok::Str | Tok::Error if expects_secret || contains_ignore_case(word, b"identified") => {
                 out.extend_from_slice(&text[copied..token.start]);
                 out.extend_from_slice(SECRET);
                 copied = token.end;
             }
             // Credentials in the query string of a storage URL.
-            Tok::Str | Tok::Error if is_dml == Some(false) && mentions(word, b"://") => {
-                if let Some(at) = memchr::memchr(b'?', word) {
-                    out.extend_from_slice(&text[copied..=token.start + at]);
+            Tok::Str | Tok::Error if is_dml == Some(false) && contains_ignore_case(word, b"://") => {
+                if let Some(query_start) = memchr::memchr(b'?', word) {
+                    out.extend_from_slice(&text[copied..=token.start + query_start]);
                     out.extend_from_slice(&SECRET[1..]);
                     copied = token.end;
                 }

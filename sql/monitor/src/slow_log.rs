@@ -30,7 +30,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SlowLogSettings {
     /// `slow_query_log`
-    pub on: bool,
+    pub enabled: bool,
     /// `slow_query_log_file`
     pub path: String,
     /// Whether `log_output` includes FILE.
@@ -38,9 +38,9 @@ pub struct SlowLogSettings {
     /// Whether `log_output` includes TABLE.
     pub to_table: bool,
     /// `log_queries_not_using_indexes`
-    pub scans: bool,
+    pub log_full_scans: bool,
     /// `log_throttle_queries_not_using_indexes`: maximum entries per minute; 0 means unlimited.
-    pub scans_per_minute: u64,
+    pub full_scans_per_minute_max: u64,
     /// `log_slow_admin_statements`
     pub admin_statements: bool,
     /// `log_slow_extra`
@@ -83,8 +83,8 @@ enum WriterCommand {
 pub struct SlowLog {
     settings: Mutex<std::sync::Arc<SlowLogSettings>>,
     /// Whether the log is enabled. `log_full_scans` says whether full scans are logged.
-    on: AtomicBool,
-    scans: AtomicBool,
+    enabled: AtomicBool,
+    log_full_scans: AtomicBool,
     /// `Slow_queries`
     pub queries: AtomicU64,
     table: Mutex<VecDeque<SlowLogEntry>>,
@@ -102,8 +102,8 @@ impl Default for SlowLog {
     fn default() -> SlowLog {
         SlowLog {
             settings: Mutex::default(),
-            on: AtomicBool::new(false),
-            scans: AtomicBool::new(false),
+            enabled: AtomicBool::new(false),
+            log_full_scans: AtomicBool::new(false),
             queries: AtomicU64::new(0),
             table: Mutex::default(),
             throttle: Mutex::new(Throttle { since: Instant::now(), logged: 0, suppressed: 0 }),
@@ -119,24 +119,24 @@ impl SlowLog {
     ///
     /// Fails if the log file cannot be written. The settings are applied nevertheless.
     pub fn configure(self: &std::sync::Arc<Self>, settings: SlowLogSettings) -> io::Result<()> {
-        let before = std::mem::replace(&mut *self.settings.lock(), std::sync::Arc::new(settings.clone()));
-        self.on.store(settings.on && (settings.to_file || settings.to_table), Ordering::Relaxed);
-        self.scans.store(settings.scans, Ordering::Relaxed);
-        match settings.on && settings.to_file {
-            true if *before != settings => open(&settings.path).map(drop),
-            false if before.path != settings.path => check_path(&settings.path),
+        let previous = std::mem::replace(&mut *self.settings.lock(), std::sync::Arc::new(settings.clone()));
+        self.enabled.store(settings.enabled && (settings.to_file || settings.to_table), Ordering::Relaxed);
+        self.log_full_scans.store(settings.log_full_scans, Ordering::Relaxed);
+        match settings.enabled && settings.to_file {
+            true if *previous != settings => open(&settings.path).map(drop),
+            false if previous.path != settings.path => check_path(&settings.path),
             _ => Ok(()),
         }
     }
 
     /// Returns whether the log is enabled.
-    pub fn is_on(&self) -> bool {
-        self.on.load(Ordering::Relaxed)
+    pub fn is_enabled(&self) -> bool {
+        self.enabled.load(Ordering::Relaxed)
     }
 
     /// Returns whether statements with full table scans are logged.
     pub fn logs_scans(&self) -> bool {
-        self.scans.load(Ordering::Relaxed)
+        self.log_full_scans.load(Ordering::Relaxed)
     }
 
     /// `log_slow_admin_statements`
@@ -170,7 +170,7 @@ impl SlowLog {
         settings: &SlowLogSettings,
         entry: &SlowLogEntry,
     ) -> bool {
-        if settings.scans_per_minute == 0 {
+        if settings.full_scans_per_minute_max == 0 {
             return true;
         }
         let mut throttle = self.throttle.lock();
@@ -185,7 +185,7 @@ impl SlowLog {
                 });
             }
         }
-        let passes = throttle.logged < settings.scans_per_minute;
+        let passes = throttle.logged < settings.full_scans_per_minute_max;
         match passes {
             true => throttle.logged += 1,
             false => throttle.suppressed += 1,
@@ -210,7 +210,7 @@ impl SlowLog {
     /// Fails if the file cannot be opened or the writer does not respond in time.
     pub async fn reopen(self: &std::sync::Arc<Self>) -> io::Result<()> {
         let settings = std::sync::Arc::clone(&self.settings.lock());
-        if !settings.on || !settings.to_file {
+        if !settings.enabled || !settings.to_file {
             return Ok(());
         }
         let (reply, response) = oneshot::channel();
@@ -249,8 +249,8 @@ fn open(path: &str) -> io::Result<File> {
 fn check_path(path: &str) -> io::Result<()> {
     match OpenOptions::new().append(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let directory = Path::new(path).parent().filter(|folder| !folder.as_os_str().is_empty());
-            directory.map_or(Ok(()), |folder| std::fs::metadata(folder).map(drop))
+            let directory = Path::new(path).parent().filter(|dir| !dir.as_os_str().is_empty());
+            directory.map_or(Ok(()), |dir| std::fs::metadata(dir).map(drop))
         }
         opened => opened.map(drop),
     }
@@ -278,13 +278,13 @@ impl SlowLogWriter {
                     let _ = reply.send(self.file(&settings).map(drop));
                 }
                 WriterCommand::Write(entry) => {
-                    self.write(&settings, |writer| writer.text_of(&entry, &settings))
+                    self.write(&settings, |writer| writer.format_entry(&entry, &settings))
                 }
                 WriterCommand::Suppressed { scans, user_host, ended } => {
                     let text = format!(
                         "# Time: {}\n# User@Host: {user_host}  Id:     0\n# Query_time: 0.000000  Lock_time: 0.000000 Rows_sent: 0  Rows_examined: 0\n\
                          SET timestamp={};\nthrottle: {scans:>10} 'index not used' warning(s) suppressed.;\n",
-                        time(ended, &settings),
+                        format_time(ended, &settings),
                         ended / 1_000_000
                     );
                     self.write(&settings, |_| text);
@@ -331,14 +331,14 @@ impl SlowLogWriter {
         }
     }
 
-    fn text_of(&mut self, entry: &SlowLogEntry, settings: &SlowLogSettings) -> String {
+    fn format_entry(&mut self, entry: &SlowLogEntry, settings: &SlowLogSettings) -> String {
         let mut text = String::with_capacity(256 + entry.text.len());
         let Execution { rows_sent, rows_examined, error, .. } = entry.execution;
         let seconds = entry.execution.elapsed.as_secs_f64();
         let _ = write!(
             text,
             "# Time: {}\n# User@Host: {}  Id: {:>5}\n# Query_time: {seconds:.6}  Lock_time: 0.000000 Rows_sent: {rows_sent}  Rows_examined: {rows_examined}",
-            time(entry.ended, settings),
+            format_time(entry.ended, settings),
             entry.user_host,
             entry.connection,
         );
@@ -348,8 +348,8 @@ impl SlowLogWriter {
                 " Thread_id: {} Errno: {error} Killed: {} Start: {} End: {}",
                 entry.connection,
                 if matches!(error, 1317 | 3024) { error } else { 0 },
-                time(entry.started, settings),
-                time(entry.ended, settings),
+                format_time(entry.started, settings),
+                format_time(entry.ended, settings),
             );
         }
         text.push('\n');
@@ -367,7 +367,7 @@ impl SlowLogWriter {
 }
 
 /// Formats a timestamp such as `2026-12-23T08:28:40.606946Z`.
-fn time(micros: i64, settings: &SlowLogSettings) -> String {
+fn format_time(micros: i64, settings: &SlowLogSettings) -> String {
     let zone = if settings.local_time { TimeZone::system() } else { TimeZone::utc() };
     let offset_minutes = zone.offset_at(micros.div_euclid(1_000_000)) / 60;
     let local = chrono::DateTime::from_timestamp_micros(micros + i64::from(offset_minutes) * 60_000_000);

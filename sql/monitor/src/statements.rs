@@ -159,7 +159,7 @@ impl Summary {
         totals.rows_affected += execution.rows_affected;
         totals.rows_sent += execution.rows_sent;
         totals.rows_examined += execution.rows_examined;
-        totals.scans += u64::from(execution.scans);
+        totals.scans += u64::from(execution.has_full_scan);
         totals.last_seen = now;
         totals.buckets[bucket] = totals.buckets[bucket].saturating_add(1);
         let outdated = |sample: &QuerySample| {
@@ -185,7 +185,7 @@ impl Summary {
         let outline = &outline[..outline.floor_char_boundary(2 * SAMPLE_BYTES_MAX)];
         let plans = &mut self.totals.lock().plans;
         let existing = plans.extract_if(.., |plan| *plan.outline == *outline).next();
-        let (count, time) = existing.map_or((1, time), |known| (known.count + 1, known.time + time));
+        let (count, time) = existing.map_or((1, time), |previous| (previous.count + 1, previous.time + time));
         plans.truncate(PLANS_MAX - 1);
         plans.insert(0, PlanSample { outline: outline.into(), count, time, seen_ms: rutile_net::now_ms() });
     }
@@ -200,7 +200,7 @@ impl Summary {
 impl StatementSummaries {
     /// Returns the summary for this statement, creating it if necessary.
     pub fn summary(&self, sql: &[u8], options: ParseOptions, database: Option<&str>) -> Arc<Summary> {
-        let digest = Digest::of(sql, options);
+        let digest = Digest::new(sql, options);
         let key = (database.map(Box::from), digest.hash());
         if let Some(existing) = self.by_digest.get(&key) {
             return Arc::clone(&existing);
@@ -255,8 +255,8 @@ mod tests {
             summary.add(&Execution { elapsed, rows_sent: 2, ..Execution::default() }, now, text.as_bytes());
         }
         statements.summary(b"SELECT a FROM t", options, Some("e"));
-        let all = statements.list();
-        let [(summary, totals)] = &all[..] else { panic!("{} summaries", all.len()) };
+        let summaries = statements.list();
+        let [(summary, totals)] = &summaries[..] else { panic!("{} summaries", summaries.len()) };
         assert_eq!(summary.digest.as_ref().unwrap().1, "SELECT `a` FROM `t` WHERE `b` = ?");
         assert_eq!((totals.count, totals.rows_sent, totals.time_max), (100, 200, 10_000_000_000));
         assert!((9_500_000_000..10_000_000_000).contains(&totals.quantile(0.95)));

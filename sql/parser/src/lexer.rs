@@ -111,23 +111,23 @@ impl<'a> Lexer<'a> {
         Self { pos, ..self }
     }
 
-    fn at(&self, offset: usize) -> u8 {
+    fn byte_at(&self, offset: usize) -> u8 {
         self.src.get(self.pos + offset).copied().unwrap_or(0)
     }
 
     /// Skips whitespace and comments. Returns false for an unterminated comment.
     fn skip_trivia(&mut self) -> bool {
         loop {
-            match self.at(0) {
+            match self.byte_at(0) {
                 b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c => self.pos += 1,
                 b'#' => self.skip_line(),
-                b'-' if self.at(1) == b'-' && self.dash_comment() => self.skip_line(),
-                b'/' if self.at(1) == b'*' => {
+                b'-' if self.byte_at(1) == b'-' && self.is_dash_comment() => self.skip_line(),
+                b'/' if self.byte_at(1) == b'*' => {
                     if !self.skip_comment() {
                         return false;
                     }
                 }
-                b'*' if self.in_version_comment && self.at(1) == b'/' => {
+                b'*' if self.in_version_comment && self.byte_at(1) == b'/' => {
                     self.in_version_comment = false;
                     self.pos += 2;
                 }
@@ -137,7 +137,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// `--` starts a comment only if followed by a space, a control character or the end of input.
-    fn dash_comment(&self) -> bool {
+    fn is_dash_comment(&self) -> bool {
         self.src.get(self.pos + 2).is_none_or(|&byte| byte <= b' ' || byte == 0x7f)
     }
 
@@ -148,8 +148,8 @@ impl<'a> Lexer<'a> {
 
     /// Skips the comment at `/*`, or only its opening if it is a `/*!` comment with a supported version.
     fn skip_comment(&mut self) -> bool {
-        if self.at(2) == b'!' && !self.in_version_comment {
-            let digits = (0..6).take_while(|&i| self.at(3 + i).is_ascii_digit()).count();
+        if self.byte_at(2) == b'!' && !self.in_version_comment {
+            let digits = (0..6).take_while(|&i| self.byte_at(3 + i).is_ascii_digit()).count();
             let version = self.src[self.pos + 3..self.pos + 3 + digits]
                 .iter()
                 .fold(0u64, |number, digit| number * 10 + u64::from(digit - b'0'));
@@ -162,8 +162,8 @@ impl<'a> Lexer<'a> {
         }
         let rest = &self.src[self.pos + 2..];
         match memchr::memmem::find(rest, b"*/") {
-            Some(at) => {
-                self.pos += 2 + at + 2;
+            Some(offset) => {
+                self.pos += 2 + offset + 2;
                 true
             }
             None => false,
@@ -192,23 +192,23 @@ impl<'a> Lexer<'a> {
     }
 
     fn scan(&mut self) -> Tok {
-        match self.at(0) {
+        match self.byte_at(0) {
             b'a'..=b'z' | b'A'..=b'Z' | b'_' | b'$' | 0x80.. => self.scan_word(),
             b'0'..=b'9' => self.scan_number(),
             b'\'' => self.scan_string(b'\'', Tok::Str),
             b'"' if self.ansi_quotes => self.scan_quoted(b'"'),
             b'"' => self.scan_string(b'"', Tok::Str),
             b'`' => self.scan_quoted(b'`'),
-            b'.' if self.at(1).is_ascii_digit() && !self.after_name() => self.scan_number(),
+            b'.' if self.byte_at(1).is_ascii_digit() && !self.follows_ident() => self.scan_number(),
             b'.' => self.op(1, Tok::Dot),
-            b'@' if self.at(1) == b'@' => self.op(2, Tok::AtAt),
+            b'@' if self.byte_at(1) == b'@' => self.op(2, Tok::AtAt),
             b'@' => self.scan_user_var(),
             _ => self.scan_operator(),
         }
     }
 
     fn scan_operator(&mut self) -> Tok {
-        match (self.at(0), self.at(1), self.at(2)) {
+        match (self.byte_at(0), self.byte_at(1), self.byte_at(2)) {
             (b'<', b'=', b'>') => self.op(3, Tok::NullSafeEq),
             (b'<', b'=', _) => self.op(2, Tok::Le),
             (b'<', b'>', _) | (b'!', b'=', _) => self.op(2, Tok::Ne),
@@ -251,7 +251,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Returns true if this dot directly follows an identifier, in which case an identifier follows it too.
-    fn after_name(&self) -> bool {
+    fn follows_ident(&self) -> bool {
         self.pos > 0 && {
             let before = self.src[self.pos - 1];
             is_ident_byte(before) || before == b'`' || (before == b'"' && self.ansi_quotes)
@@ -259,8 +259,8 @@ impl<'a> Lexer<'a> {
     }
 
     fn scan_word(&mut self) -> Tok {
-        let first = self.at(0);
-        if self.at(1) == b'\'' {
+        let first = self.byte_at(0);
+        if self.byte_at(1) == b'\'' {
             match first {
                 b'x' | b'X' => return self.scan_prefixed(u8::is_ascii_hexdigit, Tok::HexStr),
                 b'b' | b'B' => return self.scan_prefixed(|byte| matches!(byte, b'0' | b'1'), Tok::BitStr),
@@ -286,7 +286,7 @@ impl<'a> Lexer<'a> {
         self.pos += 2;
         let start = self.pos;
         self.skip_while(|byte| digit(&byte));
-        if self.at(0) != b'\'' || (kind == Tok::HexStr && !(self.pos - start).is_multiple_of(2)) {
+        if self.byte_at(0) != b'\'' || (kind == Tok::HexStr && !(self.pos - start).is_multiple_of(2)) {
             return Tok::Error;
         }
         self.op(1, kind)
@@ -303,16 +303,16 @@ impl<'a> Lexer<'a> {
             self.skip_while(is_ident_byte);
             return Tok::Word;
         }
-        if self.at(0) == b'0' {
-            let (digit, kind): (fn(&u8) -> bool, Tok) = match self.at(1) {
+        if self.byte_at(0) == b'0' {
+            let (digit, kind): (fn(&u8) -> bool, Tok) = match self.byte_at(1) {
                 b'x' => (u8::is_ascii_hexdigit, Tok::HexNum),
                 b'b' => (|byte| matches!(byte, b'0' | b'1'), Tok::BitNum),
                 _ => (|_| false, Tok::Int),
             };
-            if kind != Tok::Int && digit(&self.at(2)) {
+            if kind != Tok::Int && digit(&self.byte_at(2)) {
                 self.pos += 2;
                 self.skip_while(|byte| digit(&byte));
-                if !is_ident_byte(self.at(0)) || self.pos >= self.src.len() {
+                if !is_ident_byte(self.byte_at(0)) || self.pos >= self.src.len() {
                     return kind;
                 }
                 self.skip_while(is_ident_byte);
@@ -321,20 +321,20 @@ impl<'a> Lexer<'a> {
         }
         self.skip_while(|byte| byte.is_ascii_digit());
         let mut kind = Tok::Int;
-        if self.at(0) == b'.' {
+        if self.byte_at(0) == b'.' {
             self.pos += 1;
             self.skip_while(|byte| byte.is_ascii_digit());
             kind = Tok::Decimal;
         }
-        if matches!(self.at(0), b'e' | b'E') {
-            let sign = usize::from(matches!(self.at(1), b'+' | b'-'));
-            if self.at(1 + sign).is_ascii_digit() {
+        if matches!(self.byte_at(0), b'e' | b'E') {
+            let sign = usize::from(matches!(self.byte_at(1), b'+' | b'-'));
+            if self.byte_at(1 + sign).is_ascii_digit() {
                 self.pos += 1 + sign;
                 self.skip_while(|byte| byte.is_ascii_digit());
                 kind = Tok::Float;
             }
         }
-        if kind == Tok::Int && self.pos < self.src.len() && is_ident_byte(self.at(0)) {
+        if kind == Tok::Int && self.pos < self.src.len() && is_ident_byte(self.byte_at(0)) {
             self.skip_while(is_ident_byte);
             return Tok::Word;
         }
@@ -346,17 +346,17 @@ impl<'a> Lexer<'a> {
         self.pos += 1;
         loop {
             let rest = &self.src[self.pos.min(self.src.len())..];
-            let found = match self.backslash_escapes {
+            let next_special = match self.backslash_escapes {
                 true => memchr::memchr2(quote, b'\\', rest),
                 false => memchr::memchr(quote, rest),
             };
-            let Some(at) = found else {
+            let Some(offset) = next_special else {
                 self.pos = self.src.len();
                 return Tok::Error;
             };
-            self.pos += at;
-            let escaped = self.at(0) == b'\\' && self.backslash_escapes;
-            if escaped || self.at(1) == quote {
+            self.pos += offset;
+            let escaped = self.byte_at(0) == b'\\' && self.backslash_escapes;
+            if escaped || self.byte_at(1) == quote {
                 self.pos += 2;
             } else {
                 return self.op(1, kind);
@@ -368,12 +368,12 @@ impl<'a> Lexer<'a> {
     fn scan_quoted(&mut self, quote: u8) -> Tok {
         self.pos += 1;
         loop {
-            let Some(at) = memchr::memchr(quote, &self.src[self.pos..]) else {
+            let Some(offset) = memchr::memchr(quote, &self.src[self.pos..]) else {
                 self.pos = self.src.len();
                 return Tok::Error;
             };
-            self.pos += at + 1;
-            if self.at(0) != quote {
+            self.pos += offset + 1;
+            if self.byte_at(0) != quote {
                 return Tok::QuotedIdent;
             }
             self.pos += 1;
@@ -382,7 +382,7 @@ impl<'a> Lexer<'a> {
 
     fn scan_user_var(&mut self) -> Tok {
         self.pos += 1;
-        let inner = match self.at(0) {
+        let inner = match self.byte_at(0) {
             b'\'' => self.scan_string(b'\'', Tok::UserVar),
             b'"' => self.scan_string(b'"', Tok::UserVar),
             b'`' => self.scan_quoted(b'`'),

@@ -32,9 +32,9 @@ impl BackupScope {
     /// # Errors
     ///
     /// Returns `NoDatabase` if a table name is unqualified and no database is selected.
-    pub fn of(named: &BackupObjects, ctx: &StatementContext) -> Result<BackupScope> {
+    pub fn from_objects(objects: &BackupObjects, ctx: &StatementContext) -> Result<BackupScope> {
         let mut names = BTreeSet::new();
-        match named {
+        match objects {
             BackupObjects::AllDatabases => {}
             BackupObjects::Databases(databases) => {
                 names.extend(databases.iter().map(|name| (name.to_lowercase(), None)))
@@ -92,7 +92,7 @@ impl std::fmt::Display for BackupScope {
 }
 
 /// Returns the spans that a table has in use. Each partition's rows come before its indexes.
-pub fn spans_of(table: &TableInfo) -> Vec<SpanId> {
+pub fn table_spans(table: &TableInfo) -> Vec<SpanId> {
     let mut spans = Vec::new();
     for part in table.physical_tables().filter(|_| table.kind == TableKind::Base) {
         spans.push(hex::encode(row::row_prefix(part.id)));
@@ -103,7 +103,7 @@ pub fn spans_of(table: &TableInfo) -> Vec<SpanId> {
     spans
 }
 
-pub fn range_of(span: &SpanId) -> KeyRange {
+pub fn span_range(span: &SpanId) -> KeyRange {
     KeyRange::prefix(&hex::decode(span).expect("span IDs are hexadecimal"))
 }
 
@@ -117,33 +117,34 @@ pub async fn plan(
     snapshot: &Snapshot,
     scope: &BackupScope,
     segment: Segment,
-    before: &Manifest,
+    previous: &Manifest,
 ) -> Result<(Manifest, Bytes)> {
     let is_full = segment.from == 0;
     let mut manifest =
-        Manifest::from([(CATALOG.to_owned(), SpanBackup { is_whole: is_full, ..SpanBackup::default() })]);
+        Manifest::from([(CATALOG.to_owned(), SpanBackup { is_full, ..SpanBackup::default() })]);
     let (mut file, mut databases, mut last_key) = (Writer::default(), BTreeMap::new(), Bytes::new());
     for ExportedVersion { key, commit_ts, value } in versions(snapshot, segment).await? {
         let is_newest = std::mem::replace(&mut last_key, key.clone()) != key;
-        let belongs = match value.as_ref().map(|value| meta::change_of(&key, value)).transpose()?.flatten() {
-            Some(CatalogChange::PutDatabase(info)) => {
-                scope.has_database(databases.entry(info.id).or_insert(info.name))
-            }
-            Some(CatalogChange::PutTable(database, table)) => {
-                let belongs =
-                    databases.get(&database).is_some_and(|database| scope.has_table(database, &table));
-                for id in spans_of(&table).into_iter().filter(|_| belongs) {
-                    let is_whole = !before.get(&id).is_some_and(|span| span.is_in_use);
-                    manifest
-                        .entry(id)
-                        .or_insert(SpanBackup { is_whole, ..SpanBackup::default() })
-                        .is_in_use |= is_newest;
+        let belongs =
+            match value.as_ref().map(|value| meta::change_from_record(&key, value)).transpose()?.flatten() {
+                Some(CatalogChange::PutDatabase(info)) => {
+                    scope.has_database(databases.entry(info.id).or_insert(info.name))
                 }
-                belongs
-            }
-            Some(_) => scope.is_everything(),
-            None => true,
-        };
+                Some(CatalogChange::PutTable(database, table)) => {
+                    let belongs =
+                        databases.get(&database).is_some_and(|database| scope.has_table(database, &table));
+                    for id in table_spans(&table).into_iter().filter(|_| belongs) {
+                        let is_whole = !previous.get(&id).is_some_and(|span| span.is_in_use);
+                        manifest
+                            .entry(id)
+                            .or_insert(SpanBackup { is_full: is_whole, ..SpanBackup::default() })
+                            .is_in_use |= is_newest;
+                    }
+                    belongs
+                }
+                Some(_) => scope.is_everything(),
+                None => true,
+            };
         // An account's key contains its name, so omit it from partial backups. A table renamed out of the
         // scope is recorded as dropped.
         let is_included = scope.is_everything() || !key.starts_with(meta::ACCOUNT_PREFIX);

@@ -10,11 +10,11 @@ use rutile_client::{Client, KeyRange, Snapshot, Timestamp};
 use rutile_expr::context::WarningLevel;
 use serde::{Deserialize, Serialize};
 
-use super::definitions::{self, BackupScope, CATALOG, range_of, spans_of};
-use super::segment::{BackupBlock, Manifest, Segment, SpanId, Sum};
+use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
+use super::progress::BackupProgress;
+use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanId};
 use super::storage::BackupStorage;
-use super::work::BackupProgress;
-use super::{BackupSummary, RESUMABLE_S, ServiceSafePoint, check_stores, log, utc};
+use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, check_stores, format_utc, log};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{Backup, BackupKind};
 use rutile_planner::context::StatementContext;
@@ -34,11 +34,12 @@ const KEEP_HOURS: u64 = 26;
 /// Fails if the scope does not exist, the location is unusable or holds another backup, or the statement is
 /// cancelled.
 pub async fn back_up(backup: &Backup, kind: BackupKind, ctx: &StatementContext) -> Result<BackupSummary> {
-    let (client, options, scope) = (&ctx.client, &backup.options, BackupScope::of(&backup.objects, ctx)?);
+    let (client, options, scope) =
+        (&ctx.client, &backup.options, BackupScope::from_objects(&backup.objects, ctx)?);
     scope.check(&ctx.schema)?;
     check_stores(client).await?;
-    let storage = claim(backup, &scope, client).await?;
-    let work = BackupProgress::new(options);
+    let storage = open_location(backup, &scope, client).await?;
+    let progress = BackupProgress::new(options);
     let tables: Vec<_> = ctx
         .schema
         .all_tables()
@@ -46,33 +47,36 @@ pub async fn back_up(backup: &Backup, kind: BackupKind, ctx: &StatementContext) 
         .collect();
     for (_, table) in &tables {
         let rows = ctx.statistics.counts(table.id).map_or(0, |counts| counts.rows.max(0) as u64);
-        work.add_total(rows * (spans_of(table).len() / table.physical_ids().len()) as u64);
+        progress.add_total(rows * (table_spans(table).len() / table.physical_ids().len()) as u64);
     }
     let run = async {
         let safe_point = ServiceSafePoint::new(client, PENDING, &storage.location);
-        let (segment, before) = choose(&storage, kind, &safe_point, ctx).await?;
+        let (segment, previous_segment) = choose_segment(&storage, kind, &safe_point, ctx).await?;
         let manifest = safe_point
-            .during(segment.since(), write(client, &storage, &scope, segment, before, &work))
+            .hold_while(
+                segment.since(),
+                write(client, &storage, &scope, segment, previous_segment, &progress),
+            )
             .await?;
-        let (at, keep_s) =
+        let (ts, keep_s) =
             (Timestamp(segment.to), options.keep_hours.unwrap_or(KEEP_HOURS).saturating_mul(3600));
         match kind {
             BackupKind::Continuous => {
-                log::begin(client, &backup.url, &storage, &scope, segment, keep_s.max(RESUMABLE_S)).await?
+                log::begin(client, &backup.url, &storage, &scope, segment, keep_s.max(RESUME_TTL_S)).await?
             }
-            _ => drop(ServiceSafePoint::new(client, "backup", &storage.location).hold(at, keep_s).await?),
+            _ => drop(ServiceSafePoint::new(client, "backup", &storage.location).hold(ts, keep_s).await?),
         }
         storage.discard(PENDING).await;
         safe_point.release().await?;
         let bytes = manifest.values().flat_map(|span| &span.blocks).map(|block| block.len).sum();
         let checksum = manifest.values().map(|span| span.sum.checksum).reduce(u64::wrapping_add);
-        Ok(BackupSummary { location: storage.location.clone(), at, tables: tables.len(), bytes, checksum })
+        Ok(BackupSummary { location: storage.location.clone(), ts, tables: tables.len(), bytes, checksum })
     };
-    work.run_with_progress("backup", format!("{scope} to {}", storage.location), ctx, Box::pin(run)).await
+    progress.run_with_progress("backup", format!("{scope} to {}", storage.location), ctx, Box::pin(run)).await
 }
 
 /// Opens or initializes the location. A location holds one scope of one cluster.
-async fn claim(backup: &Backup, scope: &BackupScope, client: &Client) -> Result<BackupStorage> {
+async fn open_location(backup: &Backup, scope: &BackupScope, client: &Client) -> Result<BackupStorage> {
     let (mut storage, password, cluster_id) =
         (BackupStorage::open(&backup.url)?, backup.options.password.as_deref(), client.cluster_id().get());
     let metadata = match storage.unlock(password).await? {
@@ -89,7 +93,7 @@ async fn claim(backup: &Backup, scope: &BackupScope, client: &Client) -> Result<
 }
 
 /// Chooses the segment to write, possibly an interrupted one, and returns it with its predecessor.
-async fn choose(
+async fn choose_segment(
     storage: &BackupStorage,
     kind: BackupKind,
     safe_point: &ServiceSafePoint<'_>,
@@ -100,17 +104,17 @@ async fn choose(
     let pending: Option<(Segment, Option<Segment>)> = storage.record(PENDING).await?;
     if let Some((segment, before)) =
         pending.filter(|(segment, before)| !segments.contains(segment) && before.is_none() == wants_full)
-        && safe_point.hold(segment.since(), RESUMABLE_S).await?
+        && safe_point.hold(segment.since(), RESUME_TTL_S).await?
     {
-        let warning = Error::InterruptedBackupResumed { time: utc(Timestamp(segment.to)) };
+        let warning = Error::InterruptedBackupResumed { time: format_utc(Timestamp(segment.to)) };
         ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         return Ok((segment, before));
     }
     let mut before = segments.first().copied().filter(|_| !wants_full);
     if let Some(last) = before
-        && !safe_point.hold(Timestamp(last.to), RESUMABLE_S).await?
+        && !safe_point.hold(Timestamp(last.to), RESUME_TTL_S).await?
     {
-        let warning = Error::FallbackToFullBackup { time: utc(Timestamp(last.to)) };
+        let warning = Error::FallbackToFullBackup { time: format_utc(Timestamp(last.to)) };
         ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         before = None;
     }
@@ -119,7 +123,7 @@ async fn choose(
         from: before.map_or(0, |before| before.to),
         is_log: false,
     };
-    safe_point.hold(segment.since(), RESUMABLE_S).await?;
+    safe_point.hold(segment.since(), RESUME_TTL_S).await?;
     storage.put_record(PENDING, &(segment, before)).await?;
     Ok((segment, before))
 }
@@ -130,7 +134,7 @@ struct ExportedRange {
     span: SpanId,
     start: Vec<u8>,
     end: Vec<u8>,
-    sum: Sum,
+    sum: KvChecksum,
     block: Option<BackupBlock>,
 }
 
@@ -152,7 +156,7 @@ struct SegmentWriter<'a> {
     storage: &'a BackupStorage,
     snapshot: Snapshot,
     segment: Segment,
-    work: &'a BackupProgress,
+    progress: &'a BackupProgress,
     manifest: Mutex<Manifest>,
     /// The ranges that remain to be exported, each within one region.
     parts: Mutex<Vec<(SpanId, KeyRange)>>,
@@ -168,10 +172,10 @@ pub async fn write(
     storage: &BackupStorage,
     scope: &BackupScope,
     segment: Segment,
-    before: Option<Segment>,
-    work: &BackupProgress,
+    previous_segment: Option<Segment>,
+    progress: &BackupProgress,
 ) -> Result<Manifest> {
-    let previous = match before {
+    let previous = match previous_segment {
         Some(before) => before.manifest(storage).await?,
         None => Manifest::new(),
     };
@@ -183,36 +187,36 @@ pub async fn write(
         storage,
         snapshot,
         segment,
-        work,
+        progress,
         manifest: Mutex::new(manifest),
         parts: Mutex::default(),
     };
     writer.find_parts(client).await?;
-    let mut files: Vec<DataFile> = (0..work.concurrency).map(|_| DataFile::new()).collect();
+    let mut files: Vec<DataFile> = (0..progress.concurrency).map(|_| DataFile::new()).collect();
     let block = writer.append(&mut files[0], &catalog);
     writer.add_to_manifest(ExportedRange {
         span: CATALOG.to_owned(),
         start: Vec::new(),
         end: Vec::new(),
-        sum: Sum::default(),
+        sum: KvChecksum::default(),
         block,
     });
     try_join_all(files.into_iter().map(|file| writer.read_parts(file))).await?;
 
     let manifest = writer.manifest.lock().clone();
-    let mut named: BTreeSet<&String> =
+    let mut missing_files: BTreeSet<&String> =
         manifest.values().flat_map(|span| &span.blocks).map(|block| &block.file).collect();
-    if !named.is_empty() {
+    if !missing_files.is_empty() {
         writer.list("data").await?.iter().for_each(|name| {
-            named.remove(name);
+            missing_files.remove(name);
         });
     }
-    if let Some(lost) = named.first() {
-        return Err(storage.error(format!("is missing {lost}, which this backup wrote earlier")));
+    if let Some(missing) = missing_files.first() {
+        return Err(storage.error(format!("is missing {missing}, which this backup wrote earlier")));
     }
     storage.put_record(&segment.name(), &manifest).await?;
-    for note in writer.checkpoint_files().await? {
-        storage.discard(&note).await;
+    for checkpoint in writer.checkpoint_files().await? {
+        storage.discard(&checkpoint).await;
     }
     Ok(manifest)
 }
@@ -222,9 +226,9 @@ impl SegmentWriter<'_> {
         format!("{directory}/{}/{:016x}", self.segment.to, file.id)
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<String>> {
-        let folder = format!("{folder}/{}", self.segment.to);
-        Ok(self.storage.list(&folder).await?.iter().map(|name| format!("{folder}/{name}")).collect())
+    async fn list(&self, directory: &str) -> Result<Vec<String>> {
+        let directory = format!("{directory}/{}", self.segment.to);
+        Ok(self.storage.list(&directory).await?.iter().map(|name| format!("{directory}/{name}")).collect())
     }
 
     async fn checkpoint_files(&self) -> Result<Vec<String>> {
@@ -241,22 +245,22 @@ impl SegmentWriter<'_> {
     /// Reuses the ranges that an earlier attempt exported and queues the rest.
     async fn find_parts(&self, client: &Client) -> Result<()> {
         let mut done: Vec<ExportedRange> = Vec::new();
-        for note in self.checkpoint_files().await? {
-            done.extend(self.storage.record::<Vec<ExportedRange>>(&note).await?.unwrap_or_default());
+        for checkpoint in self.checkpoint_files().await? {
+            done.extend(self.storage.record::<Vec<ExportedRange>>(&checkpoint).await?.unwrap_or_default());
         }
         done.sort_by(|a, b| b.start.cmp(&a.start));
         let spans: Vec<SpanId> =
             self.manifest.lock().keys().filter(|span| *span != CATALOG).cloned().collect();
         for span in spans {
-            let (mut rest, mut gaps) = (range_of(&span), Vec::new());
-            while let Some(piece) = done.pop_if(|piece| piece.span == span) {
+            let (mut rest, mut gaps) = (span_range(&span), Vec::new());
+            while let Some(piece) = done.pop_if(|exported| exported.span == span) {
                 // Two attempts may have run concurrently, so ranges can overlap.
                 if piece.start[..] >= rest.start[..] {
                     gaps.push(KeyRange::new(
                         std::mem::replace(&mut rest.start, piece.end.clone().into()),
                         piece.start.clone(),
                     ));
-                    self.work.advance(piece.sum.pairs, 0).await;
+                    self.progress.advance(piece.sum.pairs, 0).await;
                     self.add_to_manifest(piece);
                 }
             }
@@ -273,13 +277,13 @@ impl SegmentWriter<'_> {
         while let Some((span, mut rest)) = next() {
             while !rest.is_empty() {
                 let mut request = definitions::request(self.segment, &rest);
-                request.whole = self.manifest.lock()[&span].is_whole;
+                request.whole = self.manifest.lock()[&span].is_full;
                 request.max_bytes =
-                    request.max_bytes.min(self.work.bytes_per_s_max / self.work.concurrency as u64);
+                    request.max_bytes.min(self.progress.bytes_per_s_max / self.progress.concurrency as u64);
                 let response = self.snapshot.export(request).await?;
                 let (block, sum) = (
                     self.append(&mut file, &response.file),
-                    Sum { pairs: response.pairs, checksum: response.checksum },
+                    KvChecksum { pairs: response.pairs, checksum: response.checksum },
                 );
                 file.ranges.push(ExportedRange {
                     span: span.clone(),
@@ -292,7 +296,7 @@ impl SegmentWriter<'_> {
                 if file.data.len() >= FILE_BYTES || file.started_at.elapsed() >= FILE_AGE {
                     self.upload(std::mem::replace(&mut file, DataFile::new())).await?;
                 }
-                self.work.advance(response.pairs, response.read_bytes).await;
+                self.progress.advance(response.pairs, response.read_bytes).await;
             }
         }
         self.upload(file).await
@@ -315,7 +319,7 @@ impl SegmentWriter<'_> {
         if !self.segment.is_log && !file.ranges.is_empty() {
             self.storage.put_record(&checkpoint, &file.ranges).await?;
         }
-        file.ranges.into_iter().for_each(|piece| self.add_to_manifest(piece));
+        file.ranges.into_iter().for_each(|range| self.add_to_manifest(range));
         Ok(())
     }
 }

@@ -14,9 +14,9 @@ use rutile_client::{Client, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::definitions::BackupScope;
+use super::progress::BackupProgress;
 use super::segment::Segment;
 use super::storage::BackupStorage;
-use super::work::BackupProgress;
 use super::{ServiceSafePoint, export};
 use rutile_catalog::{Catalog, meta};
 use rutile_error::Result;
@@ -52,7 +52,7 @@ impl LogBackup {
     ///
     /// Fails if the scan fails or a record is corrupt.
     pub async fn list(client: &Client) -> Result<Vec<LogBackup>> {
-        meta::all(client, PREFIX).await
+        meta::scan_records(client, PREFIX).await
     }
 
     /// Returns the latest timestamp that can be restored.
@@ -82,10 +82,9 @@ impl LogBackup {
         }
         let mut is_current = false;
         meta::update(client, &key(&self.location), |stored: Option<LogBackup>| {
-            is_current = stored.as_ref().is_some_and(|known| known.last == self.last);
-            stored.map(
-                |known| if is_current { LogBackup { last, error: error.clone(), ..known } } else { known },
-            )
+            is_current = stored.as_ref().is_some_and(|task| task.last == self.last);
+            stored
+                .map(|task| if is_current { LogBackup { last, error: error.clone(), ..task } } else { task })
         })
         .await?;
         if is_current && error.is_none() {
@@ -152,29 +151,29 @@ pub async fn stop(client: &Client, url: &str) -> Result<bool> {
 
 /// Runs the continuous backup loop until the future is dropped.
 pub async fn run(catalog: Arc<Catalog>) {
-    let mut open = HashMap::new();
+    let mut storages = HashMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if let Err(error) = catch_panic("continuous backups", tick(&catalog, &mut open)).await {
+        if let Err(error) = catch_panic("continuous backups", tick(&catalog, &mut storages)).await {
             tracing::debug!(%error, "continuous backup iteration failed; will retry");
         }
     }
 }
 
-async fn tick(catalog: &Catalog, open: &mut HashMap<String, BackupStorage>) -> Result<()> {
+async fn tick(catalog: &Catalog, storages: &mut HashMap<String, BackupStorage>) -> Result<()> {
     let logs = LogBackup::list(catalog.client()).await?;
-    open.retain(|url, _| logs.iter().any(|log| log.url == *url));
+    storages.retain(|url, _| logs.iter().any(|log| log.url == *url));
     if logs.is_empty() || !catalog.is_leader().await? {
         return Ok(());
     }
     for log in &logs {
-        let storage = match open.entry(log.url.clone()) {
+        let storage = match storages.entry(log.url.clone()) {
             Entry::Occupied(existing) => existing.into_mut(),
             Entry::Vacant(new) => new.insert(BackupStorage::open(&log.url)?),
         };
         storage.key = log.key;
     }
-    let each: Vec<_> =
-        logs.iter().map(|log| log.write_next_segment(catalog.client(), &open[&log.url])).collect();
-    futures::future::join_all(each).await.into_iter().collect()
+    let writes: Vec<_> =
+        logs.iter().map(|log| log.write_next_segment(catalog.client(), &storages[&log.url])).collect();
+    futures::future::join_all(writes).await.into_iter().collect()
 }

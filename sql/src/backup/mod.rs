@@ -12,11 +12,11 @@
 mod definitions;
 mod export;
 pub mod log;
+mod progress;
 mod restore;
 mod segment;
 mod storage;
 mod target;
-mod work;
 
 use rutile_client::{Client, Feature, Timestamp};
 
@@ -25,13 +25,13 @@ pub use self::restore::restore;
 use rutile_error::{Error, Result};
 
 /// How long MVCC versions are retained so that an interrupted backup or restore can resume.
-const RESUMABLE_S: u64 = 3600;
+const RESUME_TTL_S: u64 = 3600;
 
 /// The result of a backup or restore.
 pub struct BackupSummary {
     /// The backup location, without credentials.
     pub location: String,
-    pub at: Timestamp,
+    pub ts: Timestamp,
     pub tables: usize,
     /// Size in the backup storage.
     pub bytes: u64,
@@ -45,7 +45,7 @@ fn backup_error(reason: impl std::fmt::Display) -> Error {
 }
 
 /// Formats a timestamp as UTC time for messages.
-pub fn utc(ts: Timestamp) -> String {
+pub fn format_utc(ts: Timestamp) -> String {
     chrono::DateTime::from_timestamp_millis(ts.physical_ms() as i64).unwrap_or_default().to_string()
 }
 
@@ -82,15 +82,15 @@ impl<'a> ServiceSafePoint<'a> {
     }
 
     /// Runs `work` while periodically renewing the safe point.
-    async fn during<T>(&self, ts: Timestamp, work: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn hold_while<T>(&self, ts: Timestamp, work: impl Future<Output = Result<T>>) -> Result<T> {
         let renewing = async {
-            while self.hold(ts, RESUMABLE_S).await.unwrap_or(true) {
+            while self.hold(ts, RESUME_TTL_S).await.unwrap_or(true) {
                 tokio::time::sleep(std::time::Duration::from_secs(60)).await;
             }
         };
         tokio::select! {
             done = work => done,
-            () = renewing => Err(backup_error(format!("the versions at {} have been garbage collected", utc(ts)))),
+            () = renewing => Err(backup_error(format!("the versions at {} have been garbage collected", format_utc(ts)))),
         }
     }
 }

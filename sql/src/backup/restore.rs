@@ -15,12 +15,12 @@ use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::kvrpcpb::{CommandPri, ExportRequest};
 use serde::{Deserialize, Serialize};
 
-use super::definitions::{self, BackupScope, CATALOG, range_of, spans_of};
-use super::segment::{BackupBlock, Segment, Sum, layers};
+use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
+use super::progress::BackupProgress;
+use super::segment::{BackupBlock, KvChecksum, Segment, layers};
 use super::storage::BackupStorage;
 use super::target::{Renaming, RestoreTarget};
-use super::work::BackupProgress;
-use super::{BackupSummary, RESUMABLE_S, ServiceSafePoint, backup_error, check_stores, utc};
+use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc};
 use crate::ddl::definition::create_table::check_table_name;
 use rutile_catalog::model::{CatalogChange, TableId};
 use rutile_catalog::statistics;
@@ -45,7 +45,8 @@ struct RestoreCheckpoint {
     /// Random ID of the attempt that owns the restore.
     owner: u64,
     /// The timestamp being restored and its number of blocks.
-    of: (u64, usize),
+    #[serde(rename = "of")]
+    identity: (u64, usize),
     /// Commit timestamp of the ingested SST files.
     commit_ts: u64,
     first_id: i64,
@@ -54,8 +55,8 @@ struct RestoreCheckpoint {
 
 struct Restorer<'a> {
     storage: BackupStorage,
-    work: &'a BackupProgress,
-    at: Timestamp,
+    progress: &'a BackupProgress,
+    ts: Timestamp,
     client: &'a Client,
     key: Vec<u8>,
 }
@@ -73,7 +74,7 @@ pub async fn restore(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<BackupSummary> {
-    let (client, scope) = (&ctx.client, BackupScope::of(&backup.objects, ctx)?);
+    let (client, scope) = (&ctx.client, BackupScope::from_objects(&backup.objects, ctx)?);
     let renaming = renamed.map(|name| renaming(&backup.objects, name, ctx)).transpose()?;
     check_stores(client).await?;
     let mut storage = BackupStorage::open(&backup.url)?;
@@ -84,26 +85,32 @@ pub async fn restore(
     let mut segments = Segment::list(&storage).await?;
     let last_snapshot = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
     segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_snapshot);
-    let at = resolve_timestamp(&storage, &segments, as_of, ctx)?;
+    let ts = resolve_timestamp(&storage, &segments, as_of, ctx)?;
     let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
-    let (subject, work) =
+    let (subject, progress) =
         (format!("{scope}{to} from {}", storage.location), BackupProgress::new(&backup.options));
-    let restorer =
-        Restorer { storage, work: &work, at, client, key: [b"mrestore", subject.as_bytes()].concat() };
+    let restorer = Restorer {
+        storage,
+        progress: &progress,
+        ts,
+        client,
+        key: [b"mrestore", subject.as_bytes()].concat(),
+    };
     let safe_point = ServiceSafePoint::new(client, "restore", &subject);
-    let all = async {
+    let run = async {
         let records = restorer.catalog(&segments).await?;
-        let changes =
-            records.iter().filter_map(|(key, value)| meta::change_of(key, value.as_ref()?).transpose());
-        let mut target = RestoreTarget::of(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
-        target.check_free(&catalog.snapshot())?;
+        let changes = records
+            .iter()
+            .filter_map(|(key, value)| meta::change_from_record(key, value.as_ref()?).transpose());
+        let mut target = RestoreTarget::new(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
+        target.check_names_available(&catalog.snapshot())?;
         let blocks = restorer.blocks(&segments, &target).await?;
         let bytes = blocks.iter().map(|(block, _)| block.len).sum();
         let checkpoint = restorer.claim(&mut target, blocks.len(), &safe_point, catalog).await?;
-        let checksum_segment = segments.iter().copied().find(|segment| !segment.is_log && segment.to == at.0);
+        let checksum_segment = segments.iter().copied().find(|segment| !segment.is_log && segment.to == ts.0);
         let (checksum, rows) = safe_point
-            .during(Timestamp(checkpoint.commit_ts), async {
-                restorer.fill(&target, blocks, sequences(&target, &records), checkpoint).await?;
+            .hold_while(Timestamp(checkpoint.commit_ts), async {
+                restorer.restore_blocks(&target, blocks, sequences(&target, &records), checkpoint).await?;
                 restorer.verify_checksums(&target, checksum_segment).await
             })
             .await?;
@@ -116,22 +123,22 @@ pub async fn restore(
         safe_point.release().await?;
         Ok(BackupSummary {
             location: restorer.storage.location.clone(),
-            at,
+            ts,
             tables: target.tables.len(),
             bytes,
             checksum: checksum_segment.map(|_| checksum),
         })
     };
-    work.run_with_progress("restore", subject, ctx, Box::pin(all)).await
+    progress.run_with_progress("restore", subject, ctx, Box::pin(run)).await
 }
 
-fn renaming(of: &BackupObjects, name: &ObjectName, ctx: &StatementContext) -> Result<Renaming> {
-    let (database, table) = match of {
-        BackupObjects::Databases(one) if one.len() == 1 && name.schema.is_none() => {
+fn renaming(objects: &BackupObjects, name: &ObjectName, ctx: &StatementContext) -> Result<Renaming> {
+    let (database, table) = match objects {
+        BackupObjects::Databases(databases) if databases.len() == 1 && name.schema.is_none() => {
             (name.name.as_str(), None)
         }
-        BackupObjects::Tables(one) if one.len() == 1 => {
-            let database = name.schema.as_deref().or(one[0].schema.as_deref());
+        BackupObjects::Tables(tables) if tables.len() == 1 => {
+            let database = name.schema.as_deref().or(tables[0].schema.as_deref());
             (database.map_or_else(|| ctx.current_database(), Ok)?, Some(name.name.clone()))
         }
         _ => return Err(backup_error("AS renames one database or one table")),
@@ -155,24 +162,24 @@ fn resolve_timestamp(
     let (first, last) = (Timestamp(first.to), Timestamp(last.to));
     let Some(as_of) = as_of else { return Ok(last) };
     let end_of_ms = Timestamp(Timestamp::compose(as_of.physical_ms() + 1, 0).0 - 1);
-    let found = segments
+    let restorable = segments
         .iter()
         .filter_map(|segment| segment.restorable_ts(end_of_ms))
         .max()
         .filter(|_| as_of <= last);
-    let found = found.ok_or_else(|| {
+    let restorable = restorable.ok_or_else(|| {
         storage.error(format!(
             "covers {} to {}, which does not include {}",
-            utc(first),
-            utc(last),
-            utc(as_of)
+            format_utc(first),
+            format_utc(last),
+            format_utc(as_of)
         ))
     })?;
-    if found < as_of {
-        let warning = Error::EarlierBackupRestored { time: utc(found) };
+    if restorable < as_of {
+        let warning = Error::EarlierBackupRestored { time: format_utc(restorable) };
         ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
     }
-    Ok(found)
+    Ok(restorable)
 }
 
 /// Maps the backed-up table IDs to the new ones.
@@ -191,18 +198,19 @@ fn new_ids(target: &RestoreTarget) -> HashMap<TableId, TableId> {
 /// Returns the writes that restore the AUTO_INCREMENT and row ID counters, so that values are not reused.
 fn sequences(target: &RestoreTarget, records: &Writes) -> Writes {
     let keys = new_ids(target).into_iter().flat_map(|(old, new)| {
-        [Sequence::Increment, Sequence::RowId].map(|of| (auto_id::key(old, of), auto_id::key(new, of)))
+        [Sequence::Increment, Sequence::RowId]
+            .map(|sequence| (auto_id::key(old, sequence), auto_id::key(new, sequence)))
     });
     keys.filter_map(|(old, new)| Some((new.into(), records.get(&old[..])?.clone()))).collect()
 }
 
 impl Restorer<'_> {
     async fn catalog(&self, segments: &[Segment]) -> Result<Writes> {
-        let layers = layers(&self.storage, segments, self.at, vec![CATALOG.to_owned()]).await?;
+        let layers = layers(&self.storage, segments, self.ts, vec![CATALOG.to_owned()]).await?;
         let blocks: Vec<BackupBlock> = layers.into_values().flatten().flat_map(|span| span.blocks).collect();
         let mut files = stream::iter(blocks)
-            .map(|block| async move { block.read(&self.storage, self.at).await })
-            .buffered(self.work.concurrency);
+            .map(|block| async move { block.read(&self.storage, self.ts).await })
+            .buffered(self.progress.concurrency);
         let mut records = Writes::new();
         while let Some(versions) = files.try_next().await? {
             records.extend(versions.into_iter().map(|version| (version.key, version.value)));
@@ -212,12 +220,12 @@ impl Restorer<'_> {
 
     /// Returns the blocks in the order to apply them, each with whether it is ingested as an SST file.
     async fn blocks(&self, segments: &[Segment], target: &RestoreTarget) -> Result<Vec<(BackupBlock, bool)>> {
-        let spans = target.tables.iter().flat_map(|table| spans_of(&table.old)).collect();
-        let layers = layers(&self.storage, segments, self.at, spans).await?.into_values().flatten();
+        let spans = target.tables.iter().flat_map(|table| table_spans(&table.old)).collect();
+        let layers = layers(&self.storage, segments, self.ts, spans).await?.into_values().flatten();
         Ok(layers
             .flat_map(|span| {
                 span.blocks.into_iter().map(move |block| {
-                    let is_file = span.is_whole && block.len >= FILE_BYTES_MIN;
+                    let is_file = span.is_full && block.len >= FILE_BYTES_MIN;
                     (block, is_file)
                 })
             })
@@ -232,20 +240,22 @@ impl Restorer<'_> {
         safe_point: &ServiceSafePoint<'_>,
         catalog: &Catalog,
     ) -> Result<RestoreCheckpoint> {
-        let (owner, of, mut earlier) = (rand::random(), (self.at.0, blocks), None);
+        let (owner, identity, mut earlier) = (rand::random(), (self.ts.0, blocks), None);
         meta::update(self.client, &self.key, |stored: Option<RestoreCheckpoint>| {
-            earlier = stored.filter(|known| known.of == of).map(|known| RestoreCheckpoint { owner, ..known });
+            earlier = stored
+                .filter(|checkpoint| checkpoint.identity == identity)
+                .map(|checkpoint| RestoreCheckpoint { owner, ..checkpoint });
             earlier.clone()
         })
         .await?;
         if let Some(earlier) = earlier
-            && safe_point.hold(Timestamp(earlier.commit_ts), RESUMABLE_S).await?
+            && safe_point.hold(Timestamp(earlier.commit_ts), RESUME_TTL_S).await?
         {
             target.renumber(earlier.first_id);
             return Ok(earlier);
         }
         let (commit_ts, mut first_id) = (self.client.ingest_timestamp().await?, 0);
-        safe_point.hold(commit_ts, RESUMABLE_S).await?;
+        safe_point.hold(commit_ts, RESUME_TTL_S).await?;
         catalog
             .change(|_, ids| {
                 first_id = ids.next_id();
@@ -253,12 +263,13 @@ impl Restorer<'_> {
                 Ok(target.physical_ids().map(CatalogChange::DropData).collect())
             })
             .await?;
-        let checkpoint = RestoreCheckpoint { owner, of, commit_ts: commit_ts.0, first_id, blocks_done: 0 };
+        let checkpoint =
+            RestoreCheckpoint { owner, identity, commit_ts: commit_ts.0, first_id, blocks_done: 0 };
         meta::update(self.client, &self.key, |_| Some(checkpoint.clone())).await?;
         Ok(checkpoint)
     }
 
-    async fn fill(
+    async fn restore_blocks(
         &self,
         target: &RestoreTarget,
         mut blocks: Vec<(BackupBlock, bool)>,
@@ -266,11 +277,11 @@ impl Restorer<'_> {
         mut checkpoint: RestoreCheckpoint,
     ) -> Result<()> {
         let (ids, commit_ts) = (&new_ids(target), Timestamp(checkpoint.commit_ts));
-        self.work.add_total(blocks.iter().map(|(block, _)| block.len).sum());
+        self.progress.add_total(blocks.iter().map(|(block, _)| block.len).sum());
         let done = blocks.drain(..checkpoint.blocks_done).map(|(block, _)| block.len).sum();
-        self.work.advance(done, 0).await;
-        let each = |(block, is_file): (BackupBlock, bool)| async move {
-            let (mut versions, mut bytes) = (block.read(&self.storage, self.at).await?, 0);
+        self.progress.advance(done, 0).await;
+        let restore_block = |(block, is_file): (BackupBlock, bool)| async move {
+            let (mut versions, mut bytes) = (block.read(&self.storage, self.ts).await?, 0);
             let id = versions
                 .first()
                 .and_then(|first| ids.get(&row::table_of_key(&first.key)))
@@ -287,11 +298,11 @@ impl Restorer<'_> {
                     .collect();
                 self.client.ingest(commit_ts, pairs, CommandPri::Normal).await?;
             }
-            self.work.advance(block.len, bytes).await;
+            self.progress.advance(block.len, bytes).await;
             Ok::<_, rutile_error::Error>((versions, bytes))
         };
         let (mut read, mut bytes_since_checkpoint) =
-            (stream::iter(blocks).map(each).buffered(self.work.concurrency), 0);
+            (stream::iter(blocks).map(restore_block).buffered(self.progress.concurrency), 0);
         while let Some((versions, bytes)) = read.try_next().await? {
             writes.extend(versions.into_iter().map(|version| (version.key, version.value)));
             checkpoint.blocks_done += 1;
@@ -309,7 +320,7 @@ impl Restorer<'_> {
         let txn = self.client.begin(TxnOptions::default()).await?;
         let stored: Option<RestoreCheckpoint> =
             txn.get(&self.key).await?.map(|value| meta::decode(&self.key, &value)).transpose()?;
-        if stored.is_none_or(|known| known.owner != owner) {
+        if stored.is_none_or(|checkpoint| checkpoint.owner != owner) {
             return Err(backup_error("another session has taken over this restore"));
         }
         writes.insert(self.key.clone().into(), next.map(meta::encode).transpose()?.map(Bytes::from));
@@ -333,18 +344,18 @@ impl Restorer<'_> {
             Some(segment) => segment.manifest(&self.storage).await?,
             None => BTreeMap::new(),
         };
-        let (mut all, mut counts) = (Sum::default(), Vec::new());
+        let (mut total, mut counts) = (KvChecksum::default(), Vec::new());
         for table in &target.tables {
-            for (old, new) in spans_of(&table.old).into_iter().zip(spans_of(&table.new)) {
-                let range = range_of(&new);
-                let sum = self.sum(&range).await?;
+            for (old, new) in table_spans(&table.old).into_iter().zip(table_spans(&table.new)) {
+                let range = span_range(&new);
+                let sum = self.checksum_range(&range).await?;
                 if let Some(span) = expected.get(&old).filter(|span| span.sum != sum) {
-                    let (name, had) = (&table.old.name, span.sum);
+                    let (name, expected_sum) = (&table.old.name, span.sum);
                     return Err(self.storage.error(format!(
-                        "is corrupt: checksum mismatch for table {name}: expected {had:?}, got {sum:?}"
+                        "is corrupt: checksum mismatch for table {name}: expected {expected_sum:?}, got {sum:?}"
                     )));
                 }
-                all += sum;
+                total += sum;
                 if range == row::row_range(row::table_of_key(&range.start)) {
                     counts.push(statistics::TableDelta {
                         table: table.new.id,
@@ -354,15 +365,15 @@ impl Restorer<'_> {
                 }
             }
         }
-        Ok((all.checksum, counts))
+        Ok((total.checksum, counts))
     }
 
-    async fn sum(&self, range: &rutile_client::KeyRange) -> Result<Sum> {
+    async fn checksum_range(&self, range: &rutile_client::KeyRange) -> Result<KvChecksum> {
         let snapshot = &self.client.snapshot(self.client.timestamp().await?);
         let now = Segment { to: snapshot.ts().0, from: 0, is_log: false };
         let parts: Vec<_> = self.client.regions(range).await?.into_iter().map(|(_, part)| part).collect();
         let sums = stream::iter(parts).map(|mut rest| async move {
-            let mut sum = Sum::default();
+            let mut sum = KvChecksum::default();
             while !rest.is_empty() {
                 let response = snapshot
                     .export(ExportRequest {
@@ -370,15 +381,15 @@ impl Restorer<'_> {
                         ..definitions::request(now, &rest)
                     })
                     .await?;
-                sum += Sum { pairs: response.pairs, checksum: response.checksum };
+                sum += KvChecksum { pairs: response.pairs, checksum: response.checksum };
                 rest.start = response.end_key;
             }
             Ok(sum)
         });
-        sums.buffer_unordered(self.work.concurrency)
-            .try_fold(Sum::default(), |mut all, sum| {
-                all += sum;
-                std::future::ready(Ok(all))
+        sums.buffer_unordered(self.progress.concurrency)
+            .try_fold(KvChecksum::default(), |mut total, sum| {
+                total += sum;
+                std::future::ready(Ok(total))
             })
             .await
     }

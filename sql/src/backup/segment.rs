@@ -15,7 +15,7 @@ use rutile_proto::export::{self, ExportedVersion};
 use serde::{Deserialize, Serialize};
 
 use super::storage::BackupStorage;
-use super::{backup_error, utc};
+use super::{backup_error, format_utc};
 use rutile_error::Result;
 use rutile_executor::bulk::Priority;
 
@@ -41,25 +41,29 @@ pub type Manifest = BTreeMap<SpanId, SpanBackup>;
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct SpanBackup {
     /// Whether the span is complete without earlier segments.
-    pub is_whole: bool,
+    #[serde(rename = "is_whole")]
+    pub is_full: bool,
     /// Whether the span is in use at the end of the segment.
     pub is_in_use: bool,
     /// Checksum of all of the span's pairs at the end of the segment, changed or not. Not set in log
     /// segments.
-    pub sum: Sum,
+    pub sum: KvChecksum,
     pub blocks: Vec<BackupBlock>,
 }
 
 /// The count and checksum of key-value pairs, independent of their table ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sum {
+pub struct KvChecksum {
     pub pairs: u64,
     pub checksum: u64,
 }
 
-impl std::ops::AddAssign for Sum {
-    fn add_assign(&mut self, other: Sum) {
-        *self = Sum { pairs: self.pairs + other.pairs, checksum: self.checksum.wrapping_add(other.checksum) };
+impl std::ops::AddAssign for KvChecksum {
+    fn add_assign(&mut self, other: KvChecksum) {
+        *self = KvChecksum {
+            pairs: self.pairs + other.pairs,
+            checksum: self.checksum.wrapping_add(other.checksum),
+        };
     }
 }
 
@@ -142,8 +146,8 @@ impl Segment {
                 is_log: parts.next()? == "log",
             })
         };
-        let all: BTreeSet<Segment> = storage.list("segments").await?.iter().filter_map(parse).collect();
-        Ok(all.into_iter().rev().collect())
+        let segments: BTreeSet<Segment> = storage.list("segments").await?.iter().filter_map(parse).collect();
+        Ok(segments.into_iter().rev().collect())
     }
 
     /// Returns the latest timestamp at or before `at` that this segment can restore.
@@ -166,7 +170,7 @@ pub async fn layers(
 ) -> Result<BTreeMap<SpanId, Vec<SpanBackup>>> {
     // For each span, the timestamp up to which data is still missing.
     let mut missing: BTreeMap<SpanId, u64> = spans.into_iter().map(|span| (span, at.0)).collect();
-    let mut found: BTreeMap<SpanId, Vec<SpanBackup>> = BTreeMap::new();
+    let mut span_layers: BTreeMap<SpanId, Vec<SpanBackup>> = BTreeMap::new();
     let usable: Vec<Segment> =
         segments.iter().copied().filter(|segment| segment.restorable_ts(at).is_some()).collect();
     let mut manifests = stream::iter(usable)
@@ -175,19 +179,18 @@ pub async fn layers(
     while let Some(&until) = missing.values().max() {
         let Some((segment, manifest)) = manifests.next().await.filter(|(segment, _)| segment.to >= until)
         else {
-            return Err(
-                storage.error(format!("is missing the segment that ends at {}", utc(Timestamp(until))))
-            );
+            return Err(storage
+                .error(format!("is missing the segment that ends at {}", format_utc(Timestamp(until)))));
         };
         for (id, span) in manifest? {
             match missing.get_mut(&id) {
-                Some(_) if span.is_whole => drop(missing.remove(&id)),
+                Some(_) if span.is_full => drop(missing.remove(&id)),
                 Some(until) if segment.from < *until => *until = segment.from,
                 _ => continue,
             }
-            found.entry(id).or_default().extend(Some(span).filter(|span| !span.blocks.is_empty()));
+            span_layers.entry(id).or_default().extend(Some(span).filter(|span| !span.blocks.is_empty()));
         }
     }
-    found.values_mut().for_each(|layers| layers.reverse());
-    Ok(found)
+    span_layers.values_mut().for_each(|layers| layers.reverse());
+    Ok(span_layers)
 }

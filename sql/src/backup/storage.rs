@@ -44,7 +44,8 @@ pub struct BackupMetadata {
     /// The key derivation salt, if the backup is encrypted.
     salt: Option<[u8; 16]>,
     /// A sealed empty message, which distinguishes a wrong password from corruption.
-    proof: Vec<u8>,
+    #[serde(rename = "proof")]
+    password_check: Vec<u8>,
 }
 
 /// An open backup location.
@@ -134,14 +135,14 @@ impl BackupStorage {
             serde_json::from_slice(&text).map_err(|_| self.corrupt(METADATA_FILE))?;
         self.key = match (metadata.salt, password) {
             _ if metadata.format > FORMAT => return Err(self.error("was written by a newer release")),
-            (Some(salt), Some(password)) => Some(derive(password, salt).await?),
+            (Some(salt), Some(password)) => Some(derive_key(password, salt).await?),
             (Some(_), None) => return Err(self.error("is encrypted: specify its ENCRYPTION_PASSWORD")),
             (None, Some(_)) => {
                 return Err(self.error("is not encrypted: omit the password or use another location"));
             }
             (None, None) => None,
         };
-        self.unseal(METADATA_FILE, &metadata.proof)
+        self.unseal(METADATA_FILE, &metadata.password_check)
             .map_err(|_| self.error("was encrypted with a different password"))?;
         self.retry_timeout = RETRY_TIMEOUT;
         Ok(Some(metadata))
@@ -160,14 +161,14 @@ impl BackupStorage {
     ) -> Result<BackupMetadata> {
         let salt = rand::random();
         if let Some(password) = password {
-            self.key = Some(derive(password, salt).await?);
+            self.key = Some(derive_key(password, salt).await?);
         }
         let metadata = BackupMetadata {
             format: FORMAT,
             cluster_id,
             scope,
             salt: password.map(|_| salt),
-            proof: self.seal(METADATA_FILE, &[]),
+            password_check: self.seal(METADATA_FILE, &[]),
         };
         self.put(METADATA_FILE, serde_json::to_vec(&metadata).map_err(backup_error)?.into()).await?;
         self.retry_timeout = RETRY_TIMEOUT;
@@ -175,8 +176,8 @@ impl BackupStorage {
     }
 
     /// Returns an error about this location.
-    pub fn error(&self, what: impl std::fmt::Display) -> rutile_error::Error {
-        backup_error(format!("{} {what}", self.location))
+    pub fn error(&self, message: impl std::fmt::Display) -> rutile_error::Error {
+        backup_error(format!("{} {message}", self.location))
     }
 
     fn corrupt(&self, name: &str) -> rutile_error::Error {
@@ -278,7 +279,7 @@ impl BackupStorage {
         self.with_retries(|| async move {
             match self.store.get(path).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(None),
-                found => found?.bytes().await.map(Some),
+                result => result?.bytes().await.map(Some),
             }
         })
         .await
@@ -299,8 +300,8 @@ impl BackupStorage {
     /// Fails if the storage cannot be listed.
     pub async fn list(&self, directory: &str) -> Result<Vec<String>> {
         let path = self.path(directory);
-        let found: Vec<_> = self.with_retries(|| self.store.list(Some(&path)).try_collect()).await?;
-        Ok(found.iter().filter_map(|found| found.location.filename()).map(str::to_owned).collect())
+        let objects: Vec<_> = self.with_retries(|| self.store.list(Some(&path)).try_collect()).await?;
+        Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
     }
 
     /// Deletes an object, ignoring errors.
@@ -335,7 +336,7 @@ fn crc(name: &str, data: &[u8]) -> [u8; 4] {
     (crc32fast::hash(name.as_bytes()) ^ crc32fast::hash(data)).to_le_bytes()
 }
 
-async fn derive(password: &str, salt: [u8; 16]) -> Result<[u8; 32]> {
+async fn derive_key(password: &str, salt: [u8; 16]) -> Result<[u8; 32]> {
     let (password, mut key) = (password.to_owned(), [0; 32]);
     Priority::Foreground
         .run(move || {
@@ -348,12 +349,12 @@ async fn derive(password: &str, salt: [u8; 16]) -> Result<[u8; 32]> {
 /// Writes a local file atomically and durably. `object_store` does not fsync.
 fn write_synced(file: &std::path::Path, data: &[u8]) -> std::io::Result<()> {
     let directory = file.parent().unwrap_or(file);
-    let created = directory.ancestors().take_while(|folder| !folder.exists()).count();
+    let created = directory.ancestors().take_while(|dir| !dir.exists()).count();
     std::fs::create_dir_all(directory)?;
     // `object_store` does not list names of this form.
     let unfinished = directory.join(format!("unfinished#{}", rand::random::<u32>()));
     std::fs::write(&unfinished, data)?;
     std::fs::File::open(&unfinished)?.sync_all()?;
     std::fs::rename(unfinished, file)?;
-    directory.ancestors().take(created + 1).try_for_each(|folder| std::fs::File::open(folder)?.sync_all())
+    directory.ancestors().take(created + 1).try_for_each(|dir| std::fs::File::open(dir)?.sync_all())
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::definitions::BackupScope;
-use crate::ddl::public_part;
+use crate::ddl::public_definition;
 use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::privilege::AccountSet;
 use rutile_catalog::service::IdAllocator;
@@ -28,7 +28,7 @@ pub struct RestoreTarget {
     databases: Vec<DatabaseInfo>,
     pub tables: Vec<RestoredTable>,
     /// Accounts and plan bindings.
-    others: Vec<CatalogChange>,
+    global_objects: Vec<CatalogChange>,
     /// Foreign keys that are dropped because their parents are not restored and may have lost rows since.
     pub dropped_foreign_keys: Vec<String>,
 }
@@ -39,7 +39,7 @@ impl RestoreTarget {
     /// # Errors
     ///
     /// Fails if the backup does not contain everything in the scope.
-    pub fn of(
+    pub fn new(
         records: Vec<CatalogChange>,
         scope: &BackupScope,
         renaming: Option<&Renaming>,
@@ -63,20 +63,22 @@ impl RestoreTarget {
             target.databases.push(DatabaseInfo { name, ..DatabaseInfo::clone(&entry.info) });
             for old in entry.tables.values().filter(|table| scope.has_table(&entry.info.name, table)) {
                 let (database, name) = renamed(&entry.info.name, &old.name);
-                let mut new = TableInfo { name, locks: Vec::new(), ..public_part(old) };
-                let lost =
+                let mut new = TableInfo { name, locks: Vec::new(), ..public_definition(old) };
+                let dropped =
                     new.foreign_keys.extract_if(.., |key| !is_restored(&key.parent_database, &key.parent));
                 target
                     .dropped_foreign_keys
-                    .extend(lost.map(|key| format!("'{}' of table '{}'", key.name, old.name)));
+                    .extend(dropped.map(|key| format!("'{}' of table '{}'", key.name, old.name)));
                 apply_renaming(&mut new, renamed);
                 target.tables.push(RestoredTable { database, old: Arc::clone(old), new });
             }
         }
-        let is_other = |record: &CatalogChange| {
+        let is_global_object = |record: &CatalogChange| {
             matches!(record, CatalogChange::PutAccount(_) | CatalogChange::PutBindings(_))
         };
-        target.others.extend(records.into_iter().filter(|record| scope.is_everything() && is_other(record)));
+        target
+            .global_objects
+            .extend(records.into_iter().filter(|record| scope.is_everything() && is_global_object(record)));
         Ok(target)
     }
 
@@ -98,13 +100,13 @@ impl RestoreTarget {
     /// # Errors
     ///
     /// Returns error 1050 if a table exists.
-    pub fn check_free(&self, schema: &InfoSchema) -> Result<()> {
-        if let Some(taken) =
+    pub fn check_names_available(&self, schema: &InfoSchema) -> Result<()> {
+        if let Some(existing) =
             self.tables.iter().find(|table| schema.permanent(&table.database, &table.new.name).is_some())
         {
             return Err(Error::RestoredTableExists {
-                db: taken.database.to_string(),
-                table: taken.new.name.clone(),
+                db: existing.database.to_string(),
+                table: existing.new.name.clone(),
             });
         }
         Ok(())
@@ -116,7 +118,7 @@ impl RestoreTarget {
     ///
     /// Returns error 1050 if a table exists.
     pub fn changes(&self, schema: &InfoSchema, ids: &mut IdAllocator) -> Result<Vec<CatalogChange>> {
-        self.check_free(schema)?;
+        self.check_names_available(schema)?;
         let mut changes: Vec<CatalogChange> = self.physical_ids().map(CatalogChange::KeepData).collect();
         for info in &self.databases {
             let stored = schema.database(&info.name).map(|entry| entry.info.id).filter(|id| id.0 > 0);
@@ -128,13 +130,13 @@ impl RestoreTarget {
             changes.extend(tables.map(|table| CatalogChange::PutTable(id, Arc::new(table.new.clone()))));
         }
         let mut accounts = AccountSet::clone(schema.accounts());
-        for other in &self.others {
-            match other {
+        for object in &self.global_objects {
+            match object {
                 CatalogChange::PutAccount(account) if accounts.get(&account.name).is_none() => {
                     accounts.put((**account).clone())
                 }
                 CatalogChange::PutBindings(_) if *schema.bindings() == Arc::default() => {
-                    changes.push(other.clone())
+                    changes.push(object.clone())
                 }
                 _ => {}
             }

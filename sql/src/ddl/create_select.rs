@@ -45,12 +45,12 @@ pub struct PendingTable {
 pub fn exists(create: &CreateTable, ctx: &StatementContext) -> Result<bool> {
     let database = database_name(&create.name, ctx)?;
     writable_database(&ctx.schema, &database)?;
-    let found = match create.temporary {
+    let table_exists = match create.temporary {
         true => ctx.schema.temporary(&database, &create.name.name).is_some(),
         false => ctx.schema.permanent(&database, &create.name.name).is_some(),
     };
     let error = Error::TableExists { table: create.name.name.clone() };
-    match (found, create.if_not_exists) {
+    match (table_exists, create.if_not_exists) {
         (true, false) => Err(error),
         (true, true) => {
             note(ctx, &error);
@@ -72,7 +72,7 @@ pub async fn begin(
     catalog: &Catalog,
 ) -> Result<PendingTable> {
     check_foreign_keys(create)?;
-    let selected: Vec<ColumnInfo> = query.iter().map(|column| column_of(column, ctx)).collect();
+    let selected: Vec<ColumnInfo> = query.iter().map(|column| column_from_output(column, ctx)).collect();
     if create.temporary {
         let table = temporary::create(create, &selected, ctx)?;
         let table = table.ok_or_else(|| Error::TableExists { table: create.name.name.clone() })?;
@@ -132,7 +132,7 @@ pub async fn end(
     };
     ctx.temporary.hide(id);
     if filled {
-        return catalog.reopen(*guard).await;
+        return catalog.unblock_tables(*guard).await;
     }
     let drop = |database| CatalogChange::DropTable(database, id);
     catalog
@@ -144,7 +144,7 @@ pub async fn end(
 }
 
 /// Derives a table column from an output column of the query.
-fn column_of(column: &OutputColumn, ctx: &StatementContext) -> ColumnInfo {
+fn column_from_output(column: &OutputColumn, ctx: &StatementContext) -> ColumnInfo {
     let table = ctx.schema.table(&column.db, &column.org_table);
     let named = table.and_then(|table| table.column(&column.org_name)).map(|(_, info)| info);
     // A view column has no stored type to copy, so its type is derived like that of an expression.

@@ -37,7 +37,7 @@ pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &C
     let options = &create.options;
     let (server, _) = ctx.environment.variable(None, "collation_server")?;
     let server = Collation::from_name(server.as_str().unwrap_or_default())?;
-    let collation = types::collation_of(options.charset.as_deref(), options.collate.as_deref(), server)?;
+    let collation = types::resolve_collation(options.charset.as_deref(), options.collate.as_deref(), server)?;
     let mut existed = false;
     catalog
         .change(|schema, ids| {
@@ -77,8 +77,11 @@ pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Cata
             let entry = writable_database(schema, &name)?;
             let mut info = DatabaseInfo::clone(&entry.info);
             let options = &alter.options;
-            info.collation =
-                types::collation_of(options.charset.as_deref(), options.collate.as_deref(), info.collation)?;
+            info.collation = types::resolve_collation(
+                options.charset.as_deref(),
+                options.collate.as_deref(),
+                info.collation,
+            )?;
             let changes = vec![CatalogChange::PutDatabase(info)];
             Ok(job::with_history(
                 changes,
@@ -105,7 +108,7 @@ pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog
         return Err(Error::NoSystemSchemaAccess);
     }
     let mut tables = None;
-    let all = |schema: &InfoSchema| {
+    let find_tables = |schema: &InfoSchema| {
         if schema.database(&drop.name).is_none() {
             return Ok(Vec::new());
         }
@@ -116,7 +119,7 @@ pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog
         }
         Ok(entry.tables.values().map(|table| (entry.info.id, Arc::clone(table))).collect())
     };
-    exclusively(ctx, catalog, all, |schema, _| {
+    exclusively(ctx, catalog, find_tables, |schema, _| {
         tables = None;
         let Some(entry) = schema.database(&drop.name) else {
             return match drop.if_exists {

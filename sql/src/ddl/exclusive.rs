@@ -54,7 +54,7 @@ pub async fn exclusively_after(
     let changed = async {
         if !blocked.is_empty() {
             tokio::select! {
-                waited = catalog.wait_for_users(&blocked, timeout, &ctx.eval.stage) => waited?,
+                waited = catalog.wait_for_metadata_locks(&blocked, timeout, &ctx.eval.stage) => waited?,
                 () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
             }
         }
@@ -64,7 +64,7 @@ pub async fn exclusively_after(
     match changed.await {
         Ok(_) => Ok(()),
         Err(error) => {
-            catalog.reopen(table_change).await?;
+            catalog.unblock_tables(table_change).await?;
             Err(error)
         }
     }

@@ -21,7 +21,7 @@ mod temporary;
 #[cfg(test)]
 mod tests;
 mod view;
-pub use self::alter::columns::public_part;
+pub use self::alter::columns::public_definition;
 pub use rutile_catalog::types;
 pub use view::refresh as refresh_views;
 
@@ -122,12 +122,12 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
     }
     match parents.is_empty() {
         true => Ok(()),
-        false => open_child(*guard, table_id, &parents, ctx, catalog).await,
+        false => publish_child_table(*guard, table_id, &parents, ctx, catalog).await,
     }
 }
 
 /// Makes a new child table accessible once all writers of its parent tables know about its foreign keys.
-async fn open_child(
+async fn publish_child_table(
     table_change: TableChange,
     table: TableId,
     parents: &[TableId],
@@ -135,14 +135,14 @@ async fn open_child(
     catalog: &Catalog,
 ) -> Result<()> {
     let timeout = Duration::from_millis(ctx.settings.table_wait_timeout_ms);
-    match catalog.wait_for_users(parents, timeout, &ctx.eval.stage).await {
-        Ok(()) => catalog.reopen(table_change).await,
+    match catalog.wait_for_metadata_locks(parents, timeout, &ctx.eval.stage).await {
+        Ok(()) => catalog.unblock_tables(table_change).await,
         Err(error) => {
-            let database_of =
+            let database_id =
                 |schema: &InfoSchema| schema.table_by_id(table).map(|(database, _)| database.id);
             catalog
                 .change(|schema, _| {
-                    Ok(database_of(schema)
+                    Ok(database_id(schema)
                         .map(|id| CatalogChange::DropTable(id, table))
                         .into_iter()
                         .collect())
@@ -168,7 +168,7 @@ fn table_like(
     if source.kind != TableKind::Base {
         return Err(Error::WrongObject { name: format!("{database}.{}", like.name), expected: "BASE TABLE" });
     }
-    let mut table = columns::public_part(source);
+    let mut table = columns::public_definition(source);
     table.foreign_keys.clear();
     table.locks.clear();
     table.name = create.name.name.clone();

@@ -11,19 +11,19 @@ use rutile_planner::context::StatementContext;
 
 pub const DATABASE: &str = "mysql";
 
-fn is_within(name: &ObjectName, current: Option<&str>) -> bool {
+fn is_in_mysql_database(name: &ObjectName, current: Option<&str>) -> bool {
     name.schema.as_deref().or(current).is_some_and(|database| database.eq_ignore_ascii_case(DATABASE))
 }
 
 /// Returns whether a name refers to a table in the `mysql` database.
 pub fn is_mysql_table(name: &ObjectName, ctx: &StatementContext) -> bool {
-    is_within(name, ctx.database.as_deref())
+    is_in_mysql_database(name, ctx.database.as_deref())
 }
 
 /// Returns whether a statement writes to `mysql` tables, other than by creating them. `current` is the
 /// current database.
-pub fn is_written_by(statement: &Statement, current: Option<&str>) -> bool {
-    written_tables(statement).into_iter().any(|name| is_within(name, current))
+pub fn writes_mysql_tables(statement: &Statement, current: Option<&str>) -> bool {
+    written_tables(statement).into_iter().any(|name| is_in_mysql_database(name, current))
 }
 
 /// Returns the statement without its TABLESPACE option.

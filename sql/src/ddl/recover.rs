@@ -29,7 +29,7 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
         definition.database.eq_ignore_ascii_case(&database)
             && definition.table.name.eq_ignore_ascii_case(&recover.table.name)
     };
-    let keys = gc::change(catalog, |dropped| {
+    let keys = gc::update_dropped_tables(catalog, |dropped| {
         let schema = catalog.snapshot();
         let entry = writable_database(&schema, &database)?;
         if schema.table(&database, name).is_some() {
@@ -37,7 +37,7 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
         }
         let candidates = dropped.into_iter().filter_map(|dropped| dropped.definition).filter(is_match);
         let last = candidates
-            .max_by_key(|known| known.version)
+            .max_by_key(|definition| definition.version)
             .ok_or_else(|| Error::DroppedTableNotFound { table: recover.table.name.clone() })?;
         let mut table = TableInfo { name: name.clone(), ..TableInfo::clone(&last.table) };
         // Foreign keys are not restored, because parent rows may have been deleted since.

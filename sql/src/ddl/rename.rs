@@ -31,14 +31,14 @@ pub async fn rename_tables(
     exclusive::retry_while_busy(ctx, catalog, || {
         catalog.change(|schema, _| {
             let mut current = schema.clone();
-            let mut all = Vec::new();
+            let mut all_changes = Vec::new();
             for (from_db, from, to_db, to) in &names {
                 let changes = rename(&current, (from_db, from), (to_db, to), ctx)?;
                 current = current.with_changes(current.version(), &changes);
-                all.extend(changes);
+                all_changes.extend(changes);
             }
-            let Some((database, table, ..)) = names.first() else { return Ok(all) };
-            Ok(job::with_history(all, "rename table", (database, table), schema, ctx, catalog))
+            let Some((database, table, ..)) = names.first() else { return Ok(all_changes) };
+            Ok(job::with_history(all_changes, "rename table", (database, table), schema, ctx, catalog))
         })
     })
     .await
@@ -85,6 +85,6 @@ pub fn rename(
 }
 
 /// Returns whether a table other than `table` has this name.
-pub fn taken(schema: &InfoSchema, database: &str, name: &str, table: TableId) -> bool {
+pub fn name_exists(schema: &InfoSchema, database: &str, name: &str, table: TableId) -> bool {
     schema.table(database, name).is_some_and(|other| other.id != table)
 }

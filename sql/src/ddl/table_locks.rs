@@ -34,10 +34,10 @@ pub async fn lock(
         catalog.change(|schema, _| {
             let mut changes = Vec::new();
             for (database, table, allowed_access) in find(schema)? {
-                let others = table.access(None);
+                let current_access = table.access(None);
                 if table.change.is_some()
-                    || others == TableAccess::None
-                    || allowed_access == TableAccess::None && others != TableAccess::All
+                    || current_access == TableAccess::None
+                    || allowed_access == TableAccess::None && current_access != TableAccess::All
                 {
                     return Err(Error::TableChanging);
                 }
@@ -49,14 +49,14 @@ pub async fn lock(
         })
     })
     .await?;
-    let locked = schema.all_tables().map(|(_, table)| table).filter(|table| is_held(table, holder));
+    let locked = schema.all_tables().map(|(_, table)| table).filter(|table| is_locked_by(table, holder));
     let locked: Vec<TableId> = locked.map(|table| table.id).collect();
     if locked.is_empty() {
         return Ok(());
     }
     let timeout = Duration::from_millis(ctx.settings.table_wait_timeout_ms);
     let waited = tokio::select! {
-        waited = catalog.wait_for_users(&locked, timeout, &ctx.eval.stage) => waited,
+        waited = catalog.wait_for_metadata_locks(&locked, timeout, &ctx.eval.stage) => waited,
         () = ctx.cancel.cancelled() => Err(Error::QueryInterrupted),
     };
     if waited.is_err() {
@@ -65,7 +65,7 @@ pub async fn lock(
     waited
 }
 
-fn is_held(table: &TableInfo, holder: LockHolder) -> bool {
+fn is_locked_by(table: &TableInfo, holder: LockHolder) -> bool {
     table.locks.iter().any(|lock| lock.holder == holder)
 }
 
@@ -77,12 +77,12 @@ fn is_held(table: &TableInfo, holder: LockHolder) -> bool {
 pub async fn unlock(holder: LockHolder, catalog: &Catalog) -> Result<()> {
     catalog
         .change(|schema, _| {
-            let held = schema.all_tables().filter(|(_, table)| is_held(table, holder));
-            let free = held.map(|(database, table)| {
+            let locked = schema.all_tables().filter(|(_, table)| is_locked_by(table, holder));
+            let changes = locked.map(|(database, table)| {
                 let table = table.without_locks(|lock| lock.holder == holder);
                 CatalogChange::PutTable(database.id, Arc::new(table))
             });
-            Ok(free.collect())
+            Ok(changes.collect())
         })
         .await?;
     Ok(())

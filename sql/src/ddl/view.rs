@@ -50,7 +50,7 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
     }
     writable_database(&ctx.schema, &database)?;
     let old = ctx.schema.permanent(&database, name);
-    if let Some(existing) = existing(old, create, &database)? {
+    if let Some(existing) = check_existing(old, create, &database)? {
         note(ctx, &existing);
         return Ok(());
     }
@@ -60,7 +60,7 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
         .change(|schema, ids| {
             let entry = writable_database(schema, &database)?;
             let old = schema.table(&database, name);
-            existed = existing(old, create, &database)?;
+            existed = check_existing(old, create, &database)?;
             if existed.is_some() {
                 return Ok(Vec::new());
             }
@@ -78,7 +78,11 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
 }
 
 /// Checks for a conflicting object. Returns the note to report if IF NOT EXISTS leaves it in place.
-fn existing(old: Option<&Arc<TableInfo>>, create: &CreateView, database: &str) -> Result<Option<Error>> {
+fn check_existing(
+    old: Option<&Arc<TableInfo>>,
+    create: &CreateView,
+    database: &str,
+) -> Result<Option<Error>> {
     let name = &create.name.name;
     let exists = || Error::TableExists { table: name.clone() };
     match (old, create.action) {
@@ -113,8 +117,8 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
     if let Some((_, table)) = tables.iter().find(|(db, table)| ctx.schema.temporary(db, table).is_some()) {
         return Err(Error::ViewSelectTmptable { table: table.to_string() });
     }
-    let titles = titles(&query, &resolved, create.columns.is_empty())?;
-    let names = if create.columns.is_empty() { &titles } else { &create.columns };
+    let query_names = query_column_names(&query, &resolved, create.columns.is_empty())?;
+    let names = if create.columns.is_empty() { &query_names } else { &create.columns };
     if names.len() != resolved.columns.len() {
         return Err(Error::DifferentColumnCounts);
     }
@@ -124,7 +128,7 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
         }
     }
     let text = query
-        .resolved_text(&resolved.resolved_names, &titles, collation.charset().name())
+        .resolved_text(&resolved.resolved_names, &query_names, collation.charset().name())
         .ok_or_else(|| Error::not_supported("such an expression in a view"))?;
     let definer = match create.options.definer.as_ref().filter(|definer| !definer.current) {
         Some(definer) => (definer.user.clone(), definer.host.clone()),
@@ -189,7 +193,7 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
 /// Returns whether `information_schema` reports the view as updatable: its rows map to table rows, and at
 /// least one column is a table column.
 fn is_updatable(query: &Query, resolved: &ViewQuery, schema: &InfoSchema, algorithm: ViewAlgorithm) -> bool {
-    let of_table = |column: &OutputColumn| {
+    let is_table_column = |column: &OutputColumn| {
         let table = schema.table(&column.db, &column.org_table);
         table.is_some_and(|table| match &table.view {
             Some(view) => view.updatable,
@@ -198,7 +202,7 @@ fn is_updatable(query: &Query, resolved: &ViewQuery, schema: &InfoSchema, algori
     };
     algorithm != ViewAlgorithm::TempTable
         && binder::preserves_base_rows(query)
-        && resolved.columns.iter().any(of_table)
+        && resolved.columns.iter().any(is_table_column)
 }
 
 fn client_charset(ctx: &StatementContext) -> Result<String> {
@@ -265,15 +269,15 @@ fn expand_table_statements(query: &mut Query) {
 }
 
 /// Returns the names of the query's columns. With `unique`, duplicate generated names are renamed.
-fn titles(query: &Query, resolved: &ViewQuery, unique: bool) -> Result<Vec<Ident>> {
+fn query_column_names(query: &Query, resolved: &ViewQuery, unique: bool) -> Result<Vec<Ident>> {
     let declared = select_list_names(&query.body, resolved);
     let derived = |position: usize| declared.get(position).is_some_and(|(_, derived)| *derived);
     let title = |(position, column): (usize, &OutputColumn)| match declared.get(position) {
         Some((title, _)) => title.clone(),
         None => column.name.clone(),
     };
-    let mut titles: Vec<Ident> = resolved.columns.iter().enumerate().map(title).collect();
-    for (position, title) in titles.iter_mut().enumerate() {
+    let mut column_names: Vec<Ident> = resolved.columns.iter().enumerate().map(title).collect();
+    for (position, title) in column_names.iter_mut().enumerate() {
         let is_name = !title.is_empty() && !title.ends_with(' ') && title.chars().count() <= NAME_LENGTH_MAX;
         match (is_name, derived(position)) {
             (true, _) => {}
@@ -282,26 +286,26 @@ fn titles(query: &Query, resolved: &ViewQuery, unique: bool) -> Result<Vec<Ident
         }
     }
     let same = |a: &str, b: &str| a.to_lowercase() == b.to_lowercase();
-    for position in 0..titles.len() {
+    for position in 0..column_names.len() {
         for other in 0..position {
-            if !unique || !same(&titles[position], &titles[other]) {
+            if !unique || !same(&column_names[position], &column_names[other]) {
                 continue;
             }
             let changed = match (derived(position), derived(other)) {
                 (true, _) => position,
                 (false, true) => other,
-                (false, false) => return Err(Error::DupFieldName { column: titles[position].clone() }),
+                (false, false) => return Err(Error::DupFieldName { column: column_names[position].clone() }),
             };
-            let old = titles[changed].clone();
+            let old = column_names[changed].clone();
             let mut names = (0..).map(|attempt| match attempt {
                 0 => format!("Name_exp_{old}"),
                 attempt => format!("Name_exp_{attempt}_{old}"),
             });
-            let is_free = |name: &String| !titles[..=position].iter().any(|title| same(title, name));
-            titles[changed] = names.find(is_free).unwrap_or_default();
+            let is_free = |name: &String| !column_names[..=position].iter().any(|title| same(title, name));
+            column_names[changed] = names.find(is_free).unwrap_or_default();
         }
     }
-    Ok(titles)
+    Ok(column_names)
 }
 
 /// Returns the column names of a select list, and whether each was generated from an expression's text.
@@ -344,8 +348,8 @@ pub async fn refresh(ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
             continue;
         }
         // A view with a missing dependency is left unchanged; the error is reported when it is read.
-        let names = BindContext { statement: ctx, param_types: &[] };
-        let Ok(columns) = binder::view_columns(&database.name, table, names) else { continue };
+        let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+        let Ok(columns) = binder::view_columns(&database.name, table, bind_ctx) else { continue };
         let columns = table.columns.iter().zip(&columns).enumerate();
         let columns =
             columns.map(|(position, (old, current))| column_info(position, &old.name, current, &ctx.schema));
@@ -378,10 +382,10 @@ pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -
     let names = drop.names.iter().map(|name| Ok((database_name(name, ctx)?, name.name.clone())));
     let names: Vec<(String, String)> = names.collect::<Result<_>>()?;
     let mut absent = Vec::new();
-    let mut others = Vec::new();
+    let mut notes = Vec::new();
     catalog
         .change(|schema, _| {
-            (absent, others) = (Vec::new(), Vec::new());
+            (absent, notes) = (Vec::new(), Vec::new());
             let mut changes = Vec::new();
             for (database, name) in &names {
                 let entry = schema.database(database);
@@ -390,7 +394,7 @@ pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -
                 }
                 match (entry, schema.table(database, name)) {
                     (Some(_), Some(view)) if is_system_view(view) && drop.if_exists => {
-                        others.push(access_denied(database));
+                        notes.push(access_denied(database));
                     }
                     (Some(_), Some(view)) if view.id.0 < 0 => return Err(access_denied(database)),
                     (Some(entry), Some(view)) if view.kind == TableKind::View => {
@@ -402,7 +406,7 @@ pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -
                         if !drop.if_exists {
                             return Err(error);
                         }
-                        others.push(error);
+                        notes.push(error);
                     }
                     _ => absent.push(format!("{database}.{name}")),
                 }
@@ -415,6 +419,6 @@ pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -
         })
         .await?;
     report_missing(drop, absent, ctx)?;
-    others.iter().for_each(|error| note(ctx, error));
+    notes.iter().for_each(|error| note(ctx, error));
     Ok(())
 }

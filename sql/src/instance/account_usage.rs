@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn hourly_statement_limits_reset_each_hour() {
         let limiter = AccountLimiter::default();
-        let account = account(|terms| (terms.queries_per_hour, terms.updates_per_hour) = (3, 1));
+        let account = account(|options| (options.queries_per_hour, options.updates_per_hour) = (3, 1));
         let start = Instant::now();
         let is_allowed =
             |changes, now| limiter.count_statement(&account.name, &account.options, changes, now).is_ok();
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn connection_counts_until_dropped() {
         let limiter = Arc::<AccountLimiter>::default();
-        let account = account(|terms| terms.connections_max = 1);
+        let account = account(|options| options.connections_max = 1);
         let now = Instant::now();
         let first = limiter.connect(&account, now);
         assert!(first.is_ok() && limiter.connect(&account, now).is_err());
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn failed_logins_block_until_lock_expires_or_account_changes() {
         let limiter = AccountLimiter::default();
-        let blocked = account(|terms| (terms.failed_logins, terms.lock_days) = (2, 3));
+        let blocked = account(|options| (options.failed_logins, options.lock_days) = (2, 3));
         let now = Instant::now();
         let is_open = |account: &Arc<Account>, now| limiter.check_blocked(account, "localhost", now).is_ok();
         limiter.record_login_attempt(&blocked, false, now);

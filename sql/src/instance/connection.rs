@@ -80,12 +80,12 @@ impl ConnectionHandle {
     }
 
     /// Marks the end of a statement. Returns its duration and its plan.
-    pub fn end(&self, at: Instant) -> (Duration, Option<Arc<Plan>>) {
+    pub fn end(&self, now: Instant) -> (Duration, Option<Arc<Plan>>) {
         let mut activity = self.activity.lock();
         activity.command = "Sleep";
-        let start = std::mem::replace(&mut activity.since, at);
+        let start = std::mem::replace(&mut activity.since, now);
         activity.statement = None;
-        (at.saturating_duration_since(start), activity.plan.take())
+        (now.saturating_duration_since(start), activity.plan.take())
     }
 
     /// Records the user name after login.

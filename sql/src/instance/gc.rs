@@ -84,7 +84,7 @@ impl GcWorker {
             self.advance_safe_point(target).await?;
             self.last_run_ms = now.physical_ms();
             let safe_point = self.client.pd().gc_safe_point().await?;
-            if let Err(error) = gc::remove(&self.catalog, safe_point).await {
+            if let Err(error) = gc::delete_dropped_data(&self.catalog, safe_point).await {
                 tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
             }
         }

@@ -151,7 +151,7 @@ impl Instance {
     pub fn auto_analyze(&self) -> AutoAnalyze {
         let globals = self.globals();
         let value = |name: &str| {
-            super::variables::lookup(name).ok().map(|known| super::variables::value_in(&globals, known))
+            super::variables::lookup(name).ok().map(|variable| super::variables::value_in(&globals, variable))
         };
         let ratio = match value("rutile_auto_analyze_ratio") {
             Some(VariableValue::Double(ratio)) => ratio,
@@ -254,7 +254,7 @@ impl Instance {
     pub fn status(&self) -> Vec<(String, String)> {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counters = &self.counters;
-        let ended = self.catalog.job_counters.all();
+        let ended = self.catalog.job_counters.totals();
         let done = |(_, end, _): &&(_, &str, _)| *end == JobState::Done.name();
         let jobs_done = ended.iter().filter(done).map(|(_, _, ended)| ended.jobs).sum();
         let numbers = [
@@ -333,12 +333,12 @@ impl Instance {
         let logs_to = |destination| output.as_str().split(',').any(|word| word == destination);
         let none = logs_to("NONE");
         self.slow_log.configure(slow_log::SlowLogSettings {
-            on: value("slow_query_log").is_on(),
+            enabled: value("slow_query_log").is_on(),
             path: value("slow_query_log_file").as_str().to_owned(),
             to_file: logs_to("FILE") && !none,
             to_table: logs_to("TABLE") && !none,
-            scans: value("log_queries_not_using_indexes").is_on(),
-            scans_per_minute: value("log_throttle_queries_not_using_indexes").as_u64(),
+            log_full_scans: value("log_queries_not_using_indexes").is_on(),
+            full_scans_per_minute_max: value("log_throttle_queries_not_using_indexes").as_u64(),
             admin_statements: value("log_slow_admin_statements").is_on(),
             extra: value("log_slow_extra").is_on(),
             local_time: value("log_timestamps").as_str() == "SYSTEM",

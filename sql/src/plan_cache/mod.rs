@@ -31,7 +31,7 @@ pub struct PlanKey {
 
 impl PlanKey {
     /// Returns the key for a plan built in `ctx`.
-    pub fn of(ctx: &StatementContext, in_transaction: bool) -> PlanKey {
+    pub fn new(ctx: &StatementContext, in_transaction: bool) -> PlanKey {
         PlanKey {
             schema_version: ctx.schema.version(),
             statistics: ctx.statistics.generation(),
@@ -77,8 +77,8 @@ pub struct CachedPlan {
 impl CachedPlan {
     /// Creates a cache entry for a plan that was just built in `ctx`.
     pub fn new(plan: &Arc<Plan>, ctx: &StatementContext, in_transaction: bool) -> CachedPlan {
-        let point = PointRead::of(plan).map(Arc::new);
-        CachedPlan { key: PlanKey::of(ctx, in_transaction), plan: Arc::clone(plan), point }
+        let point = PointRead::from_plan(plan).map(Arc::new);
+        CachedPlan { key: PlanKey::new(ctx, in_transaction), plan: Arc::clone(plan), point }
     }
 }
 

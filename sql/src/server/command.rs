@@ -405,7 +405,7 @@ impl Conn {
 }
 
 /// Returns a syntax error (1064) at byte `offset`.
-fn syntax_error(text: &[u8], at: usize) -> Error {
-    let near = String::from_utf8_lossy(&text[at..]).trim_start().chars().take(80).collect();
-    Error::Parse { near, line: memchr::memchr_iter(b'\n', &text[..at]).count() + 1 }
+fn syntax_error(text: &[u8], offset: usize) -> Error {
+    let near = String::from_utf8_lossy(&text[offset..]).trim_start().chars().take(80).collect();
+    Error::Parse { near, line: memchr::memchr_iter(b'\n', &text[..offset]).count() + 1 }
 }

@@ -23,8 +23,8 @@ use rutile_monitor::audit::Event;
 pub const LOGIN_PAYLOAD_BYTES_MAX: usize = 128 << 10;
 const DEFAULT_PLUGIN: &str = "caching_sha2_password";
 /// AuthMoreData of caching_sha2_password.
-const FAST_OK: [u8; 2] = [1, 3];
-const FULL_NEEDED: [u8; 2] = [1, 4];
+const FAST_AUTH_SUCCESS: [u8; 2] = [1, 3];
+const PERFORM_FULL_AUTHENTICATION: [u8; 2] = [1, 4];
 const REQUEST_PUBLIC_KEY: u8 = 2;
 /// The public key request of `sha256_password`.
 const REQUEST_PUBLIC_KEY_SHA256: u8 = 1;
@@ -120,8 +120,8 @@ fn logged_in(
     let login = Login {
         user: response.user,
         account: authenticated.account,
-        password_expired: authenticated.must_change,
-        connection_guard: authenticated.counted,
+        password_expired: authenticated.password_expired,
+        connection_guard: authenticated.connection_guard,
         host: host.to_owned(),
         collation_id: response.collation_id,
         client_found_rows: capabilities.contains(CapabilityFlags::CLIENT_FOUND_ROWS),
@@ -177,19 +177,23 @@ async fn challenge(
     nonce: Option<[u8; NONCE_BYTES]>,
 ) -> Result<Authenticated, LoginError> {
     if shared.instance.config.skip_grant_tables {
-        return Ok(Authenticated { account: Account::root().name, must_change: false, counted: None });
+        return Ok(Authenticated {
+            account: Account::root().name,
+            password_expired: false,
+            connection_guard: None,
+        });
     }
     let schema = shared.instance.catalog.snapshot();
     let accounts = schema.accounts();
-    let found = accounts.find(&response.user, host);
-    if found.is_some_and(|account| !accounts.allows_login_from(account, host)) {
+    let matched = accounts.find(&response.user, host);
+    if matched.is_some_and(|account| !accounts.allows_login_from(account, host)) {
         tracing::warn!(
             user = response.user,
             host,
             "login rejected: an administrative account without a password may connect only from localhost"
         );
     }
-    let found = found.filter(|account| accounts.allows_login_from(account, host));
+    let matched = matched.filter(|account| accounts.allows_login_from(account, host));
     let access_denied = |auth_data: &[u8]| Error::AccessDenied {
         user: response.user.clone(),
         host: host.to_owned(),
@@ -201,7 +205,7 @@ async fn challenge(
         unknown.auth = vec![b'*'];
         unknown
     };
-    let account = found.cloned().unwrap_or_else(|| Arc::new(unknown()));
+    let account = matched.cloned().unwrap_or_else(|| Arc::new(unknown()));
     let client_plugin = response.plugin.as_deref().unwrap_or("mysql_native_password");
     let is_known_plugin = AuthPlugin::from_name(client_plugin).is_ok();
     let empty = response.auth.is_empty() || response.auth == [0];
@@ -215,19 +219,19 @@ async fn challenge(
         Some(nonce) if client_plugin == account.plugin.name() => {
             (nonce, Bytes::copy_from_slice(&response.auth))
         }
-        _ => switch(io, account.plugin).await?,
+        _ => switch_auth_plugin(io, account.plugin).await?,
     };
     let verified = verify_password(shared, io, &account, &nonce, &auth_data).await?;
-    let Some(account) = found else { return Err(access_denied(&auth_data).into()) };
-    let (account_use, now) = (&shared.instance.account_limiter, Instant::now());
-    if !verified && account_use.check_blocked(account, host, now).is_ok() {
-        account_use.record_login_attempt(account, false, now);
+    let Some(account) = matched else { return Err(access_denied(&auth_data).into()) };
+    let (limiter, now) = (&shared.instance.account_limiter, Instant::now());
+    if !verified && limiter.check_blocked(account, host, now).is_ok() {
+        limiter.record_login_attempt(account, false, now);
     }
-    account_use.check_blocked(account, host, now)?;
+    limiter.check_blocked(account, host, now)?;
     if !verified {
         return Err(access_denied(&auth_data).into());
     }
-    account_use.record_login_attempt(account, true, now);
+    limiter.record_login_attempt(account, true, now);
     admit(shared, account, response, host, io.is_tls())
 }
 
@@ -235,8 +239,8 @@ async fn challenge(
 struct Authenticated {
     account: AccountName,
     /// Whether the password has expired, so the session may only change it.
-    must_change: bool,
-    counted: Option<ConnectionGuard>,
+    password_expired: bool,
+    connection_guard: Option<ConnectionGuard>,
 }
 
 /// Applies the checks that follow password verification: account lock, TLS, password expiration and
@@ -259,16 +263,21 @@ fn admit(
     }
     let globals = shared.instance.globals();
     let lifetime_days = globals.get("default_password_lifetime").map_or(0, |days| days.as_u64());
-    let must_change = account.options.is_expired(lifetime_days, now_micros() / 1000);
-    if must_change && !response.capabilities.contains(CapabilityFlags::CLIENT_CAN_HANDLE_EXPIRED_PASSWORDS) {
+    let password_expired = account.options.is_expired(lifetime_days, now_micros() / 1000);
+    if password_expired
+        && !response.capabilities.contains(CapabilityFlags::CLIENT_CAN_HANDLE_EXPIRED_PASSWORDS)
+    {
         return Err(Error::MustChangePasswordLogin.into());
     }
-    let counted = shared.instance.account_limiter.connect(account, Instant::now())?;
-    Ok(Authenticated { account: account.name.clone(), must_change, counted })
+    let connection_guard = shared.instance.account_limiter.connect(account, Instant::now())?;
+    Ok(Authenticated { account: account.name.clone(), password_expired, connection_guard })
 }
 
 /// Sends an AuthSwitchRequest with a new challenge and reads the response.
-async fn switch(io: &mut PacketIo, plugin: AuthPlugin) -> Result<([u8; NONCE_BYTES], Bytes), LoginError> {
+async fn switch_auth_plugin(
+    io: &mut PacketIo,
+    plugin: AuthPlugin,
+) -> Result<([u8; NONCE_BYTES], Bytes), LoginError> {
     let nonce = random_nonce();
     let out = io.begin_packet();
     out.push(0xfe);
@@ -300,9 +309,9 @@ async fn verify_password(
         }
         AuthPlugin::CachingSha2Password => verify_caching_sha2(shared, io, account, nonce, auth_data).await,
         AuthPlugin::Sha256Password => {
-            let password = clear_password(shared, io, nonce, auth_data.to_vec()).await?;
+            let password = cleartext_password(shared, io, nonce, auth_data.to_vec()).await?;
             let account = Account::clone(account);
-            off_thread(move || account.password_hashes().any(|stored| verify(stored, &password))).await
+            run_blocking(move || account.password_hashes().any(|stored| verify(stored, &password))).await
         }
     }
 }
@@ -321,19 +330,19 @@ async fn verify_caching_sha2(
         .password_hashes()
         .any(|stored| shared.auth.verify_cached(stored, nonce, auth_data) == Some(true))
     {
-        io.write(&FAST_OK);
+        io.write(&FAST_AUTH_SUCCESS);
         return Ok(true);
     }
-    io.write(&FULL_NEEDED);
+    io.write(&PERFORM_FULL_AUTHENTICATION);
     io.flush().await?;
     let packet = io.read().await?.to_vec();
-    let password = clear_password(shared, io, nonce, packet).await?;
+    let password = cleartext_password(shared, io, nonce, packet).await?;
     let (auth, account) = (Arc::clone(&shared.auth), Account::clone(account));
-    off_thread(move || account.password_hashes().any(|stored| auth.verify_full(stored, &password))).await
+    run_blocking(move || account.password_hashes().any(|stored| auth.verify_full(stored, &password))).await
 }
 
 /// Returns the client's password, which is sent in cleartext over TLS and RSA-encrypted otherwise.
-async fn clear_password(
+async fn cleartext_password(
     shared: &Shared,
     io: &mut PacketIo,
     nonce: &[u8; NONCE_BYTES],
@@ -342,7 +351,7 @@ async fn clear_password(
     if !io.is_tls() {
         if data == [REQUEST_PUBLIC_KEY] || data == [REQUEST_PUBLIC_KEY_SHA256] {
             let auth = Arc::clone(&shared.auth);
-            let pem = off_thread(move || auth.public_key_pem()).await??;
+            let pem = run_blocking(move || auth.public_key_pem()).await??;
             let out = io.begin_packet();
             out.push(1);
             out.extend_from_slice(pem.as_bytes());
@@ -351,7 +360,7 @@ async fn clear_password(
             data = io.read().await?.to_vec();
         }
         let (auth, nonce) = (Arc::clone(&shared.auth), *nonce);
-        data = off_thread(move || auth.decrypt_password(&nonce, &data)).await??;
+        data = run_blocking(move || auth.decrypt_password(&nonce, &data)).await??;
     }
     if data.last() == Some(&0) {
         data.pop();
@@ -360,7 +369,7 @@ async fn clear_password(
 }
 
 /// Runs hashing or RSA on a blocking thread, because it takes milliseconds.
-async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, LoginError> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, LoginError> {
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()).into())
 }
 

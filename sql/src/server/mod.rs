@@ -62,7 +62,7 @@ pub struct Server {
 
     tasks: Vec<JoinHandle<()>>,
     connections: TaskTracker,
-    collector: JoinHandle<()>,
+    gc_worker: JoinHandle<()>,
     statistics: JoinHandle<()>,
     /// Stops the background tasks that must run until the last connection has closed.
     ended: CancellationToken,
@@ -88,7 +88,7 @@ impl Server {
 
             config.addr = local_addr;
             let tls = tls::acceptor(&config.tls).map_err(StartError)?;
-            let given_password = config.root_password().map_err(StartError)?;
+            let configured_password = config.root_password().map_err(StartError)?;
             let release = client
                 .refresh_release()
                 .await
@@ -105,20 +105,20 @@ impl Server {
             statistics.map_err(|e| StartError(format!("cannot read the statistics: {e}")))?;
             let is_exposed =
                 !local_addr.ip().to_canonical().is_loopback() && !instance.config.skip_grant_tables;
-            let root_password = instance.secure_root(given_password, is_exposed).await;
+            let root_password = instance.secure_root(configured_password, is_exposed).await;
             let root_password =
                 root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
             let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
             let connections = TaskTracker::new();
             let tasks = vec![
                 tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone())),
-                tokio::spawn(follow_release(shared.instance.client.clone())),
+                tokio::spawn(poll_cluster_version(shared.instance.client.clone())),
                 tokio::spawn(crate::backup::log::run(Arc::clone(&shared.instance.catalog))),
             ];
             let instance = &shared.instance;
             let life_time = Duration::from_secs(instance.config.gc_life_time_seconds);
-            let collector = GcWorker::new(Arc::clone(&instance.catalog), life_time);
-            let collector = tokio::spawn(collector.run(instance.shutdown.clone()));
+            let gc_worker = GcWorker::new(Arc::clone(&instance.catalog), life_time);
+            let gc_worker = tokio::spawn(gc_worker.run(instance.shutdown.clone()));
             let ended = CancellationToken::new();
             let worker = StatsWorker {
                 client: instance.client.clone(),
@@ -135,7 +135,7 @@ impl Server {
             tokio::spawn(failover::run(jobs, ended.clone()));
             let settings = Arc::clone(instance);
             let statistics = tokio::spawn(worker.run(move || settings.auto_analyze(), ended.clone()));
-            Ok(Server { shared, local_addr, tasks, connections, collector, statistics, ended, root_password })
+            Ok(Server { shared, local_addr, tasks, connections, gc_worker, statistics, ended, root_password })
         })
     }
 
@@ -170,7 +170,7 @@ impl Server {
             instance.kill_all();
             let _ = tokio::time::timeout(Duration::from_secs(2), self.connections.wait()).await;
         }
-        let _ = self.collector.await;
+        let _ = self.gc_worker.await;
         self.ended.cancel();
         let _ = self.statistics.await;
         instance.catalog.stop().await;
@@ -178,7 +178,7 @@ impl Server {
 }
 
 /// Polls the cluster version, so that new features are enabled once the last node has been upgraded.
-async fn follow_release(client: Client) {
+async fn poll_cluster_version(client: Client) {
     loop {
         tokio::time::sleep(Duration::from_secs(10)).await;
         if let Err(error) = client.refresh_release().await {

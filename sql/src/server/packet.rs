@@ -131,7 +131,7 @@ impl PacketIo {
         Ok(payload.freeze())
     }
 
-    async fn read_one(&mut self, already_bytes: usize) -> Result<(Bytes, bool), PacketError> {
+    async fn read_one(&mut self, received_bytes: usize) -> Result<(Bytes, bool), PacketError> {
         self.fill(4).await?;
         let length =
             usize::from(self.input[0]) | usize::from(self.input[1]) << 8 | usize::from(self.input[2]) << 16;
@@ -140,7 +140,7 @@ impl PacketIo {
             return Err(PacketError::OutOfOrder { expected: self.sequence, got });
         }
         self.sequence = self.sequence.wrapping_add(1);
-        if already_bytes + length > self.payload_bytes_max {
+        if received_bytes + length > self.payload_bytes_max {
             return Err(PacketError::TooLarge { limit_bytes: self.payload_bytes_max });
         }
         self.input.advance(4);
@@ -192,10 +192,10 @@ impl PacketIo {
     /// Splits a large payload into packets in place, working backwards to avoid a second copy.
     fn split_packet(&mut self, start: usize, length: usize) {
         // A payload that fills its last packet is followed by an empty one.
-        let more = length / PACKET_PAYLOAD_BYTES_MAX;
-        self.out.reserve_exact(4 * more);
-        self.out.resize(start + 4 + length + 4 * more, 0);
-        for i in (0..=more).rev() {
+        let extra_packets = length / PACKET_PAYLOAD_BYTES_MAX;
+        self.out.reserve_exact(4 * extra_packets);
+        self.out.resize(start + 4 + length + 4 * extra_packets, 0);
+        for i in (0..=extra_packets).rev() {
             let from = start + 4 + i * PACKET_PAYLOAD_BYTES_MAX;
             let part_bytes = (length - i * PACKET_PAYLOAD_BYTES_MAX).min(PACKET_PAYLOAD_BYTES_MAX);
             let header = from - 4 + 4 * i;
@@ -203,7 +203,7 @@ impl PacketIo {
             self.out[header..header + 3].copy_from_slice(&(part_bytes as u32).to_le_bytes()[..3]);
             self.out[header + 3] = self.sequence.wrapping_add(i as u8);
         }
-        self.sequence = self.sequence.wrapping_add((more + 1) as u8);
+        self.sequence = self.sequence.wrapping_add((extra_packets + 1) as u8);
     }
 
     /// Appends a payload as one packet.

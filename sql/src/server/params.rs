@@ -83,8 +83,8 @@ pub fn decode_attributes(payload: &mut Bytes, charset: Charset) -> Result<Attrib
     let _sets = reader.lenenc_int()?;
     let mut bound = BoundTypes::default();
     let values = read_values(&mut reader, count, &mut bound, &mut [], charset, true)?;
-    let text = payload.len() - reader.rest().len();
-    *payload = payload.slice(text..);
+    let text_offset = payload.len() - reader.rest().len();
+    *payload = payload.slice(text_offset..);
     Ok(bound.names.into_iter().zip(values).collect())
 }
 

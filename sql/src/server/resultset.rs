@@ -83,7 +83,8 @@ pub struct BatchWriter<'a> {
 /// Fails if a cast fails.
 pub fn normalize(batch: &RecordBatch, columns: &[OutputColumn]) -> Result<Option<Vec<ArrayRef>>> {
     let expected = |column: &OutputColumn| column.ty.arrow();
-    let fits = |array: &ArrayRef, column: &OutputColumn| same_form(array.data_type(), &expected(column));
+    let fits =
+        |array: &ArrayRef, column: &OutputColumn| is_compatible_type(array.data_type(), &expected(column));
     if batch.columns().iter().zip(columns).all(|(array, column)| fits(array, column)) {
         return Ok(None);
     }
@@ -96,8 +97,8 @@ pub fn normalize(batch: &RecordBatch, columns: &[OutputColumn]) -> Result<Option
 
 /// Returns whether an array can be written without a cast. Decimals may differ in precision, the scale is
 /// taken from the array, and a NULL array matches every type.
-fn same_form(have: &DataType, want: &DataType) -> bool {
-    match (have, want) {
+fn is_compatible_type(actual: &DataType, expected: &DataType) -> bool {
+    match (actual, expected) {
         (
             DataType::Decimal128(..) | DataType::Decimal256(..),
             DataType::Decimal128(..) | DataType::Decimal256(..),
@@ -106,7 +107,7 @@ fn same_form(have: &DataType, want: &DataType) -> bool {
         // Strings and bytes are interchangeable.
         (DataType::Utf8 | DataType::Binary, DataType::Utf8 | DataType::Binary) => true,
         (DataType::Int64 | DataType::UInt64, DataType::Int64 | DataType::UInt64) => true,
-        _ => have == want,
+        _ => actual == expected,
     }
 }
 
@@ -231,14 +232,14 @@ fn put_text_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
             let time = Time(array.value(row));
             put_date(out, time);
             out.push(b' ');
-            put_clock(out, time.hour(), time.minute(), time.second(), time.micros(), *fsp);
+            put_time_of_day(out, time.hour(), time.minute(), time.second(), time.micros(), *fsp);
         }),
         Cells::Time(array, fsp) => with_length(out, |out| {
             let time = Duration(array.value(row));
             if time.is_negative() {
                 out.push(b'-');
             }
-            put_clock(out, time.hours(), time.minutes(), time.seconds(), time.micros(), *fsp);
+            put_time_of_day(out, time.hours(), time.minutes(), time.seconds(), time.micros(), *fsp);
         }),
         Cells::Double(array, digits) => {
             put_lenenc_bytes(out, double_text(array.value(row), *digits).as_bytes())
@@ -254,21 +255,26 @@ fn put_text_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
 fn put_string_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
     match cells {
         Cells::Bit(array, bytes) => put_lenenc_bytes(out, &array.value(row).to_be_bytes()[8 - bytes..]),
-        Cells::Decimal128(array, scale, filled) => with_length(out, |out| {
+        Cells::Decimal128(array, scale, zerofill_width) => with_length(out, |out| {
             let value = array.value(row);
             let mut digits = itoa::Buffer::new();
             let digits = digits.format(value.unsigned_abs());
-            match digits.len() < *filled {
+            match digits.len() < *zerofill_width {
                 true => {
-                    put_decimal(out, value < 0, format!("{digits:0>filled$}").as_bytes(), *scale as usize);
+                    put_decimal(
+                        out,
+                        value < 0,
+                        format!("{digits:0>zerofill_width$}").as_bytes(),
+                        *scale as usize,
+                    );
                 }
                 false => put_decimal(out, value < 0, digits.as_bytes(), *scale as usize),
             }
         }),
-        Cells::Decimal256(array, scale, filled) => with_length(out, |out| {
+        Cells::Decimal256(array, scale, zerofill_width) => with_length(out, |out| {
             let value = array.value(row);
             let negative = value < i256::ZERO;
-            let digits = format!("{:0>filled$}", value.wrapping_abs().to_string());
+            let digits = format!("{:0>zerofill_width$}", value.wrapping_abs().to_string());
             put_decimal(out, negative, digits.as_bytes(), *scale as usize);
         }),
         Cells::Text(array, charset) => put_text(out, array.value(row), *charset),
@@ -325,9 +331,9 @@ fn put_int(out: &mut Vec<u8>, value: u64, width: IntWidth) {
 }
 
 fn put_binary_datetime(out: &mut Vec<u8>, time: Time, date_only: bool) {
-    let has_clock = !date_only && (time.hour() | time.minute() | time.second()) != 0;
+    let has_time = !date_only && (time.hour() | time.minute() | time.second()) != 0;
     let micros = if date_only { 0 } else { time.micros() };
-    let length = match (time.0, has_clock, micros) {
+    let length = match (time.0, has_time, micros) {
         (0, ..) => 0,
         (_, _, 1..) => 11,
         (_, true, 0) => 7,
@@ -369,10 +375,10 @@ fn put_short(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// Writes a string of less than 251 bytes and then fills in its length prefix.
 fn with_length(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    let at = out.len();
+    let length_offset = out.len();
     out.push(0);
     write(out);
-    out[at] = (out.len() - at - 1) as u8;
+    out[length_offset] = (out.len() - length_offset - 1) as u8;
 }
 
 /// Writes text as a length-encoded string in a character set.
@@ -383,29 +389,29 @@ pub(super) fn put_text(out: &mut Vec<u8>, text: &str, charset: Charset) {
     }
 }
 
-fn put_two(out: &mut Vec<u8>, value: u32) {
+fn put_two_digits(out: &mut Vec<u8>, value: u32) {
     out.extend_from_slice(&[b'0' + (value / 10 % 10) as u8, b'0' + (value % 10) as u8]);
 }
 
 fn put_date(out: &mut Vec<u8>, time: Time) {
     let year = time.year();
-    put_two(out, year / 100);
-    put_two(out, year % 100);
+    put_two_digits(out, year / 100);
+    put_two_digits(out, year % 100);
     out.push(b'-');
-    put_two(out, time.month());
+    put_two_digits(out, time.month());
     out.push(b'-');
-    put_two(out, time.day());
+    put_two_digits(out, time.day());
 }
 
-fn put_clock(out: &mut Vec<u8>, hours: u32, minutes: u32, seconds: u32, micros: u32, fsp: u8) {
+fn put_time_of_day(out: &mut Vec<u8>, hours: u32, minutes: u32, seconds: u32, micros: u32, fsp: u8) {
     if hours >= 100 {
         out.push(b'0' + (hours / 100) as u8);
     }
-    put_two(out, hours % 100);
+    put_two_digits(out, hours % 100);
     out.push(b':');
-    put_two(out, minutes);
+    put_two_digits(out, minutes);
     out.push(b':');
-    put_two(out, seconds);
+    put_two_digits(out, seconds);
     if fsp > 0 {
         out.push(b'.');
         let mut unit = 100_000;
@@ -478,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_written_as_mysql_writes_them() {
+    fn numbers_are_formatted_like_mysql() {
         let ints: ArrayRef = Arc::new(Int64Array::from(vec![Some(i64::MIN), None, Some(0)]));
         assert_eq!(text(FieldType::bigint(), ints), ["-9223372036854775808", "NULL", "0"]);
         let decimals =

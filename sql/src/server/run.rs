@@ -127,7 +127,7 @@ impl Conn {
                 () = context.cancel.cancelled() => Ok(Err(Error::QueryInterrupted)),
             }
         };
-        let (outcome, lost) = match streamed {
+        let (outcome, io_error) = match streamed {
             Ok(outcome) => (outcome, None),
             Err(error) => {
                 connection.kill_query();
@@ -135,7 +135,7 @@ impl Conn {
             }
         };
         let finished = self.session.finish_rows(context, sender.sent, outcome).await;
-        if let Some(error) = lost {
+        if let Some(error) = io_error {
             return Err(error.into());
         }
         match finished {
@@ -210,8 +210,8 @@ impl Conn {
         }
         let charset = self.session.settings().results;
         let capabilities = self.capabilities;
-        let taken = self.statements.get_mut(&id).and_then(|state| state.cursor.take());
-        let Some(mut cursor) = taken else {
+        let open_cursor = self.statements.get_mut(&id).and_then(|state| state.cursor.take());
+        let Some(mut cursor) = open_cursor else {
             self.error(&Error::NoOpenCursor { id });
             return Ok(());
         };
@@ -337,11 +337,11 @@ impl RowSender {
         rows: std::ops::Range<usize>,
     ) -> std::io::Result<Result<()>> {
         let schema: &Schema = &self.schema;
-        let normal = match normalize(batch, &schema.columns) {
+        let normalized = match normalize(batch, &schema.columns) {
             Ok(normal) => normal,
             Err(error) => return Ok(Err(error)),
         };
-        let arrays = normal.as_deref().unwrap_or(batch.columns());
+        let arrays = normalized.as_deref().unwrap_or(batch.columns());
         let charset = self.charset.map(|(charset, _)| charset);
         let writer = match BatchWriter::new(arrays, &schema.columns, self.format, charset) {
             Ok(writer) => writer,

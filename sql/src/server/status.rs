@@ -34,7 +34,7 @@ pub fn router(instance: Arc<Instance>, extra_metrics: fn() -> String) -> Router 
 fn statement_metrics(instance: &Instance, text: &mut String) {
     let (mut buckets, mut seconds) = ([0; BUCKETS], 0.0);
     for (_, totals) in instance.statements.list() {
-        buckets.iter_mut().zip(totals.buckets()).for_each(|(all, count)| *all += count);
+        buckets.iter_mut().zip(totals.buckets()).for_each(|(total, count)| *total += count);
         seconds += totals.time as f64 / PICOS_PER_SECOND;
     }
     let (name, mut count) = ("rutile_sql_statement_duration_seconds", 0);
@@ -85,17 +85,17 @@ async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: fn() -> S
         let name = format!("rutile_sql_{}", name.to_lowercase());
         let _ = writeln!(text, "# TYPE {name} gauge\n{name} {value}");
     }
-    let ended = instance.catalog.job_counters.all();
+    let job_totals = instance.catalog.job_counters.totals();
     let job_metrics: [(&str, fn(&JobTotals) -> f64); 3] = [
-        ("jobs", |ended| ended.jobs as f64),
-        ("job_seconds", |ended| ended.milliseconds as f64 / 1e3),
-        ("job_rows", |ended| ended.rows as f64),
+        ("jobs", |totals| totals.jobs as f64),
+        ("job_seconds", |totals| totals.milliseconds as f64 / 1e3),
+        ("job_rows", |totals| totals.rows as f64),
     ];
     for (name, value) in job_metrics {
         let _ = writeln!(text, "# TYPE rutile_sql_ddl_{name}_total counter");
-        for (kind, end, ended) in &ended {
-            let labels = format!("kind=\"{kind}\",outcome=\"{end}\"");
-            let _ = writeln!(text, "rutile_sql_ddl_{name}_total{{{labels}}} {}", value(ended));
+        for (kind, outcome, totals) in &job_totals {
+            let labels = format!("kind=\"{kind}\",outcome=\"{outcome}\"");
+            let _ = writeln!(text, "rutile_sql_ddl_{name}_total{{{labels}}} {}", value(totals));
         }
     }
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text)

@@ -47,9 +47,10 @@ impl Session {
         }
         // The binder has checked the tables behind a view against the view's definer. Temporary tables need
         // no privileges.
-        let needs_check = |used: &&TableUse| used.definer.is_none() && !used.table.id.is_temporary();
+        let needs_check =
+            |table_use: &&TableUse| table_use.definer.is_none() && !table_use.table.id.is_temporary();
         let mut to_check = plan.uses.iter().filter(needs_check);
-        to_check.try_for_each(|used| check_use(&access, used, &plan.uses))
+        to_check.try_for_each(|table_use| check_table_use(&access, table_use, &plan.uses))
     }
 
     /// Checks the privileges for a statement that has no plan.
@@ -70,7 +71,7 @@ impl Session {
     pub(super) fn access_denied_error(&self) -> Error {
         let account = self.state.account.read();
         let schema = self.instance.catalog.snapshot();
-        let has_password = schema.accounts().get(&account).is_some_and(|own| !own.auth.is_empty());
+        let has_password = schema.accounts().get(&account).is_some_and(|stored| !stored.auth.is_empty());
         Error::AccessDenied {
             user: account.user.clone(),
             host: account.host.clone(),
@@ -79,18 +80,19 @@ impl Session {
     }
 }
 
-fn check_use(access: &SecurityContext, used: &TableUse, all: &[TableUse]) -> Result<()> {
-    let (required, table) = (used.action.privilege(), &used.table);
-    if access.on_table(&used.db, &table.name).has(required) {
+fn check_table_use(access: &SecurityContext, table_use: &TableUse, uses: &[TableUse]) -> Result<()> {
+    let (required, table) = (table_use.action.privilege(), &table_use.table);
+    if access.on_table(&table_use.db, &table.name).has(required) {
         return Ok(());
     }
     // Finding the rows to modify requires SELECT only on the columns that are read.
-    let changes = |other: &TableUse| other.action != TableAction::Select && Arc::ptr_eq(&other.table, table);
-    if used.action != TableAction::Select || !all.iter().any(changes) {
-        access.check_table(required, &used.db, &table.name)?;
+    let modifies_table =
+        |other: &TableUse| other.action != TableAction::Select && Arc::ptr_eq(&other.table, table);
+    if table_use.action != TableAction::Select || !uses.iter().any(modifies_table) {
+        access.check_table(required, &table_use.db, &table.name)?;
     }
-    let columns = used.columns.iter().map(|offset| table.columns[*offset].name.as_str());
-    access.check_columns(required, &used.db, &table.name, columns)
+    let columns = table_use.columns.iter().map(|offset| table.columns[*offset].name.as_str());
+    access.check_columns(required, &table_use.db, &table.name, columns)
 }
 
 /// Checks the privileges of a statement that has no plan.
@@ -127,9 +129,9 @@ impl PrivilegeChecker<'_> {
         use Privileges as P;
         let required = match alter.partition_action() {
             Some(PartitionAction::Exchange { table, .. }) => {
-                let both = P::ALTER.or(P::DROP).or(P::INSERT).or(P::CREATE);
-                self.table(both, table)?;
-                both
+                let required = P::ALTER.or(P::DROP).or(P::INSERT).or(P::CREATE);
+                self.table(required, table)?;
+                required
             }
             Some(PartitionAction::Drop(_)) => P::ALTER.or(P::DROP),
             Some(PartitionAction::Truncate(_)) => P::DROP,
@@ -189,7 +191,7 @@ impl PrivilegeChecker<'_> {
                     .try_for_each(|(name, ..)| self.database(required, Some(self.database_of(name)?)))
             }
             Statement::Flush { targets, .. } => targets.iter().try_for_each(|target| {
-                self.access.check_server(match target {
+                self.access.check_global(match target {
                     FlushTarget::Privileges => "RELOAD or FLUSH_PRIVILEGES",
                     FlushTarget::Status => "RELOAD or FLUSH_STATUS",
                     FlushTarget::Tables { .. } => "RELOAD or FLUSH_TABLES",
@@ -197,7 +199,7 @@ impl PrivilegeChecker<'_> {
                 })
             }),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
-            Statement::Admin(Admin::Import { .. }) => self.access.check_server("PROCESS"),
+            Statement::Admin(Admin::Import { .. }) => self.access.check_global("PROCESS"),
             // BACKUP and RESTORE read or create any table they name, and access the server's files and
             // buckets.
             Statement::Backup(backup) => match backup.action {
@@ -205,12 +207,12 @@ impl PrivilegeChecker<'_> {
                 _ => ["SUPER or BACKUP_ADMIN", "SELECT", "FILE"],
             }
             .into_iter()
-            .try_for_each(|needed| self.access.check_server(needed)),
-            Statement::Admin(Admin::Jobs { .. }) => self.access.check_server("SUPER"),
-            Statement::Shutdown => self.access.check_server("SHUTDOWN"),
+            .try_for_each(|required| self.access.check_global(required)),
+            Statement::Admin(Admin::Jobs { .. }) => self.access.check_global("SUPER"),
+            Statement::Shutdown => self.access.check_global("SHUTDOWN"),
             Statement::Describe { table, .. } => self.check_show_table(table),
             Statement::Bind(bind) if bind.global => {
-                self.access.check_server("SUPER or SYSTEM_VARIABLES_ADMIN")
+                self.access.check_global("SUPER or SYSTEM_VARIABLES_ADMIN")
             }
             Statement::Show(show) => self.show(&show.target),
             _ => Ok(()),
@@ -271,7 +273,8 @@ impl PrivilegeChecker<'_> {
     /// Any privilege on a table allows its definition to be shown.
     fn check_show_table(&self, name: &ObjectName) -> Result<()> {
         let database = self.database_of(name)?;
-        match self.schema.database(database).is_none() || self.access.sees_structure(database, &name.name) {
+        match self.schema.database(database).is_none() || self.access.can_see_structure(database, &name.name)
+        {
             true => Ok(()),
             false => Err(self.access.denied(Privileges::SELECT, &name.name)),
         }
@@ -279,16 +282,16 @@ impl PrivilegeChecker<'_> {
 
     fn check_show_database(&self, name: Option<&String>) -> Result<()> {
         let name = name.map(String::as_str).or(self.database).ok_or(Error::NoDatabase)?;
-        match self.schema.database(name).is_none() || self.access.sees_database(name) {
+        match self.schema.database(name).is_none() || self.access.can_see_database(name) {
             true => Ok(()),
             false => Err(self.access.denied_database(name)),
         }
     }
 
-    fn show(&self, what: &ShowTarget) -> Result<()> {
-        match what {
-            ShowTarget::Tasks { .. } => self.access.check_server("PROCESS or BACKUP_ADMIN"),
-            ShowTarget::DdlJobs { .. } => self.access.check_server("SUPER"),
+    fn show(&self, target: &ShowTarget) -> Result<()> {
+        match target {
+            ShowTarget::Tasks { .. } => self.access.check_global("PROCESS or BACKUP_ADMIN"),
+            ShowTarget::DdlJobs { .. } => self.access.check_global("SUPER"),
             ShowTarget::Columns { table, .. } | ShowTarget::Index { table, .. } => {
                 self.check_show_table(table)
             }
@@ -298,8 +301,8 @@ impl PrivilegeChecker<'_> {
                     self.table(Privileges::SELECT, table)?;
                     return self.table(Privileges::SHOW_VIEW, table);
                 }
-                let some = Privileges::OF_TABLE;
-                match self.access.on_table(database, &table.name).has_any(some) {
+                let table_privileges = Privileges::TABLE_LEVEL;
+                match self.access.on_table(database, &table.name).has_any(table_privileges) {
                     true => Ok(()),
                     false => Err(self.access.denied_command("SHOW", &table.name)),
                 }
@@ -308,7 +311,7 @@ impl PrivilegeChecker<'_> {
             | ShowTarget::TableStatus { schema }
             | ShowTarget::Triggers { schema } => self.check_show_database(schema.as_ref()),
             ShowTarget::Events { schema } => self.database(Privileges::EVENT, schema.as_deref()),
-            ShowTarget::CreateDatabase { name, .. } => match self.access.sees_database(name) {
+            ShowTarget::CreateDatabase { name, .. } => match self.access.can_see_database(name) {
                 true => Ok(()),
                 false => Err(Error::DbAccessDenied {
                     user: self.access.account.user.clone(),
@@ -316,11 +319,11 @@ impl PrivilegeChecker<'_> {
                     db: name.clone(),
                 }),
             },
-            ShowTarget::Engine { .. } => self.access.check_server("PROCESS"),
+            ShowTarget::Engine { .. } => self.access.check_global("PROCESS"),
             ShowTarget::BinaryLogs | ShowTarget::BinaryLogStatus | ShowTarget::ReplicaStatus => {
-                self.access.check_server("SUPER, REPLICATION CLIENT")
+                self.access.check_global("SUPER, REPLICATION CLIENT")
             }
-            ShowTarget::Replicas | ShowTarget::BinlogEvents => self.access.check_server("REPLICATION SLAVE"),
+            ShowTarget::Replicas | ShowTarget::BinlogEvents => self.access.check_global("REPLICATION SLAVE"),
             _ => Ok(()),
         }
     }

@@ -60,7 +60,7 @@ impl Session {
             catalog: Some(Arc::clone(&self.instance.catalog)),
             temporary: Arc::clone(&self.temporary),
             locks: self.lock_holder(),
-            lease_lapses: self.instance.catalog.lease().lapses,
+            lease_expirations: self.instance.catalog.lease().expirations,
             schema: self.schema(),
             database: self.database.clone(),
             text: request.text.clone(),

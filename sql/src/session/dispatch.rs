@@ -41,9 +41,9 @@ impl Session {
         let keeps_transaction =
             matches!(*statement, Statement::UnlockTables) && !self.has_named_tables_locked();
         if statement.commits_implicitly() && !keeps_transaction {
-            Box::pin(self.commit_open()).await?;
+            Box::pin(self.commit_open_txn()).await?;
         }
-        if mysql_tables::is_written_by(&statement, self.database.as_deref()) {
+        if mysql_tables::writes_mysql_tables(&statement, self.database.as_deref()) {
             mysql_tables::shadow(&statement, &self.statement_context(&request, false, cancel.clone()));
         }
         match &*statement {
@@ -85,20 +85,24 @@ impl Session {
             }
             _ => {
                 let ctx = self.statement_context(&request, false, cancel);
-                let done = Box::pin(self.control(&statement, &ctx)).await;
-                match &done {
+                let result = Box::pin(self.execute_unplanned(&statement, &ctx)).await;
+                match &result {
                     Err(error) if self.reload_schema_if_missing(error).await => {
                         let ctx = self.statement_context(&request, false, ctx.cancel.clone());
-                        Box::pin(self.control(&statement, &ctx)).await
+                        Box::pin(self.execute_unplanned(&statement, &ctx)).await
                     }
-                    _ => done,
+                    _ => result,
                 }
             }
         }
     }
 
     /// Runs a statement that has no plan: transaction control, settings, account management or DDL.
-    async fn control(&mut self, statement: &Statement, ctx: &Arc<StatementContext>) -> Result<QueryResult> {
+    async fn execute_unplanned(
+        &mut self,
+        statement: &Statement,
+        ctx: &Arc<StatementContext>,
+    ) -> Result<QueryResult> {
         self.check_statement(statement)?;
         self.tracker.changed |=
             matches!(statement, Statement::Set(_) | Statement::Prepare { .. } | Statement::Deallocate { .. });
@@ -169,23 +173,23 @@ impl Session {
             | Statement::CreateIndex(_)
             | Statement::DropIndex(_)
             | Statement::CreateView(_)
-            | Statement::DropView(_) => return Box::pin(self.schema_change(statement, ctx)).await,
-            other => return Err(Error::not_supported(name_of(other))),
+            | Statement::DropView(_) => return Box::pin(self.execute_ddl(statement, ctx)).await,
+            other => return Err(Error::not_supported(statement_name(other))),
         }
         Ok(QueryResult::Ok(self.ok()))
     }
 
     /// Fails if the session is read-only and therefore cannot run DDL.
     pub(super) fn check_schema_change(&self) -> Result<()> {
-        let open = self.open_txn.as_ref().map(OpenTransaction::is_read_only);
-        match open.unwrap_or(self.settings().read_only) {
+        let txn_read_only = self.open_txn.as_ref().map(OpenTransaction::is_read_only);
+        match txn_read_only.unwrap_or(self.settings().read_only) {
             true => Err(Error::ReadOnlyTransaction),
             false => Ok(()),
         }
     }
 
     /// Records that a temporary table was created or dropped.
-    pub(super) fn note_temporary_change(&mut self, statement: &Statement) {
+    pub(super) fn record_temporary_table_change(&mut self, statement: &Statement) {
         let created = matches!(statement, Statement::CreateTable(create) if create.temporary);
         let dropped = matches!(statement, Statement::DropTable(drop) if drop.temporary);
         self.tracker.changed |= created || dropped;
@@ -195,7 +199,7 @@ impl Session {
         }
     }
 
-    async fn schema_change(
+    async fn execute_ddl(
         &mut self,
         statement: &Statement,
         ctx: &Arc<StatementContext>,
@@ -206,7 +210,7 @@ impl Session {
             self.check_view(create, ctx)?;
         }
         crate::ddl::execute(statement, ctx, &self.instance.catalog).await?;
-        self.note_temporary_change(statement);
+        self.record_temporary_table_change(statement);
         self.rename_locked_tables(statement);
         if let Statement::DropTable(drop) = statement {
             self.unlock_dropped_tables(&drop.names).await?;
@@ -231,7 +235,7 @@ impl Session {
             definer.current || AccountName::new(&definer.user, &definer.host) == access.account
         };
         if !create.options.definer.as_ref().is_none_or(is_current_user) {
-            access.check_server("SUPER or SET_ANY_DEFINER")?;
+            access.check_global("SUPER or SET_ANY_DEFINER")?;
         }
         if access.has_global(Privileges::SELECT) {
             return Ok(());
@@ -317,10 +321,10 @@ impl Session {
         let counters = &self.instance.counters;
         Counters::increment(if commit { &counters.com_commit } else { &counters.com_rollback });
         match commit {
-            true => self.commit_open().await?,
+            true => self.commit_open_txn().await?,
             false => {
-                self.warn_of_temporary_tables();
-                self.rollback_open().await?;
+                self.warn_temporary_tables_not_rolled_back();
+                self.rollback_open_txn().await?;
             }
         }
         if end.chain.unwrap_or(chain_default) {
@@ -333,7 +337,7 @@ impl Session {
     }
 
     /// Warns that ROLLBACK restores the rows of temporary tables but does not undo their creation or removal.
-    fn warn_of_temporary_tables(&self) {
+    fn warn_temporary_tables_not_rolled_back(&self) {
         let Some(open) = &self.open_txn else { return };
         let (created, dropped) = open.changed_temporary;
         for (changed, warning) in [
@@ -347,7 +351,7 @@ impl Session {
     }
 
     /// Commits the open transaction, if any.
-    pub(super) async fn commit_open(&mut self) -> Result<()> {
+    pub(super) async fn commit_open_txn(&mut self) -> Result<()> {
         match self.open_txn.take() {
             Some(open) => match self.commit(&open).await {
                 Ok(()) => {
@@ -405,7 +409,7 @@ impl Session {
 }
 
 /// Returns the statement's name for a "not supported" error.
-fn name_of(statement: &Statement) -> &'static str {
+fn statement_name(statement: &Statement) -> &'static str {
     match statement {
         Statement::LockInstance { .. } => "LOCK INSTANCE",
         Statement::Help(_) => "HELP",

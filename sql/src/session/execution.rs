@@ -91,12 +91,12 @@ impl Session {
                 attempts -= 1;
                 continue;
             }
-            Box::pin(self.undo(&ctx, savepoint, &error)).await;
+            Box::pin(self.rollback_statement(&ctx, savepoint, &error)).await;
             if error == Error::TableChanging && !cancel.is_cancelled() {
                 drop(ctx);
                 match self.await_schema(version, start, &cancel).await {
                     Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),
-                    waited => waited?,
+                    result => result?,
                 }
                 attempts -= 1;
                 continue;
@@ -204,23 +204,24 @@ impl Session {
     ) -> Result<QueryResult> {
         if let Statement::LoadData(load) = &**statement {
             self.check_statement(statement)?;
-            let names = BindContext { statement: ctx, param_types: &[] };
-            let target = rutile_planner::binder::load_target(load, names)?;
+            let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+            let target = rutile_planner::binder::load_target(load, bind_ctx)?;
             let table = Arc::clone(&target.table);
             self.check_lock(&target.db, &table)?;
-            let related = ctx.schema.related(&table);
+            let related = ctx.schema.related_tables(&table);
             self.acquire_metadata_locks(std::iter::once(&table).chain(&related), ctx, pin)?;
             bind_rules(std::iter::once(&table).chain(&related), ctx)?;
-            let defaults = rutile_planner::binder::bind_defaults("", &table, names)?;
+            let defaults = rutile_planner::binder::bind_defaults("", &table, bind_ctx)?;
             let text = load_data::text_type(load)?;
-            let fields: Vec<_> = load_data::variables_of(load).map(|name| (name, text.clone())).collect();
-            let set = rutile_planner::binder::bind_load(&target, &fields, &load.assignments, names)?;
+            let fields: Vec<_> = load_data::target_variables(load).map(|name| (name, text.clone())).collect();
+            let set = rutile_planner::binder::bind_load(&target, &fields, &load.assignments, bind_ctx)?;
             Box::pin(load_data::execute(load, target, defaults, set, ctx)).await?;
             self.end_execution(ctx).await?;
             return Ok(QueryResult::Ok(self.effects_ok(ctx)));
         }
         let plan = self.plan(statement, request, ctx)?;
-        let related: Vec<_> = plan.changed_tables().flat_map(|table| ctx.schema.related(table)).collect();
+        let related: Vec<_> =
+            plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
         if let (Statement::Query(_), Some(open)) = (&**statement, &self.open_txn) {
             open.check_readable(plan.tables(), &pin.schema)?;
         }
@@ -279,9 +280,9 @@ impl Session {
         match &self.open_txn {
             Some(open) => open.touch(tables),
             None => {
-                let used = self.instance.catalog.begin_transaction(self.connection.id);
-                used.touch(tables);
-                ctx.hold_metadata_locks(used);
+                let txn_schema = self.instance.catalog.begin_transaction(self.connection.id);
+                txn_schema.touch(tables);
+                ctx.hold_metadata_locks(txn_schema);
             }
         }
         drop(pin);
@@ -340,14 +341,14 @@ impl Session {
     /// Finishes a successful statement, and commits it if it is an autocommit statement.
     pub(super) async fn end_execution(&mut self, ctx: &StatementContext) -> Result<()> {
         if let Some(table) = ctx.effects.changed_temporary() {
-            let written = ctx.txn.begun_transaction().map_or(0, |txn| txn.memory_bytes());
+            let written = ctx.txn.active_transaction().map_or(0, |txn| txn.memory_bytes());
             self.temporary.charge(written).map_err(|_| table_full(table, ctx))?;
         }
         if !ctx.txn.is_explicit()
-            && let Some(txn) = ctx.txn.begun_transaction()
+            && let Some(txn) = ctx.txn.active_transaction()
         {
             let gate =
-                txn.is_dirty().then(|| SchemaGate::new(&self.instance.catalog, ctx.lease_lapses, None));
+                txn.is_dirty().then(|| SchemaGate::new(&self.instance.catalog, ctx.lease_expirations, None));
             if let Some(gate) = &gate {
                 gate.wait().await?;
             }
@@ -393,18 +394,23 @@ impl Session {
 
     /// Rolls back a statement that failed while its rows were being sent.
     pub(super) async fn abandon_execution(&mut self, ctx: &StatementContext, error: &Error) {
-        Box::pin(self.undo(ctx, None, error)).await;
+        Box::pin(self.rollback_statement(ctx, None, error)).await;
     }
 
     /// Rolls back the changes of a failed statement.
-    async fn undo(&mut self, ctx: &StatementContext, savepoint: Option<Savepoint>, error: &Error) {
+    async fn rollback_statement(
+        &mut self,
+        ctx: &StatementContext,
+        savepoint: Option<Savepoint>,
+        error: &Error,
+    ) {
         if ctx.txn.is_explicit() {
             match (&self.open_txn, savepoint) {
                 (Some(_), _) if *error == Error::Deadlock => drop(self.abort_on_deadlock().await),
                 (Some(open), Some(savepoint)) => open.undo_statement(savepoint),
                 _ => {}
             }
-        } else if let Some(txn) = ctx.txn.begun_transaction() {
+        } else if let Some(txn) = ctx.txn.active_transaction() {
             // A commit whose result is unknown must not be rolled back.
             if *error != Error::ResultUndetermined
                 && let Err(error) = txn.rollback().await
@@ -416,7 +422,7 @@ impl Session {
 
     /// Rolls back the whole transaction of a deadlock victim and returns the deadlock error.
     async fn abort_on_deadlock(&mut self) -> Error {
-        if let Err(error) = self.rollback_open().await {
+        if let Err(error) = self.rollback_open_txn().await {
             tracing::debug!(%error, "failed to roll back after a deadlock");
         }
         Error::Deadlock
@@ -568,7 +574,7 @@ fn may_block(statement: &Statement, text: &[u8]) -> bool {
 /// Runs a plan to completion on a blocking thread, so that this task can keep watching the client.
 async fn run_blocking(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Result<Output> {
     let runtime = Handle::current();
-    let all = async move {
+    let execution = async move {
         match rutile_executor::execute(&plan, &ctx).await? {
             Output::Done => Ok(Output::Done),
             Output::Rows { schema, rows } => {
@@ -576,16 +582,16 @@ async fn run_blocking(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Result<Out
             }
         }
     };
-    let ran = tokio::task::spawn_blocking(move || runtime.block_on(all)).await;
-    ran.unwrap_or_else(|error| Err(Error::internal(error.to_string())))
+    let result = tokio::task::spawn_blocking(move || runtime.block_on(execution)).await;
+    result.unwrap_or_else(|error| Err(Error::internal(error.to_string())))
 }
 
 /// Binds the row rules of the tables and stores them in the context for the write path.
 fn bind_rules<'t>(tables: impl Iterator<Item = &'t Arc<TableInfo>>, ctx: &StatementContext) -> Result<()> {
-    let names = BindContext { statement: ctx, param_types: &[] };
+    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
     let mut bound = Vec::new();
     for table in tables.filter(|table| table.has_row_rules()) {
-        bound.push((table.id, rutile_planner::binder::bind_rules(table, names)?));
+        bound.push((table.id, rutile_planner::binder::bind_rules(table, bind_ctx)?));
     }
     if !bound.is_empty() {
         let _ = ctx.rules.set(bound);

@@ -150,7 +150,7 @@ impl Session {
         let collation = Collation::from_id(login.collation_id).unwrap_or(Collation::DEFAULT);
         set::set_names(&mut variables, collation);
         if login.interactive {
-            let timeout = variables.get_known("interactive_timeout");
+            let timeout = variables.get_by_name("interactive_timeout");
             variables.set([("wait_timeout", timeout)]);
         }
         connection.set_user(&login.account.user);
@@ -162,7 +162,7 @@ impl Session {
             account: RwLock::new(login.account.clone()),
             host: login.host,
             roles: RwLock::default(),
-            granted: RwLock::new(Arc::new(SecurityContext::unrestricted())),
+            security_context: RwLock::new(Arc::new(SecurityContext::unrestricted())),
             tls: login.tls,
             plan_from_cache: AtomicBool::new(false),
             last_plan_from_cache: AtomicBool::new(false),
@@ -249,11 +249,11 @@ impl Session {
         let settings = self.settings();
         let mut status = StatusFlags::empty();
         status.set(StatusFlags::SERVER_STATUS_AUTOCOMMIT, settings.autocommit);
-        let open = self.open_txn.as_ref().filter(|open| open.is_visible());
-        status.set(StatusFlags::SERVER_STATUS_IN_TRANS, open.is_some());
+        let open_txn = self.open_txn.as_ref().filter(|open| open.is_visible());
+        status.set(StatusFlags::SERVER_STATUS_IN_TRANS, open_txn.is_some());
         status.set(
             StatusFlags::SERVER_STATUS_IN_TRANS_READONLY,
-            open.is_some_and(OpenTransaction::is_read_only),
+            open_txn.is_some_and(OpenTransaction::is_read_only),
         );
         let no_escapes = settings.sql_mode.contains(SqlMode::NO_BACKSLASH_ESCAPES);
         status.set(StatusFlags::SERVER_STATUS_NO_BACKSLASH_ESCAPES, no_escapes);
@@ -342,15 +342,15 @@ impl Session {
         let access = self.state.access();
         let schema = self.instance.catalog.snapshot();
         let Some(account) = schema.accounts().get(&access.account) else { return Ok(()) };
-        let changes = matches!(
+        let is_update = matches!(
             statement,
             Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) | Statement::LoadData(_)
         );
-        let changes = changes || statement.commits_implicitly();
+        let is_update = is_update || statement.commits_implicitly();
         self.instance.account_limiter.count_statement(
             &access.account,
             &account.options,
-            changes,
+            is_update,
             Instant::now(),
         )
     }
@@ -408,7 +408,7 @@ impl Session {
         let settings = self.settings();
         let warnings = Warnings::new(settings.max_error_count, settings.notes);
         match Arc::get_mut(&mut self.warnings) {
-            Some(own) => *own = warnings,
+            Some(current) => *current = warnings,
             None => self.warnings = Arc::new(warnings),
         }
     }
@@ -511,7 +511,7 @@ impl Session {
     ///
     /// Fails if the open transaction cannot be rolled back or table locks cannot be released.
     pub async fn reset(&mut self) -> Result<()> {
-        self.rollback_open().await?;
+        self.rollback_open_txn().await?;
         self.unlock_tables().await?;
         self.temporary.clear();
         self.named_locks.reset().await;
@@ -548,7 +548,7 @@ impl Session {
 
     /// Closes the session, rolling back the open transaction and releasing its locks.
     pub async fn close(mut self) {
-        if let Err(error) = self.rollback_open().await {
+        if let Err(error) = self.rollback_open_txn().await {
             tracing::debug!(connection = self.connection.id, %error, "rollback on disconnect failed");
         }
         if let Err(error) = self.unlock_tables().await {
@@ -561,7 +561,7 @@ impl Session {
         self.instance.disconnect(self.connection.id);
     }
 
-    async fn rollback_open(&mut self) -> Result<()> {
+    async fn rollback_open_txn(&mut self) -> Result<()> {
         match self.open_txn.take() {
             Some(open) => open.rollback().await,
             None => Ok(()),

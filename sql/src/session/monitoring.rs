@@ -105,7 +105,7 @@ impl Session {
                 return *hash;
             }
         }
-        Digest::of(text, options).hash()
+        Digest::new(text, options).hash()
     }
 
     /// Ends the statement and records it. `execution` holds the values known only from its result.
@@ -118,7 +118,7 @@ impl Session {
                 elapsed,
                 rows_examined: self.connection.stage.take_examined(),
                 warnings: self.warnings.count(),
-                scans: plan.as_ref().is_some_and(|plan| plan.has_full_scan()),
+                has_full_scan: plan.as_ref().is_some_and(|plan| plan.has_full_scan()),
                 ..execution
             };
             self.record(running, plan.as_deref(), &execution, now);
@@ -138,7 +138,7 @@ impl Session {
             && running.is_shallow
             && let Some(plan) = plan
         {
-            summary.add_plan(outline(plan), execution.elapsed);
+            summary.add_plan(plan_outline(plan), execution.elapsed);
         }
         if let Some(text) = &running.audit_text {
             let text = secrets::redact(text);
@@ -155,8 +155,8 @@ impl Session {
 
     /// Records execution statistics for a fast-path point get.
     pub(super) fn record_point_read(&self, read: &PointReadRecord<'_>, now: Instant, rows: u64) {
-        let PointReadRecord { summary, start: begun, text } = *read;
-        let elapsed = now.saturating_duration_since(begun);
+        let PointReadRecord { summary, start, text } = *read;
+        let elapsed = now.saturating_duration_since(start);
         let execution = Execution { elapsed, rows_sent: rows, rows_examined: rows, ..Execution::default() };
         summary.add(&execution, now, text);
         self.log_if_slow(&execution, text, false);
@@ -165,17 +165,17 @@ impl Session {
     fn log_if_slow(&self, execution: &Execution, text: &[u8], is_admin: bool) {
         let (log, settings) = (&self.instance.slow_log, self.settings());
         let slow = execution.elapsed.as_micros() as u64 > settings.long_query_micros;
-        let scans = execution.scans && log.logs_scans();
+        let scans = execution.has_full_scan && log.logs_scans();
         if !(slow || scans) || is_admin && !log.logs_admin_statements() {
             return;
         }
         if slow {
             log.queries.fetch_add(1, Ordering::Relaxed);
         }
-        if !log.is_on() || execution.rows_examined < settings.min_examined_rows {
+        if !log.is_enabled() || execution.rows_examined < settings.min_examined_rows {
             return;
         }
-        let ended = now_micros();
+        let end_micros = now_micros();
         let text = secrets::redact(text);
         let text = text.trim_ascii_end().strip_suffix(b";").unwrap_or(&text).trim_ascii();
         let account = &self.state.account.read().user;
@@ -183,8 +183,8 @@ impl Session {
         let host = host.rsplit_once(':').map_or(host.as_str(), |(host, _)| host);
         let (host, address) = if host.parse::<IpAddr>().is_ok() { ("", host) } else { (host, "") };
         let entry = slow_log::SlowLogEntry {
-            started: ended - execution.elapsed.as_micros() as i64,
-            ended,
+            started: end_micros - execution.elapsed.as_micros() as i64,
+            ended: end_micros,
             user_host: format!("{account}[{}] @ {host} [{address}]", self.user),
             connection: self.connection.id,
             execution: *execution,
@@ -197,7 +197,7 @@ impl Session {
 }
 
 /// Returns the plan's operators, tables and indexes, which do not depend on parameter values.
-fn outline(plan: &Plan) -> String {
+fn plan_outline(plan: &Plan) -> String {
     let mut text = String::new();
     let mut lines: Vec<_> =
         describe(plan, &|_| None, &|_| None).into_iter().rev().map(|line| (0, line)).collect();
@@ -228,21 +228,21 @@ impl Session {
             self.instance.set_global(name, value);
             return Ok(());
         }
-        let before = value_in(&self.instance.globals(), lookup(name)?);
+        let old_value = value_in(&self.instance.globals(), lookup(name)?);
         self.instance.set_global(name, value.clone());
         let Err(error) = self.instance.configure_slow_log() else { return Ok(()) };
         let path = match name {
             "slow_query_log_file" => value.as_str().to_owned(),
             _ => value_in(&self.instance.globals(), lookup("slow_query_log_file")?).as_str().to_owned(),
         };
-        self.instance.set_global(name, before);
+        self.instance.set_global(name, old_value);
         // The old configuration either worked, or its error has already been logged.
         let _ = self.instance.configure_slow_log();
-        let refusal = Error::CantWriteSlowLog { path: path.clone(), reason: error.to_string() };
+        let write_error = Error::CantWriteSlowLog { path: path.clone(), reason: error.to_string() };
         if name != "slow_query_log_file" {
-            return Err(refusal);
+            return Err(write_error);
         }
-        self.warnings.push(WarningLevel::Warning, refusal.code(), refusal.to_string());
+        self.warnings.push(WarningLevel::Warning, write_error.code(), write_error.to_string());
         Err(Error::WrongValueForVariable { name: name.to_owned(), value: path })
     }
 
@@ -254,11 +254,11 @@ impl Session {
 }
 
 /// Name of the trace table. Queries that read it are not traced.
-const TABLE: &str = "OPTIMIZER_TRACE";
+const OPTIMIZER_TRACE_TABLE: &str = "OPTIMIZER_TRACE";
 
 impl Session {
     pub(super) fn trace_plan(&self, request: &StatementRequest, plan: &Plan) {
-        if plan.tables().any(|table| table.name == TABLE) {
+        if plan.tables().any(|table| table.name == OPTIMIZER_TRACE_TABLE) {
             return;
         }
         let prepared = request.prepared.and_then(|id| self.prepared.peek(id));

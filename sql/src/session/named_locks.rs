@@ -67,7 +67,7 @@ impl SessionLocks {
 
     /// Releases all locks when the session is closed or reset.
     pub async fn reset(&self) {
-        if let Err(error) = self.held.lock().await.end().await {
+        if let Err(error) = self.held.lock().await.release_all().await {
             tracing::debug!(connection = self.connection, %error, "failed to release named locks; they are held until they expire");
         }
     }
@@ -94,7 +94,7 @@ impl SessionLocks {
             txn.lock_keys(vec![primary], options(LockWait::NoWait)).await?;
             held.txn = Some(txn);
         }
-        let HeldLocks { txn: Some(txn), counts: times } = &mut *held else { return Ok(None) };
+        let HeldLocks { txn: Some(txn), counts } = &mut *held else { return Ok(None) };
         let deadline = wait.map(|wait| Instant::now() + wait);
         loop {
             let timeout = deadline.map_or(KILL_CHECK_INTERVAL, |at| {
@@ -113,11 +113,11 @@ impl SessionLocks {
             if killed.load(Ordering::Relaxed) {
                 return Ok(None);
             }
-            if deadline.is_some_and(|at| Instant::now() >= at) {
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Ok(Some(false));
             }
         }
-        times.insert(name.to_owned(), 1);
+        counts.insert(name.to_owned(), 1);
         let holder_txn = self.client.begin(TxnOptions { autocommit: true, ..TxnOptions::default() }).await?;
         let mut connection = Vec::new();
         codec::encode_u64(&mut connection, self.connection);
@@ -138,7 +138,7 @@ impl SessionLocks {
             return Ok(Some(true));
         }
         if last {
-            held.end().await?;
+            held.release_all().await?;
             return Ok(Some(true));
         }
         held.counts.remove(name);
@@ -160,14 +160,14 @@ impl SessionLocks {
             Err(ClientError::LockNoWait { .. }) => {}
             Err(error) => return Err(error),
         }
-        let newest = self.client.snapshot(self.client.timestamp().await?);
-        let connection = newest.get(&key(b'c', name.as_bytes())).await?;
+        let snapshot = self.client.snapshot(self.client.timestamp().await?);
+        let connection = snapshot.get(&key(b'c', name.as_bytes())).await?;
         Ok(Some(connection.and_then(|id| codec::decode_u64(&mut &id[..]).ok()).unwrap_or_default()))
     }
 }
 
 impl HeldLocks {
-    async fn end(&mut self) -> Result<(), ClientError> {
+    async fn release_all(&mut self) -> Result<(), ClientError> {
         self.counts.clear();
         match self.txn.take() {
             Some(txn) => txn.rollback().await,
@@ -186,12 +186,12 @@ impl NamedLocks for SessionLocks {
     }
 
     fn release_all(&self) -> Result<u64> {
-        let all = async {
+        let release = async {
             let mut held = self.held.lock().await;
             let count = held.counts.values().sum();
-            held.end().await.map(|()| count)
+            held.release_all().await.map(|()| count)
         };
-        block_on(all).map_err(|error| to_eval_error(&error))
+        block_on(release).map_err(|error| to_eval_error(&error))
     }
 
     fn holder(&self, name: &str) -> Result<Option<u64>> {

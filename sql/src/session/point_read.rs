@@ -38,9 +38,9 @@ impl Session {
         let start = Instant::now();
         let prepared = self.prepared.peek(id)?;
         let (read, row) = self.read_point(prepared.plan.as_ref()?, params)?;
-        let recorded = PointReadRecord { summary: &prepared.summary, start, text: &prepared.text };
+        let record = PointReadRecord { summary: &prepared.summary, start, text: &prepared.text };
         let now = Instant::now();
-        self.record_point_read(&recorded, now, u64::from(row.is_some()));
+        self.record_point_read(&record, now, u64::from(row.is_some()));
         Some(self.finish_point_read(read, row, now))
     }
 
@@ -54,8 +54,8 @@ impl Session {
         let start = Instant::now();
         let (read, row) = self.read_point(hit.cached()?, &hit.params)?;
         let now = Instant::now();
-        let recorded = PointReadRecord { summary: hit.summary()?, start, text };
-        self.record_point_read(&recorded, now, u64::from(row.is_some()));
+        let record = PointReadRecord { summary: hit.summary()?, start, text };
+        self.record_point_read(&record, now, u64::from(row.is_some()));
         Some(self.finish_point_read(read, row, now))
     }
 

@@ -68,7 +68,7 @@ impl PreparedStatements {
     ///
     /// Fails with `UnknownStatement` (1243), naming `operation`, if the id is unknown.
     pub fn get(&mut self, id: u32, operation: &'static str) -> Result<&mut Prepared> {
-        self.by_id.get_mut(&id).ok_or_else(|| unknown(id.to_string(), operation))
+        self.by_id.get_mut(&id).ok_or_else(|| unknown_statement_error(id.to_string(), operation))
     }
 
     /// Returns the statement with this id, if there is one.
@@ -96,7 +96,7 @@ impl PreparedStatements {
     /// Fails with `UnknownStatement` (1243) if the name is unknown.
     pub fn id_of(&self, name: &str, operation: &'static str) -> Result<u32> {
         let id = self.by_name.get(&name.to_lowercase()).copied();
-        id.ok_or_else(|| unknown(name.to_owned(), operation))
+        id.ok_or_else(|| unknown_statement_error(name.to_owned(), operation))
     }
 
     /// Removes a statement for `DEALLOCATE PREPARE name`.
@@ -106,7 +106,7 @@ impl PreparedStatements {
     /// Fails with `UnknownStatement` (1243) if the name is unknown.
     pub fn remove_named(&mut self, name: &str) -> Result<()> {
         let id = self.by_name.remove(&name.to_lowercase());
-        let id = id.ok_or_else(|| unknown(name.to_owned(), "DEALLOCATE PREPARE"))?;
+        let id = id.ok_or_else(|| unknown_statement_error(name.to_owned(), "DEALLOCATE PREPARE"))?;
         self.by_id.remove(&id);
         Ok(())
     }
@@ -135,7 +135,7 @@ impl PreparedStatements {
     }
 }
 
-fn unknown(handler: String, operation: &'static str) -> Error {
+fn unknown_statement_error(handler: String, operation: &'static str) -> Error {
     Error::UnknownStatement { handler, operation }
 }
 
@@ -217,8 +217,8 @@ impl Session {
             return Err(Error::TooManyPlaceholders);
         }
         let columns = match parsed.depth > DEEP {
-            false => self.columns_of(&parsed.statement, parsed.params)?,
-            true => on_new_stack(|| self.columns_of(&parsed.statement, parsed.params))?,
+            false => self.result_columns(&parsed.statement, parsed.params)?,
+            true => on_new_stack(|| self.result_columns(&parsed.statement, parsed.params))?,
         };
         for Warning { level, code, message } in parsed.warnings {
             self.warnings.push(level, code, message);
@@ -232,7 +232,7 @@ impl Session {
 
     /// Returns the result columns, as far as they are known without parameter values. As in MySQL, unresolved
     /// names fail at prepare time.
-    fn columns_of(&self, statement: &Statement, params: usize) -> Result<SchemaRef> {
+    fn result_columns(&self, statement: &Statement, params: usize) -> Result<SchemaRef> {
         let planned = matches!(
             statement,
             Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)

@@ -42,7 +42,7 @@ pub struct SessionState {
     /// Active roles.
     pub roles: RwLock<BTreeSet<AccountName>>,
     /// Cached privileges of the account and its active roles, as of one accounts version.
-    pub granted: RwLock<Arc<SecurityContext>>,
+    pub security_context: RwLock<Arc<SecurityContext>>,
     /// TLS version and cipher.
     pub tls: Option<(String, String)>,
     /// The running statement's plan came from a plan cache.
@@ -66,7 +66,7 @@ pub struct SessionState {
 impl SessionState {
     /// Returns the session's current privileges.
     pub fn access(&self) -> Arc<SecurityContext> {
-        let cached = Arc::clone(&self.granted.read());
+        let cached = Arc::clone(&self.security_context.read());
         if cached.version == self.instance.catalog.accounts_version()
             || self.instance.config.skip_grant_tables
         {
@@ -81,7 +81,7 @@ impl SessionState {
         let access =
             SecurityContext::new(schema.accounts(), &self.account.read(), &self.roles.read(), &self.host);
         let access = Arc::new(access);
-        *self.granted.write() = Arc::clone(&access);
+        *self.security_context.write() = Arc::clone(&access);
         access
     }
 
@@ -127,7 +127,7 @@ impl SessionState {
     }
 
     /// Returns the value of a variable that is computed on read.
-    fn computed(&self, name: &str) -> Option<VariableValue> {
+    fn computed_variable(&self, name: &str) -> Option<VariableValue> {
         let count = |errors: bool| {
             let warnings = self.previous_warnings.lock();
             warnings.iter().filter(|r| !errors || r.level == WarningLevel::Error).count() as u64
@@ -155,7 +155,7 @@ impl SessionState {
         match variable.scopes {
             Scopes::Global => value_in(&self.instance.globals(), variable),
             Scopes::Session => {
-                self.computed(variable.name).unwrap_or_else(|| self.variables.read().get(variable))
+                self.computed_variable(variable.name).unwrap_or_else(|| self.variables.read().get(variable))
             }
             Scopes::Both => self.variables.read().get(variable),
         }
@@ -223,11 +223,11 @@ impl Environment for SessionState {
         SessionState::access(self)
     }
 
-    fn plan_of(&self, connection: u64) -> Result<(String, Arc<Plan>)> {
+    fn connection_plan(&self, connection: u64) -> Result<(String, Arc<Plan>)> {
         let target = self.instance.connection(connection).ok_or(Error::NoSuchThread { id: connection })?;
         let access = SessionState::access(self);
         if target.user() != access.account.user {
-            access.check_server("PROCESS")?;
+            access.check_global("PROCESS")?;
         }
         let plan = target.plan().filter(|_| connection != self.connection.id);
         let plan = plan.ok_or(Error::ExplainNotSupported)?;
@@ -298,7 +298,7 @@ impl ServerContext for SessionState {
     }
 
     fn roles_graph(&self) -> String {
-        if self.access().check_server("ROLE_ADMIN, SUPER").is_err() {
+        if self.access().check_global("ROLE_ADMIN, SUPER").is_err() {
             return "<?xml version=\"1.0\" encoding=\"UTF-8\"?><graphml />".to_owned();
         }
         let snapshot = self.instance.catalog.snapshot();
@@ -312,7 +312,7 @@ impl ServerContext for SessionState {
                 "    <node id=\"n{index}\">\n      <data key=\"key1\">{escaped}</data>\n    </node>"
             );
         }
-        let index_of = |name: &AccountName| names.iter().position(|known| *known == name);
+        let index_of = |name: &AccountName| names.iter().position(|other| *other == name);
         let granted = snapshot.accounts().iter().flat_map(|account| {
             account.roles.iter().map(move |(role, with_admin)| (&account.name, role, *with_admin))
         });

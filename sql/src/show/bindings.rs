@@ -4,7 +4,7 @@ use rutile_expr::types::Collation;
 
 use super::result::ShowResult;
 use rutile_catalog::model::binding::Binding;
-use rutile_executor::system_tables::{s, time_of};
+use rutile_executor::system_tables::{datetime_from_ms, string};
 use rutile_planner::context::StatementContext;
 
 const TITLES: &str = "Original_sql:text Bind_sql:text Default_db:64 Status:16 Create_time Update_time Charset:64 Collation:64 Source:16 \
@@ -16,19 +16,19 @@ pub fn bindings(global: bool, ctx: &StatementContext) -> ShowResult {
     let bindings = if global { ctx.schema.bindings() } else { &session_bindings };
     let row = |binding: &Binding| {
         vec![
-            s(&binding.original),
-            s(&binding.hinted),
-            s(&binding.database),
-            s(if binding.enabled { "enabled" } else { "disabled" }),
-            time_of(binding.created_ms, ctx),
-            time_of(binding.updated_ms, ctx),
-            s(Collation::DEFAULT.charset().name()),
-            s(Collation::DEFAULT.name()),
-            s("manual"),
-            s(hex::encode(binding.digest)),
+            string(&binding.original),
+            string(&binding.hinted),
+            string(&binding.database),
+            string(if binding.enabled { "enabled" } else { "disabled" }),
+            datetime_from_ms(binding.created_ms, ctx),
+            datetime_from_ms(binding.updated_ms, ctx),
+            string(Collation::DEFAULT.charset().name()),
+            string(Collation::DEFAULT.name()),
+            string("manual"),
+            string(hex::encode(binding.digest)),
         ]
     };
-    let mut result = ShowResult::empty(TITLES).with_rows(bindings.all.iter().map(row).collect());
+    let mut result = ShowResult::empty(TITLES).with_rows(bindings.entries.iter().map(row).collect());
     for (_, ty) in &mut result.columns[4..6] {
         *ty = rutile_expr::types::FieldType::datetime(0);
     }

@@ -2,11 +2,11 @@
 
 use rutile_expr::types::Datum;
 
+use super::resolve_table;
 use super::result::ShowResult;
-use super::table_of;
 use rutile_catalog::display::describe;
 use rutile_error::Result;
-use rutile_executor::system_tables::{column_privileges, os, s, u};
+use rutile_executor::system_tables::{column_privileges, opt_string, string, uint};
 use rutile_parser::ast::ObjectName;
 use rutile_planner::binder;
 use rutile_planner::binder::BindContext;
@@ -18,9 +18,9 @@ use rutile_planner::context::StatementContext;
 ///
 /// Fails if the table does not exist or is an invalid view.
 pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<ShowResult> {
-    let (database, table) = table_of(name, ctx)?;
-    let names = BindContext { statement: ctx, param_types: &[] };
-    binder::view_columns(&database.info.name, table, names)?;
+    let (database, table) = resolve_table(name, ctx)?;
+    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    binder::view_columns(&database.info.name, table, bind_ctx)?;
     let access = ctx.environment.access();
     let mut rows = Vec::new();
     for (offset, column) in table.public_columns() {
@@ -28,20 +28,20 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
             continue;
         };
         let ty = &column.ty;
-        let mut row = vec![s(&column.name), s(describe::column_type(ty))];
+        let mut row = vec![string(&column.name), string(describe::column_type(ty))];
         if full {
             let has_collation = ty.has_charset() && !ty.is_binary_string();
-            row.push(if has_collation { s(ty.collation.name()) } else { Datum::Null });
+            row.push(if has_collation { string(ty.collation.name()) } else { Datum::Null });
         }
         row.extend([
-            s(if ty.not_null { "NO" } else { "YES" }),
-            s(describe::key(table, offset)),
-            os(describe::display_default(column)),
-            s(describe::extra(column)),
+            string(if ty.not_null { "NO" } else { "YES" }),
+            string(describe::key(table, offset)),
+            opt_string(describe::display_default(column)),
+            string(describe::extra(column)),
         ]);
         if full {
-            row.push(s(privileges));
-            row.push(s(&column.comment));
+            row.push(string(privileges));
+            row.push(string(&column.comment));
         }
         rows.push(row);
     }
@@ -60,28 +60,28 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
 ///
 /// Fails if the database or table does not exist.
 pub fn indexes(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResult> {
-    let (_, table) = table_of(name, ctx)?;
+    let (_, table) = resolve_table(name, ctx)?;
     let mut rows = Vec::new();
     for index in table.indexes.iter().filter(|index| index.state.is_public()) {
         for (position, part) in index.columns.iter().enumerate() {
             let column = &table.columns[part.offset];
             let (name, expression) = describe::key_part(table, part);
             rows.push(vec![
-                s(&table.name),
-                u(u64::from(!index.unique)),
-                s(&index.name),
-                u(position as u64 + 1),
-                os(name),
-                s(if part.desc { "D" } else { "A" }),
-                u(ctx.statistics.cardinality(table, index, position)),
-                part.prefix.map_or(Datum::Null, |prefix| u(u64::from(prefix))),
+                string(&table.name),
+                uint(u64::from(!index.unique)),
+                string(&index.name),
+                uint(position as u64 + 1),
+                opt_string(name),
+                string(if part.desc { "D" } else { "A" }),
+                uint(ctx.statistics.cardinality(table, index, position)),
+                part.prefix.map_or(Datum::Null, |prefix| uint(u64::from(prefix))),
                 Datum::Null,
-                s(if column.ty.not_null { "" } else { "YES" }),
-                s("BTREE"),
-                s(""),
-                s(&index.comment),
-                s(if index.invisible { "NO" } else { "YES" }),
-                os(expression),
+                string(if column.ty.not_null { "" } else { "YES" }),
+                string("BTREE"),
+                string(""),
+                string(&index.comment),
+                string(if index.invisible { "NO" } else { "YES" }),
+                opt_string(expression),
             ]);
         }
     }

@@ -9,7 +9,7 @@ use rutile_catalog::meta;
 use rutile_catalog::model::SchemaState;
 use rutile_catalog::model::job::{DdlJob, JobProgress, ProgressReport};
 use rutile_error::Result;
-use rutile_executor::system_tables::{os, s, time_of, u};
+use rutile_executor::system_tables::{datetime_from_ms, opt_string, string, uint};
 use rutile_planner::context::StatementContext;
 
 /// Default number of finished jobs to show.
@@ -25,7 +25,7 @@ const TITLES: &str = "JOB_ID:n DB_NAME:64 TABLE_NAME:64 JOB_TYPE:64 SCHEMA_STATE
 /// Fails if the jobs cannot be read from the cluster.
 pub async fn jobs(finished_limit: Option<u64>, ctx: &StatementContext) -> Result<ShowResult> {
     let snapshot = ctx.client.snapshot(Timestamp::MAX);
-    let (done, running): (Vec<DdlJob>, Vec<DdlJob>) =
+    let (finished, running): (Vec<DdlJob>, Vec<DdlJob>) =
         meta::jobs(&snapshot).await?.into_iter().partition(|job| job.state.is_finished());
     let mut rows = Vec::new();
     for job in &running {
@@ -33,7 +33,7 @@ pub async fn jobs(finished_limit: Option<u64>, ctx: &StatementContext) -> Result
         rows.push(row(job, progress.as_ref(), ctx));
     }
     let limit = usize::try_from(finished_limit.unwrap_or(FINISHED_JOBS_DEFAULT)).unwrap_or(usize::MAX);
-    rows.extend(done.iter().take(limit).map(|job| row(job, None, ctx)));
+    rows.extend(finished.iter().take(limit).map(|job| row(job, None, ctx)));
     let mut result = ShowResult::empty(TITLES).with_rows(rows);
     for (_, ty) in &mut result.columns[8..11] {
         *ty = FieldType { not_null: ty.not_null, ..FieldType::datetime(0) };
@@ -42,26 +42,26 @@ pub async fn jobs(finished_limit: Option<u64>, ctx: &StatementContext) -> Result
 }
 
 fn row(job: &DdlJob, progress: Option<&JobProgress>, ctx: &StatementContext) -> Vec<Datum> {
-    let ProgressReport { done, percent, rate, remaining_s: left } = job.progress_report(progress);
-    let number = |number: Option<u64>| number.map_or(Datum::Null, u);
+    let ProgressReport { done, percent, rate, remaining_s } = job.progress_report(progress);
+    let number = |number: Option<u64>| number.map_or(Datum::Null, uint);
     vec![
-        u(job.id.0 as u64),
-        s(&job.database),
-        s(&job.table),
-        s(&job.kind),
-        s(state_name(job.schema_state)),
-        u(job.database_id as u64),
-        u(job.table_id.0 as u64),
-        u(done),
-        time_of(job.created_ms, ctx),
-        time_of(job.created_ms, ctx),
-        job.ended_ms.map_or(Datum::Null, |ended| time_of(ended, ctx)),
-        s(job.state.name()),
+        uint(job.id.0 as u64),
+        string(&job.database),
+        string(&job.table),
+        string(&job.kind),
+        string(state_name(job.schema_state)),
+        uint(job.database_id as u64),
+        uint(job.table_id.0 as u64),
+        uint(done),
+        datetime_from_ms(job.created_ms, ctx),
+        datetime_from_ms(job.created_ms, ctx),
+        job.ended_ms.map_or(Datum::Null, |ended_ms| datetime_from_ms(ended_ms, ctx)),
+        string(job.state.name()),
         number(percent),
         number(rate.map(|rate| rate as u64)),
-        number(left),
-        os(job.error.as_ref().map(|error| format!("{}: {}", error.code, error.message))),
-        s(&job.statement),
+        number(remaining_s),
+        opt_string(job.error.as_ref().map(|error| format!("{}: {}", error.code, error.message))),
+        string(&job.statement),
     ]
 }
 

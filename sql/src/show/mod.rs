@@ -49,15 +49,17 @@ fn pattern(filter: &Option<ShowFilter>) -> Option<String> {
     }
 }
 
-async fn rows(what: &ShowTarget, pattern: Option<String>, ctx: &StatementContext) -> Result<ShowResult> {
+async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementContext) -> Result<ShowResult> {
     use ShowTarget as W;
-    match what {
+    match target {
         W::Bindings { global } => Ok(bindings::bindings(*global, ctx)),
         W::Databases => Ok(tables::databases(pattern, ctx)),
         W::Tables { full, schema, .. } => {
-            tables::tables(*full, &database_of(schema.as_ref(), ctx)?, pattern, ctx)
+            tables::tables(*full, &resolve_database(schema.as_ref(), ctx)?, pattern, ctx)
         }
-        W::TableStatus { schema } => tables::table_status(&database_of(schema.as_ref(), ctx)?, ctx).await,
+        W::TableStatus { schema } => {
+            tables::table_status(&resolve_database(schema.as_ref(), ctx)?, ctx).await
+        }
         W::OpenTables { .. } => Ok(ShowResult::empty("Database:64 Table:64 In_use:n Name_locked:n")),
         W::Columns { full, table, .. } => columns::columns(table, *full, ctx),
         W::Index { table, .. } => columns::indexes(table, ctx),
@@ -72,8 +74,8 @@ async fn rows(what: &ShowTarget, pattern: Option<String>, ctx: &StatementContext
         W::Errors { count, limit } => Ok(server::warnings(*count, *limit, true, ctx)),
         W::ProcessList { full } => Ok(server::process_list(*full, ctx)),
         W::Grants { user, using } => server::grants(user.as_ref(), using, ctx),
-        W::Engine { name, option: what } => server::engine(name, what),
-        W::CharacterSet | W::Collation | W::Engines | W::Plugins | W::Privileges => Ok(server::list(what)),
+        W::Engine { name, option } => server::engine(name, option),
+        W::CharacterSet | W::Collation | W::Engines | W::Plugins | W::Privileges => Ok(server::list(target)),
         W::Tasks { kind } => tasks::tasks(kind, ctx).await,
         W::DdlJobs { limit } => jobs::jobs(*limit, ctx).await,
         W::StatsMeta => Ok(statistics::meta(ctx)),
@@ -89,14 +91,14 @@ async fn rows(what: &ShowTarget, pattern: Option<String>, ctx: &StatementContext
         | W::Replicas
         | W::ReplicaStatus
         | W::Profiles
-        | W::Profile => Ok(empty_result(what)),
+        | W::Profile => Ok(empty_result(target)),
     }
 }
 
 /// Returns the empty result set for a kind of object that Rutile does not have.
-fn empty_result(what: &ShowTarget) -> ShowResult {
+fn empty_result(target: &ShowTarget) -> ShowResult {
     use ShowTarget as W;
-    ShowResult::empty(match what {
+    ShowResult::empty(match target {
         W::Triggers { .. } => {
             "Trigger:64 Event:6 Table:64 Statement:text Timing:6 Created:22 sql_mode:546 Definer:288 character_set_client:64 \
              collation_connection:64 Database~Collation:64"
@@ -134,7 +136,7 @@ fn scope_of(scope: Option<VarScope>) -> VariableScope {
 }
 
 /// Returns the database named by FROM, or the current one, spelled as it was created.
-fn database_of(name: Option<&String>, ctx: &StatementContext) -> Result<String> {
+fn resolve_database(name: Option<&String>, ctx: &StatementContext) -> Result<String> {
     let name = match name {
         Some(name) => name.as_str(),
         None => ctx.current_database()?,
@@ -146,12 +148,12 @@ fn database_of(name: Option<&String>, ctx: &StatementContext) -> Result<String> 
 }
 
 /// Resolves a table name.
-fn table_of<'a>(
+fn resolve_table<'a>(
     name: &ObjectName,
     ctx: &'a StatementContext,
 ) -> Result<(&'a rutile_catalog::model::DatabaseEntry, &'a std::sync::Arc<rutile_catalog::model::TableInfo>)>
 {
-    let database = database_of(name.schema.as_ref(), ctx)?;
+    let database = resolve_database(name.schema.as_ref(), ctx)?;
     let missing = || Error::NoSuchTable { db: database.clone(), table: name.name.clone() };
     let entry = ctx.schema.database(&database).ok_or_else(missing)?;
     let table = ctx.schema.table(&database, &name.name).ok_or_else(missing)?;

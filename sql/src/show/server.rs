@@ -7,7 +7,7 @@ use super::result::ShowResult;
 use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
-use rutile_executor::system_tables::{os, s, server, u};
+use rutile_executor::system_tables::{opt_string, server, string, uint};
 use rutile_parser::ast::{AccountRef, ShowTarget};
 use rutile_planner::context::StatementContext;
 
@@ -16,7 +16,7 @@ const INFO_LENGTH_MAX: usize = 100;
 
 /// Builds the name-value result of SHOW VARIABLES and SHOW STATUS.
 pub fn pairs(pairs: Vec<(String, String)>) -> ShowResult {
-    let rows = pairs.into_iter().map(|(name, value)| vec![s(name), s(value)]).collect();
+    let rows = pairs.into_iter().map(|(name, value)| vec![string(name), string(value)]).collect();
     ShowResult::empty("Variable_name:64 Value:1024").with_rows(rows)
 }
 
@@ -33,7 +33,7 @@ pub fn warnings(
     if count {
         let title = if errors_only { "@@session.error_count" } else { "@@session.warning_count" };
         let columns = vec![(title.to_string(), FieldType::bigint_unsigned())];
-        return ShowResult { columns, rows: vec![vec![u(warnings.count() as u64)]] };
+        return ShowResult { columns, rows: vec![vec![uint(warnings.count() as u64)]] };
     }
     let (offset, limit) = limit.unwrap_or((0, u64::MAX));
     let level = |level| match level {
@@ -44,7 +44,9 @@ pub fn warnings(
     let rows = warnings
         .skip(usize::try_from(offset).unwrap_or(usize::MAX))
         .take(usize::try_from(limit).unwrap_or(usize::MAX))
-        .map(|warning| vec![s(level(warning.level)), u(u64::from(warning.code)), s(warning.message)])
+        .map(|warning| {
+            vec![string(level(warning.level)), uint(u64::from(warning.code)), string(warning.message)]
+        })
         .collect();
     ShowResult::empty("Level:7 Code:int Message:512").with_rows(rows)
 }
@@ -57,14 +59,14 @@ pub fn process_list(full: bool, ctx: &StatementContext) -> ShowResult {
             false => info.chars().take(INFO_LENGTH_MAX).collect(),
         });
         vec![
-            u(process.id),
-            s(process.user),
-            s(process.host),
-            os(process.database),
-            s(process.command),
-            u(process.seconds),
-            s(process.state),
-            os(info),
+            uint(process.id),
+            string(process.user),
+            string(process.host),
+            opt_string(process.database),
+            string(process.command),
+            uint(process.seconds),
+            string(process.state),
+            opt_string(info),
         ]
     });
     ShowResult::empty("Id:n User:32 Host:255 db:64 Command:16 Time:int State:30 Info")
@@ -79,8 +81,8 @@ pub fn process_list(full: bool, ctx: &StatementContext) -> ShowResult {
 pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementContext) -> Result<ShowResult> {
     let access = ctx.environment.access();
     let name = resolve_account(user, &access);
-    let is_own = name == access.account;
-    if !is_own && !access.on_table("mysql", "user").has(Privileges::SELECT) {
+    let is_current_user = name == access.account;
+    if !is_current_user && !access.on_table("mysql", "user").has(Privileges::SELECT) {
         return Err(access.denied(Privileges::SELECT, "user"));
     }
     let accounts = ctx.schema.accounts();
@@ -88,17 +90,17 @@ pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementCo
         .get(&name)
         .ok_or_else(|| Error::NonexistingGrant { user: name.user.clone(), host: name.host.clone() })?;
     let mandatory = ctx.environment.mandatory_roles();
-    let using: Vec<AccountName> = match is_own && using.is_empty() {
+    let using: Vec<AccountName> = match is_current_user && using.is_empty() {
         true => access.roles.iter().cloned().collect(),
         false => using.iter().map(|role| AccountName::new(&role.user, &role.host)).collect(),
     };
     let is_missing = |role: &&AccountName| !account.roles.contains_key(role) && !mandatory.contains(role);
-    if let Some(role) = using.iter().find(is_missing).filter(|_| !is_own) {
+    if let Some(role) = using.iter().find(is_missing).filter(|_| !is_current_user) {
         return Err(Error::RoleNotGranted { role: role.quoted(), user: name.quoted() });
     }
     let columns = vec![(format!("Grants for {}@{}", name.user, name.host), text(1024))];
-    let lines = account.grant_lines(accounts, &using, if is_own { &mandatory } else { &[] });
-    Ok(ShowResult { columns, rows: lines.into_iter().map(|line| vec![s(line)]).collect() })
+    let lines = account.grant_lines(accounts, &using, if is_current_user { &mandatory } else { &[] });
+    Ok(ShowResult { columns, rows: lines.into_iter().map(|line| vec![string(line)]).collect() })
 }
 
 /// `SHOW CREATE USER`
@@ -118,7 +120,7 @@ pub fn create_user(user: Option<&AccountRef>, ctx: &StatementContext) -> Result<
     })?;
     let as_hex = ctx.environment.variable(None, "print_identified_with_as_hex")?.0.as_i64() == Some(1);
     let columns = vec![(format!("CREATE USER for {}@{}", name.user, name.host), text(1024))];
-    Ok(ShowResult { columns, rows: vec![vec![s(account.create_statement(as_hex))]] })
+    Ok(ShowResult { columns, rows: vec![vec![string(account.create_statement(as_hex))]] })
 }
 
 fn resolve_account(user: Option<&AccountRef>, access: &SecurityContext) -> AccountName {
@@ -133,15 +135,15 @@ fn resolve_account(user: Option<&AccountRef>, access: &SecurityContext) -> Accou
 /// # Errors
 ///
 /// Fails with `UnknownStorageEngine` for any engine other than InnoDB.
-pub fn engine(name: &str, what: &str) -> Result<ShowResult> {
+pub fn engine(name: &str, option: &str) -> Result<ShowResult> {
     if !name.eq_ignore_ascii_case("innodb") {
         return Err(Error::UnknownStorageEngine { engine: name.into() });
     }
-    let rows = match what {
+    let rows = match option {
         "STATUS" => vec![vec![
-            s("InnoDB"),
-            s(""),
-            s("Rutile keeps its data in a replicated key-value store; see its status port"),
+            string("InnoDB"),
+            string(""),
+            string("Rutile keeps its data in a replicated key-value store; see its status port"),
         ]],
         _ => Vec::new(),
     };
@@ -150,23 +152,23 @@ pub fn engine(name: &str, what: &str) -> Result<ShowResult> {
 
 /// Lists the supported character sets, collations, engines, plugins or privileges. Some reuse the
 /// `information_schema` rows with the columns reordered.
-pub fn list(what: &ShowTarget) -> ShowResult {
-    match what {
+pub fn list(target: &ShowTarget) -> ShowResult {
+    match target {
         ShowTarget::CharacterSet => {
-            let rows = by_name(server::character_sets());
-            let rows = rows.into_iter().map(|row| pick(&row, &[0, 2, 1, 3])).collect();
+            let rows = sorted_by_name(server::character_sets());
+            let rows = rows.into_iter().map(|row| project(&row, &[0, 2, 1, 3])).collect();
             ShowResult::empty("Charset:64 Description:2048 Default~collation:64 Maxlen:int").with_rows(rows)
         }
         ShowTarget::Collation => {
             ShowResult::empty("Collation:64 Charset:64 Id:n Default:3 Compiled:3 Sortlen:int Pad_attribute:9")
-                .with_rows(by_name(server::collations()))
+                .with_rows(sorted_by_name(server::collations()))
         }
         ShowTarget::Engines => {
             ShowResult::empty("Engine:64 Support:8 Comment:80 Transactions:3 XA:3 Savepoints:3")
                 .with_rows(server::engines())
         }
         ShowTarget::Plugins => {
-            let rows = server::plugins().into_iter().map(|row| pick(&row, &[0, 2, 3, 5, 9])).collect();
+            let rows = server::plugins().into_iter().map(|row| project(&row, &[0, 2, 3, 5, 9])).collect();
             ShowResult::empty("Name:64 Status:10 Type:80 Library:64 License:80").with_rows(rows)
         }
         _ => privileges(),
@@ -174,12 +176,12 @@ pub fn list(what: &ShowTarget) -> ShowResult {
 }
 
 /// Sorts rows by the name in their first column.
-fn by_name(mut rows: Vec<Vec<Datum>>) -> Vec<Vec<Datum>> {
+fn sorted_by_name(mut rows: Vec<Vec<Datum>>) -> Vec<Vec<Datum>> {
     rows.sort_by_cached_key(|row| row[0].as_str().unwrap_or_default().to_ascii_uppercase());
     rows
 }
 
-fn pick(row: &[Datum], positions: &[usize]) -> Vec<Datum> {
+fn project(row: &[Datum], positions: &[usize]) -> Vec<Datum> {
     positions.iter().map(|position| row[*position].clone()).collect()
 }
 
@@ -204,6 +206,9 @@ fn privileges() -> ShowResult {
         ("Update", "Tables", "To update existing rows"),
         ("Usage", "Server Admin", "No privileges - allow connect only"),
     ];
-    let rows = LIST.iter().map(|(name, context, comment)| vec![s(*name), s(*context), s(*comment)]).collect();
+    let rows = LIST
+        .iter()
+        .map(|(name, context, comment)| vec![string(*name), string(*context), string(*comment)])
+        .collect();
     ShowResult::empty("Privilege:10 Context:15 Comment:64").with_rows(rows)
 }

@@ -7,27 +7,27 @@ use rutile_expr::types::{Datum, FieldType};
 use super::result::ShowResult;
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::statistics::TableStats;
-use rutile_executor::system_tables::{s, time_of, u};
+use rutile_executor::system_tables::{datetime_from_ms, string, uint};
 use rutile_planner::context::StatementContext;
 
 /// Returns the base tables that are visible to the account, with their statistics.
 fn tables(ctx: &StatementContext) -> Vec<(String, Arc<TableInfo>, Arc<TableStats>)> {
     let access = ctx.environment.access();
-    let mut found = Vec::new();
+    let mut tables = Vec::new();
     for entry in ctx.schema.databases() {
-        let stored = entry.tables.values().filter(|table| table.kind == TableKind::Base);
-        for table in stored.filter(|table| access.sees_table(&entry.info.name, &table.name)) {
-            found.push((entry.info.name.clone(), Arc::clone(table), ctx.statistics.table_stats(table)));
+        let base_tables = entry.tables.values().filter(|table| table.kind == TableKind::Base);
+        for table in base_tables.filter(|table| access.can_see_table(&entry.info.name, &table.name)) {
+            tables.push((entry.info.name.clone(), Arc::clone(table), ctx.statistics.table_stats(table)));
         }
     }
-    found
+    tables
 }
 
 /// Returns the time of the table's last ANALYZE, or NULL.
 fn analyze_time(stats: &TableStats, ctx: &StatementContext) -> Datum {
     match stats.is_pseudo() {
         true => Datum::Null,
-        false => time_of(rutile_client::Timestamp(stats.version).physical_ms() as i64, ctx),
+        false => datetime_from_ms(rutile_client::Timestamp(stats.version).physical_ms() as i64, ctx),
     }
 }
 
@@ -37,9 +37,9 @@ pub fn meta(ctx: &StatementContext) -> ShowResult {
     for (db, table, stats) in tables(ctx) {
         let Some(counts) = ctx.statistics.counts(table.id) else { continue };
         let time = analyze_time(&stats, ctx);
-        let counted = [u(counts.modified), u(counts.rows.max(0) as u64)];
-        let mut row = vec![s(db), s(&table.name), s(""), time.clone()];
-        row.extend(counted);
+        let count_columns = [uint(counts.modified), uint(counts.rows.max(0) as u64)];
+        let mut row = vec![string(db), string(&table.name), string(""), time.clone()];
+        row.extend(count_columns);
         row.push(time);
         rows.push(row);
     }
@@ -54,23 +54,33 @@ pub fn meta(ctx: &StatementContext) -> ShowResult {
 pub fn histograms(ctx: &StatementContext) -> ShowResult {
     let mut rows = Vec::new();
     for (db, table, stats) in tables(ctx).into_iter().filter(|(_, _, stats)| !stats.is_pseudo()) {
-        let start = |name: &str, is_index: bool| {
+        let row_prefix = |name: &str, is_index: bool| {
             let time = analyze_time(&stats, ctx);
-            vec![s(&db), s(&table.name), s(""), s(name), u(u64::from(is_index)), time]
+            vec![string(&db), string(&table.name), string(""), string(name), uint(u64::from(is_index)), time]
         };
         for (_, column) in table.public_columns() {
             let Some(column_stats) = stats.columns.get(&column.id) else { continue };
-            let mut row = start(&column.name, false);
-            row.push(u(column_stats.ndv.round() as u64));
-            row.push(u((column_stats.null_fraction * stats.analyzed_rows).round() as u64));
+            let mut row = row_prefix(&column.name, false);
+            row.push(uint(column_stats.ndv.round() as u64));
+            row.push(uint((column_stats.null_fraction * stats.analyzed_rows).round() as u64));
             row.extend([Datum::Double(column_stats.average_bytes), Datum::Double(column_stats.correlation)]);
-            row.extend([u(column_stats.histogram.buckets.len() as u64), u(column_stats.top_n.len() as u64)]);
+            row.extend([
+                uint(column_stats.histogram.buckets.len() as u64),
+                uint(column_stats.top_n.len() as u64),
+            ]);
             rows.push(row);
         }
         for index in table.indexes.iter().filter(|index| index.state.is_public()) {
             let Some(ndv) = stats.indexes.get(&index.id).and_then(|ndvs| ndvs.last()) else { continue };
-            let mut row = start(&index.name, true);
-            row.extend([u(ndv.round() as u64), u(0), Datum::Double(0.0), Datum::Double(0.0), u(0), u(0)]);
+            let mut row = row_prefix(&index.name, true);
+            row.extend([
+                uint(ndv.round() as u64),
+                uint(0),
+                Datum::Double(0.0),
+                Datum::Double(0.0),
+                uint(0),
+                uint(0),
+            ]);
             rows.push(row);
         }
     }
@@ -87,7 +97,9 @@ pub fn histograms(ctx: &StatementContext) -> ShowResult {
 pub fn healthy(ctx: &StatementContext) -> ShowResult {
     let analyzed = tables(ctx).into_iter().filter(|(_, _, stats)| !stats.is_pseudo());
     let rows = analyzed
-        .map(|(db, table, stats)| vec![s(db), s(&table.name), s(""), u(stats.healthy_percent() as u64)])
+        .map(|(db, table, stats)| {
+            vec![string(db), string(&table.name), string(""), uint(stats.healthy_percent() as u64)]
+        })
         .collect();
     ShowResult::empty("Db_name Table_name Partition_name Healthy:n").with_rows(rows)
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Datum, FieldType};
 
+use super::resolve_table;
 use super::result::ShowResult;
-use super::table_of;
 use rutile_catalog::display::{describe, show_create};
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables;
-use rutile_executor::system_tables::{s, time_of, u};
+use rutile_executor::system_tables::{datetime_from_ms, string, uint};
 use rutile_parser::ast::ObjectName;
 use rutile_planner::binder;
 use rutile_planner::binder::BindContext;
@@ -30,8 +30,8 @@ fn title(base: String, pattern: Option<String>) -> String {
 pub fn databases(pattern: Option<String>, ctx: &StatementContext) -> ShowResult {
     let columns = vec![(title("Database".into(), pattern), text(64))];
     let access = ctx.environment.access();
-    let visible = ctx.schema.databases().filter(|entry| access.sees_database(&entry.info.name));
-    ShowResult { columns, rows: visible.map(|entry| vec![s(&entry.info.name)]).collect() }
+    let visible = ctx.schema.databases().filter(|entry| access.can_see_database(&entry.info.name));
+    ShowResult { columns, rows: visible.map(|entry| vec![string(&entry.info.name)]).collect() }
 }
 
 /// Lists the tables of a database that are visible to the account.
@@ -51,11 +51,11 @@ pub fn tables(
         columns.push(("Table_type".into(), text(11)));
     }
     let access = ctx.environment.access();
-    let visible = entry.tables.values().filter(|table| access.sees_table(database, &table.name));
+    let visible = entry.tables.values().filter(|table| access.can_see_table(database, &table.name));
     let rows = visible.map(|table| {
-        let mut row = vec![s(&table.name)];
+        let mut row = vec![string(&table.name)];
         if full {
-            row.push(s(table.kind.name()));
+            row.push(string(table.kind.name()));
         }
         row
     });
@@ -71,36 +71,36 @@ pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<Show
     let entry = ctx.schema.database(database).ok_or_else(|| Error::BadDb { db: database.into() })?;
     let mut rows = Vec::new();
     let access = ctx.environment.access();
-    for table in entry.tables.values().filter(|table| access.sees_table(database, &table.name)) {
+    for table in entry.tables.values().filter(|table| access.can_see_table(database, &table.name)) {
         if table.kind == TableKind::View {
             rows.push(view_status(database, table, ctx));
             continue;
         }
         let system = table.kind == TableKind::System;
         let next_auto_id = match table.auto_column() {
-            Some(_) => u(system_tables::next_auto_id(table, ctx).await?.max(1)),
+            Some(_) => uint(system_tables::next_auto_id(table, ctx).await?.max(1)),
             None => Datum::Null,
         };
         let null_if_system = |value: Datum| if system { Datum::Null } else { value };
         rows.push(vec![
-            s(&table.name),
-            null_if_system(s(table.engine())),
-            u(10),
-            null_if_system(s(describe::row_format(table))),
-            u(if system { 0 } else { system_tables::row_count(table, ctx).await? }),
-            u(0),
-            u(if system { 0 } else { 16_384 }),
-            u(0),
-            u(0),
-            u(0),
+            string(&table.name),
+            null_if_system(string(table.engine())),
+            uint(10),
+            null_if_system(string(describe::row_format(table))),
+            uint(if system { 0 } else { system_tables::row_count(table, ctx).await? }),
+            uint(0),
+            uint(if system { 0 } else { 16_384 }),
+            uint(0),
+            uint(0),
+            uint(0),
             next_auto_id,
-            null_if_system(time_of(table.create_time_ms, ctx)),
+            null_if_system(datetime_from_ms(table.create_time_ms, ctx)),
             Datum::Null,
             Datum::Null,
-            null_if_system(s(table.collation.name())),
+            null_if_system(string(table.collation.name())),
             Datum::Null,
-            s(describe::create_options(table)),
-            s(&table.comment),
+            string(describe::create_options(table)),
+            string(&table.comment),
         ]);
     }
     let titles = "Name:64 Engine:64 Version:int Row_format:10 Rows:n Avg_row_length:n Data_length:n Max_data_length:n Index_length:n Data_free:n \
@@ -115,14 +115,14 @@ pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<Show
 /// Returns the status row of a view, which has only a name, creation time and comment.
 fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -> Vec<Datum> {
     let mut row = vec![Datum::Null; 18];
-    row[0] = s(&table.name);
-    row[11] = time_of(table.create_time_ms, ctx);
-    let names = BindContext { statement: ctx, param_types: &[] };
-    row[17] = match binder::view_columns(database, table, names) {
-        Ok(_) => s("VIEW"),
+    row[0] = string(&table.name);
+    row[11] = datetime_from_ms(table.create_time_ms, ctx);
+    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    row[17] = match binder::view_columns(database, table, bind_ctx) {
+        Ok(_) => string("VIEW"),
         Err(error) => {
             ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
-            s(error.to_string())
+            string(error.to_string())
         }
     };
     row
@@ -134,7 +134,7 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
 ///
 /// Fails if the table does not exist or its auto-increment value cannot be read.
 pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResult> {
-    let (database, table) = table_of(name, ctx)?;
+    let (database, table) = resolve_table(name, ctx)?;
     if table.kind == TableKind::View {
         return create_view(name, ctx);
     }
@@ -142,7 +142,7 @@ pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<S
         Some(_) => system_tables::next_auto_id(table, ctx).await?,
         None => 0,
     };
-    let row = vec![s(&table.name), s(show_create::table(&database.info.name, table, next_auto_id))];
+    let row = vec![string(&table.name), string(show_create::table(&database.info.name, table, next_auto_id))];
     Ok(ShowResult::empty("Table:64 Create~Table").with_rows(vec![row]))
 }
 
@@ -152,17 +152,18 @@ pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<S
 ///
 /// Fails if the view does not exist, or with `WrongObject` if it is a table.
 pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResult> {
-    let (entry, table) = table_of(name, ctx)?;
+    let (entry, table) = resolve_table(name, ctx)?;
     let database = &entry.info.name;
     let Some(view) = &table.view else {
         return Err(Error::WrongObject { name: format!("{database}.{}", table.name), expected: "VIEW" });
     };
-    let names = BindContext { statement: ctx, param_types: &[] };
-    if let Err(error) = binder::view_columns(database, table, names) {
+    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    if let Err(error) = binder::view_columns(database, table, bind_ctx) {
         ctx.eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
     }
     let text = show_create::view(database, table, view, ctx.database.as_deref())?;
-    let row = vec![s(&table.name), s(text), s(&view.client_charset), s(view.collation.name())];
+    let row =
+        vec![string(&table.name), string(text), string(&view.client_charset), string(view.collation.name())];
     Ok(ShowResult::empty("View:64 Create~View character_set_client:32 collation_connection:32")
         .with_rows(vec![row]))
 }
@@ -174,6 +175,6 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResu
 /// Fails with `BadDb` if the database does not exist.
 pub fn create_database(name: &str, if_not_exists: bool, ctx: &StatementContext) -> Result<ShowResult> {
     let entry = ctx.schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() })?;
-    let row = vec![s(&entry.info.name), s(show_create::database(&entry.info, if_not_exists))];
+    let row = vec![string(&entry.info.name), string(show_create::database(&entry.info, if_not_exists))];
     Ok(ShowResult::empty("Database:64 Create~Database").with_rows(vec![row]))
 }

@@ -7,10 +7,10 @@ use rutile_expr::types::Datum;
 
 use super::result::ShowResult;
 use crate::backup::log::LogBackup;
-use crate::backup::{BackupSummary, utc};
+use crate::backup::{BackupSummary, format_utc};
 use rutile_catalog::meta::task::BackgroundTask;
 use rutile_error::Result;
-use rutile_executor::system_tables::{os, s, u};
+use rutile_executor::system_tables::{opt_string, string, uint};
 use rutile_planner::context::{Output, StatementContext};
 
 /// Lists continuous backups, followed by the running and most recent tasks of this kind.
@@ -18,19 +18,26 @@ pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResu
     let mut rows = Vec::new();
     for log in LogBackup::list(&ctx.client).await?.iter().filter(|_| kind == "BACKUP") {
         let state = log.error.as_deref().unwrap_or("continuous");
-        rows.push(vec![s(log.subject()), s(state), Datum::Null, Datum::Null, Datum::Null, time(log.until())]);
+        rows.push(vec![
+            string(log.subject()),
+            string(state),
+            Datum::Null,
+            Datum::Null,
+            Datum::Null,
+            time(log.until()),
+        ]);
     }
     for task in
         BackgroundTask::list(&ctx.client).await?.iter().filter(|task| task.kind.eq_ignore_ascii_case(kind))
     {
-        let [begun, until] = [task.begun_ms, task.noted_ms].map(|ms| time(Timestamp::compose(ms, 0)));
+        let [started, updated] = [task.started_ms, task.updated_ms].map(|ms| time(Timestamp::compose(ms, 0)));
         rows.push(vec![
-            s(&task.subject),
-            s(task.state()),
-            u(task.percent()),
-            task.seconds_left().map_or(Datum::Null, u),
-            begun,
-            until,
+            string(&task.subject),
+            string(task.state()),
+            uint(task.percent()),
+            task.seconds_left().map_or(Datum::Null, uint),
+            started,
+            updated,
         ]);
     }
     Ok(ShowResult::empty("Subject:text State:text Percent:n Seconds_left:n Begun_UTC:32 Until_UTC:32")
@@ -42,15 +49,15 @@ pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResu
 /// # Errors
 ///
 /// Fails if the row cannot be converted to the column types.
-pub fn done(summary: &BackupSummary, elapsed: Duration) -> Result<Output> {
-    let checksum = os(summary.checksum.map(|checksum| format!("{checksum:016x}")));
+pub fn backup_result(summary: &BackupSummary, elapsed: Duration) -> Result<Output> {
+    let checksum = opt_string(summary.checksum.map(|checksum| format!("{checksum:016x}")));
     let row = vec![
-        s(&summary.location),
-        time(summary.at),
-        u(summary.tables as u64),
-        u(summary.bytes),
+        string(&summary.location),
+        time(summary.ts),
+        uint(summary.tables as u64),
+        uint(summary.bytes),
         checksum,
-        s(format!("{:.2}", elapsed.as_secs_f64())),
+        string(format!("{:.2}", elapsed.as_secs_f64())),
     ];
     ShowResult::empty("Place:text As_of_UTC:32 Tables:n Bytes:n Checksum:16 Seconds:16")
         .with_rows(vec![row])
@@ -58,5 +65,5 @@ pub fn done(summary: &BackupSummary, elapsed: Duration) -> Result<Output> {
 }
 
 fn time(ts: Timestamp) -> Datum {
-    s(utc(ts).trim_end_matches(" UTC"))
+    string(format_utc(ts).trim_end_matches(" UTC"))
 }

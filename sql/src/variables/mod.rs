@@ -113,7 +113,7 @@ pub fn value_in(values: &VariableValues, variable: &'static Variable) -> Variabl
     values.get(variable.name).cloned().unwrap_or_else(|| default_of(variable))
 }
 
-fn show_datum(datum: &Datum) -> String {
+fn format_datum(datum: &Datum) -> String {
     match datum {
         Datum::Null => "NULL".to_owned(),
         Datum::Int(number) => number.to_string(),
@@ -141,7 +141,7 @@ pub fn coerce(
     truncated: &mut bool,
 ) -> Result<VariableValue> {
     let wrong_value =
-        || Error::WrongValueForVariable { name: variable.name.to_owned(), value: show_datum(datum) };
+        || Error::WrongValueForVariable { name: variable.name.to_owned(), value: format_datum(datum) };
     let wrong_type = || Error::WrongTypeForVariable { name: variable.name.to_owned() };
     match variable.kind {
         VariableKind::Bool => as_bool(datum).map(VariableValue::Bool).ok_or_else(wrong_value),
@@ -149,7 +149,7 @@ pub fn coerce(
             let on = as_bool(datum).ok_or_else(wrong_value)?;
             require_default(variable, VariableValue::Bool(on))
         }
-        VariableKind::FixedText => require_default(variable, VariableValue::text(show_datum(datum))),
+        VariableKind::FixedText => require_default(variable, VariableValue::text(format_datum(datum))),
         VariableKind::UInt(low, high) => {
             let number = match datum {
                 Datum::UInt(number) => *number,
@@ -174,10 +174,12 @@ pub fn coerce(
             Ok(VariableValue::Double(number.clamp(low, high)))
         }
         VariableKind::Enum(words) => as_word(datum, words).map(VariableValue::text).ok_or_else(wrong_value),
-        VariableKind::Set(words) => words_of(datum, words).map(VariableValue::text).ok_or_else(wrong_value),
+        VariableKind::Set(words) => {
+            as_word_set(datum, words).map(VariableValue::text).ok_or_else(wrong_value)
+        }
         VariableKind::Text => match datum {
             Datum::Null => Err(wrong_value()),
-            _ => Ok(VariableValue::text(show_datum(datum))),
+            _ => Ok(VariableValue::text(format_datum(datum))),
         },
         VariableKind::Flags => with_flags(current.as_str(), variable.default, datum)
             .map(VariableValue::text)
@@ -209,15 +211,15 @@ pub fn coerce(
             as_sql_mode(datum).map(|mode| VariableValue::text(mode.to_string())).ok_or_else(wrong_value)
         }
         VariableKind::Locale => {
-            let found = match datum {
+            let locale = match datum {
                 Datum::Int(number) => usize::try_from(*number).ok().and_then(Locale::from_id),
-                other => Locale::find(&show_datum(other)),
+                other => Locale::find(&format_datum(other)),
             };
-            let unknown = || Error::UnknownLocale { locale: show_datum(datum) };
-            found.map(|locale| VariableValue::text(locale.name)).ok_or_else(unknown)
+            let unknown = || Error::UnknownLocale { locale: format_datum(datum) };
+            locale.map(|locale| VariableValue::text(locale.name)).ok_or_else(unknown)
         }
         VariableKind::TimeZone => {
-            let text = show_datum(datum);
+            let text = format_datum(datum);
             let zone = TimeZone::parse(&text).map_err(|_| Error::UnknownTimeZone { zone: text.clone() })?;
             Ok(VariableValue::text(if text.eq_ignore_ascii_case("SYSTEM") { "SYSTEM" } else { zone.name() }))
         }
@@ -252,10 +254,10 @@ fn as_bool(datum: &Datum) -> Option<bool> {
 
 /// Returns the words selected by a list or bit mask, in definition order. Returns `None` if none is selected
 /// or one is unknown.
-fn words_of(datum: &Datum, words: &'static [&'static str]) -> Option<String> {
+fn as_word_set(datum: &Datum, words: &'static [&'static str]) -> Option<String> {
     let bits = match datum {
         Datum::String(text) => text.split(',').try_fold(0, |bits, word| {
-            let index = words.iter().position(|known| known.eq_ignore_ascii_case(word.trim()))?;
+            let index = words.iter().position(|candidate| candidate.eq_ignore_ascii_case(word.trim()))?;
             Some(bits | 1u64 << index)
         })?,
         other => u64::try_from(other.as_i64()?).ok()?,
@@ -289,11 +291,11 @@ fn with_flags(current: &str, defaults: &str, datum: &Datum) -> Option<String> {
                     continue;
                 }
                 let (name, state) = word.split_once('=')?;
-                let at = flags.iter().position(|(flag, _)| flag.eq_ignore_ascii_case(name.trim()))?;
-                flags[at].1 = match state.trim().to_ascii_lowercase().as_str() {
+                let index = flags.iter().position(|(flag, _)| flag.eq_ignore_ascii_case(name.trim()))?;
+                flags[index].1 = match state.trim().to_ascii_lowercase().as_str() {
                     "on" => true,
                     "off" => false,
-                    "default" => defaults[at].1,
+                    "default" => defaults[index].1,
                     _ => return None,
                 };
             }
@@ -307,8 +309,8 @@ fn with_flags(current: &str, defaults: &str, datum: &Datum) -> Option<String> {
         }
         _ => return None,
     }
-    let shown = |(name, on): &(String, bool)| format!("{name}={}", if *on { "on" } else { "off" });
-    Some(flags.iter().map(shown).collect::<Vec<_>>().join(","))
+    let format_flag = |(name, on): &(String, bool)| format!("{name}={}", if *on { "on" } else { "off" });
+    Some(flags.iter().map(format_flag).collect::<Vec<_>>().join(","))
 }
 
 /// Checks that a character set can be the client character set. Those without single-byte characters cannot.
@@ -326,21 +328,21 @@ pub fn check_client_charset(charset: Charset) -> Result<()> {
 
 fn as_charset(datum: &Datum) -> Result<Charset> {
     match datum {
-        Datum::Int(id) => collation_of_id(*id).map(Collation::charset),
-        _ => Ok(Charset::from_name(&show_datum(datum))?),
+        Datum::Int(id) => collation_from_id(*id).map(Collation::charset),
+        _ => Ok(Charset::from_name(&format_datum(datum))?),
     }
 }
 
 fn as_collation(datum: &Datum) -> Result<Collation> {
     match datum {
-        Datum::Int(id) => collation_of_id(*id),
-        _ => Ok(Collation::from_name(&show_datum(datum))?),
+        Datum::Int(id) => collation_from_id(*id),
+        _ => Ok(Collation::from_name(&format_datum(datum))?),
     }
 }
 
-fn collation_of_id(id: i64) -> Result<Collation> {
-    let known = u16::try_from(id).ok().and_then(Collation::from_id);
-    known.ok_or_else(|| Error::UnknownCollation { collation: id.to_string() })
+fn collation_from_id(id: i64) -> Result<Collation> {
+    let collation = u16::try_from(id).ok().and_then(Collation::from_id);
+    collation.ok_or_else(|| Error::UnknownCollation { collation: id.to_string() })
 }
 
 fn as_sql_mode(datum: &Datum) -> Option<SqlMode> {
@@ -457,7 +459,7 @@ pub struct SessionSettings {
 impl SessionVariables {
     /// Creates the variables of a new session.
     pub fn new(globals: Arc<VariableValues>) -> SessionVariables {
-        let derived = Arc::new(derive(&|name| {
+        let derived = Arc::new(derive_settings(&|name| {
             value_in(&globals, lookup(name).expect("variable is defined in the variable table"))
         }));
         SessionVariables { globals, overrides: VariableValues::default(), derived }
@@ -469,14 +471,14 @@ impl SessionVariables {
     }
 
     /// Returns the value of a variable that is known to exist.
-    pub fn get_known(&self, name: &'static str) -> VariableValue {
+    pub fn get_by_name(&self, name: &'static str) -> VariableValue {
         self.get(lookup(name).expect("variable is defined in the variable table"))
     }
 
     /// Sets several values, then recomputes the derived settings.
     pub fn set(&mut self, values: impl IntoIterator<Item = (&'static str, VariableValue)>) {
         self.overrides.extend(values);
-        self.derived = Arc::new(derive(&|name| self.get_known(name)));
+        self.derived = Arc::new(derive_settings(&|name| self.get_by_name(name)));
     }
 
     /// Returns the value for `SET x = DEFAULT`: the global value if the variable has one.
@@ -493,7 +495,7 @@ pub fn compiled_default(variable: &'static Variable) -> VariableValue {
     default_of(variable)
 }
 
-fn derive(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettings {
+fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettings {
     let sql_mode = SqlMode::parse(get("sql_mode").as_str()).unwrap_or(SqlMode::DEFAULT);
     let charset = |name| Charset::from_name(get(name).as_str()).unwrap_or(Charset::Utf8mb4);
     let results = match get("character_set_results") {

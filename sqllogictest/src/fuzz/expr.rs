@@ -191,15 +191,15 @@ impl FuzzExpr {
 
     /// Returns smaller variants: each argument on its own, and the expression with one argument shrunk.
     pub fn shrink(&self) -> Vec<FuzzExpr> {
-        let mut all = self.args.clone();
-        for (at, arg) in self.args.iter().enumerate() {
+        let mut variants = self.args.clone();
+        for (index, arg) in self.args.iter().enumerate() {
             for smaller in arg.shrink() {
                 let mut copy = self.clone();
-                copy.args[at] = smaller;
-                all.push(copy);
+                copy.args[index] = smaller;
+                variants.push(copy);
             }
         }
-        all
+        variants
     }
 }
 

@@ -80,41 +80,41 @@ async fn execute(conn: &mut SltConnection, statement: &FuzzStatement) -> Result<
 /// Returns the index of the first statement on which the servers differ, if any.
 async fn first_difference(servers: [&FuzzTarget; 2], script: &[FuzzStatement]) -> Result<Option<usize>> {
     let (mut subject, mut peer) = (servers[0].fresh().await?, servers[1].fresh().await?);
-    let mut found = None;
-    for (at, statement) in script.iter().enumerate() {
+    let mut difference = None;
+    for (index, statement) in script.iter().enumerate() {
         let (actual, expected) =
             (execute(&mut subject, statement).await?, execute(&mut peer, statement).await?);
         if actual.is_unsupported() {
             break;
         }
         if actual != expected {
-            found = Some(at);
+            difference = Some(index);
             break;
         }
     }
     subject.shutdown().await;
     peer.shutdown().await;
-    Ok(found)
+    Ok(difference)
 }
 
 /// Shrinks the script as long as the difference remains.
-async fn minimise(servers: [&FuzzTarget; 2], mut script: Vec<FuzzStatement>) -> Result<Vec<FuzzStatement>> {
+async fn minimize(servers: [&FuzzTarget; 2], mut script: Vec<FuzzStatement>) -> Result<Vec<FuzzStatement>> {
     loop {
         let last = script.len() - 1;
         let mut shorter = None;
-        for at in 0..last {
+        for index in 0..last {
             let mut candidate = script.clone();
-            candidate.remove(at);
+            candidate.remove(index);
             if first_difference(servers, &candidate).await? == Some(last - 1) {
                 shorter = Some(candidate);
                 break;
             }
         }
         if shorter.is_none() {
-            'statements: for at in (0..script.len()).rev() {
-                for smaller in script[at].shrink() {
+            'statements: for index in (0..script.len()).rev() {
+                for smaller in script[index].shrink() {
                     let mut candidate = script.clone();
-                    candidate[at] = smaller;
+                    candidate[index] = smaller;
                     if first_difference(servers, &candidate).await? == Some(last) {
                         shorter = Some(candidate);
                         break 'statements;
@@ -163,9 +163,9 @@ pub async fn compare(subject: &FuzzTarget, peer: &FuzzTarget, seed: u64) -> Resu
     base.extend(contents());
     let mut script = base.clone();
     script.extend((0..QUERIES).map(|_| schema.query(&mut rng)));
-    let Some(at) = first_difference(servers, &script).await? else { return Ok(None) };
-    script.truncate(at + 1);
-    let smallest = minimise(servers, script).await?;
+    let Some(index) = first_difference(servers, &script).await? else { return Ok(None) };
+    script.truncate(index + 1);
+    let smallest = minimize(servers, script).await?;
     as_case(peer, &smallest, &format!("Found with the seed {seed}.")).await.map(Some)
 }
 
@@ -184,7 +184,7 @@ pub async fn partition(server: &FuzzTarget, seed: u64) -> Result<Option<String>>
     let mut mismatch = None;
     for _ in 0..QUERIES {
         let (table, condition) = schema.condition(&mut rng);
-        let all = execute(&mut conn, &fixed(&format!("SELECT * FROM t{table}"))).await?;
+        let all_rows = execute(&mut conn, &fixed(&format!("SELECT * FROM t{table}"))).await?;
         let mut parts = Vec::new();
         let mut failed = false;
         for part in [format!("{condition}"), format!("NOT {condition}"), format!("({condition}) IS NULL")] {
@@ -194,11 +194,11 @@ pub async fn partition(server: &FuzzTarget, seed: u64) -> Result<Option<String>>
             }
         }
         parts.sort();
-        if !failed && all != Response::Rows(parts.clone()) {
+        if !failed && all_rows != Response::Rows(parts.clone()) {
             let setup: Vec<String> = schema.setup.iter().map(|statement| format!("{statement};")).collect();
             let setup = setup.join("\n");
             mismatch = Some(format!(
-                "seed {seed}: {condition} splits t{table} into {parts:?}, not {all:?}\n{setup}"
+                "seed {seed}: {condition} splits t{table} into {parts:?}, not {all_rows:?}\n{setup}"
             ));
             break;
         }

@@ -69,7 +69,7 @@ fn words(statement: &str) -> Vec<String> {
         let joins = match (quote, words.last().and_then(|w| w.chars().last())) {
             (_, None) => false,
             (Some(_), _) => true,
-            (None, Some(last)) => c.is_whitespace() || (is_part(c) && is_part(last)),
+            (None, Some(last)) => c.is_whitespace() || (is_word_char(c) && is_word_char(last)),
         };
         match quote {
             Some(open) if c == open => quote = None,
@@ -84,31 +84,31 @@ fn words(statement: &str) -> Vec<String> {
     words
 }
 
-fn is_part(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '.' | '@' | '$')
 }
 
 /// Applies one to three mutations to a statement. Tokens may be borrowed from the statements in `corpus`.
-fn mutate_statement(rng: &mut StdRng, statement: &str, others: &[String]) -> String {
+fn mutate_statement(rng: &mut StdRng, statement: &str, corpus: &[String]) -> String {
     let mut words = words(statement);
     for _ in 0..rng.random_range(1..=3) {
         if words.is_empty() {
             break;
         }
-        let at = rng.random_range(0..words.len());
+        let index = rng.random_range(0..words.len());
         match rng.random_range(0..6) {
-            0 => drop(words.remove(at)),
-            1 => words.insert(at, words[at].clone()),
+            0 => drop(words.remove(index)),
+            1 => words.insert(index, words[index].clone()),
             2 => {
                 let other = rng.random_range(0..words.len());
-                words.swap(at, other);
+                words.swap(index, other);
             }
-            3 | 4 => words[at] = format!("{} ", EDGE_CASES[rng.random_range(0..EDGE_CASES.len())]),
+            3 | 4 => words[index] = format!("{} ", EDGE_CASES[rng.random_range(0..EDGE_CASES.len())]),
             _ => {
-                let donor = self::words(&others[rng.random_range(0..others.len())]);
+                let donor = self::words(&corpus[rng.random_range(0..corpus.len())]);
                 let from = rng.random_range(0..donor.len());
-                let some = donor[from..].iter().take(rng.random_range(1..6)).cloned();
-                words.splice(at..=at, some);
+                let borrowed = donor[from..].iter().take(rng.random_range(1..6)).cloned();
+                words.splice(index..=index, borrowed);
             }
         }
     }
@@ -152,11 +152,11 @@ pub async fn fuzz_mutations(server: &FuzzTarget, seed: u64) -> Result<Vec<String
                 continue;
             }
             let Err(error) = conn.run(&mutated).await else { continue };
-            let fault = error.message();
-            if fault.contains("internal error") {
-                failed.push(format!("{mutated}\n  {fault}"));
+            let message = error.message();
+            if message.contains("internal error") {
+                failed.push(format!("{mutated}\n  {message}"));
             } else if error.to_string().parse::<u16>().is_err() {
-                failed.push(format!("{mutated}\n  ended the connection: {fault}"));
+                failed.push(format!("{mutated}\n  ended the connection: {message}"));
                 conn = server.fresh().await?;
             }
         }

@@ -44,15 +44,15 @@ impl FuzzStatement {
 
     /// Returns variants of the statement with one expression shrunk.
     pub fn shrink(&self) -> Vec<FuzzStatement> {
-        let mut all = Vec::new();
-        for (at, expr) in self.exprs.iter().enumerate() {
+        let mut variants = Vec::new();
+        for (index, expr) in self.exprs.iter().enumerate() {
             for smaller in expr.shrink() {
                 let mut copy = self.clone();
-                copy.exprs[at] = smaller;
-                all.push(copy);
+                copy.exprs[index] = smaller;
+                variants.push(copy);
             }
         }
-        all
+        variants
     }
 }
 
@@ -81,13 +81,13 @@ impl FuzzSchema {
         for number in 0..2 {
             let mut columns = vec![(format!("t{number}.id"), ExprKind::Number)];
             let mut definition = "id INT PRIMARY KEY".to_owned();
-            for at in 0..rng.random_range(2..6) {
+            for index in 0..rng.random_range(2..6) {
                 let (ty, kind) = COLUMNS[rng.random_range(0..COLUMNS.len())];
-                definition += &format!(", c{at} {ty}");
+                definition += &format!(", c{index} {ty}");
                 if rng.random_ratio(1, 3) {
-                    definition += &format!(", KEY (c{at})");
+                    definition += &format!(", KEY (c{index})");
                 }
-                columns.push((format!("t{number}.c{at}"), kind));
+                columns.push((format!("t{number}.c{index}"), kind));
             }
             schema.setup.push(FuzzStatement::new(format!("CREATE TABLE t{number} ({definition})")));
             schema.tables.push(columns);
@@ -101,8 +101,8 @@ impl FuzzSchema {
     fn insert(&self, rng: &mut StdRng, table: usize, id: usize) -> FuzzStatement {
         let mut statement = FuzzStatement::new(format!("INSERT IGNORE INTO t{table} VALUES ({id}, "));
         let columns = &self.tables[table][1..];
-        for (at, (_, kind)) in columns.iter().enumerate() {
-            let end = if at + 1 == columns.len() { ")" } else { ", " };
+        for (index, (_, kind)) in columns.iter().enumerate() {
+            let end = if index + 1 == columns.len() { ")" } else { ", " };
             statement = statement.expr(FuzzExpr::random(rng, *kind, NO_COLUMNS, 0), end);
         }
         statement
@@ -137,16 +137,16 @@ impl FuzzSchema {
 
     /// Generates a query whose result is unordered.
     pub fn query(&self, rng: &mut StdRng) -> FuzzStatement {
-        let all: Vec<(String, ExprKind)> = self.tables.concat();
+        let all_columns: Vec<(String, ExprKind)> = self.tables.concat();
         let (kind, table) = (Self::any_kind(rng), rng.random_range(0..self.tables.len()));
         let columns = &self.tables[table];
         match rng.random_range(0..6) {
             0 => FuzzStatement::new("SELECT t0.id, t1.id, ")
-                .expr(FuzzExpr::random(rng, kind, &all, 2), " FROM t0 JOIN t1 ON ")
-                .expr(FuzzExpr::random(rng, ExprKind::Bool, &all, 2), ""),
+                .expr(FuzzExpr::random(rng, kind, &all_columns, 2), " FROM t0 JOIN t1 ON ")
+                .expr(FuzzExpr::random(rng, ExprKind::Bool, &all_columns, 2), ""),
             1 => FuzzStatement::new("SELECT t0.id, t1.id FROM t0 LEFT JOIN t1 ON ")
-                .expr(FuzzExpr::random(rng, ExprKind::Bool, &all, 2), " WHERE ")
-                .expr(FuzzExpr::random(rng, ExprKind::Bool, &all, 2), ""),
+                .expr(FuzzExpr::random(rng, ExprKind::Bool, &all_columns, 2), " WHERE ")
+                .expr(FuzzExpr::random(rng, ExprKind::Bool, &all_columns, 2), ""),
             2 => FuzzStatement::new("SELECT ")
                 .expr(FuzzExpr::random(rng, kind, columns, 1), " AS g, COUNT(*), MIN(")
                 .expr(FuzzExpr::random(rng, ExprKind::Number, columns, 1), "), COUNT(DISTINCT ")

@@ -157,8 +157,8 @@ impl Cluster {
         for address in self.sql_addresses() {
             let mut conn = sql::connect(address, "").await.unwrap();
             let probe = format!("SELECT 1 FROM {table} LIMIT 1");
-            let is_known = async || Ok(conn.query_drop(&probe).await.is_ok());
-            until_async("the table is visible on every server", is_known).await.unwrap();
+            let is_visible = async || Ok(conn.query_drop(&probe).await.is_ok());
+            until_async("the table is visible on every server", is_visible).await.unwrap();
         }
     }
 
@@ -170,8 +170,8 @@ impl Cluster {
 
     /// Requests a path under `/pd/api/v1` and returns the first successful response from any PD member.
     pub async fn pd_get(&self, path: &str) -> Option<Value> {
-        for at in self.with_role(Role::Pd) {
-            let request = http_get(self[at].address, path);
+        for node in self.with_role(Role::Pd) {
+            let request = http_get(self[node].address, path);
             if let Ok(Ok(value)) = tokio::time::timeout(std::time::Duration::from_secs(2), request).await {
                 return Some(value);
             }
@@ -183,7 +183,7 @@ impl Cluster {
     pub async fn pd_leader(&self) -> Option<NodeId> {
         let leader = self.pd_get("/leader").await?;
         let url = leader["client_urls"][0].as_str()?.to_owned();
-        self.with_role(Role::Pd).find(|at| url.ends_with(&format!("//{}", self[*at].address)))
+        self.with_role(Role::Pd).find(|node| url.ends_with(&format!("//{}", self[*node].address)))
     }
 
     /// Returns the leader and region counts of each store that is up.
@@ -200,9 +200,9 @@ impl Cluster {
     }
 
     /// Returns the store id of a process, once it has registered with PD.
-    pub async fn store_id(&self, index: NodeId) -> Option<u64> {
+    pub async fn store_id(&self, node: NodeId) -> Option<u64> {
         let response = self.pd_get("/stores").await?;
-        let address = self[index].address.to_string();
+        let address = self[node].address.to_string();
         let store =
             response["stores"].as_array()?.iter().find(|s| s["store"]["address"] == address.as_str())?;
         store["store"]["id"].as_u64()
@@ -212,7 +212,7 @@ impl Cluster {
     pub async fn store_process(&self, id: u64) -> Option<NodeId> {
         let store = self.pd_get(&format!("/store/{id}")).await?;
         let address = store["store"]["address"].as_str()?.to_owned();
-        self.with_role(Role::Kv).find(|at| self[*at].address.to_string() == address)
+        self.with_role(Role::Kv).find(|node| self[*node].address.to_string() == address)
     }
 
     pub async fn region_infos(&self) -> Vec<RegionStatus> {
@@ -299,18 +299,18 @@ impl Cluster {
 
 fn region_info(region: &Value) -> RegionStatus {
     let peers = region["peers"].as_array().cloned().unwrap_or_default();
-    let none = |name: &str| region[name].as_array().is_none_or(Vec::is_empty);
-    let stores = |is: &dyn Fn(&Value) -> bool| -> Vec<u64> {
+    let is_empty = |name: &str| region[name].as_array().is_none_or(Vec::is_empty);
+    let stores = |has_role: &dyn Fn(&Value) -> bool| -> Vec<u64> {
         peers
             .iter()
-            .filter(|peer| is(&peer["role_name"]))
+            .filter(|peer| has_role(&peer["role_name"]))
             .filter_map(|peer| peer["store_id"].as_u64())
             .collect()
     };
     let voters = stores(&|role| role == "Voter");
     RegionStatus {
         leader: region["leader"]["store_id"].as_u64(),
-        is_healthy: voters.len() == peers.len() && none("down_peers") && none("pending_peers"),
+        is_healthy: voters.len() == peers.len() && is_empty("down_peers") && is_empty("pending_peers"),
         voting: stores(&|role| role != "Learner"),
         voters,
     }

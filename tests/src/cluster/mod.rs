@@ -168,7 +168,7 @@ impl Cluster {
 
     /// The processes that have a role.
     pub fn with_role(&self, role: Role) -> impl Iterator<Item = NodeId> + use<> {
-        (0..self.processes_with_role(role).len()).map(move |at| NodeId(role, at))
+        (0..self.processes_with_role(role).len()).map(move |index| NodeId(role, index))
     }
 
     /// All processes, in start order: PD members, stores, SQL servers.
@@ -340,8 +340,8 @@ impl Cluster {
     ///
     /// Fails if `rutile ctl` fails or its output cannot be parsed.
     pub fn region_of(&self, key: &str) -> Result<RegionLine> {
-        let shown = self.ctl(&["region", "key", key])?;
-        RegionLine::parse(shown.lines().nth(1).context("no region")?)
+        let output = self.ctl(&["region", "key", key])?;
+        RegionLine::parse(output.lines().nth(1).context("no region")?)
     }
 
     /// Returns the region that contains the start of a table.
@@ -350,8 +350,8 @@ impl Cluster {
     ///
     /// Fails if `rutile ctl` fails or its output cannot be parsed.
     pub fn region_of_table(&self, table: &str) -> Result<RegionLine> {
-        let shown = self.ctl(&["region", "table", table])?;
-        RegionLine::parse(shown.lines().nth(1).context("no region")?)
+        let output = self.ctl(&["region", "table", table])?;
+        RegionLine::parse(output.lines().nth(1).context("no region")?)
     }
 
     /// Transfers a region's leadership to a store and waits for it to complete.
@@ -377,8 +377,8 @@ impl Cluster {
     ///
     /// Fails if `rutile ctl` fails or its output cannot be parsed.
     pub fn region(&self, id: u64) -> Result<RegionLine> {
-        let shown = self.ctl(&["region", "id", &id.to_string()])?;
-        RegionLine::parse(shown.lines().nth(1).context("no region")?)
+        let output = self.ctl(&["region", "id", &id.to_string()])?;
+        RegionLine::parse(output.lines().nth(1).context("no region")?)
     }
 }
 

@@ -8,24 +8,24 @@ use rutile_proto::ids::Timestamp;
 
 /// Reference counts of the timestamps in use by one client.
 #[derive(Debug, Default)]
-pub(crate) struct OpenTimestamps(Mutex<BTreeMap<Timestamp, usize>>);
+pub(crate) struct ActiveTimestamps(Mutex<BTreeMap<Timestamp, usize>>);
 
 /// Keeps a timestamp registered until dropped.
 #[derive(Debug)]
-pub(crate) struct OpenGuard {
-    all: Arc<OpenTimestamps>,
+pub(crate) struct ActiveTsGuard {
+    registry: Arc<ActiveTimestamps>,
     ts: Timestamp,
 }
 
-impl OpenTimestamps {
+impl ActiveTimestamps {
     /// Registers `ts`. `Timestamp::MAX` is not registered, because reads of the latest data need no old
     /// versions.
-    pub fn enter(self: &Arc<Self>, ts: Timestamp) -> Option<OpenGuard> {
+    pub fn register(self: &Arc<Self>, ts: Timestamp) -> Option<ActiveTsGuard> {
         if ts == Timestamp::MAX {
             return None;
         }
         *self.0.lock().entry(ts).or_default() += 1;
-        Some(OpenGuard { all: Arc::clone(self), ts })
+        Some(ActiveTsGuard { registry: Arc::clone(self), ts })
     }
 
     /// Returns the oldest registered timestamp.
@@ -34,13 +34,13 @@ impl OpenTimestamps {
     }
 }
 
-impl Drop for OpenGuard {
+impl Drop for ActiveTsGuard {
     fn drop(&mut self) {
-        let mut all = self.all.0.lock();
-        if let Some(count) = all.get_mut(&self.ts) {
+        let mut counts = self.registry.0.lock();
+        if let Some(count) = counts.get_mut(&self.ts) {
             *count -= 1;
             if *count == 0 {
-                all.remove(&self.ts);
+                counts.remove(&self.ts);
             }
         }
     }
@@ -52,11 +52,11 @@ mod tests {
 
     #[test]
     fn oldest_timestamp_stays_until_its_last_guard_is_dropped() {
-        let open = Arc::new(OpenTimestamps::default());
-        assert!(open.enter(Timestamp::MAX).is_none());
+        let open = Arc::new(ActiveTimestamps::default());
+        assert!(open.register(Timestamp::MAX).is_none());
         assert_eq!(open.oldest(), None);
         let (first, again, later) =
-            (open.enter(Timestamp(5)), open.enter(Timestamp(5)), open.enter(Timestamp(9)));
+            (open.register(Timestamp(5)), open.register(Timestamp(5)), open.register(Timestamp(9)));
         drop(first);
         assert_eq!(open.oldest(), Some(Timestamp(5)));
         drop(again);

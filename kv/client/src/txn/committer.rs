@@ -153,9 +153,9 @@ impl Committer {
 
     async fn execute(self) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        let all: Vec<usize> = (0..self.items.len()).collect();
+        let all_items: Vec<usize> = (0..self.items.len()).collect();
         let floor = self.min_commit_ts_floor().await?;
-        let prewritten = match self.prewrite(all, self.reads.is_none(), floor, &mut backoff).await {
+        let prewritten = match self.prewrite(all_items, self.reads.is_none(), floor, &mut backoff).await {
             Ok(prewritten) => prewritten,
             Err(error) => return Err(Box::pin(self.on_prewrite_failure(error, &backoff)).await),
         };
@@ -190,21 +190,21 @@ impl Committer {
         floor: u64,
         backoff: &mut Backoff,
     ) -> Result<PrewriteResult> {
-        let mut all = PrewriteResult::default();
+        let mut total = PrewriteResult::default();
         let mut pending = items;
         loop {
             let batches = self.batches(std::mem::take(&mut pending), backoff).await?;
             try_one_pc &= batches.len() == 1;
             if let [(region, items)] = &batches[..] {
                 match self.prewrite_batch(region, items, try_one_pc, floor, backoff).await? {
-                    Some(one) => all.merge(&one),
+                    Some(part) => total.merge(&part),
                     None => pending.clone_from(items),
                 }
             } else {
-                pending = Box::pin(self.prewrite_batches(&batches, floor, &mut all, backoff)).await?;
+                pending = Box::pin(self.prewrite_batches(&batches, floor, &mut total, backoff)).await?;
             }
             if pending.is_empty() {
-                return Ok(all);
+                return Ok(total);
             }
         }
     }
@@ -214,7 +214,7 @@ impl Committer {
         &self,
         batches: &[(Arc<Region>, Vec<usize>)],
         floor: u64,
-        all: &mut PrewriteResult,
+        total: &mut PrewriteResult,
         backoff: &mut Backoff,
     ) -> Result<Vec<usize>> {
         self.multi_batch.store(true, Ordering::Relaxed);
@@ -229,13 +229,13 @@ impl Committer {
                     (result, items, backoff)
                 }
             });
-            for (result, items, spent) in futures::future::join_all(calls).await {
-                maybe_executed |= spent.maybe_executed();
+            for (result, items, batch_backoff) in futures::future::join_all(calls).await {
+                maybe_executed |= batch_backoff.maybe_executed();
                 match result {
-                    Ok(Some(one)) => all.merge(&one),
+                    Ok(Some(part)) => total.merge(&part),
                     Ok(None) => {
                         to_retry.extend_from_slice(items);
-                        *backoff = spent;
+                        *backoff = batch_backoff;
                     }
                     // Prefer a definite rejection over an error with an unknown outcome.
                     Err(error) if failure.as_ref().is_none_or(|previous| !is_definite(previous)) => {
@@ -283,8 +283,8 @@ impl Committer {
         }
         let has_primary =
             |(_, items): &(_, Vec<usize>)| items.iter().any(|i| self.items[*i].key == self.primary);
-        if let Some(at) = batches.iter().position(has_primary) {
-            batches.swap(0, at);
+        if let Some(index) = batches.iter().position(has_primary) {
+            batches.swap(0, index);
         }
         Ok(batches)
     }
@@ -320,7 +320,7 @@ impl Committer {
                 SendOutcome::Relocate => return Ok(None),
             };
             if response.errors.is_empty() {
-                return Ok(Some(self.prewritten(&response, items, one_pc)));
+                return Ok(Some(self.prewrite_result(&response, items, one_pc)));
             }
             lock_backoff.set_deadline(deadline);
             Box::pin(self.on_prewrite_errors(response.errors, start, backoff, &mut lock_backoff)).await?;
@@ -333,7 +333,7 @@ impl Committer {
         self.base_ttl_ms + self.started.elapsed().as_millis() as u64
     }
 
-    fn prewritten(&self, response: &PrewriteResponse, items: &[usize], one_pc: bool) -> PrewriteResult {
+    fn prewrite_result(&self, response: &PrewriteResponse, items: &[usize], one_pc: bool) -> PrewriteResult {
         // A batch without locks cannot force a fallback, because lock resolution would commit the other locks
         // regardless.
         let has_locks = items.iter().any(|i| self.items[*i].is_locked());
@@ -353,8 +353,8 @@ impl Committer {
         let pessimistic = !self.for_update_ts.is_zero();
         let holds_primary = batch().any(|i| i.key == self.primary);
         let secondaries = if self.async_commit && holds_primary && !one_pc {
-            let others = self.items.iter().filter(|i| i.is_locked() && i.key != self.primary);
-            others.map(|i| i.key.clone()).collect()
+            let secondaries = self.items.iter().filter(|i| i.is_locked() && i.key != self.primary);
+            secondaries.map(|i| i.key.clone()).collect()
         } else {
             Vec::new()
         };
@@ -409,7 +409,7 @@ impl Committer {
         let resolution = Box::pin(self.core.resolver.resolve(locks, Timestamp::ZERO, backoff)).await?;
         if resolution.wait {
             if let Some(lock) = winner {
-                return Err(conflict(&WriteConflict {
+                return Err(write_conflict_error(&WriteConflict {
                     start_ts: self.start_ts.0,
                     conflict_ts: lock.lock_version,
                     key: lock.key,
@@ -427,7 +427,7 @@ impl Committer {
             return Error::AlreadyExists { key: exists.key };
         }
         if let Some(c) = &error.conflict {
-            return conflict(c);
+            return write_conflict_error(c);
         }
         let message = match &error {
             e if !e.abort.is_empty() => e.abort.clone(),
@@ -502,8 +502,8 @@ impl Committer {
                 return Err(self.abort(Error::CommitTsRejected).await);
             }
             match self.commit_primary(commit_ts, &mut backoff).await {
-                Ok(Some(at)) => {
-                    commit_ts = at;
+                Ok(Some(ts)) => {
+                    commit_ts = ts;
                     break;
                 }
                 Ok(None) => commit_ts = self.core.cluster.timestamp().await?,
@@ -541,10 +541,10 @@ impl Committer {
 
     /// Commits all keys except `committed_key` in the background. Readers that encounter the locks also
     /// resolve them.
-    fn commit_in_background(mut self, commit_ts: Timestamp, done: Option<Bytes>) {
+    fn commit_in_background(mut self, commit_ts: Timestamp, committed_key: Option<Bytes>) {
         // The stores already have the values.
         self.items.iter_mut().for_each(|item| item.value = Bytes::new());
-        let is_pending = |i: &usize| done.as_ref() != Some(&self.items[*i].key);
+        let is_pending = |i: &usize| committed_key.as_ref() != Some(&self.items[*i].key);
         let pending: Vec<usize> = self.locked_items().filter(is_pending).collect();
         if pending.is_empty() {
             return;
@@ -630,7 +630,7 @@ fn is_definite(error: &Error) -> bool {
     )
 }
 
-pub(crate) fn conflict(c: &WriteConflict) -> Error {
+pub(crate) fn write_conflict_error(c: &WriteConflict) -> Error {
     let reason = match c.reason() {
         write_conflict::Reason::Unknown => "unknown",
         write_conflict::Reason::Optimistic => "optimistic",

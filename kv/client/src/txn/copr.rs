@@ -63,7 +63,7 @@ pub struct CoprStats {
     pub bytes: AtomicU64,
 }
 
-enum Message {
+enum TaskMessage {
     Page(CoprPage),
     End,
     Failed(Error),
@@ -79,8 +79,8 @@ pub struct CoprStream {
     waiting: VecDeque<VecDeque<KeyRange>>,
     /// One receiver per running task, in scan order. Unordered requests use the shared `unordered` channel
     /// instead.
-    running: VecDeque<mpsc::Receiver<Message>>,
-    unordered: Option<(mpsc::Sender<Message>, mpsc::Receiver<Message>)>,
+    running: VecDeque<mpsc::Receiver<TaskMessage>>,
+    unordered: Option<(mpsc::Sender<TaskMessage>, mpsc::Receiver<TaskMessage>)>,
     active: usize,
     tasks: JoinSet<()>,
 }
@@ -139,16 +139,16 @@ impl CoprStream {
                 },
             };
             match received {
-                Some(Message::Page(page)) => {
+                Some(TaskMessage::Page(page)) => {
                     let transferred = if page.cache_hit { 0 } else { page.data.len() };
                     self.stats.bytes.fetch_add(transferred as u64, Ordering::Relaxed);
                     return Ok(Some(page));
                 }
-                Some(Message::End) => {
+                Some(TaskMessage::End) => {
                     self.active -= 1;
                     self.running.pop_front();
                 }
-                Some(Message::Failed(error)) => return Err(error),
+                Some(TaskMessage::Failed(error)) => return Err(error),
                 None => return Err(abandoned()),
             }
         }
@@ -167,15 +167,15 @@ impl CoprStream {
         let regions = self.stats.regions.load(Ordering::Relaxed).max(1) as usize;
         let task = CoprTask {
             snapshot: self.snapshot.clone(),
-            job: Arc::clone(&self.request),
+            request: Arc::clone(&self.request),
             stats: Arc::clone(&self.stats),
             page_rows: self.request.first_page_rows,
             parts_max: if self.request.first_page_rows == 0 { self.request.concurrency / regions } else { 1 },
         };
         self.tasks.spawn(async move {
             let last = match task.run(ranges, &pages).await {
-                Ok(()) => Message::End,
-                Err(error) => Message::Failed(error),
+                Ok(()) => TaskMessage::End,
+                Err(error) => TaskMessage::Failed(error),
             };
             let _ = pages.send(last).await;
         });
@@ -191,7 +191,7 @@ fn abandoned() -> Error {
 #[derive(Clone)]
 struct CoprTask {
     snapshot: Snapshot,
-    job: Arc<CoprRequest>,
+    request: Arc<CoprRequest>,
     stats: Arc<CoprStats>,
     page_rows: u64,
     /// Maximum number of parts into which the task may split after its first page.
@@ -199,7 +199,7 @@ struct CoprTask {
 }
 
 impl CoprTask {
-    async fn run(mut self, mut ranges: VecDeque<KeyRange>, pages: &mpsc::Sender<Message>) -> Result<()> {
+    async fn run(mut self, mut ranges: VecDeque<KeyRange>, pages: &mpsc::Sender<TaskMessage>) -> Result<()> {
         let split_keys = self.read(&mut ranges, pages).await?;
         if split_keys.is_empty() {
             return Ok(());
@@ -209,7 +209,10 @@ impl CoprTask {
             let (mut task, mut part) = (self.clone(), take_before(&mut ranges, split_key, false));
             let (sender, receiver) = mpsc::channel(PAGES_AHEAD);
             running.spawn(async move {
-                let last = task.read(&mut part, &sender).await.map_or_else(Message::Failed, |_| Message::End);
+                let last = task
+                    .read(&mut part, &sender)
+                    .await
+                    .map_or_else(TaskMessage::Failed, |_| TaskMessage::End);
                 let _ = sender.send(last).await;
             });
             parts.push(receiver);
@@ -217,8 +220,8 @@ impl CoprTask {
         for mut part in parts {
             loop {
                 match part.recv().await.ok_or_else(abandoned)? {
-                    Message::End => break,
-                    Message::Failed(error) => return Err(error),
+                    TaskMessage::End => break,
+                    TaskMessage::Failed(error) => return Err(error),
                     page => pages.send(page).await.map_err(|_| abandoned())?,
                 }
             }
@@ -231,12 +234,12 @@ impl CoprTask {
     async fn read(
         &mut self,
         ranges: &mut VecDeque<KeyRange>,
-        pages: &mpsc::Sender<Message>,
+        pages: &mpsc::Sender<TaskMessage>,
     ) -> Result<Vec<Bytes>> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
         while !ranges.is_empty() {
-            let region = locate(&self.snapshot, ranges, self.job.desc, &mut backoff).await?;
-            let within = take_within(ranges, &region, self.job.desc)?;
+            let region = locate(&self.snapshot, ranges, self.request.desc, &mut backoff).await?;
+            let within = take_within(ranges, &region, self.request.desc)?;
             let Some(response) = self.send_request(&region, &within, &mut backoff).await? else {
                 self.stats.retries.fetch_add(1, Ordering::Relaxed);
                 push_unread(ranges, within);
@@ -245,11 +248,11 @@ impl CoprTask {
             backoff = Backoff::new(Backoff::READ_MS);
             self.page_rows = (self.page_rows * 2).min(1 << 20);
             if let Some(covered) = response.range {
-                let at = if self.job.desc { covered.start } else { covered.end };
-                push_unread(ranges, ranges_after(within, &at, self.job.desc));
+                let resume_key = if self.request.desc { covered.start } else { covered.end };
+                push_unread(ranges, ranges_after(within, &resume_key, self.request.desc));
             }
             let page = CoprPage { data: response.data, cache_hit: response.is_cache_hit };
-            pages.send(Message::Page(page)).await.map_err(|_| abandoned())?;
+            pages.send(TaskMessage::Page(page)).await.map_err(|_| abandoned())?;
             if std::mem::take(&mut self.parts_max) > 1 && !response.cuts.is_empty() {
                 return Ok(response.cuts);
             }
@@ -268,23 +271,24 @@ impl CoprTask {
             .iter()
             .map(|range| coprocessor::KeyRange { start: range.start.clone(), end: range.end.clone() })
             .collect();
-        if self.job.desc {
+        if self.request.desc {
             sent.reverse();
         }
         let mut request = coprocessor::Request {
-            tp: self.job.kind,
-            data: self.job.plan.clone(),
+            tp: self.request.kind,
+            data: self.request.plan.clone(),
             ranges: sent,
             parts_max: self.parts_max as u32,
             paging_size: self.page_rows,
             ..coprocessor::Request::default()
         };
         let (cache, ts, start) = (&self.snapshot.core().copr_cache, self.snapshot.ts(), Instant::now());
-        let cache_key = self.job.use_cache.then(|| copr_cache::build_key(region.id(), &request)).flatten();
-        let cached = cache_key.as_ref().and_then(|question| cache.get(question, ts));
+        let cache_key =
+            self.request.use_cache.then(|| copr_cache::build_key(region.id(), &request)).flatten();
+        let cached = cache_key.as_ref().and_then(|key| cache.get(key, ts));
         request.start_ts = ts.0;
         request.is_cache_enabled = cache_key.is_some();
-        request.cache_if_match_version = cached.as_ref().map_or(0, |kept| kept.cache_last_version);
+        request.cache_if_match_version = cached.as_ref().map_or(0, |response| response.cache_last_version);
         self.stats.requests.fetch_add(1, Ordering::Relaxed);
         let (cluster, from) = (&self.snapshot.core().cluster, self.snapshot.replica_mode());
         let sent = cluster.read(region, request, from, |c| self.snapshot.fill_context(c), backoff).await?;
@@ -378,10 +382,10 @@ fn push_unread(ranges: &mut VecDeque<KeyRange>, unread: VecDeque<KeyRange>) {
 }
 
 /// Returns the parts of `ranges` that come after `key` in scan order.
-fn ranges_after(ranges: VecDeque<KeyRange>, at: &Bytes, desc: bool) -> VecDeque<KeyRange> {
+fn ranges_after(ranges: VecDeque<KeyRange>, key: &Bytes, desc: bool) -> VecDeque<KeyRange> {
     let cut = |range: KeyRange| match desc {
-        false if range.start < *at => KeyRange { start: at.clone(), ..range },
-        true if range.end > *at => KeyRange { end: at.clone(), ..range },
+        false if range.start < *key => KeyRange { start: key.clone(), ..range },
+        true if range.end > *key => KeyRange { end: key.clone(), ..range },
         _ => range,
     };
     ranges.into_iter().map(cut).filter(|range| range.start < range.end).collect()
@@ -418,11 +422,11 @@ mod tests {
     #[test]
     fn ranges_after_a_key() {
         let ranges = || VecDeque::from([range("a", "c"), range("d", "f")]);
-        let at = |key: &'static str| Bytes::from_static(key.as_bytes());
-        assert_eq!(ranges_after(ranges(), &at("b"), false), [range("b", "c"), range("d", "f")]);
-        assert_eq!(ranges_after(ranges(), &at("c"), false), [range("d", "f")]);
+        let bytes = |key: &'static str| Bytes::from_static(key.as_bytes());
+        assert_eq!(ranges_after(ranges(), &bytes("b"), false), [range("b", "c"), range("d", "f")]);
+        assert_eq!(ranges_after(ranges(), &bytes("c"), false), [range("d", "f")]);
         let reversed: VecDeque<_> = ranges().into_iter().rev().collect();
-        assert_eq!(ranges_after(reversed.clone(), &at("e"), true), [range("d", "e"), range("a", "c")]);
-        assert!(ranges_after(reversed, &at("a"), true).is_empty());
+        assert_eq!(ranges_after(reversed.clone(), &bytes("e"), true), [range("d", "e"), range("a", "c")]);
+        assert!(ranges_after(reversed, &bytes("a"), true).is_empty());
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn build_key(region: RegionId, request: &Request) -> Option<CoprCache
 impl CoprCache {
     /// Returns a cached response that is valid at `ts`, provided that the region has not changed.
     pub(super) fn get(&self, key: &CoprCacheKey, ts: Timestamp) -> Option<Response> {
-        self.0.get(key).filter(|entry| entry.0 <= ts).map(|kept| kept.1.clone())
+        self.0.get(key).filter(|entry| entry.0 <= ts).map(|entry| entry.1.clone())
     }
 
     /// Caches a response if it is cacheable, small and was slow enough to compute.

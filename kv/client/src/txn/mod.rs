@@ -46,7 +46,7 @@ pub(crate) struct TxnCore {
     pub(crate) copr_cache: Arc<copr_cache::CoprCache>,
     pub cluster: Arc<ClusterHandle>,
     pub resolver: Arc<resolver::LockResolver>,
-    pub open: Arc<active_ts::OpenTimestamps>,
+    pub active_ts: Arc<active_ts::ActiveTimestamps>,
     /// The oldest release in the cluster, as last fetched.
     pub release: Arc<RwLock<Release>>,
     /// Keys stored locally instead of in the cluster.
@@ -61,7 +61,7 @@ impl TxnCore {
             resolver,
             cluster,
             release,
-            open: Arc::default(),
+            active_ts: Arc::default(),
             copr_cache: Arc::default(),
             private: None,
         }

@@ -19,7 +19,7 @@ use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
-use crate::txn::committer::conflict;
+use crate::txn::committer::write_conflict_error;
 use crate::txn::resolver::{flatten_shared_locks, key_is_locked, ttl_ms_left};
 use crate::txn::transaction::HeldLock;
 use crate::txn::{LockOptions, LockWait, Transaction, TxnCore};
@@ -112,11 +112,11 @@ impl Locker<'_> {
             {
                 pending.extend(self.lock_batch(region, keys, is_first_lock, &mut backoff).await?);
             }
-            let others = batches.map(|(region, keys)| {
+            let calls = batches.map(|(region, keys)| {
                 let mut backoff = backoff.clone();
                 async move { self.lock_batch(region, keys, false, &mut backoff).await }
             });
-            for to_retry in futures::future::join_all(others).await {
+            for to_retry in futures::future::join_all(calls).await {
                 pending.extend(to_retry?);
             }
             attempt += 1;
@@ -173,12 +173,12 @@ impl Locker<'_> {
         let key = lock.key.clone();
         let now = self.txn.for_update_ts();
         // A prewrite lock may be left over from a transaction that has already committed.
-        let all = flatten_shared_locks(vec![lock]);
+        let locks = flatten_shared_locks(vec![lock]);
         let is_live = |l: &LockInfo| {
             l.lock_type() == Op::PessimisticLock && ttl_ms_left(l.lock_version, l.lock_ttl, now) > 0
         };
-        if !all.iter().any(is_live) {
-            let resolution = self.txn.core().resolver.resolve(all, Timestamp::ZERO, backoff).await?;
+        if !locks.iter().any(is_live) {
+            let resolution = self.txn.core().resolver.resolve(locks, Timestamp::ZERO, backoff).await?;
             if !resolution.wait {
                 return Ok(());
             }
@@ -213,7 +213,7 @@ impl Locker<'_> {
         let mutation = |key: &Bytes| Mutation { op: op as i32, key: key.clone(), ..Default::default() };
         let wait_ms = match self.deadline {
             None => -1,
-            Some(at) => (at.saturating_duration_since(Instant::now()).as_millis() as i64).max(1),
+            Some(deadline) => (deadline.saturating_duration_since(Instant::now()).as_millis() as i64).max(1),
         };
         PessimisticLockRequest {
             mutations: keys.iter().map(mutation).collect(),
@@ -247,12 +247,12 @@ impl Locker<'_> {
             for (key, not_found) in keys.iter().zip(response.not_founds) {
                 let value = values.next().filter(|_| with_values && !not_found);
                 // A key that is locked again to fetch its value keeps its original lock timestamp.
-                let existing = state.locked.get(key).filter(|known| !known.uncertain);
+                let existing = state.locked.get(key).filter(|lock| !lock.uncertain);
                 if not_found && existing.is_none() && self.only_existing(keys) {
                     continue;
                 }
-                let locked_at = existing.map_or(locked_at, |known| known.locked_at.min(locked_at));
-                let locked_in = existing.map_or(state.attempt, |known| known.attempts.0);
+                let locked_at = existing.map_or(locked_at, |lock| lock.locked_at.min(locked_at));
+                let locked_in = existing.map_or(state.attempt, |lock| lock.attempts.0);
                 let shared = state.stays_shared(key, self.options.shared);
                 let lock = HeldLock {
                     exists: Some(!not_found),
@@ -299,7 +299,7 @@ impl Locker<'_> {
             let lock_ts = Timestamp(lock.lock_version);
             return match self.deadline {
                 None => Err(Error::LockNoWait { key: lock.key, lock_ts }),
-                Some(at) if Instant::now() >= at => Err(Error::LockWaitTimeout { key: lock.key }),
+                Some(deadline) if Instant::now() >= deadline => Err(Error::LockWaitTimeout { key: lock.key }),
                 // The store has already waited and keeps the queue fair, so retry almost immediately.
                 Some(_) => {
                     let mut brief_backoff = Backoff::new(Backoff::WRITE_MS);
@@ -309,7 +309,7 @@ impl Locker<'_> {
         }
         if let Some(conflicting) = &error.conflict {
             if !self.options.refresh_on_conflict {
-                return Err(conflict(conflicting));
+                return Err(write_conflict_error(conflicting));
             }
             // Another batch of this call may have refreshed it already.
             if self.txn.for_update_ts() <= requested_ts {

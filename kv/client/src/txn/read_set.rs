@@ -50,10 +50,10 @@ impl ReadSet {
         let mut ranges = self.ranges.lock();
         insert(&mut ranges, range);
         if ranges.len() > RANGES_MAX {
-            let all = std::mem::take(&mut *ranges);
-            let mut all = all.into_iter();
-            while let Some((start, end)) = all.next() {
-                let end = all.next().map_or(end, |(_, end)| end);
+            let old_ranges = std::mem::take(&mut *ranges);
+            let mut old_ranges = old_ranges.into_iter();
+            while let Some((start, end)) = old_ranges.next() {
+                let end = old_ranges.next().map_or(end, |(_, end)| end);
                 ranges.insert(start, end);
             }
         }
@@ -101,7 +101,7 @@ async fn compare_snapshots(
         }
         match sides.each_mut().map(|(_, pairs)| pairs.pop_front()) {
             [None, None] => return Ok(()),
-            [then, now] if then == now => {}
+            [before, after] if before == after => {}
             [_, Some(pair)] | [Some(pair), _] => return Err(Error::ReadsChanged { key: pair.key }),
         }
     }
@@ -165,10 +165,10 @@ impl ReadValidator {
 
     async fn check(&self, snapshot: &Snapshot, reads: &ReadSet, range: &KeyRange) -> Result<()> {
         // Keys that were locked by then were re-evaluated under their lock.
-        let is_locked = |key: &Bytes| self.locked.get(key).is_some_and(|by| *by <= reads.attempt);
+        let is_locked = |key: &Bytes| self.locked.get(key).is_some_and(|attempt| *attempt <= reads.attempt);
         if !self.core.supports(crate::Feature::Files) {
-            let then = Snapshot::new(self.core.clone(), reads.ts).ignoring_locks_of(self.start_ts);
-            return compare_snapshots([&then, snapshot], range, is_locked).await;
+            let old_snapshot = Snapshot::new(self.core.clone(), reads.ts).ignoring_locks_of(self.start_ts);
+            return compare_snapshots([&old_snapshot, snapshot], range, is_locked).await;
         }
         let options = ScanOptions { changed_since: Some(reads.ts), ..ScanOptions::default() };
         let mut changed = snapshot.scan(range.clone(), options);

@@ -13,7 +13,7 @@ use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
-use crate::txn::snapshot::lock_of;
+use crate::txn::snapshot::extract_lock;
 use crate::txn::{KeyRange, KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot};
 
 /// Number of pairs in the first page, unless the limit is smaller. Later pages grow.
@@ -22,7 +22,7 @@ const FIRST_PAGE_SIZE: usize = 128;
 const PAGE_SIZE_MAX: usize = 4096;
 
 /// A buffered write, where `None` is a delete.
-type OwnWrite = (Bytes, Option<Bytes>);
+type BufferedWrite = (Bytes, Option<Bytes>);
 
 /// Reads a range page by page in key order (descending if reversed), merged with the transaction's buffered
 /// writes if it has any. Cancel-safe: the page of a dropped `next_page` is read again.
@@ -37,15 +37,20 @@ pub struct TxnScanner {
     track_changes: bool,
     limit_left: usize,
     page_size: usize,
-    own: VecDeque<OwnWrite>,
+    buffered: VecDeque<BufferedWrite>,
 }
 
 impl TxnScanner {
     /// Creates a scanner. `buffered` holds the buffered writes within `range`, in ascending order.
-    pub(crate) fn new(snapshot: Snapshot, range: KeyRange, options: ScanOptions, own: Vec<OwnWrite>) -> Self {
-        let mut own = VecDeque::from(own);
+    pub(crate) fn new(
+        snapshot: Snapshot,
+        range: KeyRange,
+        options: ScanOptions,
+        buffered: Vec<BufferedWrite>,
+    ) -> Self {
+        let mut buffered = VecDeque::from(buffered);
         if options.reverse {
-            own.make_contiguous().reverse();
+            buffered.make_contiguous().reverse();
         }
         TxnScanner {
             at_end: range.is_empty(),
@@ -57,7 +62,7 @@ impl TxnScanner {
             track_changes: options.track_changes,
             limit_left: options.limit.unwrap_or(usize::MAX),
             page_size: FIRST_PAGE_SIZE,
-            own,
+            buffered,
         }
     }
 
@@ -69,7 +74,7 @@ impl TxnScanner {
     /// GC safe point.
     pub async fn next_page(&mut self) -> Result<Option<Vec<KvPair>>> {
         while self.limit_left > 0 {
-            if self.at_end && self.own.is_empty() {
+            if self.at_end && self.buffered.is_empty() {
                 return Ok(None);
             }
             let stored = if self.at_end {
@@ -80,7 +85,7 @@ impl TxnScanner {
                 self.record_read(before);
                 stored
             };
-            let mut merged = if self.own.is_empty() { stored } else { self.merge(stored) };
+            let mut merged = if self.buffered.is_empty() { stored } else { self.merge(stored) };
             merged.truncate(self.limit_left);
             if !merged.is_empty() {
                 self.limit_left -= merged.len();
@@ -103,15 +108,15 @@ impl TxnScanner {
     ///
     /// Fails if reading a page fails.
     pub async fn collect(mut self) -> Result<Vec<KvPair>> {
-        let mut all = Vec::new();
+        let mut pairs = Vec::new();
         while let Some(page) = self.next_page().await? {
-            if all.is_empty() {
-                all = page;
+            if pairs.is_empty() {
+                pairs = page;
             } else {
-                all.extend(page);
+                pairs.extend(page);
             }
         }
-        Ok(all)
+        Ok(pairs)
     }
 
     /// Merges the buffered writes up to the last stored pair (all of them at the end) into a page. A delete
@@ -126,13 +131,13 @@ impl TxnScanner {
         let mut out = Vec::with_capacity(stored.len() + 1);
         let mut stored = stored.into_iter().peekable();
         loop {
-            let own_key = self.own.front().map(|(k, _)| k);
+            let buffered_key = self.buffered.front().map(|(k, _)| k);
             let in_page = |k: &&Bytes| last.as_ref().is_none_or(|l| order(k, l) != Ordering::Greater);
-            match (own_key.filter(in_page), stored.peek()) {
+            match (buffered_key.filter(in_page), stored.peek()) {
                 (None, None) => return out,
                 (None, Some(_)) => out.extend(stored.next()),
-                (Some(own), pair) => {
-                    let ordering = pair.map_or(Ordering::Less, |p| order(own, &p.key));
+                (Some(key), pair) => {
+                    let ordering = pair.map_or(Ordering::Less, |p| order(key, &p.key));
                     if ordering == Ordering::Greater {
                         out.extend(stored.next());
                         continue;
@@ -140,7 +145,7 @@ impl TxnScanner {
                     if ordering == Ordering::Equal {
                         stored.next();
                     }
-                    if let Some((key, Some(value))) = self.own.pop_front() {
+                    if let Some((key, Some(value))) = self.buffered.pop_front() {
                         out.push(KvPair { key, value: if self.key_only { Bytes::new() } else { value } });
                     }
                 }
@@ -151,7 +156,7 @@ impl TxnScanner {
     /// Fetches the next pairs from the store and advances `range`. The result may be empty.
     async fn fetch(&mut self) -> Result<Vec<KvPair>> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
-        let limit = self.limit_left.saturating_add(self.own.len()).min(self.page_size);
+        let limit = self.limit_left.saturating_add(self.buffered.len()).min(self.page_size);
         self.page_size = (self.page_size * 2).min(PAGE_SIZE_MAX);
         if let Some(private) = self.snapshot.core().private_keys_for(&self.range.start) {
             let pairs = private.page(&self.range, self.reverse, limit, self.key_only);
@@ -179,7 +184,7 @@ impl TxnScanner {
                 cluster.read(&region, request, from, |c| snapshot.fill_context(c), &mut backoff).await?;
             let SendOutcome::Response(response) = sent else { continue };
             if let Some(error) = response.error {
-                self.snapshot.on_locks(vec![lock_of(error, self.snapshot.ts())?], &mut backoff).await?;
+                self.snapshot.on_locks(vec![extract_lock(error, self.snapshot.ts())?], &mut backoff).await?;
                 continue;
             }
             let region_done = response.pairs.len() < limit && !response.cut_short;
@@ -272,7 +277,7 @@ fn split_locked(
     let mut locks = Vec::new();
     for pair in scanned {
         match pair.error {
-            Some(error) => locks.push(lock_of(*error, ts)?),
+            Some(error) => locks.push(extract_lock(*error, ts)?),
             None if locks.is_empty() => pairs.push(KvPair { key: pair.key, value: pair.value }),
             None => {}
         }

@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
-use crate::txn::active_ts::OpenGuard;
+use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::read_set::ReadSet;
 use crate::txn::resolver::key_is_locked;
 use crate::txn::{KeyRange, RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner};
@@ -28,7 +28,7 @@ const BATCH_GET_KEYS_MAX: usize = 4096;
 /// Partial result of a batch get.
 #[derive(Default)]
 struct BatchGetPage {
-    found: HashMap<Bytes, Bytes>,
+    values: HashMap<Bytes, Bytes>,
     /// Keys that were not read because the responses were full.
     unread: Vec<Bytes>,
 }
@@ -49,13 +49,13 @@ pub struct Snapshot {
     /// Whether requests are sent at low priority.
     background: bool,
     /// Protects `ts` from GC while any clone is alive, for snapshots outside a transaction.
-    _open: Option<Arc<OpenGuard>>,
+    _gc_guard: Option<Arc<ActiveTsGuard>>,
 }
 
 impl Snapshot {
     pub(crate) fn new(core: Arc<TxnCore>, ts: Timestamp) -> Self {
         let (from, ignored) = (ReadFrom::Leader, Arc::default());
-        Snapshot { core, ts, from, ignored, reads: None, background: false, _open: None }
+        Snapshot { core, ts, from, ignored, reads: None, background: false, _gc_guard: None }
     }
 
     /// Returns a snapshot that records its reads in `reads`.
@@ -95,8 +95,8 @@ impl Snapshot {
 
     /// Creates a standalone snapshot whose timestamp is protected from GC.
     pub(crate) fn open(core: Arc<TxnCore>, ts: Timestamp) -> Self {
-        let open = core.open.enter(ts).map(Arc::new);
-        Snapshot { _open: open, ..Snapshot::new(core, ts) }
+        let guard = core.active_ts.register(ts).map(Arc::new);
+        Snapshot { _gc_guard: guard, ..Snapshot::new(core, ts) }
     }
 
     pub(crate) fn core(&self) -> &Arc<TxnCore> {
@@ -156,7 +156,7 @@ impl Snapshot {
                 .await?;
             match response.error {
                 None => return Ok((!response.not_found).then_some(response.value)),
-                Some(error) => self.on_locks(vec![lock_of(*error, self.ts)?], &mut backoff).await?,
+                Some(error) => self.on_locks(vec![extract_lock(*error, self.ts)?], &mut backoff).await?,
             }
         }
     }
@@ -168,13 +168,13 @@ impl Snapshot {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Bytes>> {
-        let (mut found, mut unread) = self.batch_get_page(keys).await?;
+        let (mut values, mut unread) = self.batch_get_page(keys).await?;
         while !unread.is_empty() {
             let (more, rest) = self.batch_get_page(unread).await?;
-            found.extend(more);
+            values.extend(more);
             unread = rest;
         }
-        Ok(found)
+        Ok(values)
     }
 
     /// Reads as many of `keys` as fit in one response per request. Returns the values found and the keys not
@@ -185,7 +185,7 @@ impl Snapshot {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn batch_get_page(&self, keys: Vec<Bytes>) -> Result<(HashMap<Bytes, Bytes>, Vec<Bytes>)> {
-        let mut page = BatchGetPage { found: HashMap::with_capacity(keys.len()), unread: Vec::new() };
+        let mut page = BatchGetPage { values: HashMap::with_capacity(keys.len()), unread: Vec::new() };
         if self.reads.is_some() {
             keys.iter().for_each(|key| self.record_read(KeyRange::point(key)));
         }
@@ -193,12 +193,12 @@ impl Snapshot {
         let mut pending = keys;
         if let Some(private) = &self.core.private {
             let owned = pending.extract_if(.., |key| private.owns(key));
-            page.found.extend(owned.filter_map(|key| private.get(&key).map(|value| (key, value))));
+            page.values.extend(owned.filter_map(|key| private.get(&key).map(|value| (key, value))));
         }
         while !pending.is_empty() {
             let encode = |key: &Bytes, out: &mut Vec<u8>| codec::encode_bytes(out, key);
-            let taken = std::mem::take(&mut pending);
-            let groups = self.core.cluster.group_by_region(taken, encode, &mut backoff).await?;
+            let batch = std::mem::take(&mut pending);
+            let groups = self.core.cluster.group_by_region(batch, encode, &mut backoff).await?;
             let mut batches = Vec::with_capacity(groups.len());
             for (region, keys) in groups {
                 for chunk in keys.chunks(BATCH_GET_KEYS_MAX) {
@@ -217,16 +217,16 @@ impl Snapshot {
                     Ok::<_, Error>((page, to_retry, backoff))
                 }
             });
-            for (part, to_retry, spent) in futures::future::try_join_all(calls).await? {
-                page.found.extend(part.found);
+            for (part, to_retry, batch_backoff) in futures::future::try_join_all(calls).await? {
+                page.values.extend(part.values);
                 page.unread.extend(part.unread);
                 if !to_retry.is_empty() {
                     pending.extend(to_retry);
-                    backoff = spent;
+                    backoff = batch_backoff;
                 }
             }
         }
-        Ok((page.found, page.unread))
+        Ok((page.values, page.unread))
     }
 
     /// Reads keys of one region. Returns the keys to retry because of a region error or a lock.
@@ -250,7 +250,7 @@ impl Snapshot {
                 SendOutcome::Relocate => return Ok(keys.to_vec()),
             };
         if let Some(error) = response.error {
-            self.on_locks(vec![lock_of(error, self.ts)?], backoff).await?;
+            self.on_locks(vec![extract_lock(error, self.ts)?], backoff).await?;
             return Ok(keys.to_vec());
         }
         let read = keys.len().saturating_sub(response.left_off as usize);
@@ -259,9 +259,9 @@ impl Snapshot {
         let mut to_retry = Vec::new();
         for pair in response.pairs {
             match pair.error {
-                None => drop(page.found.insert(pair.key, pair.value)),
+                None => drop(page.values.insert(pair.key, pair.value)),
                 Some(error) => {
-                    let lock = lock_of(*error, self.ts)?;
+                    let lock = extract_lock(*error, self.ts)?;
                     to_retry.push(lock.key.clone());
                     locks.push(lock);
                 }
@@ -293,7 +293,7 @@ impl Snapshot {
                 self.core.cluster.call(&pd_key, &request, |c| self.fill_context(c), &mut backoff).await?;
             match response.error.take() {
                 None => return Ok(response),
-                Some(error) => self.on_locks(vec![lock_of(error, self.ts)?], &mut backoff).await?,
+                Some(error) => self.on_locks(vec![extract_lock(error, self.ts)?], &mut backoff).await?,
             }
         }
     }
@@ -324,7 +324,7 @@ impl Snapshot {
 }
 
 /// Extracts the lock from a read's key error, or converts any other key error.
-pub(crate) fn lock_of(error: KeyError, ts: Timestamp) -> Result<LockInfo> {
+pub(crate) fn extract_lock(error: KeyError, ts: Timestamp) -> Result<LockInfo> {
     match error.locked {
         Some(lock) => Ok(lock),
         // For example, the timestamp is below the GC safe point.

@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 
 use crate::error::{Error, Result};
 use crate::read_from::ReadFrom;
-use crate::txn::active_ts::OpenGuard;
+use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::committer::Committer;
 use crate::txn::gate::CommitGate;
 use crate::txn::membuffer::MemBuffer;
@@ -135,7 +135,7 @@ struct Inner {
     started: Instant,
     state: Mutex<TxnState>,
     /// Protects the start timestamp from GC until the transaction ends.
-    open: Mutex<Option<OpenGuard>>,
+    gc_guard: Mutex<Option<ActiveTsGuard>>,
 }
 
 /// A key that this transaction has locked.
@@ -179,8 +179,9 @@ impl Transaction {
     pub(crate) async fn begin(core: Arc<TxnCore>, options: TxnOptions) -> Result<Self> {
         let start_ts = OnceCell::new_with(options.start_ts);
         let lazy = options.lazy;
-        let open = Mutex::new(options.start_ts.and_then(|ts| core.open.enter(ts)));
-        let inner = Inner { core, options, start_ts, started: Instant::now(), state: Mutex::default(), open };
+        let gc_guard = Mutex::new(options.start_ts.and_then(|ts| core.active_ts.register(ts)));
+        let inner =
+            Inner { core, options, start_ts, started: Instant::now(), state: Mutex::default(), gc_guard };
         let txn = Transaction { inner: Arc::new(inner) };
         if !lazy {
             txn.start_ts().await?;
@@ -224,7 +225,7 @@ impl Transaction {
     pub async fn start_ts(&self) -> Result<Timestamp> {
         let allocate = || async {
             let ts = self.inner.core.cluster.timestamp().await?;
-            *self.inner.open.lock() = self.inner.core.open.enter(ts);
+            *self.inner.gc_guard.lock() = self.inner.core.active_ts.register(ts);
             Ok(ts)
         };
         self.inner.start_ts.get_or_try_init(allocate).await.copied()
@@ -274,7 +275,7 @@ impl Transaction {
 
     /// Returns the buffered write of `key`: `Some(None)` for a delete, and `None` if it was not written.
     #[must_use]
-    pub fn own_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
+    pub fn buffered_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.inner.state.lock().buffer.get(key)
     }
 
@@ -364,15 +365,15 @@ impl Transaction {
     }
 
     async fn lock_optimistically(&self, keys: &[Bytes], options: LockOptions) -> Result<()> {
-        let mut found = HashMap::new();
+        let mut values = HashMap::new();
         let start_ts = self.start_ts().await?;
         if options.return_values || options.check_existence {
             let view = Snapshot::new(self.inner.core.clone(), start_ts);
-            found = view.batch_get(keys.to_vec()).await?;
+            values = view.batch_get(keys.to_vec()).await?;
         }
         let mut state = self.inner.state.lock();
         for key in keys {
-            let value = found.remove(key);
+            let value = values.remove(key);
             let exists = Some(value.is_some());
             let shared = state.stays_shared(key, options.shared);
             let locked = HeldLock {
@@ -465,13 +466,13 @@ impl Transaction {
                     && primary.as_ref() != Some(key)
                     && buffer.get(key).is_none()
             };
-            let found: Vec<Bytes> = locked
+            let keys: Vec<Bytes> = locked
                 .iter()
                 .filter(|(key, lock)| is_unused(key, lock))
                 .map(|(key, _)| key.clone())
                 .collect();
-            found.iter().for_each(|key| drop(locked.remove(key)));
-            found
+            keys.iter().for_each(|key| drop(locked.remove(key)));
+            keys
         });
         match (self.try_start_ts(), unused.is_empty()) {
             (Some(start_ts), false) => pessimistic::release(&self.inner.core, start_ts, unused).await,
@@ -558,7 +559,7 @@ impl Transaction {
         let private = self.inner.core.private.as_ref();
         let private = private.map(|private| (private, state.buffer.take(private.range())));
         let result = Box::pin(self.commit_state(state, gate)).await;
-        self.inner.open.lock().take();
+        self.inner.gc_guard.lock().take();
         if let (Ok(_), Some((private, writes))) = (&result, private) {
             private.apply(writes);
         }
@@ -603,7 +604,7 @@ impl Transaction {
     /// Fails if the pessimistic locks cannot be released; they then expire.
     pub async fn rollback(&self) -> Result<()> {
         let Ok(state) = self.end() else { return Ok(()) };
-        self.inner.open.lock().take();
+        self.inner.gc_guard.lock().take();
         match self.try_start_ts() {
             Some(start_ts) if self.mode() == TxnMode::Pessimistic && !state.locked.is_empty() => {
                 let keys = state.locked.into_keys().collect();
@@ -623,11 +624,11 @@ impl Inner {
     fn end(&self) -> Result<TxnState> {
         let mut state = self.state.lock();
         state.check_running()?;
-        let taken = std::mem::replace(&mut *state, TxnState { ended: true, ..TxnState::default() });
-        if let Some(heartbeat) = &taken.heartbeat {
+        let final_state = std::mem::replace(&mut *state, TxnState { ended: true, ..TxnState::default() });
+        if let Some(heartbeat) = &final_state.heartbeat {
             heartbeat.abort();
         }
-        Ok(taken)
+        Ok(final_state)
     }
 }
 
@@ -667,8 +668,8 @@ impl TxnState {
     fn locked_value(&self, key: &Bytes) -> LockedValue {
         let lock = self.locked.get(key);
         let locked_at = lock.map_or(Timestamp::ZERO, |k| k.locked_at);
-        if let Some(own) = self.buffer.get(key) {
-            return LockedValue { exists: own.is_some(), value: own, locked_at, skipped: false };
+        if let Some(buffered) = self.buffer.get(key) {
+            return LockedValue { exists: buffered.is_some(), value: buffered, locked_at, skipped: false };
         }
         LockedValue {
             exists: lock.is_some_and(|k| k.exists == Some(true)),

@@ -14,20 +14,20 @@ use crate::txn::{CoprRequest, CoprStream, KeyRange, ScanOptions, Snapshot, Trans
 #[derive(Clone)]
 pub struct ReadView {
     snapshot: Snapshot,
-    own: Option<Transaction>,
+    txn: Option<Transaction>,
     /// Whether the current statement's own writes are hidden.
     before_statement: bool,
 }
 
 impl From<Snapshot> for ReadView {
     fn from(snapshot: Snapshot) -> Self {
-        ReadView { snapshot, own: None, before_statement: false }
+        ReadView { snapshot, txn: None, before_statement: false }
     }
 }
 
 impl ReadView {
-    pub(crate) fn new(snapshot: Snapshot, own: Transaction) -> Self {
-        ReadView { snapshot, own: Some(own), before_statement: false }
+    pub(crate) fn new(snapshot: Snapshot, txn: Transaction) -> Self {
+        ReadView { snapshot, txn: Some(txn), before_statement: false }
     }
 
     /// Returns a view that hides the writes made since [`Transaction::begin_statement`].
@@ -51,7 +51,7 @@ impl ReadView {
     /// Like [`Snapshot::try_get`], but buffered writes take precedence.
     #[must_use]
     pub fn try_get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.own_write(key).or_else(|| self.snapshot.try_get(key))
+        self.buffered_write(key).or_else(|| self.snapshot.try_get(key))
     }
 
     /// Returns the value of `key`. A buffered write takes precedence.
@@ -61,7 +61,7 @@ impl ReadView {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        match self.own_write(key) {
+        match self.buffered_write(key) {
             Some(value) => Ok(value),
             None => self.snapshot.get(key).await,
         }
@@ -74,9 +74,9 @@ impl ReadView {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Bytes>> {
-        let (mut found, unread) = self.batch_get_page(keys).await?;
-        found.extend(self.snapshot.batch_get(unread).await?);
-        Ok(found)
+        let (mut values, unread) = self.batch_get_page(keys).await?;
+        values.extend(self.snapshot.batch_get(unread).await?);
+        Ok(values)
     }
 
     /// Like [`Snapshot::batch_get_page`], but buffered writes take precedence.
@@ -86,19 +86,19 @@ impl ReadView {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn batch_get_page(&self, mut keys: Vec<Bytes>) -> Result<(HashMap<Bytes, Bytes>, Vec<Bytes>)> {
-        let mut own = Vec::new();
-        if let Some(txn) = self.own.as_ref().filter(|t| t.is_dirty()) {
+        let mut buffered = Vec::new();
+        if let Some(txn) = self.txn.as_ref().filter(|t| t.is_dirty()) {
             keys.retain(|key| match txn.with_buffer(|buffer| self.in_buffer(buffer, key)) {
                 Some(value) => {
-                    own.extend(value.map(|v| (key.clone(), v)));
+                    buffered.extend(value.map(|v| (key.clone(), v)));
                     false
                 }
                 None => true,
             });
         }
-        let (mut found, unread) = self.snapshot.batch_get_page(keys).await?;
-        found.extend(own);
-        Ok((found, unread))
+        let (mut values, unread) = self.snapshot.batch_get_page(keys).await?;
+        values.extend(buffered);
+        Ok((values, unread))
     }
 
     /// Returns a scanner over a range, merged with the writes buffered **at this moment**. Writes made during
@@ -109,8 +109,8 @@ impl ReadView {
             true => buffer.range_at_statement_start(&range),
             false => buffer.range(&range),
         };
-        let own = self.own.as_ref().map_or_else(Vec::new, |txn| txn.with_buffer(writes));
-        TxnScanner::new(self.snapshot.clone(), range, options, own)
+        let buffered = self.txn.as_ref().map_or_else(Vec::new, |txn| txn.with_buffer(writes));
+        TxnScanner::new(self.snapshot.clone(), range, options, buffered)
     }
 
     /// Returns whether the ranges contain data that the stores do not have: buffered writes or private keys.
@@ -123,7 +123,7 @@ impl ReadView {
             true => ranges.iter().any(|range| !buffer.range_at_statement_start(range).is_empty()),
             false => ranges.iter().any(|range| buffer.has_writes_in(range)),
         };
-        self.own.as_ref().is_some_and(|txn| txn.with_buffer(writes))
+        self.txn.as_ref().is_some_and(|txn| txn.with_buffer(writes))
     }
 
     /// Runs a coprocessor plan in the stores over sorted, non-overlapping ranges. Buffered writes are **not**
@@ -133,8 +133,8 @@ impl ReadView {
         CoprStream::new(self.snapshot.clone(), ranges, request)
     }
 
-    fn own_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.own.as_ref().and_then(|txn| txn.with_buffer(|buffer| self.in_buffer(buffer, key)))
+    fn buffered_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.txn.as_ref().and_then(|txn| txn.with_buffer(|buffer| self.in_buffer(buffer, key)))
     }
 
     fn in_buffer(&self, buffer: &MemBuffer, key: &[u8]) -> Option<Option<Bytes>> {

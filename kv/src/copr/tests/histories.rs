@@ -17,21 +17,21 @@ async fn scan(
     store: &Store,
     mut request: coprocessor::Request,
 ) -> Result<(Vec<Vec<Datum>>, copr::Summary), u64> {
-    let mut all = Vec::new();
-    let mut cost = copr::Summary::default();
+    let mut all_rows = Vec::new();
+    let mut stats = copr::Summary::default();
     loop {
         let response = store.send(request.clone()).await;
         if let Some(lock) = response.locked {
             return Err(lock.lock_version);
         }
-        let rows = rows_of(&response);
-        all.extend(rows);
+        let rows = decode_rows(&response);
+        all_rows.extend(rows);
         let summary = copr::Answer::decode(response.data).unwrap().summary.unwrap_or_default();
-        cost.scanned_keys += summary.scanned_keys;
-        cost.kept_keys += summary.kept_keys;
-        cost.filed_keys += summary.filed_keys;
-        cost.skipped_keys += summary.skipped_keys;
-        let Some(covered) = response.range else { return Ok((all, cost)) };
+        stats.scanned_keys += summary.scanned_keys;
+        stats.kept_keys += summary.kept_keys;
+        stats.filed_keys += summary.filed_keys;
+        stats.skipped_keys += summary.skipped_keys;
+        let Some(covered) = response.range else { return Ok((all_rows, stats)) };
         request.ranges.retain(|range| range.end > covered.end);
         request.ranges[0].start = covered.end.max(request.ranges[0].start.clone());
     }
@@ -46,7 +46,7 @@ struct PrewrittenTxn {
 
 struct History {
     store: Store,
-    plain: Store,
+    uncached: Store,
     rng: StdRng,
     now: u64,
     safe_point: u64,
@@ -60,7 +60,7 @@ impl History {
         let store = store_with_rows(ROWS).await;
         let plain = store.without_cache();
         let (rng, open) = (StdRng::seed_from_u64(seed), Vec::new());
-        History { store, plain, rng, now: 100, safe_point: 20, open, next: ROWS + 1 }
+        History { store, uncached: plain, rng, now: 100, safe_point: 20, open, next: ROWS + 1 }
     }
 
     fn tick(&mut self) -> u64 {
@@ -74,7 +74,7 @@ impl History {
         let value = self.rng.random_range(0..20);
         let is_removal = self.rng.random_bool(0.3);
         let text = if self.rng.random_bool(0.5) { "changed".to_owned() } else { "longer".repeat(60) };
-        let row = |handle| (handle, if is_removal { Bytes::new() } else { row_of(value, &text) });
+        let row = |handle| (handle, if is_removal { Bytes::new() } else { encode_row(value, &text) });
         let is_locked = |open: &PrewrittenTxn, handle| open.rows.iter().any(|(locked, _)| *locked == handle);
         let is_free =
             |handle: &i64| *handle < self.next && !self.open.iter().any(|open| is_locked(open, *handle));
@@ -102,7 +102,8 @@ impl History {
             }
             9..12 => {
                 let count = self.rng.random_range(1..400);
-                let rows: Vec<_> = (self.next..self.next + count).map(|h| (h, row_of(h, "new"))).collect();
+                let rows: Vec<_> =
+                    (self.next..self.next + count).map(|h| (h, encode_row(h, "new"))).collect();
                 self.next += count;
                 self.write(&rows).await;
             }
@@ -123,8 +124,8 @@ impl History {
                 }
             }
             15..21 if !self.open.is_empty() => {
-                let at = self.rng.random_range(0..self.open.len());
-                self.end(at).await;
+                let index = self.rng.random_range(0..self.open.len());
+                self.finish_txn(index).await;
             }
             // Skip this when untracked writes are being injected, because it would reset that flag.
             21 if !self.store.kv.skip_change_tracking.load(Ordering::Relaxed) => {
@@ -153,8 +154,8 @@ impl History {
     }
 
     /// Commits or rolls back an open transaction.
-    async fn end(&mut self, at: usize) {
-        let open = self.open.swap_remove(at);
+    async fn finish_txn(&mut self, index: usize) {
+        let open = self.open.swap_remove(index);
         if self.rng.random_bool(0.2) {
             let keys = open.rows.iter().map(|(handle, _)| key(*handle)).collect();
             let request = BatchRollbackRequest {
@@ -196,7 +197,7 @@ impl History {
             columns.retain(|_| self.rng.random_bool(0.6));
         }
         let scan = Arc::new(ScanSpec { source: ScanSource::Rows, columns });
-        let mut scan_request = request_of(scan, steps, false, ts);
+        let mut scan_request = request_with_scan(scan, steps, false, ts);
         if self.rng.random_bool(0.8) {
             // Act like a client that has checked these transactions and knows that they will commit later.
             let undecided = self.open.iter().filter(|open| open.commit_ts.is_none());
@@ -226,16 +227,16 @@ impl History {
             }
             let scan_request = self.random_request();
             let (got, expected) =
-                (scan(&self.store, scan_request.clone()).await, scan(&self.plain, scan_request).await);
-            let cost = got.as_ref().map_or(copr::Summary::default(), |(_, cost)| *cost);
+                (scan(&self.store, scan_request.clone()).await, scan(&self.uncached, scan_request).await);
+            let stats = got.as_ref().map_or(copr::Summary::default(), |(_, cost)| *cost);
             if got.map(|(rows, _)| rows) != expected.map(|(rows, _)| rows) {
                 return Err(round);
             }
-            cached += usize::from(cost.kept_keys > 0);
-            let read = cost.scanned_keys - cost.kept_keys;
-            patched += usize::from(cost.kept_keys > 0 && (1..500).contains(&read));
+            cached += usize::from(stats.kept_keys > 0);
+            let read = stats.scanned_keys - stats.kept_keys;
+            patched += usize::from(stats.kept_keys > 0 && (1..500).contains(&read));
         }
-        assert_eq!(self.plain.endpoint.column_cache_bytes(), 0);
+        assert_eq!(self.uncached.endpoint.column_cache_bytes(), 0);
         Ok((cached, patched))
     }
 }
@@ -305,16 +306,16 @@ async fn count_cache_hits(ignore_ts: bool) -> Option<usize> {
         let coprocessor::Request { start_ts, context, .. } = history.random_request();
         let scan_request = coprocessor::Request { context, ..request(Vec::new(), false, start_ts) };
         let candidate =
-            cached.clone().filter(|(ts, _)| ignore_ts || *ts <= start_ts).map(|(_, answer)| answer);
-        let cache_if_match_version = candidate.as_ref().map_or(0, |answer| answer.cache_last_version);
+            cached.clone().filter(|(ts, _)| ignore_ts || *ts <= start_ts).map(|(_, response)| response);
+        let cache_if_match_version = candidate.as_ref().map_or(0, |response| response.cache_last_version);
         let again =
             coprocessor::Request { is_cache_enabled: true, cache_if_match_version, ..scan_request.clone() };
         let response = history.store.send(again).await;
         if response.is_cache_hit {
-            scan(&history.plain, scan_request)
+            scan(&history.uncached, scan_request)
                 .await
                 .ok()
-                .filter(|(rows, _)| *rows == rows_of(&candidate.unwrap()))?;
+                .filter(|(rows, _)| *rows == decode_rows(&candidate.unwrap()))?;
             used += 1;
         } else if response.can_be_cached && response.range.is_none() {
             cached = Some((start_ts, response));

@@ -33,7 +33,7 @@ impl LoadedChunk {
             upper: upper.to_vec(),
             ..IterOptions::default()
         };
-        let mut cursor = snapshot.iter(Cf::Write, bounds(&past_versions(to)));
+        let mut cursor = snapshot.iter(Cf::Write, bounds(&versioned_bound(to)));
         let mut arena = Arena::default();
         let (mut entries, mut bytes, mut removed_at) = (Vec::new(), 0, Timestamp::ZERO);
         let mut valid = cursor.seek_to_first()?;
@@ -68,20 +68,20 @@ impl LoadedChunk {
         };
         let mut locks = snapshot.iter(Cf::Lock, bounds(&to));
         let mut locked = locks.seek_to_first()?;
-        let mut unseen = Vec::new();
+        let mut lock_only_entries = Vec::new();
         while locked {
             let key = locks.key();
             match entries.binary_search_by(|(cached_key, _)| cached_key[..].cmp(key)) {
-                Ok(at) => entries[at].1.locked = true,
-                Err(_) => unseen.push((
+                Ok(index) => entries[index].1.locked = true,
+                Err(_) => lock_only_entries.push((
                     key.into(),
                     Entry { cached: CachedValue::Absent, continuous: true, locked: true, ..Entry::default() },
                 )),
             }
             locked = locks.next()?;
         }
-        if !unseen.is_empty() {
-            entries.extend(unseen);
+        if !lock_only_entries.is_empty() {
+            entries.extend(lock_only_entries);
             entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         }
         Ok(LoadedChunk { entries, to, ends_region, removed_at })
@@ -90,7 +90,7 @@ impl LoadedChunk {
 
 /// Converts a key bound into a bound on versioned keys. Encoded keys never end with a zero byte, but the
 /// result of `successor` does.
-fn past_versions(bound: &[u8]) -> Vec<u8> {
+fn versioned_bound(bound: &[u8]) -> Vec<u8> {
     match bound.iter().rposition(|byte| *byte != 0) {
         Some(last) if last + 1 < bound.len() => [&bound[..=last], &[0xff; 9]].concat(),
         _ => bound.to_vec(),
@@ -121,7 +121,7 @@ fn newest_entry(
             (WriteType::Delete, _) => CachedValue::Absent,
             (WriteType::Lock | WriteType::Rollback, _) => {
                 lock_or_rollback_ts = lock_or_rollback_ts.max(commit_ts);
-                if cursor.next()? && is_on(cursor, key) {
+                if cursor.next()? && is_on_key(cursor, key) {
                     continue;
                 }
                 return Ok(None);
@@ -141,14 +141,14 @@ fn newest_entry(
     }
 }
 
-fn is_on(cursor: &RegionIterator, key: &[u8]) -> bool {
+fn is_on_key(cursor: &RegionIterator, key: &[u8]) -> bool {
     split_ts(cursor.key()).is_ok_and(|(current, _)| current == key)
 }
 
 /// Moves the cursor to the next key. Returns false if there is none.
 fn skip_key(cursor: &mut RegionIterator, key: &[u8]) -> Result<bool> {
     let mut steps = 0;
-    while cursor.valid() && is_on(cursor, key) {
+    while cursor.valid() && is_on_key(cursor, key) {
         steps += 1;
         if steps > STEPS_BEFORE_SEEK_MAX {
             cursor.seek(&append_ts(key, Timestamp::ZERO))?;

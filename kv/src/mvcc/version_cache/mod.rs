@@ -85,15 +85,15 @@ struct Entry {
 }
 
 /// The effect of a write on a key's cache entry.
-enum Change {
+enum CacheChange {
     Locked(bool),
     Version { commit_ts: Timestamp, start_ts: Timestamp, has_overlapped_rollback: bool, cached: CachedValue },
-    LockOrRollback { at: Timestamp },
+    LockOrRollback { ts: Timestamp },
     Removed { commit_ts: Timestamp },
 }
 
 #[derive(Default)]
-struct State {
+struct CacheState {
     entries: BTreeMap<CacheKey, Entry>,
     /// Keys without an entry have no record newer than this. Reads below it may need their old versions and
     /// bypass the cache.
@@ -101,7 +101,7 @@ struct State {
     /// Total size of the entries.
     bytes: usize,
     /// Changes that were announced but are not yet visible.
-    changes: Vec<(CacheKey, Change)>,
+    changes: Vec<(CacheKey, CacheChange)>,
     /// Incremented whenever the cache is cleared.
     generation: u64,
     is_filling: bool,
@@ -120,7 +120,7 @@ pub enum CacheMiss {
 
 /// The version cache of one region.
 pub struct VersionCache {
-    state: RwLock<State>,
+    state: RwLock<CacheState>,
     /// Region epoch version. Nothing in the cache was read under an earlier one.
     epoch_version: AtomicU64,
     /// The cache may have entries, or a fill is in progress.
@@ -130,20 +130,20 @@ pub struct VersionCache {
     misses: AtomicU32,
     /// Time of the last hit, in seconds since the caches were created.
     used_at: AtomicU32,
-    shared: Arc<Shared>,
+    quota: Arc<SharedQuota>,
 }
 
-struct Shared {
+struct SharedQuota {
     bytes: AtomicUsize,
     bytes_max: AtomicUsize,
     created_at: Instant,
     last_eviction: Mutex<Instant>,
 }
 
-impl Default for Shared {
+impl Default for SharedQuota {
     fn default() -> Self {
         let now = Instant::now();
-        Shared {
+        SharedQuota {
             bytes: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(0),
             created_at: now,
@@ -156,7 +156,7 @@ impl Default for Shared {
 #[derive(Default)]
 pub struct VersionCaches {
     regions: DashMap<RegionId, Arc<VersionCache>, ahash::RandomState>,
-    shared: Arc<Shared>,
+    quota: Arc<SharedQuota>,
 }
 
 /// A fill in progress: its key range and the cache generation in which it began.
@@ -182,13 +182,13 @@ impl Drop for CacheFill<'_> {
 impl VersionCaches {
     /// Sets the memory quota in bytes. The initial quota is zero, which disables caching.
     pub fn set_bytes_max(&self, bytes: usize) {
-        self.shared.bytes_max.store(bytes, Ordering::Relaxed);
+        self.quota.bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the number of cached bytes.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
-        self.shared.bytes.load(Ordering::Relaxed)
+        self.quota.bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the cache of a region, if it has one.
@@ -199,26 +199,26 @@ impl VersionCaches {
 
     /// Creates a cache for a region, replacing any existing one. Returns `None` if caching is disabled.
     pub fn create(&self, region_id: RegionId) -> Option<Arc<VersionCache>> {
-        if self.shared.bytes_max.load(Ordering::Relaxed) == 0 {
+        if self.quota.bytes_max.load(Ordering::Relaxed) == 0 {
             return None;
         }
-        let cache = Arc::new(VersionCache::new(Arc::clone(&self.shared)));
+        let cache = Arc::new(VersionCache::new(Arc::clone(&self.quota)));
         self.regions.insert(region_id, Arc::clone(&cache));
         Some(cache)
     }
 
     /// Returns whether the quota allows another fill, evicting idle regions if necessary.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        if self.shared.has_room() {
+    pub fn has_capacity(&self) -> bool {
+        if self.quota.has_capacity() {
             return true;
         }
-        let Some(mut last_eviction) = self.shared.last_eviction.try_lock() else { return false };
+        let Some(mut last_eviction) = self.quota.last_eviction.try_lock() else { return false };
         if last_eviction.elapsed() < IDLE_TIMEOUT / 10 {
             return false;
         }
         *last_eviction = Instant::now();
-        let now = self.shared.now();
+        let now = self.quota.now();
         self.regions.retain(|_, cache| {
             if now.saturating_sub(cache.used_at.load(Ordering::Relaxed)) >= IDLE_TIMEOUT.as_secs() as u32 {
                 cache.on_changes_missed();
@@ -226,12 +226,12 @@ impl VersionCaches {
             // If the apply thread no longer holds the cache, the region is gone.
             Arc::strong_count(cache) > 1
         });
-        self.shared.has_room()
+        self.quota.has_capacity()
     }
 }
 
-impl Shared {
-    fn has_room(&self) -> bool {
+impl SharedQuota {
+    fn has_capacity(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) + FILL_BYTES_MAX <= self.bytes_max.load(Ordering::Relaxed)
     }
 
@@ -241,7 +241,7 @@ impl Shared {
 
     fn resize(&self, before: usize, after: usize) {
         match after.checked_sub(before) {
-            Some(more) => self.bytes.fetch_add(more, Ordering::Relaxed),
+            Some(growth) => self.bytes.fetch_add(growth, Ordering::Relaxed),
             None => self.bytes.fetch_sub(before - after, Ordering::Relaxed),
         };
     }
@@ -270,15 +270,15 @@ impl Entry {
         }
     }
 
-    fn apply(&mut self, change: Change) {
+    fn apply(&mut self, change: CacheChange) {
         self.pending_changes = self.pending_changes.saturating_sub(1);
         if matches!(self.cached, CachedValue::Unknown) {
             // The lock state may be unknown too, so the key must be reloaded.
             return;
         }
         match change {
-            Change::Locked(locked) => self.locked = locked,
-            Change::Version { commit_ts, start_ts, has_overlapped_rollback, cached }
+            CacheChange::Locked(locked) => self.locked = locked,
+            CacheChange::Version { commit_ts, start_ts, has_overlapped_rollback, cached }
                 if commit_ts >= self.commit_ts =>
             {
                 (self.commit_ts, self.start_ts, self.cached) = (commit_ts, start_ts, cached);
@@ -288,16 +288,18 @@ impl Entry {
                     Timestamp::ZERO
                 });
             }
-            Change::LockOrRollback { at } => self.lock_or_rollback_ts = self.lock_or_rollback_ts.max(at),
-            Change::Removed { commit_ts } if commit_ts == self.commit_ts => {
+            CacheChange::LockOrRollback { ts: at } => {
+                self.lock_or_rollback_ts = self.lock_or_rollback_ts.max(at)
+            }
+            CacheChange::Removed { commit_ts } if commit_ts == self.commit_ts => {
                 self.cached = CachedValue::Unknown
             }
-            Change::Version { .. } | Change::Removed { .. } => {}
+            CacheChange::Version { .. } | CacheChange::Removed { .. } => {}
         }
     }
 }
 
-impl State {
+impl CacheState {
     /// Returns whether change notifications can safely be skipped.
     fn is_unused(&self) -> bool {
         self.entries.is_empty() && self.changes.is_empty() && !self.is_filling
@@ -318,15 +320,15 @@ impl State {
 }
 
 impl VersionCache {
-    fn new(shared: Arc<Shared>) -> Self {
+    fn new(quota: Arc<SharedQuota>) -> Self {
         VersionCache {
             state: RwLock::default(),
             epoch_version: AtomicU64::new(0),
             is_active: AtomicBool::new(false),
             skipped: AtomicBool::new(false),
             misses: AtomicU32::new(0),
-            used_at: AtomicU32::new(shared.now()),
-            shared,
+            used_at: AtomicU32::new(quota.now()),
+            quota,
         }
     }
 
@@ -337,7 +339,7 @@ impl VersionCache {
         let version = ctx.region_epoch.unwrap_or_default().version;
         if self.epoch_version.load(Ordering::Acquire) < version {
             let mut state = self.state.write();
-            self.shared.resize(state.clear().1, 0);
+            self.quota.resize(state.clear().1, 0);
             self.epoch_version.fetch_max(version, Ordering::Release);
         }
     }
@@ -348,7 +350,7 @@ impl VersionCache {
     }
 
     fn touch(&self) {
-        let now = self.shared.now();
+        let now = self.quota.now();
         if self.used_at.load(Ordering::Relaxed) != now {
             self.used_at.store(now, Ordering::Relaxed);
         }
@@ -364,7 +366,7 @@ impl VersionCache {
         if ts < state.read_ts_min {
             return Err(CacheMiss::Other);
         }
-        let found = match state.entries.get(key) {
+        let result = match state.entries.get(key) {
             Some(entry) => {
                 let version = |(_, value): (&Bytes, &Bytes)| VersionedValue {
                     value: value.clone(),
@@ -376,7 +378,7 @@ impl VersionCache {
             None => return Err(CacheMiss::Unknown(key.to_vec())),
         };
         self.touch();
-        Ok(found)
+        Ok(result)
     }
 
     /// Returns the newest write record of an encoded key, if it is at or below `ts`. The outer `None` is a
@@ -384,9 +386,9 @@ impl VersionCache {
     #[must_use]
     pub fn newest_record(&self, key: &[u8], ts: Timestamp) -> Option<Option<(Timestamp, Write)>> {
         let state = self.state.read();
-        let has_none = state.read_ts_min.is_zero();
+        let gaps_have_no_records = state.read_ts_min.is_zero();
         let Some(entry) = state.entries.get(key) else {
-            return (has_none && state.is_in_cached_gap(key)).then_some(None);
+            return (gaps_have_no_records && state.is_in_cached_gap(key)).then_some(None);
         };
         if entry.pending_changes > 0 {
             return None;
@@ -394,7 +396,7 @@ impl VersionCache {
         let write = match &entry.cached {
             CachedValue::Unknown | CachedValue::TooLong | CachedValue::RegionEnd => return None,
             CachedValue::Absent if entry.commit_ts.is_zero() => {
-                return (has_none && entry.lock_or_rollback_ts.is_zero()).then_some(None);
+                return (gaps_have_no_records && entry.lock_or_rollback_ts.is_zero()).then_some(None);
             }
             CachedValue::Absent => Write::new(WriteType::Delete, entry.start_ts, None),
             CachedValue::Value { value, .. } => {
@@ -476,9 +478,9 @@ impl VersionCache {
             return;
         }
         let before = state.bytes;
-        let old = state.entries.range::<[u8], _>((Included(from), Excluded(&chunk.to[..])));
-        let old: Vec<CacheKey> = old.map(|(key, _)| key.clone()).collect();
-        let is_start_continuous = match old.first() {
+        let replaced_entries = state.entries.range::<[u8], _>((Included(from), Excluded(&chunk.to[..])));
+        let replaced_keys: Vec<CacheKey> = replaced_entries.map(|(key, _)| key.clone()).collect();
+        let is_start_continuous = match replaced_keys.first() {
             Some(first) if first[..] == *from => {
                 state.entries.get(first).is_some_and(|entry| entry.continuous)
             }
@@ -486,7 +488,7 @@ impl VersionCache {
         };
         let previous = state.entries.range::<[u8], _>((Unbounded, Excluded(from))).next_back();
         let extends_previous = previous.is_some_and(|(key, _)| successor(key) == from);
-        for key in old {
+        for key in replaced_keys {
             if let Some(entry) = state.entries.remove(&key) {
                 state.bytes -= entry.bytes(&key);
             }
@@ -520,7 +522,7 @@ impl VersionCache {
             (entry.cached, entry.locked) = (CachedValue::Unknown, false);
             state.bytes += entry.bytes(&key);
         }
-        self.shared.resize(before, state.bytes);
+        self.quota.resize(before, state.bytes);
     }
 }
 
@@ -530,7 +532,7 @@ impl CacheFill<'_> {
     /// # Errors
     ///
     /// Fails if storage cannot be read or a record is corrupt.
-    pub fn read(self, snapshot: &RegionSnapshot) -> Result<()> {
+    pub fn load(self, snapshot: &RegionSnapshot) -> Result<()> {
         let chunk = LoadedChunk::read(snapshot, &self.from, &self.to)?;
         self.cache.insert_chunk(chunk, &self.from, self.generation);
         Ok(())
@@ -543,12 +545,12 @@ fn successor(key: &[u8]) -> Vec<u8> {
 }
 
 /// Translates a put or delete in the engine into a cache change.
-fn change_of(cf: Cf, key: &[u8], value: Option<&[u8]>) -> Option<(CacheKey, Change)> {
+fn to_cache_change(cf: Cf, key: &[u8], value: Option<&[u8]>) -> Option<(CacheKey, CacheChange)> {
     match (cf, value) {
-        (Cf::Lock, value) => Some((key.into(), Change::Locked(value.is_some()))),
+        (Cf::Lock, value) => Some((key.into(), CacheChange::Locked(value.is_some()))),
         (Cf::Write, None) => {
             let (key, commit_ts) = split_ts(key).ok()?;
-            Some((key.into(), Change::Removed { commit_ts }))
+            Some((key.into(), CacheChange::Removed { commit_ts }))
         }
         (Cf::Write, Some(record)) => {
             let (key, commit_ts) = split_ts(key).ok()?;
@@ -566,11 +568,11 @@ fn change_of(cf: Cf, key: &[u8], value: Option<&[u8]>) -> Option<(CacheKey, Chan
                 (WriteType::Put, None) => CachedValue::Unknown,
                 (WriteType::Delete, _) => CachedValue::Absent,
                 (WriteType::Lock | WriteType::Rollback, _) => {
-                    return Some((key.into(), Change::LockOrRollback { at: commit_ts }));
+                    return Some((key.into(), CacheChange::LockOrRollback { ts: commit_ts }));
                 }
             };
             let (start_ts, has_overlapped_rollback) = (write.start_ts, write.has_overlapped_rollback);
-            Some((key.into(), Change::Version { commit_ts, start_ts, has_overlapped_rollback, cached }))
+            Some((key.into(), CacheChange::Version { commit_ts, start_ts, has_overlapped_rollback, cached }))
         }
         _ => None,
     }
@@ -585,14 +587,14 @@ impl RecordObserver for VersionCache {
             self.skipped.store(true, Ordering::SeqCst);
             return;
         }
-        let Some((key, change)) = change_of(cf, key, value) else { return };
+        let Some((key, change)) = to_cache_change(cf, key, value) else { return };
         let mut state = self.state.write();
         let state = &mut *state;
         let has_entry = state.entries.get_mut(&key).map(|entry| entry.pending_changes += 1).is_some();
         match has_entry || !state.is_in_cached_gap(&key) {
             true => {}
             // Keys from large write batches are unlikely to be read soon.
-            false if state.changes.len() < NEW_KEYS_MAX && self.shared.has_room() => {
+            false if state.changes.len() < NEW_KEYS_MAX && self.quota.has_capacity() => {
                 let entry = Entry {
                     cached: CachedValue::Absent,
                     continuous: true,
@@ -602,7 +604,7 @@ impl RecordObserver for VersionCache {
                 let bytes = entry.bytes(&key);
                 state.entries.insert(key.clone(), entry);
                 state.bytes += bytes;
-                self.shared.resize(0, bytes);
+                self.quota.resize(0, bytes);
             }
             false => {
                 let mut after = state.entries.range_mut::<[u8], _>((Excluded(&key[..]), Unbounded));
@@ -622,7 +624,7 @@ impl RecordObserver for VersionCache {
         let state = &mut *state;
         if self.skipped.swap(false, Ordering::SeqCst) {
             // A concurrent fill may have missed the skipped changes.
-            self.shared.resize(state.clear().1, 0);
+            self.quota.resize(state.clear().1, 0);
         }
         let before = state.bytes;
         for (key, change) in std::mem::take(&mut state.changes) {
@@ -635,20 +637,20 @@ impl RecordObserver for VersionCache {
                 state.bytes = state.bytes + entry.bytes(&key) - bytes;
             }
         }
-        self.shared.resize(before, state.bytes);
+        self.quota.resize(before, state.bytes);
         if state.is_unused() {
             self.is_active.store(false, Ordering::SeqCst);
         }
     }
 
     fn on_changes_missed(&self) {
-        let lost = self.state.write().clear();
-        self.shared.resize(lost.1, 0);
+        let cleared = self.state.write().clear();
+        self.quota.resize(cleared.1, 0);
     }
 }
 
 impl Drop for VersionCache {
     fn drop(&mut self) {
-        self.shared.resize(self.state.get_mut().bytes, 0);
+        self.quota.resize(self.state.get_mut().bytes, 0);
     }
 }

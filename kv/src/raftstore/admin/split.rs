@@ -67,7 +67,7 @@ pub(in crate::raftstore) async fn split(
     let (tx, rx) = oneshot::channel();
     let callback = Callback::Admin(Box::new(move |result| drop(tx.send(result))));
     let propose = StoreMsg::Propose { region_id: region.id(), term: delegate.term, data, callback };
-    let _ = ctx.store_of(region.id()).send(propose);
+    let _ = ctx.store_sender(region.id()).send(propose);
     rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
 }
 

@@ -24,5 +24,5 @@ pub(in crate::raftstore) async fn transfer_leader_gracefully(
         .filter_map(|observer| observer.before_leader_transfer(&context))
         .collect();
     let _ = tokio::time::timeout(TRANSFER_PREPARE_TIMEOUT, futures::future::join_all(preparing)).await;
-    let _ = ctx.store_of(region.id()).send(StoreMsg::TransferLeader { region_id: region.id(), peer });
+    let _ = ctx.store_sender(region.id()).send(StoreMsg::TransferLeader { region_id: region.id(), peer });
 }

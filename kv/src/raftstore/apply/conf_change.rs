@@ -73,14 +73,14 @@ pub(crate) fn change_members(
     changes: &[(ConfChangeType, metapb::Peer)],
 ) -> Result<metapb::Region, String> {
     let joint = is_joint(region);
-    let (peers, steps) = match changes.len() {
+    let (peers, conf_ver_delta) = match changes.len() {
         0 if joint => leave_joint(region),
         0 => return Err(format!("region {} is not in a joint configuration", region.id())),
         _ if joint => return Err(format!("region {} is already in a joint configuration", region.id())),
         n => {
             let mut peers = region.peers.clone();
             for (kind, peer) in changes {
-                change_one(&mut peers, *kind, peer, n > 1)?;
+                apply_peer_change(&mut peers, *kind, peer, n > 1)?;
             }
             (peers, n as u64)
         }
@@ -90,7 +90,7 @@ pub(crate) fn change_members(
     }
     let mut region = metapb::Region { peers, ..region.clone() };
     let epoch = region.region_epoch.get_or_insert_default();
-    epoch.conf_ver += steps;
+    epoch.conf_ver += conf_ver_delta;
     Ok(region)
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn is_joint(region: &metapb::Region) -> bool {
 
 fn leave_joint(region: &metapb::Region) -> (Vec<metapb::Peer>, u64) {
     let mut peers = region.peers.clone();
-    let mut steps = 0;
+    let mut changed_peers = 0;
     for peer in &mut peers {
         let role = match peer.role() {
             PeerRole::IncomingVoter => PeerRole::Voter,
@@ -109,42 +109,42 @@ fn leave_joint(region: &metapb::Region) -> (Vec<metapb::Peer>, u64) {
             _ => continue,
         };
         peer.set_role(role);
-        steps += 1;
+        changed_peers += 1;
     }
-    (peers, steps)
+    (peers, changed_peers)
 }
 
-fn change_one(
+fn apply_peer_change(
     peers: &mut Vec<metapb::Peer>,
     kind: ConfChangeType,
     peer: &metapb::Peer,
     joint: bool,
 ) -> Result<(), String> {
-    let at = peers.iter().position(|p| p.store_id() == peer.store_id());
-    if let Some(at) = at
-        && peers[at].id() != peer.id()
+    let position = peers.iter().position(|p| p.store_id() == peer.store_id());
+    if let Some(index) = position
+        && peers[index].id() != peer.id()
     {
         return Err(format!(
             "store {} already has peer {}, not {}",
             peer.store_id(),
-            peers[at].id(),
+            peers[index].id(),
             peer.id()
         ));
     }
-    if at.is_none() && peers.iter().any(|p| p.id() == peer.id()) {
+    if position.is_none() && peers.iter().any(|p| p.id() == peer.id()) {
         return Err(format!("peer {} is on another store", peer.id()));
     }
-    let new = |role: PeerRole| metapb::Peer { role: role.into(), ..*peer };
+    let with_role = |role: PeerRole| metapb::Peer { role: role.into(), ..*peer };
     let incoming = if joint { PeerRole::IncomingVoter } else { PeerRole::Voter };
     let demoted = if joint { PeerRole::DemotingVoter } else { PeerRole::Learner };
-    match (at.map(|at| (at, peers[at].role())), kind) {
-        (None, ConfChangeType::AddNode) => peers.push(new(incoming)),
-        (None, ConfChangeType::AddLearnerNode) => peers.push(new(PeerRole::Learner)),
+    match (position.map(|index| (index, peers[index].role())), kind) {
+        (None, ConfChangeType::AddNode) => peers.push(with_role(incoming)),
+        (None, ConfChangeType::AddLearnerNode) => peers.push(with_role(PeerRole::Learner)),
         (None, ConfChangeType::RemoveNode) => return Err(format!("peer {} is not a member", peer.id())),
-        (Some((at, PeerRole::Learner)), ConfChangeType::AddNode) => peers[at].set_role(incoming),
-        (Some((at, PeerRole::Voter)), ConfChangeType::AddLearnerNode) => peers[at].set_role(demoted),
-        (Some((at, PeerRole::Learner)), ConfChangeType::RemoveNode) => drop(peers.remove(at)),
-        (Some((at, PeerRole::Voter)), ConfChangeType::RemoveNode) if !joint => drop(peers.remove(at)),
+        (Some((index, PeerRole::Learner)), ConfChangeType::AddNode) => peers[index].set_role(incoming),
+        (Some((index, PeerRole::Voter)), ConfChangeType::AddLearnerNode) => peers[index].set_role(demoted),
+        (Some((index, PeerRole::Learner)), ConfChangeType::RemoveNode) => drop(peers.remove(index)),
+        (Some((index, PeerRole::Voter)), ConfChangeType::RemoveNode) if !joint => drop(peers.remove(index)),
         (Some((_, PeerRole::Voter)), ConfChangeType::RemoveNode) => {
             return Err(format!("peer {} is a voter: it must become a learner first", peer.id()));
         }
@@ -175,38 +175,40 @@ mod tests {
     }
 
     #[test]
-    fn simple_changes_take_effect_at_once() {
+    fn simple_changes_take_effect_immediately() {
         use ConfChangeType::*;
-        let one = region(&[(1, PeerRole::Voter)]);
-        let with = |r: &metapb::Region, kind, id| change_members(r, &[(kind, peer(id, PeerRole::Voter))]);
-        let two = with(&one, AddLearnerNode, 2).unwrap();
-        assert_eq!(roles(&two), [(1, PeerRole::Voter), (2, PeerRole::Learner)]);
-        assert_eq!(two.region_epoch.unwrap().conf_ver, 6);
-        let promoted = with(&two, AddNode, 2).unwrap();
+        let single_voter = region(&[(1, PeerRole::Voter)]);
+        let apply = |r: &metapb::Region, kind, id| change_members(r, &[(kind, peer(id, PeerRole::Voter))]);
+        let with_learner = apply(&single_voter, AddLearnerNode, 2).unwrap();
+        assert_eq!(roles(&with_learner), [(1, PeerRole::Voter), (2, PeerRole::Learner)]);
+        assert_eq!(with_learner.region_epoch.unwrap().conf_ver, 6);
+        let promoted = apply(&with_learner, AddNode, 2).unwrap();
         assert_eq!(roles(&promoted), [(1, PeerRole::Voter), (2, PeerRole::Voter)]);
-        assert_eq!(roles(&with(&promoted, RemoveNode, 1).unwrap()), [(2, PeerRole::Voter)]);
-        assert!(with(&one, RemoveNode, 1).unwrap_err().contains("no voter"));
-        assert!(with(&one, RemoveNode, 3).unwrap_err().contains("not a member"));
-        assert!(with(&one, AddNode, 1).is_err());
+        assert_eq!(roles(&apply(&promoted, RemoveNode, 1).unwrap()), [(2, PeerRole::Voter)]);
+        assert!(apply(&single_voter, RemoveNode, 1).unwrap_err().contains("no voter"));
+        assert!(apply(&single_voter, RemoveNode, 3).unwrap_err().contains("not a member"));
+        assert!(apply(&single_voter, AddNode, 1).is_err());
         let other = metapb::Peer { id: 9, store_id: 1, ..Default::default() };
-        assert!(change_members(&one, &[(AddNode, other)]).unwrap_err().contains("already has peer 1"));
+        assert!(
+            change_members(&single_voter, &[(AddNode, other)]).unwrap_err().contains("already has peer 1")
+        );
     }
 
     #[test]
     fn several_changes_go_through_a_joint_configuration() {
         use ConfChangeType::*;
         use PeerRole::*;
-        let three = region(&[(1, Voter), (2, Voter), (3, Voter), (4, Learner)]);
+        let original = region(&[(1, Voter), (2, Voter), (3, Voter), (4, Learner)]);
         let changes = [(AddNode, peer(4, Voter)), (AddLearnerNode, peer(1, Voter))];
-        let joint = change_members(&three, &changes).unwrap();
+        let joint = change_members(&original, &changes).unwrap();
         assert_eq!(roles(&joint), [(1, DemotingVoter), (2, Voter), (3, Voter), (4, IncomingVoter)]);
         assert!(is_joint(&joint) && joint.region_epoch.unwrap().conf_ver == 7);
         assert!(change_members(&joint, &changes).is_err(), "one joint change at a time");
-        let left = change_members(&joint, &[]).unwrap();
-        assert_eq!(roles(&left), [(1, Learner), (2, Voter), (3, Voter), (4, Voter)]);
-        assert_eq!(left.region_epoch.unwrap().conf_ver, 9);
-        assert!(change_members(&left, &[]).is_err());
+        let after_joint = change_members(&joint, &[]).unwrap();
+        assert_eq!(roles(&after_joint), [(1, Learner), (2, Voter), (3, Voter), (4, Voter)]);
+        assert_eq!(after_joint.region_epoch.unwrap().conf_ver, 9);
+        assert!(change_members(&after_joint, &[]).is_err());
         let remove = [(RemoveNode, peer(1, Voter)), (AddNode, peer(4, Voter))];
-        assert!(change_members(&three, &remove).unwrap_err().contains("learner first"));
+        assert!(change_members(&original, &remove).unwrap_err().contains("learner first"));
     }
 }

@@ -256,7 +256,7 @@ mod tests {
         };
         let new_region =
             |id, end: &'static str| NewRegion { end_key: end.into(), region_id: id, peer_ids: vec![id + 1] };
-        let split = |pieces| split_region(&region, &SplitCommand { new_regions: pieces });
+        let split = |new_regions| split_region(&region, &SplitCommand { new_regions });
         let regions = split(vec![new_region(10, "d"), new_region(20, "m")]).unwrap();
         let ranges: Vec<_> = regions.iter().map(|r| (r.id, &r.start_key[..], &r.end_key[..])).collect();
         assert_eq!(ranges, [(10, &b"b"[..], &b"d"[..]), (20, b"d", b"m"), (1, b"m", b"y")]);

@@ -11,7 +11,7 @@ use crate::metrics;
 use crate::raftstore::command::{self, RaftCommand};
 use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::StoreMsg;
-use crate::raftstore::storage::ingest::{self, Ingested};
+use crate::raftstore::storage::ingest::{self, IngestRecord};
 
 impl Applier {
     /// Returns whether this store has all the files of an entry, or `None` if the engine failed. Writes the
@@ -70,7 +70,7 @@ impl Applier {
             |meta: &SstMeta| Error::Corruption(format!("invalid SST metadata {:?}", meta.encode_to_vec()));
         let mut files = Vec::with_capacity(ingest.files.len());
         for meta in &ingest.files {
-            files.push(ingest::file_of(&self.engine, meta).ok_or_else(|| malformed(meta))?);
+            files.push(ingest::sst_location(&self.engine, meta).ok_or_else(|| malformed(meta))?);
             delegate.bytes += meta.total_bytes;
             delegate.keys += meta.total_kvs;
         }
@@ -80,7 +80,7 @@ impl Applier {
         self.engine.ingest(&files)?;
         crash_point!("raftstore::ingest::after");
         metrics::FILES_INGESTED.inc_by(files.len() as u64);
-        self.ingested.add(Ingested { region_id: delegate.region.id(), index, files });
+        self.ingested.add(IngestRecord { region_id: delegate.region.id(), index, files });
         Ok(())
     }
 }

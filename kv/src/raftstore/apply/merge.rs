@@ -151,7 +151,10 @@ impl Applier {
                 let applied =
                     self.engine.get(Cf::Raft, &keys::apply_state(source_id))?.ok_or_else(corrupt)?;
                 let applied = RaftApplyState::decode(applied).map_err(|_| corrupt())?;
-                assert!(applied.applied_index >= merge.commit, "region {source_id} is merging before its prepare was applied");
+                assert!(
+                    applied.applied_index >= merge.commit,
+                    "region {source_id} is merging before its prepare was applied"
+                );
                 Ok(MergeSourceState::Prepared(merge.commit))
             }
             (PeerState::Tombstone, _) => Ok(MergeSourceState::Destroyed),

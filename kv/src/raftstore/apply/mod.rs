@@ -167,13 +167,13 @@ impl Applier {
     /// writes the batch. Returns false if the thread is stopped or the engine fails.
     pub(crate) fn run_once(&mut self, first: Option<ApplyMsg>, messages_max: usize) -> bool {
         let mut next = first.or_else(|| self.rx.try_recv().ok());
-        let mut taken = 0;
+        let mut handled = 0;
         while let Some(msg) = next {
             if !self.handle(msg) {
                 return false;
             }
-            taken += 1;
-            let more = taken < messages_max && self.batch.size_bytes() < BATCH_SIZE_BYTES_MAX;
+            handled += 1;
+            let more = handled < messages_max && self.batch.size_bytes() < BATCH_SIZE_BYTES_MAX;
             next = if more { self.rx.try_recv().ok() } else { None };
         }
         self.flush()
@@ -197,12 +197,12 @@ impl Applier {
             ApplyMsg::Apply(task) => self.apply(task),
             ApplyMsg::Snapshot(mut task) => {
                 let Some(old) = unregister(self, task.region_id) else { return false };
-                task.old = old;
+                task.old_region = old;
                 let _ = self.region_tasks.send(RegionTask::ApplySnapshot(task));
             }
             ApplyMsg::Clear(mut task) => {
                 let Some(old) = unregister(self, task.region_id) else { return false };
-                task.old = old;
+                task.old_region = old;
                 let _ = self.region_tasks.send(RegionTask::Clear(task));
             }
             ApplyMsg::Stop => {
@@ -249,8 +249,8 @@ impl Applier {
             self.delegates.insert(delegate.region.id(), delegate);
             return;
         }
-        let ApplyTask { region_id, entries, callbacks, queued_at: at, backlog_guard: _queued } = task;
-        self.oldest_queued_at.get_or_insert(at);
+        let ApplyTask { region_id, entries, callbacks, queued_at, backlog_guard: _queued } = task;
+        self.oldest_queued_at.get_or_insert(queued_at);
         let mut callbacks = callbacks.into_iter().peekable();
         let mut entries = entries.into_iter();
         while let Some(entry) = entries.next() {
@@ -260,13 +260,13 @@ impl Applier {
                 entry.index,
                 delegate.applied_index
             );
-            let Some((mut ready, is_ready)) = self.is_ready(delegate, &entry) else { return };
+            let Some((mut ready, is_ready)) = self.check_entry_ready(delegate, &entry) else { return };
             if !is_ready {
                 let entries = std::iter::once(entry).chain(entries).collect();
                 let callbacks = callbacks.collect();
                 self.pause(
                     ready,
-                    ApplyTask { region_id, entries, callbacks, queued_at: at, backlog_guard: None },
+                    ApplyTask { region_id, entries, callbacks, queued_at, backlog_guard: None },
                 );
                 return;
             }
@@ -295,7 +295,7 @@ impl Applier {
 
     /// Returns whether an entry can be applied now; if not, the region must pause. Returns `None` if the
     /// engine failed.
-    fn is_ready(
+    fn check_entry_ready(
         &mut self,
         delegate: Box<ApplyDelegate>,
         entry: &Entry,
@@ -328,7 +328,7 @@ impl Applier {
             region: Arc::clone(&delegate.region),
             index: delegate.applied_index,
             snapshot,
-            garbage,
+            gc_rule: garbage,
         };
         let _ = self.region_tasks.send(RegionTask::Hash(task));
     }
@@ -362,7 +362,7 @@ impl Applier {
             // unknown.
             self.pending_callbacks
                 .drain(..)
-                .for_each(|done| done(Err(region_error::undetermined("the store is stopping"))));
+                .for_each(|callback| callback(Err(region_error::undetermined("the store is stopping"))));
             return false;
         }
         crash_point!("raftstore::apply::before_acknowledge");
@@ -374,10 +374,10 @@ impl Applier {
             }
             self.publish(*region_id);
         }
-        if let Some(at) = self.oldest_queued_at.take() {
-            metrics::APPLY_SECONDS.observe(at.elapsed().as_secs_f64());
+        if let Some(queued_at) = self.oldest_queued_at.take() {
+            metrics::APPLY_SECONDS.observe(queued_at.elapsed().as_secs_f64());
         }
-        self.pending_callbacks.drain(..).for_each(|done| done(Ok(())));
+        self.pending_callbacks.drain(..).for_each(|callback| callback(Ok(())));
         for region_id in dirty.drain(..) {
             self.notify_store(region_id);
         }

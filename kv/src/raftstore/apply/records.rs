@@ -23,7 +23,7 @@ impl RecordChanges {
             return;
         };
         observer.on_change(cf, key, value);
-        if !self.notified.as_ref().is_some_and(|told| Arc::ptr_eq(told, observer)) {
+        if !self.notified.as_ref().is_some_and(|notified| Arc::ptr_eq(notified, observer)) {
             self.missed |= self.notified.replace(Arc::clone(observer)).is_some();
         }
     }

@@ -53,13 +53,8 @@ impl Peer {
             return;
         }
         let (index, term) = (self.raft.raft.raft_log.last_index(), self.raft.raft.term);
-        let at = ctx.clock.now();
-        self.proposals.push_back(Proposal {
-            index,
-            term,
-            proposed_at: at,
-            callback: Callback::Admin(callback),
-        });
+        let proposed_at = ctx.clock.now();
+        self.proposals.push_back(Proposal { index, term, proposed_at, callback: Callback::Admin(callback) });
     }
 
     fn check_conf_change(
@@ -87,9 +82,9 @@ impl Peer {
         {
             return Err(region_error::other("too many peers may not be able to apply the log"));
         }
-        let after = change_members(&self.region, changes).map_err(region_error::other)?;
+        let new_region = change_members(&self.region, changes).map_err(region_error::other)?;
         // A leader that removes itself would leave the region without one.
-        match after.peers.iter().find(|p| p.id() == self.peer.id()).map(metapb::Peer::role) {
+        match new_region.peers.iter().find(|p| p.id() == self.peer.id()).map(metapb::Peer::role) {
             Some(PeerRole::Learner) | None => {
                 Err(region_error::other("the leader cannot be removed; transfer leadership first"))
             }

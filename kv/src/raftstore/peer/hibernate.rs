@@ -13,7 +13,7 @@ use rutile_proto::ids::PeerId;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 
-use super::{Peer, wrap};
+use super::{Peer, wrap_message};
 use crate::raftstore::context::StoreContext;
 
 /// The hibernation state of a peer.
@@ -61,7 +61,7 @@ impl Peer {
             return;
         }
         for to in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
-            self.send_extra(ctx, *to, ExtraMessageType::MsgRegionWakeUp);
+            self.send_extra_message(ctx, *to, ExtraMessageType::MsgRegionWakeUp);
         }
         self.raft.ping();
     }
@@ -117,7 +117,7 @@ impl Peer {
             return;
         }
         for to in missing {
-            self.send_extra(ctx, to, ExtraMessageType::MsgHibernateRequest);
+            self.send_extra_message(ctx, to, ExtraMessageType::MsgHibernateRequest);
         }
     }
 
@@ -125,28 +125,28 @@ impl Peer {
     pub(super) fn is_quiescent(&self) -> bool {
         let raft = &self.raft.raft;
         let last = raft.raft_log.last_index();
-        let quiet = self.proposals.is_empty()
+        let is_idle = self.proposals.is_empty()
             && self.reads.is_empty()
             && self.applying_snapshot.is_none()
             && !self.is_merging()
             && raft.lead_transferee.is_none()
             && raft.raft_log.committed == last
             && raft.raft_log.applied == last;
-        quiet && (!self.is_leader || raft.prs().iter().all(|(_, p)| p.matched == last))
+        is_idle && (!self.is_leader || raft.prs().iter().all(|(_, p)| p.matched == last))
     }
 
-    pub(super) fn send_extra(&self, ctx: &StoreContext, to: metapb::Peer, kind: ExtraMessageType) {
+    pub(super) fn send_extra_message(&self, ctx: &StoreContext, to: metapb::Peer, kind: ExtraMessageType) {
         // The term and last index identify the state for which the message is valid.
         let mut raft = Message::default();
         raft.term = self.raft.raft.term;
         raft.index = self.raft.raft.raft_log.last_index();
-        let Some(message) = wrap(&self.region, self.peer, to, &raft) else { return };
+        let Some(message) = wrap_message(&self.region, self.peer, to, &raft) else { return };
         let extra_msg = Some(ExtraMessage { r#type: kind.into(), ..Default::default() });
         ctx.transport.send(RaftMessage { extra_msg, ..message });
     }
 
     /// Handles a control message that is not part of the Raft protocol.
-    pub(crate) fn on_extra(
+    pub(crate) fn on_extra_message(
         &mut self,
         ctx: &StoreContext,
         from: &metapb::Peer,
@@ -160,7 +160,7 @@ impl Peer {
                 self.on_applied();
                 let follows = !self.is_leader && self.raft.raft.leader_id == from.id;
                 if is_current && follows && self.is_quiescent() {
-                    self.send_extra(ctx, *from, ExtraMessageType::MsgHibernateResponse);
+                    self.send_extra_message(ctx, *from, ExtraMessageType::MsgHibernateResponse);
                     self.hibernate();
                 }
             }

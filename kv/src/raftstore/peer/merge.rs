@@ -141,7 +141,7 @@ impl Peer {
     /// checks again.
     pub(super) fn reset_merge(&mut self, ctx: &StoreContext) {
         if let Some(region_id) = self.merge.as_ref().and_then(|merge| merge.waiting_target) {
-            let _ = ctx.applier_of(region_id).send(ApplyMsg::Resume { region_id });
+            let _ = ctx.apply_sender(region_id).send(ApplyMsg::Resume { region_id });
         }
         (self.merge, self.pending_prepares, self.merging_source) = (None, 0, None);
         self.needs_snapshot = false;
@@ -178,7 +178,7 @@ impl Peer {
             ctx.heartbeat(self.region.id());
         }
         if let Some(target_id) = waiting_target {
-            let _ = ctx.applier_of(target_id).send(ApplyMsg::Resume { region_id: target_id });
+            let _ = ctx.apply_sender(target_id).send(ApplyMsg::Resume { region_id: target_id });
         }
     }
 
@@ -221,7 +221,7 @@ impl Peer {
         let (Some(expected), commit) = (&state.target, state.commit) else { return };
         let target_id = expected.id();
         let Some(target) = ctx.registry.get(target_id) else {
-            if self.is_leader && self.is_merged(ctx, target_id) && self.still_merging(ctx) {
+            if self.is_leader && self.is_merged(ctx, target_id) && self.is_still_merging(ctx) {
                 self.propose_rollback();
             }
             return;
@@ -236,13 +236,16 @@ impl Peer {
                 return;
             }
             let (min_index, expected) = (state.min_index, expected.clone());
-            let entries = self.log_between(min_index + 1, commit);
+            let entries = self.encoded_entries(min_index + 1, commit);
             let (version, conf_ver) = epoch(&expected);
             let source = Some((*self.region).clone());
             let offer = CommitMergeCommand { conf_ver, version, source, commit, entries, min_index };
             let region_id = expected.id();
-            let _ = ctx.store_of(region_id).send(StoreMsg::CommitMerge { region_id, commit: offer });
-        } else if self.is_leader && epoch(&local_target.region) > epoch(expected) && self.still_merging(ctx) {
+            let _ = ctx.store_sender(region_id).send(StoreMsg::CommitMerge { region_id, commit: offer });
+        } else if self.is_leader
+            && epoch(&local_target.region) > epoch(expected)
+            && self.is_still_merging(ctx)
+        {
             // The change to the target precedes the merge in its log, so no store can commit the merge any
             // more.
             self.propose_rollback();
@@ -265,13 +268,13 @@ impl Peer {
     }
 
     /// Checks the persisted state of the source, which changes in the same batch as the target's.
-    fn still_merging(&self, ctx: &StoreContext) -> bool {
+    fn is_still_merging(&self, ctx: &StoreContext) -> bool {
         ctx.load_region_state(self.region.id()).is_some_and(|s| s.state() == PeerState::Merging)
     }
 
     /// Returns the entries `[low, last]`, or the suffix that is still available after a log truncation or
     /// snapshot.
-    fn log_between(&self, low: u64, last: u64) -> Vec<bytes::Bytes> {
+    fn encoded_entries(&self, low: u64, last: u64) -> Vec<bytes::Bytes> {
         let low = low.max(self.raft.raft.raft_log.first_index());
         if low > last {
             return Vec::new();
@@ -314,7 +317,7 @@ impl Peer {
         let state = self.merge.as_ref().and_then(|m| m.state.as_ref());
         let prepared = state.is_some_and(|state| state.commit == commit.commit);
         if prepared || self.handle.applied_index() >= commit.commit {
-            let _ = ctx.applier_of(target_id).send(ApplyMsg::Resume { region_id: target_id });
+            let _ = ctx.apply_sender(target_id).send(ApplyMsg::Resume { region_id: target_id });
             return;
         }
         let merge = self.merge.get_or_insert(PendingMerge { state: None, ticks: 0, waiting_target: None });
@@ -322,7 +325,7 @@ impl Peer {
         ctx.registry.expire_lease(&self.handle);
         self.wake();
         if !self.append_merge_entries(commit) {
-            let _ = ctx.store_of(target_id).send(StoreMsg::NeedsSnapshot { region_id: target_id });
+            let _ = ctx.store_sender(target_id).send(StoreMsg::NeedsSnapshot { region_id: target_id });
         }
     }
 

@@ -21,7 +21,7 @@ const DOWN_ELECTION_TIMEOUTS: u32 = 3;
 const TRANSFER_IN_FLIGHT_MAX: Duration = Duration::from_secs(30);
 
 /// Returns whether a message may be the first one sent to a peer, causing its store to create the peer.
-pub(crate) fn is_initial(message: &Message) -> bool {
+pub(crate) fn is_initial_message(message: &Message) -> bool {
     match message.get_msg_type() {
         MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => true,
         MessageType::MsgHeartbeat => message.commit == 0,
@@ -30,7 +30,7 @@ pub(crate) fn is_initial(message: &Message) -> bool {
 }
 
 /// Wraps a raft-rs message with routing information and a checksum.
-pub(crate) fn wrap(
+pub(crate) fn wrap_message(
     region: &metapb::Region,
     from: metapb::Peer,
     to: metapb::Peer,
@@ -70,7 +70,7 @@ impl Peer {
             self.wake();
         }
         if let Some(fault) =
-            validate::reason(&message, self.raft.raft.term, self.raft.raft.raft_log.last_index())
+            validate::find_violation(&message, self.raft.raft.term, self.raft.raft.raft_log.last_index())
         {
             let region_id = self.region.id();
             tracing::warn!(
@@ -109,7 +109,7 @@ impl Peer {
     fn record_sender(&mut self, ctx: &StoreContext, from: &metapb::Peer) {
         if self.is_leader {
             match self.last_heard.iter_mut().find(|(id, _)| *id == from.id()) {
-                Some((_, at)) => *at = ctx.clock.now(),
+                Some((_, heard_at)) => *heard_at = ctx.clock.now(),
                 None => self.last_heard.push((from.id(), ctx.clock.now())),
             }
         }
@@ -139,10 +139,10 @@ impl Peer {
 
     pub(super) fn to_raft_message(&self, message: &Message) -> Option<RaftMessage> {
         let to_peer = self.find_peer(PeerId(message.to))?;
-        let mut out = wrap(&self.region, self.peer, to_peer, message)?;
+        let mut out = wrap_message(&self.region, self.peer, to_peer, message)?;
         // Zero is reserved for stores that do not report an applied index.
         out.applied_index = self.handle.applied_index().max(1);
-        if is_initial(message) {
+        if is_initial_message(message) {
             out.start_key = self.region.start_key.clone();
             out.end_key = self.region.end_key.clone();
         }
@@ -213,7 +213,7 @@ impl Peer {
     pub(super) fn check_followers(&mut self, ctx: &StoreContext) {
         let now = ctx.clock.now();
         let down_after = ctx.config.tick.0 * ctx.config.election_ticks as u32 * DOWN_ELECTION_TIMEOUTS;
-        let (last, first) = {
+        let (committed, first_index) = {
             let log = &self.raft.raft.raft_log;
             (log.committed, raft::Storage::first_index(self.raft.store()).unwrap_or(0))
         };
@@ -221,18 +221,19 @@ impl Peer {
         for peer in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
             let Some(progress) = self.raft.raft.prs().get(peer.id) else { continue };
             // A follower is pending if it needs a snapshot or lags far behind.
-            if progress.matched < first.saturating_sub(1) || progress.matched + PENDING_LAG < last {
+            if progress.matched < first_index.saturating_sub(1) || progress.matched + PENDING_LAG < committed
+            {
                 followers.pending.push(*peer);
             }
-            let at = match self.last_heard.iter().find(|(id, _)| *id == peer.id()) {
-                Some((_, at)) => *at,
+            let last_heard_at = match self.last_heard.iter().find(|(id, _)| *id == peer.id()) {
+                Some((_, heard_at)) => *heard_at,
                 None => {
                     self.last_heard.push((peer.id(), now));
                     now
                 }
             };
-            if now.saturating_sub(at) >= down_after {
-                followers.down.push((*peer, at));
+            if now.saturating_sub(last_heard_at) >= down_after {
+                followers.down.push((*peer, last_heard_at));
             }
         }
         let previous = std::mem::replace(&mut *self.handle.followers.lock(), followers.clone());
@@ -258,7 +259,7 @@ impl Peer {
             let _ = ctx.pd.send(PdEvent::ValidatePeer { region_id: self.region.id(), peer: self.peer });
             // PD does not remember merged regions, but the stores that hosted them do.
             for to in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
-                self.send_extra(ctx, *to, ExtraMessageType::MsgCheckStalePeer);
+                self.send_extra_message(ctx, *to, ExtraMessageType::MsgCheckStalePeer);
             }
         }
     }

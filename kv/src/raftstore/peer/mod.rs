@@ -33,7 +33,7 @@ use crate::config::RaftConfig;
 use crate::engine::{Error, Result};
 use crate::metrics;
 
-pub(crate) use self::message::{is_initial, wrap};
+pub(crate) use self::message::{is_initial_message, wrap_message};
 pub(crate) use self::ready::{PendingReady, UnpersistedReady};
 pub(crate) use self::unloaded::UnloadedPeer;
 
@@ -227,7 +227,7 @@ impl Peer {
             handle: Arc::clone(&self.handle),
             merging: self.is_merging(),
         };
-        let _ = ctx.applier_of(self.region.id()).send(register);
+        let _ = ctx.apply_sender(self.region.id()).send(register);
         ctx.registry.insert(Arc::clone(&self.handle));
     }
 
@@ -363,7 +363,7 @@ impl Peer {
         let publish = || ctx.registry.publish(&self.handle, state);
         match (was_leader, is_leader) {
             (false, true) => {
-                metrics::LEADERSHIPS.inc();
+                metrics::LEADER_ELECTIONS_WON.inc();
                 self.last_heard.clear();
                 self.lease_blocked_until = None;
                 ctx.registry.expire_lease(&self.handle);

@@ -86,11 +86,11 @@ impl Peer {
                 if !is_match && front.term >= entry.term {
                     break;
                 }
-                let Some(Proposal { proposed_at: at, callback, .. }) = self.proposals.pop_front() else {
+                let Some(Proposal { proposed_at, callback, .. }) = self.proposals.pop_front() else {
                     break;
                 };
                 if is_match {
-                    newest = Some(at);
+                    newest = Some(proposed_at);
                     callbacks.push((entry.index, callback));
                     break;
                 }

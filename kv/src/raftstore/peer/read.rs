@@ -16,7 +16,7 @@ const RETRY_TICKS: u32 = 4;
 
 struct ReadIndexRequest {
     id: u64,
-    at: Duration,
+    requested_at: Duration,
     callbacks: Vec<ReadCallback>,
 }
 
@@ -66,8 +66,8 @@ impl ReadIndexQueue {
     pub(super) fn fail_all(&mut self, error: &rutile_proto::errorpb::Error) {
         let in_flight = self.in_flight.drain(..).flat_map(|r| r.callbacks);
         let confirmed = self.confirmed.drain(..).map(|(_, c)| c);
-        let all = self.queued.drain(..).map(|(_, c)| c).chain(in_flight).chain(confirmed);
-        all.for_each(|callback| callback(Err(error.clone())));
+        let callbacks = self.queued.drain(..).map(|(_, c)| c).chain(in_flight).chain(confirmed);
+        callbacks.for_each(|callback| callback(Err(error.clone())));
     }
 
     /// Periodically resends in-flight requests, because Raft messages can be lost.
@@ -86,7 +86,7 @@ impl ReadIndexQueue {
 impl Peer {
     /// Confirms leadership (a follower asks the leader to do so) and invokes the callback when the read may
     /// be served.
-    pub(crate) fn read_index(&mut self, at: Duration, callback: ReadCallback) {
+    pub(crate) fn read_index(&mut self, requested_at: Duration, callback: ReadCallback) {
         if self.is_merging() {
             callback(Err(region_error::merging(self.region.id())));
             return;
@@ -96,7 +96,7 @@ impl Peer {
             return;
         }
         self.wake();
-        self.reads.queued.push((at, callback));
+        self.reads.queued.push((requested_at, callback));
     }
 
     /// Invokes the callback once `index` is applied.
@@ -113,17 +113,17 @@ impl Peer {
         self.reads.last_id += 1;
         let id = self.reads.last_id;
         let queued = std::mem::take(&mut self.reads.queued);
-        let at = queued.iter().map(|(at, _)| *at).min().unwrap_or_default();
+        let requested_at = queued.iter().map(|(at, _)| *at).min().unwrap_or_default();
         self.reads.in_flight.push_back(ReadIndexRequest {
             id,
-            at,
+            requested_at,
             callbacks: queued.into_iter().map(|(_, c)| c).collect(),
         });
         self.raft.read_index(id.to_be_bytes().to_vec());
     }
 
     /// Extends the lease after a quorum acknowledged this leader at or after `confirmed_at`.
-    pub(super) fn extend_lease(&mut self, ctx: &StoreContext, at: Duration) {
+    pub(super) fn extend_lease(&mut self, ctx: &StoreContext, confirmed_at: Duration) {
         if !self.is_leader
             || self.is_merging()
             || self.pending_splits > 0
@@ -132,11 +132,11 @@ impl Peer {
         {
             return;
         }
-        if self.lease_blocked_until.is_some_and(|after| at < after) {
+        if self.lease_blocked_until.is_some_and(|blocked_until| confirmed_at < blocked_until) {
             return;
         }
         self.lease_blocked_until = None;
-        ctx.registry.extend_lease(&self.handle, at, Peer::lease_duration(&ctx.config));
+        ctx.registry.extend_lease(&self.handle, confirmed_at, Peer::lease_duration(&ctx.config));
     }
 
     /// Handles read index requests confirmed by Raft, which also extend the lease.
@@ -145,7 +145,7 @@ impl Peer {
             let Ok(id) = state.request_ctx[..].try_into().map(u64::from_be_bytes) else { continue };
             while self.reads.in_flight.front().is_some_and(|r| r.id <= id) {
                 let Some(request) = self.reads.in_flight.pop_front() else { break };
-                self.extend_lease(ctx, request.at);
+                self.extend_lease(ctx, request.requested_at);
                 self.reads.confirmed.extend(request.callbacks.into_iter().map(|c| (state.index, c)));
             }
         }
@@ -172,8 +172,8 @@ impl Peer {
         let reads = std::mem::take(&mut self.reads);
         self.reads.last_id = reads.last_id;
         let in_flight = reads.in_flight.into_iter().flat_map(|r| r.callbacks);
-        let all = reads.queued.into_iter().map(|(_, c)| c).chain(in_flight);
-        for callback in all {
+        let callbacks = reads.queued.into_iter().map(|(_, c)| c).chain(in_flight);
+        for callback in callbacks {
             callback(Err(region_error::not_leader(self.region.id(), self.read_delegate().leader)));
         }
         self.reads.confirmed = reads.confirmed;

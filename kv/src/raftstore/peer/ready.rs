@@ -144,23 +144,17 @@ impl Peer {
         if callbacks.iter().any(|(_, callback)| matches!(callback, Callback::Admin(_))) {
             self.raft.skip_bcast_commit(true);
         }
-        if let Some(at) = newest {
-            metrics::COMMIT_SECONDS.observe(ctx.clock.now().saturating_sub(at).as_secs_f64());
-            self.extend_lease(ctx, at);
+        if let Some(proposed_at) = newest {
+            metrics::COMMIT_SECONDS.observe(ctx.clock.now().saturating_sub(proposed_at).as_secs_f64());
+            self.extend_lease(ctx, proposed_at);
         }
         let conf_changes = entries.iter().filter(|e| e.get_entry_type() != EntryType::EntryNormal);
         self.applying_conf_changes.extend(conf_changes.map(|e| e.index));
         crash_point!("raftstore::apply::before_send");
-        let queued = Some(ctx.backlog.add(&entries));
-        let at = std::time::Instant::now();
-        let task = ApplyTask {
-            region_id: self.region.id(),
-            entries,
-            callbacks,
-            queued_at: at,
-            backlog_guard: queued,
-        };
-        let _ = ctx.applier_of(self.region.id()).send(ApplyMsg::Apply(task));
+        let backlog_guard = Some(ctx.backlog.add(&entries));
+        let queued_at = std::time::Instant::now();
+        let task = ApplyTask { region_id: self.region.id(), entries, callbacks, queued_at, backlog_guard };
+        let _ = ctx.apply_sender(self.region.id()).send(ApplyMsg::Apply(task));
     }
 
     fn send(&mut self, ctx: &StoreContext, messages: Vec<Message>) {
@@ -185,8 +179,8 @@ fn join_appends(messages: Vec<Message>) -> Vec<Message> {
     let mut last: Vec<(u64, usize, usize)> = Vec::new();
     for mut message in messages {
         let size: usize = message.entries.iter().map(|e| e.data.len() + e.context.len()).sum();
-        let at = last.iter().position(|(to, ..)| *to == message.to);
-        if let Some((_, before, bytes)) = at.map(|at| &mut last[at])
+        let position = last.iter().position(|(to, ..)| *to == message.to);
+        if let Some((_, before, bytes)) = position.map(|at| &mut last[at])
             && *bytes + size <= APPEND_SIZE_BYTES_MAX
             && is_contiguous(&joined[*before], &message)
         {
@@ -196,10 +190,10 @@ fn join_appends(messages: Vec<Message>) -> Vec<Message> {
             *bytes += size;
             continue;
         }
-        let new = (message.to, joined.len(), size);
-        match at {
-            Some(at) => last[at] = new,
-            None => last.push(new),
+        let last_sent = (message.to, joined.len(), size);
+        match position {
+            Some(index) => last[index] = last_sent,
+            None => last.push(last_sent),
         }
         joined.push(message);
     }
@@ -208,13 +202,13 @@ fn join_appends(messages: Vec<Message>) -> Vec<Message> {
 
 /// Returns whether the append `after` starts exactly where `before` ends.
 fn is_contiguous(before: &Message, after: &Message) -> bool {
-    let appends = |m: &Message| m.get_msg_type() == MessageType::MsgAppend;
+    let is_append = |m: &Message| m.get_msg_type() == MessageType::MsgAppend;
     let (end, term) = match before.entries.last() {
         Some(entry) => (entry.index, entry.term),
         None => (before.index, before.log_term),
     };
-    appends(before)
-        && appends(after)
+    is_append(before)
+        && is_append(after)
         && before.term == after.term
         && (after.index, after.log_term) == (end, term)
 }
@@ -249,13 +243,13 @@ mod tests {
         assert_eq!(shape(&joined), [(2, 5, 7, vec![6, 7]), (3, 4, 6, vec![5, 6, 7])]);
         // The follower rejected an append and is sent earlier entries. Joined to the empty message, they
         // would appear at the wrong index.
-        let back = vec![append(2, 20, 9, &[]), append(2, 18, 9, &[(19, 9), (20, 9)])];
-        assert_eq!(shape(&join_appends(back)), [(2, 20, 20, vec![]), (2, 18, 18, vec![19, 20])]);
+        let retried = vec![append(2, 20, 9, &[]), append(2, 18, 9, &[(19, 9), (20, 9)])];
+        assert_eq!(shape(&join_appends(retried)), [(2, 20, 20, vec![]), (2, 18, 18, vec![19, 20])]);
         let other_term = vec![append(2, 5, 8, &[(6, 8)]), append(2, 6, 9, &[(7, 9)])];
         assert_eq!(join_appends(other_term).len(), 2);
         let mut heartbeat = append(2, 6, 9, &[]);
         heartbeat.set_msg_type(MessageType::MsgHeartbeat);
-        let between = vec![append(2, 5, 9, &[(6, 9)]), heartbeat, append(2, 6, 9, &[(7, 9)])];
-        assert_eq!(join_appends(between).len(), 3);
+        let interleaved = vec![append(2, 5, 9, &[(6, 9)]), heartbeat, append(2, 6, 9, &[(7, 9)])];
+        assert_eq!(join_appends(interleaved).len(), 3);
     }
 }

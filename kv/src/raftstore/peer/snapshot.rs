@@ -47,7 +47,7 @@ impl Peer {
         let files = SnapshotFiles::new(&ctx.engine, region_id, index, term);
         let Some(region) = data.region.as_ref().filter(|r| r.id() == region_id) else { return };
         let raft = &self.raft.raft;
-        if validate::reason(&message, raft.term, raft.raft_log.last_index()).is_some()
+        if validate::find_violation(&message, raft.term, raft.raft_log.last_index()).is_some()
             || files.paths(&data).is_err()
         {
             tracing::debug!(%region_id, store_id = %from.store_id(), index, "ignoring an unusable snapshot");
@@ -89,7 +89,7 @@ impl Peer {
             if version >= merged.version()
                 && if is_target { is_apply_idle } else { ctx.load_region_state(merged.target.id()).is_none() }
             {
-                let _ = ctx.store_of(merged_id).send(StoreMsg::DestroyMerged { region_id: merged_id });
+                let _ = ctx.store_sender(merged_id).send(StoreMsg::DestroyMerged { region_id: merged_id });
             }
         }
     }
@@ -128,7 +128,7 @@ impl Peer {
         }
         let may_stop = |entry: &Entry| matches!(entry.data.first(), Some(&(KIND_INGEST | KIND_COMMIT_MERGE)));
         log.entries(applied + 1, None, GetEntriesContext::empty(false))
-            .map_or(true, |left| left.iter().any(may_stop))
+            .map_or(true, |unapplied| unapplied.iter().any(may_stop))
     }
 
     /// Acknowledges the persisted log again. A peer that requests a snapshot rejects all appends, but the
@@ -181,10 +181,10 @@ impl Peer {
                 && p.role() == PeerRole::Voter
                 && raft.prs().get(p.id).is_some_and(|progress| progress.matched == last)
         };
-        let others: Vec<_> = self.region.peers.iter().filter(can_lead).copied().collect();
-        if !others.is_empty() && raft.lead_transferee.is_none() {
+        let candidates: Vec<_> = self.region.peers.iter().filter(can_lead).copied().collect();
+        if !candidates.is_empty() && raft.lead_transferee.is_none() {
             // Choose at random, because the target may need a snapshot too.
-            let to = others[self.rng.below(others.len() as u64) as usize];
+            let to = candidates[self.rng.below(candidates.len() as u64) as usize];
             self.transfer_leader(ctx, &to);
         }
     }
@@ -211,7 +211,7 @@ impl Peer {
         batch.put_applying(region_id, &data)?;
         self.raft.mut_store().restore(truncated);
         tracing::info!(%region_id, store_id = %ctx.store_id, index, "applying a snapshot");
-        Ok(Some(SnapshotTask { region_id, data, index, term, old: None }))
+        Ok(Some(SnapshotTask { region_id, data, index, term, old_region: None }))
     }
 
     /// Starts applying a snapshot that is recorded on disk. The region is not served until its data is in the
@@ -229,7 +229,7 @@ impl Peer {
         self.applying_conf_changes.clear();
         self.reset_merge(ctx);
         self.fail_proposals_before(task.index, task.term);
-        let _ = ctx.applier_of(self.region.id()).send(ApplyMsg::Snapshot(task));
+        let _ = ctx.apply_sender(self.region.id()).send(ApplyMsg::Snapshot(task));
     }
 
     /// Resumes the peer after the snapshot's data is in the engine.
@@ -256,6 +256,6 @@ impl Peer {
     /// not yet applied.
     pub(super) fn applied_for_raft(&self) -> u64 {
         let applied = self.handle.applied_index();
-        self.applying_conf_changes.front().map_or(applied, |at| applied.min(at - 1))
+        self.applying_conf_changes.front().map_or(applied, |index| applied.min(index - 1))
     }
 }

@@ -106,11 +106,11 @@ impl Peer {
             LogBounds { truncated: unloaded.truncated, last_index: *last_index, last_term: *last_term };
         let storage =
             PeerStorage::resume(ctx.engine.clone(), ctx.raft_log.clone(), &region, hard_state, &bounds);
-        let mut this = Self::build(ctx, region, peer, storage, *last_index, Some(Arc::clone(handle)))?;
-        this.restore_role(unloaded);
-        this.reads.resume_at(unloaded.last_read_id);
-        this.hibernation.resume(unloaded.hibernating);
-        Ok(this)
+        let mut reloaded = Self::build(ctx, region, peer, storage, *last_index, Some(Arc::clone(handle)))?;
+        reloaded.restore_role(unloaded);
+        reloaded.reads.resume_at(unloaded.last_read_id);
+        reloaded.hibernation.resume(unloaded.hibernating);
+        Ok(reloaded)
     }
 
     /// Restores the peer's role. Raft starts as a follower without a leader, but no state of the term was

@@ -13,7 +13,7 @@ const TERMS_MISSED_MAX: u64 = 1 << 32;
 
 /// Returns why a message is invalid for a peer in `term` whose log ends at `last_index`, or `None` if it is
 /// valid.
-pub(super) fn reason(message: &Message, term: u64, last_index: u64) -> Option<&'static str> {
+pub(super) fn find_violation(message: &Message, term: u64, last_index: u64) -> Option<&'static str> {
     let kind = message.get_msg_type();
     // raft-rs treats a message without a term as a local message.
     if (message.term == 0) != (kind == MessageType::MsgReadIndex) || message.term > term + TERMS_MISSED_MAX {
@@ -124,13 +124,13 @@ mod tests {
         append.set_entries(
             vec![entry(11, 5, Vec::new()), entry(12, 7, command::encode_write(1, &write))].into(),
         );
-        assert_eq!(reason(&append, 6, 20), None);
-        assert_eq!(reason(&message(MessageType::MsgHeartbeat, 0, 20), 6, 20), None);
-        assert_eq!(reason(&message(MessageType::MsgRequestVote, 30, 30), 6, 20), None);
+        assert_eq!(find_violation(&append, 6, 20), None);
+        assert_eq!(find_violation(&message(MessageType::MsgHeartbeat, 0, 20), 6, 20), None);
+        assert_eq!(find_violation(&message(MessageType::MsgRequestVote, 30, 30), 6, 20), None);
         let mut read = message(MessageType::MsgReadIndex, 0, 0);
         read.term = 0;
         read.set_entries(vec![Entry::default()].into());
-        assert_eq!(reason(&read, 6, 20), None);
+        assert_eq!(find_violation(&read, 6, 20), None);
     }
 
     #[test]
@@ -143,7 +143,7 @@ mod tests {
             (MessageType::MsgHup, 0, 0),
             (MessageType::MsgReadIndexResp, 0, 0),
         ] {
-            assert!(reason(&message(kind, index, commit), 6, 20).is_some(), "{kind:?}");
+            assert!(find_violation(&message(kind, index, commit), 6, 20).is_some(), "{kind:?}");
         }
         for entries in [
             vec![entry(13, 5, Vec::new())],
@@ -153,16 +153,16 @@ mod tests {
         ] {
             let mut append = message(MessageType::MsgAppend, 10, 0);
             append.set_entries(entries.into());
-            assert!(reason(&append, 6, 20).is_some(), "{append:?}");
+            assert!(find_violation(&append, 6, 20).is_some(), "{append:?}");
         }
         let mut no_log_term = message(MessageType::MsgAppend, 1 << 40, 1 << 40);
         no_log_term.log_term = 0;
-        assert!(reason(&no_log_term, 6, 20).is_some());
+        assert!(find_violation(&no_log_term, 6, 20).is_some());
         let ahead = message(MessageType::MsgAppendResponse, 21, 0);
-        assert!(reason(&ahead, 7, 20).is_some());
-        assert_eq!(reason(&ahead, 8, 20), None, "a response from an earlier term is ignored");
+        assert!(find_violation(&ahead, 7, 20).is_some());
+        assert_eq!(find_violation(&ahead, 8, 20), None, "a response from an earlier term is ignored");
         let mut local = message(MessageType::MsgAppend, 10, 0);
         local.term = 0;
-        assert!(reason(&local, 6, 20).is_some());
+        assert!(find_violation(&local, 6, 20).is_some());
     }
 }

@@ -20,7 +20,7 @@ use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use smallvec::SmallVec;
 
-use super::changed_key_index::ChangeJournal;
+use super::change_journal::ChangeJournal;
 use crate::engine::Cf;
 
 /// Length of the timestamp suffix of a versioned key.
@@ -35,10 +35,10 @@ const UNQUERIED_CHANGES_MAX: u32 = 1 << 20;
 
 /// The change subscribers of a region: its dirty-key trackers and its change journal.
 #[derive(Debug, Default)]
-pub struct RegionChanges(Mutex<State>);
+pub struct RegionChanges(Mutex<Subscribers>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Subscribers {
     /// Index of the last command that has started to apply.
     latest_index: u64,
     trackers: Vec<Weak<DirtyKeyTracker>>,
@@ -119,7 +119,7 @@ impl RegionChanges {
     }
 }
 
-impl State {
+impl Subscribers {
     fn live_trackers(&mut self) -> SmallVec<[Arc<DirtyKeyTracker>; 1]> {
         let trackers: SmallVec<[Arc<DirtyKeyTracker>; 1]> =
             self.trackers.iter().filter_map(Weak::upgrade).collect();
@@ -169,11 +169,11 @@ impl ChangeRecorder {
         if let Some(journal) = &self.journal {
             journal.invalidate();
         }
-        let touches = |tracker: &&Arc<DirtyKeyTracker>| {
+        let overlaps = |tracker: &&Arc<DirtyKeyTracker>| {
             let prefix = &tracker.prefix[..];
             (end.is_empty() || prefix < end) && (prefix >= start || start.starts_with(prefix))
         };
-        for tracker in self.trackers.iter().filter(touches) {
+        for tracker in self.trackers.iter().filter(overlaps) {
             let full_range = Segment { since: self.index, keys: BTreeMap::new() };
             *tracker.segments.lock() = BTreeMap::from([(Vec::new(), full_range)]);
         }
@@ -231,17 +231,17 @@ impl DirtyKeyTracker {
             return None;
         }
         self.unqueried_changes.store(0, Ordering::Relaxed);
-        let mut found = Vec::new();
+        let mut changed_keys = Vec::new();
         for (_, segment) in overlapping(&segments, start, end) {
             if segment.since > since {
                 return None;
             }
             if !segment.keys.is_empty() {
                 let keys = segment.keys.range::<[u8], _>(bounds(start, end));
-                found.extend(keys.filter(|(_, index)| **index > since).map(|(key, _)| key.clone()));
+                changed_keys.extend(keys.filter(|(_, index)| **index > since).map(|(key, _)| key.clone()));
             }
         }
-        Some(found)
+        Some(changed_keys)
     }
 
     /// Makes `[start, end)` a segment of its own and drops its changes up to log index `since`, because a
@@ -251,18 +251,20 @@ impl DirtyKeyTracker {
         if self.is_expired() || overlapping(&segments, start, end).any(|(_, segment)| segment.since > since) {
             return false;
         }
-        for at in [start, end] {
-            let (from, segment) =
-                segments.range_mut::<[u8], _>(up_to(at)).next_back().expect("a segment covers every key");
-            if from != at {
-                let rest = Segment { since: segment.since, keys: segment.keys.split_off(at) };
-                segments.insert(at.to_vec(), rest);
+        for boundary in [start, end] {
+            let (from, segment) = segments
+                .range_mut::<[u8], _>(up_to(boundary))
+                .next_back()
+                .expect("a segment covers every key");
+            if from != boundary {
+                let rest = Segment { since: segment.since, keys: segment.keys.split_off(boundary) };
+                segments.insert(boundary.to_vec(), rest);
             }
         }
         let mut merged = Segment { since: 0, keys: BTreeMap::new() };
         let inside: Vec<Vec<u8>> =
-            segments.range::<[u8], _>(bounds(start, end)).map(|(at, _)| at.clone()).collect();
-        for segment in inside.iter().filter_map(|at| segments.remove(at)) {
+            segments.range::<[u8], _>(bounds(start, end)).map(|(start_key, _)| start_key.clone()).collect();
+        for segment in inside.iter().filter_map(|start_key| segments.remove(start_key)) {
             merged.since = merged.since.max(segment.since);
             for (key, index) in segment.keys {
                 if index > since {
@@ -293,7 +295,8 @@ fn overlapping<'a>(
     start: &[u8],
     end: &'a [u8],
 ) -> impl Iterator<Item = (&'a Vec<u8>, &'a Segment)> {
-    let first = segments.range::<[u8], _>(up_to(start)).next_back().map_or(&[][..], |(at, _)| &at[..]);
+    let first =
+        segments.range::<[u8], _>(up_to(start)).next_back().map_or(&[][..], |(start_key, _)| &start_key[..]);
     segments.range::<[u8], _>(bounds(first, end))
 }
 
@@ -305,41 +308,41 @@ mod tests {
         [b"t", &number.to_be_bytes()[..]].concat()
     }
 
-    fn record(changed: &RegionChanges, index: u64, numbers: std::ops::Range<u32>) {
-        let recorder = changed.begin(index);
+    fn record(changes: &RegionChanges, index: u64, numbers: std::ops::Range<u32>) {
+        let recorder = changes.begin(index);
         numbers.for_each(|number| recorder.put(Cf::Lock, &key(number)));
     }
 
     #[test]
     fn changes_are_tracked_after_subscribing() {
-        let changed = RegionChanges::default();
-        record(&changed, 5, 1..2);
-        let tracker = changed.watch(b"t");
-        record(&changed, 6, 2..4);
-        changed.begin(7).put(Cf::Lock, b"other");
-        changed.begin(8).delete(Cf::Write, &key(5));
-        changed.begin(9).put(Cf::Write, &[key(3), vec![0; TS_LEN]].concat());
+        let changes = RegionChanges::default();
+        record(&changes, 5, 1..2);
+        let tracker = changes.watch(b"t");
+        record(&changes, 6, 2..4);
+        changes.begin(7).put(Cf::Lock, b"other");
+        changes.begin(8).delete(Cf::Write, &key(5));
+        changes.begin(9).put(Cf::Write, &[key(3), vec![0; TS_LEN]].concat());
         assert_eq!(tracker.changed_since(&key(0), &key(9), 4), None);
         assert_eq!(tracker.changed_since(&key(0), &key(9), 5), Some(vec![key(2), key(3)]));
         assert_eq!(tracker.changed_since(&key(0), &key(9), 6), Some(vec![key(3)]));
         assert_eq!(tracker.changed_since(&key(0), &key(3), 6), Some(vec![]));
-        changed.invalidate_all(10);
+        changes.invalidate_all(10);
         assert_eq!(tracker.changed_since(&key(0), &key(1), 9), None);
         assert_eq!(tracker.changed_since(&key(0), &key(1), 10), Some(vec![]));
-        changed.record_destroyed_range(b"u", b"v");
+        changes.record_destroyed_range(b"u", b"v");
         assert_eq!(tracker.changed_since(&key(0), &key(1), 10), Some(vec![]));
-        changed.record_destroyed_range(b"s", b"u");
+        changes.record_destroyed_range(b"s", b"u");
         assert_eq!(tracker.changed_since(&key(0), &key(1), 10), None);
         drop(tracker);
-        assert!(changed.begin(12).trackers.is_empty());
+        assert!(changes.begin(12).trackers.is_empty());
     }
 
     #[test]
     fn mark_clean_drops_cached_changes() {
-        let changed = RegionChanges::default();
-        let tracker = changed.watch(b"t");
-        record(&changed, 5, 10..20);
-        record(&changed, 6, 15..25);
+        let changes = RegionChanges::default();
+        let tracker = changes.watch(b"t");
+        record(&changes, 5, 10..20);
+        record(&changes, 6, 15..25);
         assert!(tracker.mark_clean(&key(12), &key(18), 5));
         assert_eq!(tracker.changed_since(&key(12), &key(18), 5), Some((15..18).map(key).collect()));
         // The changes since an older snapshot are no longer known.
@@ -352,36 +355,36 @@ mod tests {
 
     #[test]
     fn tracker_expires_without_queries() {
-        let changed = RegionChanges::default();
-        let tracker = changed.watch(b"t");
-        record(&changed, 1, 0..UNQUERIED_CHANGES_MAX / 2);
+        let changes = RegionChanges::default();
+        let tracker = changes.watch(b"t");
+        record(&changes, 1, 0..UNQUERIED_CHANGES_MAX / 2);
         assert_eq!(
             tracker.changed_since(&key(UNQUERIED_CHANGES_MAX), &key(UNQUERIED_CHANGES_MAX + 1), 0),
             Some(vec![])
         );
-        record(&changed, 2, 0..UNQUERIED_CHANGES_MAX);
+        record(&changes, 2, 0..UNQUERIED_CHANGES_MAX);
         assert!(tracker.is_expired());
         assert_eq!(tracker.changed_since(&key(0), &key(1), 2), None);
         assert!(!tracker.mark_clean(&key(0), &key(1), 2));
-        record(&changed, 3, 0..1);
-        assert!(changed.begin(4).trackers.is_empty() && tracker.is_expired());
+        record(&changes, 3, 0..1);
+        assert!(changes.begin(4).trackers.is_empty() && tracker.is_expired());
     }
 
     #[test]
     fn overflow_affects_only_its_segment() {
-        let changed = RegionChanges::default();
-        let tracker = changed.watch(b"t");
+        let changes = RegionChanges::default();
+        let tracker = changes.watch(b"t");
         assert!(tracker.mark_clean(&key(0), &key(1000), 0));
         assert!(tracker.mark_clean(&key(1000), &key(2000), 0));
-        record(&changed, 3, 1000..1001);
+        record(&changes, 3, 1000..1001);
         for number in (0..1000).rev() {
-            record(&changed, 4, number..number + 1);
+            record(&changes, 4, number..number + 1);
         }
         assert_eq!(tracker.changed_since(&key(0), &key(1000), 3), None);
         assert_eq!(tracker.changed_since(&key(1000), &key(2000), 0), Some(vec![key(1000)]));
         // Appends do not invalidate rows that were appended much earlier.
         for number in 3000..10_000 {
-            record(&changed, u64::from(number), number..number + 1);
+            record(&changes, u64::from(number), number..number + 1);
         }
         assert_eq!(tracker.changed_since(&key(3000), &key(9000), 9500), Some(vec![]));
         assert_eq!(tracker.changed_since(&key(9500), &key(10_000), 9500), None);

@@ -1,6 +1,6 @@
 //! Read-side state of a region: snapshots, change tracking, and views of its metadata.
 
-pub(crate) mod changed_key_index;
+pub(crate) mod change_journal;
 pub(crate) mod dirty_keys;
 pub(crate) mod snapshot;
 

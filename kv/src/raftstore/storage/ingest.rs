@@ -17,7 +17,7 @@ use rutile_proto::key;
 use crate::engine::{Cf, Engine, Error, IterOptions, Result};
 
 /// Returns the column family and path of a file, or `None` if its metadata is invalid.
-pub(crate) fn file_of(engine: &Engine, meta: &SstMeta) -> Option<(Cf, PathBuf)> {
+pub(crate) fn sst_location(engine: &Engine, meta: &SstMeta) -> Option<(Cf, PathBuf)> {
     let cf = Cf::from_name(&meta.cf_name).filter(|cf| matches!(cf, Cf::Default | Cf::Write))?;
     if meta.uuid.is_empty() || meta.uuid.len() > 64 {
         return None;
@@ -34,7 +34,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// The files ingested by one entry of a region's log.
-pub(crate) struct Ingested {
+pub(crate) struct IngestRecord {
     pub(crate) region_id: RegionId,
     pub(crate) index: u64,
     pub(crate) files: Vec<(Cf, PathBuf)>,
@@ -42,26 +42,26 @@ pub(crate) struct Ingested {
 
 /// Ingested files whose entries are not yet covered by a flush. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct IngestedFiles(Arc<Mutex<Vec<Ingested>>>);
+pub(crate) struct IngestedFiles(Arc<Mutex<Vec<IngestRecord>>>);
 
 impl IngestedFiles {
-    pub(crate) fn add(&self, ingested: Ingested) {
+    pub(crate) fn add(&self, ingested: IngestRecord) {
         self.0.lock().push(ingested);
     }
 
     /// Removes and returns all recorded ingestions.
-    pub(crate) fn take(&self) -> Vec<Ingested> {
+    pub(crate) fn take(&self) -> Vec<IngestRecord> {
         std::mem::take(&mut *self.0.lock())
     }
 }
 
 /// Checks that the metadata is valid and that the file exists on this store.
 pub(in crate::raftstore) fn check_file(engine: &Engine, meta: &SstMeta) -> std::result::Result<(), Error> {
-    let bad = |what: &str| Error::Rocks(format!("SST file {}: {what}", hex(&meta.uuid)));
-    let (_, path) = file_of(engine, meta).ok_or_else(|| bad("invalid file metadata"))?;
+    let file_error = |reason: &str| Error::Rocks(format!("SST file {}: {reason}", hex(&meta.uuid)));
+    let (_, path) = sst_location(engine, meta).ok_or_else(|| file_error("invalid file metadata"))?;
     match std::fs::metadata(&path) {
         Ok(_) => Ok(()),
-        Err(_) => Err(bad("not found")),
+        Err(_) => Err(file_error("not found")),
     }
 }
 

@@ -154,8 +154,8 @@ impl PeerStorage {
     /// Takes the latest snapshot generated for a peer.
     pub(crate) fn take_snapshot(&mut self, peer_id: PeerId) -> Option<SnapshotSource> {
         let mut snapshots = self.snapshots.lock();
-        let at = snapshots.iter().position(|(to, _)| *to == peer_id)?;
-        Some(snapshots.swap_remove(at).1)
+        let index = snapshots.iter().position(|(to, _)| *to == peer_id)?;
+        Some(snapshots.swap_remove(index).1)
     }
 
     /// Frees the initial configuration. Raft has read it and tracks membership itself from now on.
@@ -302,8 +302,8 @@ impl Storage for PeerStorage {
 
     /// Taking an engine snapshot is cheap; its data is read while it is being sent.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        let taken = SnapshotSource::take(&self.engine, self.region_id).map_err(storage_error)?;
-        match taken {
+        let generated = SnapshotSource::take(&self.engine, self.region_id).map_err(storage_error)?;
+        match generated {
             Some((source, snapshot)) if snapshot.get_metadata().index >= request_index => {
                 let mut snapshots = self.snapshots.lock();
                 snapshots.retain(|(peer_id, _)| *peer_id != PeerId(to));

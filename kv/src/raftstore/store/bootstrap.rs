@@ -35,14 +35,14 @@ pub enum Error {
         /// The store's data directory.
         dir: String,
         /// Description of the missing part.
-        what: &'static str,
+        reason: &'static str,
     },
     /// The data and the Raft logs come from different stores.
     #[error(
         "the data directory {dir} is inconsistent: its raft logs are from store {logs}, its data is from store {data}; \
          restore matching files, or use an empty directory"
     )]
-    Mixed {
+    IdentMismatch {
         /// The store's data directory.
         dir: String,
         /// The store and cluster that the Raft logs belong to.
@@ -78,19 +78,19 @@ pub async fn load_or_create_ident(
                 actual: ident.cluster_id,
             });
         }
-        let mark = engine.get(Cf::Raft, keys::STORE_IDENT)?.and_then(|m| StoreIdent::decode(m).ok());
+        let engine_ident = engine.get(Cf::Raft, keys::STORE_IDENT)?.and_then(|m| StoreIdent::decode(m).ok());
         // Stores in different clusters may have the same ID.
-        if let Some(mark) = mark.filter(|mark| *mark != ident) {
+        if let Some(mark) = engine_ident.filter(|engine_ident| *engine_ident != ident) {
             let name = |store: &StoreIdent| format!("{} of cluster {}", store.store_id(), store.cluster_id);
-            return Err(Error::Mixed { dir: dir(), logs: name(&ident), data: name(&mark) });
+            return Err(Error::IdentMismatch { dir: dir(), logs: name(&ident), data: name(&mark) });
         }
         return Ok(ident);
     }
     if !log.is_empty()? {
-        return Err(Error::Incomplete { dir: dir(), what: "the raft logs have no store identity" });
+        return Err(Error::Incomplete { dir: dir(), reason: "the raft logs have no store identity" });
     }
     if engine.get(Cf::Raft, keys::STORE_IDENT)?.is_some() {
-        return Err(Error::Incomplete { dir: dir(), what: "there is data but there are no raft logs" });
+        return Err(Error::Incomplete { dir: dir(), reason: "there is data but there are no raft logs" });
     }
     let ident = StoreIdent { cluster_id, store_id: pd.alloc_ids(1).await? };
     let mut batch = engine.batch();
@@ -113,7 +113,7 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
     if engine.get(Cf::Raft, keys::STORE_IDENT)?.is_none() {
         return Err(Error::Incomplete {
             dir: engine.dir().display().to_string(),
-            what: "there are raft logs but no data",
+            reason: "there are raft logs but no data",
         });
     }
     if pd.is_bootstrapped().await? {
@@ -123,10 +123,10 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
         Some(region) => region,
         None => {
             // Allocate one ID at a time, because older PD releases ignore the count.
-            let first = pd.alloc_ids(1).await?;
+            let region_id = pd.alloc_ids(1).await?;
             let peer = metapb::Peer { id: pd.alloc_ids(1).await?, store_id: store.id, ..Default::default() };
             metapb::Region {
-                id: first,
+                id: region_id,
                 region_epoch: Some(metapb::RegionEpoch { conf_ver: 1, version: 1 }),
                 peers: vec![peer],
                 ..Default::default()
@@ -138,8 +138,9 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
         Ok(()) => Ok(()),
         Err(pd_client::Error::AlreadyBootstrapped) => {
             // Either another store bootstrapped, or this one did and the response was lost.
-            let ours = pd.get_region_by_id(region.id()).await?.is_some_and(|(r, _)| r.peers == region.peers);
-            if !ours {
+            let is_local_region =
+                pd.get_region_by_id(region.id()).await?.is_some_and(|(r, _)| r.peers == region.peers);
+            if !is_local_region {
                 clear_first_region(engine, region.id())?;
             }
             Ok(())
@@ -185,12 +186,12 @@ fn clear_first_region(engine: &Engine, region_id: RegionId) -> Result<(), Error>
 /// misbehave when a keyspace shares a region with other keys.
 pub async fn split_keyspace(store: &RaftStore) {
     for bound in key::keyspace_bounds(0) {
-        let Some(region) = store.region_of_key(&bound) else { continue };
+        let Some(region) = store.region_by_key(&bound) else { continue };
         if region.start_key == bound {
             continue;
         }
         let bounds = key::keyspace_bounds(0);
-        let ctx = store.context_of(&region);
+        let ctx = store.context_for(&region);
         if let Err(error) = store.split(&ctx, bounds).await {
             tracing::warn!(
                 region_id = %region.id(),
@@ -205,7 +206,7 @@ pub async fn split_keyspace(store: &RaftStore) {
 impl RaftStore {
     /// Returns a request context addressed to the local peer of `region`.
     #[must_use]
-    pub fn context_of(&self, region: &metapb::Region) -> rutile_proto::kvrpcpb::Context {
+    pub fn context_for(&self, region: &metapb::Region) -> rutile_proto::kvrpcpb::Context {
         leader_context(region, self.store_id())
     }
 }

@@ -21,7 +21,7 @@ use crate::raftstore::worker::region::{apply_snapshot, clear};
 pub(super) fn load_peers(ctx: &StoreContext) -> Result<Vec<Peer>> {
     let interrupted = interrupted_snapshots(ctx)?;
     let needed: Vec<SnapshotFiles> = interrupted.iter().map(|(files, _)| files.clone()).collect();
-    SnapshotFiles::remove_others(&ctx.engine, &needed);
+    SnapshotFiles::remove_all_except(&ctx.engine, &needed);
     for (files, task) in interrupted {
         finish_snapshot(ctx, task)?;
         files.remove();
@@ -43,9 +43,9 @@ pub(super) fn load_peers(ctx: &StoreContext) -> Result<Vec<Peer>> {
     Ok(peers)
 }
 
-fn corrupt(ctx: &StoreContext, region_id: RegionId, what: &str) -> Error {
+fn corrupt(ctx: &StoreContext, region_id: RegionId, record: &str) -> Error {
     let dir = ctx.engine.dir().display();
-    Error::Corruption(format!("{dir}: {what} of region {region_id} cannot be decoded"))
+    Error::Corruption(format!("{dir}: {record} of region {region_id} cannot be decoded"))
 }
 
 struct PersistedRegion {
@@ -67,7 +67,7 @@ fn load_region_states(ctx: &StoreContext) -> Result<BTreeMap<RegionId, Persisted
     let mut states = BTreeMap::new();
     let mut valid = iter.seek_to_first()?;
     while valid {
-        if let Some(id) = keys::region_of_state(iter.key()) {
+        if let Some(id) = keys::decode_region_state_key(iter.key()) {
             let state = RegionLocalState::decode(iter.value()).map_err(|_| corrupt(ctx, id, "the state"))?;
             let kind = state.state();
             let region = state.region.ok_or_else(|| corrupt(ctx, id, "the (empty) state"))?;
@@ -87,16 +87,16 @@ fn load_region_states(ctx: &StoreContext) -> Result<BTreeMap<RegionId, Persisted
 }
 
 fn interrupted_snapshots(ctx: &StoreContext) -> Result<Vec<(SnapshotFiles, SnapshotTask)>> {
-    let mut found = Vec::new();
+    let mut snapshots = Vec::new();
     for region_id in ctx.raft_log.regions()? {
         let Some(data) = ctx.raft_log.applying(region_id)? else { continue };
         let truncated = ctx.raft_log.truncated(region_id)?;
         let truncated = truncated.ok_or_else(|| corrupt(ctx, region_id, "the (missing) truncated state"))?;
         let (index, term) = (truncated.index, truncated.term);
         let files = SnapshotFiles::new(&ctx.engine, region_id, index, term);
-        found.push((files, SnapshotTask { region_id, data, index, term, old: None }));
+        snapshots.push((files, SnapshotTask { region_id, data, index, term, old_region: None }));
     }
-    Ok(found)
+    Ok(snapshots)
 }
 
 /// Reapplies a snapshot that a crash interrupted, unless it had completed.
@@ -109,7 +109,7 @@ fn finish_snapshot(ctx: &StoreContext, mut task: SnapshotTask) -> Result<()> {
     });
     if !complete {
         tracing::info!(%region_id, store_id = %ctx.store_id, "resuming snapshot apply");
-        task.old = old.filter(|old| old.kind != PeerState::Tombstone).map(|old| old.region);
+        task.old_region = old.filter(|old| old.kind != PeerState::Tombstone).map(|old| old.region);
         apply_snapshot(&ctx.engine, &task)?;
     }
     let mut batch = ctx.raft_log.batch();
@@ -122,7 +122,10 @@ fn finish_removal(ctx: &StoreContext, region: metapb::Region) -> Result<()> {
     let region_id = region.id();
     tracing::info!(%region_id, store_id = %ctx.store_id, "resuming peer removal");
     let old = Some(region.clone());
-    clear(&ctx.engine, &ClearTask { region_id, tombstone: region, target: None, keep_data: false, old })?;
+    clear(
+        &ctx.engine,
+        &ClearTask { region_id, tombstone: region, target: None, keep_data: false, old_region: old },
+    )?;
     remove_log(ctx, region_id)
 }
 

@@ -205,7 +205,7 @@ impl RaftStore {
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
         let change = StoreMsg::ChangePeers { region_id, epoch, changes, callback };
-        let _ = self.ctx.store_of(region_id).send(change);
+        let _ = self.ctx.store_sender(region_id).send(change);
         let regions =
             rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))?;
         regions.into_iter().next().ok_or_else(|| region_error::other("no region"))
@@ -221,7 +221,7 @@ impl RaftStore {
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
         let merge = StoreMsg::PrepareMerge { region_id, epoch: None, target, callback };
-        let _ = self.ctx.store_of(region_id).send(merge);
+        let _ = self.ctx.store_sender(region_id).send(merge);
         let regions =
             rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))?;
         regions.into_iter().next().ok_or_else(|| region_error::other("no region"))
@@ -263,7 +263,7 @@ impl RaftStore {
         let (tx, rx) = oneshot::channel();
         let callback = Callback::Ingest(Box::new(move |result| drop(tx.send(result))));
         let (region_id, term) = (region.id(), delegate.term);
-        let _ = self.ctx.store_of(region_id).send(StoreMsg::Propose { region_id, term, data, callback });
+        let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose { region_id, term, data, callback });
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
 
@@ -275,12 +275,12 @@ impl RaftStore {
 
     /// Delivers a Raft message from another store.
     pub fn step(&self, message: RaftMessage) {
-        let _ = self.ctx.store_of(message.region_id()).send(StoreMsg::Raft(Box::new(message)));
+        let _ = self.ctx.store_sender(message.region_id()).send(StoreMsg::Raft(Box::new(message)));
     }
 
     /// Transfers a region's leadership to another peer.
     pub fn transfer_leader(&self, region_id: RegionId, peer: metapb::Peer) {
-        let _ = self.ctx.store_of(region_id).send(StoreMsg::TransferLeader { region_id, peer });
+        let _ = self.ctx.store_sender(region_id).send(StoreMsg::TransferLeader { region_id, peer });
     }
 
     /// Transfers a region's leadership after giving the observers time to prepare.
@@ -301,8 +301,8 @@ impl RaftStore {
                     && followers.down.iter().all(|(down, _)| down.id() != peer.id())
             };
             let peers: Vec<_> = delegate.region.peers.iter().filter(can_lead).collect();
-            let at = (delegate.region.id().get() as usize + attempt).checked_rem(peers.len())?;
-            Some((Arc::clone(&delegate.region), *peers[at]))
+            let index = (delegate.region.id().get() as usize + attempt).checked_rem(peers.len())?;
+            Some((Arc::clone(&delegate.region), *peers[index]))
         };
         self.ctx.registry.all().into_iter().filter_map(successor).collect()
     }
@@ -340,7 +340,7 @@ impl RaftStore {
             && handle.hibernating.load(Ordering::Acquire)
         {
             let region_id = ctx.region_id();
-            let _ = self.ctx.store_of(region_id).send(StoreMsg::WakeUp { region_id });
+            let _ = self.ctx.store_sender(region_id).send(StoreMsg::WakeUp { region_id });
         }
         result
     }
@@ -370,7 +370,7 @@ impl RaftStore {
         Ok((command::encode_write(version, data), delegate.term))
     }
 
-    fn permits_of(&self, region_id: RegionId, size_bytes: usize) -> (&Arc<Semaphore>, u32) {
+    fn permits_for(&self, region_id: RegionId, size_bytes: usize) -> (&Arc<Semaphore>, u32) {
         let permits = 1 + size_bytes / BYTES_PER_PERMIT;
         let semaphore = &self.permits[(region_id.get() % self.permits.len() as u64) as usize];
         (semaphore, permits.min(self.ctx.config.proposals_max) as u32)
@@ -378,7 +378,7 @@ impl RaftStore {
 
     fn propose(&self, region_id: RegionId, term: u64, data: Vec<u8>, callback: WriteCallback) {
         let propose = StoreMsg::Propose { region_id, term, data, callback: Callback::Write(callback) };
-        let _ = self.ctx.store_of(region_id).send(propose);
+        let _ = self.ctx.store_sender(region_id).send(propose);
     }
 }
 
@@ -387,7 +387,7 @@ fn build_appliers(
     rxs: Vec<Receiver<ApplyMsg>>,
     checks: &mpsc::UnboundedSender<RegionId>,
 ) -> Vec<Applier> {
-    let new = |rx| {
+    let new_applier = |rx| {
         Applier::new(
             ctx.engine.clone(),
             rx,
@@ -398,7 +398,7 @@ fn build_appliers(
             ctx.ingested.clone(),
         )
     };
-    rxs.into_iter().map(new).collect()
+    rxs.into_iter().map(new_applier).collect()
 }
 
 /// Starts the store threads and waits for their first round.
@@ -492,8 +492,9 @@ impl RaftKv for RaftStore {
         self.check_request(ctx)?;
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
-        let read = StoreMsg::ReadIndex { region_id: ctx.region_id(), at: self.ctx.clock.now(), callback };
-        let _ = self.ctx.store_of(ctx.region_id()).send(read);
+        let read =
+            StoreMsg::ReadIndex { region_id: ctx.region_id(), requested_at: self.ctx.clock.now(), callback };
+        let _ = self.ctx.store_sender(ctx.region_id()).send(read);
         rx.await.unwrap_or_else(|_| Err(region_error::region_not_found(ctx.region_id())))?;
         self.local_snapshot(ctx)
     }
@@ -501,7 +502,7 @@ impl RaftKv for RaftStore {
     async fn write(&self, ctx: &kvrpcpb::Context, data: WriteData) -> RegionResult<()> {
         let (entry, term) = self.prepare(ctx, &data)?;
         drop(data);
-        let (semaphore, permits) = self.permits_of(ctx.region_id(), entry.len());
+        let (semaphore, permits) = self.permits_for(ctx.region_id(), entry.len());
         let permit = Arc::clone(semaphore).acquire_many_owned(permits).await;
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| {
@@ -517,7 +518,7 @@ impl RaftKv for RaftStore {
             Ok(prepared) => prepared,
             Err(error) => return callback(Err(error)),
         };
-        let (semaphore, permits) = self.permits_of(ctx.region_id(), entry.len());
+        let (semaphore, permits) = self.permits_for(ctx.region_id(), entry.len());
         match Arc::clone(semaphore).try_acquire_many_owned(permits) {
             Ok(permit) => {
                 let callback = Box::new(move |result| {
@@ -563,7 +564,7 @@ impl RaftKv for RaftStore {
         }
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
-        let _ = self.ctx.store_of(region_id).send(StoreMsg::AwaitApplied { region_id, index, callback });
+        let _ = self.ctx.store_sender(region_id).send(StoreMsg::AwaitApplied { region_id, index, callback });
         rx.await.unwrap_or_else(|_| Err(not_found()))
     }
 
@@ -607,7 +608,7 @@ impl RaftKv for RaftStore {
             .then(|| Arc::clone(&handle.flow.read))
     }
 
-    fn region_of_key(&self, key: &[u8]) -> Option<Arc<metapb::Region>> {
+    fn region_by_key(&self, key: &[u8]) -> Option<Arc<metapb::Region>> {
         self.ctx.registry.by_key(key).map(|handle| Arc::clone(&handle.delegate().region))
     }
 

@@ -42,13 +42,13 @@ pub async fn recover(
     config: &RaftConfig,
     engine: &Engine,
     log: &RaftLog,
-    others: &[StoreId],
+    other_survivors: &[StoreId],
 ) -> Result<RecoveryReport> {
     let error = |reason: &str| Error::io(engine.dir(), &std::io::Error::other(reason.to_owned()));
     let store_id = log.ident()?.ok_or_else(|| error("no store has run here"))?.store_id();
-    let is_sole_survivor = others.iter().all(|other| *other == store_id);
+    let is_sole_survivor = other_survivors.iter().all(|other| *other == store_id);
     let local_successor = |region: &Region| {
-        choose_successor(region, |id| id == store_id || others.contains(&id))
+        choose_successor(region, |id| id == store_id || other_survivors.contains(&id))
             .filter(|peer| peer.store_id() == store_id)
     };
 
@@ -98,8 +98,8 @@ fn choose_successor(region: &Region, survives: impl Fn(StoreId) -> bool) -> Opti
         return None;
     }
     let survivors = region.peers.iter().filter(|peer| survives(peer.store_id()));
-    let best = survivors.min_by_key(|peer| (peer.role() == PeerRole::Learner, peer.store_id()))?;
-    Some(Peer { role: PeerRole::Voter.into(), ..*best })
+    let successor = survivors.min_by_key(|peer| (peer.role() == PeerRole::Learner, peer.store_id()))?;
+    Some(Peer { role: PeerRole::Voter.into(), ..*successor })
 }
 
 fn has_all_keys(regions: &[Arc<Region>]) -> bool {
@@ -127,7 +127,7 @@ async fn apply_logs(
         start_time_s: 0,
     })
     .await?;
-    let (mut before, mut since) = (None, Instant::now());
+    let (mut last_progress, mut progressed_at) = (None, Instant::now());
     let regions = loop {
         let regions: Vec<_> = store.regions().into_iter().map(|(region, _)| region).collect();
         let mut unapplied = 0;
@@ -136,11 +136,11 @@ async fn apply_logs(
             unapplied += log.hard_state(region.id())?.map_or(0, |state| state.commit).saturating_sub(applied);
         }
         // The new regions of a split appear shortly after it is applied.
-        if before.replace((unapplied, regions.len())) != Some((unapplied, regions.len())) {
-            since = Instant::now();
+        if last_progress.replace((unapplied, regions.len())) != Some((unapplied, regions.len())) {
+            progressed_at = Instant::now();
         } else if unapplied == 0 {
             break Ok(regions);
-        } else if since.elapsed() > APPLY_STALL_TIMEOUT {
+        } else if progressed_at.elapsed() > APPLY_STALL_TIMEOUT {
             break Err(Error::Corruption(format!(
                 "{unapplied} entries depend on data that only the lost stores had; restore a backup"
             )));

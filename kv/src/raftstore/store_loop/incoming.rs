@@ -8,7 +8,7 @@ use rutile_proto::raft_serverpb::{PeerState, RaftMessage};
 
 use super::StoreLoop;
 use crate::metrics;
-use crate::raftstore::peer::{Peer, is_initial};
+use crate::raftstore::peer::{Peer, is_initial_message};
 
 /// Maximum number of buffered vote requests.
 const PENDING_VOTES_MAX: usize = 1024;
@@ -31,10 +31,10 @@ impl PendingVotes {
         if self.0.is_empty() {
             return Vec::new();
         }
-        let (taken, remaining) =
+        let (votes, remaining) =
             std::mem::take(&mut self.0).into_iter().partition(|m| m.region_id() == region_id);
         self.0 = remaining;
-        taken
+        votes
     }
 }
 
@@ -70,7 +70,7 @@ impl StoreLoop {
         let Some(peer) = self.peers.get(message.region_id()) else { return };
         let is_removed = peer.is_removed_peer(&from, &message.region_epoch.unwrap_or_default());
         if let Some(extra) = message.extra_msg.as_ref().filter(|_| !is_removed) {
-            peer.on_extra(&self.ctx, &from, extra.r#type(), &raft);
+            peer.on_extra_message(&self.ctx, &from, extra.r#type(), &raft);
             self.mark_pending(message.region_id());
             return;
         }
@@ -106,8 +106,8 @@ impl StoreLoop {
             Some(_) => return false,
             None => {}
         }
-        let is_vote = is_initial(raft) && raft.get_msg_type() != MessageType::MsgHeartbeat;
-        if !self.may_create_peer(message, from, is_vote) || !is_initial(raft) {
+        let is_vote = is_initial_message(raft) && raft.get_msg_type() != MessageType::MsgHeartbeat;
+        if !self.may_create_peer(message, from, is_vote) || !is_initial_message(raft) {
             return false;
         }
         if self.ctx.registry.overlaps(&message.start_key, &message.end_key, region_id) {

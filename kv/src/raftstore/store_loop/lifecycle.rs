@@ -29,11 +29,11 @@ impl StoreLoop {
         let campaign = self.peers.get(region_id).is_some_and(|p| p.is_leader());
         let (original, new_regions) = regions.split_last().expect("a split has at least the original region");
         let threads = self.ctx.stores.len() as u64;
-        let (local, others): (Vec<_>, Vec<_>) = new_regions
+        let (on_this_thread, on_other_threads): (Vec<_>, Vec<_>) = new_regions
             .iter()
             .cloned()
             .partition(|region| (region.id().get() % threads) as usize == self.index);
-        for region in local {
+        for region in on_this_thread {
             self.create(region, campaign);
         }
         let term = self.peers.get(region_id).filter(|p| p.is_leader()).map(|p| p.term());
@@ -47,18 +47,19 @@ impl StoreLoop {
         tracing::info!(%region_id, regions = regions.len(), "region split");
         metrics::SPLITS.inc();
         let report = campaign || callback.is_some();
-        let done = Arc::new(SplitCompletion {
+        let completion = Arc::new(SplitCompletion {
             regions: regions.clone(),
             callback: parking_lot::Mutex::new(callback),
             report,
             ctx,
         });
-        for region in others {
-            let done = Arc::clone(&done);
-            let store = self.ctx.store_of(region.id());
-            let _ = store.send(StoreMsg::Create { region, campaign, created: Box::new(move || drop(done)) });
+        for region in on_other_threads {
+            let done = Arc::clone(&completion);
+            let store = self.ctx.store_sender(region.id());
+            let _ =
+                store.send(StoreMsg::Create { region, campaign, on_created: Box::new(move || drop(done)) });
         }
-        self.after_round.push(Box::new(move || drop(done)));
+        self.after_round.push(Box::new(move || drop(completion)));
     }
 
     /// Creates the peer of a split-off region and replays any buffered vote requests.
@@ -119,8 +120,8 @@ impl StoreLoop {
         }
         let target = peer.handle.merged.lock().take().map(|merged| merged.target);
         peer.shut_down(&self.ctx, &region_error::undetermined("the peer was removed"));
-        let task = ClearTask { region_id, tombstone, target, keep_data: false, old: None };
-        let _ = self.ctx.applier_of(region_id).send(ApplyMsg::Clear(task));
+        let task = ClearTask { region_id, tombstone, target, keep_data: false, old_region: None };
+        let _ = self.ctx.apply_sender(region_id).send(ApplyMsg::Clear(task));
         self.ctx.notify_then_publish(&RegionEvent::Destroyed { region }, || ());
     }
 

@@ -72,7 +72,7 @@ impl StoreLoop {
         tracing::info!(%region_id, source = %source.id(), store_id = %self.ctx.store_id, "regions merged");
         metrics::MERGES.inc();
         let merged = StoreMsg::Merged { region_id: source.id(), tombstone: merged_tombstone(source) };
-        let _ = self.ctx.store_of(source.id()).send(merged);
+        let _ = self.ctx.store_sender(source.id()).send(merged);
         if let Some(callback) = callback {
             callback(Ok(vec![(*region).clone()]));
         }
@@ -85,8 +85,8 @@ impl StoreLoop {
         self.clearing.insert(region_id);
         // Entries proposed after the prepare are never applied on any store.
         peer.shut_down(&self.ctx, &region_error::region_not_found(region_id));
-        let task = ClearTask { region_id, tombstone, target: None, keep_data: true, old: None };
-        let _ = self.ctx.applier_of(region_id).send(ApplyMsg::Clear(task));
+        let task = ClearTask { region_id, tombstone, target: None, keep_data: true, old_region: None };
+        let _ = self.ctx.apply_sender(region_id).send(ApplyMsg::Clear(task));
         self.ctx.notify_then_publish(&RegionEvent::Destroyed { region }, || ());
     }
 }

@@ -59,7 +59,7 @@ impl StoreLoop {
             let target_id = merged.target.id();
             let newer = version > merged.version() && target_id != message.region_id();
             if newer && self.ctx.load_region_state(target_id).is_none() {
-                let _ = self.ctx.store_of(region_id).send(StoreMsg::DestroyMerged { region_id });
+                let _ = self.ctx.store_sender(region_id).send(StoreMsg::DestroyMerged { region_id });
             }
         }
     }

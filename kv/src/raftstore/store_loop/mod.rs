@@ -180,7 +180,7 @@ impl StoreLoop {
         idle.into_iter().for_each(|region_id| self.peers.try_unload(region_id));
         touched.into_iter().for_each(|region_id| self.mark_pending(region_id));
         for region_id in self.waiting_targets.drain(..) {
-            let _ = self.ctx.applier_of(region_id).send(ApplyMsg::Resume { region_id });
+            let _ = self.ctx.apply_sender(region_id).send(ApplyMsg::Resume { region_id });
         }
         self.next_tick = self.ctx.clock.now()
             + if self.awake.is_empty() { IDLE_TICK_INTERVAL } else { self.ctx.config.tick.0 };
@@ -240,7 +240,7 @@ impl StoreLoop {
             }
         }
         self.ctx.transport.flush();
-        self.after_round.drain(..).for_each(|done| done());
+        self.after_round.drain(..).for_each(|callback| callback());
         Ok(())
     }
 
@@ -284,13 +284,15 @@ impl StoreLoop {
                 }
                 None => callback.fail(region_error::region_not_found(region_id)),
             },
-            StoreMsg::ReadIndex { region_id, at, callback } => match self.peers.get(region_id) {
-                Some(peer) => {
-                    peer.read_index(at, callback);
-                    self.mark_pending(region_id);
+            StoreMsg::ReadIndex { region_id, requested_at: at, callback } => {
+                match self.peers.get(region_id) {
+                    Some(peer) => {
+                        peer.read_index(at, callback);
+                        self.mark_pending(region_id);
+                    }
+                    None => callback(Err(region_error::region_not_found(region_id))),
                 }
-                None => callback(Err(region_error::region_not_found(region_id))),
-            },
+            }
             StoreMsg::AwaitApplied { region_id, index, callback } => match self.peers.get(region_id) {
                 Some(peer) => {
                     peer.await_applied(index, callback);
@@ -323,7 +325,7 @@ impl StoreLoop {
                     self.mark_pending(region_id);
                 }
             }
-            StoreMsg::Create { region, campaign, created } => {
+            StoreMsg::Create { region, campaign, on_created: created } => {
                 self.create(region, campaign);
                 self.after_round.push(created);
             }
@@ -342,9 +344,9 @@ impl StoreLoop {
                 }
             }
             StoreMsg::StoreUnreachable { store_id } => self.on_store_unreachable(store_id),
-            StoreMsg::SnapshotSent { region_id, peer_id, delivered: arrived } => {
+            StoreMsg::SnapshotSent { region_id, peer_id, delivered } => {
                 if let Some(peer) = self.peers.get(region_id) {
-                    peer.on_snapshot_sent(peer_id, arrived);
+                    peer.on_snapshot_sent(peer_id, delivered);
                     self.mark_pending(region_id);
                 }
             }

@@ -18,10 +18,10 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     loop {
         tokio::time::sleep(interval).await;
         for handle in ctx.registry.all() {
-            let published = handle.delegate();
-            if published.is_leader && published.region.peers.len() > 1 {
+            let delegate = handle.delegate();
+            if delegate.is_leader && delegate.region.peers.len() > 1 {
                 let region_id = handle.region_id;
-                let _ = ctx.store_of(region_id).send(StoreMsg::CheckConsistency { region_id });
+                let _ = ctx.store_sender(region_id).send(StoreMsg::CheckConsistency { region_id });
                 tokio::time::sleep(REGION_INTERVAL).await;
             }
         }

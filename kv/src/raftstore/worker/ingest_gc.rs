@@ -9,7 +9,7 @@ use super::log_gc::flushed_index;
 use crate::engine::Result;
 use crate::raftstore::command::{self, RaftCommand};
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::storage::ingest::{IngestedFiles, dir, file_of};
+use crate::raftstore::storage::ingest::{IngestedFiles, dir, sst_location};
 
 /// Age after which an unreferenced file is deleted.
 const UNUSED_FILE_TTL: Duration = Duration::from_secs(3600);
@@ -22,9 +22,9 @@ impl IngestedFiles {
     /// Removes the files that no restart would need.
     pub(super) fn remove_flushed(&self, ctx: &StoreContext) -> Result<()> {
         // Do not lock in the loop header: the guard would be held for the whole loop.
-        let all = self.take();
+        let records = self.take();
         let mut removed_regions = ahash::AHashSet::new();
-        for ingested in all {
+        for ingested in records {
             if ctx.registry.get(ingested.region_id).is_none() {
                 // Until the region's removal is flushed, a restart would bring it back.
                 if removed_regions.insert(ingested.region_id) {
@@ -47,8 +47,8 @@ impl IngestedFiles {
 pub(in crate::raftstore) fn remove_unused(ctx: &StoreContext, at_start: bool) -> Result<()> {
     let Ok(entries) = std::fs::read_dir(dir(&ctx.engine)) else { return Ok(()) };
     for entry in entries.flatten() {
-        let written = entry.metadata().and_then(|meta| meta.modified()).ok();
-        let age = written.and_then(|at| SystemTime::now().duration_since(at).ok()).unwrap_or_default();
+        let modified_at = entry.metadata().and_then(|meta| meta.modified()).ok();
+        let age = modified_at.and_then(|at| SystemTime::now().duration_since(at).ok()).unwrap_or_default();
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_due = match at_start {
             true => !name.ends_with(".sst"),
@@ -86,7 +86,7 @@ fn is_referenced(ctx: &StoreContext, region_id: RegionId, name: &str) -> Result<
             }
             let Ok(RaftCommand::Ingest { ingest, .. }) = command::decode(&entry.data) else { continue };
             let matches_file = |meta: &SstMeta| {
-                let file = file_of(&ctx.engine, meta);
+                let file = sst_location(&ctx.engine, meta);
                 file.is_some_and(|(_, path)| path.file_name().is_some_and(|file_name| *file_name == *name))
             };
             if ingest.files.iter().any(matches_file) {

@@ -77,7 +77,7 @@ pub(crate) fn truncate_all(ctx: &StoreContext, keep: u64, force: bool) {
 }
 
 fn truncate(ctx: &StoreContext, region_id: RegionId, index: u64, force: bool) {
-    let _ = ctx.store_of(region_id).send(StoreMsg::Truncate { region_id, index, force });
+    let _ = ctx.store_sender(region_id).send(StoreMsg::Truncate { region_id, index, force });
 }
 
 /// Returns the applied index that would survive a crash now.

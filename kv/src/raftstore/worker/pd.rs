@@ -35,10 +35,10 @@ fn now_s() -> u64 {
 pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, start_time_s: u32) {
     let mut ticks = tokio::time::interval(ctx.config.store_heartbeat_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut last, mut reported) = (now_s(), Totals::default());
+    let (mut last, mut reported) = (now_s(), FlowTotals::default());
     loop {
         ticks.tick().await;
-        let (now, totals) = (now_s(), Totals::of(&ctx));
+        let (now, totals) = (now_s(), FlowTotals::collect(&ctx));
         let mut stats = store_stats(&ctx, start_time_s, last, now);
         // The totals can decrease when a peer is removed.
         stats.bytes_written = totals.written.0.saturating_sub(reported.written.0);
@@ -54,15 +54,15 @@ pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClien
 
 /// Total bytes and keys across all peers of a store.
 #[derive(Default)]
-struct Totals {
+struct FlowTotals {
     written: (u64, u64),
     read: (u64, u64),
 }
 
-impl Totals {
-    fn of(ctx: &StoreContext) -> Self {
+impl FlowTotals {
+    fn collect(ctx: &StoreContext) -> Self {
         let sum = |(b, k): (u64, u64), (bytes, keys): (u64, u64)| (b + bytes, k + keys);
-        ctx.registry.all().iter().fold(Totals::default(), |totals, handle| Totals {
+        ctx.registry.all().iter().fold(FlowTotals::default(), |totals, handle| FlowTotals {
             written: sum(totals.written, handle.flow.written.total()),
             read: sum(totals.read, handle.flow.read.total()),
         })
@@ -71,16 +71,16 @@ impl Totals {
 
 fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb::StoreStats {
     let dir = ctx.engine.dir();
-    let all = ctx.registry.all();
-    let leaders = all.iter().filter(|h| h.delegate().is_leader).count();
+    let handles = ctx.registry.all();
+    let leaders = handles.iter().filter(|h| h.delegate().is_leader).count();
     let label = [ctx.store_id.to_string()];
-    metrics::REGIONS.with_label_values(&label).set(all.len() as i64);
+    metrics::REGIONS.with_label_values(&label).set(handles.len() as i64);
     metrics::LEADERS.with_label_values(&label).set(leaders as i64);
     pdpb::StoreStats {
         store_id: ctx.store_id.get(),
         capacity: fs2::total_space(dir).unwrap_or(0),
         available: fs2::available_space(dir).unwrap_or(0),
-        region_count: all.len() as u32,
+        region_count: handles.len() as u32,
         start_time,
         used_size: ctx.engine.used_size_bytes() + ctx.raft_log.used_size_bytes(),
         interval: Some(pdpb::TimeInterval { start_timestamp: from, end_timestamp: to }),
@@ -253,14 +253,15 @@ fn execute_step(
                 tracing::info!(region_id = %delegate.region.id(), ?error, "the requested split failed");
             }
         });
-    } else if let Some(changes) = changes_of(&response) {
+    } else if let Some(changes) = conf_changes(&response) {
         let (region_id, epoch) = (response.region_id(), response.region_epoch);
         let callback = Box::new(move |result: RegionResult<_>| {
             if let Err(error) = result {
                 tracing::info!(%region_id, ?error, "the requested membership change failed");
             }
         });
-        let _ = ctx.store_of(region_id).send(StoreMsg::ChangePeers { region_id, epoch, changes, callback });
+        let _ =
+            ctx.store_sender(region_id).send(StoreMsg::ChangePeers { region_id, epoch, changes, callback });
     } else if let Some(target) = response.merge.take().and_then(|m| m.target) {
         let (region_id, epoch) = (response.region_id(), response.region_epoch);
         let callback = Box::new(move |result: RegionResult<_>| {
@@ -268,19 +269,20 @@ fn execute_step(
                 tracing::info!(%region_id, ?error, "the requested merge failed to start");
             }
         });
-        let _ = ctx.store_of(region_id).send(StoreMsg::PrepareMerge { region_id, epoch, target, callback });
+        let _ =
+            ctx.store_sender(region_id).send(StoreMsg::PrepareMerge { region_id, epoch, target, callback });
     }
 }
 
 /// Finds the midpoint of a region, for a split request without keys.
 async fn midpoint_keys(ctx: &Arc<StoreContext>, region: &Arc<metapb::Region>) -> Vec<Bytes> {
     let (ctx, region) = (Arc::clone(ctx), Arc::clone(region));
-    let found = tokio::task::spawn_blocking(move || split_check::midpoint(&ctx, &region)).await;
-    found.ok().and_then(Result::ok).flatten().into_iter().collect()
+    let midpoint = tokio::task::spawn_blocking(move || split_check::midpoint(&ctx, &region)).await;
+    midpoint.ok().and_then(Result::ok).flatten().into_iter().collect()
 }
 
 /// Returns the membership change in a response, or `None` if there is none or it is invalid.
-fn changes_of(response: &pdpb::RegionHeartbeatResponse) -> Option<Vec<(ConfChangeType, metapb::Peer)>> {
+fn conf_changes(response: &pdpb::RegionHeartbeatResponse) -> Option<Vec<(ConfChangeType, metapb::Peer)>> {
     let changes = match (&response.change_peer, &response.change_peer_v2) {
         (Some(change), _) => std::slice::from_ref(change),
         (None, Some(joint)) => &joint.changes[..],
@@ -302,7 +304,7 @@ fn changes_of(response: &pdpb::RegionHeartbeatResponse) -> Option<Vec<(ConfChang
 async fn validate_peer(ctx: &StoreContext, pd: &dyn PdClient, region_id: RegionId, peer: metapb::Peer) {
     let Ok(Some((region, _))) = pd.get_region_by_id(region_id).await else { return };
     if let Some(tombstone) = tombstone_message(&region, peer) {
-        let _ = ctx.store_of(region_id).send(StoreMsg::Raft(Box::new(tombstone)));
+        let _ = ctx.store_sender(region_id).send(StoreMsg::Raft(Box::new(tombstone)));
     }
 }
 

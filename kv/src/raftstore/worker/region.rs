@@ -45,7 +45,7 @@ impl RegionWorker {
     }
 
     fn handle(&self, task: RegionTask) -> bool {
-        let (region_id, result, done) = match task {
+        let (region_id, result, reply) = match task {
             RegionTask::FlushForSnapshot { region_id, from, message } => {
                 (region_id, self.engine.flush(), StoreMsg::FlushedForSnapshot { region_id, from, message })
             }
@@ -62,7 +62,7 @@ impl RegionWorker {
                 let (hash, result) = match hash(&task) {
                     // The safe point advanced, so compaction may have dropped hashed versions. Skip this
                     // check.
-                    Ok(_) if self.engine.gc_rule().safe_point > task.garbage.safe_point => return true,
+                    Ok(_) if self.engine.gc_rule().safe_point > task.gc_rule.safe_point => return true,
                     Ok(hash) => (hash, Ok(())),
                     Err(error) => (0, Err(error)),
                 };
@@ -74,7 +74,7 @@ impl RegionWorker {
             self.engine.fail(error);
             return false;
         }
-        let _ = self.stores[(region_id.get() % self.stores.len() as u64) as usize].send(done);
+        let _ = self.stores[(region_id.get() % self.stores.len() as u64) as usize].send(reply);
         true
     }
 }
@@ -84,7 +84,7 @@ pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()>
     crash_point!("raftstore::snapshot::before_apply");
     let region = task.data.region.as_ref();
     let region = region.ok_or_else(|| Error::Corruption("snapshot has no region metadata".to_owned()))?;
-    for region in task.old.iter().chain([region]) {
+    for region in task.old_region.iter().chain([region]) {
         clear_data(engine, region)?;
     }
     let files = SnapshotFiles::new(engine, task.region_id, task.index, task.term);
@@ -110,7 +110,7 @@ pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()>
 pub(crate) fn hash(task: &HashTask) -> Result<u64> {
     let (start, end) = data_range(&task.region);
     let mut digest = crc64fast::Digest::new();
-    let mut garbage = GcFilter::new(task.garbage);
+    let mut gc_filter = GcFilter::new(task.gc_rule);
     digest.write(&task.region.encode_to_vec());
     for cf in Cf::DATA {
         let options = IterOptions {
@@ -122,7 +122,7 @@ pub(crate) fn hash(task: &HashTask) -> Result<u64> {
         let mut iter = task.snapshot.iter(cf, options);
         let mut valid = iter.seek_to_first()?;
         while valid {
-            let is_included = cf != Cf::Write || !garbage.should_drop(iter.key(), iter.value());
+            let is_included = cf != Cf::Write || !gc_filter.should_drop(iter.key(), iter.value());
             for bytes in [iter.key(), iter.value()].into_iter().filter(|_| is_included) {
                 digest.write(&(bytes.len() as u64).to_le_bytes());
                 digest.write(bytes);
@@ -146,7 +146,7 @@ pub(in crate::raftstore) fn clear(engine: &Engine, task: &ClearTask) -> Result<(
         // The merge target has absorbed the region in the meantime.
         return engine.flush();
     }
-    if let Some(old) = &task.old {
+    if let Some(old) = &task.old_region {
         clear_data(engine, old)?;
     }
     let mut batch = engine.batch();

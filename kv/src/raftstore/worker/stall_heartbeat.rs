@@ -13,7 +13,7 @@ use raft::eraftpb::{Message, MessageType};
 use rutile_proto::raft_serverpb::RaftMessage;
 
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::peer::wrap;
+use crate::raftstore::peer::wrap_message;
 
 /// Maximum stall that is masked, in election timeouts.
 const STALL_ELECTION_TIMEOUTS_MAX: u32 = 3;
@@ -27,8 +27,8 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
         let now = ctx.clock.now();
         for (thread, round) in ctx.round_started_at.iter().enumerate() {
             let started_at = round.load(Ordering::Relaxed);
-            let stuck = now.saturating_sub(Duration::from_nanos(started_at));
-            if started_at > 0 && stuck >= interval && stuck < stall_max {
+            let stalled_for = now.saturating_sub(Duration::from_nanos(started_at));
+            if started_at > 0 && stalled_for >= interval && stalled_for < stall_max {
                 heartbeats(&ctx, thread).into_iter().for_each(|message| ctx.transport.send(message));
                 ctx.transport.flush();
             }
@@ -40,18 +40,18 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
 fn heartbeats(ctx: &StoreContext, thread: usize) -> Vec<RaftMessage> {
     let mut messages = Vec::new();
     for handle in ctx.registry.all() {
-        let state = handle.delegate();
+        let delegate = handle.delegate();
         let is_on_thread = handle.region_id.get() % ctx.round_started_at.len() as u64 == thread as u64;
-        if !is_on_thread || !state.is_leader || handle.hibernating.load(Ordering::Acquire) {
+        if !is_on_thread || !delegate.is_leader || handle.hibernating.load(Ordering::Acquire) {
             continue;
         }
-        for to in state.region.peers.iter().filter(|to| to.id() != handle.peer.id()) {
+        for to in delegate.region.peers.iter().filter(|to| to.id() != handle.peer.id()) {
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgHeartbeat);
-            (message.from, message.to, message.term) = (handle.peer.id, to.id, state.term);
+            (message.from, message.to, message.term) = (handle.peer.id, to.id, delegate.term);
             // Every log extends beyond index 1, whereas a commit index of 0 would create a peer.
             message.commit = 1;
-            messages.extend(wrap(&state.region, handle.peer, *to, &message));
+            messages.extend(wrap_message(&delegate.region, handle.peer, *to, &message));
         }
     }
     messages

@@ -5,7 +5,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::write_conflict::Reason;
 
 use super::reader::{CommandReader, FoundLock};
-use super::{check_not_exists, is_rollback_of, own_and_blocking};
+use super::{check_not_exists, is_rollback_of, partition_locks};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, LockType, to_lock_info};
 use crate::mvcc::txn::MvccTxn;
@@ -63,12 +63,12 @@ pub fn acquire_pessimistic_lock(
     if props.lock_only_if_exists && !props.return_value {
         return Err(Error::InvalidRequest("lock_only_if_exists without return_values".into()));
     }
-    let (own, others) = own_and_blocking(reader, key, props.start_ts, request.shared)?;
-    match own {
-        Some(found) if !found.lock.shared || others.is_empty() => {
+    let (own_lock, blocking) = partition_locks(reader, key, props.start_ts, request.shared)?;
+    match own_lock {
+        Some(found) if !found.lock.shared || blocking.is_empty() => {
             return relock(txn, reader, props, request, found);
         }
-        _ if !others.is_empty() => return Err(Error::locked(to_lock_info(&others, key.raw()))),
+        _ if !blocking.is_empty() => return Err(Error::locked(to_lock_info(&blocking, key.raw()))),
         _ => {}
     }
     let newest = if request.shared {
@@ -197,6 +197,6 @@ fn load_result(
     let Some((_, write)) = data.filter(|(_, w)| w.write_type == WriteType::Put) else {
         return Ok(KeyLockResult::default());
     };
-    let value = if needs_value { reader.value_of(key, &write)? } else { None };
+    let value = if needs_value { reader.load_value(key, &write)? } else { None };
     Ok(KeyLockResult { value, exists: true, conflict_ts: None })
 }

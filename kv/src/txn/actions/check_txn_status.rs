@@ -49,18 +49,18 @@ pub fn check_txn_status(
                 if found.lock.is_pessimistic() && !request.resolving_pessimistic_lock {
                     // A stale lock from an attempt that used another primary key.
                     txn.unlock(&request.primary, &found.lock, found.in_memory);
-                    return without_lock(txn, reader, request, None);
+                    return check_missing_lock(txn, reader, request, None);
                 }
                 let info = found.lock.to_info(request.primary.raw().clone());
                 return Err(Error::PrimaryMismatch(Box::new(info)));
             }
-            with_lock(txn, reader, request, found)
+            check_existing_lock(txn, reader, request, found)
         }
-        other => without_lock(txn, reader, request, other.as_ref()),
+        other => check_missing_lock(txn, reader, request, other.as_ref()),
     }
 }
 
-fn with_lock(
+fn check_existing_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
     request: &CheckTxnStatus,
@@ -91,7 +91,7 @@ fn with_lock(
     Ok(TxnStatus::Locked(lock.to_info(key.raw().clone()), action))
 }
 
-fn without_lock(
+fn check_missing_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
     request: &CheckTxnStatus,

@@ -48,16 +48,16 @@ pub fn commit_lock(
     commit_ts: Timestamp,
 ) -> Result<()> {
     let lock = &found.lock;
-    let too_early = |min_commit_ts| {
+    let commit_ts_expired = |min_commit_ts| {
         let key = key.raw().clone();
         Error::CommitTsExpired { start_ts: lock.start_ts, commit_ts, key, min_commit_ts }
     };
     if commit_ts < lock.min_commit_ts && !lock.is_pessimistic() {
-        return Err(too_early(lock.min_commit_ts));
+        return Err(commit_ts_expired(lock.min_commit_ts));
     }
     // The primary's record determines the transaction's status, so it needs a commit timestamp of its own.
     if !put_commit_record(txn, reader, key, lock, commit_ts)? && lock.primary == key.raw() {
-        return Err(too_early(commit_ts.next()));
+        return Err(commit_ts_expired(commit_ts.next()));
     }
     txn.unlock(key, lock, found.in_memory);
     Ok(())

@@ -32,8 +32,8 @@ pub fn collect_garbage(
 ) -> Result<bool> {
     let mut covered = false;
     let mut tombstone = None;
-    let mut found = reader.seek_write(key, safe_point)?;
-    while let Some((commit_ts, write)) = found {
+    let mut record = reader.seek_write(key, safe_point)?;
+    while let Some((commit_ts, write)) = record {
         if txn.modify_count() >= modifies_max {
             return Ok(true);
         }
@@ -50,7 +50,7 @@ pub fn collect_garbage(
                 }
             }
         }
-        found = reader.next_write(key)?;
+        record = reader.next_write(key)?;
     }
     if let Some(commit_ts) = tombstone {
         // Other replicas may still have versions that compaction has dropped here.

@@ -23,22 +23,22 @@ use crate::mvcc::write::{Write, WriteType};
 
 /// Returns the transaction's own lock on `key`, and other transactions' locks that conflict with the
 /// requested mode.
-fn own_and_blocking(
+fn partition_locks(
     reader: &CommandReader,
     key: &Key,
     start_ts: Timestamp,
     is_shared: bool,
 ) -> Result<(Option<FoundLock>, Vec<Lock>)> {
-    let mut own = None;
+    let mut own_lock = None;
     let mut blocking = Vec::new();
     for found in reader.locks(key)? {
         if found.lock.start_ts == start_ts {
-            own = Some(found);
+            own_lock = Some(found);
         } else if !(is_shared && found.lock.shared) {
             blocking.push(found.lock);
         }
     }
-    Ok((own, blocking))
+    Ok((own_lock, blocking))
 }
 
 /// Fails with `AlreadyExists` if the key exists. `newest` is its newest write record.

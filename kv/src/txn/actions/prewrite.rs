@@ -8,7 +8,7 @@ use rutile_proto::kvrpcpb::{Assertion, AssertionLevel, Op};
 
 use super::commit::put_commit_record;
 use super::reader::{CommandReader, FoundLock};
-use super::{check_not_exists, is_rollback_of, own_and_blocking};
+use super::{check_not_exists, is_rollback_of, partition_locks};
 use crate::mvcc::SHORT_VALUE_LEN_MAX;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, LockType, to_lock_info};
@@ -116,10 +116,10 @@ pub fn prewrite(
     if props.is_pessimistic() && mutation.op == Op::CheckNotExists {
         return Err(Error::InvalidRequest("CheckNotExists in a pessimistic transaction".into()));
     }
-    let (own, others) = own_and_blocking(reader, &mutation.key, props.start_ts, mutation.is_shared())?;
-    let status = match own {
-        Some(found) => check_own_lock(props, mutation, found, &others)?,
-        None if !others.is_empty() => return Err(blocked(props, mutation, &others)),
+    let (own_lock, blocking) = partition_locks(reader, &mutation.key, props.start_ts, mutation.is_shared())?;
+    let status = match own_lock {
+        Some(found) => check_own_lock(props, mutation, found, &blocking)?,
+        None if !blocking.is_empty() => return Err(blocked_error(props, mutation, &blocking)),
         None => {
             if props.is_pessimistic() && mutation.action == PessimisticAction::DoPessimisticCheck {
                 amend_pessimistic_lock(reader, props, mutation)?;
@@ -128,8 +128,8 @@ pub fn prewrite(
         }
     };
     if let LockStatus::AlreadyPrewritten(min_commit_ts) = status {
-        let in_two_phases = props.kind == CommitKind::Async && min_commit_ts.is_zero();
-        if props.kind == CommitKind::OnePhase || in_two_phases {
+        let was_two_phase = props.kind == CommitKind::Async && min_commit_ts.is_zero();
+        if props.kind == CommitKind::OnePhase || was_two_phase {
             // An earlier attempt prewrote the key for two-phase commit, so this one must fall back too.
             return Err(Error::CommitTsTooLarge { min_commit_ts });
         }
@@ -152,18 +152,18 @@ pub fn prewrite(
 }
 
 /// Builds the error for a key that is locked only by other transactions.
-fn blocked(props: &PrewriteProps, mutation: &Mutation, others: &[Lock]) -> Error {
+fn blocked_error(props: &PrewriteProps, mutation: &Mutation, blocking: &[Lock]) -> Error {
     let key = mutation.key.raw();
     if !props.is_pessimistic() {
-        return Error::locked(to_lock_info(others, key));
+        return Error::locked(to_lock_info(blocking, key));
     }
     if mutation.action == PessimisticAction::DoPessimisticCheck {
-        return lost_lock(props, key, "another transaction holds the lock");
+        return pessimistic_lock_not_found(props, key, "another transaction holds the lock");
     }
     // A pessimistic transaction has already done its waiting. A zero TTL makes the client resolve the locks
     // immediately.
-    let others: Vec<Lock> = others.iter().map(|lock| Lock { ttl: 0, ..lock.clone() }).collect();
-    Error::locked(to_lock_info(&others, key))
+    let blocking: Vec<Lock> = blocking.iter().map(|lock| Lock { ttl: 0, ..lock.clone() }).collect();
+    Error::locked(to_lock_info(&blocking, key))
 }
 
 /// Checks the transaction's own lock. `blocking` holds the conflicting locks that coexist with it because it
@@ -172,7 +172,7 @@ fn check_own_lock(
     props: &PrewriteProps,
     mutation: &Mutation,
     found: FoundLock,
-    others: &[Lock],
+    blocking: &[Lock],
 ) -> Result<LockStatus> {
     let lock = &found.lock;
     let key = mutation.key.raw();
@@ -185,10 +185,10 @@ fn check_own_lock(
             });
         }
         if mutation.expected_for_update_ts.is_some_and(|ts| ts != lock.for_update_ts) {
-            return Err(lost_lock(props, key, "for_update_ts is not the expected one"));
+            return Err(pessimistic_lock_not_found(props, key, "for_update_ts is not the expected one"));
         }
-        if !others.is_empty() {
-            return Err(Error::locked(to_lock_info(others, key)));
+        if !blocking.is_empty() {
+            return Err(Error::locked(to_lock_info(blocking, key)));
         }
         return Ok(LockStatus::Replace(found));
     }
@@ -196,7 +196,7 @@ fn check_own_lock(
     Ok(LockStatus::AlreadyPrewritten(min_commit_ts))
 }
 
-fn lost_lock(props: &PrewriteProps, key: &Bytes, reason: &'static str) -> Error {
+fn pessimistic_lock_not_found(props: &PrewriteProps, key: &Bytes, reason: &'static str) -> Error {
     Error::PessimisticLockNotFound { start_ts: props.start_ts, key: key.clone(), reason }
 }
 
@@ -206,13 +206,17 @@ fn amend_pessimistic_lock(
     props: &PrewriteProps,
     mutation: &Mutation,
 ) -> Result<()> {
-    let mut found = reader.seek_write(&mutation.key, Timestamp::MAX)?;
-    while let Some((commit_ts, write)) = found.filter(|(commit_ts, _)| *commit_ts >= props.start_ts) {
+    let mut record = reader.seek_write(&mutation.key, Timestamp::MAX)?;
+    while let Some((commit_ts, write)) = record.filter(|(commit_ts, _)| *commit_ts >= props.start_ts) {
         let harmless = mutation.is_shared() && !write.is_data();
         if !harmless || is_rollback_of(props.start_ts, commit_ts, &write) {
-            return Err(lost_lock(props, mutation.key.raw(), "it is lost and a newer version exists"));
+            return Err(pessimistic_lock_not_found(
+                props,
+                mutation.key.raw(),
+                "it is lost and a newer version exists",
+            ));
         }
-        found = reader.next_write(&mutation.key)?;
+        record = reader.next_write(&mutation.key)?;
     }
     Ok(())
 }
@@ -229,21 +233,21 @@ fn skips_version_check(props: &PrewriteProps, mutation: &Mutation) -> bool {
     }
 }
 
-type Newest = Option<(Timestamp, Write)>;
+type NewestWrite = Option<(Timestamp, Write)>;
 
 fn check_newer_version(
     reader: &mut CommandReader,
     props: &PrewriteProps,
     mutation: &Mutation,
-) -> Result<Newest> {
+) -> Result<NewestWrite> {
     let key = &mutation.key;
-    let mut found = reader.seek_write(key, Timestamp::MAX)?;
-    while let Some((commit_ts, write)) = found {
+    let mut record = reader.seek_write(key, Timestamp::MAX)?;
+    while let Some((commit_ts, write)) = record {
         if is_rollback_of(props.start_ts, commit_ts, &write) {
             return Err(conflict(props, key, commit_ts, &write, Reason::SelfRolledBack));
         }
         if mutation.is_shared() && !write.is_data() {
-            found = reader.next_write(key)?;
+            record = reader.next_write(key)?;
             continue;
         }
         if !props.is_pessimistic() {
@@ -256,10 +260,14 @@ fn check_newer_version(
             }
         } else if commit_ts > props.for_update_ts {
             if write.write_type == WriteType::Rollback {
-                found = reader.next_write(key)?;
+                record = reader.next_write(key)?;
                 continue;
             }
-            return Err(lost_lock(props, key.raw(), "a retried key without lock has a newer version"));
+            return Err(pessimistic_lock_not_found(
+                props,
+                key.raw(),
+                "a retried key without lock has a newer version",
+            ));
         }
         if mutation.checks_absence() {
             check_not_exists(reader, key, commit_ts, &write)?;
@@ -285,7 +293,7 @@ fn check_assertion(
     reader: &mut CommandReader,
     props: &PrewriteProps,
     mutation: &Mutation,
-    newest: Option<Newest>,
+    newest: Option<NewestWrite>,
 ) -> Result<()> {
     if mutation.assertion == Assertion::None || props.assertion_level == AssertionLevel::Off {
         return Ok(());

@@ -39,13 +39,13 @@ impl CommandReader {
     /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn locks(&self, key: &Key) -> Result<SmallVec<[FoundLock; 1]>> {
         let in_memory = self.memory.get(key.encoded());
-        let mut found: SmallVec<[FoundLock; 1]> =
+        let mut locks: SmallVec<[FoundLock; 1]> =
             in_memory.into_iter().map(|lock| FoundLock { lock, in_memory: true }).collect();
-        if found.first().is_none_or(|found| found.lock.shared) {
+        if locks.first().is_none_or(|found| found.lock.shared) {
             let stored = self.mvcc.load_locks(key)?;
-            found.extend(stored.into_iter().map(|lock| FoundLock { lock, in_memory: false }));
+            locks.extend(stored.into_iter().map(|lock| FoundLock { lock, in_memory: false }));
         }
-        Ok(found)
+        Ok(locks)
     }
 
     /// Returns the lock of transaction `start_ts` on `key`, or else any other transaction's lock.
@@ -55,8 +55,8 @@ impl CommandReader {
     /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn find_lock(&self, key: &Key, start_ts: Timestamp) -> Result<Option<FoundLock>> {
         let mut locks = self.locks(key)?;
-        let own = locks.iter().position(|found| found.lock.start_ts == start_ts);
-        Ok(if locks.is_empty() { None } else { Some(locks.swap_remove(own.unwrap_or(0))) })
+        let own_index = locks.iter().position(|found| found.lock.start_ts == start_ts);
+        Ok(if locks.is_empty() { None } else { Some(locks.swap_remove(own_index.unwrap_or(0))) })
     }
 
     /// Returns the in-memory and persisted locks in `[start, end)` (encoded keys) that pass `filter`, in key
@@ -75,21 +75,21 @@ impl CommandReader {
     ) -> Result<Vec<(Key, FoundLock)>> {
         let stored = self.mvcc.scan_locks(start, end, limit, &filter)?;
         let in_memory = self.memory.scan(start, end, &filter);
-        let mut found: Vec<_> =
+        let mut locks: Vec<_> =
             stored.into_iter().map(|(key, lock)| (key, FoundLock { lock, in_memory: false })).collect();
         if !in_memory.is_empty() {
             for (encoded, lock) in in_memory {
                 let key = Key::from_encoded(&encoded).map_err(crate::mvcc::Error::from)?;
-                found.push((key, FoundLock { lock, in_memory: true }));
+                locks.push((key, FoundLock { lock, in_memory: true }));
             }
-            found.sort_by(|(a, _), (b, _)| a.cmp(b));
-            if limit > 0 && found.len() > limit {
-                let last = found[limit - 1].0.clone();
-                let end = found.partition_point(|(key, _)| *key <= last);
-                found.truncate(end);
+            locks.sort_by(|(a, _), (b, _)| a.cmp(b));
+            if limit > 0 && locks.len() > limit {
+                let last = locks[limit - 1].0.clone();
+                let end = locks.partition_point(|(key, _)| *key <= last);
+                locks.truncate(end);
             }
         }
-        Ok(found)
+        Ok(locks)
     }
 }
 

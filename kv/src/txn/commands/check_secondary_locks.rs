@@ -22,9 +22,9 @@ impl Scheduler {
         let start_ts = Timestamp(req.start_version);
         self.observe_ts(start_ts).await?;
         let keys = keys(&req.keys);
-        let found =
+        let status =
             self.run(&ctx, &keys, |txn, reader| check_secondary_locks(txn, reader, &keys, start_ts)).await?;
-        Ok(match found {
+        Ok(match status {
             SecondaryLocks::Locked(locks) => CheckSecondaryLocksResponse { locks, ..Default::default() },
             SecondaryLocks::Committed(ts) => {
                 CheckSecondaryLocksResponse { commit_ts: ts.0, ..Default::default() }

@@ -21,8 +21,9 @@ impl Scheduler {
         self.observe_ts(start_ts).await?;
         let key = Key::from_raw(&req.key);
         let keys = std::slice::from_ref(&key);
-        let done = self.run(&ctx, keys, |txn, reader| cleanup(txn, reader, &key, start_ts, current_ts, true));
-        match done.await {
+        let result =
+            self.run(&ctx, keys, |txn, reader| cleanup(txn, reader, &key, start_ts, current_ts, true));
+        match result.await {
             Ok(()) => Ok(CleanupResponse::default()),
             Err(Error::Committed { commit_ts, .. }) => {
                 Ok(CleanupResponse { commit_version: commit_ts.0, ..CleanupResponse::default() })

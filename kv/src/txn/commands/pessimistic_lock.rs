@@ -68,11 +68,13 @@ impl Scheduler {
                     }
                     match token {
                         // The next waiter may be able to share the lock.
-                        Some(token) if command.keys.iter().any(|wanted| wanted.shared) => drop(token),
+                        Some(token) if command.keys.iter().any(|key_request| key_request.shared) => {
+                            drop(token)
+                        }
                         Some(token) => token.consume(),
                         None => {}
                     }
-                    return Ok(respond(&command.props, locked));
+                    return Ok(build_response(&command.props, locked));
                 }
                 Ok(Attempt::Blocked(errors)) => {
                     return Ok(PessimisticLockResponse { errors, ..PessimisticLockResponse::default() });
@@ -116,9 +118,9 @@ impl Scheduler {
         let ahead = self.lock_wait().exclusive_ahead(key, ticket).filter(|waiter| *waiter != start_ts);
         let Some(waiter) = ahead else { return Ok(None) };
         let locks: Vec<Lock> = reader.locks(key)?.into_iter().map(|found| found.lock).collect();
-        let joins =
+        let joins_shared_locks =
             locks.first().is_some_and(|lock| lock.shared) && locks.iter().all(|l| l.start_ts != start_ts);
-        Ok(joins.then(|| (to_lock_info(&locks, key.raw()), waiter)))
+        Ok(joins_shared_locks.then(|| (to_lock_info(&locks, key.raw()), waiter)))
     }
 
     /// Makes one attempt. On a conflicting lock, queues (if `may_wait`) before the latches are released.
@@ -232,7 +234,7 @@ fn parse_request(req: PessimisticLockRequest) -> Result<LockCommand> {
     })
 }
 
-fn respond(props: &LockProps, locked: Vec<KeyLockResult>) -> PessimisticLockResponse {
+fn build_response(props: &LockProps, locked: Vec<KeyLockResult>) -> PessimisticLockResponse {
     let mut response = PessimisticLockResponse::default();
     if props.force {
         response.results = locked.into_iter().map(key_result).collect();

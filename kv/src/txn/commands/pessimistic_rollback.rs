@@ -23,8 +23,8 @@ impl Scheduler {
         let (start_ts, for_update_ts) = (Timestamp(req.start_version), Timestamp(req.for_update_ts));
         let keys = if req.keys.is_empty() {
             let reader = self.unlatched_reader(&ctx).await?;
-            let own = reader.find_locks(b"", b"", 0, |l| l.is_pessimistic() && l.start_ts == start_ts)?;
-            own.into_iter().map(|(key, _)| key).collect()
+            let locks = reader.find_locks(b"", b"", 0, |l| l.is_pessimistic() && l.start_ts == start_ts)?;
+            locks.into_iter().map(|(key, _)| key).collect()
         } else {
             keys(&req.keys)
         };

@@ -37,7 +37,7 @@ impl Scheduler {
         for start_ts in statuses.keys() {
             self.observe_ts(*start_ts).await?;
         }
-        let found: Vec<(Key, Timestamp)> = if !req.keys.is_empty() && req.start_version != 0 {
+        let targets: Vec<(Key, Timestamp)> = if !req.keys.is_empty() && req.start_version != 0 {
             let start_ts = Timestamp(req.start_version);
             keys(&req.keys).into_iter().map(|key| (key, start_ts)).collect()
         } else {
@@ -45,7 +45,7 @@ impl Scheduler {
             let locks = reader.find_locks(b"", b"", 0, |l| statuses.contains_key(&l.start_ts))?;
             locks.into_iter().map(|(key, found)| (key, found.lock.start_ts)).collect()
         };
-        let mut batches = found.chunks(BATCH_KEYS_MAX);
+        let mut batches = targets.chunks(BATCH_KEYS_MAX);
         loop {
             let concurrent: Vec<_> = batches.by_ref().take(BATCHES_MAX).collect();
             if concurrent.is_empty() {

@@ -19,9 +19,9 @@ impl Scheduler {
         let primary = Key::from_raw(&req.primary_lock);
         let (start_ts, min_commit_ts) = (Timestamp(req.start_version), Timestamp(req.min_commit_ts));
         let ttl = req.advise_lock_ttl;
-        let beat = self.run(&ctx, std::slice::from_ref(&primary), |txn, reader| {
+        let heartbeat = self.run(&ctx, std::slice::from_ref(&primary), |txn, reader| {
             txn_heart_beat(txn, reader, &primary, start_ts, ttl, min_commit_ts)
         });
-        Ok(TxnHeartBeatResponse { lock_ttl: beat.await?, ..TxnHeartBeatResponse::default() })
+        Ok(TxnHeartBeatResponse { lock_ttl: heartbeat.await?, ..TxnHeartBeatResponse::default() })
     }
 }

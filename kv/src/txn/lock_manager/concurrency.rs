@@ -22,14 +22,14 @@ const SHARD_COUNT: usize = 64;
 /// Capacity that an empty shard retains.
 const SHARD_IDLE_CAPACITY: usize = 14;
 
-struct Entry {
+struct InFlightEntry {
     key: Key,
     lock: Lock,
 }
 
 #[derive(Default)]
 struct Shard {
-    locks: Mutex<HashMap<Vec<u8>, Entry, ahash::RandomState>>,
+    locks: Mutex<HashMap<Vec<u8>, InFlightEntry, ahash::RandomState>>,
     released: Notify,
 }
 
@@ -113,7 +113,7 @@ impl ConcurrencyManager {
         }
         self.0.shards.iter().find_map(|shard| {
             let locks = shard.locks.lock();
-            let blocking = |e: &&Entry| {
+            let blocking = |e: &&InFlightEntry| {
                 rutile_proto::key::in_range(e.key.encoded(), start, end)
                     && e.lock.blocks_read(e.key.raw(), read_ts, bypass)
             };
@@ -154,10 +154,11 @@ impl InFlightLocks {
         let inner = &self.manager.0;
         inner.lock_count.fetch_add(1, Ordering::SeqCst);
         let mut locks = self.manager.shard(key.encoded()).locks.lock();
-        let floor = self.manager.max_ts().max(lock.start_ts).max(lock.for_update_ts).next();
-        lock.min_commit_ts = lock.min_commit_ts.max(floor);
+        let lower_bound = self.manager.max_ts().max(lock.start_ts).max(lock.for_update_ts).next();
+        lock.min_commit_ts = lock.min_commit_ts.max(lower_bound);
         let visible = Lock { short_value: None, ..lock.clone() };
-        let previous = locks.insert(key.encoded().to_vec(), Entry { key: key.clone(), lock: visible });
+        let previous =
+            locks.insert(key.encoded().to_vec(), InFlightEntry { key: key.clone(), lock: visible });
         drop(locks);
         match previous {
             None => self.keys.push(key.encoded().to_vec()),

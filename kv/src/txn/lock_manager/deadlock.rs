@@ -60,8 +60,8 @@ impl WaitForGraph {
     pub fn remove(&mut self, session_id: u64, waiter: Timestamp, holder: Timestamp, key: &[u8]) {
         if let Some(edges) = self.edges.get_mut(&waiter) {
             let same = |e: &Edge| e.session_id == session_id && e.holder == holder && e.key == key;
-            if let Some(at) = edges.iter().position(same) {
-                edges.swap_remove(at);
+            if let Some(index) = edges.iter().position(same) {
+                edges.swap_remove(index);
             }
             if edges.is_empty() {
                 self.edges.remove(&waiter);
@@ -90,12 +90,12 @@ impl WaitForGraph {
         let mut visited = HashSet::from([from]);
         let mut predecessors: HashMap<Timestamp, (Timestamp, Edge)> = HashMap::new();
         let mut stack = vec![from];
-        while let Some(at) = stack.pop() {
-            for edge in self.edges.get(&at).into_iter().flatten() {
+        while let Some(current) = stack.pop() {
+            for edge in self.edges.get(&current).into_iter().flatten() {
                 if is_expired(edge, now) || !visited.insert(edge.holder) {
                     continue;
                 }
-                predecessors.insert(edge.holder, (at, edge.clone()));
+                predecessors.insert(edge.holder, (current, edge.clone()));
                 if edge.holder == to {
                     return Some(walk_back(&mut predecessors, from, to));
                 }
@@ -125,13 +125,13 @@ fn is_expired(edge: &Edge, now: Instant) -> bool {
 fn walk_back(
     predecessors: &mut HashMap<Timestamp, (Timestamp, Edge)>,
     from: Timestamp,
-    mut at: Timestamp,
+    mut current: Timestamp,
 ) -> Vec<(Timestamp, Edge)> {
     let mut path = Vec::new();
-    while at != from {
+    while current != from {
         let (previous, edge) =
-            predecessors.remove(&at).expect("every visited transaction was reached by an edge");
-        at = previous;
+            predecessors.remove(&current).expect("every visited transaction was reached by an edge");
+        current = previous;
         path.push((previous, edge));
     }
     path.reverse();
@@ -183,21 +183,21 @@ mod tests {
         waiter: u64,
         holder: u64,
         key: &Bytes,
-        at: Instant,
+        reported_at: Instant,
     ) -> Result<(), kvrpcpb::Deadlock> {
-        graph.add(ts(waiter), Edge { holder: ts(holder), key: key.clone(), session_id: 0, reported_at: at })
+        graph.add(ts(waiter), Edge { holder: ts(holder), key: key.clone(), session_id: 0, reported_at })
     }
 
     #[test]
-    fn the_closing_edge_fails() {
+    fn edge_that_closes_a_cycle_is_rejected() {
         let (mut graph, now) = (WaitForGraph::default(), Instant::now());
         add(&mut graph, 1, 2, &A, now).unwrap();
         add(&mut graph, 2, 3, &B, now).unwrap();
-        let found = add(&mut graph, 3, 1, &C, now).unwrap_err();
-        assert_eq!((found.lock_ts, &found.lock_key[..]), (1, &b"c"[..]));
-        assert_eq!(&found.deadlock_key[..], b"b");
-        assert_eq!(found.deadlock_key_hash, key_hash(b"b"));
-        let chain: Vec<_> = found.wait_chain.iter().map(|e| (e.txn, e.wait_for_txn)).collect();
+        let deadlock = add(&mut graph, 3, 1, &C, now).unwrap_err();
+        assert_eq!((deadlock.lock_ts, &deadlock.lock_key[..]), (1, &b"c"[..]));
+        assert_eq!(&deadlock.deadlock_key[..], b"b");
+        assert_eq!(deadlock.deadlock_key_hash, key_hash(b"b"));
+        let chain: Vec<_> = deadlock.wait_chain.iter().map(|e| (e.txn, e.wait_for_txn)).collect();
         assert_eq!(chain, [(1, 2), (2, 3), (3, 1)]);
         graph.remove(0, ts(2), ts(3), &B);
         add(&mut graph, 3, 1, &C, now).unwrap();

@@ -59,24 +59,24 @@ impl Latches {
         let mut hashes: SmallVec<[u64; 8]> = keys.map(|k| self.0.hasher.hash_one(k)).collect();
         hashes.sort_unstable();
         hashes.dedup();
-        let mut held = SmallVec::with_capacity(hashes.len());
+        let mut latches = SmallVec::with_capacity(hashes.len());
         for hash in hashes {
-            held.push(self.acquire_one(hash).await);
+            latches.push(self.acquire_one(hash).await);
         }
-        LatchGuard { _latches: held }
+        LatchGuard { _latches: latches }
     }
 
     async fn acquire_one(&self, hash: u64) -> Latch {
         let waiting = {
-            let mut held = self.0.shard(hash).lock();
-            match held.get_mut(&hash) {
+            let mut shard = self.0.shard(hash).lock();
+            match shard.get_mut(&hash) {
                 Some(waiters) => {
                     let (sender, receiver) = oneshot::channel();
                     waiters.push_back(sender);
                     Some(receiver)
                 }
                 None => {
-                    held.insert(hash, Waiters::new());
+                    shard.insert(hash, Waiters::new());
                     None
                 }
             }
@@ -94,10 +94,10 @@ impl Drop for Latch {
         let Some(latches) = self.latches.take() else { return };
         loop {
             let next = {
-                let mut held = latches.shard(self.hash).lock();
-                match held.get_mut(&self.hash).and_then(VecDeque::pop_front) {
+                let mut shard = latches.shard(self.hash).lock();
+                match shard.get_mut(&self.hash).and_then(VecDeque::pop_front) {
                     None => {
-                        held.remove(&self.hash);
+                        shard.remove(&self.hash);
                         return;
                     }
                     Some(next) => next,
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cancelled_waiter_passes_the_latch_on() {
+    async fn cancelled_waiter_passes_latch_to_next_waiter() {
         let latches = Latches::default();
         let first = latches.acquire(keys(&[b"a"])).await;
         let mut cancelled_before = Box::pin(latches.acquire(keys(&[b"a"])));

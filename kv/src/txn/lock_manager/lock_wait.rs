@@ -48,7 +48,7 @@ struct Waiter {
 }
 
 #[derive(Default)]
-struct State {
+struct WaitState {
     queues: HashMap<Vec<u8>, BTreeMap<u64, Waiter>>,
     graph: WaitForGraph,
     next_ticket: u64,
@@ -56,7 +56,7 @@ struct State {
 
 #[derive(Default)]
 struct Inner {
-    state: Mutex<State>,
+    state: Mutex<WaitState>,
     /// Number of waiters in all queues. Lets a release skip the mutex.
     waiting: AtomicUsize,
     /// Channel to the cluster-wide deadlock detector.
@@ -96,7 +96,7 @@ pub struct WaitRequest<'a> {
     pub detect_deadlock: bool,
 }
 
-impl State {
+impl WaitState {
     fn waits(&self, filter: fn(&Waiter) -> bool) -> Vec<WaitForEntry> {
         let waiters = self.queues.iter().flat_map(|(encoded, queue)| {
             let raw = Bytes::from(rutile_proto::codec::decode_bytes_exact(encoded).unwrap_or_default());
@@ -221,7 +221,7 @@ impl LockWaitQueues {
         }
     }
 
-    fn remove_waiter(&self, state: &mut State, encoded: &[u8], ticket: u64) -> Option<Waiter> {
+    fn remove_waiter(&self, state: &mut WaitState, encoded: &[u8], ticket: u64) -> Option<Waiter> {
         let queue = state.queues.get_mut(encoded)?;
         let waiter = queue.remove(&ticket)?;
         if queue.is_empty() {
@@ -277,7 +277,7 @@ impl LockWaitQueues {
     /// Reports a wait to the detector again, if it still exists.
     pub fn report_again(&self, wait: &WaitForEntry) {
         let state = self.0.state.lock();
-        if ticket_of(&state, wait).is_some() {
+        if find_ticket(&state, wait).is_some() {
             self.report(DeadlockRequestType::Detect, WaitForEntry { wait_time: 0, ..wait.clone() });
         }
     }
@@ -286,7 +286,7 @@ impl LockWaitQueues {
     pub fn fail(&self, wait: &WaitForEntry, deadlock: Deadlock) -> bool {
         let woken = {
             let mut state = self.0.state.lock();
-            let Some((encoded, ticket)) = ticket_of(&state, wait) else { return false };
+            let Some((encoded, ticket)) = find_ticket(&state, wait) else { return false };
             self.remove_waiter(&mut state, &encoded, ticket)
         };
         woken.is_some_and(|waiter| waiter.sender.send(WakeReason::Deadlock(Box::new(deadlock))).is_ok())
@@ -326,7 +326,7 @@ fn entry(waiter: Timestamp, holder: Timestamp, key: &Bytes) -> WaitForEntry {
 }
 
 /// Returns the encoded key and ticket of a wait.
-fn ticket_of(state: &State, wait: &WaitForEntry) -> Option<(Vec<u8>, u64)> {
+fn find_ticket(state: &WaitState, wait: &WaitForEntry) -> Option<(Vec<u8>, u64)> {
     let encoded = rutile_proto::codec::encoded_bytes(&wait.key);
     let same = |w: &Waiter| {
         w.in_graph && w.start_ts.0 == wait.txn && w.holders.contains(&Timestamp(wait.wait_for_txn))
@@ -421,7 +421,7 @@ mod tests {
         }
     }
 
-    fn soon() -> tokio::time::Instant {
+    fn deadline() -> tokio::time::Instant {
         tokio::time::Instant::now() + Duration::from_secs(5)
     }
 
@@ -433,17 +433,17 @@ mod tests {
         let second = waits.enqueue(&request(&k, 3, 1)).unwrap();
         let mut third = waits.enqueue(&request(&k, 4, 1)).unwrap();
         waits.wake(k.encoded());
-        let Some(WakeReason::Released(token)) = first.wait(soon()).await else { panic!("not woken") };
+        let Some(WakeReason::Released(token)) = first.wait(deadline()).await else { panic!("not woken") };
         token.consume();
         drop(first);
         waits.wake(k.encoded());
         drop(second);
-        assert!(matches!(third.wait(soon()).await, Some(WakeReason::Released(_))));
+        assert!(matches!(third.wait(deadline()).await, Some(WakeReason::Released(_))));
         assert_eq!(waits.waiter_count(), 0);
     }
 
     #[tokio::test]
-    async fn a_deadline_ends_the_wait() {
+    async fn wait_ends_at_deadline() {
         let waits = LockWaitQueues::default();
         let k = key("k");
         let mut waiter = waits.enqueue(&request(&k, 2, 1)).unwrap();
@@ -463,6 +463,6 @@ mod tests {
         let mut three = waits.enqueue(&request(&c, 3, 9)).unwrap();
         let _two = waits.enqueue(&request(&b, 2, 3)).unwrap();
         waits.on_lock_acquired(&c, Timestamp(2), false);
-        assert!(matches!(three.wait(soon()).await, Some(WakeReason::Deadlock(_))));
+        assert!(matches!(three.wait(deadline()).await, Some(WakeReason::Deadlock(_))));
     }
 }

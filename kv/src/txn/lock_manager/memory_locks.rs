@@ -137,7 +137,7 @@ impl MemoryLocks {
 
     /// Drops the locks in `[start, end)` (encoded keys; an empty end means unbounded) in all regions.
     pub fn remove_range(&self, start: &[u8], end: &[u8]) {
-        for region in self.0.all() {
+        for region in self.0.all_regions() {
             let locks = &mut region.lock().locks;
             let removed: Vec<EncodedKey> =
                 locks.range::<[u8], _>(bounds(start, end)).map(|(k, _)| k.clone()).collect();
@@ -169,14 +169,14 @@ impl RegionObserver for MemoryLocks {
 impl Inner {
     /// Returns the lock tables of all regions. A split inserts into the map while holding the parent's mutex,
     /// so a region must never be locked while the map is being accessed.
-    fn all(&self) -> Vec<Arc<Mutex<RegionLocks>>> {
+    fn all_regions(&self) -> Vec<Arc<Mutex<RegionLocks>>> {
         self.regions.iter().map(|region| Arc::clone(region.value())).collect()
     }
 
     /// Removes a lock from whichever region a split has moved it to.
     fn remove_moved(&self, encoded: &[u8], start_ts: Timestamp) {
         loop {
-            let regions = self.all();
+            let regions = self.all_regions();
             for region in &regions {
                 if let Some(freed) = remove_lock(&mut region.lock().locks, encoded, start_ts) {
                     self.bytes.fetch_sub(freed, Ordering::Relaxed);
@@ -205,19 +205,19 @@ fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8
 /// Removes one transaction's lock on a key and returns the number of bytes freed.
 fn remove_lock(locks: &mut Locks, encoded: &[u8], start_ts: Timestamp) -> Option<usize> {
     let stored = locks.get_mut(encoded)?;
-    let mut held = decode(stored);
-    held.swap_remove(held.iter().position(|lock| lock.start_ts == start_ts)?);
+    let mut key_locks = decode(stored);
+    key_locks.swap_remove(key_locks.iter().position(|lock| lock.start_ts == start_ts)?);
     let before = cost(encoded, stored);
-    if held.is_empty() {
+    if key_locks.is_empty() {
         locks.remove(encoded);
         return Some(before);
     }
-    *stored = locks_to_bytes(&held).into();
+    *stored = locks_to_bytes(&key_locks).into();
     Some(before - cost(encoded, stored))
 }
 
 impl RegionView {
-    fn with<R>(&self, f: impl FnOnce(&mut Locks) -> R) -> Option<R> {
+    fn with_locks<R>(&self, f: impl FnOnce(&mut Locks) -> R) -> Option<R> {
         let mut state = self.locks.as_ref()?.lock();
         (state.term == self.term && state.version == self.version).then(|| f(&mut state.locks))
     }
@@ -244,7 +244,7 @@ impl RegionView {
     /// Returns the locks on an encoded key.
     #[must_use]
     pub fn get(&self, encoded: &[u8]) -> KeyLocks {
-        self.with(|locks| locks.get(encoded).map(|stored| decode(stored))).flatten().unwrap_or_default()
+        self.with_locks(|locks| locks.get(encoded).map(|stored| decode(stored))).flatten().unwrap_or_default()
     }
 
     /// Sets or replaces a transaction's lock on a key. Returns false if the lock must be replicated instead:
@@ -264,10 +264,10 @@ impl RegionView {
         }
         let encoded = key.encoded();
         let before = state.locks.get(encoded);
-        let mut held = before.map(|stored| decode(stored)).unwrap_or_default();
-        held.retain(|old| old.start_ts != lock.start_ts);
-        held.push(lock);
-        let stored: EncodedLocks = locks_to_bytes(&held).into();
+        let mut key_locks = before.map(|stored| decode(stored)).unwrap_or_default();
+        key_locks.retain(|old| old.start_ts != lock.start_ts);
+        key_locks.push(lock);
+        let stored: EncodedLocks = locks_to_bytes(&key_locks).into();
         let (before, after) = (before.map_or(0, |stored| cost(encoded, stored)), cost(encoded, &stored));
         state.locks.insert(encoded.into(), stored);
         drop(state);
@@ -278,7 +278,7 @@ impl RegionView {
 
     /// Removes one transaction's lock on an encoded key, if it has one. The caller must hold the key's latch.
     pub fn remove(&self, encoded: &[u8], start_ts: Timestamp) {
-        match self.with(|locks| remove_lock(locks, encoded, start_ts)) {
+        match self.with_locks(|locks| remove_lock(locks, encoded, start_ts)) {
             Some(Some(freed)) => drop(self.inner.bytes.fetch_sub(freed, Ordering::Relaxed)),
             Some(None) => {}
             None if self.locks.is_some() => self.inner.remove_moved(encoded, start_ts),
@@ -290,11 +290,11 @@ impl RegionView {
     /// in key order.
     #[must_use]
     pub fn scan(&self, start: &[u8], end: &[u8], filter: impl Fn(&Lock) -> bool) -> Vec<(Vec<u8>, Lock)> {
-        self.with(|locks| {
+        self.with_locks(|locks| {
             let range = locks.range::<[u8], _>(bounds(start, end));
-            let each =
+            let entries =
                 range.flat_map(|(key, stored)| decode(stored).into_iter().map(move |lock| (key, lock)));
-            each.filter(|(_, lock)| filter(lock)).map(|(key, lock)| (key.to_vec(), lock)).collect()
+            entries.filter(|(_, lock)| filter(lock)).map(|(key, lock)| (key.to_vec(), lock)).collect()
         })
         .unwrap_or_default()
     }

@@ -29,17 +29,17 @@ impl CachedRead {
         from: &[u8],
         read: impl FnOnce(&VersionCache, &FlowCounter) -> std::result::Result<T, CacheMiss>,
     ) -> Option<T> {
-        let found = match &self.cache {
+        let result = match &self.cache {
             Some((cache, flow)) => read(cache, flow),
             None => Err(CacheMiss::Unknown(from.to_vec())),
         };
         if self.cache.is_some() {
             let counter =
-                if found.is_ok() { &metrics::VERSION_CACHE_HITS } else { &metrics::VERSION_CACHE_MISSES };
+                if result.is_ok() { &metrics::VERSION_CACHE_HITS } else { &metrics::VERSION_CACHE_MISSES };
             counter.inc();
         }
-        match found {
-            Ok(found) => return Some(found),
+        match result {
+            Ok(value) => return Some(value),
             Err(CacheMiss::Unknown(from)) => self.fill_from = Some(from),
             Err(CacheMiss::Other) => {}
         }
@@ -79,9 +79,9 @@ impl Scheduler {
     /// Fills the cache after a read that missed, so that nearby reads can hit.
     pub fn fill_cache(&self, ctx: &Context, read: Option<CachedRead>) {
         let Some(CachedRead { region_id, fill_from: Some(from), .. }) = read else { return };
-        let versions = self.version_caches();
-        let Some(cache) = versions.get(region_id).or_else(|| versions.create(region_id)) else { return };
-        if !cache.should_fill() || !versions.has_room() {
+        let caches = self.version_caches();
+        let Some(cache) = caches.get(region_id).or_else(|| caches.create(region_id)) else { return };
+        if !cache.should_fill() || !caches.has_capacity() {
             return;
         }
         if !self.raft().set_record_observer(region_id, Arc::clone(&cache) as _) {
@@ -89,7 +89,7 @@ impl Scheduler {
         }
         let Some(fill) = cache.fill(from) else { return };
         if let Some(Ok(snapshot)) = self.raft().try_snapshot(ctx)
-            && let Err(error) = fill.read(&snapshot)
+            && let Err(error) = fill.load(&snapshot)
         {
             tracing::warn!(%region_id, %error, "failed to fill the version cache");
         }

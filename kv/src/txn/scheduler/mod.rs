@@ -28,7 +28,7 @@ use super::lock_manager::memory_locks::{MemoryLocks, RegionView};
 use crate::engine::Cf;
 use crate::mvcc::key::Key;
 use crate::mvcc::reader::MvccReader;
-use crate::mvcc::txn::{MemoryLockChange, MvccTxn, SharedLockChange, TxnParts, merge_shared_locks};
+use crate::mvcc::txn::{MemoryLockChange, MvccTxn, SharedLockChange, TxnChanges, merge_shared_locks};
 use crate::mvcc::version_cache::VersionCaches;
 use crate::pd_client::{self, PdClient};
 use crate::raftstore::{Modify, RaftKv, RegionEvent, RegionObserver, RegionSnapshot, WriteData};
@@ -358,7 +358,7 @@ impl Scheduler {
         in_flight: Option<InFlightLocks>,
     ) -> Result<()> {
         let LatchedCommand { latches, mut view, snapshot, reader } = latched;
-        let TxnParts { mut modifies, mut shared, memory, released, adds_data } = txn.into_parts();
+        let TxnChanges { mut modifies, mut shared, memory, released, adds_data } = txn.into_changes();
         let mut added = Vec::new();
         let mut removed = Vec::new();
         for change in memory {
@@ -470,8 +470,8 @@ impl Scheduler {
         if self.0.max_ts_synced.get(&region.id()).is_some_and(|synced| *synced == leadership) {
             return Ok(());
         }
-        let fresh = self.required_timestamp().await?;
-        self.0.concurrency.update_max_ts(fresh);
+        let fresh_ts = self.required_timestamp().await?;
+        self.0.concurrency.update_max_ts(fresh_ts);
         self.0.max_ts_synced.insert(region.id(), leadership);
         Ok(())
     }

@@ -28,8 +28,8 @@ impl PdClock {
     }
 }
 
-fn estimate_ms(seen_ms: u64, at: Instant) -> u64 {
-    seen_ms + at.elapsed().as_millis() as u64
+fn estimate_ms(observed_ms: u64, observed_at: Instant) -> u64 {
+    observed_ms + observed_at.elapsed().as_millis() as u64
 }
 
 #[cfg(test)]

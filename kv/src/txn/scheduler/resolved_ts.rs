@@ -48,7 +48,7 @@ fn bound(lock: &Lock) -> Timestamp {
 
 /// Returns the bound of a persisted lock. Pessimistic locks have none, because their transactions take a
 /// commit timestamp after prewrite. Neither do shared locks, whose commits no read observes.
-fn bound_of(stored: &[u8]) -> Option<Timestamp> {
+fn stored_lock_bound(stored: &[u8]) -> Option<Timestamp> {
     match Lock::parse_exclusive(stored) {
         Ok(None) => None,
         Ok(Some(lock)) if lock.lock_type == LockType::Pessimistic => None,
@@ -77,7 +77,7 @@ struct LockTracker {
 
 impl LockObserver for LockTracker {
     fn tracked_ts(&self, lock: &[u8]) -> Option<Timestamp> {
-        bound_of(lock)
+        stored_lock_bound(lock)
     }
 
     fn on_changes(&self, changes: &mut Vec<(Box<[u8]>, Option<Timestamp>)>) {
@@ -161,8 +161,9 @@ pub struct ResolvedTs {
 impl ResolvedTs {
     fn record(&self, region_id: RegionId, read_state: SafeReadState) {
         let mut states = self.read_states.entry(region_id).or_default();
-        states.retain(|known| known.version >= read_state.version);
-        let newer = |known: &SafeReadState| known.version == read_state.version && known.ts < read_state.ts;
+        states.retain(|existing| existing.version >= read_state.version);
+        let newer =
+            |existing: &SafeReadState| existing.version == read_state.version && existing.ts < read_state.ts;
         if states.back().is_none_or(newer) {
             if states.len() == READ_STATES_MAX {
                 states.pop_front();
@@ -173,12 +174,12 @@ impl ResolvedTs {
 
     /// Returns the largest timestamp at which a peer may serve stale reads, or zero if there is none.
     fn safe_ts(&self, state: &PeerStatus) -> Timestamp {
-        let version = version_of(&state.region);
+        let version = epoch_version(&state.region);
         let Some(read_states) = self.read_states.get(&state.region.id()) else { return Timestamp::ZERO };
-        let holds = |read_state: &&SafeReadState| {
+        let is_usable = |read_state: &&SafeReadState| {
             read_state.version == version && read_state.applied_index <= state.applied_index
         };
-        read_states.iter().rev().find(holds).map_or(Timestamp::ZERO, |read_state| read_state.ts)
+        read_states.iter().rev().find(is_usable).map_or(Timestamp::ZERO, |read_state| read_state.ts)
     }
 
     /// Removes the tracked locks in `[start, end)` (encoded keys; an empty end means unbounded), which were
@@ -188,7 +189,7 @@ impl ResolvedTs {
     }
 }
 
-fn version_of(region: &metapb::Region) -> u64 {
+fn epoch_version(region: &metapb::Region) -> u64 {
     region.region_epoch.map_or(0, |epoch| epoch.version)
 }
 
@@ -253,12 +254,12 @@ impl Scheduler {
             }
         };
         self.concurrency().update_max_ts(ts);
-        let floor = self.concurrency().smallest_in_flight(bound).unwrap_or(ts).min(ts);
-        let (candidates, unscanned) = self.resolve_candidates(floor);
+        let upper_bound = self.concurrency().smallest_in_flight(bound).unwrap_or(ts).min(ts);
+        let (candidates, unscanned) = self.resolve_candidates(upper_bound);
         let confirmed = self.confirm_leadership(candidates).await;
         for candidate in &confirmed {
             let read_state = SafeReadState {
-                version: version_of(&candidate.state.region),
+                version: epoch_version(&candidate.state.region),
                 applied_index: candidate.state.applied_index,
                 ts: candidate.resolved,
             };
@@ -278,7 +279,7 @@ impl Scheduler {
     #[allow(clippy::type_complexity)]
     fn resolve_candidates(
         &self,
-        floor: Timestamp,
+        upper_bound: Timestamp,
     ) -> (Vec<Candidate>, Vec<(Arc<metapb::Region>, Arc<LockTracker>)>) {
         let (mut candidates, mut unscanned) = (Vec::new(), Vec::new());
         let mut trackers = self.resolved_ts().trackers.lock();
@@ -296,12 +297,12 @@ impl Scheduler {
             if !state.is_leader || state.merging || state.applied_term != state.term {
                 continue;
             }
-            let version = version_of(&state.region);
+            let version = epoch_version(&state.region);
             let tracker = trackers.get(&region.id());
             let tracker = tracker.filter(|t| (t.term, t.version) == (state.term, version));
             match tracker.map(|tracker| (tracker, tracker.min_bound())) {
                 Some((_, Some(smallest))) => {
-                    candidates.push(Candidate { state, resolved: floor.min(smallest) });
+                    candidates.push(Candidate { state, resolved: upper_bound.min(smallest) });
                 }
                 other if unscanned.len() < SCANS_MAX => {
                     let tracker = other.map_or_else(
@@ -338,7 +339,7 @@ impl Scheduler {
             let mut locks = AHashMap::new();
             let mut valid = cursor.seek_to_first().ok()?;
             while valid {
-                if let Some(bound) = bound_of(cursor.value()) {
+                if let Some(bound) = stored_lock_bound(cursor.value()) {
                     locks.insert(cursor.key().into(), bound);
                 }
                 valid = cursor.next().ok()?;
@@ -354,19 +355,21 @@ impl Scheduler {
     /// Returns the candidates whose leadership was confirmed at some point during this call.
     async fn confirm_leadership(&self, candidates: Vec<Candidate>) -> Vec<Candidate> {
         let store_id = self.raft().store_id();
-        let still_leads = |candidate: &Candidate, lease: bool| {
-            let now = self.raft().peer_status(candidate.state.region.id());
-            now.is_some_and(|now| {
-                now.is_leader && now.term == candidate.state.term && (now.has_lease || !lease)
+        let is_still_leader = |candidate: &Candidate, require_lease: bool| {
+            let status = self.raft().peer_status(candidate.state.region.id());
+            status.is_some_and(|status| {
+                status.is_leader
+                    && status.term == candidate.state.term
+                    && (status.has_lease || !require_lease)
             })
         };
         let (mut confirmed, without_lease): (Vec<_>, Vec<_>) =
-            candidates.into_iter().partition(|candidate| still_leads(candidate, true));
+            candidates.into_iter().partition(|candidate| is_still_leader(candidate, true));
         let agreed = self.broadcast_check_leader(&without_lease, false).await;
-        let none = Vec::new();
+        let no_stores = Vec::new();
         confirmed.extend(without_lease.into_iter().filter(|candidate| {
-            let agreed = agreed.get(&candidate.state.region.id()).unwrap_or(&none);
-            candidate.has_quorum(store_id, agreed) && still_leads(candidate, false)
+            let agreed = agreed.get(&candidate.state.region.id()).unwrap_or(&no_stores);
+            candidate.has_quorum(store_id, agreed) && is_still_leader(candidate, false)
         }));
         confirmed
     }
@@ -460,11 +463,11 @@ impl Scheduler {
         };
         let regions = self.raft().regions();
         let states = regions.iter().filter(|(region, _)| overlaps(region));
-        let safe = states.map(|(region, _)| {
+        let safe_timestamps = states.map(|(region, _)| {
             let state = self.raft().peer_status(region.id());
             state.map_or(Timestamp::ZERO, |state| self.resolved_ts().safe_ts(&state))
         });
-        safe.min().map_or(0, |ts| ts.0)
+        safe_timestamps.min().map_or(0, |ts| ts.0)
     }
 }
 
@@ -554,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn quorums() {
+    fn quorum_respects_learners_and_joint_configurations() {
         let peer = |store_id, role: PeerRole| metapb::Peer {
             id: store_id,
             store_id,

@@ -55,7 +55,8 @@ async fn check_only_prewrite_returns_min_commit_ts() {
 #[tokio::test]
 async fn resolved_transaction_is_not_committed_at_another_timestamp() {
     let s = TxnHarness::new();
-    let commit_ts = s.prewrite(async_commit(10, vec![put("a", "1"), put("b", "1")])).await.unwrap().min_commit_ts;
+    let commit_ts =
+        s.prewrite(async_commit(10, vec![put("a", "1"), put("b", "1")])).await.unwrap().min_commit_ts;
     let resolve = ResolveLockRequest {
         start_version: 10,
         commit_version: commit_ts,
@@ -99,7 +100,7 @@ async fn one_phase_over_pessimistic_locks() {
 }
 
 #[tokio::test]
-async fn async_commit_locks_and_their_commit() {
+async fn async_commit_locks_block_reads_until_committed() {
     let s = TxnHarness::new();
     s.scheduler.concurrency().update_max_ts(Timestamp(2_000_000));
     let response = s.prewrite(async_commit(10, vec![put("a", "1"), put("b", "1")])).await.unwrap();

@@ -11,8 +11,8 @@ use super::{TxnHarness, b, mutation, prewrite_request};
 
 const KEYS: usize = 40;
 
-fn key(at: usize) -> String {
-    format!("key {at:03}")
+fn key(index: usize) -> String {
+    format!("key {index:03}")
 }
 
 /// A prewritten transaction.
@@ -52,12 +52,12 @@ impl History {
             (0..self.rng.random_range(1..4)).map(|_| self.rng.random_range(0..KEYS)).collect();
         keys.sort_unstable();
         keys.dedup();
-        let mutations = keys.iter().map(|at| {
+        let mutations = keys.iter().map(|index| {
             let length = [3, 200, 300, 5000][self.rng.random_range(0..4)];
             match self.rng.random_range(0..8) {
-                0..=1 => mutation(Op::Del, &key(*at), ""),
-                2 => mutation(Op::Lock, &key(*at), ""),
-                _ => mutation(Op::Put, &key(*at), &format!("{start_ts} {}", "x".repeat(length))),
+                0..=1 => mutation(Op::Del, &key(*index), ""),
+                2 => mutation(Op::Lock, &key(*index), ""),
+                _ => mutation(Op::Put, &key(*index), &format!("{start_ts} {}", "x".repeat(length))),
             }
         });
         let mutations = mutations.collect();
@@ -77,11 +77,11 @@ impl History {
         let open = self.open.swap_remove(self.rng.random_range(0..self.open.len()));
         let keys: Vec<&str> = open.keys.iter().map(String::as_str).collect();
         let commit_ts = self.next_ts();
-        let ended = match self.rng.random_bool(0.8) {
+        let result = match self.rng.random_bool(0.8) {
             true => self.harness.commit(open.start_ts, commit_ts, &keys).await,
             false => self.harness.rollback(open.start_ts, &keys).await,
         };
-        self.failed += usize::from(ended.is_err());
+        self.failed += usize::from(result.is_err());
     }
 
     /// Performs a random read both through the cache and directly from the engine, and returns whether the
@@ -147,7 +147,7 @@ impl History {
                         let snapshot = self.harness.kv.snapshot_now();
                         self.prewrite().await;
                         self.finish_one().await;
-                        fill.read(&snapshot).expect("the fill succeeds");
+                        fill.load(&snapshot).expect("the fill succeeds");
                     }
                 }
                 _ => mismatches += usize::from(!self.agrees().await),

@@ -8,7 +8,7 @@ use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, mutation, put};
 use crate::mvcc::key::Key;
-use crate::txn::gc::{Sweep, find_garbage, garbage_rule};
+use crate::txn::gc::{Sweep, find_garbage, gc_rule_for};
 
 const LONG: &str = "a value of more than two hundred and fifty-five bytes is stored apart from its write record; \
     this text is only padding that makes the value longer than the short value limit, so that the tests in this file \
@@ -40,7 +40,7 @@ impl TxnHarness {
 }
 
 #[tokio::test]
-async fn the_newest_version_at_the_safe_point_stays() {
+async fn newest_version_at_safe_point_is_retained() {
     let harness = TxnHarness::new();
     for (start_ts, value) in [(10, LONG), (20, "b"), (30, LONG), (40, "d")] {
         harness.write(start_ts, start_ts + 5, vec![put("k", value)]).await;
@@ -59,7 +59,7 @@ async fn the_newest_version_at_the_safe_point_stays() {
 }
 
 #[tokio::test]
-async fn a_deleted_key_leaves_nothing() {
+async fn deleted_key_is_removed_entirely() {
     let harness = TxnHarness::new();
     harness.write(10, 11, vec![put("k", LONG)]).await;
     harness.write(20, 21, vec![mutation(Op::Del, "k", "")]).await;
@@ -81,9 +81,13 @@ async fn compaction_filter_drops_only_safe_records() {
     harness.rollback(36, &["k"]).await.unwrap();
     harness.write(10, 11, vec![put("deleted", "a"), put("once", "a")]).await;
     harness.write(20, 21, vec![mutation(Op::Del, "deleted", "")]).await;
-    harness.kv.engine.set_gc_rule(garbage_rule(Timestamp(38)));
+    harness.kv.engine.set_gc_rule(gc_rule_for(Timestamp(38)));
     harness.kv.engine.compact_versions();
-    assert_eq!(harness.versions("k").await, (3, 1), "the long value, the version at the safe point and the newer version remain");
+    assert_eq!(
+        harness.versions("k").await,
+        (3, 1),
+        "the long value, the version at the safe point and the newer version remain"
+    );
     assert_eq!(harness.versions("deleted").await, (1, 0), "only the delete record remains");
     for (key, value) in [("k", Some("c")), ("deleted", None), ("once", Some("a"))] {
         harness.expect(key, 38, value).await;
@@ -94,11 +98,11 @@ async fn compaction_filter_drops_only_safe_records() {
 
 #[test]
 fn large_regions_are_swept_again_after_many_writes() {
-    let (sweep, soon) =
+    let (sweep, elapsed) =
         (Sweep { records: 1_000_000, ..Sweep::default() }, std::time::Duration::from_secs(600));
-    assert!(!sweep.is_outdated(0, soon * 1000) && !sweep.is_outdated(1000, soon));
-    assert!(sweep.is_outdated(100_000, soon) && sweep.is_outdated(1, soon * 1000));
-    assert!(Sweep { pending_garbage: 100_000, ..sweep }.is_outdated(0, soon));
+    assert!(!sweep.is_outdated(0, elapsed * 1000) && !sweep.is_outdated(1000, elapsed));
+    assert!(sweep.is_outdated(100_000, elapsed) && sweep.is_outdated(1, elapsed * 1000));
+    assert!(Sweep { pending_garbage: 100_000, ..sweep }.is_outdated(0, elapsed));
 }
 
 #[tokio::test]

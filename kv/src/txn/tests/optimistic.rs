@@ -62,7 +62,8 @@ async fn prewrite_conflicts() {
     s.expect("c", 50, None).await;
     assert_eq!(s.locks(100).await.len(), 2, "a failed prewrite writes nothing");
     // All locked keys are reported.
-    let response = s.scheduler.prewrite(prewrite_request(40, vec![put("a", "3"), put("b", "3")])).await.unwrap();
+    let response =
+        s.scheduler.prewrite(prewrite_request(40, vec![put("a", "3"), put("b", "3")])).await.unwrap();
     assert_eq!(response.errors.len(), 2);
     // Prewrite is idempotent.
     s.prewrite(prewrite_request(30, vec![put("a", "2")])).await.unwrap();

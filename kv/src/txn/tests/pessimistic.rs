@@ -49,7 +49,7 @@ async fn locks_stay_in_memory_and_return_values() {
 }
 
 #[tokio::test]
-async fn conflicts_existence_and_own_rollbacks() {
+async fn lock_fails_on_conflict_existing_key_or_rollback() {
     let s = TxnHarness::new();
     s.write(10, 20, vec![put("a", "1")]).await;
     let e = s.lock(lock_request(15, 15, &["a"])).await.unwrap_err();
@@ -147,14 +147,14 @@ async fn keys_without_pessimistic_lock() {
     assert!(!s.prewrite(check).await.unwrap_err().abort.is_empty());
 }
 
-pub async fn until_waiting(s: &TxnHarness, count: usize) {
+pub async fn wait_for_waiters(s: &TxnHarness, count: usize) {
     while s.scheduler.lock_wait().waiter_count() != count {
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test]
-async fn a_waiter_gets_the_lock_when_it_is_released() {
+async fn waiter_acquires_lock_after_release() {
     let s = TxnHarness::new();
     s.lock(lock_request(10, 10, &["a"])).await.unwrap();
     let waiting = {
@@ -162,7 +162,7 @@ async fn a_waiter_gets_the_lock_when_it_is_released() {
         let req = PessimisticLockRequest { wait_timeout: 0, ..lock_request(20, 20, &["a"]) };
         tokio::spawn(async move { scheduler.pessimistic_lock(req).await })
     };
-    until_waiting(&s, 1).await;
+    wait_for_waiters(&s, 1).await;
     s.unlock(10, 10, &["a"]).await;
     waiting.await.unwrap().unwrap();
     assert_eq!(s.locks(u64::MAX).await[0].lock_version, 20);
@@ -172,7 +172,7 @@ async fn a_waiter_gets_the_lock_when_it_is_released() {
         let req = PessimisticLockRequest { wait_timeout: 500, ..lock_request(21, 21, &["a"]) };
         tokio::spawn(async move { scheduler.pessimistic_lock(req).await })
     };
-    until_waiting(&s, 1).await;
+    wait_for_waiters(&s, 1).await;
     s.prewrite(pessimistic_prewrite(20, 20, vec![put("a", "1")])).await.unwrap();
     s.commit(20, 30, &["a"]).await.unwrap();
     let e = waiting.await.unwrap().unwrap_err().split().unwrap();
@@ -200,7 +200,7 @@ async fn transaction_that_closes_a_cycle_is_the_victim() {
         let req = PessimisticLockRequest { wait_timeout: 0, ..lock_request(10, 10, &["b"]) };
         tokio::spawn(async move { scheduler.pessimistic_lock(req).await })
     };
-    until_waiting(&s, 1).await;
+    wait_for_waiters(&s, 1).await;
     let closing = PessimisticLockRequest { wait_timeout: 0, ..lock_request(20, 20, &["a"]) };
     let deadlock = s.lock(closing).await.unwrap_err().deadlock.unwrap();
     assert_eq!((deadlock.lock_ts, deadlock.lock_key, deadlock.deadlock_key), (10, b("a"), b("b")));

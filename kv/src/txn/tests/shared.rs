@@ -2,7 +2,7 @@
 
 use rutile_proto::kvrpcpb::*;
 
-use super::pessimistic::{pessimistic_prewrite, until_waiting};
+use super::pessimistic::{pessimistic_prewrite, wait_for_waiters};
 use super::{TxnHarness, b, lock_request, mutation, prewrite_request, put};
 use crate::engine::Cf;
 
@@ -51,9 +51,9 @@ async fn exclusive_lock_waits_for_all_shared_holders() {
         conflict.shared_lock_infos.iter().map(|l| (l.lock_version, l.lock_type())).collect();
     assert_eq!(holders, [(10, Op::PessimisticLock), (11, Op::PessimisticLock)]);
     let exclusive = spawn_waiter(&s, lock_request(20, 20, &["p"]));
-    until_waiting(&s, 1).await;
+    wait_for_waiters(&s, 1).await;
     s.unlock(10, 10, &["p"]).await;
-    until_waiting(&s, 1).await;
+    wait_for_waiters(&s, 1).await;
     assert!(!exclusive.is_finished());
     s.unlock(11, 11, &["p"]).await;
     exclusive.await.unwrap().unwrap();
@@ -62,7 +62,7 @@ async fn exclusive_lock_waits_for_all_shared_holders() {
         spawn_waiter(&s, shared_lock_request(30, 30, &["p"])),
         spawn_waiter(&s, shared_lock_request(31, 31, &["p"])),
     ];
-    until_waiting(&s, 2).await;
+    wait_for_waiters(&s, 2).await;
     s.unlock(20, 20, &["p"]).await;
     for waiter in waiters {
         waiter.await.unwrap().unwrap();
@@ -123,7 +123,7 @@ async fn holder_upgrades_to_exclusive() {
     s.lock(shared_lock_request(20, 20, &["p"])).await.unwrap();
     s.lock(shared_lock_request(21, 21, &["p"])).await.unwrap();
     let first = spawn_waiter(&s, lock_request(20, 20, &["p"]));
-    until_waiting(&s, 1).await;
+    wait_for_waiters(&s, 1).await;
     let second = PessimisticLockRequest { wait_timeout: 0, ..lock_request(21, 21, &["p"]) };
     assert!(s.lock(second).await.unwrap_err().deadlock.is_some());
     s.unlock(21, 21, &["p"]).await;
@@ -140,7 +140,7 @@ async fn deadlock_through_any_holder_is_detected() {
     s.lock(shared_lock_request(11, 11, &["p"])).await.unwrap();
     s.lock(lock_request(20, 20, &["q"])).await.unwrap();
     let _exclusive = spawn_waiter(&s, lock_request(20, 20, &["p"]));
-    until_waiting(&s, 1).await;
+    wait_for_waiters(&s, 1).await;
     let closing = PessimisticLockRequest { wait_timeout: 0, ..lock_request(11, 11, &["q"]) };
     assert_eq!(s.lock(closing).await.unwrap_err().deadlock.unwrap().lock_ts, 20);
 }
@@ -150,9 +150,9 @@ async fn exclusive_waiter_is_not_starved() {
     let s = TxnHarness::new();
     s.lock(shared_lock_request(10, 10, &["p"])).await.unwrap();
     let exclusive = spawn_waiter(&s, lock_request(20, 20, &["p"]));
-    until_waiting(&s, 1).await;
+    wait_for_waiters(&s, 1).await;
     let shared = spawn_waiter(&s, shared_lock_request(30, 30, &["p"]));
-    until_waiting(&s, 2).await;
+    wait_for_waiters(&s, 2).await;
     s.unlock(10, 10, &["p"]).await;
     exclusive.await.unwrap().unwrap();
     s.unlock(20, 20, &["p"]).await;

@@ -16,7 +16,7 @@ use super::{MemoryPd, TestStore};
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-struct Slot {
+struct StoreSlot {
     config: Config,
     id: u64,
     store: Option<TestStore>,
@@ -27,7 +27,7 @@ struct Slot {
 pub struct TestCluster {
     pub pd: MemoryPd,
     pub net: Net,
-    slots: Vec<Slot>,
+    slots: Vec<StoreSlot>,
 }
 
 /// Waits until a condition holds. Panics with its description on timeout.
@@ -61,7 +61,7 @@ impl TestCluster {
         config.raft.region_heartbeat_interval = ReadableDuration::ms(300);
         config.raft.leaderless_max = ReadableDuration::ms(1500);
         configure(&mut config);
-        self.slots.push(Slot { config, id: 0, store: None, _dir: dir });
+        self.slots.push(StoreSlot { config, id: 0, store: None, _dir: dir });
         let i = self.slots.len() - 1;
         self.restart(i).await;
         i
@@ -103,8 +103,8 @@ impl TestCluster {
     pub fn leader(&self, key: &[u8]) -> Option<(usize, metapb::Region)> {
         let leadership = |i: usize| {
             let store = &self.store(i).store;
-            let region = store.region_of_key(key)?;
-            let (region, term) = store.check(&store.context_of(&region)).ok()?;
+            let region = store.region_by_key(key)?;
+            let (region, term) = store.check(&store.context_for(&region)).ok()?;
             Some((term, i, (*region).clone()))
         };
         let newest = self.running().into_iter().filter_map(leadership).max_by_key(|(term, ..)| *term);
@@ -118,19 +118,25 @@ impl TestCluster {
 
     /// Returns store `i`'s peer of a key's region, according to that store.
     pub fn peer(&self, i: usize, key: &[u8]) -> Option<metapb::Peer> {
-        let region = self.store(i).store.region_of_key(key)?;
+        let region = self.store(i).store.region_by_key(key)?;
         region.peers.iter().find(|p| p.store_id == self.id(i)).copied()
     }
 
     /// Retries a membership change on the leader until it is applied.
-    pub async fn change(&self, key: &[u8], changes: &[(ConfChangeType, metapb::Peer)]) -> metapb::Region {
+    pub async fn change_peers(
+        &self,
+        key: &[u8],
+        changes: &[(ConfChangeType, metapb::Peer)],
+    ) -> metapb::Region {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let (leader, region) = self.wait_leader(key).await;
             let store = &self.store(leader).store;
             match store.change_peers(region.id(), region.region_epoch, changes.to_vec()).await {
                 Ok(region) => return region,
-                Err(error) => assert!(Instant::now() < deadline, "the membership change timed out: {error:?}"),
+                Err(error) => {
+                    assert!(Instant::now() < deadline, "the membership change timed out: {error:?}")
+                }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -139,8 +145,8 @@ impl TestCluster {
     /// Adds a peer on store `i`, first as a learner and then as a voter.
     pub async fn add_peer(&self, key: &[u8], i: usize) -> metapb::Peer {
         let peer = self.new_peer(i).await;
-        self.change(key, &[(ConfChangeType::AddLearnerNode, peer)]).await;
-        self.change(key, &[(ConfChangeType::AddNode, peer)]).await;
+        self.change_peers(key, &[(ConfChangeType::AddLearnerNode, peer)]).await;
+        self.change_peers(key, &[(ConfChangeType::AddNode, peer)]).await;
         peer
     }
 
@@ -166,11 +172,11 @@ impl TestCluster {
     pub async fn remove_peer(&self, key: &[u8], i: usize) {
         let (_, region) = self.wait_leader(key).await;
         let peer = region.peers.iter().find(|p| p.store_id == self.id(i)).copied().expect("a member");
-        self.change(key, &[(ConfChangeType::RemoveNode, peer)]).await;
+        self.change_peers(key, &[(ConfChangeType::RemoveNode, peer)]).await;
     }
 
     /// Transfers the leadership of a key's region to a store.
-    pub async fn transfer(&self, key: &[u8], to: usize) {
+    pub async fn transfer_leader(&self, key: &[u8], to: usize) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let (leader, region) = self.wait_leader(key).await;
@@ -190,8 +196,8 @@ impl TestCluster {
     pub async fn try_put(&self, i: usize, key: &[u8], value: &[u8]) -> Result<(), errorpb::Error> {
         let store = &self.store(i).store;
         let put = Modify::Put(Cf::Default, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-        let Some(region) = store.region_of_key(key) else { return Err(errorpb::Error::default()) };
-        store.write(&store.context_of(&region), WriteData::new(vec![put])).await
+        let Some(region) = store.region_by_key(key) else { return Err(errorpb::Error::default()) };
+        store.write(&store.context_for(&region), WriteData::new(vec![put])).await
     }
 
     /// Makes one read attempt on store `i`. With `replica`, a follower may serve it.
@@ -202,8 +208,8 @@ impl TestCluster {
         replica: bool,
     ) -> Result<Option<Bytes>, errorpb::Error> {
         let store = &self.store(i).store;
-        let Some(region) = store.region_of_key(key) else { return Err(errorpb::Error::default()) };
-        let ctx = kvrpcpb::Context { replica_read: replica, ..store.context_of(&region) };
+        let Some(region) = store.region_by_key(key) else { return Err(errorpb::Error::default()) };
+        let ctx = kvrpcpb::Context { replica_read: replica, ..store.context_for(&region) };
         let snapshot = store.snapshot(&ctx).await?;
         if !snapshot.contains(key) {
             return Err(errorpb::Error::default());
@@ -242,13 +248,13 @@ impl TestCluster {
     }
 
     /// Reads directly from a store's engine, bypassing Raft.
-    pub fn local(&self, i: usize, key: &[u8]) -> Option<Bytes> {
+    pub fn get_local(&self, i: usize, key: &[u8]) -> Option<Bytes> {
         self.store(i).engine.get(Cf::Default, &rutile_proto::key::data_key(key)).unwrap()
     }
 
     pub async fn wait_value(&self, i: usize, key: &[u8], value: Option<&[u8]>) {
-        let what = format!("store {i} has {value:?} at {key:?}");
-        wait_until(&what, || self.local(i, key).as_deref() == value).await;
+        let description = format!("store {i} has {value:?} at {key:?}");
+        wait_until(&description, || self.get_local(i, key).as_deref() == value).await;
     }
 
     /// Shuts all stores down cleanly.

@@ -59,19 +59,19 @@ impl MemoryPd {
 
     /// Sends an operator step to all stores. The region's leader executes it if the epoch matches the last
     /// heartbeat.
-    pub fn order(&self, mut step: pdpb::RegionHeartbeatResponse) {
-        let known = self.regions.lock().iter().find(|r| r.id == step.region_id).cloned();
-        step.region_epoch = known.and_then(|r| r.region_epoch);
-        self.response_streams.lock().retain(|answers| answers.send(step.clone()).is_ok());
+    pub fn send_operator_step(&self, mut step: pdpb::RegionHeartbeatResponse) {
+        let region = self.regions.lock().iter().find(|r| r.id == step.region_id).cloned();
+        step.region_epoch = region.and_then(|r| r.region_epoch);
+        self.response_streams.lock().retain(|responses| responses.send(step.clone()).is_ok());
     }
 
     /// Returns the address of a store.
-    pub fn address_of(&self, store_id: u64) -> String {
+    pub fn store_address(&self, store_id: u64) -> String {
         self.stores.lock()[&store_id].address.clone()
     }
 
     /// Discards all further heartbeats.
-    pub fn forget_heartbeats(&self) {
+    pub fn ignore_heartbeats(&self) {
         self.ignores_heartbeats.store(true, Ordering::SeqCst);
     }
 
@@ -81,15 +81,15 @@ impl MemoryPd {
         }
         if let Some(region) = &heartbeat.region {
             let mut regions = self.regions.lock();
-            let newer = |known: &metapb::Region| {
+            let supersedes = |existing: &metapb::Region| {
                 let version = |r: &metapb::Region| {
                     let epoch = r.region_epoch.unwrap_or_default();
                     (epoch.version, epoch.conf_ver)
                 };
-                version(region) >= version(known)
+                version(region) >= version(existing)
             };
             match regions.iter_mut().find(|r| r.id == region.id) {
-                Some(known) if newer(known) => *known = region.clone(),
+                Some(existing) if supersedes(existing) => *existing = region.clone(),
                 Some(_) => {}
                 None => regions.push(region.clone()),
             }
@@ -285,7 +285,7 @@ impl TestStore {
     }
 
     pub fn ctx(&self, key: &[u8]) -> kvrpcpb::Context {
-        self.store.context_of(&self.store.region_of_key(key).expect("every key has a region"))
+        self.store.context_for(&self.store.region_by_key(key).expect("every key has a region"))
     }
 
     /// Writes to the key's region, retrying during splits.

@@ -38,7 +38,7 @@ struct NetState {
 pub struct Net(Arc<NetState>);
 
 struct DelayedMessage {
-    at: Instant,
+    deliver_at: Instant,
     sequence: u64,
     message: RaftMessage,
 }
@@ -56,7 +56,7 @@ impl PartialOrd for DelayedMessage {
 }
 impl Ord for DelayedMessage {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (other.at, other.sequence).cmp(&(self.at, self.sequence))
+        (other.deliver_at, other.sequence).cmp(&(self.deliver_at, self.sequence))
     }
 }
 
@@ -143,7 +143,7 @@ impl Net {
     }
 
     fn send(&self, message: RaftMessage) {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        static NEXT_SEQUENCE: AtomicU64 = AtomicU64::new(0);
         let actions = self.apply_filters(&message);
         if actions.contains(&FilterAction::Drop) {
             self.report_dropped(&message);
@@ -155,8 +155,12 @@ impl Net {
         }
         match delay {
             Some(delay) => {
-                let sequence = NUMBER.fetch_add(1, Ordering::Relaxed);
-                self.0.delayed.lock().push(DelayedMessage { at: Instant::now() + delay, sequence, message });
+                let sequence = NEXT_SEQUENCE.fetch_add(1, Ordering::Relaxed);
+                self.0.delayed.lock().push(DelayedMessage {
+                    deliver_at: Instant::now() + delay,
+                    sequence,
+                    message,
+                });
                 self.0.wake.notify_one();
             }
             None => self.deliver(message),
@@ -167,11 +171,11 @@ impl Net {
         let mut delayed = self.0.delayed.lock();
         let now = Instant::now();
         let mut due = Vec::new();
-        while delayed.peek().is_some_and(|l| l.at <= now) {
+        while delayed.peek().is_some_and(|l| l.deliver_at <= now) {
             due.extend(delayed.pop());
         }
         if due.is_empty() {
-            let until = delayed.peek().map_or(now + Duration::from_millis(100), |l| l.at);
+            let until = delayed.peek().map_or(now + Duration::from_millis(100), |l| l.deliver_at);
             self.0.wake.wait_until(&mut delayed, until.min(now + Duration::from_millis(100)));
             return;
         }
@@ -209,12 +213,12 @@ impl RaftTransport for NetTransport {
     }
 
     fn stop(&self) {
-        let others: Vec<RaftRouter> = {
+        let other_routers: Vec<RaftRouter> = {
             let mut routers = self.net.0.routers.lock();
             routers.remove(&self.store_id);
             routers.values().cloned().collect()
         };
         // Notify the other stores, as a broken connection would.
-        others.iter().for_each(|other| other.store_unreachable(StoreId(self.store_id)));
+        other_routers.iter().for_each(|other| other.store_unreachable(StoreId(self.store_id)));
     }
 }

@@ -58,21 +58,22 @@ impl TestNodes {
         for dir in &dirs {
             nodes.push(start_node(dir.path(), &pd, &configure).await);
         }
-        let all = TestNodes { pd, nodes, _dirs: dirs };
-        let region = all.nodes[0].raft().region_of_key(b"").unwrap();
-        for node in &all.nodes[1..] {
-            let id = all.pd.alloc_ids(1).await.unwrap();
+        let cluster = TestNodes { pd, nodes, _dirs: dirs };
+        let region = cluster.nodes[0].raft().region_by_key(b"").unwrap();
+        for node in &cluster.nodes[1..] {
+            let id = cluster.pd.alloc_ids(1).await.unwrap();
             let peer = metapb::Peer { id, store_id: node.store_id().get(), ..Default::default() };
             for kind in [ConfChangeType::AddLearnerNode, ConfChangeType::AddNode] {
-                let change =
-                    async || all.nodes[0].raft().change_peers(region.id(), None, vec![(kind, peer)]).await;
+                let change = async || {
+                    cluster.nodes[0].raft().change_peers(region.id(), None, vec![(kind, peer)]).await
+                };
                 while change().await.is_err() {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
-            wait_until("the new peer knows its region", || node.raft().region_of_key(b"").is_some()).await;
+            wait_until("the new peer knows its region", || node.raft().region_by_key(b"").is_some()).await;
         }
-        all
+        cluster
     }
 
     /// Returns the node that leads a key's region, and a request context for it.
@@ -80,8 +81,8 @@ impl TestNodes {
         let pd_key = txn_pd_key(key.as_bytes());
         (0..self.nodes.len()).find_map(|i| {
             let raft = self.nodes[i].raft();
-            let region = raft.region_of_key(&pd_key)?;
-            let ctx = raft.context_of(&region);
+            let region = raft.region_by_key(&pd_key)?;
+            let ctx = raft.context_for(&region);
             raft.check(&ctx).ok().map(|_| (i, ctx))
         })
     }
@@ -94,7 +95,7 @@ impl TestNodes {
     /// Returns a request context for node `i`'s peer of a key's region.
     pub fn context(&self, i: usize, key: &str) -> Context {
         let raft = self.nodes[i].raft();
-        raft.context_of(&raft.region_of_key(&txn_pd_key(key.as_bytes())).unwrap())
+        raft.context_for(&raft.region_by_key(&txn_pd_key(key.as_bytes())).unwrap())
     }
 
     /// Splits a region at `key` and waits until all nodes have applied the split.
@@ -110,13 +111,14 @@ impl TestNodes {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         for node in &self.nodes {
-            let begins = || node.raft().region_of_key(&split_key).is_some_and(|r| r.start_key == split_key);
-            wait_until("all nodes have the split", begins).await;
+            let has_split =
+                || node.raft().region_by_key(&split_key).is_some_and(|r| r.start_key == split_key);
+            wait_until("all nodes have the split", has_split).await;
         }
     }
 
     /// Transfers the leadership of a key's region to a node.
-    pub async fn lead(&self, key: &str, to: usize) {
+    pub async fn transfer_leader(&self, key: &str, to: usize) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let (leader, ctx) = self.wait_leader(key).await;
@@ -125,7 +127,7 @@ impl TestNodes {
             }
             assert!(Instant::now() < deadline, "the leader transfer for {key} timed out");
             let raft = self.nodes[leader].raft();
-            let region = raft.region_of_key(&txn_pd_key(key.as_bytes())).unwrap();
+            let region = raft.region_by_key(&txn_pd_key(key.as_bytes())).unwrap();
             let peer = region.peers.iter().find(|p| p.store_id() == self.nodes[to].store_id()).unwrap();
             raft.transfer_leader(ctx.region_id(), *peer);
             tokio::time::sleep(POLL_INTERVAL * 10).await;

@@ -15,9 +15,9 @@ use crate::import::load::{self, CHUNK_BYTES, TableLoad, TableName};
 use crate::import::values::ColumnEncoding;
 use crate::remote::quoted;
 
-async fn definition(source: &mut Conn, what: String) -> Result<String> {
+async fn definition(source: &mut Conn, object: String) -> Result<String> {
     Ok(source
-        .query_first(format!("SHOW CREATE {what}"))
+        .query_first(format!("SHOW CREATE {object}"))
         .await?
         .and_then(|row: Row| row.get(1))
         .unwrap_or_default())
@@ -78,9 +78,9 @@ impl Migration {
         source: &mut Conn,
         target: &mut Conn,
         kind: &str,
-        all: &[(TableName, u64)],
+        objects: &[(TableName, u64)],
     ) -> Result<()> {
-        let mut remaining: Vec<&TableName> = all.iter().map(|(name, _)| name).collect();
+        let mut remaining: Vec<&TableName> = objects.iter().map(|(name, _)| name).collect();
         while !remaining.is_empty() {
             let (count, mut failure) = (remaining.len(), None);
             for name in std::mem::take(&mut remaining) {
@@ -106,10 +106,10 @@ impl Migration {
 
     async fn warn_unsupported_objects(&self, source: &mut Conn) -> Result<()> {
         for kind in ["trigger", "routine", "event"] {
-            let found: Vec<(String, String)> = source
+            let objects: Vec<(String, String)> = source
                 .query(format!("SELECT {kind}_schema, {kind}_name FROM information_schema.{kind}s"))
                 .await?;
-            for (database, name) in found.iter().filter(|(database, _)| self.source.follows(database)) {
+            for (database, name) in objects.iter().filter(|(database, _)| self.source.follows(database)) {
                 self.progress.print_line(&format!("warning: {kind} {database}.{name} is not migrated"));
             }
         }
@@ -120,9 +120,9 @@ impl Migration {
         let mut target = self.connect().await?;
         let table = TargetTable::describe(&mut target, name).await?;
         let mut columns = table.stored().map(|column| column.name.clone()).collect();
-        let forms = load::column_encodings(&mut target, name, &mut columns).await?;
-        let statement = load::statement(name, &columns, &forms, "utf8mb4", false);
-        let mut load = TableLoad::begin(target, statement, name.clone(), columns, forms, false);
+        let encodings = load::column_encodings(&mut target, name, &mut columns).await?;
+        let statement = load::statement(name, &columns, &encodings, "utf8mb4", false);
+        let mut load = TableLoad::begin(target, statement, name.clone(), columns, encodings, false);
         let mut rows = source.query_iter(table.select()).await?;
         while let Some(row) = rows.next().await? {
             let before = load.lines.len();
@@ -163,9 +163,9 @@ impl Migration {
     }
 }
 
-fn append_line(row: Row, forms: &[ColumnEncoding], line: &mut Vec<u8>) {
-    for (value, form) in row.unwrap().into_iter().zip(forms) {
-        match (value, form) {
+fn append_line(row: Row, encodings: &[ColumnEncoding], line: &mut Vec<u8>) {
+    for (value, encoding) in row.unwrap().into_iter().zip(encodings) {
+        match (value, encoding) {
             (Value::Bytes(bytes), ColumnEncoding::Bytes | ColumnEncoding::Bits) => {
                 line.extend(hex::encode(bytes).bytes())
             }

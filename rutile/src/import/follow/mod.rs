@@ -56,7 +56,7 @@ pub async fn run(url: &str, args: &ImportArgs) -> Result<()> {
     };
     let (mut target, name) = (migration.connect().await?, migration.source.name());
     let saved_state = ReplicationState::claim(&mut target, &name).await?;
-    if saved_state.as_ref().is_none_or(|known| known.position.is_none()) {
+    if saved_state.as_ref().is_none_or(|state| state.position.is_none()) {
         migration.progress.show();
         let position = Some(
             migration
@@ -116,7 +116,7 @@ impl Migration {
         let following = async {
             let mut caught_up = Some(caught_up);
             for tick in 0.. {
-                let (end, rows) = (self.source.end(&mut source).await?, replay.rows);
+                let (end, rows) = (self.source.current_position(&mut source).await?, replay.rows);
                 *connected = Instant::now();
                 while connected.elapsed() < STATUS_INTERVAL {
                     replay.apply_batch(None).await?;
@@ -172,7 +172,7 @@ impl Migration {
             self.target.address()
         ));
         self.compare(source, target).await?;
-        let end = self.source.end(&mut self.source.server.connect("").await?).await?;
+        let end = self.source.current_position(&mut self.source.server.connect("").await?).await?;
         if !replay.position.contains(&end) {
             self.progress.print_line(&format!(
                 "warning: the source is still being written to, up to {end}; rerun the command to catch up"

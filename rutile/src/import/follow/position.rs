@@ -48,10 +48,10 @@ impl BinlogPosition {
     /// Advances this position to include `other`, if both are of the same kind.
     pub fn add(&mut self, other: &BinlogPosition) {
         match (self, other) {
-            (BinlogPosition::File(file, offset), BinlogPosition::File(next, at))
-                if (next.len(), next, at) > (file.len(), file, offset) =>
+            (BinlogPosition::File(file, offset), BinlogPosition::File(next, next_offset))
+                if (next.len(), next, next_offset) > (file.len(), file, offset) =>
             {
-                (*file, *offset) = (next.clone(), *at)
+                (*file, *offset) = (next.clone(), *next_offset)
             }
             (BinlogPosition::Mariadb(domains), BinlogPosition::Mariadb(more)) => {
                 for (domain, gtid) in more {
@@ -81,9 +81,9 @@ impl BinlogPosition {
 
     /// Returns whether this position includes all of `other`.
     pub fn contains(&self, other: &BinlogPosition) -> bool {
-        let mut both = self.clone();
-        both.add(other);
-        both == *self && std::mem::discriminant(self) == std::mem::discriminant(other)
+        let mut union = self.clone();
+        union.add(other);
+        union == *self && std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 }
 

@@ -231,7 +231,7 @@ impl<'a> Replay<'a> {
                     "a session of the source does not have binlog_format = 'ROW': {excerpt}"
                 )));
             }
-            Some(statement) => databases_of(statement, &schema),
+            Some(statement) => changed_databases(statement, &schema),
             // Send it anyway, so that the target reports what it does not support.
             None if looks_like_ddl(text) => vec![&*schema],
             None => Vec::new(),
@@ -261,7 +261,7 @@ impl<'a> Replay<'a> {
                     "{excerpt}: {reason}. Apply the change to the target manually, then rerun the command to resume"
                 )));
             }
-            (done, _) => done?,
+            (result, _) => result?,
         }
         Ok(())
     }
@@ -286,12 +286,13 @@ fn settings(query: &QueryEvent<'_>, time_s: u32) -> (String, ParseOptions) {
             Ok(StatusVarVal::TimeZone(zone)) => set += &format!(", time_zone = {}", literal(&zone.as_str())),
             Ok(StatusVarVal::Charset { charset_client, collation_server, .. }) => {
                 set.extend(
-                    Collation::from_id(charset_client)
-                        .map(|of| format!(", character_set_client = '{}'", of.charset().name())),
+                    Collation::from_id(charset_client).map(|collation| {
+                        format!(", character_set_client = '{}'", collation.charset().name())
+                    }),
                 );
                 set.extend(
                     Collation::from_id(collation_server)
-                        .map(|of| format!(", collation_server = '{}'", of.name())),
+                        .map(|collation| format!(", collation_server = '{}'", collation.name())),
                 );
             }
             _ => {}
@@ -301,7 +302,7 @@ fn settings(query: &QueryEvent<'_>, time_s: u32) -> (String, ParseOptions) {
 }
 
 /// Returns the databases whose schema the statement changes.
-fn databases_of<'a>(statement: &'a Statement, current: &'a str) -> Vec<&'a str> {
+fn changed_databases<'a>(statement: &'a Statement, current: &'a str) -> Vec<&'a str> {
     let names: Vec<&ObjectName> = match statement {
         Statement::CreateDatabase(create) => return vec![&create.name],
         Statement::AlterDatabase(alter) => return vec![alter.name.as_deref().unwrap_or(current)],

@@ -60,8 +60,9 @@ impl SourceServer {
         let variables: HashMap<String, Option<String>> =
             server.connect("").await?.query("SHOW GLOBAL VARIABLES").await?.into_iter().collect();
         let value = |name: &str| variables.get(name).and_then(Option::as_deref);
-        if let Some((name, required)) =
-            REQUIRED_VARIABLES.iter().find(|(name, expected)| value(name).is_some_and(|is| is != *expected))
+        if let Some((name, required)) = REQUIRED_VARIABLES
+            .iter()
+            .find(|(name, expected)| value(name).is_some_and(|actual| actual != *expected))
         {
             return Err(Error::Import(format!(
                 "{} cannot be followed: set {name} = '{required}' on it",
@@ -97,10 +98,10 @@ impl SourceServer {
     ///
     /// Fails if a requested database does not exist or the query fails.
     pub async fn databases(&self, conn: &mut Conn) -> Result<Vec<String>> {
-        let all: Vec<String> = conn.query("SHOW DATABASES").await?;
-        match self.databases.iter().find(|name| !all.contains(name)) {
+        let existing: Vec<String> = conn.query("SHOW DATABASES").await?;
+        match self.databases.iter().find(|name| !existing.contains(name)) {
             Some(name) => Err(Error::Import(format!("{} has no database {name}", self.server.address()))),
-            None => Ok(all.into_iter().filter(|name| self.follows(name)).collect()),
+            None => Ok(existing.into_iter().filter(|name| self.follows(name)).collect()),
         }
     }
 
@@ -112,10 +113,10 @@ impl SourceServer {
     pub async fn tables(&self, conn: &mut Conn, views: bool) -> Result<Vec<(TableName, u64)>> {
         let query = "SELECT table_schema, table_name, CAST(IFNULL(data_length, 0) AS UNSIGNED) FROM information_schema.tables \
                      WHERE (table_type = 'VIEW') = ? ORDER BY 3 DESC";
-        let all = conn
+        let tables = conn
             .exec_map(query, (views,), |(database, table, bytes)| (TableName { database, table }, bytes))
             .await?;
-        Ok(all.into_iter().filter(|(name, _)| self.follows(&name.database)).collect())
+        Ok(tables.into_iter().filter(|(name, _)| self.follows(&name.database)).collect())
     }
 
     /// Returns the current end of the binlog.
@@ -123,7 +124,7 @@ impl SourceServer {
     /// # Errors
     ///
     /// Fails if the query fails or the source reports no position.
-    pub async fn end(&self, conn: &mut Conn) -> Result<BinlogPosition> {
+    pub async fn current_position(&self, conn: &mut Conn) -> Result<BinlogPosition> {
         let position = if self.is_mariadb {
             conn.query_first("SELECT @@gtid_binlog_pos")
                 .await?
@@ -167,7 +168,7 @@ impl SourceServer {
         for conn in &mut conns {
             begin_snapshot(conn).await?;
         }
-        let position = self.end(&mut lock).await?;
+        let position = self.current_position(&mut lock).await?;
         lock.query_drop("UNLOCK TABLES").await?;
         Ok(SourceSnapshot { conns, position })
     }

@@ -69,13 +69,13 @@ impl TargetTable {
 
     /// Returns a query that reads the stored columns at full precision.
     pub fn select(&self) -> String {
-        let exactly = |column: &TargetColumn| match (&*column.ty, quoted(&column.name)) {
+        let select_expr = |column: &TargetColumn| match (&*column.ty, quoted(&column.name)) {
             ("float" | "double", name) => format!("{name} + 0e0"),
             // Normalize decimals in JSON to ordinary numbers, as a dump does.
             ("json", name) => format!("CAST(CAST({name} AS CHAR) AS JSON)"),
             (_, name) => name,
         };
-        format!("SELECT {} FROM {}", list(self.stored().map(exactly), ", "), self.name.quoted())
+        format!("SELECT {} FROM {}", list(self.stored().map(select_expr), ", "), self.name.quoted())
     }
 
     /// Appends the statements that apply a row event. Returns the number of rows.
@@ -169,14 +169,14 @@ impl TargetTable {
     ) -> io::Result<Vec<String>> {
         let nulls: &[u8] = data.parse(present.len().div_ceil(8))?;
         let mut row = Vec::new();
-        for (bit, &at) in present.iter().enumerate() {
-            let column = self.columns.get(at).filter(|column| !column.is_generated);
+        for (bit, &index) in present.iter().enumerate() {
+            let column = self.columns.get(index).filter(|column| !column.is_generated);
             let ty = map
-                .get_column_type(at)
+                .get_column_type(index)
                 .ok()
                 .flatten()
                 .ok_or_else(|| io::Error::other("a column of an unknown type"))?;
-            let value = match (ty, map.get_column_metadata(at).unwrap_or_default()) {
+            let value = match (ty, map.get_column_metadata(index).unwrap_or_default()) {
                 _ if nulls[bit / 8] & 1 << (bit % 8) != 0 => BinlogValue::Value(Value::NULL),
                 (ColumnType::MYSQL_TYPE_TIME2, [1 | 2]) => BinlogValue::Value(short_time(data.parse(())?)),
                 (_, meta) => {
@@ -198,8 +198,8 @@ impl TargetTable {
     }
 }
 
-fn list(items: impl Iterator<Item = String>, between: &str) -> String {
-    items.collect::<Vec<_>>().join(between)
+fn list(items: impl Iterator<Item = String>, separator: &str) -> String {
+    items.collect::<Vec<_>>().join(separator)
 }
 
 /// Decodes a TIME value with one or two fractional digits. The library misreads negative values.

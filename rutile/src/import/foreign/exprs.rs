@@ -59,7 +59,7 @@ pub fn to_mysql(expr: &Expr) -> Option<String> {
             format!("CONCAT({}, {})", to_mysql(left)?, to_mysql(right)?)
         }
         Expr::BinaryOp { left, op, right } => {
-            let is_known = matches!(
+            let is_supported = matches!(
                 op,
                 Binary::Plus
                     | Binary::Minus
@@ -74,20 +74,20 @@ pub fn to_mysql(expr: &Expr) -> Option<String> {
                     | Binary::And
                     | Binary::Or
             );
-            is_known.then_some(())?;
+            is_supported.then_some(())?;
             format!("{} {op} {}", to_mysql(left)?, to_mysql(right)?)
         }
         Expr::UnaryOp { op: UnaryOperator::Not, expr } => format!("NOT {}", to_mysql(expr)?),
         Expr::UnaryOp { op: UnaryOperator::Minus, expr } => format!("-{}", to_mysql(expr)?),
         Expr::Function(function) => {
-            let called = function.name.0.last()?.as_ident()?.value.to_ascii_lowercase();
+            let function_name = function.name.0.last()?.as_ident()?.value.to_ascii_lowercase();
             let FunctionArguments::List(arguments) = &function.args else { return None };
             let arguments = arguments.args.iter().map(|argument| match argument {
                 FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => to_mysql(expr),
                 _ => None,
             });
             let arguments = arguments.collect::<Option<Vec<_>>>()?.join(", ");
-            let known = match &*called {
+            let mysql_name = match &*function_name {
                 "length" | "char_length" | "character_length" => "CHAR_LENGTH",
                 "lower" => "LOWER",
                 "upper" => "UPPER",
@@ -97,7 +97,7 @@ pub fn to_mysql(expr: &Expr) -> Option<String> {
                 "btrim" | "trim" => "TRIM",
                 _ => return None,
             };
-            format!("{known}({arguments})")
+            format!("{mysql_name}({arguments})")
         }
         _ => return None,
     })

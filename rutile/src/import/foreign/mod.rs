@@ -56,11 +56,11 @@ pub async fn load(import: &Arc<Import>, path: &Path, dialect: Dialect) -> Result
     RowLoader { import, schema: &schema, current: None, pending: PendingLoads::default() }.read(path).await?;
     for deferred in schema.take_deferred() {
         if let Err(error) = conn.query_drop(&deferred.statement).await {
-            schema.skipped.push(format!("{}: {}", deferred.what, client_error(&error)));
+            schema.skipped.push(format!("{}: {}", deferred.description, client_error(&error)));
         }
     }
-    for what in &schema.skipped {
-        import.progress.print_line(&format!("skipped: {what}"));
+    for description in &schema.skipped {
+        import.progress.print_line(&format!("skipped: {description}"));
     }
     Ok(())
 }
@@ -79,7 +79,7 @@ fn parse_copy(text: &[u8]) -> Option<(Vec<String>, Vec<String>)> {
 struct CurrentTable {
     load: TableLoad,
     kinds: Vec<ValueConversion>,
-    named: Vec<String>,
+    listed_columns: Vec<String>,
 }
 
 struct RowLoader<'a> {
@@ -123,22 +123,23 @@ impl RowLoader<'_> {
         mut columns: Vec<String>,
     ) -> Result<bool> {
         let name = self.schema.table_name(table);
-        let is_same_load = |current: &CurrentTable| current.load.name == name && current.named == columns;
+        let is_same_load =
+            |current: &CurrentTable| current.load.name == name && current.listed_columns == columns;
         if self.current.as_ref().is_some_and(is_same_load) {
             return Ok(true);
         }
         self.end();
-        if self.import.checkpoint.has(&name.to_string()) || name.table.starts_with("sqlite_") {
+        if self.import.checkpoint.contains(&name.to_string()) || name.table.starts_with("sqlite_") {
             return Ok(false);
         }
         self.pending.wait_until(self.import.jobs.saturating_sub(1)).await?;
-        let named = columns.clone();
+        let listed_columns = columns.clone();
         let Some(kinds) = self.schema.kinds(&name, &mut columns) else {
             return Err(reader.error(format!("rows of {name} do not match a table definition in the dump")));
         };
         let load = self.load(name, columns).await?;
         load.mark(reader.location());
-        self.current = Some(CurrentTable { load, kinds, named });
+        self.current = Some(CurrentTable { load, kinds, listed_columns });
         Ok(true)
     }
 
@@ -146,9 +147,9 @@ impl RowLoader<'_> {
         let mut conn = self.import.server.connect(&name.database).await?;
         // Timestamps with a time zone are stored in UTC.
         conn.query_drop("SET time_zone = '+00:00'").await.map_err(|error| client_error(&error))?;
-        let forms = csv::begin(self.import, &mut conn, &name, &mut columns).await?;
-        let statement = statement(&name, &columns, &forms, "utf8mb4", false);
-        Ok(TableLoad::begin(conn, statement, name, columns, forms, !self.import.args.lenient))
+        let encodings = csv::begin(self.import, &mut conn, &name, &mut columns).await?;
+        let statement = statement(&name, &columns, &encodings, "utf8mb4", false);
+        Ok(TableLoad::begin(conn, statement, name, columns, encodings, !self.import.args.lenient))
     }
 
     async fn row(&mut self, reader: &ForeignDumpReader, values: Vec<ForeignValue>) -> Result<()> {
@@ -156,14 +157,14 @@ impl RowLoader<'_> {
         if values.len() != kinds.len() {
             return Err(reader.error(format!("a row of {} has {} values", load.name, values.len())));
         }
-        for (place, (value, kind)) in values.into_iter().zip(kinds).enumerate() {
-            if place > 0 {
+        for (index, (value, kind)) in values.into_iter().zip(kinds).enumerate() {
+            if index > 0 {
                 load.lines.push(b'\t');
             }
             match value {
                 ForeignValue::Null => load.lines.extend_from_slice(b"\\N"),
                 ForeignValue::Text(text) => {
-                    encode_value(&kind.convert(text), load.encodings[place], &mut load.lines)
+                    encode_value(&kind.convert(text), load.encodings[index], &mut load.lines)
                 }
             }
         }

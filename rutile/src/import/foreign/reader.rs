@@ -69,53 +69,54 @@ impl ForeignDumpReader {
     /// Fails if the file cannot be read.
     pub fn statement(&mut self) -> Result<Option<Vec<u8>>> {
         let mut text = Vec::new();
-        let (mut at, mut state) = (0, ScanState::Code);
+        let (mut offset, mut state) = (0, ScanState::Code);
         while self.read_line(&mut text)? {
-            if text[..at].trim_ascii().is_empty() {
+            if text[..offset].trim_ascii().is_empty() {
                 self.statement_line = self.line;
                 // Skip client meta-commands such as `\connect`.
-                if text[at..].starts_with(b"\\") {
-                    text.truncate(at);
+                if text[offset..].starts_with(b"\\") {
+                    text.truncate(offset);
                     continue;
                 }
             }
-            while at < text.len() {
-                let (rest, next) = (&text[at..], text.get(at + 1).copied());
-                at += 1;
+            while offset < text.len() {
+                let (rest, next) = (&text[offset..], text.get(offset + 1).copied());
+                offset += 1;
                 state = match (&state, rest[0]) {
                     (ScanState::Code, b'-') if next == Some(b'-') => {
-                        text.truncate(at - 1);
+                        text.truncate(offset - 1);
                         text.push(b'\n');
                         ScanState::Code
                     }
                     (ScanState::Code, b'/') if next == Some(b'*') => ScanState::Comment,
                     (ScanState::Comment, b'*') if next == Some(b'/') => {
-                        at += 1;
+                        offset += 1;
                         ScanState::Code
                     }
                     (ScanState::Code, quote @ (b'\'' | b'"' | b'`')) => {
-                        let escapes = at >= 2 && matches!(text[at - 2], b'e' | b'E') && quote == b'\'';
+                        let escapes =
+                            offset >= 2 && matches!(text[offset - 2], b'e' | b'E') && quote == b'\'';
                         ScanState::Quotes { quote, escapes }
                     }
                     (ScanState::Quotes { escapes: true, .. }, b'\\') => {
-                        at += 1;
+                        offset += 1;
                         continue;
                     }
                     // A doubled quote ends one string and immediately starts the next.
                     (ScanState::Quotes { quote, .. }, byte) if byte == *quote => ScanState::Code,
                     (ScanState::Code, b'$') => match dollar_tag(rest) {
                         Some(tag) => {
-                            at += tag.len() - 1;
+                            offset += tag.len() - 1;
                             ScanState::Dollars(tag)
                         }
                         None => ScanState::Code,
                     },
                     (ScanState::Dollars(tag), b'$') if rest.starts_with(tag) => {
-                        at += tag.len() - 1;
+                        offset += tag.len() - 1;
                         ScanState::Code
                     }
-                    (ScanState::Code, b';') if is_complete(&text[..at - 1]) => {
-                        text.truncate(at - 1);
+                    (ScanState::Code, b';') if is_complete(&text[..offset - 1]) => {
+                        text.truncate(offset - 1);
                         return Ok(Some(text.trim_ascii().to_vec()));
                     }
                     _ => continue,
@@ -143,15 +144,18 @@ impl ForeignDumpReader {
 
 /// Returns whether a semicolon ends the statement. The body of a SQLite trigger contains semicolons.
 fn is_complete(statement: &[u8]) -> bool {
-    let begins = |words: &str| {
-        let mut found = statement.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    let starts_with = |words: &str| {
+        let mut tokens = statement.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         words
             .split(' ')
-            .all(|word| found.next().is_some_and(|token| token.eq_ignore_ascii_case(word.as_bytes())))
+            .all(|word| tokens.next().is_some_and(|token| token.eq_ignore_ascii_case(word.as_bytes())))
     };
     let last = statement.trim_ascii().rsplit(u8::is_ascii_whitespace).next().unwrap_or_default();
-    let has_body = begins("create trigger")
-        && statement.to_ascii_lowercase().windows(6).any(|six| six == b"begin\n" || six == b"begin ");
+    let has_body = starts_with("create trigger")
+        && statement
+            .to_ascii_lowercase()
+            .windows(6)
+            .any(|window| window == b"begin\n" || window == b"begin ");
     !has_body || last.eq_ignore_ascii_case(b"end")
 }
 

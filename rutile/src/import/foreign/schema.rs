@@ -55,7 +55,7 @@ pub struct ForeignTable {
 /// A statement that runs after the rows are loaded.
 #[derive(Debug)]
 pub struct DeferredStatement {
-    pub what: String,
+    pub description: String,
     pub statement: String,
 }
 
@@ -106,7 +106,7 @@ impl ForeignSchema {
         TableName { database: database.unwrap_or_else(|| self.database.clone()), table }
     }
 
-    fn named(&self, name: &ObjectName) -> TableName {
+    fn resolve_name(&self, name: &ObjectName) -> TableName {
         self.table_name(name.0.iter().filter_map(|part| Some(part.as_ident()?.value.clone())).collect())
     }
 
@@ -126,7 +126,7 @@ impl ForeignSchema {
         }
         // Ignore the options of the underlying sequence.
         let identity = text.find("AS IDENTITY (").filter(|_| first == "alter");
-        let text = identity.map_or(&*text, |place| &text[..place + "AS IDENTITY".len()]);
+        let text = identity.map_or(&*text, |offset| &text[..offset + "AS IDENTITY".len()]);
         let grammar: &dyn Grammar = match self.dialect {
             Dialect::Sqlite => &SQLiteDialect {},
             _ => &PostgreSqlDialect {},
@@ -158,7 +158,7 @@ impl ForeignSchema {
                 self.enums.insert(last(&name), format!("ENUM({})", labels.join(", ")));
             }
             Statement::CreateTable(create) if create.query.is_none() => {
-                let name = self.named(&create.name);
+                let name = self.resolve_name(&create.name);
                 let mut table = ForeignTable::default();
                 for column in &create.columns {
                     self.column(&name, &mut table, column)?;
@@ -167,13 +167,13 @@ impl ForeignSchema {
                 create.constraints.into_iter().for_each(|constraint| self.constraint(&name, constraint));
             }
             Statement::AlterTable(alter) => {
-                let name = self.named(&alter.name);
+                let name = self.resolve_name(&alter.name);
                 for operation in alter.operations {
                     self.alter(&name, operation, text);
                 }
             }
             Statement::CreateIndex(index) => {
-                let name = self.named(&index.table_name);
+                let name = self.resolve_name(&index.table_name);
                 let is_tree = matches!(&index.using, None | Some(IndexType::BTree | IndexType::Hash));
                 // An IS NOT NULL predicate can be dropped, because NULLs never conflict in a unique index.
                 let can_drop_predicate = match index.predicate.as_ref().map(inner) {
@@ -181,11 +181,11 @@ impl ForeignSchema {
                     Some(Expr::IsNotNull(_)) => true,
                     Some(_) => !index.unique,
                 };
-                let title = index.name.as_ref().map(last);
+                let index_name = index.name.as_ref().map(last);
                 let columns = key_columns(&index.columns);
                 match (self.tables.get_mut(&name), columns) {
                     (Some(table), Some(columns)) if is_tree && can_drop_predicate => {
-                        table.keys.push(ForeignIndex { name: title, is_unique: index.unique, columns });
+                        table.keys.push(ForeignIndex { name: index_name, is_unique: index.unique, columns });
                     }
                     (Some(_), None) if is_tree && can_drop_predicate => {
                         let parts = index.columns.iter().map(|column| {
@@ -198,14 +198,14 @@ impl ForeignSchema {
                         match parts.collect::<Option<Vec<_>>>() {
                             Some(parts) => {
                                 let unique = if index.unique { "UNIQUE " } else { "" };
-                                let title = quoted(title.as_deref().unwrap_or("by_expression"));
+                                let index_name = quoted(index_name.as_deref().unwrap_or("by_expression"));
                                 let statement = format!(
-                                    "CREATE {unique}INDEX {title} ON {} ({})",
+                                    "CREATE {unique}INDEX {index_name} ON {} ({})",
                                     name.quoted(),
                                     parts.join(", ")
                                 );
                                 self.deferred.push(DeferredStatement {
-                                    what: format!("index {title} of {name}"),
+                                    description: format!("index {index_name} of {name}"),
                                     statement,
                                 });
                             }
@@ -216,7 +216,7 @@ impl ForeignSchema {
                 }
             }
             Statement::Comment { object_type: CommentObject::Table, object_name, comment, .. } => {
-                let name = self.named(&object_name);
+                let name = self.resolve_name(&object_name);
                 if let Some(table) = self.tables.get_mut(&name) {
                     table.comment = comment;
                 }
@@ -250,13 +250,13 @@ impl ForeignSchema {
         match constraint {
             TableConstraint::PrimaryKey(key) => table.primary = key_columns(&key.columns).unwrap_or_default(),
             TableConstraint::Unique(key) => {
-                let title = key.name.map(|name| name.value);
+                let index_name = key.name.map(|name| name.value);
                 let columns = key_columns(&key.columns).unwrap_or_default();
-                table.keys.push(ForeignIndex { name: title, is_unique: true, columns });
+                table.keys.push(ForeignIndex { name: index_name, is_unique: true, columns });
             }
             TableConstraint::ForeignKey(key) => self.references.push((name.clone(), key)),
             TableConstraint::Check(check) => {
-                let what = format!("CHECK ({}) of {name}", check.expr);
+                let description = format!("CHECK ({}) of {name}", check.expr);
                 let title = check
                     .name
                     .as_ref()
@@ -264,9 +264,9 @@ impl ForeignSchema {
                 match to_mysql(&check.expr) {
                     Some(expr) => {
                         let statement = format!("ALTER TABLE {} ADD {title}CHECK ({expr})", name.quoted());
-                        self.deferred.push(DeferredStatement { what, statement });
+                        self.deferred.push(DeferredStatement { description, statement });
                     }
-                    None => self.skipped.push(what),
+                    None => self.skipped.push(description),
                 }
             }
             other => self.skipped.push(format!("{other} of {name}")),
@@ -275,16 +275,19 @@ impl ForeignSchema {
 
     fn column(
         &mut self,
-        of: &TableName,
+        table_name: &TableName,
         table: &mut ForeignTable,
-        defined: &ColumnDef,
+        definition: &ColumnDef,
     ) -> Result<(), String> {
-        let title = defined.name.value.clone();
-        let (ty, kind) = self.type_of(&defined.data_type).ok_or_else(|| {
-            format!("column {title} of {of}: MySQL has no equivalent of type {}", defined.data_type)
+        let column_name = definition.name.value.clone();
+        let (ty, kind) = self.mysql_type(&definition.data_type).ok_or_else(|| {
+            format!(
+                "column {column_name} of {table_name}: MySQL has no equivalent of type {}",
+                definition.data_type
+            )
         })?;
         let mut column = ForeignColumn {
-            name: title.clone(),
+            name: column_name.clone(),
             ty,
             kind,
             is_nullable: true,
@@ -292,12 +295,12 @@ impl ForeignSchema {
             default: None,
             generated: None,
         };
-        for option in &defined.options {
+        for option in &definition.options {
             match &option.option {
                 ColumnOption::NotNull => column.is_nullable = false,
                 ColumnOption::Default(value) => set_default(&mut column, value),
                 ColumnOption::PrimaryKey(_) => {
-                    table.primary = vec![(title.clone(), false)];
+                    table.primary = vec![(column_name.clone(), false)];
                     // An INTEGER PRIMARY KEY is SQLite's auto-assigned rowid.
                     column.auto_increment = self.dialect == Dialect::Sqlite && column.ty == "BIGINT";
                 }
@@ -305,26 +308,26 @@ impl ForeignSchema {
                     table.keys.push(ForeignIndex {
                         name: None,
                         is_unique: true,
-                        columns: vec![(title.clone(), false)],
+                        columns: vec![(column_name.clone(), false)],
                     });
                 }
                 ColumnOption::ForeignKey(key) => {
-                    let key = ForeignKeyConstraint { columns: vec![defined.name.clone()], ..key.clone() };
-                    self.references.push((of.clone(), key));
+                    let key = ForeignKeyConstraint { columns: vec![definition.name.clone()], ..key.clone() };
+                    self.references.push((table_name.clone(), key));
                 }
                 ColumnOption::Check(check) => match to_mysql(&check.expr) {
                     Some(expr) => self.deferred.push(DeferredStatement {
-                        what: format!("CHECK ({}) of {of}", check.expr),
-                        statement: format!("ALTER TABLE {} ADD CHECK ({expr})", of.quoted()),
+                        description: format!("CHECK ({}) of {table_name}", check.expr),
+                        statement: format!("ALTER TABLE {} ADD CHECK ({expr})", table_name.quoted()),
                     }),
-                    None => self.skipped.push(format!("CHECK ({}) of {of}", check.expr)),
+                    None => self.skipped.push(format!("CHECK ({}) of {table_name}", check.expr)),
                 },
                 ColumnOption::Generated { generation_expr: None, .. } => column.auto_increment = true,
                 ColumnOption::Generated { generation_expr: Some(expr), .. } => {
                     column.generated = to_mysql(expr);
                     if column.generated.is_none() {
                         return Err(format!(
-                            "column {title} of {of}: cannot translate the expression {expr}"
+                            "column {column_name} of {table_name}: cannot translate the expression {expr}"
                         ));
                     }
                 }
@@ -335,8 +338,8 @@ impl ForeignSchema {
         Ok(())
     }
 
-    fn type_of(&self, ty: &DataType) -> Option<(String, ValueConversion)> {
-        let precise = |digits: Option<u64>| digits.map_or(6, |digits| digits.min(6));
+    fn mysql_type(&self, ty: &DataType) -> Option<(String, ValueConversion)> {
+        let precision = |digits: Option<u64>| digits.map_or(6, |digits| digits.min(6));
         let length = |length: &Option<CharacterLength>| match length {
             Some(CharacterLength::IntegerLength { length, .. }) if *length <= 16_000 => Some(*length),
             _ => None,
@@ -395,11 +398,11 @@ impl ForeignSchema {
             }
             DataType::Date => "DATE".to_owned(),
             DataType::Time(digits, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => {
-                format!("TIME({})", precise(*digits))
+                format!("TIME({})", precision(*digits))
             }
             // Stored as DATETIME in UTC, because MySQL's TIMESTAMP ends in 2038.
             DataType::Timestamp(digits, _) | DataType::Datetime(digits) => {
-                return Some((format!("DATETIME({})", precise(*digits)), ValueConversion::Timestamp));
+                return Some((format!("DATETIME({})", precision(*digits)), ValueConversion::Timestamp));
             }
             DataType::JSON | DataType::JSONB => "JSON".to_owned(),
             DataType::Uuid => "CHAR(36)".to_owned(),
@@ -407,7 +410,7 @@ impl ForeignSchema {
                 "VARCHAR(255)".to_owned()
             }
             DataType::Array(ArrayElemTypeDef::SquareBracket(member, _)) => {
-                let (member, _) = self.type_of(member)?;
+                let (member, _) = self.mysql_type(member)?;
                 let has_strings = !["INT", "SMALL", "BIG", "FLOAT", "DOUBLE", "DEC", "BOOL"]
                     .iter()
                     .any(|name| member.starts_with(name));
@@ -419,7 +422,7 @@ impl ForeignSchema {
                 "serial" | "serial4" => "INT".to_owned(),
                 "bigserial" | "serial8" => "BIGINT".to_owned(),
                 other => match self.enums.get(&last(name)) {
-                    Some(defined) => defined.clone(),
+                    Some(enum_type) => enum_type.clone(),
                     None if is_sqlite && other.contains("int") => "BIGINT".to_owned(),
                     None if is_sqlite => "LONGTEXT".to_owned(),
                     None => return None,
@@ -442,8 +445,9 @@ impl ForeignSchema {
         };
         let mut lines = Vec::new();
         for column in &table.columns {
-            let among = keys().filter(|key| key.iter().any(|(part, _)| *part == column.name));
-            let texts = among.map(|key| key.iter().filter(|(part, _)| has_text(part)).count()).max();
+            let containing_keys = keys().filter(|key| key.iter().any(|(part, _)| *part == column.name));
+            let texts =
+                containing_keys.map(|key| key.iter().filter(|(part, _)| has_text(part)).count()).max();
             let ty = match (&*column.ty, texts) {
                 ("LONGTEXT", Some(texts)) => format!("VARCHAR({})", KEY_CHARACTERS / texts.max(1)),
                 ("LONGBLOB", Some(texts)) => format!("VARBINARY({})", 4 * KEY_CHARACTERS / texts.max(1)),
@@ -478,8 +482,8 @@ impl ForeignSchema {
         }
         for key in &table.keys {
             let kind = if key.is_unique { "UNIQUE KEY" } else { "KEY" };
-            let title = key.name.as_deref().map(quoted).unwrap_or_default();
-            lines.push(format!("{kind} {title} ({})", columns(&key.columns)));
+            let index_name = key.name.as_deref().map(quoted).unwrap_or_default();
+            lines.push(format!("{kind} {index_name} ({})", columns(&key.columns)));
         }
         let comment =
             table.comment.as_deref().map(|text| format!(" COMMENT={}", literal(text))).unwrap_or_default();
@@ -496,7 +500,7 @@ impl ForeignSchema {
     pub fn take_deferred(&mut self) -> Vec<DeferredStatement> {
         let mut deferred = std::mem::take(&mut self.deferred);
         for (child, key) in &self.references {
-            let parent = self.named(&key.foreign_table);
+            let parent = self.resolve_name(&key.foreign_table);
             let columns = match (&key.referred_columns[..], self.tables.get(&parent)) {
                 ([], Some(table)) => {
                     table.primary.iter().map(|(name, _)| quoted(name)).collect::<Vec<_>>().join(", ")
@@ -516,8 +520,10 @@ impl ForeignSchema {
                     statement += &format!(" ON {event} {action}");
                 }
             }
-            deferred
-                .push(DeferredStatement { what: format!("foreign key of {child} to {parent}"), statement });
+            deferred.push(DeferredStatement {
+                description: format!("foreign key of {child} to {parent}"),
+                statement,
+            });
         }
         deferred
     }
@@ -549,7 +555,7 @@ fn set_default(column: &mut ForeignColumn, value: &Expr) {
             let is_datetime = column.ty.starts_with("DATETIME");
             is_datetime.then(|| column.ty.replace("DATETIME", "CURRENT_TIMESTAMP"))
         }
-        Expr::Value(found) if matches!(found.value, Value::Null) => None,
+        Expr::Value(constant) if matches!(constant.value, Value::Null) => None,
         value => to_mysql(value).map(|text| match &*column.ty {
             // These types allow only expression defaults.
             "LONGTEXT" | "LONGBLOB" | "JSON" => format!("({text})"),

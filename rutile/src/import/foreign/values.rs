@@ -35,7 +35,7 @@ impl ValueConversion {
             (ValueConversion::Timestamp, [.., b'+' | b'-', _, _]) if text.len() > 10 => {
                 [&text[..], b":00"].concat()
             }
-            (ValueConversion::Array { has_strings: of_texts }, [b'{', ..]) => array_to_json(&text, of_texts),
+            (ValueConversion::Array { has_strings }, [b'{', ..]) => array_to_json(&text, has_strings),
             _ => text,
         }
     }
@@ -49,22 +49,22 @@ fn decode_hex(digits: &[u8]) -> Vec<u8> {
 /// Converts a PostgreSQL array to JSON.
 fn array_to_json(text: &[u8], has_strings: bool) -> Vec<u8> {
     let mut json = Vec::with_capacity(text.len() + 8);
-    let mut at = 0;
-    while let Some(&byte) = text.get(at) {
-        at += 1;
+    let mut offset = 0;
+    while let Some(&byte) = text.get(offset) {
+        offset += 1;
         match byte {
             b'{' => json.push(b'['),
             b'}' => json.push(b']'),
             b',' => json.push(b','),
             b'"' => {
                 let mut member = Vec::new();
-                while let Some(&byte) = text.get(at) {
-                    at += 1;
+                while let Some(&byte) = text.get(offset) {
+                    offset += 1;
                     match byte {
                         b'"' => break,
                         b'\\' => {
-                            member.extend(text.get(at));
-                            at += 1;
+                            member.extend(text.get(offset));
+                            offset += 1;
                         }
                         _ => member.push(byte),
                     }
@@ -72,9 +72,9 @@ fn array_to_json(text: &[u8], has_strings: bool) -> Vec<u8> {
                 put_json_text(&member, &mut json);
             }
             _ => {
-                let end = text[at..].iter().position(|byte| matches!(byte, b',' | b'}'));
-                let member = &text[at - 1..at + end.unwrap_or(text.len() - at)];
-                at += member.len() - 1;
+                let end = text[offset..].iter().position(|byte| matches!(byte, b',' | b'}'));
+                let member = &text[offset - 1..offset + end.unwrap_or(text.len() - offset)];
+                offset += member.len() - 1;
                 match member {
                     b"NULL" => json.extend_from_slice(b"null"),
                     b"t" if !has_strings => json.extend_from_slice(b"true"),
@@ -131,13 +131,13 @@ pub struct ForeignInsert<'a> {
 
 struct ValueParser<'a> {
     text: &'a [u8],
-    at: usize,
+    offset: usize,
 }
 
 impl<'a> ForeignInsert<'a> {
     /// Parses the head of an INSERT. Returns `None` for any other statement.
     pub fn read(text: &'a [u8]) -> Option<ForeignInsert<'a>> {
-        let mut reader = ValueParser { text, at: 0 };
+        let mut reader = ValueParser { text, offset: 0 };
         if !(reader.word("insert") && reader.word("into")) {
             return None;
         }
@@ -187,69 +187,69 @@ impl<'a> ForeignInsert<'a> {
 
 impl ValueParser<'_> {
     fn excerpt(&self) -> String {
-        let rest = &self.text[self.at..];
+        let rest = &self.text[self.offset..];
         String::from_utf8_lossy(&rest[..rest.len().min(40)]).into_owned()
     }
 
     fn peek(&mut self) -> Option<u8> {
-        while self.text.get(self.at).is_some_and(u8::is_ascii_whitespace) {
-            self.at += 1;
+        while self.text.get(self.offset).is_some_and(u8::is_ascii_whitespace) {
+            self.offset += 1;
         }
-        self.text.get(self.at).copied()
+        self.text.get(self.offset).copied()
     }
 
     fn take(&mut self, expected: u8) -> bool {
-        let found = self.peek() == Some(expected);
-        self.at += usize::from(found);
-        found
+        let matched = self.peek() == Some(expected);
+        self.offset += usize::from(matched);
+        matched
     }
 
     fn plain(&mut self) -> &[u8] {
         self.peek();
-        let begin = self.at;
+        let begin = self.offset;
         let is_part =
             |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'+' | b'-' | 0x80..);
-        while self.text.get(self.at).is_some_and(is_part) {
-            self.at += 1;
+        while self.text.get(self.offset).is_some_and(is_part) {
+            self.offset += 1;
         }
-        &self.text[begin..self.at]
+        &self.text[begin..self.offset]
     }
 
     fn word(&mut self, expected: &str) -> bool {
-        let before = self.at;
-        let found = self.plain().eq_ignore_ascii_case(expected.as_bytes());
-        if !found {
-            self.at = before;
+        let before = self.offset;
+        let matched = self.plain().eq_ignore_ascii_case(expected.as_bytes());
+        if !matched {
+            self.offset = before;
         }
-        found
+        matched
     }
 
     fn name(&mut self) -> Option<String> {
         if let Some(quote @ (b'"' | b'`')) = self.peek() {
             return Some(String::from_utf8_lossy(&self.quoted(quote)?).into_owned());
         }
-        let begin = self.at;
+        let begin = self.offset;
         let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | 0x80..);
-        while self.text.get(self.at).is_some_and(is_part) {
-            self.at += 1;
+        while self.text.get(self.offset).is_some_and(is_part) {
+            self.offset += 1;
         }
-        let name = String::from_utf8_lossy(&self.text[begin..self.at]).into_owned();
+        let name = String::from_utf8_lossy(&self.text[begin..self.offset]).into_owned();
         (!name.is_empty()).then_some(name)
     }
 
     /// Parses a quoted string in which the quote is escaped by doubling.
     fn quoted(&mut self, quote: u8) -> Option<Vec<u8>> {
-        self.at += 1;
+        self.offset += 1;
         let mut text = Vec::new();
         loop {
-            let length = self.text[self.at..].iter().position(|byte| *byte == quote)?;
-            text.extend_from_slice(&self.text[self.at..self.at + length]);
-            self.at += length + 1;
-            if self.text.get(self.at) != Some(&quote) {
+            let length = self.text[self.offset..].iter().position(|byte| *byte == quote)?;
+            text.extend_from_slice(&self.text[self.offset..self.offset + length]);
+            self.offset += length + 1;
+            if self.text.get(self.offset) != Some(&quote) {
                 return Some(text);
             }
             text.push(quote);
-            self.at += 1;
+            self.offset += 1;
         }
     }
 
@@ -258,23 +258,23 @@ impl ValueParser<'_> {
             return self.quoted(b'\'').map(ForeignValue::Text);
         }
         let word = self.plain().to_ascii_lowercase();
-        let next = self.text.get(self.at).copied();
+        let next = self.text.get(self.offset).copied();
         Some(match (&word[..], next) {
             (b"null", _) => ForeignValue::Null,
             (b"x", Some(b'\'')) => ForeignValue::Text(decode_hex(&self.quoted(b'\'')?)),
             (b"e", Some(b'\'')) => {
-                let begin = self.at;
+                let begin = self.offset;
                 let text = &self.text[begin + 1..];
                 let mut end = 0;
                 while *text.get(end)? != b'\'' || text.get(end + 1) == Some(&b'\'') {
                     end += if matches!(text[end], b'\\' | b'\'') { 2 } else { 1 };
                 }
-                self.at = begin + end + 2;
+                self.offset = begin + end + 2;
                 ForeignValue::Text(unescape(&text[..end], b'\'', true))
             }
             // SQLite's shell writes control characters with `replace`, `char` and `unistr`.
             (b"replace", Some(b'(')) => {
-                self.at += 1;
+                self.offset += 1;
                 let [text, from, to] = [self.value()?, self.comma_value()?, self.comma_value()?];
                 let (ForeignValue::Text(text), ForeignValue::Text(from), ForeignValue::Text(to)) =
                     (text, from, to)
@@ -284,12 +284,12 @@ impl ValueParser<'_> {
                 self.take(b')').then(|| ForeignValue::Text(replaced(&text, &from, &to)))?
             }
             (b"char", Some(b'(')) => {
-                self.at += 1;
+                self.offset += 1;
                 let code: u8 = std::str::from_utf8(self.plain()).ok()?.parse().ok()?;
                 self.take(b')').then(|| ForeignValue::Text(vec![code]))?
             }
             (b"unistr", Some(b'(')) => {
-                self.at += 1;
+                self.offset += 1;
                 let ForeignValue::Text(text) = self.value()? else { return None };
                 self.take(b')').then(|| ForeignValue::Text(decode_unicode_escapes(&text)))?
             }
@@ -304,14 +304,14 @@ impl ValueParser<'_> {
 }
 
 fn replaced(text: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
-    let (mut out, mut at) = (Vec::with_capacity(text.len()), 0);
-    while at < text.len() {
-        if !from.is_empty() && text[at..].starts_with(from) {
+    let (mut out, mut offset) = (Vec::with_capacity(text.len()), 0);
+    while offset < text.len() {
+        if !from.is_empty() && text[offset..].starts_with(from) {
             out.extend_from_slice(to);
-            at += from.len();
+            offset += from.len();
         } else {
-            out.push(text[at]);
-            at += 1;
+            out.push(text[offset]);
+            offset += 1;
         }
     }
     out
@@ -321,18 +321,18 @@ fn replaced(text: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
 fn decode_unicode_escapes(text: &[u8]) -> Vec<u8> {
     let text = String::from_utf8_lossy(text);
     let (mut out, mut rest) = (String::with_capacity(text.len()), &*text);
-    while let Some(place) = rest.find('\\') {
-        out.push_str(&rest[..place]);
-        let code = rest.get(place + 2..place + 6).filter(|_| rest[place + 1..].starts_with('u'));
+    while let Some(offset) = rest.find('\\') {
+        out.push_str(&rest[..offset]);
+        let code = rest.get(offset + 2..offset + 6).filter(|_| rest[offset + 1..].starts_with('u'));
         let code = code.and_then(|digits| u32::from_str_radix(digits, 16).ok()).and_then(char::from_u32);
         match code {
             Some(code) => {
                 out.push(code);
-                rest = &rest[place + 6..];
+                rest = &rest[offset + 6..];
             }
             None => {
                 out.push('\\');
-                rest = rest[place + 1..].strip_prefix('\\').unwrap_or(&rest[place + 1..]);
+                rest = rest[offset + 1..].strip_prefix('\\').unwrap_or(&rest[offset + 1..]);
             }
         }
     }

@@ -104,14 +104,14 @@ pub fn quote_name(name: &str) -> String {
 }
 
 /// Formats `CURRENT_TIMESTAMP` with the column's fractional-second precision.
-fn now(column: &ColumnInfo) -> String {
+fn current_timestamp(column: &ColumnInfo) -> String {
     match column.ty.decimals {
         0 => "CURRENT_TIMESTAMP".into(),
         digits => format!("CURRENT_TIMESTAMP({digits})"),
     }
 }
 
-fn bits(bytes: &[u8]) -> String {
+fn bit_literal(bytes: &[u8]) -> String {
     let value = bytes.iter().fold(0u64, |value, byte| value << 8 | u64::from(*byte));
     format!("b'{value:b}'")
 }
@@ -120,9 +120,9 @@ fn bits(bytes: &[u8]) -> String {
 pub fn display_default(column: &ColumnInfo) -> Option<String> {
     match &column.default {
         ColumnDefault::None | ColumnDefault::Null => None,
-        ColumnDefault::CurrentTimestamp => Some(now(column)),
+        ColumnDefault::CurrentTimestamp => Some(current_timestamp(column)),
         ColumnDefault::Expr(text) => Some(escape_expression(text)),
-        ColumnDefault::Value(bytes) if column.ty.tp == MysqlType::Bit => Some(bits(bytes)),
+        ColumnDefault::Value(bytes) if column.ty.tp == MysqlType::Bit => Some(bit_literal(bytes)),
         ColumnDefault::Value(bytes) if column.ty.is_binary_string() => {
             // MySQL stops at the first zero byte here.
             let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
@@ -240,10 +240,10 @@ pub fn default_clause(column: &ColumnInfo) -> Option<String> {
         ColumnDefault::None => None,
         ColumnDefault::Null if column.ty.is_blob() || column.ty.not_null => None,
         ColumnDefault::Null => Some("DEFAULT NULL".into()),
-        ColumnDefault::CurrentTimestamp => Some(format!("DEFAULT {}", now(column))),
+        ColumnDefault::CurrentTimestamp => Some(format!("DEFAULT {}", current_timestamp(column))),
         ColumnDefault::Expr(text) => Some(format!("DEFAULT ({text})")),
         ColumnDefault::Value(bytes) if column.ty.tp == MysqlType::Bit => {
-            Some(format!("DEFAULT {}", bits(bytes)))
+            Some(format!("DEFAULT {}", bit_literal(bytes)))
         }
         ColumnDefault::Value(bytes) => Some(match std::str::from_utf8(bytes) {
             Ok(text) => format!("DEFAULT {}", quote(text)),
@@ -254,7 +254,7 @@ pub fn default_clause(column: &ColumnInfo) -> Option<String> {
 
 /// Returns the column's ON UPDATE clause, if any, with the keywords spelled as in `keywords`.
 pub fn on_update_clause(column: &ColumnInfo, keywords: &str) -> Option<String> {
-    column.on_update_now.then(|| format!("{keywords} {}", now(column)))
+    column.on_update_now.then(|| format!("{keywords} {}", current_timestamp(column)))
 }
 
 /// Returns the `Extra` column of SHOW COLUMNS.
@@ -295,11 +295,12 @@ pub fn key(table: &TableInfo, offset: usize) -> &'static str {
             return "PRI";
         }
     }
-    let first = |index: &&std::sync::Arc<crate::model::IndexInfo>| index.columns[0].offset == offset;
-    if public().filter(first).any(|index| index.unique && index.columns.len() == 1) {
+    let starts_with_column =
+        |index: &&std::sync::Arc<crate::model::IndexInfo>| index.columns[0].offset == offset;
+    if public().filter(starts_with_column).any(|index| index.unique && index.columns.len() == 1) {
         return "UNI";
     }
-    if public().any(|index| first(&index)) { "MUL" } else { "" }
+    if public().any(|index| starts_with_column(&index)) { "MUL" } else { "" }
 }
 
 /// `CHARACTER_MAXIMUM_LENGTH` and `CHARACTER_OCTET_LENGTH`.

@@ -55,8 +55,8 @@ pub fn clause(table: &TableInfo) -> String {
             let _ = write!(sql, "\n ({})", subs.join(",\n  "));
             sql
         };
-        let all: Vec<String> = partitioning.partitions.iter().map(definition).collect();
-        let _ = write!(sql, "\n({})", all.join(",\n "));
+        let definitions: Vec<String> = partitioning.partitions.iter().map(definition).collect();
+        let _ = write!(sql, "\n({})", definitions.join(",\n "));
     }
     sql + " */"
 }

@@ -69,7 +69,7 @@ pub const BACKUP_PREFIXES: [&[u8]; 4] = [BINDINGS_KEY, DATABASE_PREFIX, TABLE_PR
 /// # Errors
 ///
 /// Fails if the record is corrupt.
-pub fn change_of(key: &[u8], value: &[u8]) -> Result<Option<CatalogChange>> {
+pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChange>> {
     Ok(Some(match key.strip_prefix(TABLE_PREFIX).and_then(|mut ids| codec::decode_i64(&mut ids).ok()) {
         Some(database) => CatalogChange::PutTable(DatabaseId(database), decode(key, value)?),
         None if key.starts_with(DATABASE_PREFIX) => CatalogChange::PutDatabase(decode(key, value)?),
@@ -179,7 +179,7 @@ fn number(key: &[u8], value: Option<Bytes>) -> Result<i64> {
 /// # Errors
 ///
 /// Fails if the scan fails or a record is corrupt.
-pub async fn all<T: DeserializeOwned>(client: &Client, prefix: &[u8]) -> Result<Vec<T>> {
+pub async fn scan_records<T: DeserializeOwned>(client: &Client, prefix: &[u8]) -> Result<Vec<T>> {
     let pairs = client
         .snapshot(client.timestamp().await?)
         .scan(KeyRange::prefix(prefix), ScanOptions::default())
@@ -218,7 +218,7 @@ pub async fn update<T: Serialize + DeserializeOwned>(
 /// # Errors
 ///
 /// Fails if the read fails or the record is corrupt.
-pub async fn newest_version(snapshot: &Snapshot) -> Result<i64> {
+pub async fn latest_version(snapshot: &Snapshot) -> Result<i64> {
     number(VERSION_KEY, snapshot.get(VERSION_KEY).await?)
 }
 
@@ -228,7 +228,7 @@ pub async fn newest_version(snapshot: &Snapshot) -> Result<i64> {
 ///
 /// Fails if a read fails, a record is corrupt, or a table has no database.
 pub async fn load(snapshot: &Snapshot) -> Result<LoadedSchema> {
-    let version = newest_version(snapshot).await?;
+    let version = latest_version(snapshot).await?;
     let databases =
         snapshot.scan(KeyRange::prefix(DATABASE_PREFIX), ScanOptions::default()).collect().await?;
     let tables = snapshot.scan(KeyRange::prefix(TABLE_PREFIX), ScanOptions::default()).collect().await?;
@@ -260,9 +260,9 @@ pub async fn schema_diffs(
     snapshot: &Snapshot,
     versions: RangeInclusive<i64>,
 ) -> Result<Option<Vec<SchemaDiff>>> {
-    let found =
+    let diffs =
         records(snapshot, versions.map(|version| (version, id_key(SCHEMA_DIFF_PREFIX, &[version])))).await?;
-    Ok(found.into_iter().map(|(_, touched)| touched).collect())
+    Ok(diffs.into_iter().map(|(_, diff)| diff).collect())
 }
 
 /// Reads the records of these databases; `None` for a dropped one.
@@ -270,7 +270,7 @@ pub async fn schema_diffs(
 /// # Errors
 ///
 /// Fails if the read fails or a record is corrupt.
-pub async fn databases_of(
+pub async fn get_databases(
     snapshot: &Snapshot,
     databases: impl Iterator<Item = DatabaseId>,
 ) -> Result<Vec<(DatabaseId, Option<DatabaseInfo>)>> {
@@ -282,7 +282,7 @@ pub async fn databases_of(
 /// # Errors
 ///
 /// Fails if the read fails or a record is corrupt.
-pub async fn tables_of(
+pub async fn get_tables(
     snapshot: &Snapshot,
     tables: impl Iterator<Item = (DatabaseId, TableId)>,
 ) -> Result<Vec<((DatabaseId, TableId), Option<TableInfo>)>> {
@@ -295,9 +295,9 @@ async fn records<I, T: DeserializeOwned>(
     keys: impl Iterator<Item = (I, Vec<u8>)>,
 ) -> Result<Vec<(I, Option<T>)>> {
     let keys: Vec<(I, Bytes)> = keys.map(|(id, key)| (id, key.into())).collect();
-    let found = snapshot.batch_get(keys.iter().map(|(_, key)| key.clone()).collect()).await?;
+    let values = snapshot.batch_get(keys.iter().map(|(_, key)| key.clone()).collect()).await?;
     let record =
-        |(id, key): (I, Bytes)| Ok((id, found.get(&key).map(|value| decode(&key, value)).transpose()?));
+        |(id, key): (I, Bytes)| Ok((id, values.get(&key).map(|value| decode(&key, value)).transpose()?));
     keys.into_iter().map(record).collect()
 }
 

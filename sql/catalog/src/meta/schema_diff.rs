@@ -32,7 +32,7 @@ impl SchemaDiff {
                 CatalogChange::PutDatabase(info) => drop(diff.databases.insert(info.id.0)),
                 CatalogChange::DropDatabase(id) => drop(diff.databases.insert(id.0)),
                 CatalogChange::PutTable(database, table) => {
-                    drop(diff.tables.insert((database.0, table.id.0)))
+                    diff.tables.insert((database.0, table.id.0));
                 }
                 CatalogChange::DropTable(database, table) | CatalogChange::DetachTable(database, table) => {
                     diff.tables.insert((database.0, table.0));
@@ -56,26 +56,29 @@ impl SchemaDiff {
 /// # Errors
 ///
 /// Fails if the catalog records cannot be read or decoded.
-pub async fn since(cached: &InfoSchema, snapshot: &Snapshot) -> Result<Option<(i64, Vec<CatalogChange>)>> {
-    let newest = meta::newest_version(snapshot).await?;
-    let behind = newest - cached.version();
-    if cached.version() <= 0 || !(0..=VERSIONS_MAX).contains(&behind) {
+pub async fn changes_since(
+    cached: &InfoSchema,
+    snapshot: &Snapshot,
+) -> Result<Option<(i64, Vec<CatalogChange>)>> {
+    let latest = meta::latest_version(snapshot).await?;
+    let versions_behind = latest - cached.version();
+    if cached.version() <= 0 || !(0..=VERSIONS_MAX).contains(&versions_behind) {
         return Ok(None);
     }
-    let Some(versions) = meta::schema_diffs(snapshot, cached.version() + 1..=newest).await? else {
+    let Some(versions) = meta::schema_diffs(snapshot, cached.version() + 1..=latest).await? else {
         return Ok(None);
     };
-    let databases: BTreeSet<i64> = versions.iter().flat_map(|touched| &touched.databases).copied().collect();
-    let tables: BTreeSet<(i64, i64)> = versions.iter().flat_map(|touched| &touched.tables).copied().collect();
+    let databases: BTreeSet<i64> = versions.iter().flat_map(|diff| &diff.databases).copied().collect();
+    let tables: BTreeSet<(i64, i64)> = versions.iter().flat_map(|diff| &diff.tables).copied().collect();
     let (mut changes, mut puts) = (Vec::new(), Vec::new());
-    for (id, info) in meta::databases_of(snapshot, databases.into_iter().map(DatabaseId)).await? {
+    for (id, info) in meta::get_databases(snapshot, databases.into_iter().map(DatabaseId)).await? {
         match info {
             Some(info) => puts.push(CatalogChange::PutDatabase(info)),
             None => changes.push(CatalogChange::DropDatabase(id)),
         }
     }
     let tables = tables.into_iter().map(|(database, table)| (DatabaseId(database), TableId(table)));
-    for ((database, id), table) in meta::tables_of(snapshot, tables).await? {
+    for ((database, id), table) in meta::get_tables(snapshot, tables).await? {
         match table {
             Some(table) => puts.push(CatalogChange::PutTable(database, Arc::new(table))),
             None => changes.push(CatalogChange::DetachTable(database, id)),
@@ -83,5 +86,5 @@ pub async fn since(cached: &InfoSchema, snapshot: &Snapshot) -> Result<Option<(i
     }
     // Apply removals first, because a name may have moved from one object to another.
     changes.extend(puts);
-    Ok(Some((newest, changes)))
+    Ok(Some((latest, changes)))
 }

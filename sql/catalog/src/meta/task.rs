@@ -22,9 +22,11 @@ pub struct BackgroundTask {
     /// Total work in the same unit as `done`. May be an estimate.
     pub total: u64,
     /// Start time in milliseconds since the Unix epoch.
-    pub begun_ms: u64,
+    #[serde(rename = "begun_ms")]
+    pub started_ms: u64,
     /// Time of the last progress update in milliseconds since the Unix epoch.
-    pub noted_ms: u64,
+    #[serde(rename = "noted_ms")]
+    pub updated_ms: u64,
     /// `done` on success, otherwise the reason for failure. `None` while the task has not ended.
     pub end: Option<String>,
 }
@@ -43,8 +45,8 @@ impl BackgroundTask {
     ///
     /// Fails if the scan fails or a record is corrupt.
     pub async fn list(client: &Client) -> Result<Vec<BackgroundTask>> {
-        let mut tasks: Vec<BackgroundTask> = meta::all(client, PREFIX).await?;
-        tasks.sort_by_key(|task| std::cmp::Reverse(task.noted_ms));
+        let mut tasks: Vec<BackgroundTask> = meta::scan_records(client, PREFIX).await?;
+        tasks.sort_by_key(|task| std::cmp::Reverse(task.updated_ms));
         Ok(tasks)
     }
 
@@ -54,13 +56,13 @@ impl BackgroundTask {
     ///
     /// Fails if the record cannot be written.
     pub async fn save(&mut self, client: &Client) -> Result<()> {
-        self.noted_ms = now_ms();
+        self.updated_ms = now_ms();
         meta::update(client, &key(self.id), |existing: Option<BackgroundTask>| {
-            self.begun_ms = existing.map_or(self.noted_ms, |known| known.begun_ms);
+            self.started_ms = existing.map_or(self.updated_ms, |task| task.started_ms);
             Some(self.clone())
         })
         .await?;
-        if self.begun_ms == self.noted_ms {
+        if self.started_ms == self.updated_ms {
             for old in BackgroundTask::list(client).await?.iter().skip(HISTORY_SIZE_MAX) {
                 meta::update(client, &key(old.id), |_| None::<BackgroundTask>).await?;
             }
@@ -69,7 +71,7 @@ impl BackgroundTask {
     }
 
     fn is_running(&self) -> bool {
-        self.end.is_none() && now_ms() < self.noted_ms + HEARTBEAT_TIMEOUT_MS
+        self.end.is_none() && now_ms() < self.updated_ms + HEARTBEAT_TIMEOUT_MS
     }
 
     /// Returns the final state, `running` or `interrupted`.
@@ -88,7 +90,7 @@ impl BackgroundTask {
 
     /// Estimates the remaining time of a running task from its average rate.
     pub fn seconds_left(&self) -> Option<u64> {
-        let seconds = self.noted_ms.saturating_sub(self.begun_ms) as f64 / 1e3;
+        let seconds = self.updated_ms.saturating_sub(self.started_ms) as f64 / 1e3;
         (self.is_running() && self.done > 0)
             .then(|| (seconds * self.total.saturating_sub(self.done) as f64 / self.done as f64).ceil() as u64)
     }

@@ -26,7 +26,8 @@ pub struct Binding {
 /// All bindings of one scope (global or session).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bindings {
-    pub all: Vec<Binding>,
+    #[serde(rename = "all")]
+    pub entries: Vec<Binding>,
 }
 
 impl Binding {
@@ -65,18 +66,18 @@ impl Binding {
 
 /// Returns the digest used to match bindings: that of the statement without its hints.
 pub fn plain_digest(sql: &str, options: ParseOptions) -> [u8; 32] {
-    Digest::of(&without_hints(sql.as_bytes(), options), options).hash()
+    Digest::new(&without_hints(sql.as_bytes(), options), options).hash()
 }
 
 impl Bindings {
     /// Adds a binding, replacing any existing binding for the same statement.
     pub fn put(&mut self, mut binding: Binding) {
-        match self.all.iter_mut().find(|existing| existing.is_for(&binding.database, &binding.digest)) {
+        match self.entries.iter_mut().find(|existing| existing.is_for(&binding.database, &binding.digest)) {
             Some(existing) => {
                 binding.created_ms = existing.created_ms;
                 *existing = binding;
             }
-            None => self.all.push(binding),
+            None => self.entries.push(binding),
         }
     }
 
@@ -87,11 +88,14 @@ impl Bindings {
             Some(database) => binding.is_for(database, digest),
             None => binding.digest == *digest,
         };
-        let count = self.all.iter().filter(|binding| matches(binding)).count();
+        let count = self.entries.iter().filter(|binding| matches(binding)).count();
         match enabled {
-            None => self.all.retain(|binding| !matches(binding)),
+            None => self.entries.retain(|binding| !matches(binding)),
             Some(enabled) => {
-                self.all.iter_mut().filter(|entry| matches(entry)).for_each(|entry| entry.enabled = enabled);
+                self.entries
+                    .iter_mut()
+                    .filter(|entry| matches(entry))
+                    .for_each(|entry| entry.enabled = enabled);
             }
         }
         count
@@ -99,11 +103,12 @@ impl Bindings {
 
     /// Returns the statement text with the bound hints, or `None` if no enabled binding matches.
     pub fn apply(&self, sql: &[u8], database: &str, options: ParseOptions) -> Option<Vec<u8>> {
-        if self.all.is_empty() {
+        if self.entries.is_empty() {
             return None;
         }
-        let digest = Digest::of(&without_hints(sql, options), options).hash();
-        let binding = self.all.iter().find(|stored| stored.enabled && stored.is_for(database, &digest))?;
+        let digest = Digest::new(&without_hints(sql, options), options).hash();
+        let binding =
+            self.entries.iter().find(|stored| stored.enabled && stored.is_for(database, &digest))?;
         Some(with_hints_of(binding.hinted.as_bytes(), sql, options))
     }
 }

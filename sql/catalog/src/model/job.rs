@@ -111,7 +111,7 @@ impl DdlJob {
             (_, 0) => None,
             _ => Some(done * 100 / estimated.max(done)),
         };
-        let rate = progress.map(|now| now.rows_per_s).filter(|rate| *rate >= 1.0);
+        let rate = progress.map(|progress| progress.rows_per_s).filter(|rate| *rate >= 1.0);
         let remaining_s = rate.map(|rate| (estimated.saturating_sub(done) as f64 / rate).ceil() as u64);
         ProgressReport { done, percent, rate, remaining_s }
     }
@@ -172,7 +172,8 @@ pub struct JobWork {
 pub enum JobStage {
     /// Nothing has changed yet.
     #[default]
-    Begun,
+    #[serde(rename = "Begun")]
+    Initial,
     /// Added indexes are delete-only. Added columns are written but not visible.
     DeleteOnly,
     /// Added indexes are maintained by writes and backfilled from existing rows.
@@ -183,11 +184,13 @@ pub enum JobStage {
     /// rebuild.
     Frozen,
     /// Added foreign keys are enforced for writes, and existing rows are being validated.
-    Judged,
+    #[serde(rename = "Judged")]
+    Validating,
     /// The target is public. Dropped objects are still maintained for readers of the old definition.
     Public,
     /// Dropped indexes are delete-only.
-    Leaving,
+    #[serde(rename = "Leaving")]
+    DropDeleteOnly,
     /// The table has the target definition.
     Done,
 }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::partition::{PartitionInfo, Partitioning};
 pub use self::references::{ForeignKeyInfo, ReferentialAction, Referrer};
-use self::schema::preferred;
+use self::schema::prefer_public;
 pub use self::schema::{CatalogChange, DatabaseEntry, InfoSchema};
 pub use self::view::{CheckOption, ViewAlgorithm, ViewInfo};
 
@@ -212,7 +212,7 @@ pub struct TableChange {
 
 impl TableChange {
     /// Returns whether both are the same change, regardless of the step.
-    pub fn is(&self, other: TableChange) -> bool {
+    pub fn is_same_change(&self, other: TableChange) -> bool {
         (self.server, self.job, self.recorded) == (other.server, other.job, other.recorded)
     }
 }
@@ -252,10 +252,10 @@ impl TableInfo {
     /// Returns the offset of the column with this name. Prefers the public column if a schema change is
     /// replacing it.
     pub fn column_offset(&self, name: &str) -> Option<usize> {
-        let named = self.columns.iter().enumerate().filter(|(_, column)| {
+        let candidates = self.columns.iter().enumerate().filter(|(_, column)| {
             !column.hidden && (column.name.eq_ignore_ascii_case(name) || lower_eq(&column.name, name))
         });
-        preferred(named, |(_, column)| column.state).map(|(offset, _)| offset)
+        prefer_public(candidates, |(_, column)| column.state).map(|(offset, _)| offset)
     }
 
     /// The public column with this name.
@@ -285,7 +285,7 @@ impl TableInfo {
     pub fn index(&self, name: &str) -> Option<&Arc<IndexInfo>> {
         let is_named =
             |index: &&Arc<IndexInfo>| index.name.eq_ignore_ascii_case(name) || lower_eq(&index.name, name);
-        preferred(self.indexes.iter().filter(is_named), |index| index.state)
+        prefer_public(self.indexes.iter().filter(is_named), |index| index.state)
     }
 
     /// The primary key.
@@ -294,11 +294,11 @@ impl TableInfo {
     }
 
     /// Returns the unique index on exactly these columns, in this order.
-    pub fn unique_key_of(&self, columns: &[ColumnId]) -> Option<&Arc<IndexInfo>> {
+    pub fn unique_key_on(&self, columns: &[ColumnId]) -> Option<&Arc<IndexInfo>> {
         let is_match = |index: &&Arc<IndexInfo>| {
-            index.unique && index.columns.len() == columns.len() && index.begins_with(columns)
+            index.unique && index.columns.len() == columns.len() && index.starts_with(columns)
         };
-        preferred(self.indexes.iter().filter(is_match), |index| index.state)
+        prefer_public(self.indexes.iter().filter(is_match), |index| index.state)
     }
 
     /// Whether this index has no entries of its own because its columns are the handle.
@@ -442,7 +442,7 @@ impl IndexInfo {
     }
 
     /// Returns whether the index starts with these columns, in this order and without prefixes.
-    pub fn begins_with(&self, columns: &[ColumnId]) -> bool {
+    pub fn starts_with(&self, columns: &[ColumnId]) -> bool {
         self.columns.len() >= columns.len()
             && !self.is_multi_valued()
             && self
@@ -453,8 +453,8 @@ impl IndexInfo {
     }
 
     /// Returns whether the index can support a foreign key on these columns. Descending key parts cannot.
-    pub fn serves_foreign_key(&self, columns: &[ColumnId]) -> bool {
-        self.begins_with(columns) && !self.columns[..columns.len()].iter().any(|part| part.desc)
+    pub fn supports_foreign_key(&self, columns: &[ColumnId]) -> bool {
+        self.starts_with(columns) && !self.columns[..columns.len()].iter().any(|part| part.desc)
     }
 }
 

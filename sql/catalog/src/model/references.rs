@@ -78,39 +78,43 @@ impl InfoSchema {
     }
 
     fn find_referrers(&self) -> AHashMap<TableId, Vec<Referrer>> {
-        let mut found: AHashMap<TableId, Vec<Referrer>> = AHashMap::new();
+        let mut by_parent: AHashMap<TableId, Vec<Referrer>> = AHashMap::new();
         for referrer in self.all_referrers() {
             let key = referrer.foreign_key();
             if let Some(parent) = self.permanent(&key.parent_database, &key.parent) {
-                found.entry(parent.id).or_default().push(referrer);
+                by_parent.entry(parent.id).or_default().push(referrer);
             }
         }
-        found
+        by_parent
     }
 
     fn all_referrers(&self) -> Vec<Referrer> {
-        let mut all = Vec::new();
+        let mut referrers = Vec::new();
         for entry in self.databases() {
             for table in entry.tables.values() {
                 for key in 0..table.foreign_keys.len() {
-                    all.push(Referrer { database: Arc::clone(&entry.info), table: Arc::clone(table), key });
+                    referrers.push(Referrer {
+                        database: Arc::clone(&entry.info),
+                        table: Arc::clone(table),
+                        key,
+                    });
                 }
             }
         }
-        all
+        referrers
     }
 
     /// Returns the foreign keys that reference a table by name, for a table that does not exist yet.
     pub fn referrers_by_name(&self, database: &str, table: &str) -> Vec<Referrer> {
-        let names = |referrer: &Referrer| {
+        let references_table = |referrer: &Referrer| {
             let key = referrer.foreign_key();
             key.parent_database.eq_ignore_ascii_case(database) && key.parent.eq_ignore_ascii_case(table)
         };
-        self.all_referrers().into_iter().filter(names).collect()
+        self.all_referrers().into_iter().filter(references_table).collect()
     }
 
     /// Returns the tables that a write to `table` may also read or modify through foreign keys.
-    pub fn related(&self, table: &Arc<TableInfo>) -> Vec<Arc<TableInfo>> {
+    pub fn related_tables(&self, table: &Arc<TableInfo>) -> Vec<Arc<TableInfo>> {
         if table.foreign_keys.is_empty() && self.referrers(table.id).is_empty() {
             return Vec::new();
         }

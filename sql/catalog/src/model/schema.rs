@@ -78,9 +78,9 @@ impl InfoSchema {
             let info = Arc::new(info);
             let mut entry = DatabaseEntry { info: Arc::clone(&info), tables: BTreeMap::new() };
             // The `mysql` database has both system tables and stored tables, so merge the entries.
-            let before: Option<DatabaseEntry> = databases.remove(&info.name.to_lowercase());
-            let before = before.into_iter().flat_map(|entry| entry.tables.into_values());
-            for table in before.chain(tables) {
+            let existing: Option<DatabaseEntry> = databases.remove(&info.name.to_lowercase());
+            let existing_tables = existing.into_iter().flat_map(|entry| entry.tables.into_values());
+            for table in existing_tables.chain(tables) {
                 by_id.insert(table.id, (Arc::clone(&info), Arc::clone(&table)));
                 entry.tables.insert(table.name.to_lowercase(), table);
             }
@@ -196,7 +196,9 @@ impl InfoSchema {
     /// Returns the session's temporary table with this name.
     pub fn temporary(&self, database: &str, table: &str) -> Option<&(Arc<DatabaseInfo>, Arc<TableInfo>)> {
         let same = |a: &str, b: &str| a.eq_ignore_ascii_case(b) || lower_eq(a, b);
-        self.temporary.iter().find(|(info, own)| same(&own.name, table) && same(&info.name, database))
+        self.temporary
+            .iter()
+            .find(|(info, candidate)| same(&candidate.name, table) && same(&info.name, database))
     }
 
     /// Returns the permanent table with this name, ignoring temporary tables.
@@ -207,8 +209,8 @@ impl InfoSchema {
 
     /// The table with this id and its database.
     pub fn table_by_id(&self, id: TableId) -> Option<&(Arc<DatabaseInfo>, Arc<TableInfo>)> {
-        let own = || self.temporary.iter().find(|(_, table)| table.id == id);
-        self.by_id.get(&id).or_else(own)
+        let find_temporary = || self.temporary.iter().find(|(_, table)| table.id == id);
+        self.by_id.get(&id).or_else(find_temporary)
     }
 
     /// Returns all tables with their databases, in unspecified order.
@@ -223,13 +225,16 @@ impl InfoSchema {
 }
 
 /// Returns the first public item, or the first item if none is public.
-pub(super) fn preferred<T>(found: impl Iterator<Item = T>, state: impl Fn(&T) -> SchemaState) -> Option<T> {
+pub(super) fn prefer_public<T>(
+    items: impl Iterator<Item = T>,
+    state: impl Fn(&T) -> SchemaState,
+) -> Option<T> {
     let mut first = None;
-    for one in found {
-        if state(&one).is_public() {
-            return Some(one);
+    for item in items {
+        if state(&item).is_public() {
+            return Some(item);
         }
-        first.get_or_insert(one);
+        first.get_or_insert(item);
     }
     first
 }

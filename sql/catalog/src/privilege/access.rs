@@ -69,17 +69,17 @@ impl SecurityContext {
 
     /// Returns the privileges that apply to a whole database.
     pub fn on_database(&self, database: &str) -> Privileges {
-        let mut found = Privileges::NONE;
+        let mut granted = Privileges::NONE;
         for (database_pattern, privileges) in &self.databases {
             if pattern::matches(database_pattern, database) {
-                found = found.or(*privileges);
+                granted = granted.or(*privileges);
                 // With active roles all matching patterns apply; otherwise only the most specific one.
                 if self.roles.is_empty() || pattern::specificity(database_pattern) == pattern::NO_PATTERN {
                     break;
                 }
             }
         }
-        found.or(self.grants.global)
+        granted.or(self.grants.global)
     }
 
     fn table(&self, database: &str, table: &str) -> Option<&TableGrant> {
@@ -104,7 +104,7 @@ impl SecurityContext {
     }
 
     /// Returns whether any of the privileges is granted on the table or on one of its columns.
-    pub fn has_some(&self, one_of: Privileges, database: &str, table: &str) -> bool {
+    pub fn has_any_on_table(&self, one_of: Privileges, database: &str, table: &str) -> bool {
         let on_columns = self.table(database, table).map_or(Privileges::NONE, TableGrant::on_columns);
         self.on_table(database, table).or(on_columns).has_any(one_of)
     }
@@ -174,8 +174,8 @@ impl SecurityContext {
     /// # Errors
     ///
     /// Returns `SpecificAccessDenied` (1227) otherwise.
-    pub fn check_server(&self, one_of: &str) -> Result<()> {
-        let has = |name: &str| match Privileges::named(name) {
+    pub fn check_global(&self, one_of: &str) -> Result<()> {
+        let has = |name: &str| match Privileges::from_name(name) {
             Some(privilege) => self.has_global(privilege),
             None => self.grants.dynamic.contains_key(name),
         };
@@ -186,28 +186,28 @@ impl SecurityContext {
     }
 
     /// Returns whether the database is visible to this account.
-    pub fn sees_database(&self, database: &str) -> bool {
+    pub fn can_see_database(&self, database: &str) -> bool {
         let tables = || self.grants.tables.iter().any(|grant| names_equal(&grant.database, database));
-        let some = Privileges::OF_DATABASE.or(Privileges::SHOW_DATABASES).or(Privileges::GRANT);
-        self.on_database(database).has_any(some) || is_public_database(database) || tables()
+        let relevant = Privileges::DATABASE_LEVEL.or(Privileges::SHOW_DATABASES).or(Privileges::GRANT);
+        self.on_database(database).has_any(relevant) || is_public_database(database) || tables()
     }
 
     /// Returns whether the account may select the database with USE.
     pub fn can_use_database(&self, database: &str) -> bool {
         let is_performance_schema = database.eq_ignore_ascii_case("performance_schema");
-        self.sees_database(database) && !(is_performance_schema && self.on_database(database).is_none())
+        self.can_see_database(database) && !(is_performance_schema && self.on_database(database).is_none())
     }
 
     /// Returns whether the account may see a table's columns and indexes. This needs SELECT or any grant on
     /// the table itself.
-    pub fn sees_structure(&self, database: &str, table: &str) -> bool {
+    pub fn can_see_structure(&self, database: &str, table: &str) -> bool {
         self.on_table(database, table).has(Privileges::SELECT) || self.table(database, table).is_some()
     }
 
     /// Returns whether the table is visible to this account.
-    pub fn sees_table(&self, database: &str, table: &str) -> bool {
-        let some = Privileges::OF_TABLE.or(Privileges::GRANT);
-        self.on_table(database, table).has_any(some) || self.table(database, table).is_some()
+    pub fn can_see_table(&self, database: &str, table: &str) -> bool {
+        let relevant = Privileges::TABLE_LEVEL.or(Privileges::GRANT);
+        self.on_table(database, table).has_any(relevant) || self.table(database, table).is_some()
     }
 
     /// Error 1142.
@@ -280,7 +280,7 @@ mod tests {
             access.check_columns(Privileges::SELECT, "shop", "item", ["id", "name"]).map_err(|e| e.code()),
             Err(1143)
         );
-        assert!(access.sees_database("shop") && access.sees_table("shop", "item"));
-        assert!(!access.sees_table("shop", "other") && !access.sees_database("other"));
+        assert!(access.can_see_database("shop") && access.can_see_table("shop", "item"));
+        assert!(!access.can_see_table("shop", "other") && !access.can_see_database("other"));
     }
 }

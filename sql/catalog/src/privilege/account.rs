@@ -162,7 +162,7 @@ impl TableGrant {
 
     /// Returns the privileges of a column for modification, adding an entry if necessary.
     pub fn column_mut(&mut self, column: &str) -> &mut Privileges {
-        let existing = self.columns.keys().find(|known| names_equal(known, column)).cloned();
+        let existing = self.columns.keys().find(|name| names_equal(name, column)).cloned();
         self.columns.entry(existing.unwrap_or_else(|| column.to_owned())).or_default()
     }
 
@@ -173,7 +173,7 @@ impl TableGrant {
 
     /// Returns the union of all column-level privileges.
     pub fn on_columns(&self) -> Privileges {
-        self.columns.values().fold(Privileges::NONE, |all, column| all.or(*column))
+        self.columns.values().fold(Privileges::NONE, |union, column| union.or(*column))
     }
 }
 
@@ -190,32 +190,37 @@ mod names {
 
     use super::AccountName;
 
-    pub fn serialize<S: Serializer>(map: &BTreeMap<AccountName, bool>, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(map)
+    pub fn serialize<S: Serializer>(
+        map: &BTreeMap<AccountName, bool>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(map)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<AccountName, bool>, D::Error> {
-        Ok(Vec::deserialize(from)?.into_iter().collect())
+    pub fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<BTreeMap<AccountName, bool>, D::Error> {
+        Ok(Vec::deserialize(deserializer)?.into_iter().collect())
     }
 }
 
 pub(super) mod hex_bytes {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
-    pub fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&hex::encode(bytes))
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&hex::encode(bytes))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        hex::decode(String::deserialize(from)?).map_err(D::Error::custom)
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        hex::decode(String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 
 impl Grants {
     /// Returns ALL PRIVILEGES on `*.*` WITH GRANT OPTION.
-    pub fn everything() -> Grants {
+    pub fn all() -> Grants {
         Grants {
-            global: Privileges::OF_SERVER.or(Privileges::GRANT),
+            global: Privileges::GLOBAL_LEVEL.or(Privileges::GRANT),
             dynamic: DYNAMIC.iter().map(|name| ((*name).to_owned(), true)).collect(),
             ..Grants::default()
         }
@@ -224,7 +229,7 @@ impl Grants {
     /// Returns the privileges of exactly this database pattern for modification, adding an entry if
     /// necessary.
     pub fn database_mut(&mut self, pattern: &str) -> &mut Privileges {
-        let existing = self.databases.keys().find(|known| names_equal(known, pattern)).cloned();
+        let existing = self.databases.keys().find(|name| names_equal(name, pattern)).cloned();
         self.databases.entry(existing.unwrap_or_else(|| pattern.to_owned())).or_default()
     }
 
@@ -294,7 +299,7 @@ impl Account {
     /// Returns the initial account: root with all privileges and no password, which restricts it to logins
     /// from localhost.
     pub fn root() -> Account {
-        Account { grants: Grants::everything(), ..Account::new(AccountName::new("root", "%")) }
+        Account { grants: Grants::all(), ..Account::new(AccountName::new("root", "%")) }
     }
 
     /// Returns the hashes of the primary and secondary passwords that are set.
@@ -308,18 +313,18 @@ impl Account {
     ///
     /// Fails if the record is corrupt.
     pub fn decode(value: &[u8]) -> Result<Account> {
-        let failed = |error| Error::internal(format!("corrupt account record: {error}"));
-        let mut account: Account = serde_json::from_slice(value).map_err(failed)?;
+        let corrupt = |error| Error::internal(format!("corrupt account record: {error}"));
+        let mut account: Account = serde_json::from_slice(value).map_err(corrupt)?;
         for (database, grantable) in std::mem::take(&mut account.all_on) {
             let option = if grantable { Privileges::GRANT } else { Privileges::NONE };
             if database == "*" {
-                account.grants.global = Privileges::OF_SERVER.or(option);
-                account.grants.dynamic = Grants::everything().dynamic;
+                account.grants.global = Privileges::GLOBAL_LEVEL.or(option);
+                account.grants.dynamic = Grants::all().dynamic;
                 account.grants.dynamic.values_mut().for_each(|grant_option| *grant_option = grantable);
             } else {
                 // The legacy format stored names, not patterns.
                 let pattern = database.replace('_', "\\_").replace('%', "\\%");
-                account.grants.databases.insert(pattern, Privileges::OF_DATABASE.or(option));
+                account.grants.databases.insert(pattern, Privileges::DATABASE_LEVEL.or(option));
             }
         }
         Ok(account)
@@ -359,7 +364,7 @@ mod tests {
     fn legacy_format_is_decoded() {
         let stored = r#"{"user":"app","host":"%","plugin":"CachingSha2Password","auth":"","locked":false,"all_on":{"my_shop":false}}"#;
         let account = Account::decode(stored.as_bytes()).unwrap();
-        assert_eq!(account.grants.databases.get("my\\_shop"), Some(&Privileges::OF_DATABASE));
+        assert_eq!(account.grants.databases.get("my\\_shop"), Some(&Privileges::DATABASE_LEVEL));
         let stored =
             r#"{"user":"root","host":"%","plugin":"CachingSha2Password","auth":"","all_on":{"*":true}}"#;
         assert_eq!(Account::decode(stored.as_bytes()).unwrap(), Account::root());

@@ -76,38 +76,38 @@ impl AccountSet {
     /// Finds the account for a client login. Specific hosts take precedence over patterns, and named users
     /// over the anonymous user.
     pub fn find(&self, user: &str, host: &str) -> Option<&Arc<Account>> {
-        let fits = |account: &&Arc<Account>| {
+        let is_match = |account: &&Arc<Account>| {
             let name = &account.name;
             (name.user == user || name.user.is_empty()) && host_matches(&name.host, host)
         };
         let rank = |account: &&Arc<Account>| {
             (std::cmp::Reverse(pattern::specificity(&account.name.host)), account.name.user.is_empty())
         };
-        self.accounts.values().filter(fits).min_by_key(rank)
+        self.accounts.values().filter(is_match).min_by_key(rank)
     }
 
     /// Returns these accounts and all roles granted to them, transitively.
     pub fn with_roles<'n>(&self, names: impl IntoIterator<Item = &'n AccountName>) -> Vec<&Arc<Account>> {
-        let mut found: Vec<&Arc<Account>> = Vec::new();
+        let mut reachable: Vec<&Arc<Account>> = Vec::new();
         let mut pending: Vec<&Arc<Account>> = names.into_iter().filter_map(|name| self.get(name)).collect();
         while let Some(account) = pending.pop() {
-            if !found.iter().any(|visited| Arc::ptr_eq(visited, account)) {
-                found.push(account);
+            if !reachable.iter().any(|visited| Arc::ptr_eq(visited, account)) {
+                reachable.push(account);
                 pending.extend(account.roles.keys().filter_map(|role| self.get(role)));
             }
         }
-        found
+        reachable
     }
 
     /// Resolves a definer to the account with this name, or else to the account that such a client would log
     /// in to. Views imported from other servers typically have the definer `root@localhost`.
     pub fn resolve_definer(&self, name: &AccountName) -> Option<&Arc<Account>> {
-        let found = self.get(name).or_else(|| self.find(&name.user, &name.host));
-        found.filter(|account| account.name.user == name.user)
+        let definer = self.get(name).or_else(|| self.find(&name.user, &name.host));
+        definer.filter(|account| account.name.user == name.user)
     }
 
     /// Returns the privileges of an account that is not logged in, with its default roles.
-    pub fn access_of(&self, name: &AccountName) -> SecurityContext {
+    pub fn security_context(&self, name: &AccountName) -> SecurityContext {
         let roles = self.get(name).map(|account| account.default_roles.clone()).unwrap_or_default();
         SecurityContext::new(self, name, &roles, &name.host)
     }

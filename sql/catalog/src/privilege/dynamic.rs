@@ -49,5 +49,5 @@ pub const DYNAMIC: &[&str] = &[
 
 /// The dynamic privilege with this name.
 pub fn dynamic(name: &str) -> Option<&'static str> {
-    DYNAMIC.iter().copied().find(|known| known.eq_ignore_ascii_case(name))
+    DYNAMIC.iter().copied().find(|privilege| privilege.eq_ignore_ascii_case(name))
 }

@@ -78,40 +78,40 @@ impl AccountOptions {
 
     /// `mysql.user.User_attributes`
     pub fn user_attributes(&self, old_auth: &[u8]) -> Option<String> {
-        let mut all = Map::new();
+        let mut attributes = Map::new();
         if !old_auth.is_empty() {
-            all.insert("additional_password".to_owned(), String::from_utf8_lossy(old_auth).into());
+            attributes.insert("additional_password".to_owned(), String::from_utf8_lossy(old_auth).into());
         }
-        all.extend(self.attribute.clone().map(|attribute| ("metadata".to_owned(), attribute.into())));
+        attributes.extend(self.attribute.clone().map(|attribute| ("metadata".to_owned(), attribute.into())));
         if self.failed_logins > 0 || self.lock_days != 0 {
             let lock = json!({
                 "failed_login_attempts": self.failed_logins,
                 "password_lock_time_days": self.lock_days,
             });
-            all.insert("Password_locking".to_owned(), lock);
+            attributes.insert("Password_locking".to_owned(), lock);
         }
-        (!all.is_empty()).then(|| spaced(&Value::Object(all)))
+        (!attributes.is_empty()).then(|| format_json(&Value::Object(attributes)))
     }
 
     /// Returns COMMENT and ATTRIBUTE as JSON in MySQL's format.
     pub fn attribute_text(&self) -> Option<String> {
-        self.attribute.as_ref().map(|attribute| spaced(&Value::Object(attribute.clone())))
+        self.attribute.as_ref().map(|attribute| format_json(&Value::Object(attribute.clone())))
     }
 }
 
 /// Formats JSON as MySQL does, with a space after colons and commas.
-fn spaced(value: &Value) -> String {
+fn format_json(value: &Value) -> String {
     match value {
         Value::Object(members) => {
             // MySQL orders keys by length first.
             let mut members: Vec<_> = members.iter().collect();
             members.sort_by_key(|(name, _)| (name.len(), *name));
             let member = |(name, value): (&String, &Value)| {
-                format!("{}: {}", Value::from(name.as_str()), spaced(value))
+                format!("{}: {}", Value::from(name.as_str()), format_json(value))
             };
             format!("{{{}}}", members.into_iter().map(member).collect::<Vec<_>>().join(", "))
         }
-        Value::Array(items) => format!("[{}]", items.iter().map(spaced).collect::<Vec<_>>().join(", ")),
+        Value::Array(items) => format!("[{}]", items.iter().map(format_json).collect::<Vec<_>>().join(", ")),
         other => other.to_string(),
     }
 }

@@ -25,8 +25,8 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
             Some(b'_') => {
                 // A character may have several bytes.
                 let rest = text.get(t + 1..).unwrap_or_default();
-                let more = rest.iter().take_while(|byte| **byte & 0xc0 == 0x80).count();
-                (t < text.len()).then_some((1, 1 + more))
+                let continuation_bytes = rest.iter().take_while(|byte| **byte & 0xc0 == 0x80).count();
+                (t < text.len()).then_some((1, 1 + continuation_bytes))
             }
             Some(b'\\') if p + 1 < pattern.len() => {
                 matches_literal(pattern[p + 1], text, t).then_some((2, 1))
@@ -34,21 +34,21 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
             Some(byte) => matches_literal(*byte, text, t).then_some((1, 1)),
         };
         match (step, &mut retry) {
-            (Some((of_pattern, of_text)), _) => {
-                p += of_pattern;
-                t += of_text;
+            (Some((pattern_len, text_len)), _) => {
+                p += pattern_len;
+                t += text_len;
             }
-            (None, Some((after, from))) if *from < text.len() => {
-                *from += 1;
-                (p, t) = (*after, *from);
+            (None, Some((pattern_start, text_start))) if *text_start < text.len() => {
+                *text_start += 1;
+                (p, t) = (*pattern_start, *text_start);
             }
             _ => return false,
         }
     }
 }
 
-fn matches_literal(byte: u8, text: &[u8], at: usize) -> bool {
-    text.get(at).is_some_and(|other| other.eq_ignore_ascii_case(&byte))
+fn matches_literal(byte: u8, text: &[u8], offset: usize) -> bool {
+    text.get(offset).is_some_and(|other| other.eq_ignore_ascii_case(&byte))
 }
 
 /// The specificity of a name without wildcards.

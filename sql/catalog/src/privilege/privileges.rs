@@ -58,9 +58,9 @@ impl Privileges {
     /// No privileges (USAGE).
     pub const NONE: Privileges = Privileges(0);
     /// The privileges that can be granted on a column.
-    pub const OF_COLUMN: Privileges = Self::SELECT.or(Self::INSERT).or(Self::UPDATE).or(Self::REFERENCES);
+    pub const COLUMN_LEVEL: Privileges = Self::SELECT.or(Self::INSERT).or(Self::UPDATE).or(Self::REFERENCES);
     /// ALL on a table.
-    pub const OF_TABLE: Privileges = Self::OF_COLUMN
+    pub const TABLE_LEVEL: Privileges = Self::COLUMN_LEVEL
         .or(Self::DELETE)
         .or(Self::CREATE)
         .or(Self::DROP)
@@ -70,7 +70,7 @@ impl Privileges {
         .or(Self::SHOW_VIEW)
         .or(Self::TRIGGER);
     /// ALL on a database.
-    pub const OF_DATABASE: Privileges = Self::OF_TABLE
+    pub const DATABASE_LEVEL: Privileges = Self::TABLE_LEVEL
         .or(Self::CREATE_TEMPORARY_TABLES)
         .or(Self::LOCK_TABLES)
         .or(Self::EXECUTE)
@@ -78,7 +78,7 @@ impl Privileges {
         .or(Self::ALTER_ROUTINE)
         .or(Self::EVENT);
     /// ALL at the global level.
-    pub const OF_SERVER: Privileges = Privileges(((1 << 31) - 1) & !Self::GRANT.0);
+    pub const GLOBAL_LEVEL: Privileges = Privileges(((1 << 31) - 1) & !Self::GRANT.0);
 
     /// Returns the union.
     pub const fn or(self, other: Privileges) -> Privileges {
@@ -113,15 +113,15 @@ impl Privileges {
     }
 
     /// Returns the privilege with this uppercase name.
-    pub fn named(name: &str) -> Option<Privileges> {
+    pub fn from_name(name: &str) -> Option<Privileges> {
         match name {
             "GRANT OPTION" => Some(Self::GRANT),
-            _ => ALL.iter().find(|(_, known, _)| *known == name).map(|(privilege, ..)| *privilege),
+            _ => ALL.iter().find(|(_, candidate, _)| *candidate == name).map(|(privilege, ..)| *privilege),
         }
     }
 
     /// Iterates over the individual privileges.
-    pub fn each(self) -> impl Iterator<Item = Privileges> {
+    pub fn iter(self) -> impl Iterator<Item = Privileges> {
         ALL.iter().map(|(privilege, ..)| *privilege).filter(move |privilege| self.has(*privilege))
     }
 
@@ -155,18 +155,18 @@ impl fmt::Debug for Privileges {
 
 /// Privileges are stored by name, so the bit values are not part of the format.
 impl Serialize for Privileges {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
 impl<'de> Deserialize<'de> for Privileges {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Privileges, D::Error> {
-        let text = String::deserialize(from)?;
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Privileges, D::Error> {
+        let text = String::deserialize(deserializer)?;
         let mut privileges = Privileges::NONE;
         for name in text.split(", ").filter(|name| !name.is_empty()) {
             let unknown = || D::Error::custom(format!("no such privilege: {name}"));
-            privileges = privileges.or(Privileges::named(name).ok_or_else(unknown)?);
+            privileges = privileges.or(Privileges::from_name(name).ok_or_else(unknown)?);
         }
         Ok(privileges)
     }

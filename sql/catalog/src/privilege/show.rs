@@ -9,15 +9,15 @@ use super::pattern;
 use super::privileges::Privileges;
 
 /// Formats a privilege list: `ALL PRIVILEGES`, the individual names, or `USAGE`.
-fn list(privileges: Privileges, all: Privileges) -> String {
+fn format_privileges(privileges: Privileges, all: Privileges) -> String {
     match privileges.without(Privileges::GRANT) {
         none if none.is_none() => "USAGE".to_owned(),
-        these if these == all => "ALL PRIVILEGES".to_owned(),
-        these => these.to_string(),
+        granted if granted == all => "ALL PRIVILEGES".to_owned(),
+        granted => granted.to_string(),
     }
 }
 
-fn option(grantable: bool) -> &'static str {
+fn grant_option_clause(grantable: bool) -> &'static str {
     if grantable { " WITH GRANT OPTION" } else { "" }
 }
 
@@ -26,41 +26,47 @@ impl Grants {
     pub fn lines(&self, name: &AccountName) -> Vec<String> {
         let to = name.quoted();
         // ALL would include dynamic privileges, so MySQL never prints it at the global level.
-        let global = list(self.global, Privileges::NONE);
-        let mut lines =
-            vec![format!("GRANT {global} ON *.* TO {to}{}", option(self.global.has(Privileges::GRANT)))];
+        let global = format_privileges(self.global, Privileges::NONE);
+        let mut lines = vec![format!(
+            "GRANT {global} ON *.* TO {to}{}",
+            grant_option_clause(self.global.has(Privileges::GRANT))
+        )];
         for grantable in [false, true] {
             let names = self.dynamic.iter().filter(|(_, grant_option)| **grant_option == grantable);
             let names: Vec<&str> = names.map(|(name, _)| name.as_str()).collect();
             if !names.is_empty() {
-                lines.push(format!("GRANT {} ON *.* TO {to}{}", names.join(","), option(grantable)));
+                lines.push(format!(
+                    "GRANT {} ON *.* TO {to}{}",
+                    names.join(","),
+                    grant_option_clause(grantable)
+                ));
             }
         }
         let mut databases: Vec<_> = self.databases.iter().collect();
         databases.sort_by_key(|(database, _)| std::cmp::Reverse(pattern::specificity(database)));
         for (database, privileges) in databases {
-            let these = list(*privileges, Privileges::OF_DATABASE);
-            let option = option(privileges.has(Privileges::GRANT));
-            lines.push(format!("GRANT {these} ON {}.* TO {to}{option}", quote(database)));
+            let granted = format_privileges(*privileges, Privileges::DATABASE_LEVEL);
+            let option = grant_option_clause(privileges.has(Privileges::GRANT));
+            lines.push(format!("GRANT {granted} ON {}.* TO {to}{option}", quote(database)));
         }
         let name = |grant: &TableGrant| format!("{}.{}", quote(&grant.database), quote(&grant.table));
         let tables: BTreeMap<String, &TableGrant> =
             self.tables.iter().map(|grant| (name(grant), grant)).collect();
         for (name, grant) in tables {
-            let option = option(grant.privileges.has(Privileges::GRANT));
-            lines.push(format!("GRANT {} ON {name} TO {to}{option}", on_table(grant)));
+            let option = grant_option_clause(grant.privileges.has(Privileges::GRANT));
+            lines.push(format!("GRANT {} ON {name} TO {to}{option}", format_table_privileges(grant)));
         }
         lines
     }
 }
 
 /// ``SELECT (`a`, `b`), INSERT``
-fn on_table(grant: &TableGrant) -> String {
+fn format_table_privileges(grant: &TableGrant) -> String {
     if grant.columns.is_empty() {
-        return list(grant.privileges, Privileges::OF_TABLE);
+        return format_privileges(grant.privileges, Privileges::TABLE_LEVEL);
     }
     let mut parts = Vec::new();
-    for privilege in grant.privileges.without(Privileges::GRANT).or(grant.on_columns()).each() {
+    for privilege in grant.privileges.without(Privileges::GRANT).or(grant.on_columns()).iter() {
         if grant.privileges.has(privilege) {
             parts.push(privilege.to_string());
         }

@@ -34,7 +34,7 @@ impl ActiveChanges {
     }
 
     /// Returns the number of registered changes that are DDL jobs.
-    pub fn jobs(&self) -> usize {
+    pub fn job_count(&self) -> usize {
         self.0.iter().filter(|key| key.0).count()
     }
 }

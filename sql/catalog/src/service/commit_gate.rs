@@ -32,7 +32,11 @@ impl SchemaGate {
     /// Creates a validator. `expirations` is the lease expiration count from before the transaction first used the
     /// schema.
     pub fn new(catalog: &Arc<Catalog>, expirations: u64, tables: Option<TouchedTables>) -> Arc<SchemaGate> {
-        Arc::new(SchemaGate { catalog: Arc::clone(catalog), expirations: AtomicU64::new(expirations), tables })
+        Arc::new(SchemaGate {
+            catalog: Arc::clone(catalog),
+            expirations: AtomicU64::new(expirations),
+            tables,
+        })
     }
 
     /// Waits until the commit is likely to be admitted. Waiting here avoids waiting after prewrite, while
@@ -66,7 +70,11 @@ impl SchemaGate {
 impl CommitGate for SchemaGate {
     fn max_commit_ts(&self) -> Timestamp {
         let lease = self.catalog.lease();
-        if lease.expirations == self.expirations.load(Ordering::Relaxed) { lease.until } else { Timestamp::ZERO }
+        if lease.expirations == self.expirations.load(Ordering::Relaxed) {
+            lease.until
+        } else {
+            Timestamp::ZERO
+        }
     }
 
     async fn allows_commit(&self, ts: Timestamp) -> bool {

@@ -28,17 +28,18 @@ impl JobCounters {
             _ => None,
         });
         for DdlJob { kind, state, created_ms, ended_ms, rows_done, .. } in jobs {
-            let mut all = self.0.lock();
-            let totals = all.entry((kind.clone(), state.name())).or_default();
+            let mut counters = self.0.lock();
+            let totals = counters.entry((kind.clone(), state.name())).or_default();
             totals.jobs += 1;
-            totals.milliseconds += ended_ms.map_or(0, |at| at.saturating_sub(*created_ms).max(0) as u64);
+            totals.milliseconds +=
+                ended_ms.map_or(0, |end_ms| end_ms.saturating_sub(*created_ms).max(0) as u64);
             totals.rows += rows_done;
         }
     }
 
     /// Returns the totals for each job type and final state.
-    pub fn all(&self) -> Vec<(String, &'static str, JobTotals)> {
-        let all = self.0.lock();
-        all.iter().map(|((kind, state), totals)| (kind.clone(), *state, *totals)).collect()
+    pub fn totals(&self) -> Vec<(String, &'static str, JobTotals)> {
+        let counters = self.0.lock();
+        counters.iter().map(|((kind, state), totals)| (kind.clone(), *state, *totals)).collect()
     }
 }

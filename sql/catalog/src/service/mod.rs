@@ -88,7 +88,7 @@ impl IdAllocator {
 pub struct Catalog {
     client: Client,
     current: RwLock<SchemaPin>,
-    usage: Arc<MetadataLocks>,
+    metadata_locks: Arc<MetadataLocks>,
     membership: Membership,
     next_job: AtomicU64,
     active_changes: ActiveChanges,
@@ -118,7 +118,7 @@ impl Catalog {
             current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
             installed_at: Mutex::new(Instant::now()),
             accounts_version: AtomicI64::new(0),
-            usage: Arc::default(),
+            metadata_locks: Arc::default(),
             next_job: AtomicU64::new(1),
             active_changes: ActiveChanges::default(),
             job_counters: JobCounters::default(),
@@ -177,8 +177,8 @@ impl Catalog {
     }
 
     async fn refresh_with(&self, client: &Client) -> Result<()> {
-        let newest = meta::newest_version(&client.snapshot(Timestamp::MAX)).await?;
-        if newest != self.snapshot().version() { self.reload(client).await } else { Ok(()) }
+        let latest = meta::latest_version(&client.snapshot(Timestamp::MAX)).await?;
+        if latest != self.snapshot().version() { self.reload(client).await } else { Ok(()) }
     }
 
     /// Calls [`Catalog::refresh`] and returns whether it loaded a newer schema.
@@ -201,7 +201,7 @@ impl Catalog {
     pub async fn snapshot_at(&self, ts: Timestamp) -> Result<Arc<InfoSchema>> {
         let snapshot = self.client.snapshot(ts);
         let current = self.snapshot();
-        if meta::newest_version(&snapshot).await? == current.version() {
+        if meta::latest_version(&snapshot).await? == current.version() {
             return Ok(current);
         }
         let loaded = meta::load(&snapshot).await?;
@@ -223,7 +223,7 @@ impl Catalog {
     async fn reload(&self, client: &Client) -> Result<()> {
         let snapshot = client.snapshot(client.timestamp().await?);
         let cached = self.snapshot();
-        if let Some((version, changes)) = schema_diff::since(&cached, &snapshot).await? {
+        if let Some((version, changes)) = schema_diff::changes_since(&cached, &snapshot).await? {
             let accounts = meta::accounts(&snapshot, cached.accounts()).await?;
             let bindings = meta::bindings(&snapshot).await?;
             let schema = cached.with_changes(version, &changes).with_accounts(accounts);
@@ -253,7 +253,7 @@ impl Catalog {
         }
         self.accounts_version.store(schema.accounts().version(), Ordering::Relaxed);
         let old = std::mem::replace(&mut *current, SchemaPin::new(Arc::new(schema)));
-        self.usage.retire(&old);
+        self.metadata_locks.retire(&old);
     }
 
     /// Returns the latest accounts version. Privileges computed from an older version must be recomputed.
@@ -300,13 +300,15 @@ impl Catalog {
         &self,
         mut decide: impl FnMut(&InfoSchema) -> Result<Vec<CatalogChange>>,
     ) -> Result<()> {
-        let before = self.snapshot().version();
+        let previous_version = self.snapshot().version();
         let version = self.change(|schema, _| decide(schema)).await?.version();
-        if version > before {
+        if version > previous_version {
             // A server that is unreachable for longer loses its lease and reloads before it is used again.
             let limit = Duration::from_millis(LEASE_MS);
-            if let Err(error) =
-                self.membership.wait_for(&self.usage, &[], version, limit, &ExecutionStage::default()).await
+            if let Err(error) = self
+                .membership
+                .wait_for(&self.metadata_locks, &[], version, limit, &ExecutionStage::default())
+                .await
             {
                 tracing::warn!(%error, "not all servers have loaded the account or binding change yet");
             }
@@ -404,7 +406,7 @@ impl Catalog {
 
     /// Starts tracking the metadata locks of a transaction or autocommit statement.
     pub fn begin_transaction(&self, connection: u64) -> TransactionSchema {
-        self.usage.begin(self.snapshot(), connection)
+        self.metadata_locks.begin(self.snapshot(), connection)
     }
 
     /// Returns this server's schema lease.
@@ -462,12 +464,12 @@ impl Catalog {
     /// # Errors
     ///
     /// Fails if the server registry cannot be read or updated.
-    pub async fn responding_servers(&self) -> Result<Vec<u64>> {
-        self.membership.responding().await
+    pub async fn responsive_servers(&self) -> Result<Vec<u64>> {
+        self.membership.responsive().await
     }
 
     /// Registers a job as running on this server. Returns `None` if it already is.
-    pub fn take_job(&self, job: JobId) -> Option<ChangeGuard> {
+    pub fn register_job(&self, job: JobId) -> Option<ChangeGuard> {
         let (server, job) = (self.server_id(), job.0 as u64);
         self.active_changes.register(TableChange {
             server,
@@ -485,7 +487,7 @@ impl Catalog {
 
     /// Returns the number of jobs running on this server.
     pub fn job_count(&self) -> usize {
-        self.active_changes.jobs()
+        self.active_changes.job_count()
     }
 
     /// Waits until the server stops.
@@ -511,15 +513,16 @@ impl Catalog {
     /// # Errors
     ///
     /// Fails if the catalog change cannot be committed.
-    pub async fn reopen(&self, own: TableChange) -> Result<()> {
-        let is_closed = |table: &TableInfo| table.change.is_some_and(|change| change.is(own));
+    pub async fn unblock_tables(&self, table_change: TableChange) -> Result<()> {
+        let is_blocked =
+            |table: &TableInfo| table.change.is_some_and(|change| change.is_same_change(table_change));
         self.change(|schema, _| {
-            let closed = schema.all_tables().filter(|(_, table)| is_closed(table));
-            let reopened = closed.map(|(database, table)| {
+            let blocked = schema.all_tables().filter(|(_, table)| is_blocked(table));
+            let unblocked = blocked.map(|(database, table)| {
                 let table = TableInfo { change: None, ..TableInfo::clone(table) };
                 CatalogChange::PutTable(database.id, Arc::new(table))
             });
-            Ok(reopened.collect())
+            Ok(unblocked.collect())
         })
         .await?;
         Ok(())
@@ -531,7 +534,7 @@ impl Catalog {
     /// # Errors
     ///
     /// Returns `LockWaitTimeout` after `timeout`, or `SchemaChanged` if none of the tables exists.
-    pub async fn wait_for_users(
+    pub async fn wait_for_metadata_locks(
         &self,
         tables: &[TableId],
         timeout: Duration,
@@ -555,14 +558,14 @@ impl Catalog {
         timeout: Duration,
         stage: &ExecutionStage,
     ) -> Result<()> {
-        self.membership.wait_for(&self.usage, tables, version, timeout, stage).await
+        self.membership.wait_for(&self.metadata_locks, tables, version, timeout, stage).await
     }
 
     /// Renews the lease and publishes the oldest definitions in use on this server.
     async fn announce(&self, client: &Client) -> Result<()> {
-        let in_use = self.usage.in_use(&self.snapshot());
+        let in_use = self.metadata_locks.in_use(&self.snapshot());
         let Some(renewal) = self.membership.announce(client, in_use).await? else { return Ok(()) };
-        if renewal.lapsed {
+        if renewal.expired {
             self.reload(client).await?;
         }
         self.membership.activate(renewal);
@@ -600,7 +603,7 @@ impl Catalog {
                 tracing::warn!(%error, "failed to renew the schema lease or reload the schema");
             }
         }
-        if let Err(error) = self.membership.leave(&client).await {
+        if let Err(error) = self.membership.deregister(&client).await {
             tracing::debug!(%error, "failed to deregister; the server entry will expire with its lease");
         }
         self.deregistered.cancel();

@@ -57,7 +57,7 @@ pub struct SchemaLease {
     /// The last timestamp at which this server may commit.
     pub until: Timestamp,
     /// Number of times the lease has expired, allowing other servers to change the schema without waiting.
-    pub lapses: u64,
+    pub expirations: u64,
 }
 
 /// An entry that has been written to the registry.
@@ -73,7 +73,7 @@ struct PublishedEntry {
 pub struct Renewal {
     written: PublishedEntry,
     /// Whether the previous lease was missing or expired, in which case the cached schema may be outdated.
-    pub lapsed: bool,
+    pub expired: bool,
 }
 
 impl Membership {
@@ -130,8 +130,8 @@ impl Membership {
     /// Fails if a timestamp cannot be obtained or the entry cannot be committed.
     pub async fn announce(&self, client: &Client, in_use: VersionsInUse) -> Result<Option<Renewal>> {
         let now_ms = self.elapsed_ms();
-        let before = self.written.lock().clone();
-        if let Some(written) = &before
+        let previous = self.written.lock().clone();
+        if let Some(written) = &previous
             && written.entry.in_use.as_ref().is_some_and(|published| published.has_same_versions(&in_use))
             && now_ms < written.at_ms + RENEW_MS
         {
@@ -145,8 +145,8 @@ impl Membership {
         let was_valid = |before: PublishedEntry| {
             committed.is_some_and(|committed| committed.physical_ms() <= before.entry.until_ms)
         };
-        let lapsed = !before.is_some_and(was_valid);
-        Ok(Some(Renewal { written: PublishedEntry { at_ms: now_ms, entry }, lapsed }))
+        let expired = !previous.is_some_and(was_valid);
+        Ok(Some(Renewal { written: PublishedEntry { at_ms: now_ms, entry }, expired }))
     }
 
     /// Activates a renewed lease. After an expiration, the caller must have reloaded the schema first.
@@ -155,7 +155,7 @@ impl Membership {
         self.lease.send_modify(|lease| {
             lease.ends_ms = renewal.written.at_ms + LEASE_MS;
             lease.until = Timestamp::compose(renewal.written.entry.until_ms, 0);
-            lease.lapses += u64::from(renewal.lapsed);
+            lease.expirations += u64::from(renewal.expired);
         });
     }
 
@@ -164,7 +164,7 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if the deletion cannot be committed.
-    pub async fn leave(&self, client: &Client) -> Result<()> {
+    pub async fn deregister(&self, client: &Client) -> Result<()> {
         self.lease.send_modify(|lease| (lease.ends_ms, lease.until) = (0, Timestamp::ZERO));
         let txn = client.begin(optimistic()).await?;
         Meta::new(&txn).await?.delete_server(self.id)?;
@@ -201,7 +201,7 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if the registry cannot be read or updated.
-    pub async fn responding(&self) -> Result<Vec<u64>> {
+    pub async fn responsive(&self) -> Result<Vec<u64>> {
         let live = self.live().await?;
         let now_ms = self.client.timestamp().await?.physical_ms();
         let is_unresponsive = |entry: &ServerEntry| entry.until_ms + UNRESPONSIVE_MS < now_ms + LEASE_MS;
@@ -218,7 +218,7 @@ impl Membership {
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn is_leader(&self) -> Result<bool> {
-        Ok(self.has_lease() && self.responding().await?.first() == Some(&self.id))
+        Ok(self.has_lease() && self.responsive().await?.first() == Some(&self.id))
     }
 
     /// Waits until no statement or transaction on any server uses a definition of `tables` older than
@@ -229,7 +229,7 @@ impl Membership {
     /// Returns `LockWaitTimeout` after `timeout`, or fails if the registry cannot be read.
     pub async fn wait_for(
         &self,
-        usage: &Arc<MetadataLocks>,
+        locks: &Arc<MetadataLocks>,
         tables: &[TableId],
         version: i64,
         timeout: Duration,
@@ -237,13 +237,13 @@ impl Membership {
     ) -> Result<()> {
         let waiting = async {
             let mut reporter = WaitReporter::new(stage);
-            while usage.uses_older(tables, version) {
-                reporter.show(|| match usage.users_of_older(tables, version).as_slice() {
+            while locks.uses_older(tables, version) {
+                reporter.show(|| match locks.blocking_connections(tables, version).as_slice() {
                     [] => "waiting for a statement that is being planned".to_owned(),
-                    [one] => format!("waiting for the transaction of connection {one}"),
-                    [one, others @ ..] => {
+                    [connection] => format!("waiting for the transaction of connection {connection}"),
+                    [connection, others @ ..] => {
                         format!(
-                            "waiting for the transactions of connection {one} and {} others",
+                            "waiting for the transactions of connection {connection} and {} others",
                             others.len()
                         )
                     }
@@ -252,8 +252,9 @@ impl Membership {
             }
             loop {
                 let servers = self.live().await?;
-                let mut others = servers.iter().filter(|(id, _)| *id != self.id);
-                let Some(holder) = others.find_map(|(_, entry)| blocker(entry, tables, version)) else {
+                let mut other_servers = servers.iter().filter(|(id, _)| *id != self.id);
+                let Some(holder) = other_servers.find_map(|(_, entry)| blocker(entry, tables, version))
+                else {
                     return Ok(());
                 };
                 reporter.show(|| format!("waiting for {holder}"));
@@ -267,7 +268,7 @@ impl Membership {
 /// Describes who on another server may still use a definition of `tables` older than `version`.
 fn blocker(entry: &ServerEntry, tables: &[TableId], version: i64) -> Option<String> {
     let in_use = entry.in_use.as_ref();
-    if let Some(connection) = in_use.and_then(|in_use| in_use.user_of_older(tables, version)) {
+    if let Some(connection) = in_use.and_then(|in_use| in_use.blocking_connection(tables, version)) {
         return Some(format!("the transaction of connection {connection} of another SQL server"));
     }
     let schema = in_use.map_or(entry.version, |in_use| in_use.schema);

@@ -10,7 +10,7 @@ use rutile_expr::types::Datum;
 use rutile_expr::types::field_type::Family;
 
 use super::distinct::NdvEstimator;
-use super::model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue, key_of};
+use super::model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue, encode_key};
 use super::mysql_histogram;
 use super::sample::RowSample;
 use crate::model::{ColumnId, ColumnInfo, HandleKind, IndexInfo, TableInfo};
@@ -40,14 +40,14 @@ pub type HistogramRequests = HashMap<ColumnId, u32>;
 pub fn table(table: &TableInfo, sample: &RowSample, histograms: &HistogramRequests) -> Result<TableStats> {
     let eval = EvalContext::default();
     let reader = SampleReader::new(table, sample, &eval);
-    let hashed = |offset: usize| {
+    let is_indexed = |offset: usize| {
         table.indexes.iter().any(|index| index.columns.iter().any(|column| column.offset == offset))
     };
     let mut columns = HashMap::new();
     let mut hashes: HashMap<usize, Vec<u64>> = HashMap::new();
     for (offset, column) in table.read_columns() {
         let values = ColumnSample::read(&reader, offset)?;
-        if hashed(offset) {
+        if is_indexed(offset) {
             hashes.insert(offset, values.hashes(sample.len()));
         }
         let buckets = histograms.get(&column.id).copied();
@@ -73,26 +73,29 @@ fn hasher() -> RandomState {
 fn prefix_ndvs(index: &IndexInfo, hashes: &HashMap<usize, Vec<u64>>, reader: &SampleReader<'_>) -> Vec<f64> {
     let (rows, sample_rate) = (reader.sample.len(), reader.sample.sample_rate());
     let mut prefix_hashes = vec![0u64; rows];
-    let mut found = Vec::with_capacity(index.columns.len());
+    let mut ndvs = Vec::with_capacity(index.columns.len());
     let state = hasher();
     for (position, column) in index.columns.iter().enumerate() {
         let Some(column_hashes) = hashes.get(&column.offset) else { break };
-        prefix_hashes.iter_mut().zip(column_hashes).for_each(|(prefix, hash)| *prefix = state.hash_one((*prefix, *hash)));
+        prefix_hashes
+            .iter_mut()
+            .zip(column_hashes)
+            .for_each(|(prefix, hash)| *prefix = state.hash_one((*prefix, *hash)));
         let mut occurrences: Vec<(u64, u32)> =
             prefix_hashes.iter().copied().zip(reader.blocks.iter().copied()).collect();
         occurrences.sort_unstable();
         occurrences.dedup();
         let mut estimator = NdvEstimator::default();
-        occurrences.chunk_by(|a, b| a.0 == b.0).for_each(|one| estimator.add(one.len()));
+        occurrences.chunk_by(|a, b| a.0 == b.0).for_each(|group| estimator.add(group.len()));
         let is_unique_key = index.unique && position + 1 == index.columns.len();
         let ndv = if is_unique_key {
             reader.sample.rows
         } else {
             estimator.estimate(sample_rate, reader.sample.rows)
         };
-        found.push(ndv.max(1.0));
+        ndvs.push(ndv.max(1.0));
     }
-    found
+    ndvs
 }
 
 /// Row-by-row access to a sample.
@@ -171,7 +174,7 @@ impl ColumnSample {
             let (value, bytes) = reader.value(offset, row)?;
             values.weight += weight;
             values.bytes += weight * bytes as f64;
-            match key_of(&value, ty).filter(|_| !value.is_null()) {
+            match encode_key(&value, ty).filter(|_| !value.is_null()) {
                 Some(key) => values.keys.push((key, row as u32)),
                 None => values.nulls += weight,
             }
@@ -230,20 +233,25 @@ impl ColumnSample {
             stats.top_n.push(TopValue { value, key, fraction: run.weight / total });
         }
         stats.top_n.sort_by(|a, b| b.fraction.total_cmp(&a.fraction));
-        let others: Vec<&ValueRun> = runs
+        let remaining_runs: Vec<&ValueRun> = runs
             .iter()
             .enumerate()
             .filter(|(index, _)| top.binary_search(index).is_err())
             .map(|(_, run)| run)
             .collect();
-        stats.histogram = self.histogram(&others, ndv - top.len() as f64, total, reader)?;
+        stats.histogram = self.histogram(&remaining_runs, ndv - top.len() as f64, total, reader)?;
         if let Some(buckets) = buckets {
-            let mut all = Vec::with_capacity(runs.len());
+            let mut frequencies = Vec::with_capacity(runs.len());
             for run in &runs {
-                all.push((reader.value(self.offset, self.row(run.start))?.0, run.weight / total));
+                frequencies.push((reader.value(self.offset, self.row(run.start))?.0, run.weight / total));
             }
-            let json =
-                mysql_histogram::document(&column.ty, &all, stats.null_fraction, reader.sample, buckets);
+            let json = mysql_histogram::document(
+                &column.ty,
+                &frequencies,
+                stats.null_fraction,
+                reader.sample,
+                buckets,
+            );
             stats.mysql_histogram = Some(MysqlHistogram { buckets, json });
         }
         Ok(stats)
@@ -258,25 +266,29 @@ impl ColumnSample {
         let average = self.keys.len() as f64 / runs.len().max(1) as f64;
         let complete = reader.sample.complete;
         // With few distinct values, every value that was sampled often enough is tracked individually.
-        let few = runs.len() <= TOP_MAX;
-        let mut found: Vec<usize> = (0..runs.len())
+        let is_low_cardinality = runs.len() <= TOP_MAX;
+        let mut candidates: Vec<usize> = (0..runs.len())
             .filter(|index| {
                 let run = &runs[*index];
-                let often = if complete { run.len > 1 || few } else { run.len as u32 >= TOP_OCCURRENCES_MIN };
-                often && (few || run.len as f64 > average * TOP_TIMES_AVERAGE)
+                let is_frequent = if complete {
+                    run.len > 1 || is_low_cardinality
+                } else {
+                    run.len as u32 >= TOP_OCCURRENCES_MIN
+                };
+                is_frequent && (is_low_cardinality || run.len as f64 > average * TOP_TIMES_AVERAGE)
             })
             .collect();
-        found.sort_by(|a, b| runs[*b].weight.total_cmp(&runs[*a].weight));
-        found.truncate(TOP_MAX);
-        let mut short = Vec::with_capacity(found.len());
-        for index in found {
+        candidates.sort_by(|a, b| runs[*b].weight.total_cmp(&runs[*a].weight));
+        candidates.truncate(TOP_MAX);
+        let mut top = Vec::with_capacity(candidates.len());
+        for index in candidates {
             let (value, _) = reader.value(self.offset, self.row(runs[index].start))?;
             if value.as_bytes().is_none_or(|bytes| bytes.len() <= VALUE_BYTES_MAX) {
-                short.push(index);
+                top.push(index);
             }
         }
-        short.sort_unstable();
-        Ok(short)
+        top.sort_unstable();
+        Ok(top)
     }
 
     /// Builds an equi-depth histogram of `runs`. `ndv` is the estimated number of such values in the whole
@@ -344,8 +356,9 @@ fn is_unique(table: &TableInfo, offset: usize) -> bool {
     table.handle == (HandleKind::Int { offset })
         || table.indexes.iter().any(|index| {
             let mut columns = index.columns.iter();
-            let alone = index.columns.len() == 1 && index.unique && index.state.is_public();
-            alone && columns.all(|column| column.offset == offset && column.prefix.is_none())
+            let is_single_column_unique = index.columns.len() == 1 && index.unique && index.state.is_public();
+            is_single_column_unique
+                && columns.all(|column| column.offset == offset && column.prefix.is_none())
         })
 }
 
@@ -458,13 +471,13 @@ mod tests {
             reservation: Arc::<MemoryTracker>::default().reserve(),
         };
         let stats = super::table(&table, &sample, &HistogramRequests::new()).expect("the sample decodes");
-        let near = |offset: usize, expected: f64| {
-            let found = column(&stats, &table, offset).ndv;
-            assert!((found - expected).abs() < expected * 0.1, "{found} is not {expected}");
+        let assert_ndv_near = |offset: usize, expected: f64| {
+            let actual = column(&stats, &table, offset).ndv;
+            assert!((actual - expected).abs() < expected * 0.1, "{actual} is not {expected}");
         };
-        near(0, 500_000.0);
-        near(1, 50_000.0);
-        near(2, 100.0);
-        near(3, 2.0);
+        assert_ndv_near(0, 500_000.0);
+        assert_ndv_near(1, 50_000.0);
+        assert_ndv_near(2, 100.0);
+        assert_ndv_near(3, 2.0);
     }
 }

@@ -44,9 +44,9 @@ struct StatsEntry {
 
 impl StatsEntry {
     fn build(&mut self, table: &TableInfo, pending: TableCounts) -> Arc<TableStats> {
-        let counts = self.counts.map(|counts| added(counts, pending)).or(match pending {
+        let counts = self.counts.map(|counts| add_counts(counts, pending)).or(match pending {
             TableCounts { rows: 0, modified: 0 } => None,
-            pending => Some(added(TableCounts::default(), pending)),
+            pending => Some(add_counts(TableCounts::default(), pending)),
         });
         let rows = counts.map(|counts| counts.rows as f64);
         let analyzed = match (&self.built, &self.stored) {
@@ -82,7 +82,7 @@ impl PartialEq for StatsSnapshot {
     }
 }
 
-fn added(counts: TableCounts, change: TableCounts) -> TableCounts {
+fn add_counts(counts: TableCounts, change: TableCounts) -> TableCounts {
     TableCounts { rows: (counts.rows + change.rows).max(0), modified: counts.modified + change.modified }
 }
 
@@ -99,11 +99,11 @@ impl Statistics {
                 }
             }
         }
-        let pending = self.pending_of(table.id);
+        let pending = self.pending_counts(table.id);
         self.tables.entry(table.id).or_default().build(table, pending)
     }
 
-    fn pending_of(&self, table: TableId) -> TableCounts {
+    fn pending_counts(&self, table: TableId) -> TableCounts {
         self.pending.lock().get(&table).copied().unwrap_or_default()
     }
 
@@ -113,7 +113,7 @@ impl Statistics {
         let pending = self.pending.lock().get(&table).copied();
         match (flushed, pending) {
             (None, None) => None,
-            (flushed, pending) => Some(added(flushed.unwrap_or_default(), pending.unwrap_or_default())),
+            (flushed, pending) => Some(add_counts(flushed.unwrap_or_default(), pending.unwrap_or_default())),
         }
     }
 
@@ -240,7 +240,7 @@ impl Statistics {
     /// Rescales a table's cached statistics to its current row count.
     fn rescale(&self, entry: &mut StatsEntry, table: TableId) {
         let Some((version, stats)) = entry.built.take() else { return };
-        let counts = entry.counts.map(|counts| added(counts, self.pending_of(table)));
+        let counts = entry.counts.map(|counts| add_counts(counts, self.pending_counts(table)));
         let stats = match counts {
             Some(counts) if stats.is_pseudo() => TableStats::pseudo(Some(counts.rows as f64)),
             Some(counts) => stats.scaled(counts.rows as f64, counts.modified as f64),
@@ -280,7 +280,7 @@ impl Statistics {
         }
         for (table, change) in changes {
             let mut entry = self.tables.entry(table).or_default();
-            entry.counts = Some(added(entry.counts.unwrap_or_default(), change));
+            entry.counts = Some(add_counts(entry.counts.unwrap_or_default(), change));
         }
         Ok(())
     }

@@ -28,9 +28,9 @@ impl ColumnStats {
         if bucket.high_key == key {
             return bucket.high_fraction;
         }
-        let others = (bucket.ndv - 1.0).max(1.0);
-        let inside = ((bucket.fraction - bucket.high_fraction) / others).max(0.0);
-        if inside > 0.0 { inside } else { self.other_fraction() }
+        let other_values = (bucket.ndv - 1.0).max(1.0);
+        let per_value = ((bucket.fraction - bucket.high_fraction) / other_values).max(0.0);
+        if per_value > 0.0 { per_value } else { self.other_fraction() }
     }
 
     /// Estimates the fraction of rows between two bounds.
@@ -54,8 +54,8 @@ impl ColumnStats {
             _ if is_low => 0.0,
             _ => self.histogram.buckets.iter().map(|bucket| bucket.fraction).sum(),
         };
-        let others = (up_to(high, false) - up_to(low, true)).max(0.0);
-        (top + others).clamp(0.0, 1.0)
+        let in_histogram = (up_to(high, false) - up_to(low, true)).max(0.0);
+        (top + in_histogram).clamp(0.0, 1.0)
     }
 
     /// Estimates the fraction of rows that are in the histogram and below `key`, or equal to it if
@@ -72,8 +72,9 @@ impl ColumnStats {
                 sum += inner * interpolate(&bucket.low_key, &bucket.high_key, key);
             }
             if inclusive && bucket.low_key.as_slice() <= key {
-                let one = (bucket.fraction - bucket.high_fraction).max(0.0) / (bucket.ndv - 1.0).max(1.0);
-                sum += one.min(bucket.fraction);
+                let per_value =
+                    (bucket.fraction - bucket.high_fraction).max(0.0) / (bucket.ndv - 1.0).max(1.0);
+                sum += per_value.min(bucket.fraction);
             }
             break;
         }

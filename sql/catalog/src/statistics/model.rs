@@ -182,8 +182,8 @@ impl ColumnStats {
 
     /// Returns the average fraction of rows per value, among the values that are not frequent.
     pub fn other_fraction(&self) -> f64 {
-        let others = (self.ndv - self.top_n.len() as f64).max(1.0);
-        ((1.0 - self.null_fraction - self.top_fraction()).max(0.0) / others).clamp(0.0, 1.0)
+        let other_values = (self.ndv - self.top_n.len() as f64).max(1.0);
+        ((1.0 - self.null_fraction - self.top_fraction()).max(0.0) / other_values).clamp(0.0, 1.0)
     }
 
     /// Returns the average fraction of rows per value.
@@ -193,7 +193,7 @@ impl ColumnStats {
 }
 
 /// Encodes a column value as a memcomparable key, or returns `None` if it cannot be encoded.
-pub fn key_of(value: &Datum, ty: &FieldType) -> Option<Vec<u8>> {
+pub fn encode_key(value: &Datum, ty: &FieldType) -> Option<Vec<u8>> {
     let mut key = Vec::with_capacity(16);
     // Characters beyond this prefix would be truncated anyway.
     let part = KeyPart { prefix_len: Some(KEY_BYTES_MAX as u32), ..KeyPart::new(ty) };

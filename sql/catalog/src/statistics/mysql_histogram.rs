@@ -16,9 +16,12 @@ pub fn document(
     sample: &RowSample,
     buckets_max: u32,
 ) -> String {
-    let single = values.len() <= buckets_max as usize;
-    let buckets =
-        if single { singleton_buckets(ty, values) } else { equi_height_buckets(ty, values, buckets_max) };
+    let is_singleton = values.len() <= buckets_max as usize;
+    let buckets = if is_singleton {
+        singleton_buckets(ty, values)
+    } else {
+        equi_height_buckets(ty, values, buckets_max)
+    };
     let seconds = (sample.ts.physical_ms() / 1000) as i64;
     let updated = chrono::DateTime::from_timestamp(seconds, 0).unwrap_or_default();
     json!({
@@ -29,7 +32,7 @@ pub fn document(
         "collation-id": ty.collation.id(),
         "last-updated": updated.format("%Y-%m-%d %H:%M:%S.000000").to_string(),
         "sampling-rate": sample.sample_rate(),
-        "histogram-type": if single { "singleton" } else { "equi-height" },
+        "histogram-type": if is_singleton { "singleton" } else { "equi-height" },
         "number-of-buckets-specified": buckets_max,
     })
     .to_string()
@@ -37,11 +40,11 @@ pub fn document(
 
 fn singleton_buckets(ty: &FieldType, values: &[(Datum, f64)]) -> Vec<Value> {
     let mut sum = 0.0;
-    let one = |(value, fraction): &(Datum, f64)| {
+    let bucket = |(value, fraction): &(Datum, f64)| {
         sum += fraction;
         json!([json_value(value, ty), sum.min(1.0)])
     };
-    values.iter().map(one).collect()
+    values.iter().map(bucket).collect()
 }
 
 fn equi_height_buckets(ty: &FieldType, values: &[(Datum, f64)], buckets_max: u32) -> Vec<Value> {

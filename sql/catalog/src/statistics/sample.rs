@@ -23,7 +23,7 @@ const BYTES_MAX: usize = 128 << 20;
 /// Number of blocks in a sample.
 const BLOCKS: usize = 250;
 /// Number of blocks read concurrently.
-const PARALLEL: usize = 4;
+const READ_CONCURRENCY: usize = 4;
 
 /// A block of adjacent sampled rows.
 #[derive(Debug, Clone)]
@@ -93,9 +93,9 @@ pub async fn read(
     if counted.is_none_or(|rows| rows <= ROWS_MAX as f64) {
         let (mut pairs, mut truncated) = (Vec::new(), false);
         for range in &ranges {
-            let found = read_block(&snapshot, range.clone(), ROWS_MAX + 1 - pairs.len(), bytes_max).await?;
-            truncated = found.truncated;
-            pairs.extend(found.pairs);
+            let block = read_block(&snapshot, range.clone(), ROWS_MAX + 1 - pairs.len(), bytes_max).await?;
+            truncated = block.truncated;
+            pairs.extend(block.pairs);
             if truncated {
                 break;
             }
@@ -111,12 +111,12 @@ pub async fn read(
     let (mut blocks, mut rows, mut complete) = (Vec::new(), 0.0, true);
     for range in ranges {
         let counted = counted.map(|rows| rows / parts as f64);
-        let found =
+        let sampled =
             sample_range(&snapshot, table, range, counted, (BLOCKS / parts).max(1), bytes_max / parts)
                 .await?;
-        blocks.extend(found.0);
-        rows += found.1;
-        complete &= found.2;
+        blocks.extend(sampled.0);
+        rows += sampled.1;
+        complete &= sampled.2;
     }
     reservation.force_resize(SampleBlock::bytes(&blocks));
     Ok(RowSample { blocks, rows, complete, ts, reservation })
@@ -147,7 +147,7 @@ async fn read_block(
     Ok(ScannedPairs { pairs, truncated: false })
 }
 
-async fn end_key(snapshot: &Snapshot, range: &KeyRange, reverse: bool) -> Result<Option<Bytes>> {
+async fn boundary_key(snapshot: &Snapshot, range: &KeyRange, reverse: bool) -> Result<Option<Bytes>> {
     let options = ScanOptions { limit: Some(1), reverse, key_only: true, ..ScanOptions::default() };
     Ok(snapshot.scan(range.clone(), options).collect().await?.into_iter().next().map(|pair| pair.key))
 }
@@ -160,7 +160,8 @@ async fn sample_range(
     blocks: usize,
     bytes_max: usize,
 ) -> Result<(Vec<SampleBlock>, f64, bool)> {
-    let (first, last) = (end_key(snapshot, &range, false).await?, end_key(snapshot, &range, true).await?);
+    let (first, last) =
+        (boundary_key(snapshot, &range, false).await?, boundary_key(snapshot, &range, true).await?);
     let (Some(first), Some(last)) = (first, last) else {
         return Ok((Vec::new(), 0.0, true));
     };
@@ -174,11 +175,11 @@ async fn sample_range(
         KeyRange::new(start, end)
     });
     let reads = ranges.map(|range| read_block(snapshot, range, rows_max.max(1), bytes_max));
-    let read: Vec<ScannedPairs> =
-        futures::stream::iter(reads.collect::<Vec<_>>()).buffered(PARALLEL).try_collect().await?;
-    let complete = read.iter().all(|block| !block.truncated);
-    let mut blocks = Vec::with_capacity(read.len());
-    for (i, ScannedPairs { pairs, truncated }) in read.into_iter().enumerate() {
+    let scanned: Vec<ScannedPairs> =
+        futures::stream::iter(reads.collect::<Vec<_>>()).buffered(READ_CONCURRENCY).try_collect().await?;
+    let complete = scanned.iter().all(|block| !block.truncated);
+    let mut blocks = Vec::with_capacity(scanned.len());
+    for (i, ScannedPairs { pairs, truncated }) in scanned.into_iter().enumerate() {
         let to = split_points.get(i + 1).copied().unwrap_or(space.high);
         let weight = if truncated { space.row_weight(&pairs, split_points[i], to) } else { 1.0 };
         blocks.push(SampleBlock { pairs, weight });
@@ -201,7 +202,7 @@ async fn sample_range(
 ///
 /// Fails if the first or last key of the range cannot be read.
 pub async fn split_range(snapshot: &Snapshot, range: KeyRange, count: usize) -> Result<Vec<KeyRange>> {
-    let ends = (end_key(snapshot, &range, false).await?, end_key(snapshot, &range, true).await?);
+    let ends = (boundary_key(snapshot, &range, false).await?, boundary_key(snapshot, &range, true).await?);
     let (Some(first), Some(last)) = ends else { return Ok(Vec::new()) };
     let space = KeySpace::between(&first, &last);
     let mut parts = Vec::with_capacity(count);

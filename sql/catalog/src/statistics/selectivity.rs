@@ -12,7 +12,7 @@ use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{Call, EvalContext, Expr};
 
 use super::histogram::RangeBound;
-use super::model::{ColumnStats, TableStats, key_of};
+use super::model::{ColumnStats, TableStats, encode_key};
 use crate::model::TableInfo;
 
 /// Selectivity of a condition that cannot be estimated.
@@ -38,8 +38,8 @@ pub fn estimate(
     offset_of: &dyn Fn(usize) -> Option<usize>,
     filters: &[Expr],
 ) -> f64 {
-    let all = Conjunction::new(Estimator { stats, table, offset_of }, filters);
-    all.selectivity().max((ROWS_MIN / stats.rows.max(1.0)).min(1.0)).min(1.0)
+    let conjunction = Conjunction::new(Estimator { stats, table, offset_of }, filters);
+    conjunction.selectivity().max((ROWS_MIN / stats.rows.max(1.0)).min(1.0)).min(1.0)
 }
 
 /// The statistics and table definition that estimates are based on.
@@ -65,16 +65,17 @@ struct ColumnConditions {
 struct Conjunction<'a> {
     estimator: Estimator<'a>,
     columns: Vec<ColumnConditions>,
-    others: Vec<f64>,
+    other_selectivities: Vec<f64>,
     /// Number of conditions that cannot be estimated.
     unknown: i32,
 }
 
 impl<'a> Conjunction<'a> {
     fn new(estimator: Estimator<'a>, filters: &[Expr]) -> Self {
-        let mut all = Conjunction { estimator, columns: Vec::new(), others: Vec::new(), unknown: 0 };
-        filters.iter().for_each(|filter| all.add(filter));
-        all
+        let mut conjunction =
+            Conjunction { estimator, columns: Vec::new(), other_selectivities: Vec::new(), unknown: 0 };
+        filters.iter().for_each(|filter| conjunction.add(filter));
+        conjunction
     }
 
     fn column(&mut self, offset: usize) -> &mut ColumnConditions {
@@ -91,7 +92,7 @@ impl<'a> Conjunction<'a> {
     fn add(&mut self, filter: &Expr) {
         let Expr::Call(call) = filter else {
             match filter {
-                Expr::Literal { value, .. } if is_false(value) => self.others.push(0.0),
+                Expr::Literal { value, .. } if is_false(value) => self.other_selectivities.push(0.0),
                 Expr::Literal { .. } => {}
                 _ => self.unknown += 1,
             }
@@ -108,7 +109,7 @@ impl<'a> Conjunction<'a> {
                     column.point |= point;
                 }
                 None => match self.estimator.other_selectivity(call) {
-                    Some(selectivity) => self.others.push(selectivity),
+                    Some(selectivity) => self.other_selectivities.push(selectivity),
                     None => self.unknown += 1,
                 },
             }
@@ -151,7 +152,7 @@ impl<'a> Conjunction<'a> {
     fn selectivity(mut self) -> f64 {
         let index = self.index_selectivity();
         let estimator = self.estimator;
-        let mut factors = std::mem::take(&mut self.others);
+        let mut factors = std::mem::take(&mut self.other_selectivities);
         factors.extend(self.columns.iter().map(|column| column.estimate(estimator)));
         factors.extend(index);
         factors.sort_by(f64::total_cmp);
@@ -181,15 +182,15 @@ impl<'a> Conjunction<'a> {
         let (offsets, average) = best?;
         let estimator = self.estimator;
         // The result is capped by the most selective single column.
-        let (of_index, rest): (Vec<ColumnConditions>, Vec<ColumnConditions>) =
+        let (index_columns, rest): (Vec<ColumnConditions>, Vec<ColumnConditions>) =
             self.columns.drain(..).partition(|column| offsets.contains(&column.offset));
         self.columns = rest;
-        let selectivities = of_index.iter().map(|column| column.estimate(estimator));
+        let selectivities = index_columns.iter().map(|column| column.estimate(estimator));
         // A value that is more frequent than average is also more frequent in combinations.
         let mut scale = 1.0;
-        for column in &of_index {
-            let usual = 1.0 / estimator.stats.ndv(estimator.table, column.offset);
-            scale *= (column.estimate(estimator) / usual).max(0.0);
+        for column in &index_columns {
+            let average_selectivity = 1.0 / estimator.stats.ndv(estimator.table, column.offset);
+            scale *= (column.estimate(estimator) / average_selectivity).max(0.0);
         }
         Some((average * scale).min(selectivities.fold(1.0, f64::min)))
     }
@@ -311,9 +312,14 @@ impl Estimator<'_> {
                     neither *= 1.0 - selectivity.clamp(0.0, 1.0);
                 }
                 // Disjuncts on one column are usually mutually exclusive, so their selectivities add up.
-                let sum = |one: &Expr| Conjunction::new(*self, std::slice::from_ref(one)).selectivity();
+                let disjunct_selectivity =
+                    |disjunct: &Expr| Conjunction::new(*self, std::slice::from_ref(disjunct)).selectivity();
                 let one_column = self.same_column(alternatives);
-                let selectivity = if one_column { alternatives.iter().map(sum).sum() } else { 1.0 - neither };
+                let selectivity = if one_column {
+                    alternatives.iter().map(disjunct_selectivity).sum()
+                } else {
+                    1.0 - neither
+                };
                 Some(selectivity.min(1.0))
             }
             ("not", [inner]) if !matches!(inner.function_name(), Some("exists")) => {
@@ -393,11 +399,11 @@ impl Estimator<'_> {
             return CLOSED_RANGE_SELECTIVITY * not_null;
         };
         if literal.len() == text.len() {
-            let key = key_of(&Datum::String(literal), ty);
+            let key = encode_key(&Datum::String(literal), ty);
             return key.map_or(CLOSED_RANGE_SELECTIVITY, |key| column.equal_fraction(&key));
         }
-        let low = key_of(&Datum::String(literal.clone()), ty);
-        let high = key_of(&Datum::String(literal + "\u{10FFFF}\u{10FFFF}"), ty);
+        let low = encode_key(&Datum::String(literal.clone()), ty);
+        let high = encode_key(&Datum::String(literal + "\u{10FFFF}\u{10FFFF}"), ty);
         let end = |key| Some(RangeBound { key, inclusive: true });
         let (low, high) = (end(low), end(high));
         column.range_fraction(low.as_ref(), high.as_ref())
@@ -440,7 +446,7 @@ fn column_key(value: &Datum, from: &FieldType, to: &FieldType) -> Option<Vec<u8>
         }
         _ => convert::cast(&eval, value, from, to).ok()?,
     };
-    key_of(&converted, to)
+    encode_key(&converted, to)
 }
 
 #[cfg(test)]
@@ -469,7 +475,7 @@ mod tests {
     /// 200 values from 0 to 1,000.
     fn sample_stats(table: &TableInfo) -> TableStats {
         let ty = FieldType::bigint();
-        let key = |value: i64| key_of(&Datum::Int(value), &ty).expect("an integer has a key");
+        let key = |value: i64| encode_key(&Datum::Int(value), &ty).expect("an integer has a key");
         let bucket = |low: i64, high: i64| Bucket {
             low: Datum::Int(low),
             high: Datum::Int(high),
@@ -503,8 +509,8 @@ mod tests {
         estimate(stats, table, &|id| Some(id), filters)
     }
 
-    fn assert_near(found: f64, expected: f64) {
-        assert!((found - expected).abs() <= expected * 0.1 + 1e-9, "{found} is not {expected}");
+    fn assert_near(actual: f64, expected: f64) {
+        assert!((actual - expected).abs() <= expected * 0.1 + 1e-9, "{actual} is not {expected}");
     }
 
     #[test]
@@ -546,11 +552,11 @@ mod tests {
         let stats = sample_stats(&table);
         let first = call("=", vec![column(0), Expr::int(500)]);
         let second = call("=", vec![column(1), Expr::int(1)]);
-        let (one, both) = (
+        let (single, both) = (
             selectivity(&stats, &table, std::slice::from_ref(&second)),
             selectivity(&stats, &table, &[first, second]),
         );
-        assert!(both < one && both < 0.002 && both > one * 0.002, "{both} of {one}");
+        assert!(both < single && both < 0.002 && both > single * 0.002, "{both} of {single}");
     }
 
     #[test]

@@ -15,7 +15,7 @@ use rutile_proto::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue, key_of};
+use super::model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue, encode_key};
 use crate::model::{ColumnId, IndexId, TableId, TableInfo};
 use rutile_error::{Error, Result};
 
@@ -135,10 +135,12 @@ impl StoredStats {
     /// Drops a column's MySQL histogram and returns whether there was one. The optimizer's statistics are
     /// unaffected.
     pub fn drop_histogram(&mut self, column: ColumnId) -> bool {
-        let Some(found) = self.columns.iter_mut().find(|stored| stored.id == column) else { return false };
-        let had = found.mysql_histogram.take().is_some();
-        self.revision += u32::from(had);
-        had
+        let Some(stored_column) = self.columns.iter_mut().find(|stored| stored.id == column) else {
+            return false;
+        };
+        let dropped = stored_column.mysql_histogram.take().is_some();
+        self.revision += u32::from(dropped);
+        dropped
     }
 
     /// Returns whether both are the same analysis at the same revision.
@@ -188,7 +190,7 @@ impl StoredColumn {
     fn stats(&self, ty: &rutile_expr::types::FieldType) -> Option<ColumnStats> {
         let keyed = |stored: &StoredValue| -> Option<(Datum, Vec<u8>)> {
             let value = stored.datum()?;
-            let key = key_of(&value, ty)?;
+            let key = encode_key(&value, ty)?;
             Some((value, key))
         };
         let mut top_n = Vec::with_capacity(self.top.len());
@@ -232,13 +234,13 @@ fn decode<T: DeserializeOwned>(value: &[u8]) -> Result<T> {
 
 async fn scan_all<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8]) -> Result<Vec<(TableId, T)>> {
     let pairs = snapshot.scan(KeyRange::prefix(prefix), ScanOptions::default()).collect().await?;
-    let mut found = Vec::with_capacity(pairs.len());
+    let mut entries = Vec::with_capacity(pairs.len());
     for pair in &pairs {
         let id = codec::decode_i64(&mut &pair.key[prefix.len()..]);
         let id = id.map_err(|_| Error::internal("statistics key is corrupt"))?;
-        found.push((TableId(id), decode(&pair.value)?));
+        entries.push((TableId(id), decode(&pair.value)?));
     }
-    Ok(found)
+    Ok(entries)
 }
 
 /// Returns the cluster's statistics version. Reads at the maximum timestamp, so it needs no timestamp from

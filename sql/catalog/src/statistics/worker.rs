@@ -164,8 +164,10 @@ impl StatsWorker {
     async fn analyze_changed(&mut self, settings: AutoAnalyze) -> Result<()> {
         let schema = self.catalog.snapshot();
         let due = schema.all_tables().map(|(_, table)| table).filter(|table| {
-            let recently =
-                self.analyzed.get(&table.id).is_some_and(|then| then.elapsed() < AUTO_ANALYZE_INTERVAL_MIN);
+            let recently = self
+                .analyzed
+                .get(&table.id)
+                .is_some_and(|analyzed_at| analyzed_at.elapsed() < AUTO_ANALYZE_INTERVAL_MIN);
             table.kind == TableKind::Base && !recently && self.is_due(table, settings)
         });
         let due: Vec<Arc<TableInfo>> = due.cloned().collect();

@@ -59,7 +59,7 @@ pub fn key(table: TableId, sequence: Sequence) -> Vec<u8> {
     key
 }
 
-fn range_of(client: &Client, table: TableId, sequence: Sequence) -> Arc<Mutex<IdRange>> {
+fn cached_range(client: &Client, table: TableId, sequence: Sequence) -> Arc<Mutex<IdRange>> {
     RANGES.entry((client.cluster_id(), table, sequence)).or_default().clone()
 }
 
@@ -78,7 +78,7 @@ pub fn remove_table(cluster: ClusterId, table: TableId) {
 /// Fails with `AutoIncrementFailed` if the sequence is exhausted or every attempt conflicts, or on a storage
 /// error.
 pub async fn next_increment(client: &Client, table: &TableInfo, increment: u64, offset: u64) -> Result<u64> {
-    let shared = range_of(client, table.id, Sequence::Increment);
+    let shared = cached_range(client, table.id, Sequence::Increment);
     let mut range = shared.lock().await;
     let (increment, offset) = if offset > increment { (increment, 1) } else { (increment, offset) };
     loop {
@@ -99,7 +99,7 @@ pub async fn next_increment(client: &Client, table: &TableInfo, increment: u64, 
 /// Fails with `AutoIncrementFailed` if the sequence is exhausted or every attempt conflicts, or on a storage
 /// error.
 pub async fn next_row_id(client: &Client, table: TableId) -> Result<i64> {
-    let shared = range_of(client, table, Sequence::RowId);
+    let shared = cached_range(client, table, Sequence::RowId);
     let mut range = shared.lock().await;
     if range.next == 0 || range.next > range.last {
         refill(client, table, Sequence::RowId, &mut range, 0, 1).await?;
@@ -124,8 +124,8 @@ pub async fn last_row_id(client: &Client, table: TableId) -> Result<u64> {
 /// # Errors
 ///
 /// Fails if a new range cannot be reserved.
-pub async fn begin_row_ids_above(client: &Client, table: TableId, last: u64) -> Result<()> {
-    let shared = range_of(client, table, Sequence::RowId);
+pub async fn rebase_row_id(client: &Client, table: TableId, last: u64) -> Result<()> {
+    let shared = cached_range(client, table, Sequence::RowId);
     let mut range = shared.lock().await;
     refill(client, table, Sequence::RowId, &mut range, last, 1).await
 }
@@ -136,7 +136,7 @@ pub async fn begin_row_ids_above(client: &Client, table: TableId, last: u64) -> 
 ///
 /// Fails if a new range is needed and cannot be reserved.
 pub async fn rebase(client: &Client, table: TableId, value: u64) -> Result<()> {
-    let shared = range_of(client, table, Sequence::Increment);
+    let shared = cached_range(client, table, Sequence::Increment);
     let mut range = shared.lock().await;
     if value < range.next {
         return Ok(());
@@ -170,7 +170,7 @@ pub async fn peek(client: &Client, table: &TableInfo) -> Result<u64> {
 }
 
 async fn peek_uncapped(client: &Client, table: &TableInfo) -> Result<u64> {
-    let shared = range_of(client, table.id, Sequence::Increment);
+    let shared = cached_range(client, table.id, Sequence::Increment);
     let range = shared.lock().await;
     if range.next > 0 || table.id.is_temporary() {
         return Ok(range.next.max(table.auto_increment));

@@ -176,7 +176,7 @@ pub fn now(eval: &EvalContext, ty: &FieldType) -> Result<Datum> {
 pub fn check_conditions(eval: &EvalContext, checks: &[(String, Expr)], row: &[Datum]) -> Result<()> {
     for (name, condition) in checks {
         let value = condition.eval_value(eval, &EvalInput::Row(row))?.get(condition.field_type(), 0);
-        if rutile_expr::convert::truth(eval, &value, condition.field_type())? == Some(false) {
+        if rutile_expr::convert::to_bool(eval, &value, condition.field_type())? == Some(false) {
             return Err(Error::CheckViolated { name: name.clone() });
         }
     }
@@ -213,16 +213,18 @@ pub fn generate(
     table: &TableInfo,
     generated: &[(usize, Expr)],
     row: &mut [Datum],
-    at: RowContext,
+    row_ctx: RowContext,
 ) -> Result<()> {
     for (offset, expr) in generated {
-        let slot = ColumnSlot { table: &table.name, column: &table.columns[*offset], row: at.number };
+        let slot = ColumnSlot { table: &table.name, column: &table.columns[*offset], row: row_ctx.number };
         let value = expr.eval_value(eval, &EvalInput::Row(row))?.get(expr.field_type(), 0);
         let value = match &slot.column.elements {
-            Some(elements) => multi_valued::convert_array(eval, &value, slot.column, elements, at.number)?,
+            Some(elements) => {
+                multi_valued::convert_array(eval, &value, slot.column, elements, row_ctx.number)?
+            }
             None => convert(eval, value, expr.field_type(), slot)?,
         };
-        row[*offset] = check_null(eval, value, slot, at.single_row, at.ignore)?;
+        row[*offset] = check_null(eval, value, slot, row_ctx.single_row, row_ctx.ignore)?;
     }
     Ok(())
 }

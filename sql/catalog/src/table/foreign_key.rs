@@ -46,14 +46,14 @@ impl<'a> ParentKey<'a> {
     pub fn new(child: &'a TableInfo, key: &'a ForeignKeyInfo, schema: &'a InfoSchema) -> ParentKey<'a> {
         let parent = schema.permanent(&key.parent_database, &key.parent).and_then(|parent| {
             let ids: Option<Vec<ColumnId>> =
-                key.parent_columns.iter().map(|name| id_of(parent, name)).collect();
-            Some((&**parent, &**parent.unique_key_of(&ids?)?))
+                key.parent_columns.iter().map(|name| column_id(parent, name)).collect();
+            Some((&**parent, &**parent.unique_key_on(&ids?)?))
         });
-        ParentKey { key, child, offsets: offsets_of(child, &key.columns), parent }
+        ParentKey { key, child, offsets: column_offsets(child, &key.columns), parent }
     }
 
     /// Returns whether two versions of a row reference the same parent.
-    pub fn is_same(&self, old: &[Datum], new: &[Datum]) -> bool {
+    pub fn has_same_parent(&self, old: &[Datum], new: &[Datum]) -> bool {
         self.offsets.iter().all(|offset| old[*offset] == new[*offset])
     }
 
@@ -111,12 +111,13 @@ impl<'a> ChildKey<'a> {
     pub fn new(parent: &'a TableInfo, referrer: &'a Referrer) -> Result<ChildKey<'a>> {
         let (child, key) = (&referrer.table, referrer.foreign_key());
         let parent_offsets = key.parent_columns.iter().filter_map(|name| parent.column_offset(name));
-        let offsets = parent_offsets.zip(offsets_of(child, &key.columns)).collect();
+        let offsets = parent_offsets.zip(column_offsets(child, &key.columns)).collect();
         // Indexes newer than the transaction are unreadable to it, so prefer the oldest, which has existed
         // since the foreign key was created.
-        let candidates = child.indexes.iter().filter(|index| index.begins_with(&key.columns));
+        let candidates = child.indexes.iter().filter(|index| index.starts_with(&key.columns));
         let index = candidates.min_by_key(|index| (!index.state.is_public(), index.id));
-        let index = index.ok_or_else(|| Error::internal(format!("{} has no index", name_of(referrer))))?;
+        let index =
+            index.ok_or_else(|| Error::internal(format!("{} has no index", constraint_name(referrer))))?;
         Ok(ChildKey { referrer, index, parent, offsets })
     }
 
@@ -204,11 +205,11 @@ impl<'a> ChildKey<'a> {
     }
 }
 
-fn id_of(table: &TableInfo, column: &str) -> Option<ColumnId> {
+fn column_id(table: &TableInfo, column: &str) -> Option<ColumnId> {
     table.column_offset(column).map(|offset| table.columns[offset].id)
 }
 
-fn offsets_of(table: &TableInfo, columns: &[ColumnId]) -> Vec<usize> {
+fn column_offsets(table: &TableInfo, columns: &[ColumnId]) -> Vec<usize> {
     columns.iter().filter_map(|id| table.columns.iter().position(|column| column.id == *id)).collect()
 }
 
@@ -227,7 +228,7 @@ fn convert_lossless(eval: &EvalContext, value: &Datum, from: &FieldType, to: &Fi
 }
 
 /// Formats the constraint name as `` `db`.`child`, CONSTRAINT `name` ``.
-pub fn name_of(referrer: &Referrer) -> String {
+pub fn constraint_name(referrer: &Referrer) -> String {
     constraint(&referrer.database.name, &referrer.table, referrer.foreign_key())
 }
 
@@ -251,7 +252,7 @@ pub fn definition(
     quoted: impl Fn(&str) -> String,
 ) -> String {
     let child_columns =
-        offsets_of(child, &key.columns).into_iter().map(|offset| quoted(&child.columns[offset].name));
+        column_offsets(child, &key.columns).into_iter().map(|offset| quoted(&child.columns[offset].name));
     let child_columns = child_columns.collect::<Vec<_>>().join(", ");
     let parent_columns = key.parent_columns.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ");
     let is_cross_database = !key.parent_database.eq_ignore_ascii_case(database);
@@ -271,17 +272,17 @@ pub fn definition(
 }
 
 /// Returns the error for a child row whose parent does not exist (1452).
-pub fn no_parent(database: &str, child: &TableInfo, key: &ForeignKeyInfo) -> Error {
+pub fn missing_parent_error(database: &str, child: &TableInfo, key: &ForeignKeyInfo) -> Error {
     Error::NoReferencedRow { key: clause(database, child, key) }
 }
 
 /// Returns the error for a parent row that is still referenced (1451).
-pub fn has_children(referrer: &Referrer) -> Error {
+pub fn referenced_parent_error(referrer: &Referrer) -> Error {
     let (database, child) = (&referrer.database, &referrer.table);
     Error::ParentRowIsReferenced { key: clause(&database.name, child, referrer.foreign_key()) }
 }
 
 /// Returns the name of a table's database for error messages.
-pub fn database_of(schema: &InfoSchema, table: &TableInfo) -> Arc<str> {
+pub fn database_name(schema: &InfoSchema, table: &TableInfo) -> Arc<str> {
     schema.table_by_id(table.id).map_or_else(|| "".into(), |(database, _)| database.name.as_str().into())
 }

@@ -201,12 +201,12 @@ pub fn write_value(
 ) -> Result<()> {
     value.push(if handle.is_some() { HAS_HANDLE } else { 0 });
     if let Some(handle) = handle {
-        let at = value.len();
+        let len_offset = value.len();
         value.extend_from_slice(&[0, 0]);
         handle.encode(value);
-        let length =
-            u16::try_from(value.len() - at - 2).map_err(|_| Error::internal("a handle is too long"))?;
-        value[at..at + 2].copy_from_slice(&length.to_be_bytes());
+        let length = u16::try_from(value.len() - len_offset - 2)
+            .map_err(|_| Error::internal("a handle is too long"))?;
+        value[len_offset..len_offset + 2].copy_from_slice(&length.to_be_bytes());
     }
     let restored = index.columns.iter().filter(|part| is_restored(table, part));
     let columns: Vec<(i64, &Datum)> = restored.map(|p| (p.column.0, &row[p.offset])).collect();
@@ -259,7 +259,7 @@ pub fn values_of_entry(table: &TableInfo, index: &IndexInfo, key: &[u8], value: 
 }
 
 /// Builds the error `Duplicate entry '1-a' for key 't.u'` from row values in the session time zone.
-pub fn duplicate(table: &TableInfo, index: &IndexInfo, row: &[Datum]) -> Error {
+pub fn duplicate_entry_error(table: &TableInfo, index: &IndexInfo, row: &[Datum]) -> Error {
     let text = |part: &IndexColumnInfo| {
         let value = &row[part.offset];
         let mut text = match value {
@@ -268,9 +268,9 @@ pub fn duplicate(table: &TableInfo, index: &IndexInfo, row: &[Datum]) -> Error {
             value => to_text(value, table.columns[part.offset].key_type()),
         };
         if let Some(length) = part.prefix
-            && let Some((at, _)) = text.char_indices().nth(length as usize)
+            && let Some((end, _)) = text.char_indices().nth(length as usize)
         {
-            text.truncate(at);
+            text.truncate(end);
         }
         text
     };

@@ -36,13 +36,13 @@ pub fn convert_array(
     let Some(document) = value.as_bytes() else { return Ok(Datum::Null) };
     let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..eval.for_folding() };
     let convert = |element: &Json| {
-        let value = element_of(&strict, element, elements).map_err(|error| error.error(column, row))?;
+        let value = convert_element(&strict, element, elements).map_err(|error| error.error(column, row))?;
         Ok(Json::from_datum(&value, elements))
     };
     let document = match JsonView::new(document).to_tree() {
-        Json::Array(all) => Json::Array(all.iter().map(convert).collect::<Result<_>>()?),
+        Json::Array(items) => Json::Array(items.iter().map(convert).collect::<Result<_>>()?),
         Json::Object(_) => return Err(Error::not_supported("CAST-ing JSON OBJECT type to array")),
-        one => Json::Array(vec![convert(&one)?]),
+        scalar => Json::Array(vec![convert(&scalar)?]),
     };
     Ok(Datum::Bytes(document.to_bytes()))
 }
@@ -74,7 +74,7 @@ impl ElementError {
 }
 
 /// Converts one element to the key type. `eval` must be strict.
-fn element_of(
+fn convert_element(
     eval: &EvalContext,
     element: &Json,
     ty: &FieldType,
@@ -98,27 +98,27 @@ pub enum IndexRows<'r> {
 
 impl<'r> IndexRows<'r> {
     /// Expands `row` for `index`.
-    pub fn of(table: &TableInfo, index: &IndexInfo, row: &'r [Datum]) -> IndexRows<'r> {
+    pub fn new(table: &TableInfo, index: &IndexInfo, row: &'r [Datum]) -> IndexRows<'r> {
         let Some(part) = index.columns.iter().find(|part| part.multi) else { return IndexRows::Single(row) };
         let column = &table.columns[part.offset];
         let (Some(array), Some(elements)) = (row[part.offset].as_bytes(), &column.elements) else {
             return IndexRows::Single(row);
         };
         let mut values: Vec<Datum> = Vec::new();
-        if let Json::Array(all) = JsonView::new(array).to_tree() {
-            for element in &all {
+        if let Json::Array(items) = JsonView::new(array).to_tree() {
+            for element in &items {
                 let value = stored_element(element, elements);
                 if !values.contains(&value) {
                     values.push(value);
                 }
             }
         }
-        let with = |value: Datum| {
+        let row_with_element = |value: Datum| {
             let mut row = row.to_vec();
             row[part.offset] = value;
             row
         };
-        IndexRows::PerElement(values.into_iter().map(with).collect())
+        IndexRows::PerElement(values.into_iter().map(row_with_element).collect())
     }
 
     /// Iterates over the rows, one per index entry.
@@ -149,11 +149,11 @@ fn stored_element(element: &Json, ty: &FieldType) -> Datum {
 
 /// Returns the index values that find the rows whose arrays share an element with `document`, or `None` if an
 /// element cannot be converted.
-pub fn elements_of(eval: &EvalContext, document: &Json, ty: &FieldType) -> Option<Vec<Datum>> {
+pub fn lookup_values(eval: &EvalContext, document: &Json, ty: &FieldType) -> Option<Vec<Datum>> {
     let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..eval.for_folding() };
-    let all = match document {
-        Json::Array(all) => all.as_slice(),
-        one => std::slice::from_ref(one),
+    let elements = match document {
+        Json::Array(items) => items.as_slice(),
+        scalar => std::slice::from_ref(scalar),
     };
-    all.iter().map(|element| element_of(&strict, element, ty).ok()).collect()
+    elements.iter().map(|element| convert_element(&strict, element, ty).ok()).collect()
 }

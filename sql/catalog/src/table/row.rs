@@ -20,7 +20,7 @@ use rutile_error::{Error, Result};
 /// First byte of every table key.
 pub const TABLE_PREFIX: u8 = b't';
 /// Separator between the table ID and the index ID.
-pub const INDEX_MARK: &[u8; 2] = b"_i";
+pub const INDEX_PREFIX_SEP: &[u8; 2] = b"_i";
 
 const SIGN: u64 = 1 << 63;
 
@@ -92,11 +92,11 @@ impl Handle {
     }
 }
 
-fn prefix(table: TableId, mark: &[u8; 2], capacity: usize) -> Vec<u8> {
+fn prefix(table: TableId, separator: &[u8; 2], capacity: usize) -> Vec<u8> {
     let mut key = Vec::with_capacity(PREFIX_LEN + capacity);
     key.push(TABLE_PREFIX);
     codec::encode_i64(&mut key, table.0);
-    key.extend_from_slice(mark);
+    key.extend_from_slice(separator);
     key
 }
 
@@ -107,7 +107,7 @@ pub fn row_prefix(table: TableId) -> Vec<u8> {
 
 /// Returns the key prefix shared by all indexes of a table.
 pub(super) fn indexes_prefix(table: TableId, capacity: usize) -> Vec<u8> {
-    prefix(table, INDEX_MARK, capacity)
+    prefix(table, INDEX_PREFIX_SEP, capacity)
 }
 
 /// Returns the key of a row.
@@ -129,10 +129,10 @@ pub fn table_range(table: TableId) -> KeyRange {
 
 /// Rewrites a key for another table or partition with the same definition.
 pub fn with_table_id(table: TableId, key: &[u8]) -> Bytes {
-    let mut moved = prefix(table, RECORD_PREFIX_SEP, key.len());
-    moved.truncate(PREFIX_LEN - RECORD_PREFIX_SEP.len());
-    moved.extend_from_slice(key.get(moved.len()..).unwrap_or_default());
-    moved.into()
+    let mut new_key = prefix(table, RECORD_PREFIX_SEP, key.len());
+    new_key.truncate(PREFIX_LEN - RECORD_PREFIX_SEP.len());
+    new_key.extend_from_slice(key.get(new_key.len()..).unwrap_or_default());
+    new_key.into()
 }
 
 /// Returns the ID of the table that a key belongs to.
@@ -242,8 +242,8 @@ mod tests {
     fn handle_round_trips_through_row_key() {
         let handle = Handle::from_i64(-5);
         let key = row_key(TableId(7), &handle);
-        let back = Handle::decode(&HandleKind::Hidden, &key[PREFIX_LEN..]).unwrap();
-        assert_eq!((back.as_i64(), back.to_datum(false)), (Some(-5), Some(Datum::Int(-5))));
+        let decoded = Handle::decode(&HandleKind::Hidden, &key[PREFIX_LEN..]).unwrap();
+        assert_eq!((decoded.as_i64(), decoded.to_datum(false)), (Some(-5), Some(Datum::Int(-5))));
         assert!(Handle::decode(&HandleKind::Hidden, b"short").is_err());
     }
 }

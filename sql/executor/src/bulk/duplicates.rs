@@ -57,14 +57,14 @@ pub fn find(spaces: Vec<(Option<Arc<IndexInfo>>, SortedInput)>) -> Result<Vec<Du
             previous = Some((pair.key, number, is_group));
         }
     }
-    let mut taken = HashSet::new();
+    let mut occupied_groups = HashSet::new();
     let mut duplicates = Vec::new();
     for (number, groups) in groups {
-        match groups.iter().find(|(group, _)| taken.contains(group)) {
+        match groups.iter().find(|(group, _)| occupied_groups.contains(group)) {
             Some((_, position)) => {
                 duplicates.push(DuplicateRow { number, index: indexes[*position].clone() })
             }
-            None => taken.extend(groups.into_iter().map(|(group, _)| group)),
+            None => occupied_groups.extend(groups.into_iter().map(|(group, _)| group)),
         }
     }
     Ok(duplicates)
@@ -95,7 +95,7 @@ pub fn errors(
         let row = row::decode_row(eval, table, &handle, &pair.value)?;
         let index = duplicate.index.as_ref().or_else(|| table.primary());
         let index = index.ok_or_else(|| Error::internal("a clustered table has no primary key"))?;
-        errors.insert(number, index::duplicate(table, index, &row));
+        errors.insert(number, index::duplicate_entry_error(table, index, &row));
     }
     Ok(errors.into_values().collect())
 }

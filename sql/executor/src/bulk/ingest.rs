@@ -8,7 +8,7 @@ use rutile_proto::kvrpcpb::CommandPri;
 use tokio::sync::mpsc;
 
 use super::sort::{Chunk, MergeIterator, SortedSource};
-use super::{MEMORY_BYTES_MAX, Priority, blocking, spill};
+use super::{MEMORY_BYTES_MAX, Priority, run_in_background, spill};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
@@ -60,7 +60,7 @@ pub async fn ingest_all(
     ctx: &StatementContext,
 ) -> Result<IngestOutcome> {
     let (files, receiver) = mpsc::channel(1);
-    let merging = tokio::spawn(priority.run(move || {
+    let merge_task = tokio::spawn(priority.run(move || {
         let (mut last, mut count): (Option<KvPair>, u64) = (None, 0);
         let mut expected = 0;
         loop {
@@ -88,7 +88,7 @@ pub async fn ingest_all(
         }
     }));
     let sent = send(receiver, ts, priority, ctx).await;
-    match merging.await.map_err(|e| Error::internal(e.to_string()))?? {
+    match merge_task.await.map_err(|e| Error::internal(e.to_string()))?? {
         (_, Some(pair)) => Ok(IngestOutcome::Duplicate(pair)),
         (pairs, None) => sent.map(|()| IngestOutcome::Ingested(pairs)),
     }
@@ -169,7 +169,7 @@ impl<'a> SstIngester<'a> {
     /// Fails if merging or ingestion fails.
     pub async fn finish(&mut self) -> Result<Option<KvPair>> {
         let (pending, prefix_len) = (std::mem::take(&mut self.pending), self.prefix_len);
-        let merge = blocking(move || MergeIterator::new(pending, prefix_len)).await?;
+        let merge = run_in_background(move || MergeIterator::new(pending, prefix_len)).await?;
         let outcome = ingest(merge, self.ts, self.ctx).await?;
         self.reservation.force_resize(0);
         Ok(match outcome {

@@ -164,7 +164,7 @@ impl BulkLoad {
             rows: 0,
             started_at: Instant::now(),
         };
-        if let Some(txn) = ctx.txn.begun_transaction() {
+        if let Some(txn) = ctx.txn.active_transaction() {
             load.take_over(txn).await?;
         }
         Ok(Some(load))
@@ -331,10 +331,10 @@ fn with_row_number(value: &[u8], number: u64) -> Vec<u8> {
 
 /// Splits a pair into its stored form and its row number.
 pub(super) fn split_row_number(mut pair: KvPair) -> Result<(KvPair, u64)> {
-    let at = pair.value.len().checked_sub(ROW_NUMBER_LEN);
-    let at = at.ok_or_else(|| Error::internal("bulk load pair has no row number"))?;
-    let number = codec::decode_u64(&mut &pair.value[at..]);
-    pair.value.truncate(at);
+    let suffix_start = pair.value.len().checked_sub(ROW_NUMBER_LEN);
+    let suffix_start = suffix_start.ok_or_else(|| Error::internal("bulk load pair has no row number"))?;
+    let number = codec::decode_u64(&mut &pair.value[suffix_start..]);
+    pair.value.truncate(suffix_start);
     Ok((pair, number.map_err(|error| Error::internal(error.to_string()))?))
 }
 
@@ -353,7 +353,7 @@ impl KeySpace {
             return;
         }
         self.last = match (self.last.take(), chunk.distinct_bounds()) {
-            (Some(before), Some((first, last))) if before < first => Some(last),
+            (Some(previous), Some((first, last))) if previous < first => Some(last),
             _ => None,
         };
         self.sorted.push(SortedSource::InMemory(chunk));
@@ -404,22 +404,24 @@ impl Encoder {
             return Ok(0);
         }
         let position = self.entry_indexes().position(|info| index::index_range(&table, info).contains(key));
-        position.map(|place| place + 1).ok_or_else(|| Error::internal("key belongs to no index of the table"))
+        position
+            .map(|offset| offset + 1)
+            .ok_or_else(|| Error::internal("key belongs to no index of the table"))
     }
 
     fn encode(&self, rows: &[NumberedRow]) -> Result<Vec<Chunk>> {
         let mut chunks = self.builders();
-        let router = self.ctx.rules_of(self.table.id).and_then(|rules| rules.router.as_deref());
+        let router = self.ctx.row_rules(self.table.id).and_then(|rules| rules.router.as_deref());
         let (eval, target) = (&*self.eval, &*self.target);
         for (number, row, handle) in rows {
             let table = match router {
-                Some(router) => router.table_of(eval, target, row)?,
+                Some(router) => router.physical_table(eval, target, row)?,
                 None => target,
             };
             let value = row::encode_row(eval, target, row)?;
             chunks[0].push(&row::row_key(table.id, handle), &with_row_number(&value, *number))?;
             for (chunk, index) in chunks[1..].iter_mut().zip(self.entry_indexes()) {
-                for index_row in IndexRows::of(table, index, row).rows() {
+                for index_row in IndexRows::new(table, index, row).rows() {
                     let entry = index::entry(eval, table, index, index_row, handle)?;
                     chunk.push(&entry.key, &with_row_number(&entry.value, *number))?;
                 }

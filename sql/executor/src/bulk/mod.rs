@@ -62,6 +62,8 @@ pub async fn spill(sorted: &mut Vec<SortedSource>, prefix_len: usize, priority: 
 /// # Errors
 ///
 /// Returns the error of `work`, or an internal error if it panics.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub async fn run_in_background<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     Priority::Background.run(work).await
 }

@@ -37,10 +37,10 @@ pub async fn create_staging_table(table: &TableInfo, catalog: &Catalog) -> Resul
 ///
 /// Fails if a timestamp or scan request fails.
 pub async fn is_empty(table: &TableInfo, ctx: &StatementContext) -> Result<bool> {
-    let now = ctx.client.snapshot(ctx.client.timestamp().await?);
+    let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
     for id in table.physical_ids() {
         let options = ScanOptions { limit: Some(1), key_only: true, ..ScanOptions::default() };
-        if !now.scan(row::row_range(id), options).collect().await?.is_empty() {
+        if !snapshot.scan(row::row_range(id), options).collect().await?.is_empty() {
             return Ok(false);
         }
     }
@@ -61,52 +61,52 @@ pub async fn replace(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<bool> {
-    let own = catalog.new_change(TableAccess::None);
-    if !block_access(table, *own, catalog).await? {
+    let table_change = catalog.new_change(TableAccess::None);
+    if !block_access(table, *table_change, catalog).await? {
         return Ok(false);
     }
-    let replaced = replace_blocked(table, staging, *own, timeout, ctx, catalog).await;
+    let replaced = replace_blocked(table, staging, *table_change, timeout, ctx, catalog).await;
     if !matches!(replaced, Ok(true)) {
         // The table is unchanged. Reacquire its metadata lock before other sessions can alter it.
-        if let Some(used) = ctx.metadata_locks.get() {
-            used.touch([table]);
+        if let Some(locks) = ctx.metadata_locks.get() {
+            locks.touch([table]);
         }
-        catalog.reopen(*own).await?;
+        catalog.unblock_tables(*table_change).await?;
     }
     replaced
 }
 
-async fn block_access(table: &TableInfo, own: TableChange, catalog: &Catalog) -> Result<bool> {
-    let mut is_closed = false;
+async fn block_access(table: &TableInfo, table_change: TableChange, catalog: &Catalog) -> Result<bool> {
+    let mut is_blocked = false;
     catalog
         .change(|schema, _| {
-            is_closed = false;
+            is_blocked = false;
             let Some((database, current)) = schema.table_by_id(table.id) else { return Ok(Vec::new()) };
             if current.version != table.version || current.change.is_some() || !current.locks.is_empty() {
                 return Ok(Vec::new());
             }
-            is_closed = true;
-            let closed = TableInfo { change: Some(own), ..TableInfo::clone(current) };
-            Ok(vec![CatalogChange::PutTable(database.id, Arc::new(closed))])
+            is_blocked = true;
+            let blocked = TableInfo { change: Some(table_change), ..TableInfo::clone(current) };
+            Ok(vec![CatalogChange::PutTable(database.id, Arc::new(blocked))])
         })
         .await?;
-    Ok(is_closed)
+    Ok(is_blocked)
 }
 
 async fn replace_blocked(
     table: &TableInfo,
     staging: &TableInfo,
-    own: TableChange,
+    table_change: TableChange,
     timeout: Duration,
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<bool> {
-    if let Some(used) = ctx.metadata_locks.get() {
-        used.release(table.id);
+    if let Some(locks) = ctx.metadata_locks.get() {
+        locks.release(table.id);
     }
     let tables = [table.id];
     let waited = tokio::select! {
-        waited = catalog.wait_for_users(&tables, timeout, &ctx.eval.stage) => waited,
+        waited = catalog.wait_for_metadata_locks(&tables, timeout, &ctx.eval.stage) => waited,
         () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
     };
     match waited {
@@ -120,7 +120,7 @@ async fn replace_blocked(
     catalog
         .change(|schema, _| {
             let (database, current) = schema.table_by_id(table.id).ok_or(Error::SchemaChanged)?;
-            if !current.change.is_some_and(|change| change.is(own)) {
+            if !current.change.is_some_and(|change| change.is_same_change(table_change)) {
                 return Err(Error::SchemaChanged);
             }
             let mut changes = vec![CatalogChange::DetachTable(database.id, table.id)];
@@ -143,7 +143,7 @@ async fn rebase_auto_ids(table: &TableInfo, staging: &TableInfo, ctx: &Statement
     }
     let last = auto_id::last_row_id(&ctx.client, table.id).await?;
     if last > 0 {
-        auto_id::begin_row_ids_above(&ctx.client, staging.id, last).await?;
+        auto_id::rebase_row_id(&ctx.client, staging.id, last).await?;
     }
     Ok(())
 }

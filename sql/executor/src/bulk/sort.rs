@@ -25,7 +25,7 @@ const PAIR_BYTES_TYPICAL: usize = 48;
 /// The location of a pair in a chunk's buffer. The value directly follows the key.
 struct PairSlot {
     /// Abbreviated key, which decides most comparisons.
-    head: u128,
+    abbreviated_key: u128,
     offset: u32,
     key_len: u32,
     value_len: u32,
@@ -52,7 +52,7 @@ fn io_error(error: std::io::Error) -> Error {
 }
 
 /// Returns the abbreviated key: the 16 bytes after the common prefix, zero-padded.
-fn head_of(key: &[u8], prefix_len: usize) -> u128 {
+fn abbreviate_key(key: &[u8], prefix_len: usize) -> u128 {
     let rest = key.get(prefix_len..).unwrap_or_default();
     match rest.first_chunk::<16>() {
         Some(head) => u128::from_be_bytes(*head),
@@ -87,7 +87,7 @@ impl ChunkBuilder {
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let offset = u32::try_from(self.data.len()).map_err(|_| Error::internal("a chunk is too large"))?;
         self.slots.push(PairSlot {
-            head: head_of(key, self.prefix_len),
+            abbreviated_key: abbreviate_key(key, self.prefix_len),
             offset,
             key_len: key.len() as u32,
             value_len: value.len() as u32,
@@ -106,12 +106,15 @@ impl ChunkBuilder {
     pub fn sorted(mut self) -> Chunk {
         let data = self.data;
         let key = |slot: &PairSlot| &data[slot.offset as usize..(slot.offset + slot.key_len) as usize];
-        self.slots.sort_unstable_by(|a, b| a.head.cmp(&b.head).then_with(|| key(a).cmp(key(b))));
+        self.slots.sort_unstable_by(|a, b| {
+            a.abbreviated_key.cmp(&b.abbreviated_key).then_with(|| key(a).cmp(key(b)))
+        });
         // Reorder the data while it is in the CPU cache, so that merging and writing read it sequentially.
         let mut in_order = Vec::with_capacity(data.len());
         for slot in &mut self.slots {
-            let at = std::mem::replace(&mut slot.offset, in_order.len() as u32) as usize;
-            in_order.extend_from_slice(&data[at..][..slot.key_len as usize + slot.value_len as usize]);
+            let old_offset = std::mem::replace(&mut slot.offset, in_order.len() as u32) as usize;
+            in_order
+                .extend_from_slice(&data[old_offset..][..slot.key_len as usize + slot.value_len as usize]);
         }
         Chunk { data: in_order.into(), slots: Arc::new(self.slots), next: 0 }
     }
@@ -134,8 +137,9 @@ impl Chunk {
 
     /// Returns the first and last key, or `None` if the chunk is empty or contains a duplicate key.
     pub fn distinct_bounds(&self) -> Option<(Bytes, Bytes)> {
-        let is_duplicate =
-            |two: &[PairSlot]| two[0].head == two[1].head && self.key(&two[0]) == self.key(&two[1]);
+        let is_duplicate = |pair: &[PairSlot]| {
+            pair[0].abbreviated_key == pair[1].abbreviated_key && self.key(&pair[0]) == self.key(&pair[1])
+        };
         let (first, last) = (self.slots.first()?, self.slots.last()?);
         (!self.slots.windows(2).any(is_duplicate)).then(|| (self.key(first), self.key(last)))
     }
@@ -231,7 +235,7 @@ impl SortedSource {
 }
 
 struct HeapEntry {
-    head: u128,
+    abbreviated_key: u128,
     pair: KvPair,
     source: usize,
 }
@@ -239,7 +243,7 @@ struct HeapEntry {
 impl Ord for HeapEntry {
     /// Reversed, so that the max-heap yields the smallest key.
     fn cmp(&self, other: &Self) -> Ordering {
-        other.head.cmp(&self.head).then_with(|| other.pair.key.cmp(&self.pair.key))
+        other.abbreviated_key.cmp(&self.abbreviated_key).then_with(|| other.pair.key.cmp(&self.pair.key))
     }
 }
 
@@ -274,7 +278,7 @@ impl MergeIterator {
         let mut heap = BinaryHeap::with_capacity(sources.len());
         for (source, sorted) in sources.iter_mut().enumerate() {
             if let Some(pair) = sorted.next()? {
-                heap.push(HeapEntry { head: head_of(&pair.key, prefix_len), pair, source });
+                heap.push(HeapEntry { abbreviated_key: abbreviate_key(&pair.key, prefix_len), pair, source });
             }
         }
         Ok(MergeIterator { prefix_len, sources, heap })
@@ -298,7 +302,7 @@ impl MergeIterator {
         let Some(mut first) = self.heap.peek_mut() else { return Ok(None) };
         match self.sources[first.source].next()? {
             Some(pair) => {
-                first.head = head_of(&pair.key, self.prefix_len);
+                first.abbreviated_key = abbreviate_key(&pair.key, self.prefix_len);
                 Ok(Some(std::mem::replace(&mut first.pair, pair)))
             }
             None => Ok(Some(PeekMut::pop(first).pair)),
@@ -320,15 +324,15 @@ mod tests {
             SortedSource::InMemory(builder.sorted())
         };
         let run = Run::write(&mut MergeIterator::new(vec![chunk(0), chunk(1)], 1).unwrap()).unwrap();
-        let mut all = MergeIterator::new(vec![SortedSource::OnDisk(run), chunk(2)], 1).unwrap();
+        let mut merge = MergeIterator::new(vec![SortedSource::OnDisk(run), chunk(2)], 1).unwrap();
         for i in 0..40_000 {
-            let pair = all.next().unwrap().unwrap();
+            let pair = merge.next().unwrap().unwrap();
             assert_eq!(
                 (&pair.key[..], &pair.value[..]),
                 (format!("k{i:07}").as_bytes(), i.to_string().as_bytes())
             );
         }
-        assert!(all.next().unwrap().is_none());
+        assert!(merge.next().unwrap().is_none());
     }
 
     #[test]
@@ -336,9 +340,9 @@ mod tests {
         let keys: [&[u8]; 6] = [b"p", b"p\0", b"pa", b"paaaaaaaaaaaaaaaaa", b"paaaaaaaaaaaaaaaaab", b"pb"];
         let mut builder = ChunkBuilder::new(1);
         keys.iter().rev().for_each(|key| builder.push(key, b"").unwrap());
-        let mut all = MergeIterator::new(vec![SortedSource::InMemory(builder.sorted())], 1).unwrap();
+        let mut merge = MergeIterator::new(vec![SortedSource::InMemory(builder.sorted())], 1).unwrap();
         for key in keys {
-            assert_eq!(all.next().unwrap().unwrap().key, key);
+            assert_eq!(merge.next().unwrap().unwrap().key, key);
         }
     }
 }

@@ -124,8 +124,8 @@ impl<'p> Candidates<'p> {
             chunks: RowChunks::open(reader, ctx)?,
             targets,
             seen_reservation: ctx.statement.memory.reserve(),
-            seen: reader.repeats_rows().then(|| vec![HashSet::new(); targets.len()]),
-            locks: lock::takes_locks(ctx) && !reader.locks_first(),
+            seen: reader.may_repeat_rows().then(|| vec![HashSet::new(); targets.len()]),
+            locks: lock::takes_locks(ctx) && !reader.locks_before_read(),
         })
     }
 

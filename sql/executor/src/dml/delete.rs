@@ -56,7 +56,7 @@ async fn delete(
     for (row, handle) in rows {
         // A cascade from an earlier row may have deleted or changed this one.
         let row = match writer.is_self_referencing() {
-            true => writer.row_of(handle, row).await?,
+            true => writer.get_row(handle, row).await?,
             false => Some(row.clone()),
         };
         let Some(row) = row else { continue };

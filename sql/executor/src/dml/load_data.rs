@@ -43,7 +43,7 @@ pub fn execute<'a>(
     ctx: &'a Arc<StatementContext>,
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
-        let targets = targets_of(load, &target)?;
+        let targets = field_targets(load, &target)?;
         // A client cannot be stopped while it sends its file, so LOCAL continues after errors, as with IGNORE.
         let ignore = load.on_conflict == LoadConflict::Ignore
             || (load.local && load.on_conflict == LoadConflict::Error);
@@ -73,7 +73,7 @@ pub fn execute<'a>(
             ty,
             targets,
             set: &set,
-            variables: vec![Datum::Null; variables_of(load).count()],
+            variables: vec![Datum::Null; target_variables(load).count()],
             row_number: 0,
         };
         loader.inserter.supply_defaults();
@@ -103,7 +103,7 @@ pub fn execute<'a>(
         }
         loader.inserter.write(pending).await?;
         loader.inserter.finish_load().await?;
-        for (name, value) in variables_of(load).zip(&loader.variables).filter(|_| loader.row_number > 0) {
+        for (name, value) in target_variables(load).zip(&loader.variables).filter(|_| loader.row_number > 0) {
             ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone());
         }
         let counts = &loader.inserter.counts;
@@ -149,22 +149,22 @@ impl FieldTarget {
 }
 
 /// Returns the user variables that receive fields, in field order.
-pub fn variables_of(load: &LoadData) -> impl Iterator<Item = &str> {
+pub fn target_variables(load: &LoadData) -> impl Iterator<Item = &str> {
     load.columns.iter().filter_map(|target| match target {
         LoadTarget::UserVar(name) => Some(name.as_str()),
         LoadTarget::Column(_) => None,
     })
 }
 
-fn targets_of(load: &LoadData, table: &InsertTarget) -> Result<Vec<FieldTarget>> {
+fn field_targets(load: &LoadData, table: &InsertTarget) -> Result<Vec<FieldTarget>> {
     if load.columns.is_empty() {
         return Ok(table.default_columns().map(FieldTarget::Column).collect());
     }
     let target = |target: &LoadTarget| match target {
         LoadTarget::UserVar(_) => Ok(FieldTarget::Variable),
         LoadTarget::Column(name) => {
-            let found = table.offset(name).map(FieldTarget::Column);
-            found.ok_or_else(|| Error::bad_field(name.clone(), "field list"))
+            let column = table.offset(name).map(FieldTarget::Column);
+            column.ok_or_else(|| Error::bad_field(name.clone(), "field list"))
         }
     };
     load.columns.iter().map(target).collect()
@@ -221,7 +221,7 @@ impl Loader<'_> {
         if !self.set.is_empty() {
             self.assign(&mut values)?;
         }
-        self.inserter.row_of_line(values).await
+        self.inserter.row_from_line(values).await
     }
 
     /// Converts a field to its column's value. `field` is `None` if the line is too short.
@@ -273,7 +273,7 @@ impl Loader<'_> {
         }
         row.extend(self.variables.iter().cloned());
         for (offset, expr) in self.set {
-            let value = dml::value_of(self.eval, expr, &row)?;
+            let value = dml::eval_row_expr(self.eval, expr, &row)?;
             let value = self.inserter.convert_value(value, expr.field_type(), self.slot(*offset), false)?;
             row[*offset] = value.clone();
             values.push(value);
@@ -288,7 +288,7 @@ impl Loader<'_> {
         let charset = self.ty.collation.charset();
         if charset == Charset::Utf8mb4 {
             return String::from_utf8(bytes).map(Datum::String).map_err(|bad| {
-                let (charset, text) = (charset.name().to_owned(), valid_start(bad.as_bytes()));
+                let (charset, text) = (charset.name().to_owned(), valid_prefix(bad.as_bytes()));
                 Error::InvalidCharacterString { charset, text }
             });
         }
@@ -296,7 +296,7 @@ impl Loader<'_> {
             Some(text) => Ok(Datum::String(text.into_owned())),
             None => Err(Error::InvalidCharacterString {
                 charset: charset.name().to_owned(),
-                text: valid_start(&bytes),
+                text: valid_prefix(&bytes),
             }),
         }
     }
@@ -312,12 +312,12 @@ impl Loader<'_> {
 
 /// Returns the text before the first byte that cannot start a character. Bytes of incomplete characters
 /// become `?`.
-fn valid_start(bytes: &[u8]) -> String {
+fn valid_prefix(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
-        let begun = chunk.invalid().iter().take_while(|byte| matches!(byte, 0xc2..=0xf7));
-        let count = begun.count();
+        let lead_bytes = chunk.invalid().iter().take_while(|byte| matches!(byte, 0xc2..=0xf7));
+        let count = lead_bytes.count();
         text.extend(std::iter::repeat_n('?', count));
         if count < chunk.invalid().len() {
             break;
@@ -345,7 +345,7 @@ impl FileSource {
             reason: os_error_text(&error),
         };
         let file = file.map_err(missing)?;
-        if file.metadata().await.is_ok_and(|found| found.is_dir()) {
+        if file.metadata().await.is_ok_and(|metadata| metadata.is_dir()) {
             let path = &load.path;
             return Err(Error::TextfileNotReadable { path: path.to_string() });
         }

@@ -108,11 +108,13 @@ impl<'a> LineReader<'a> {
     pub fn new(format: &'a LoadFormat, layout: FieldLayout, charset: Charset) -> Self {
         // If both terminators are equal, a line ends with the last requested field.
         let same = format.lines_terminated == format.fields_terminated;
-        let hides_ascii = charset.char_bytes_max() > 1 && charset.char_bytes_min() == 1 && !charset.is_utf8();
-        let charset = hides_ascii.then_some(charset);
-        let texts = [&format.lines_terminated, &format.fields_terminated, &format.escaped, &format.enclosed];
+        let has_ascii_trail_bytes =
+            charset.char_bytes_max() > 1 && charset.char_bytes_min() == 1 && !charset.is_utf8();
+        let charset = has_ascii_trail_bytes.then_some(charset);
+        let delimiters =
+            [&format.lines_terminated, &format.fields_terminated, &format.escaped, &format.enclosed];
         let mut plain = [true; 256];
-        texts.iter().filter_map(|text| text.first()).for_each(|byte| plain[usize::from(*byte)] = false);
+        delimiters.iter().filter_map(|text| text.first()).for_each(|byte| plain[usize::from(*byte)] = false);
         if charset.is_some() {
             plain[128..].fill(false);
         }
@@ -159,9 +161,9 @@ impl<'a> LineReader<'a> {
         }
         let mut cursor = Cursor { bytes: &self.buffer, position: self.position, at_end };
         match read(self, &mut cursor) {
-            Ok(found) => {
+            Ok(parsed) => {
                 (self.position, self.retry_bytes) = (cursor.position, 0);
-                found
+                parsed
             }
             Err(Incomplete) => {
                 self.retry_bytes = (self.buffer.len() - self.position) * 2;
@@ -334,9 +336,9 @@ impl<'a> LineReader<'a> {
             if rest.is_empty() && !fields.is_empty() {
                 break;
             }
-            let (field, others) = rest.split_at((*width).min(rest.len()));
+            let (field, tail) = rest.split_at((*width).min(rest.len()));
             fields.push(Field::Value(field.to_vec()));
-            rest = others;
+            rest = tail;
         }
         Ok((fields, !rest.is_empty(), ended))
     }
@@ -371,18 +373,18 @@ mod tests {
         let mut results: Vec<Vec<ParsedLine>> = Vec::new();
         for chunk_size in [1, 2, 3, text.len().max(1)] {
             let mut reader = LineReader::new(format, FieldLayout::Fields(field_count), Charset::Utf8mb4);
-            let mut all = Vec::new();
+            let mut parsed = Vec::new();
             for bytes in text.chunks(chunk_size) {
                 reader.push(bytes);
                 while let Some(line) = reader.next_line(false) {
-                    all.push(line);
+                    parsed.push(line);
                 }
             }
             reader.push(b"");
             while let Some(line) = reader.next_line(true) {
-                all.push(line);
+                parsed.push(line);
             }
-            results.push(all);
+            results.push(parsed);
         }
         assert!(results.windows(2).all(|w| w[0] == w[1]), "{results:?}");
         results.remove(0)
@@ -390,9 +392,9 @@ mod tests {
 
     #[test]
     fn default_format() {
-        let got = lines(&LoadFormat::default(), b"1\ta\\tb\t\\N\n2\t\tc\\\nd");
+        let actual = lines(&LoadFormat::default(), b"1\ta\\tb\t\\N\n2\t\tc\\\nd");
         assert_eq!(
-            got,
+            actual,
             [vec![value("1"), value("a\tb"), Field::Null], vec![value("2"), value(""), value("c\nd")]]
         );
     }
@@ -406,9 +408,9 @@ mod tests {
             lines_terminated: b"\r\n".to_vec(),
             ..LoadFormat::default()
         };
-        let got = lines(&format, b"1,\"a,\"\"b\"\"\",NULL\r\n\"NULL\",x\"y,\r\n");
+        let actual = lines(&format, b"1,\"a,\"\"b\"\"\",NULL\r\n\"NULL\",x\"y,\r\n");
         assert_eq!(
-            got,
+            actual,
             [vec![value("1"), value("a,\"b\""), Field::Null], vec![value("NULL"), value("x\"y"), value("")]]
         );
     }
@@ -422,8 +424,8 @@ mod tests {
     #[test]
     fn extra_fields_are_skipped_ignoring_quotes() {
         let format = LoadFormat { enclosed: b"\"".to_vec(), ..LoadFormat::default() };
-        let got = parse_lines(&format, 1, b"1\t\"a\nb\"\n2\t\n3");
-        let fields: Vec<_> = got.iter().map(|line| (line.fields.clone(), line.truncated)).collect();
+        let actual = parse_lines(&format, 1, b"1\t\"a\nb\"\n2\t\n3");
+        let fields: Vec<_> = actual.iter().map(|line| (line.fields.clone(), line.truncated)).collect();
         let expected = [
             (vec![value("1")], true),
             (vec![value("b\"")], false),

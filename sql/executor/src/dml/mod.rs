@@ -24,7 +24,7 @@ use rutile_planner::plan::dml::RowCheck;
 /// # Errors
 ///
 /// Returns the expression's evaluation error.
-pub fn value_of(eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
+pub fn eval_row_expr(eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
     if let Expr::Literal { value, .. } = expr {
         return Ok(value.clone());
     }
@@ -49,14 +49,14 @@ pub fn fill_automatic_columns(
     table: &TableInfo,
     row: &mut [Datum],
     assigned: impl Fn(usize) -> bool,
-    at: RowContext,
+    row_ctx: RowContext,
 ) -> Result<()> {
     for (offset, column) in table.columns.iter().enumerate() {
         if column.on_update_now && !assigned(offset) {
             row[offset] = constraint::now(eval, &column.ty)?;
         }
     }
-    constraint::generate(eval, table, ctx.generated_of(table.id), row, at)
+    constraint::generate(eval, table, ctx.generated_columns(table.id), row, row_ctx)
 }
 
 /// Converts a value that is assigned to a column of an existing row.
@@ -98,10 +98,10 @@ pub async fn check_view_conditions(
             values.push((subquery.slot, value));
         }
         let value = match values.is_empty() {
-            true => value_of(eval, condition, row)?,
-            false => value_of(&ctx.with_params(values).eval, condition, row)?,
+            true => eval_row_expr(eval, condition, row)?,
+            false => eval_row_expr(&ctx.with_params(values).eval, condition, row)?,
         };
-        if rutile_expr::convert::truth(eval, &value, condition.field_type())? == Some(true) {
+        if rutile_expr::convert::to_bool(eval, &value, condition.field_type())? == Some(true) {
             continue;
         }
         let error = Error::CheckOptionFailed { view: view.to_owned() };

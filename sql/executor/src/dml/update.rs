@@ -36,25 +36,33 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
             }
             let mut changed = row.clone();
             assign(plan, &eval, &mut changed, row_number)?;
-            for (t, handle) in handles.into_iter().enumerate() {
-                let Some(handle) = handle.filter(|_| is_assigned(plan, t)) else { continue };
+            for (target_index, handle) in handles.into_iter().enumerate() {
+                let Some(handle) = handle.filter(|_| is_assigned(plan, target_index)) else { continue };
                 matched += 1;
-                let at = RowContext::for_update(row_number, plan.ignore);
-                let change = change_of(plan, &ctx.statement, &eval, t, (&row, &changed), handle, at)?;
+                let row_ctx = RowContext::for_update(row_number, plan.ignore);
+                let change = build_change(
+                    plan,
+                    &ctx.statement,
+                    &eval,
+                    target_index,
+                    (&row, &changed),
+                    handle,
+                    row_ctx,
+                )?;
                 if let Some(change) = &change {
                     // Include the generated and auto-updated columns.
-                    let first = plan.targets[t].first_column;
+                    let first = plan.targets[target_index].first_column;
                     changed[first..first + change.new.len()].clone_from_slice(&change.new);
-                    if !check_views(plan, ctx, &eval, t, &changed).await? {
+                    if !check_views(plan, ctx, &eval, target_index, &changed).await? {
                         continue;
                     }
                 }
-                changes[t].extend(change);
+                changes[target_index].extend(change);
             }
         }
         ctx.statement.charge_writes()?;
-        for (t, changes) in changes.into_iter().enumerate() {
-            changed_rows += apply(plan, ctx, &eval, t, changes, is_single_row).await?;
+        for (target_index, changes) in changes.into_iter().enumerate() {
+            changed_rows += apply(plan, ctx, &eval, target_index, changes, is_single_row).await?;
         }
     }
     ctx.statement.effects.add_affected(if ctx.statement.settings.found_rows {
@@ -86,7 +94,7 @@ fn assign(plan: &UpdatePlan, eval: &EvalContext, row: &mut Row, row_number: usiz
         row[target.first_column + assignment.column] = match &assignment.value {
             InsertValue::Default => constraint::default_value(eval, column)?,
             InsertValue::Expr(expr) => {
-                let value = dml::value_of(eval, expr, row)?;
+                let value = dml::eval_row_expr(eval, expr, row)?;
                 dml::convert_assigned(eval, value, expr.field_type(), slot, plan.ignore)?
             }
         };
@@ -99,10 +107,10 @@ async fn check_views(
     plan: &UpdatePlan,
     ctx: &ExecContext,
     eval: &EvalContext,
-    t: usize,
+    target_index: usize,
     changed: &[Datum],
 ) -> Result<bool> {
-    for check in plan.checks.iter().filter(|check| check.targets.contains(&t)) {
+    for check in plan.checks.iter().filter(|check| check.targets.contains(&target_index)) {
         if !dml::check_view_conditions(ctx, eval, [&check.check], &check.view, changed, plan.ignore).await? {
             return Ok(false);
         }
@@ -111,24 +119,24 @@ async fn check_views(
 }
 
 /// Builds the change for one target row, or returns `None` if the row is unchanged.
-fn change_of(
+fn build_change(
     plan: &UpdatePlan,
     ctx: &StatementContext,
     eval: &EvalContext,
-    t: usize,
+    target_index: usize,
     (row, changed): (&[Datum], &[Datum]),
     old_handle: Handle,
-    at: RowContext,
+    row_ctx: RowContext,
 ) -> Result<Option<RowChange>> {
-    let target = &plan.targets[t];
+    let target = &plan.targets[target_index];
     let old = dml::target_row(target, row);
     let new = dml::target_row(target, changed);
     if old == new {
         return Ok(None);
     }
     let mut new = new.to_vec();
-    let assigned = |offset| plan.assignments.iter().any(|a| a.target == t && a.column == offset);
-    dml::fill_automatic_columns(ctx, eval, &target.table, &mut new, assigned, at)?;
+    let assigned = |offset| plan.assignments.iter().any(|a| a.target == target_index && a.column == offset);
+    dml::fill_automatic_columns(ctx, eval, &target.table, &mut new, assigned, row_ctx)?;
     let new_handle = match target.table.handle {
         HandleKind::Hidden => old_handle.clone(),
         HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(eval, &target.table, &new)?
@@ -142,21 +150,21 @@ fn change_of(
 async fn rebase(
     plan: &UpdatePlan,
     ctx: &StatementContext,
-    t: usize,
+    target_index: usize,
     writer: &mut TableWriter<'_>,
     change: &mut RowChange,
 ) -> Result<()> {
-    let Some(current) = writer.row_of(&change.old_handle, &change.old).await? else { return Ok(()) };
-    let columns = &plan.targets[t].table.columns;
-    let assigned = |offset| plan.assignments.iter().any(|a| a.target == t && a.column == offset);
+    let Some(current) = writer.get_row(&change.old_handle, &change.old).await? else { return Ok(()) };
+    let columns = &plan.targets[target_index].table.columns;
+    let assigned = |offset| plan.assignments.iter().any(|a| a.target == target_index && a.column == offset);
     for (offset, column) in columns.iter().enumerate() {
         if !assigned(offset) && !column.on_update_now {
             change.new[offset] = current[offset].clone();
         }
     }
     change.old = current;
-    let table = &plan.targets[t].table;
-    let generated = ctx.generated_of(table.id);
+    let table = &plan.targets[target_index].table;
+    let generated = ctx.generated_columns(table.id);
     constraint::generate(
         writer.eval(),
         table,
@@ -172,20 +180,20 @@ async fn apply(
     plan: &UpdatePlan,
     ctx: &ExecContext,
     eval: &EvalContext,
-    t: usize,
+    target_index: usize,
     mut changes: Vec<RowChange>,
     is_single_row: bool,
 ) -> Result<u64> {
     if changes.is_empty() {
         return Ok(0);
     }
-    let target = &plan.targets[t];
+    let target = &plan.targets[target_index];
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
     let mut writer = writer.with_partitions(target.partitions.as_deref());
-    let repeated = plan.targets[..t].iter().any(|other| other.table.id == target.table.id);
+    let repeated = plan.targets[..target_index].iter().any(|other| other.table.id == target.table.id);
     if repeated || dml::may_have_cascaded(plan.targets.len(), &target.table, ctx) {
         for change in &mut changes {
-            rebase(plan, &ctx.statement, t, &mut writer, change).await?;
+            rebase(plan, &ctx.statement, target_index, &mut writer, change).await?;
         }
     }
     if plan.ignore {
@@ -196,7 +204,7 @@ async fn apply(
         }
     }
     for change in &mut changes {
-        change.new_handle = writer.handle_after(change).await?;
+        change.new_handle = writer.handle_after_update(change).await?;
     }
     if !is_single_row || plan.ignore {
         writer.disable_lazy_check();
@@ -205,9 +213,9 @@ async fn apply(
     let txn = ctx.statement.txn.transaction_for(target.table.id).await?;
     let mut changed_rows = 0;
     let one_by_one = plan.ignore || writer.is_self_referencing();
-    for c in changes {
+    for change in changes {
         let savepoint = txn.savepoint();
-        let mut result = writer.update(&c.old, &c.old_handle, &c.new, &c.new_handle);
+        let mut result = writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle);
         if one_by_one && result.is_ok() {
             result = writer.apply_referential_actions().await;
         }

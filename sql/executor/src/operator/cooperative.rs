@@ -43,7 +43,7 @@ impl TimeSlice {
 /// Wraps a stream so that it can yield and be cancelled between any two batches.
 pub(crate) fn with_yielding(mut rows: RowStream, ctx: &ExecContext) -> RowStream {
     let statement = Arc::clone(&ctx.statement);
-    let slice = Arc::clone(&ctx.yielder);
+    let slice = Arc::clone(&ctx.time_slice);
     futures::stream::poll_fn(move |cx| {
         if slice.is_expired() {
             cx.waker().wake_by_ref();

@@ -29,7 +29,7 @@ pub fn run(operator: Arc<dyn ExecutionPlan>, task: Arc<TaskContext>) -> Result<R
 /// # Errors
 ///
 /// Fails if the sort operator cannot be built.
-pub fn first_rows(
+pub fn top_n(
     rows: RowStream,
     schema: SchemaRef,
     ordering: Vec<PhysicalSortExpr>,

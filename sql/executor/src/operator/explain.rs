@@ -64,18 +64,18 @@ pub struct CoprocessorStats {
 
 /// The node addresses of a subplan, to which the statistics of its clones are attributed.
 #[derive(Debug, Clone)]
-pub(crate) struct Originals(Vec<usize>);
+pub(crate) struct OriginalNodes(Vec<usize>);
 
-impl Originals {
-    pub(crate) fn of(plan: &PhysicalPlan) -> Self {
+impl OriginalNodes {
+    pub(crate) fn from_plan(plan: &PhysicalPlan) -> Self {
         let mut nodes = Vec::new();
         preorder(plan, &mut |plan| nodes.push(std::ptr::from_ref(plan) as usize));
-        Originals(nodes)
+        OriginalNodes(nodes)
     }
 
     /// Returns only the root node of `plan`.
     pub(crate) fn root(plan: &PhysicalPlan) -> Self {
-        Originals(vec![std::ptr::from_ref(plan) as usize])
+        OriginalNodes(vec![std::ptr::from_ref(plan) as usize])
     }
 }
 
@@ -88,7 +88,7 @@ fn preorder(plan: &PhysicalPlan, visit: &mut dyn FnMut(&PhysicalPlan)) {
 
 impl Profile {
     /// Attributes the future statistics of `copy` to the nodes it was cloned from.
-    pub(crate) fn add_copy(&self, originals: &Originals, copy: &PhysicalPlan) {
+    pub(crate) fn add_copy(&self, originals: &OriginalNodes, copy: &PhysicalPlan) {
         let mut copies = self.copies.lock();
         let mut nodes = originals.0.iter();
         preorder(copy, &mut |plan| {
@@ -113,21 +113,21 @@ impl Profile {
 
 impl NodeStats {
     fn text(&self) -> String {
-        let own = format!("time:{:?}, loops:{}", self.time, self.batches);
-        let Some(work) = self.stores else { return own };
+        let summary = format!("time:{:?}, loops:{}", self.time, self.batches);
+        let Some(copr) = self.stores else { return summary };
         format!(
-            "{own}, regions:{}, requests:{}, retries:{}, cache hits:{}, scanned keys:{}, cached keys:{}, from files:{}, skipped:{}, returned rows:{}, bytes:{}, store time:{:?}",
-            work.regions,
-            work.requests,
-            work.retries,
-            work.cache_hits,
-            work.scanned_keys,
-            work.cached_keys,
-            work.file_keys,
-            work.skipped_keys,
-            work.returned_rows,
-            work.bytes,
-            Duration::from_nanos(work.store_time_ns)
+            "{summary}, regions:{}, requests:{}, retries:{}, cache hits:{}, scanned keys:{}, cached keys:{}, from files:{}, skipped:{}, returned rows:{}, bytes:{}, store time:{:?}",
+            copr.regions,
+            copr.requests,
+            copr.retries,
+            copr.cache_hits,
+            copr.scanned_keys,
+            copr.cached_keys,
+            copr.file_keys,
+            copr.skipped_keys,
+            copr.returned_rows,
+            copr.bytes,
+            Duration::from_nanos(copr.store_time_ns)
         )
     }
 }
@@ -141,14 +141,14 @@ pub(crate) fn instrumented(stream: RowStream, plan: &PhysicalPlan, profile: Arc<
         let start = Instant::now();
         let batch = stream.next().await;
         let mut nodes = profile.nodes.lock();
-        let measure = nodes.entry(node).or_default();
-        measure.time += start.elapsed();
+        let stats = nodes.entry(node).or_default();
+        stats.time += start.elapsed();
         if is_first {
-            measure.first += start.elapsed();
+            stats.first += start.elapsed();
         }
         if let Some(Ok(batch)) = &batch {
-            measure.rows += batch.num_rows();
-            measure.batches += 1;
+            stats.rows += batch.num_rows();
+            stats.batches += 1;
         }
         drop(nodes);
         batch.map(|batch| (batch, (stream, profile, false)))
@@ -163,19 +163,19 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
     if explain.analyze {
         profile = Some(analyze(&explain.target, ctx).await?);
     }
-    let measure = |plan: &PhysicalPlan| {
+    let runtime_stats = |plan: &PhysicalPlan| {
         let profile = profile.as_ref()?;
-        let measure = profile.nodes.lock().get(&profile.key(plan)).copied().unwrap_or_default();
+        let stats = profile.nodes.lock().get(&profile.key(plan)).copied().unwrap_or_default();
         Some(RuntimeStats {
-            rows: measure.rows,
-            loops: measure.loops,
-            first_ms: measure.first.as_secs_f64() * 1e3,
-            last_ms: measure.time.as_secs_f64() * 1e3,
-            text: measure.text(),
+            rows: stats.rows,
+            loops: stats.loops,
+            first_ms: stats.first.as_secs_f64() * 1e3,
+            last_ms: stats.time.as_secs_f64() * 1e3,
+            text: stats.text(),
         })
     };
     let partitions = |access: &TableAccess| partitions::names(access, &eval);
-    let lines = explain.format.rows(explain, &measure, &partitions);
+    let lines = explain.format.rows(explain, &runtime_stats, &partitions);
     let schema = Arc::clone(&explain.schema);
     let mut builders: Vec<_> = schema
         .columns

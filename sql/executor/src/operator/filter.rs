@@ -35,7 +35,7 @@ pub fn project(
 
 /// Applies `compute` to a batch. If the result exceeds the memory quota, the batch is processed in slices,
 /// halved until they fit.
-pub fn in_parts(
+pub fn compute_in_slices(
     batch: Result<RecordBatch>,
     compute: impl Fn(&RecordBatch) -> Result<RecordBatch>,
 ) -> impl Iterator<Item = Result<RecordBatch>> {
@@ -128,13 +128,17 @@ mod tests {
                 false => Ok(part.clone()),
             }
         };
-        let parts: Vec<RecordBatch> = in_parts(Ok(input.clone()), compute(30)).map(Result::unwrap).collect();
+        let parts: Vec<RecordBatch> =
+            compute_in_slices(Ok(input.clone()), compute(30)).map(Result::unwrap).collect();
         assert_eq!(parts.iter().map(RecordBatch::num_rows).collect::<Vec<_>>(), [25, 25, 25, 25]);
         assert_eq!(arrow::compute::concat_batches(&schema, &parts).unwrap(), input);
-        let parts: Vec<_> = in_parts(Ok(input.clone()), compute(0)).collect();
+        let parts: Vec<_> = compute_in_slices(Ok(input.clone()), compute(0)).collect();
         assert_eq!(parts, [Err(Error::MemoryQuotaExceeded)]);
-        let empty = in_parts(Ok(input.slice(0, 0)), compute(30)).next().unwrap().unwrap();
+        let empty = compute_in_slices(Ok(input.slice(0, 0)), compute(30)).next().unwrap().unwrap();
         assert_eq!(empty.column(0).len(), 0);
-        assert_eq!(in_parts(Err(Error::Deadlock), compute(30)).collect::<Vec<_>>(), [Err(Error::Deadlock)]);
+        assert_eq!(
+            compute_in_slices(Err(Error::Deadlock), compute(30)).collect::<Vec<_>>(),
+            [Err(Error::Deadlock)]
+        );
     }
 }

@@ -68,9 +68,9 @@ impl JsonTableBatch {
         if self.next >= self.batch.num_rows() {
             return Ok(None);
         }
-        let own = &self.schema.columns[self.schema.len() - self.table.table.width()..];
+        let json_columns = &self.schema.columns[self.schema.len() - self.table.table.width()..];
         let mut columns: Vec<ColumnBuilder> =
-            own.iter().map(|column| ColumnBuilder::new(&column.ty, 0)).collect();
+            json_columns.iter().map(|column| ColumnBuilder::new(&column.ty, 0)).collect();
         let mut input_indices: Vec<u32> = Vec::new();
         let mut reservation = self.strict.memory.reserve();
         while self.next < self.batch.num_rows() && input_indices.len() < BATCH_ROWS_MAX {

@@ -61,9 +61,9 @@ pub fn limited(input: RowStream, bounds: Bounds) -> RowStream {
                 skip -= rows;
                 continue;
             }
-            let taken = (rows - skip).min(remaining);
-            let part = batch.slice(skip, taken);
-            remaining -= taken;
+            let len = (rows - skip).min(remaining);
+            let part = batch.slice(skip, len);
+            remaining -= len;
             skip = 0;
             return Ok(Some((part, (input, skip, remaining))));
         }
@@ -73,24 +73,28 @@ pub fn limited(input: RowStream, bounds: Bounds) -> RowStream {
 }
 
 /// Returns the rows within `bounds`, then counts the remaining rows for SQL_CALC_FOUND_ROWS.
-pub fn counted(input: RowStream, bounds: Bounds, statement: Arc<StatementContext>) -> RowStream {
+pub fn limit_with_found_rows(
+    input: RowStream,
+    bounds: Bounds,
+    statement: Arc<StatementContext>,
+) -> RowStream {
     let state = (input, bounds.skip, bounds.count, 0);
-    futures::stream::try_unfold(state, move |(mut input, mut skip, mut remaining, mut found)| {
+    futures::stream::try_unfold(state, move |(mut input, mut skip, mut remaining, mut found_rows)| {
         let statement = Arc::clone(&statement);
         async move {
             while let Some(batch) = input.next().await {
                 let batch: RecordBatch = batch?;
                 let rows = batch.num_rows();
-                found += rows as u64;
+                found_rows += rows as u64;
                 let from = skip.min(rows);
-                let taken = (rows - from).min(remaining);
+                let len = (rows - from).min(remaining);
                 skip -= from;
-                remaining -= taken;
-                if taken > 0 {
-                    return Ok(Some((batch.slice(from, taken), (input, skip, remaining, found))));
+                remaining -= len;
+                if len > 0 {
+                    return Ok(Some((batch.slice(from, len), (input, skip, remaining, found_rows))));
                 }
             }
-            statement.effects.set_found_rows(found);
+            statement.effects.set_found_rows(found_rows);
             Ok(None)
         }
     })

@@ -45,7 +45,7 @@ fn options(clause: LockClause, ctx: &ExecContext) -> LockOptions {
 /// Fails on a lock wait timeout, a deadlock, a NOWAIT conflict or a storage error.
 pub async fn lock_value(key: Bytes, clause: LockClause, ctx: &ExecContext) -> Result<Option<Bytes>> {
     let txn = ctx.statement.txn.transaction_for(row::table_of_key(&key)).await?;
-    let only_existing = !ctx.statement.txn.locks_absent();
+    let only_existing = !ctx.statement.txn.locks_missing_keys();
     let options = LockOptions { return_values: true, only_existing, ..options(clause, ctx) };
     let locked = txn.lock_keys(vec![key], options).await?.pop();
     Ok(locked.filter(|locked| !locked.skipped).and_then(|locked| locked.value))
@@ -59,10 +59,10 @@ pub async fn lock_value(key: Bytes, clause: LockClause, ctx: &ExecContext) -> Re
 /// Fails with `RowsChanged` if a row has changed since it was read, or if a lock cannot be acquired.
 pub async fn lock_rows(keys: Vec<Bytes>, clause: LockClause, ctx: &ExecContext) -> Result<Vec<bool>> {
     let Some(table) = keys.first().map(|key| row::table_of_key(key)) else { return Ok(Vec::new()) };
-    let read_at = ctx.statement.txn.current_view().await?.ts();
+    let read_ts = ctx.statement.txn.current_view().await?.ts();
     let txn = ctx.statement.txn.transaction_for(table).await?;
     let locked = txn.lock_keys(keys, options(clause, ctx)).await?;
-    let changed = |key: &LockedValue| !key.skipped && key.locked_at > read_at;
+    let changed = |key: &LockedValue| !key.skipped && key.locked_at > read_ts;
     match txn.mode() == TxnMode::Pessimistic && locked.iter().any(changed) {
         true => Err(Error::RowsChanged),
         false => Ok(locked.iter().map(|key| !key.skipped).collect()),
@@ -118,7 +118,7 @@ impl LockState {
         }
         match batches.as_slice() {
             [] => Ok(None),
-            [one] => Ok(Some(one.clone())),
+            [batch] => Ok(Some(batch.clone())),
             [first, ..] => Ok(Some(arrow::compute::concat_batches(&first.schema(), &batches)?)),
         }
     }
@@ -132,9 +132,9 @@ async fn lock(
     ctx: &ExecContext,
 ) -> Result<RecordBatch> {
     let mut acquired = vec![false; batch.num_rows()];
-    let (mut next, mut found) = (0, 0);
-    while next < acquired.len() && found < needed {
-        let end = acquired.len().min(next.saturating_add(needed - found));
+    let (mut next, mut locked_count) = (0, 0);
+    while next < acquired.len() && locked_count < needed {
+        let end = acquired.len().min(next.saturating_add(needed - locked_count));
         acquired[next..end].fill(true);
         for table in tables {
             let (mut indices, mut row_keys) = (Vec::new(), Vec::new());
@@ -150,10 +150,10 @@ async fn lock(
                 acquired[row] = locked;
             }
         }
-        found += acquired[next..end].iter().filter(|free| **free).count();
+        locked_count += acquired[next..end].iter().filter(|is_locked| **is_locked).count();
         next = end;
     }
-    match acquired.iter().all(|free| *free) {
+    match acquired.iter().all(|is_locked| *is_locked) {
         true => Ok(batch),
         false => Ok(arrow::compute::filter_record_batch(&batch, &BooleanArray::from(acquired))?),
     }

@@ -70,7 +70,7 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
             let project = if by_row { filter::project_by_row } else { filter::project };
             let parts = move |batch: Result<RecordBatch>| {
                 let (exprs, schema, eval) = (exprs.clone(), schema.clone(), Arc::clone(&eval));
-                filter::in_parts(batch, move |part| project(part, &exprs, &schema, &eval))
+                filter::compute_in_slices(batch, move |part| project(part, &exprs, &schema, &eval))
             };
             Ok(input.flat_map(move |batch| futures::stream::iter(parts(batch))).boxed())
         }
@@ -133,7 +133,7 @@ pub struct ExecContext {
     pub(crate) ctes: Arc<[cte::MaterializedCte]>,
     /// The current new rows of each enclosing recursive CTE, by its number.
     new_rows: Arc<[(usize, Arc<[RecordBatch]>)]>,
-    yielder: Arc<cooperative::TimeSlice>,
+    time_slice: Arc<cooperative::TimeSlice>,
     /// Runtime statistics, collected for EXPLAIN ANALYZE.
     pub(crate) profile: Option<Arc<explain::Profile>>,
 }
@@ -148,7 +148,7 @@ impl ExecContext {
             task: Arc::default(),
             ctes: Arc::default(),
             new_rows: Arc::default(),
-            yielder: Arc::default(),
+            time_slice: Arc::default(),
             profile: None,
         }
     }
@@ -167,8 +167,8 @@ impl ExecContext {
 
     /// Returns a copy in which the steps of recursive CTE `number` read `rows`.
     fn with_new_rows(&self, number: usize, rows: Arc<[RecordBatch]>) -> Self {
-        let others = self.new_rows.iter().filter(|(other, _)| *other != number).cloned();
-        ExecContext { new_rows: others.chain([(number, rows)]).collect(), ..self.clone() }
+        let other_ctes = self.new_rows.iter().filter(|(other, _)| *other != number).cloned();
+        ExecContext { new_rows: other_ctes.chain([(number, rows)]).collect(), ..self.clone() }
     }
 
     /// Returns the read view for a table: the transaction's snapshot, or the latest data if rows are read to

@@ -15,9 +15,9 @@ const BYTES_MAX: usize = 4 << 20;
 /// The result of buffering an input.
 pub enum Buffered {
     /// The complete input, which is small.
-    All(Vec<RecordBatch>),
+    Small(Vec<RecordBatch>),
     /// A large input, as a stream that starts again at the first row.
-    Many(RowStream),
+    Large(RowStream),
 }
 
 /// Reads until the input ends or turns out to be large.
@@ -45,8 +45,8 @@ pub async fn read_up_to(rows_max: usize, mut input: RowStream) -> Result<Buffere
         batches.push(batch);
         if rows > rows_max || bytes > BYTES_MAX {
             let read = futures::stream::iter(batches.into_iter().map(Ok));
-            return Ok(Buffered::Many(read.chain(input).boxed()));
+            return Ok(Buffered::Large(read.chain(input).boxed()));
         }
     }
-    Ok(Buffered::All(batches))
+    Ok(Buffered::Small(batches))
 }

@@ -39,19 +39,19 @@ pub(crate) fn open(
     let fetch = bounds.map(|bounds| bounds.fetch()).filter(|fetch| *fetch != usize::MAX);
     let sorted = async move {
         match small_input::read(stream).await? {
-            Buffered::All(batches) => {
+            Buffered::Small(batches) => {
                 let batch = concat_batches(&schema, &batches)?;
                 let sorted = sort_batch(&batch, &keys, fetch, &ctx)?;
                 Ok(futures::stream::once(async move { Ok(sorted) }).boxed())
             }
-            Buffered::Many(rows) => {
+            Buffered::Large(rows) => {
                 let memory = &ctx.statement.memory;
                 let (batches, task) =
                     (split_batches(rows, memory.quota_bytes() / 16), datafusion::sort_context(memory));
                 if bounds.is_some() {
                     // A TopN heap cannot spill to disk.
                     let fetch = fetch.filter(|fetch| *fetch <= HEAP_ROWS_MAX);
-                    return datafusion::first_rows(batches, schema, ordering(&keys, &ctx), fetch, &task);
+                    return datafusion::top_n(batches, schema, ordering(&keys, &ctx), fetch, &task);
                 }
                 let Some(ordering) = LexOrdering::new(ordering(&keys, &ctx)) else { return Ok(batches) };
                 datafusion::run(Arc::new(SortExec::new(ordering, datafusion::input(batches, schema))), task)
@@ -68,22 +68,22 @@ pub(crate) fn open(
 /// Splits batches to at most `bytes_max` bytes each where the row size allows, because a sort must hold
 /// several at once.
 fn split_batches(rows: RowStream, bytes_max: usize) -> RowStream {
-    let cut = move |batch: RecordBatch| {
-        let pieces =
+    let split = move |batch: RecordBatch| {
+        let slice_count =
             batch.get_array_memory_size().div_ceil(bytes_max.max(1)).clamp(1, batch.num_rows().max(1));
         let batch_rows = batch.num_rows();
-        let step = batch_rows.div_ceil(pieces).max(1);
-        let piece = move |from: usize| {
-            if pieces == 1 {
+        let step = batch_rows.div_ceil(slice_count).max(1);
+        let slice = move |from: usize| {
+            if slice_count == 1 {
                 return Ok(batch.clone());
             }
             // Copy the rows, as a slice would retain and be charged for the whole batch.
             let to = batch_rows.min(from + step);
             Ok(take_record_batch(&batch, &UInt32Array::from_iter_values(from as u32..to as u32))?)
         };
-        futures::stream::iter((0..batch_rows).step_by(step).map(piece))
+        futures::stream::iter((0..batch_rows).step_by(step).map(slice))
     };
-    rows.map_ok(cut).try_flatten().boxed()
+    rows.map_ok(split).try_flatten().boxed()
 }
 
 /// Sorts a batch and returns the first `fetch` rows.

@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use rutile_expr::types::Datum;
 
-use super::{CATALOG, Row, os, ou, s, time_of, u, yes_no};
+use super::{CATALOG, Row, datetime_from_ms, opt_string, opt_uint, string, uint, yes_no};
 use rutile_catalog::privilege::{Account, AccountName, Grants, PastPassword, Privileges, TableGrant, Tls};
 use rutile_planner::context::StatementContext;
 
 fn y_n(yes: bool) -> Datum {
-    s(if yes { "Y" } else { "N" })
+    string(if yes { "Y" } else { "N" })
 }
 
 /// Returns the accounts visible to the session: all of them with SELECT on `mysql`, otherwise only its own.
-fn visible(ctx: &StatementContext) -> impl Iterator<Item = &Arc<Account>> {
+fn visible_accounts(ctx: &StatementContext) -> impl Iterator<Item = &Arc<Account>> {
     let access = ctx.environment.access();
-    let all = access.on_database("mysql").has(Privileges::SELECT);
-    ctx.schema.accounts().iter().filter(move |account| all || account.name == access.account)
+    let sees_all = access.on_database("mysql").has(Privileges::SELECT);
+    ctx.schema.accounts().iter().filter(move |account| sees_all || account.name == access.account)
 }
 
 /// Returns the rows of a grant table in the `mysql` database.
@@ -28,7 +28,7 @@ pub fn mysql(table: &str, ctx: &StatementContext) -> Vec<Row> {
         "tables_priv" => accounts().flat_map(|account| tables(account, ctx)).collect(),
         "columns_priv" => accounts().flat_map(|account| columns(account, ctx)).collect(),
         "global_grants" => accounts().flat_map(|account| dynamic(account)).collect(),
-        "password_history" => accounts().flat_map(|account| past_passwords(account, ctx)).collect(),
+        "password_history" => accounts().flat_map(|account| password_history(account, ctx)).collect(),
         "role_edges" => accounts().flat_map(|account| role_edges(account)).collect(),
         "default_roles" => accounts().flat_map(|account| default_roles(account)).collect(),
         _ => Vec::new(),
@@ -39,39 +39,41 @@ pub fn mysql(table: &str, ctx: &StatementContext) -> Vec<Row> {
 fn user(account: &Account, ctx: &StatementContext) -> Row {
     let (name, options, global) = (&account.name, &account.options, account.grants.global);
     let roles = Privileges::CREATE_ROLE.or(Privileges::DROP_ROLE);
-    let mut row = vec![s(&name.host), s(&name.user)];
+    let mut row = vec![string(&name.host), string(&name.user)];
     let columns = Privileges::columns().filter(|(privilege, _)| !roles.has(*privilege));
     row.extend(columns.map(|(privilege, _)| y_n(global.has(privilege))));
-    row.push(s(if options.tls == Tls::Ssl { "ANY" } else { "" }));
-    row.extend([s(""), s(""), s("")]);
-    row.extend([u(options.queries_per_hour), u(options.updates_per_hour)]);
-    row.extend([u(options.connections_per_hour), u(options.connections_max)]);
-    row.push(s(account.plugin.name()));
-    row.push(s(String::from_utf8_lossy(&account.auth)));
+    row.push(string(if options.tls == Tls::Ssl { "ANY" } else { "" }));
+    row.extend([string(""), string(""), string("")]);
+    row.extend([uint(options.queries_per_hour), uint(options.updates_per_hour)]);
+    row.extend([uint(options.connections_per_hour), uint(options.connections_max)]);
+    row.push(string(account.plugin.name()));
+    row.push(string(String::from_utf8_lossy(&account.auth)));
     row.push(y_n(options.expired));
-    row.push(if options.changed_ms > 0 { time_of(options.changed_ms, ctx) } else { Datum::Null });
-    row.push(ou(options.lifetime_days));
+    row.push(if options.changed_ms > 0 { datetime_from_ms(options.changed_ms, ctx) } else { Datum::Null });
+    row.push(opt_uint(options.lifetime_days));
     row.push(y_n(account.locked));
     row.extend([y_n(global.has(Privileges::CREATE_ROLE)), y_n(global.has(Privileges::DROP_ROLE))]);
-    row.extend([ou(options.history), ou(options.reuse_days)]);
+    row.extend([opt_uint(options.history), opt_uint(options.reuse_days)]);
     row.push(options.require_current.map_or(Datum::Null, y_n));
-    row.push(os(options.user_attributes(&account.old_auth)));
+    row.push(opt_string(options.user_attributes(&account.old_auth)));
     row
 }
 
 /// Returns an account's rows of `mysql.db`.
 fn databases(account: &Account) -> Vec<Row> {
-    let of_database = Privileges::OF_DATABASE.or(Privileges::GRANT);
+    let database_privileges = Privileges::DATABASE_LEVEL.or(Privileges::GRANT);
     // The columns are in the order in which MySQL introduced the privileges.
-    let mut order: Vec<Privileges> =
-        Privileges::columns().map(|(privilege, _)| privilege).filter(|p| of_database.has(*p)).collect();
+    let mut order: Vec<Privileges> = Privileges::columns()
+        .map(|(privilege, _)| privilege)
+        .filter(|p| database_privileges.has(*p))
+        .collect();
     let execute = order.iter().position(|privilege| *privilege == Privileges::EXECUTE);
     let event = order.iter().position(|privilege| *privilege == Privileges::EVENT);
     if let (Some(execute), Some(event)) = (execute, event) {
         order[execute..event].rotate_left(1);
     }
     let row = |(pattern, privileges): (&String, &Privileges)| {
-        let mut row = vec![s(&account.name.host), s(pattern), s(&account.name.user)];
+        let mut row = vec![string(&account.name.host), string(pattern), string(&account.name.user)];
         row.extend(order.iter().map(|privilege| y_n(privileges.has(*privilege))));
         row
     };
@@ -79,7 +81,7 @@ fn databases(account: &Account) -> Vec<Row> {
 }
 
 /// Formats privileges as a SET value, such as `Select,Insert,Create View`.
-fn set(privileges: Privileges) -> Datum {
+fn privilege_set(privileges: Privileges) -> Datum {
     let word = |name: &str| {
         let mut letters = name.to_lowercase().into_bytes();
         letters[0].make_ascii_uppercase();
@@ -88,7 +90,7 @@ fn set(privileges: Privileges) -> Datum {
             word => word,
         }
     };
-    s(privileges.names().map(word).collect::<Vec<_>>().join(","))
+    string(privileges.names().map(word).collect::<Vec<_>>().join(","))
 }
 
 /// Returns an account's rows of `mysql.tables_priv`.
@@ -96,14 +98,14 @@ fn tables(account: &Account, ctx: &StatementContext) -> Vec<Row> {
     let name = &account.name;
     let row = |grant: &TableGrant| {
         vec![
-            s(&name.host),
-            s(&grant.database),
-            s(&name.user),
-            s(&grant.table),
-            s(&grant.grantor),
-            time_of(grant.at_ms, ctx),
-            set(grant.privileges),
-            set(grant.on_columns()),
+            string(&name.host),
+            string(&grant.database),
+            string(&name.user),
+            string(&grant.table),
+            string(&grant.grantor),
+            datetime_from_ms(grant.at_ms, ctx),
+            privilege_set(grant.privileges),
+            privilege_set(grant.on_columns()),
         ]
     };
     account.grants.tables.iter().map(row).collect()
@@ -115,9 +117,17 @@ fn columns(account: &Account, ctx: &StatementContext) -> Vec<Row> {
     let mut rows = Vec::new();
     for grant in &account.grants.tables {
         for (column, privileges) in &grant.columns {
-            let (database, table) = (s(&grant.database), s(&grant.table));
-            let at = time_of(grant.at_ms, ctx);
-            rows.push(vec![s(&name.host), database, s(&name.user), table, s(column), at, set(*privileges)]);
+            let (database, table) = (string(&grant.database), string(&grant.table));
+            let granted_at = datetime_from_ms(grant.at_ms, ctx);
+            rows.push(vec![
+                string(&name.host),
+                database,
+                string(&name.user),
+                table,
+                string(column),
+                granted_at,
+                privilege_set(*privileges),
+            ]);
         }
     }
     rows
@@ -127,15 +137,19 @@ fn columns(account: &Account, ctx: &StatementContext) -> Vec<Row> {
 fn dynamic(account: &Account) -> Vec<Row> {
     let name = &account.name;
     let grants = account.grants.dynamic.iter();
-    grants.map(|(privilege, option)| vec![s(&name.user), s(&name.host), s(privilege), y_n(*option)]).collect()
+    grants
+        .map(|(privilege, option)| {
+            vec![string(&name.user), string(&name.host), string(privilege), y_n(*option)]
+        })
+        .collect()
 }
 
 /// Returns an account's rows of `mysql.password_history`.
-fn past_passwords(account: &Account, ctx: &StatementContext) -> Vec<Row> {
+fn password_history(account: &Account, ctx: &StatementContext) -> Vec<Row> {
     let name = &account.name;
     let row = |past: &PastPassword| {
-        let hash = s(String::from_utf8_lossy(&past.auth));
-        vec![s(&name.host), s(&name.user), time_of(past.at_ms, ctx), hash]
+        let hash = string(String::from_utf8_lossy(&past.auth));
+        vec![string(&name.host), string(&name.user), datetime_from_ms(past.at_ms, ctx), hash]
     };
     account.options.past.iter().map(row).collect()
 }
@@ -144,7 +158,7 @@ fn past_passwords(account: &Account, ctx: &StatementContext) -> Vec<Row> {
 fn role_edges(account: &Account) -> Vec<Row> {
     let name = &account.name;
     let row = |(role, admin): (&AccountName, &bool)| {
-        vec![s(&role.host), s(&role.user), s(&name.host), s(&name.user), y_n(*admin)]
+        vec![string(&role.host), string(&role.user), string(&name.host), string(&name.user), y_n(*admin)]
     };
     account.roles.iter().map(row).collect()
 }
@@ -152,7 +166,9 @@ fn role_edges(account: &Account) -> Vec<Row> {
 /// Returns an account's rows of `mysql.default_roles`.
 fn default_roles(account: &Account) -> Vec<Row> {
     let name = &account.name;
-    let row = |role: &AccountName| vec![s(&name.host), s(&name.user), s(&role.host), s(&role.user)];
+    let row = |role: &AccountName| {
+        vec![string(&name.host), string(&name.user), string(&role.host), string(&role.user)]
+    };
     account.default_roles.iter().map(row).collect()
 }
 
@@ -167,9 +183,9 @@ fn privilege_rows(name: &AccountName, privileges: Privileges, object: &[&str]) -
         names.collect()
     };
     let row = |privilege: &str| {
-        let mut row = vec![s(name.to_string()), s(CATALOG)];
-        row.extend(object.iter().map(|part| s(*part)));
-        row.extend([s(privilege), yes_no(option)]);
+        let mut row = vec![string(name.to_string()), string(CATALOG)];
+        row.extend(object.iter().map(|part| string(*part)));
+        row.extend([string(privilege), yes_no(option)]);
         row
     };
     names.into_iter().map(row).collect()
@@ -177,10 +193,15 @@ fn privilege_rows(name: &AccountName, privileges: Privileges, object: &[&str]) -
 
 pub fn user_privileges(ctx: &StatementContext) -> Vec<Row> {
     let mut rows = Vec::new();
-    for account in visible(ctx) {
+    for account in visible_accounts(ctx) {
         rows.extend(privilege_rows(&account.name, account.grants.global, &[]));
         for (privilege, option) in &account.grants.dynamic {
-            rows.push(vec![s(account.name.to_string()), s(CATALOG), s(privilege), yes_no(*option)]);
+            rows.push(vec![
+                string(account.name.to_string()),
+                string(CATALOG),
+                string(privilege),
+                yes_no(*option),
+            ]);
         }
     }
     rows
@@ -193,7 +214,7 @@ pub fn schema_privileges(ctx: &StatementContext) -> Vec<Row> {
             .flat_map(|(pattern, granted)| privilege_rows(&account.name, *granted, &[pattern]))
             .collect::<Vec<_>>()
     };
-    visible(ctx).flat_map(|account| account_rows(account)).collect()
+    visible_accounts(ctx).flat_map(|account| account_rows(account)).collect()
 }
 
 pub fn table_privileges(ctx: &StatementContext) -> Vec<Row> {
@@ -203,12 +224,12 @@ pub fn table_privileges(ctx: &StatementContext) -> Vec<Row> {
         };
         account.grants.tables.iter().flat_map(row).collect::<Vec<_>>()
     };
-    visible(ctx).flat_map(|account| account_rows(account)).collect()
+    visible_accounts(ctx).flat_map(|account| account_rows(account)).collect()
 }
 
 pub fn column_privileges(ctx: &StatementContext) -> Vec<Row> {
     let mut rows = Vec::new();
-    for account in visible(ctx) {
+    for account in visible_accounts(ctx) {
         for grant in &account.grants.tables {
             let option = grant.privileges.and(Privileges::GRANT);
             for (column, granted) in &grant.columns {
@@ -222,9 +243,13 @@ pub fn column_privileges(ctx: &StatementContext) -> Vec<Row> {
 
 pub fn user_attributes(ctx: &StatementContext) -> Vec<Row> {
     let row = |account: &Arc<Account>| {
-        vec![s(&account.name.user), s(&account.name.host), os(account.options.attribute_text())]
+        vec![
+            string(&account.name.user),
+            string(&account.name.host),
+            opt_string(account.options.attribute_text()),
+        ]
     };
-    visible(ctx).map(row).collect()
+    visible_accounts(ctx).map(row).collect()
 }
 
 /// Returns the rows of `ENABLED_ROLES`: the session's active roles.
@@ -233,8 +258,8 @@ pub fn enabled_roles(ctx: &StatementContext) -> Vec<Row> {
     let account = ctx.schema.accounts().get(&access.account);
     let mandatory = ctx.environment.mandatory_roles();
     let row = |role: &AccountName| {
-        let is_default = account.is_some_and(|own| own.default_roles.contains(role));
-        vec![s(&role.user), s(&role.host), yes_no(is_default), yes_no(mandatory.contains(role))]
+        let is_default = account.is_some_and(|account| account.default_roles.contains(role));
+        vec![string(&role.user), string(&role.host), yes_no(is_default), yes_no(mandatory.contains(role))]
     };
     access.roles.iter().map(row).collect()
 }
@@ -250,12 +275,12 @@ pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row
     let mut add = |grantee: &Account, role: &AccountName, admin: bool, is_mandatory: bool| {
         if admin || !only_grantable {
             rows.push(vec![
-                s(&current.user),
-                s(&current.host),
-                s(&grantee.name.user),
-                s(&grantee.name.host),
-                s(&role.user),
-                s(&role.host),
+                string(&current.user),
+                string(&current.host),
+                string(&grantee.name.user),
+                string(&grantee.name.host),
+                string(&role.user),
+                string(&role.host),
                 yes_no(admin),
                 yes_no(grantee.default_roles.contains(role)),
                 yes_no(is_mandatory),
@@ -276,7 +301,7 @@ pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row
 
 /// Returns the rows of `ROLE_TABLE_GRANTS` or, with `column_level`, `ROLE_COLUMN_GRANTS`: the privileges of
 /// the active roles.
-pub fn role_grants(of_columns: bool, ctx: &StatementContext) -> Vec<Row> {
+pub fn role_grants(column_level: bool, ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.access();
     let mut rows = Vec::new();
     for role in ctx.schema.accounts().with_roles(&access.roles) {
@@ -285,13 +310,18 @@ pub fn role_grants(of_columns: bool, ctx: &StatementContext) -> Vec<Row> {
             let (grantor, grantor_host) = grant.grantor.rsplit_once('@').unwrap_or_default();
             let option = grant.privileges.has(Privileges::GRANT);
             let mut add = |column: Option<&String>, granted: Privileges| {
-                let mut row = vec![s(grantor), s(grantor_host), s(&role.name.user), s(&role.name.host)];
-                row.extend([s(CATALOG), s(&grant.database), s(&grant.table)]);
-                row.extend(column.map(s));
-                row.extend([set(granted.without(Privileges::GRANT)), yes_no(option)]);
+                let mut row = vec![
+                    string(grantor),
+                    string(grantor_host),
+                    string(&role.name.user),
+                    string(&role.name.host),
+                ];
+                row.extend([string(CATALOG), string(&grant.database), string(&grant.table)]);
+                row.extend(column.map(string));
+                row.extend([privilege_set(granted.without(Privileges::GRANT)), yes_no(option)]);
                 rows.push(row);
             };
-            if of_columns {
+            if column_level {
                 grant.columns.iter().for_each(|(column, granted)| add(Some(column), *granted));
             } else if !grant.privileges.is_none() {
                 add(None, grant.privileges);

@@ -2,23 +2,23 @@
 
 use rutile_expr::types::Datum;
 
-use super::{CATALOG, Row, s};
+use super::{CATALOG, Row, string};
 use rutile_planner::context::StatementContext;
 
 pub fn schemata(ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.access();
     ctx.schema
         .databases()
-        .filter(|entry| access.sees_database(&entry.info.name))
+        .filter(|entry| access.can_see_database(&entry.info.name))
         .map(|entry| {
             let collation = entry.info.collation;
             vec![
-                s(CATALOG),
-                s(&entry.info.name),
-                s(collation.charset().name()),
-                s(collation.name()),
+                string(CATALOG),
+                string(&entry.info.name),
+                string(collation.charset().name()),
+                string(collation.name()),
                 Datum::Null,
-                s("NO"),
+                string("NO"),
             ]
         })
         .collect()
@@ -27,6 +27,6 @@ pub fn schemata(ctx: &StatementContext) -> Vec<Row> {
 /// Returns the rows of `SCHEMATA_EXTENSIONS`. Databases have no options.
 pub fn extensions(ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.access();
-    let visible = ctx.schema.databases().filter(|entry| access.sees_database(&entry.info.name));
-    visible.map(|entry| vec![s(CATALOG), s(&entry.info.name), s("")]).collect()
+    let visible = ctx.schema.databases().filter(|entry| access.can_see_database(&entry.info.name));
+    visible.map(|entry| vec![string(CATALOG), string(&entry.info.name), string("")]).collect()
 }

@@ -21,7 +21,7 @@ pub use tables::{next_auto_id, row_count};
 use std::sync::Arc;
 
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
-use rutile_expr::array::array_of;
+use rutile_expr::array::array_from_datums;
 use rutile_expr::types::{Datum, FieldType};
 
 use self::request::TableRequest;
@@ -118,7 +118,7 @@ pub fn batch(columns: &[(&str, &FieldType)], rows: &[Row]) -> Result<RecordBatch
     let fields: Vec<_> = columns.iter().map(|(name, ty)| ty.arrow_field(name).with_nullable(true)).collect();
     let mut arrays = Vec::with_capacity(columns.len());
     for (position, (_, ty)) in columns.iter().enumerate() {
-        arrays.push(array_of(ty, rows.iter().map(|row| &row[position]))?);
+        arrays.push(array_from_datums(ty, rows.iter().map(|row| &row[position]))?);
     }
     let schema = Arc::new(arrow::datatypes::Schema::new(fields));
     let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
@@ -127,39 +127,39 @@ pub fn batch(columns: &[(&str, &FieldType)], rows: &[Row]) -> Result<RecordBatch
 }
 
 /// Returns a string datum.
-pub fn s(text: impl Into<String>) -> Datum {
+pub fn string(text: impl Into<String>) -> Datum {
     Datum::String(text.into())
 }
 
 /// Returns a string datum, or NULL for `None`.
-pub fn os(text: Option<impl Into<String>>) -> Datum {
-    text.map_or(Datum::Null, s)
+pub fn opt_string(text: Option<impl Into<String>>) -> Datum {
+    text.map_or(Datum::Null, string)
 }
 
 /// Returns an unsigned integer datum.
-pub fn u(number: u64) -> Datum {
+pub fn uint(number: u64) -> Datum {
     Datum::UInt(number)
 }
 
-fn ou(number: Option<u64>) -> Datum {
+fn opt_uint(number: Option<u64>) -> Datum {
     number.map_or(Datum::Null, Datum::UInt)
 }
 
-fn oi(number: Option<i64>) -> Datum {
+fn opt_int(number: Option<i64>) -> Datum {
     number.map_or(Datum::Null, Datum::Int)
 }
 
 fn yes_no(yes: bool) -> Datum {
-    s(if yes { "YES" } else { "NO" })
+    string(if yes { "YES" } else { "NO" })
 }
 
 /// Converts Unix milliseconds to a datetime in the session time zone, truncated to seconds.
-pub fn time_of(ms: i64, ctx: &StatementContext) -> Datum {
-    time_of_micros(ms / 1000 * 1_000_000, ctx)
+pub fn datetime_from_ms(ms: i64, ctx: &StatementContext) -> Datum {
+    datetime_from_micros(ms / 1000 * 1_000_000, ctx)
 }
 
 /// Converts Unix microseconds to a datetime in the session time zone.
-fn time_of_micros(micros: i64, ctx: &StatementContext) -> Datum {
+fn datetime_from_micros(micros: i64, ctx: &StatementContext) -> Datum {
     ctx.eval.time_zone.from_unix_micros(micros).map_or(Datum::Null, Datum::Time)
 }
 
@@ -183,7 +183,7 @@ fn all_tables(ctx: &StatementContext) -> impl Iterator<Item = (&DatabaseInfo, &T
     let access = ctx.environment.access();
     let tables =
         ctx.schema.databases().flat_map(|entry| entry.tables.values().map(|table| (&*entry.info, &**table)));
-    tables.filter(move |(database, table)| access.sees_table(&database.name, &table.name))
+    tables.filter(move |(database, table)| access.can_see_table(&database.name, &table.name))
 }
 
 /// Returns the session's privileges on a column as listed by SHOW FULL COLUMNS, or `None` if the column is
@@ -194,7 +194,7 @@ pub fn column_privileges(
     table: &TableInfo,
     column: &ColumnInfo,
 ) -> Option<String> {
-    let mut granted = access.on_column(database, &table.name, &column.name).and(Privileges::OF_COLUMN);
+    let mut granted = access.on_column(database, &table.name, &column.name).and(Privileges::COLUMN_LEVEL);
     if table.kind == TableKind::System {
         granted = granted.and(Privileges::SELECT);
     }

@@ -2,7 +2,7 @@
 
 use rutile_expr::types::Datum;
 
-use super::{CATALOG, Row, TableRequest, ou, s, time_of, u};
+use super::{CATALOG, Row, TableRequest, datetime_from_ms, opt_uint, string, uint};
 use rutile_catalog::display::describe::quote_name;
 use rutile_catalog::display::show_partitions::{description, is_by_columns};
 use rutile_catalog::model::partition::{
@@ -27,14 +27,15 @@ pub async fn partitions(request: &TableRequest<'_>) -> Result<Vec<Row>> {
         for (position, partition) in partitioning.partitions.iter().enumerate() {
             if partition.subpartitions.is_empty() {
                 let columns = partition_columns(partitioning, position, None);
-                let comment = comment_of(partition).unwrap_or_default();
+                let comment = partition_comment(partition).unwrap_or_default();
                 rows.push(
                     row(database, table, columns, Some(partition), [comment, "default"], request).await?,
                 );
             }
             for (number, sub) in partition.subpartitions.iter().enumerate() {
                 let columns = partition_columns(partitioning, position, Some((number, sub)));
-                let comment = comment_of(sub).or_else(|| comment_of(partition)).unwrap_or_default();
+                let comment =
+                    partition_comment(sub).or_else(|| partition_comment(partition)).unwrap_or_default();
                 rows.push(row(database, table, columns, Some(sub), [comment, "default"], request).await?);
             }
         }
@@ -42,7 +43,7 @@ pub async fn partitions(request: &TableRequest<'_>) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-fn comment_of(partition: &PartitionInfo) -> Option<&str> {
+fn partition_comment(partition: &PartitionInfo) -> Option<&str> {
     partition.options.iter().find(|(name, _)| name == "COMMENT").map(|(_, comment)| comment.as_str())
 }
 
@@ -55,25 +56,25 @@ fn partition_columns(
     let partition = &partitioning.partitions[position];
     let or_null = |value: Option<Datum>| value.unwrap_or(Datum::Null);
     let expression = |function: &PartitionFunctionInfo| match &function.by {
-        PartitionInput::Expr(text) => s(text),
+        PartitionInput::Expr(text) => string(text),
         PartitionInput::Columns(names) if names.is_empty() => Datum::Null,
         PartitionInput::Columns(names) => {
-            s(names.iter().map(|name| quote_name(name)).collect::<Vec<_>>().join(","))
+            string(names.iter().map(|name| quote_name(name)).collect::<Vec<_>>().join(","))
         }
     };
     vec![
-        s(&partition.name),
-        or_null(sub.map(|(_, sub)| s(&sub.name))),
-        u(position as u64 + 1),
-        ou(sub.map(|(number, _)| number as u64 + 1)),
-        s("0"),
-        s(method(&partitioning.function)),
-        or_null(partitioning.sub.as_ref().map(|sub| s(method(sub)))),
+        string(&partition.name),
+        or_null(sub.map(|(_, sub)| string(&sub.name))),
+        uint(position as u64 + 1),
+        opt_uint(sub.map(|(number, _)| number as u64 + 1)),
+        string("0"),
+        string(method(&partitioning.function)),
+        or_null(partitioning.sub.as_ref().map(|sub| string(method(sub)))),
         expression(&partitioning.function),
         or_null(partitioning.sub.as_ref().map(expression)),
         match &partition.values {
             PartitionValues::None => Datum::Null,
-            values => s(description(values)),
+            values => string(description(values)),
         },
     ]
 }
@@ -105,10 +106,10 @@ async fn row(
         true => estimate::rows(&ctx.client, stored).await?,
         false => 0,
     };
-    let mut row = vec![s(CATALOG), s(&database.name), s(&table.name)];
+    let mut row = vec![string(CATALOG), string(&database.name), string(&table.name)];
     row.extend(columns);
-    row.extend([u(rows), u(0), u(16_384), u(0), u(0), u(0)]);
-    row.extend([time_of(table.create_time_ms, ctx), Datum::Null, Datum::Null, Datum::Null]);
-    row.extend([s(comment), s(group), Datum::Null]);
+    row.extend([uint(rows), uint(0), uint(16_384), uint(0), uint(0), uint(0)]);
+    row.extend([datetime_from_ms(table.create_time_ms, ctx), Datum::Null, Datum::Null, Datum::Null]);
+    row.extend([string(comment), string(group), Datum::Null]);
     Ok(row)
 }

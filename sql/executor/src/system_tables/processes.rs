@@ -2,20 +2,20 @@
 
 use rutile_expr::types::Datum;
 
-use super::{Row, os, s, u};
+use super::{Row, opt_string, string, uint};
 use rutile_planner::context::{StatementContext, VariableScope};
 
 pub fn process_list(ctx: &StatementContext) -> Vec<Row> {
     let row = |process: rutile_planner::context::ProcessInfo| {
         vec![
-            u(process.id),
-            s(process.user),
-            s(process.host),
-            os(process.database),
-            s(process.command),
+            uint(process.id),
+            string(process.user),
+            string(process.host),
+            opt_string(process.database),
+            string(process.command),
             Datum::Int(process.seconds as i64),
-            s(process.state),
-            os(process.info),
+            string(process.state),
+            opt_string(process.info),
         ]
     };
     ctx.environment.processes().into_iter().map(row).collect()
@@ -23,7 +23,7 @@ pub fn process_list(ctx: &StatementContext) -> Vec<Row> {
 
 /// Returns the rows of `OPTIMIZER_TRACE`: the plan of the last traced statement.
 pub fn optimizer_trace(ctx: &StatementContext) -> Vec<Row> {
-    let row = |(query, trace)| vec![s(query), s(trace), Datum::Int(0), Datum::Int(0)];
+    let row = |(query, trace)| vec![string(query), string(trace), Datum::Int(0), Datum::Int(0)];
     ctx.environment.optimizer_trace().into_iter().map(row).collect()
 }
 
@@ -35,5 +35,5 @@ pub fn variables(ctx: &StatementContext, table: &str) -> Vec<Row> {
         "global_status" => ctx.environment.status(VariableScope::Global),
         _ => ctx.environment.status(VariableScope::Session),
     };
-    pairs.into_iter().map(|(name, value)| vec![s(name), s(value)]).collect()
+    pairs.into_iter().map(|(name, value)| vec![string(name), string(value)]).collect()
 }

@@ -6,7 +6,7 @@
 use rutile_expr::expr::Volatility;
 use rutile_expr::{EvalContext, Expr};
 
-use super::{Row, all_tables, batch, s};
+use super::{Row, all_tables, batch, string};
 use rutile_catalog::model::{ColumnInfo, DatabaseInfo, TableInfo};
 use rutile_error::Result;
 use rutile_planner::context::StatementContext;
@@ -61,7 +61,7 @@ impl<'a> TableRequest<'a> {
             return Ok(());
         }
         let row = |(database, table): &(&DatabaseInfo, &TableInfo)| -> Row {
-            let value = |column: &&ColumnInfo| name_in(column, &database.name, &table.name).map(s);
+            let value = |column: &&ColumnInfo| name_in(column, &database.name, &table.name).map(string);
             self.columns.iter().map(|column| value(column).unwrap_or_default()).collect()
         };
         let rows: Vec<Row> = self.tables.iter().map(row).collect();
@@ -73,7 +73,10 @@ impl<'a> TableRequest<'a> {
         for condition in conditions {
             // The conditions are evaluated again on the full rows, which reports any errors and warnings.
             let Ok(passes) = condition.eval_predicate(&eval, &names) else { continue };
-            selected.iter_mut().zip(&passes).for_each(|(kept, passes)| *kept &= passes == Some(true));
+            selected
+                .iter_mut()
+                .zip(&passes)
+                .for_each(|(is_selected, passes)| *is_selected &= passes == Some(true));
         }
         let mut selected = selected.into_iter();
         self.tables.retain(|_| selected.next() == Some(true));

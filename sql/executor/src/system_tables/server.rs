@@ -2,7 +2,7 @@
 
 use rutile_expr::types::{Charset, Collation, Datum};
 
-use super::{Row, s, u};
+use super::{Row, string, uint};
 
 /// Returns all character sets, ordered by the ID of their default collation.
 fn charsets() -> Vec<Charset> {
@@ -21,10 +21,10 @@ fn all_collations() -> Vec<Collation> {
 pub fn character_sets() -> Vec<Row> {
     let row = |charset: Charset| {
         vec![
-            s(charset.name()),
-            s(charset.default_collation().name()),
-            s(charset.description()),
-            u(u64::from(charset.char_bytes_max())),
+            string(charset.name()),
+            string(charset.default_collation().name()),
+            string(charset.description()),
+            uint(u64::from(charset.char_bytes_max())),
         ]
     };
     charsets().into_iter().map(row).collect()
@@ -33,13 +33,13 @@ pub fn character_sets() -> Vec<Row> {
 pub fn collations() -> Vec<Row> {
     let row = |collation: Collation| {
         vec![
-            s(collation.name()),
-            s(collation.charset().name()),
-            u(u64::from(collation.id())),
-            s(if collation.is_default() { "Yes" } else { "" }),
-            s("Yes"),
-            u(u64::from(collation.sort_length())),
-            s(if collation.pads_space() { "PAD SPACE" } else { "NO PAD" }),
+            string(collation.name()),
+            string(collation.charset().name()),
+            uint(u64::from(collation.id())),
+            string(if collation.is_default() { "Yes" } else { "" }),
+            string("Yes"),
+            uint(u64::from(collation.sort_length())),
+            string(if collation.pads_space() { "PAD SPACE" } else { "NO PAD" }),
         ]
     };
     all_collations().into_iter().map(row).collect()
@@ -48,29 +48,36 @@ pub fn collations() -> Vec<Row> {
 pub fn collation_applicability() -> Vec<Row> {
     all_collations()
         .into_iter()
-        .map(|collation| vec![s(collation.name()), s(collation.charset().name())])
+        .map(|collation| vec![string(collation.name()), string(collation.charset().name())])
         .collect()
 }
 
 pub fn engines() -> Vec<Row> {
     let comment = "Supports transactions, row-level locking, and foreign keys";
-    vec![vec![s("InnoDB"), s("DEFAULT"), s(comment), s("YES"), s("NO"), s("YES")]]
+    vec![vec![
+        string("InnoDB"),
+        string("DEFAULT"),
+        string(comment),
+        string("YES"),
+        string("NO"),
+        string("YES"),
+    ]]
 }
 
 pub fn plugins() -> Vec<Row> {
     let plugin = |name: &str, kind: &str| {
         vec![
-            s(name),
-            s("1.0"),
-            s("ACTIVE"),
-            s(kind),
-            s("1.0"),
+            string(name),
+            string("1.0"),
+            string("ACTIVE"),
+            string(kind),
+            string("1.0"),
             Datum::Null,
             Datum::Null,
             Datum::Null,
             Datum::Null,
-            s("Apache-2.0"),
-            s("FORCE"),
+            string("Apache-2.0"),
+            string("FORCE"),
         ]
     };
     vec![
@@ -84,6 +91,7 @@ pub fn plugins() -> Vec<Row> {
 const KEYWORDS: &str = include_str!("keywords.txt");
 
 pub fn keywords() -> Vec<Row> {
-    let row = |word: &str| vec![s(word.trim_end_matches('!')), Datum::Int(i64::from(word.ends_with('!')))];
+    let row =
+        |word: &str| vec![string(word.trim_end_matches('!')), Datum::Int(i64::from(word.ends_with('!')))];
     KEYWORDS.split_ascii_whitespace().map(row).collect()
 }

@@ -2,22 +2,22 @@
 
 use rutile_expr::types::{Datum, Duration};
 
-use super::{Row, os, s, time_of_micros, u};
+use super::{Row, datetime_from_micros, opt_string, string, uint};
 use rutile_monitor::slow_log::SlowLogEntry;
 use rutile_monitor::statements::{BUCKET_ENDS, Summary, Totals, unix_micros};
 use rutile_planner::context::StatementContext;
 
 fn names(summary: &Summary) -> [Datum; 2] {
     let digest = summary.digest.as_ref().map(|(hash, _)| hex::encode(hash));
-    [os(summary.database.as_deref()), os(digest)]
+    [opt_string(summary.database.as_deref()), opt_string(digest)]
 }
 
 /// Returns the rows of `events_statements_summary_by_digest`.
 pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
     let row = |(summary, totals): (std::sync::Arc<Summary>, Totals)| {
         let mut row = Row::from(names(&summary));
-        row.push(os(summary.digest.as_ref().map(|(_, text)| text.as_str())));
-        let none = u(0);
+        row.push(opt_string(summary.digest.as_ref().map(|(_, text)| text.as_str())));
+        let zero = uint(0);
         let sums = [
             totals.count,
             totals.time,
@@ -31,20 +31,22 @@ pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
             totals.rows_sent,
             totals.rows_examined,
         ];
-        row.extend(sums.map(u));
+        row.extend(sums.map(uint));
         // Temporary table, full join and range counters do not apply to Rutile.
-        row.extend(std::iter::repeat_n(none.clone(), 6));
-        row.push(u(totals.scans));
-        row.extend(std::iter::repeat_n(none.clone(), 4));
-        row.push(u(totals.scans));
+        row.extend(std::iter::repeat_n(zero.clone(), 6));
+        row.push(uint(totals.scans));
+        row.extend(std::iter::repeat_n(zero.clone(), 4));
+        row.push(uint(totals.scans));
         // CPU time, memory and secondary engine counters.
-        row.extend(std::iter::repeat_n(none, 5));
-        row.extend([totals.first_seen, totals.last_seen].map(|seen| time_of_micros(unix_micros(seen), ctx)));
-        row.extend([0.95, 0.99, 0.999].map(|part| u(totals.quantile(part))));
+        row.extend(std::iter::repeat_n(zero, 5));
+        row.extend(
+            [totals.first_seen, totals.last_seen].map(|seen| datetime_from_micros(unix_micros(seen), ctx)),
+        );
+        row.extend([0.95, 0.99, 0.999].map(|part| uint(totals.quantile(part))));
         let sample = totals.sample.as_ref();
-        row.push(os(sample.map(|sample| String::from_utf8_lossy(&sample.text).into_owned())));
-        row.push(sample.map_or(Datum::Null, |sample| time_of_micros(unix_micros(sample.seen), ctx)));
-        row.push(u(sample.map_or(0, |sample| sample.time)));
+        row.push(opt_string(sample.map(|sample| String::from_utf8_lossy(&sample.text).into_owned())));
+        row.push(sample.map_or(Datum::Null, |sample| datetime_from_micros(unix_micros(sample.seen), ctx)));
+        row.push(uint(sample.map_or(0, |sample| sample.time)));
         row
     };
     ctx.environment.statements().list().into_iter().map(row).collect()
@@ -58,7 +60,7 @@ pub fn histograms(ctx: &StatementContext) -> Vec<Row> {
         for (number, (count, end)) in totals.buckets().zip(BUCKET_ENDS.iter()).enumerate() {
             cumulative += count;
             let mut row = Row::from(names(&summary));
-            row.extend([number as u64, low, *end, count, cumulative].map(u));
+            row.extend([number as u64, low, *end, count, cumulative].map(uint));
             row.push(Datum::Double(cumulative as f64 / totals.count as f64));
             rows.push(row);
             low = *end;
@@ -72,18 +74,18 @@ pub fn slow_log(ctx: &StatementContext) -> Vec<Row> {
     let row = |entry: SlowLogEntry| {
         let seconds = Duration(entry.execution.elapsed.as_micros() as i64);
         vec![
-            time_of_micros(entry.started, ctx),
-            s(entry.user_host),
+            datetime_from_micros(entry.started, ctx),
+            string(entry.user_host),
             Datum::Duration(seconds),
             Datum::Duration(Duration(0)),
-            u(entry.execution.rows_sent),
-            u(entry.execution.rows_examined),
-            s(entry.database.unwrap_or_default()),
-            u(0),
-            u(0),
-            u(1),
+            uint(entry.execution.rows_sent),
+            uint(entry.execution.rows_examined),
+            string(entry.database.unwrap_or_default()),
+            uint(0),
+            uint(0),
+            uint(1),
             Datum::Bytes(entry.text.into_bytes()),
-            u(entry.connection),
+            uint(entry.connection),
         ]
     };
     ctx.environment.slow_log().table().into_iter().map(row).collect()

@@ -3,7 +3,7 @@
 use rutile_expr::types::{Datum, FieldType};
 
 use super::request::TableRequest;
-use super::{CATALOG, Row, oi, os, ou, s, time_of, u, yes_no};
+use super::{CATALOG, Row, datetime_from_ms, opt_int, opt_string, opt_uint, string, uint, yes_no};
 use rutile_catalog::display::describe;
 use rutile_catalog::model::{
     CheckInfo, DatabaseInfo, ForeignKeyInfo, IndexColumnInfo, IndexInfo, TableInfo, TableKind,
@@ -28,25 +28,25 @@ async fn table_row(database: &DatabaseInfo, table: &TableInfo, request: &TableRe
     let ctx = request.ctx;
     if table.kind == TableKind::System {
         let mut row = vec![
-            s(CATALOG),
-            s(&database.name),
-            s(&table.name),
-            s("SYSTEM VIEW"),
+            string(CATALOG),
+            string(&database.name),
+            string(&table.name),
+            string("SYSTEM VIEW"),
             Datum::Null,
             Datum::Int(10),
         ];
-        row.extend(vec![Datum::Null, u(0), u(0), u(0), u(0), u(0), u(0), Datum::Null]);
-        row.push(time_of(rutile_catalog::service::now_ms(), ctx));
+        row.extend(vec![Datum::Null, uint(0), uint(0), uint(0), uint(0), uint(0), uint(0), Datum::Null]);
+        row.push(datetime_from_ms(rutile_catalog::service::now_ms(), ctx));
         row.extend(vec![Datum::Null; 4]);
-        row.extend([s(""), s("")]);
+        row.extend([string(""), string("")]);
         return Ok(row);
     }
     if table.kind == TableKind::View {
-        let mut row = vec![s(CATALOG), s(&database.name), s(&table.name), s("VIEW")];
+        let mut row = vec![string(CATALOG), string(&database.name), string(&table.name), string("VIEW")];
         row.extend(vec![Datum::Null; 10]);
-        row.push(time_of(table.create_time_ms, ctx));
+        row.push(datetime_from_ms(table.create_time_ms, ctx));
         row.extend(vec![Datum::Null; 5]);
-        row.push(s("VIEW"));
+        row.push(string("VIEW"));
         return Ok(row);
     }
     let next_auto_id = match table.auto_column() {
@@ -55,27 +55,27 @@ async fn table_row(database: &DatabaseInfo, table: &TableInfo, request: &TableRe
     };
     let rows = if request.reads("TABLE_ROWS") { row_count(table, ctx).await? } else { 0 };
     Ok(vec![
-        s(CATALOG),
-        s(&database.name),
-        s(&table.name),
-        s("BASE TABLE"),
-        s(table.engine()),
+        string(CATALOG),
+        string(&database.name),
+        string(&table.name),
+        string("BASE TABLE"),
+        string(table.engine()),
         Datum::Int(10),
-        s(describe::row_format(table)),
-        u(rows),
-        u(0),
-        u(16_384),
-        u(0),
-        u(0),
-        u(0),
-        ou(next_auto_id),
-        time_of(table.create_time_ms, ctx),
+        string(describe::row_format(table)),
+        uint(rows),
+        uint(0),
+        uint(16_384),
+        uint(0),
+        uint(0),
+        uint(0),
+        opt_uint(next_auto_id),
+        datetime_from_ms(table.create_time_ms, ctx),
         Datum::Null,
         Datum::Null,
-        s(table.collation.name()),
+        string(table.collation.name()),
         Datum::Null,
-        s(describe::create_options(table)),
-        s(&table.comment),
+        string(describe::create_options(table)),
+        string(&table.comment),
     ])
 }
 
@@ -99,32 +99,34 @@ pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {
             let ty = &column.ty;
             let (chars, bytes) = describe::character_lengths(ty);
             let (precision, scale) = describe::numeric_precision(ty);
-            let (charset, collation) = collation_of(ty);
+            let (charset, collation) = charset_and_collation(ty);
             rows.push(vec![
-                s(CATALOG),
-                s(&database.name),
-                s(&table.name),
-                s(&column.name),
-                u(position as u64 + 1),
-                os(describe::display_default(column)),
+                string(CATALOG),
+                string(&database.name),
+                string(&table.name),
+                string(&column.name),
+                uint(position as u64 + 1),
+                opt_string(describe::display_default(column)),
                 yes_no(!ty.not_null),
-                s(describe::data_type(ty)),
-                oi(chars),
-                oi(bytes),
-                ou(precision),
-                ou(scale),
-                ou(describe::datetime_precision(ty)),
+                string(describe::data_type(ty)),
+                opt_int(chars),
+                opt_int(bytes),
+                opt_uint(precision),
+                opt_uint(scale),
+                opt_uint(describe::datetime_precision(ty)),
                 charset,
                 collation,
-                s(describe::column_type(ty)),
-                s(describe::key(table, offset)),
-                s(describe::extra(column)),
-                s(privileges),
-                s(&column.comment),
-                s(column
-                    .generated
-                    .as_ref()
-                    .map_or_else(String::new, |g| describe::escape_expression(&g.expr))),
+                string(describe::column_type(ty)),
+                string(describe::key(table, offset)),
+                string(describe::extra(column)),
+                string(privileges),
+                string(&column.comment),
+                string(
+                    column
+                        .generated
+                        .as_ref()
+                        .map_or_else(String::new, |g| describe::escape_expression(&g.expr)),
+                ),
                 Datum::Null,
             ]);
         }
@@ -133,11 +135,11 @@ pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {
 }
 
 /// Returns the character set and collation of a column, or NULLs if it has none.
-fn collation_of(ty: &FieldType) -> (Datum, Datum) {
+fn charset_and_collation(ty: &FieldType) -> (Datum, Datum) {
     if !ty.has_charset() || ty.is_binary_string() {
         return (Datum::Null, Datum::Null);
     }
-    (s(ty.collation.charset().name()), s(ty.collation.name()))
+    (string(ty.collation.charset().name()), string(ty.collation.name()))
 }
 
 /// Returns the public indexes of a table.
@@ -158,7 +160,12 @@ pub fn column_statistics(request: &TableRequest<'_>) -> Vec<Row> {
             if let Some(histogram) =
                 stats.columns.get(&column.id).and_then(|column_stats| column_stats.mysql_histogram.as_ref())
             {
-                rows.push(vec![s(&database.name), s(&table.name), s(&column.name), s(&histogram.json)]);
+                rows.push(vec![
+                    string(&database.name),
+                    string(&table.name),
+                    string(&column.name),
+                    string(&histogram.json),
+                ]);
             }
         }
     }
@@ -189,24 +196,24 @@ pub fn statistics(request: &TableRequest<'_>) -> Vec<Row> {
                 let column = &table.columns[part.offset];
                 let (name, expression) = describe::key_part(table, part);
                 rows.push(vec![
-                    s(CATALOG),
-                    s(&database.name),
-                    s(&table.name),
+                    string(CATALOG),
+                    string(&database.name),
+                    string(&table.name),
                     Datum::Int(i64::from(!index.unique)),
-                    s(&database.name),
-                    s(&index.name),
-                    u(position),
-                    os(name),
-                    s(if part.desc { "D" } else { "A" }),
+                    string(&database.name),
+                    string(&index.name),
+                    uint(position),
+                    opt_string(name),
+                    string(if part.desc { "D" } else { "A" }),
                     Datum::Int(request.ctx.statistics.cardinality(table, index, position as usize - 1) as i64),
-                    oi(part.prefix.map(i64::from)),
+                    opt_int(part.prefix.map(i64::from)),
                     Datum::Null,
-                    s(if column.ty.not_null { "" } else { "YES" }),
-                    s("BTREE"),
-                    s(""),
-                    s(&index.comment),
+                    string(if column.ty.not_null { "" } else { "YES" }),
+                    string("BTREE"),
+                    string(""),
+                    string(&index.comment),
                     yes_no(!index.invisible),
-                    os(expression),
+                    opt_string(expression),
                 ]);
             }
         }
@@ -220,14 +227,14 @@ pub fn key_column_usage(request: &TableRequest<'_>) -> Vec<Row> {
         for index in public_indexes(table).filter(|index| index.unique) {
             for (position, part) in parts(index).filter(|(_, part)| !table.columns[part.offset].hidden) {
                 rows.push(vec![
-                    s(CATALOG),
-                    s(&database.name),
-                    s(&index.name),
-                    s(CATALOG),
-                    s(&database.name),
-                    s(&table.name),
-                    s(&table.columns[part.offset].name),
-                    u(position),
+                    string(CATALOG),
+                    string(&database.name),
+                    string(&index.name),
+                    string(CATALOG),
+                    string(&database.name),
+                    string(&table.name),
+                    string(&table.columns[part.offset].name),
+                    uint(position),
                     Datum::Null,
                     Datum::Null,
                     Datum::Null,
@@ -235,27 +242,27 @@ pub fn key_column_usage(request: &TableRequest<'_>) -> Vec<Row> {
                 ]);
             }
         }
-        for key in public_keys(table) {
+        for key in public_foreign_keys(table) {
             for (position, (column, parent_column)) in key.columns.iter().zip(&key.parent_columns).enumerate()
             {
                 let name = table
                     .columns
                     .iter()
                     .find(|candidate| candidate.id == *column)
-                    .map(|own| own.name.as_str());
+                    .map(|info| info.name.as_str());
                 rows.push(vec![
-                    s(CATALOG),
-                    s(&database.name),
-                    s(&key.name),
-                    s(CATALOG),
-                    s(&database.name),
-                    s(&table.name),
-                    os(name),
-                    u(position as u64 + 1),
-                    u(position as u64 + 1),
-                    s(&key.parent_database),
-                    s(&key.parent),
-                    s(parent_column),
+                    string(CATALOG),
+                    string(&database.name),
+                    string(&key.name),
+                    string(CATALOG),
+                    string(&database.name),
+                    string(&table.name),
+                    opt_string(name),
+                    uint(position as u64 + 1),
+                    uint(position as u64 + 1),
+                    string(&key.parent_database),
+                    string(&key.parent),
+                    string(parent_column),
                 ]);
             }
         }
@@ -263,31 +270,31 @@ pub fn key_column_usage(request: &TableRequest<'_>) -> Vec<Row> {
     rows
 }
 
-fn public_keys(table: &TableInfo) -> impl Iterator<Item = &ForeignKeyInfo> {
+fn public_foreign_keys(table: &TableInfo) -> impl Iterator<Item = &ForeignKeyInfo> {
     table.foreign_keys.iter().filter(|key| key.state.is_public())
 }
 
 pub fn referential_constraints(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (database, table) in request.tables() {
-        for key in public_keys(table) {
+        for key in public_foreign_keys(table) {
             let parent = request.ctx.schema.permanent(&key.parent_database, &key.parent);
             let unique = parent.and_then(|parent| {
                 let id = |name: &String| Some(parent.columns[parent.column_offset(name)?].id);
-                parent.unique_key_of(&key.parent_columns.iter().map(id).collect::<Option<Vec<_>>>()?)
+                parent.unique_key_on(&key.parent_columns.iter().map(id).collect::<Option<Vec<_>>>()?)
             });
             rows.push(vec![
-                s(CATALOG),
-                s(&database.name),
-                s(&key.name),
-                s(CATALOG),
-                s(&key.parent_database),
-                os(unique.map(|index| index.name.as_str())),
-                s("NONE"),
-                s(key.on_update.name()),
-                s(key.on_delete.name()),
-                s(&table.name),
-                s(&key.parent),
+                string(CATALOG),
+                string(&database.name),
+                string(&key.name),
+                string(CATALOG),
+                string(&key.parent_database),
+                opt_string(unique.map(|index| index.name.as_str())),
+                string("NONE"),
+                string(key.on_update.name()),
+                string(key.on_delete.name()),
+                string(&table.name),
+                string(&key.parent),
             ]);
         }
     }
@@ -299,34 +306,34 @@ pub fn table_constraints(request: &TableRequest<'_>) -> Vec<Row> {
     for (database, table) in request.tables() {
         for index in public_indexes(table).filter(|index| index.unique) {
             rows.push(vec![
-                s(CATALOG),
-                s(&database.name),
-                s(&index.name),
-                s(&database.name),
-                s(&table.name),
-                s(if index.primary { "PRIMARY KEY" } else { "UNIQUE" }),
-                s("YES"),
+                string(CATALOG),
+                string(&database.name),
+                string(&index.name),
+                string(&database.name),
+                string(&table.name),
+                string(if index.primary { "PRIMARY KEY" } else { "UNIQUE" }),
+                string("YES"),
             ]);
         }
-        for key in public_keys(table) {
+        for key in public_foreign_keys(table) {
             rows.push(vec![
-                s(CATALOG),
-                s(&database.name),
-                s(&key.name),
-                s(&database.name),
-                s(&table.name),
-                s("FOREIGN KEY"),
-                s("YES"),
+                string(CATALOG),
+                string(&database.name),
+                string(&key.name),
+                string(&database.name),
+                string(&table.name),
+                string("FOREIGN KEY"),
+                string("YES"),
             ]);
         }
         for check in &table.checks {
             rows.push(vec![
-                s(CATALOG),
-                s(&database.name),
-                s(&check.name),
-                s(&database.name),
-                s(&table.name),
-                s("CHECK"),
+                string(CATALOG),
+                string(&database.name),
+                string(&check.name),
+                string(&database.name),
+                string(&table.name),
+                string("CHECK"),
                 yes_no(check.enforced),
             ]);
         }
@@ -338,7 +345,12 @@ pub fn check_constraints(request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (database, table) in request.tables() {
         let row = |check: &CheckInfo| {
-            vec![s(CATALOG), s(&database.name), s(&check.name), s(describe::escape_expression(&check.expr))]
+            vec![
+                string(CATALOG),
+                string(&database.name),
+                string(&check.name),
+                string(describe::escape_expression(&check.expr)),
+            ]
         };
         rows.extend(table.checks.iter().map(row));
     }
@@ -350,17 +362,19 @@ pub fn extensions(name: &str, request: &TableRequest<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (database, table) in request.tables() {
         let mut add = |names: Vec<Datum>| {
-            let mut row = vec![s(CATALOG), s(&database.name)];
+            let mut row = vec![string(CATALOG), string(&database.name)];
             row.extend(names);
             row.extend([Datum::Null, Datum::Null]);
             rows.push(row);
         };
         match name {
-            "TABLES_EXTENSIONS" => add(vec![s(&table.name)]),
+            "TABLES_EXTENSIONS" => add(vec![string(&table.name)]),
             "COLUMNS_EXTENSIONS" => {
-                table.public_columns().for_each(|(_, column)| add(vec![s(&table.name), s(&column.name)]));
+                table
+                    .public_columns()
+                    .for_each(|(_, column)| add(vec![string(&table.name), string(&column.name)]));
             }
-            _ => public_indexes(table).for_each(|index| add(vec![s(&index.name), s(&table.name)])),
+            _ => public_indexes(table).for_each(|index| add(vec![string(&index.name), string(&table.name)])),
         }
     }
     rows

@@ -13,7 +13,7 @@ use super::TableWriter;
 use rutile_catalog::model::{HandleKind, ReferentialAction, TableInfo};
 use rutile_catalog::table::constraint::{RowContext, generate};
 use rutile_catalog::table::foreign_key::{
-    ChildKey, Parent, ParentChange, ParentKey, database_of, has_children, no_parent,
+    ChildKey, Parent, ParentChange, ParentKey, database_name, missing_parent_error, referenced_parent_error,
 };
 use rutile_catalog::table::row::Row;
 use rutile_catalog::table::{Handle, index, row};
@@ -46,7 +46,7 @@ pub struct RowChange {
 }
 
 impl<'a> ForeignKeyState<'a> {
-    pub(crate) fn of(table: &'a TableInfo, ctx: &'a StatementContext) -> Result<ForeignKeyState<'a>> {
+    pub(crate) fn new(table: &'a TableInfo, ctx: &'a StatementContext) -> Result<ForeignKeyState<'a>> {
         if !ctx.settings.foreign_key_checks {
             return Ok(ForeignKeyState::default());
         }
@@ -88,7 +88,7 @@ impl TableWriter<'_> {
             for parent in &*parents {
                 if let Parent::Key(key) = parent.parent_of(self.eval, row)?
                     && !parent_exists.contains_key(&key)
-                    && self.txn.own_write(&key).is_none()
+                    && self.txn.buffered_write(&key).is_none()
                 {
                     keys.push(key);
                 }
@@ -114,19 +114,23 @@ impl TableWriter<'_> {
     /// [`TableWriter::lock_parents`] must have been called.
     pub(crate) fn check_parents(&self, row: &[Datum], old: Option<&[Datum]>) -> Result<()> {
         for parent in &self.references.parents {
-            if old.is_some_and(|old| parent.is_same(old, row)) {
+            if old.is_some_and(|old| parent.has_same_parent(old, row)) {
                 continue;
             }
             let exists = match parent.parent_of(self.eval, row)? {
                 Parent::None => true,
                 Parent::Missing => false,
-                Parent::Key(key) => match self.txn.own_write(&key) {
-                    Some(own) => own.is_some(),
+                Parent::Key(key) => match self.txn.buffered_write(&key) {
+                    Some(buffered) => buffered.is_some(),
                     None => self.references.parent_exists.get(&key) == Some(&true),
                 },
             };
             if !exists {
-                return Err(no_parent(&database_of(&self.ctx.schema, self.table), self.table, parent.key));
+                return Err(missing_parent_error(
+                    &database_name(&self.ctx.schema, self.table),
+                    self.table,
+                    parent.key,
+                ));
             }
         }
         Ok(())
@@ -154,7 +158,7 @@ impl TableWriter<'_> {
         self.lock_or_read(keys, true).await?;
         let mut current = Vec::with_capacity(rows.len());
         for (row, handle) in rows {
-            if let Some(row) = self.row_of(&handle, &row).await? {
+            if let Some(row) = self.get_row(&handle, &row).await? {
                 current.push((row, handle));
             }
         }
@@ -221,7 +225,7 @@ impl TableWriter<'_> {
         let mut pages = futures::stream::iter(ranges).map(first).buffer_unordered(LOOKUP_CONCURRENCY);
         while let Some(page) = pages.try_next().await? {
             if page.is_some_and(|page| !page.is_empty()) {
-                return Err(has_children(child.referrer));
+                return Err(referenced_parent_error(child.referrer));
             }
         }
         Ok(())
@@ -275,7 +279,7 @@ impl TableWriter<'_> {
         let mut children = Vec::with_capacity(handles.len());
         for handle in handles {
             // Tables with foreign keys are never partitioned.
-            if let Some(row) = self.row_of(&handle, &[]).await?
+            if let Some(row) = self.get_row(&handle, &[]).await?
                 && key.refers(self.eval, &row, range)?
             {
                 children.push((row, handle));
@@ -305,9 +309,9 @@ impl TableWriter<'_> {
         let mut changes = Vec::with_capacity(rows.len());
         for (old, old_handle) in rows {
             let mut new = key.updated_child(self.eval, &old, parent);
-            let generated = self.ctx.generated_of(self.table.id);
+            let generated = self.ctx.generated_columns(self.table.id);
             generate(self.eval, self.table, generated, &mut new, RowContext::for_update(1, false))?;
-            let new_handle = self.handle_of(&new, &old_handle)?;
+            let new_handle = self.updated_handle(&new, &old_handle)?;
             changes.push(RowChange { old, old_handle, new, new_handle });
         }
         self.disable_lazy_check();
@@ -323,7 +327,7 @@ impl TableWriter<'_> {
     /// # Errors
     ///
     /// Fails if the primary key cannot be encoded.
-    pub fn handle_of(&self, row: &[Datum], old: &Handle) -> Result<Handle> {
+    pub fn updated_handle(&self, row: &[Datum], old: &Handle) -> Result<Handle> {
         match self.table.handle {
             HandleKind::Hidden => Ok(old.clone()),
             HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(self.eval, self.table, row)?
@@ -337,20 +341,21 @@ impl TableWriter<'_> {
     ///
     /// Fails if a key cannot be encoded, locked or read.
     pub async fn prepare_changes(&mut self, changes: &[RowChange]) -> Result<()> {
-        let (mut moving, mut released_keys) = (Vec::new(), Vec::new());
+        let (mut rows_with_new_keys, mut released_keys) = (Vec::new(), Vec::new());
         for c in changes {
             let (acquires, releases) =
-                self.unique_keys_moved(&c.old, &c.old_handle, &c.new, &c.new_handle)?;
+                self.unique_key_changes(&c.old, &c.old_handle, &c.new, &c.new_handle)?;
             if acquires {
-                moving.push((c.new.clone(), c.new_handle.clone()));
+                rows_with_new_keys.push((c.new.clone(), c.new_handle.clone()));
             }
             released_keys.extend(releases);
         }
-        if !moving.is_empty() {
-            self.prepare(&moving, false).await?;
+        if !rows_with_new_keys.is_empty() {
+            self.prepare(&rows_with_new_keys, false).await?;
         }
-        let has_new_parents =
-            |c: &&RowChange| self.references.parents.iter().any(|parent| !parent.is_same(&c.old, &c.new));
+        let has_new_parents = |c: &&RowChange| {
+            self.references.parents.iter().any(|parent| !parent.has_same_parent(&c.old, &c.new))
+        };
         let with_new_parents: Vec<&Row> = changes.iter().filter(has_new_parents).map(|c| &c.new).collect();
         self.lock_parents(with_new_parents).await?;
         self.lock_released_keys(released_keys).await

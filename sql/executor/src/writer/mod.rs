@@ -30,7 +30,7 @@ use rutile_catalog::table::index::IndexEntry;
 use rutile_catalog::table::multi_valued::IndexRows;
 use rutile_catalog::table::row;
 use rutile_catalog::table::row::Row;
-use rutile_catalog::table::row::{Handle, INDEX_MARK, PREFIX_LEN, RECORD_PREFIX_SEP, TABLE_PREFIX};
+use rutile_catalog::table::row::{Handle, INDEX_PREFIX_SEP, PREFIX_LEN, RECORD_PREFIX_SEP, TABLE_PREFIX};
 use rutile_error::{Error, Result};
 use rutile_planner::context::{Effects, StatementContext, StatementTxn};
 
@@ -86,8 +86,8 @@ impl<'a> TableWriter<'a> {
             txn,
             effects: &ctx.effects,
             key_cache: KeyCache::default(),
-            references: ForeignKeyState::of(table, ctx)?,
-            router: ctx.rules_of(table.id).and_then(|rules| rules.router.as_deref()),
+            references: ForeignKeyState::new(table, ctx)?,
+            router: ctx.row_rules(table.id).and_then(|rules| rules.router.as_deref()),
             named_partitions: None,
             lock_wait_ms: ctx.settings.lock_wait_timeout_ms,
             checked_at_commit: is_checked_at_commit(&ctx.txn),
@@ -137,7 +137,7 @@ impl<'a> TableWriter<'a> {
     /// # Errors
     ///
     /// Fails if the row has no writable partition or a row ID cannot be allocated.
-    pub async fn handle_after(&self, change: &RowChange) -> Result<Handle> {
+    pub async fn handle_after_update(&self, change: &RowChange) -> Result<Handle> {
         match self.table.handle {
             HandleKind::Hidden if self.changes_partition(&change.old, &change.new)? => {
                 Ok(Handle::from_i64(auto_id::next_row_id(&self.ctx.client, self.table.id).await?))
@@ -173,7 +173,7 @@ impl<'a> TableWriter<'a> {
     pub fn unique_entries(&self, row: &[Datum], handle: &Handle) -> Result<Vec<Bytes>> {
         let (table, mut keys) = (self.physical(row)?, Vec::new());
         for index in self.entry_indexes().filter(|i| i.unique && i.state.is_writable()) {
-            for row in IndexRows::of(table, index, row).rows() {
+            for row in IndexRows::new(table, index, row).rows() {
                 let (key, distinct) = index::entry_key(self.eval, table, index, row, handle)?;
                 if distinct {
                     keys.push(key);
@@ -266,14 +266,14 @@ impl<'a> TableWriter<'a> {
     /// Returns the current value of a key: the transaction's own write if there is one, otherwise the cached
     /// value.
     fn current(&self, key: &Bytes) -> Option<Bytes> {
-        match self.txn.own_write(key) {
-            Some(own) => own,
+        match self.txn.buffered_write(key) {
+            Some(buffered) => buffered,
             None => self.key_cache.values.get(key).cloned().flatten(),
         }
     }
 
     fn handle_of_entry(&self, key: &Bytes, value: &[u8]) -> Result<Option<Handle>> {
-        let id = index_id_of(key);
+        let id = decode_index_id(key);
         let Some(index) = self.table.indexes.iter().find(|i| Some(i.id.0) == id) else { return Ok(None) };
         index::handle_of_entry(self.table, index, key, value).map(Some)
     }
@@ -296,7 +296,7 @@ impl<'a> TableWriter<'a> {
     fn index_conflict(&self, row: &[Datum], handle: &Handle) -> Result<Option<UniqueConflict<'a>>> {
         let table = self.physical(row)?;
         for index in self.entry_indexes().filter(|i| i.unique && i.state.is_writable()) {
-            for row in IndexRows::of(table, index, row).rows() {
+            for row in IndexRows::new(table, index, row).rows() {
                 let (key, distinct) = index::entry_key(self.eval, table, index, row, handle)?;
                 let Some(value) = self.current(&key).filter(|_| distinct) else { continue };
                 let owner = index::handle_of_entry(self.table, index, &key, &value)?;
@@ -314,9 +314,9 @@ impl<'a> TableWriter<'a> {
     /// # Errors
     ///
     /// Fails if the row cannot be locked, read or decoded.
-    pub async fn row_of(&mut self, handle: &Handle, sibling: &[Datum]) -> Result<Option<Row>> {
+    pub async fn get_row(&mut self, handle: &Handle, sibling: &[Datum]) -> Result<Option<Row>> {
         let key = row::row_key(self.physical(sibling)?.id, handle);
-        if self.txn.own_write(&key).is_none() {
+        if self.txn.buffered_write(&key).is_none() {
             self.lock_or_read(vec![key.clone()], true).await?;
         }
         match self.current(&key) {
@@ -342,7 +342,7 @@ impl<'a> TableWriter<'a> {
     ///
     /// Returns `CheckViolated` if a constraint is false.
     pub fn check_conditions(&self, row: &[Datum]) -> Result<()> {
-        match self.ctx.rules_of(self.table.id) {
+        match self.ctx.row_rules(self.table.id) {
             Some(rules) => rutile_catalog::table::constraint::check_conditions(self.eval, &rules.checks, row),
             None => Ok(()),
         }
@@ -357,14 +357,14 @@ impl<'a> TableWriter<'a> {
         if self.has_clustered_key() {
             let primary = self.table.primary();
             self.put_unique(key, value, || match primary {
-                Some(index) => index::duplicate(self.table, index, row),
+                Some(index) => index::duplicate_entry_error(self.table, index, row),
                 None => Error::internal("a clustered table has no primary key"),
             })?;
         } else {
             self.txn.put(key, value)?;
         }
         for index in self.entry_indexes().filter(|i| i.state.is_writable()) {
-            for index_row in IndexRows::of(table, index, row).rows() {
+            for index_row in IndexRows::new(table, index, row).rows() {
                 let entry = index::entry(self.eval, table, index, index_row, handle)?;
                 self.put_entry(index, entry, row)?;
             }
@@ -375,7 +375,8 @@ impl<'a> TableWriter<'a> {
 
     fn put_entry(&self, index: &IndexInfo, entry: IndexEntry, row: &[Datum]) -> Result<()> {
         match entry.distinct {
-            true => self.put_unique(entry.key, entry.value, || index::duplicate(self.table, index, row)),
+            true => self
+                .put_unique(entry.key, entry.value, || index::duplicate_entry_error(self.table, index, row)),
             false => Ok(self.txn.put(entry.key, entry.value)?),
         }
     }
@@ -384,7 +385,7 @@ impl<'a> TableWriter<'a> {
     fn put_unique(&self, key: Bytes, value: Bytes, duplicate: impl FnOnce() -> Error) -> Result<()> {
         if self.key_cache.values.get(&key).is_some_and(Option::is_some) {
             // The key exists in the store, so it is a duplicate unless this transaction has deleted it.
-            if self.txn.own_write(&key) != Some(None) {
+            if self.txn.buffered_write(&key) != Some(None) {
                 return Err(duplicate());
             }
         }
@@ -408,7 +409,7 @@ impl<'a> TableWriter<'a> {
     fn remove_record(&self, row: &[Datum], handle: &Handle) -> Result<()> {
         let table = self.physical(row)?;
         for index in self.entry_indexes() {
-            for row in IndexRows::of(table, index, row).rows() {
+            for row in IndexRows::new(table, index, row).rows() {
                 let (key, _) = index::entry_key(self.eval, table, index, row, handle)?;
                 self.txn.delete(key)?;
             }
@@ -453,7 +454,7 @@ impl<'a> TableWriter<'a> {
             let (old_key, _) = index::entry_key(self.eval, table, index, old, handle)?;
             let entry = index::entry(self.eval, table, index, new, handle)?;
             let moved = old_key != entry.key;
-            let is_outdated = moved || self.is_restored_changed(index, old, new);
+            let is_outdated = moved || self.restore_data_changed(index, old, new);
             // Delete an entry that cannot be updated; otherwise the backfill would mistake it for another
             // row's entry.
             if moved || is_outdated && !index.state.is_writable() {
@@ -463,7 +464,9 @@ impl<'a> TableWriter<'a> {
                 continue;
             }
             if moved && entry.distinct {
-                self.put_unique(entry.key, entry.value, || index::duplicate(self.table, index, new))?;
+                self.put_unique(entry.key, entry.value, || {
+                    index::duplicate_entry_error(self.table, index, new)
+                })?;
             } else if is_outdated || !index.state.is_public() {
                 self.txn.put(entry.key, entry.value)?;
             }
@@ -481,11 +484,11 @@ impl<'a> TableWriter<'a> {
         handle: &Handle,
     ) -> Result<()> {
         let (table, mut stale) = (self.physical(new)?, Vec::new());
-        for row in IndexRows::of(table, index, old).rows() {
+        for row in IndexRows::new(table, index, old).rows() {
             stale.push(index::entry_key(self.eval, table, index, row, handle)?.0);
         }
         let mut added = Vec::new();
-        for row in IndexRows::of(table, index, new).rows() {
+        for row in IndexRows::new(table, index, new).rows() {
             let entry = index::entry(self.eval, table, index, row, handle)?;
             match stale.iter().position(|key| *key == entry.key) {
                 Some(position) => drop(stale.swap_remove(position)),
@@ -505,7 +508,7 @@ impl<'a> TableWriter<'a> {
 
     /// Returns whether the restore data of an entry changes, which can happen without its key changing (`'a'`
     /// to `'A'`).
-    fn is_restored_changed(&self, index: &IndexInfo, old: &[Datum], new: &[Datum]) -> bool {
+    fn restore_data_changed(&self, index: &IndexInfo, old: &[Datum], new: &[Datum]) -> bool {
         index.columns.iter().any(|p| index::is_restored(self.table, p) && old[p.offset] != new[p.offset])
     }
 
@@ -514,7 +517,7 @@ impl<'a> TableWriter<'a> {
     /// # Errors
     ///
     /// Fails if either row has no writable partition or a key cannot be encoded.
-    pub fn unique_keys_moved(
+    pub fn unique_key_changes(
         &self,
         old: &[Datum],
         old_handle: &Handle,
@@ -554,16 +557,16 @@ fn is_checked_at_commit(txn: &StatementTxn) -> bool {
 }
 
 fn is_index_key(key: &[u8]) -> bool {
-    key.get(PREFIX_LEN - 2..PREFIX_LEN) == Some(&INDEX_MARK[..])
+    key.get(PREFIX_LEN - 2..PREFIX_LEN) == Some(&INDEX_PREFIX_SEP[..])
 }
 
-fn index_id_of(key: &[u8]) -> Option<i64> {
+fn decode_index_id(key: &[u8]) -> Option<i64> {
     is_index_key(key).then(|| codec::decode_i64(&mut key.get(PREFIX_LEN..)?).ok()).flatten()
 }
 
 /// Builds the duplicate entry error for a commit that found `key` to exist. The message uses the value that
 /// the transaction tried to write or, if that is no longer available, the value of the existing row.
-pub async fn duplicate_of_key(
+pub async fn duplicate_key_error(
     schema: &InfoSchema,
     client: &Client,
     eval: &EvalContext,
@@ -571,21 +574,21 @@ pub async fn duplicate_of_key(
     txn: Option<&Transaction>,
 ) -> Error {
     let unnamed = || Error::DupEntry { entry: hex::encode(key), key: "?".to_owned() };
-    duplicate_in(schema, client, eval, key, txn).await.ok().flatten().unwrap_or_else(unnamed)
+    decode_duplicate_error(schema, client, eval, key, txn).await.ok().flatten().unwrap_or_else(unnamed)
 }
 
-async fn duplicate_in(
+async fn decode_duplicate_error(
     schema: &InfoSchema,
     client: &Client,
     eval: &EvalContext,
     key: &Bytes,
     txn: Option<&Transaction>,
 ) -> Result<Option<Error>> {
-    let own = |key: &Bytes| txn.and_then(|txn| txn.own_write(key)).flatten();
+    let buffered_value = |key: &Bytes| txn.and_then(|txn| txn.buffered_write(key)).flatten();
     let Some(mut id) = key.strip_prefix(&[TABLE_PREFIX]) else { return Ok(None) };
     let Ok(id) = codec::decode_i64(&mut id) else { return Ok(None) };
     let Some(table) = schema.physical_table(TableId(id)) else { return Ok(None) };
-    let value = match own(key) {
+    let value = match buffered_value(key) {
         Some(value) => value,
         None => match client.snapshot(rutile_client::Timestamp::MAX).get(key).await? {
             Some(value) => value,
@@ -596,14 +599,14 @@ async fn duplicate_in(
         let handle = row::handle_of_row_key(table, key)?;
         (table.primary(), row::decode_row(eval, table, &handle, &value)?)
     } else {
-        let index = table.indexes.iter().find(|i| Some(i.id.0) == index_id_of(key));
+        let index = table.indexes.iter().find(|i| Some(i.id.0) == decode_index_id(key));
         let Some(index) = index else { return Ok(None) };
         if index.is_multi_valued() {
             // The entry holds one array element; the message needs the whole array from the row.
             let handle = index::handle_of_entry(table, index, key, &value)?;
-            if let Some(value) = own(&row::row_key(table.id, &handle)) {
+            if let Some(value) = buffered_value(&row::row_key(table.id, &handle)) {
                 let row = row::decode_row(eval, table, &handle, &value)?;
-                return Ok(Some(index::duplicate(table, index, &row)));
+                return Ok(Some(index::duplicate_entry_error(table, index, &row)));
             }
         }
         let mut row = vec![Datum::Null; table.columns.len()];
@@ -614,5 +617,5 @@ async fn duplicate_in(
         }
         (Some(index), row)
     };
-    Ok(index.map(|index| index::duplicate(table, index, &row)))
+    Ok(index.map(|index| index::duplicate_entry_error(table, index, &row)))
 }

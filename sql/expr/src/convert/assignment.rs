@@ -96,7 +96,7 @@ pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Assign
 /// # Errors
 ///
 /// Returns `BadNull` (1048) for NULL in a NOT NULL column.
-pub fn not_null(value: &Datum, target: &AssignTarget<'_>) -> Result<()> {
+pub fn check_not_null(value: &Datum, target: &AssignTarget<'_>) -> Result<()> {
     if value.is_null() && target.field_type.not_null {
         return Err(Error::BadNull { column: target.column.to_string() });
     }
@@ -108,7 +108,7 @@ fn is_text(value: &Datum, from: &FieldType) -> bool {
 }
 
 /// Like [`to_text`], but borrows strings.
-fn text_of<'a>(value: &'a Datum, from: &FieldType) -> Cow<'a, str> {
+fn as_text<'a>(value: &'a Datum, from: &FieldType) -> Cow<'a, str> {
     match value {
         Datum::String(text) => Cow::Borrowed(text),
         other => Cow::Owned(to_text(other, from)),
@@ -124,16 +124,16 @@ fn exact_number(
     kind: &'static str,
 ) -> Result<Decimal> {
     if let (Datum::Bytes(bytes), false) = (value, is_text(value, from))
-        && !bits_of_bytes(bytes).1
+        && !bits_from_bytes(bytes).1
     {
         return Ok(Decimal::max(65, 0));
     }
     if !is_text(value, from) {
         return convert::to_decimal(ctx, value, from);
     }
-    let text = text_of(value, from);
-    let (number, used) = number::parse_decimal(&text);
-    match used {
+    let text = as_text(value, from);
+    let (number, consumed) = number::parse_decimal(&text);
+    match consumed {
         Consumed::All => {}
         Consumed::Nothing => ctx.bad_value(target.incorrect(kind, text.into_owned()))?,
         Consumed::Prefix if kind == "decimal" => {
@@ -175,7 +175,7 @@ fn assign_int(
         Datum::Double(v) if v.abs() < 1e30 => Decimal::from_i128(number::round_half_even(*v) as i128, 0),
         Datum::Double(v) => Decimal::from_f64(*v).unwrap_or(Decimal::max(65, 0)).rescale(0),
         other => {
-            let exact = exact_number(ctx, &convert::whole_seconds(ctx, other), from, target, "integer")?;
+            let exact = exact_number(ctx, &convert::round_to_seconds(ctx, other), from, target, "integer")?;
             if to.unsigned && exact.is_negative() {
                 // This includes negative values that would round to zero.
                 ctx.bad_value(target.out_of_range())?;
@@ -186,24 +186,24 @@ fn assign_int(
     };
     if to.unsigned {
         let (number, exact) = rounded.to_u64();
-        let limited = number.min(to.unsigned_max());
-        if !exact || limited != number {
+        let clamped = number.min(to.unsigned_max());
+        if !exact || clamped != number {
             ctx.bad_value(target.out_of_range())?;
         }
-        return Ok(Datum::UInt(limited));
+        return Ok(Datum::UInt(clamped));
     }
     let (number, exact) = rounded.to_i64();
-    let limited = number.clamp(low, high);
-    if !exact || limited != number {
+    let clamped = number.clamp(low, high);
+    if !exact || clamped != number {
         ctx.bad_value(target.out_of_range())?;
     }
-    Ok(Datum::Int(limited))
+    Ok(Datum::Int(clamped))
 }
 
 /// Converts a number to a YEAR. 1 to 69 map to 2001 to 2069, and 70 to 99 map to 1970 to 1999. Zero maps to
 /// 2000 if `zero_is_2000` is set, as for strings.
 #[must_use]
-pub fn year_of_number(number: i64, zero_is_2000: bool) -> Option<u64> {
+pub fn year_from_number(number: i64, zero_is_2000: bool) -> Option<u64> {
     match number {
         0 if zero_is_2000 => Some(2000),
         0 => Some(0),
@@ -227,7 +227,7 @@ fn assign_year(
     };
     let is_number = |t: &str| t.starts_with(|c: char| c.is_ascii_digit());
     let zero_is_2000 = text.as_deref().map(str::trim).is_some_and(|t| t.len() != 4 && is_number(t));
-    match year_of_number(number, zero_is_2000) {
+    match year_from_number(number, zero_is_2000) {
         Some(year) => Ok(Datum::UInt(year)),
         None => {
             ctx.bad_value(target.out_of_range())?;
@@ -244,8 +244,8 @@ fn assign_bit(
 ) -> Result<Datum> {
     let max = target.field_type.unsigned_max();
     let (number, fits) = match value {
-        Datum::String(s) => bits_of_bytes(s.as_bytes()),
-        Datum::Bytes(b) => bits_of_bytes(b),
+        Datum::String(s) => bits_from_bytes(s.as_bytes()),
+        Datum::Bytes(b) => bits_from_bytes(b),
         Datum::Int(v) => (*v as u64, true),
         Datum::UInt(v) => (*v, true),
         other => (convert::to_u64(ctx, other, from)?, true),
@@ -257,7 +257,7 @@ fn assign_bit(
     Ok(Datum::UInt(number))
 }
 
-fn bits_of_bytes(bytes: &[u8]) -> (u64, bool) {
+fn bits_from_bytes(bytes: &[u8]) -> (u64, bool) {
     let first = bytes.iter().position(|b| *b != 0).unwrap_or(bytes.len());
     (convert::bytes_to_u64(&bytes[first..]), bytes.len() - first <= 8)
 }
@@ -271,10 +271,10 @@ fn assign_double(
     let to = target.field_type;
     let mut number = if is_text(value, from) {
         let text = to_text(value, from);
-        let (number, used) = number::parse_f64(&text);
-        if used == Consumed::Prefix && number.abs() == f64::MAX {
+        let (number, consumed) = number::parse_f64(&text);
+        if consumed == Consumed::Prefix && number.abs() == f64::MAX {
             ctx.bad_value(target.out_of_range())?;
-        } else if used != Consumed::All {
+        } else if consumed != Consumed::All {
             let kind = if to.tp == MysqlType::Float { "FLOAT" } else { "DOUBLE" };
             ctx.bad_value(target.incorrect(kind, text))?;
         }
@@ -349,9 +349,9 @@ fn assign_time(
     };
     match value {
         Datum::Time(v) if !rules.accept(&v.parts()) => return reject(target.truncated()),
-        text if is_text(text, from) => match parse::parse_datetime(&text_of(text, from), rules) {
+        text if is_text(text, from) => match parse::parse_datetime(&as_text(text, from), rules) {
             // An impossible day is reported as out of range, and a malformed string as truncated.
-            None if is_date_shaped(&to_text(text, from)) => return reject(target.out_of_range()),
+            None if has_date_syntax(&to_text(text, from)) => return reject(target.out_of_range()),
             None => return reject(target.truncated()),
             Some(parsed) => {
                 if let Some(delimiter) = parsed.deprecated_delimiter {
@@ -372,9 +372,9 @@ fn assign_time(
         _ => {}
     }
     // Problems have been reported above, so convert without raising more warnings.
-    let quiet = EvalContext { on_bad_value: OnBadValue::Warn, ..ctx.for_folding() };
+    let lenient_ctx = EvalContext { on_bad_value: OnBadValue::Warn, ..ctx.for_folding() };
     let fsp = if to.tp == MysqlType::Date { 6 } else { to.fsp() };
-    let Some(time) = convert::to_time(&quiet, value, from, fsp, rules)? else {
+    let Some(time) = convert::to_time(&lenient_ctx, value, from, fsp, rules)? else {
         return reject(target.truncated());
     };
     if to.tp == MysqlType::Date {
@@ -390,7 +390,7 @@ fn assign_time(
 }
 
 /// Returns true if the string parses as a date when the day of the month is not validated.
-fn is_date_shaped(text: &str) -> bool {
+fn has_date_syntax(text: &str) -> bool {
     let lax = DateRules { no_zero_date: false, no_zero_in_date: false, allow_invalid: true };
     parse::parse_datetime(text, lax).is_some()
 }
@@ -412,11 +412,11 @@ fn assign_duration(
     if is_text(value, from) {
         let text = to_text(value, from);
         let Some(parsed) = parse::parse_duration(&text) else {
-            let shaped = text.trim_start().starts_with(|c: char| c.is_ascii_digit());
+            let starts_with_digit = text.trim_start().starts_with(|c: char| c.is_ascii_digit());
             target.report(
                 ctx,
                 incorrect(),
-                if shaped { target.out_of_range() } else { target.truncated() },
+                if starts_with_digit { target.out_of_range() } else { target.truncated() },
             )?;
             return Ok(Datum::Duration(Duration::default()));
         };
@@ -425,15 +425,15 @@ fn assign_duration(
         } else if parsed.truncated {
             target.report(ctx, incorrect(), target.truncated())?;
         }
-        let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
-        return Ok(Datum::Duration(parsed.round(fsp, cut)));
+        let truncates = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
+        return Ok(Datum::Duration(parsed.round(fsp, truncates)));
     }
-    let quiet = EvalContext { on_bad_value: OnBadValue::Warn, ..ctx.for_folding() };
-    if let Some(converted) = convert::to_duration(&quiet, value, from, fsp)? {
+    let lenient_ctx = EvalContext { on_bad_value: OnBadValue::Warn, ..ctx.for_folding() };
+    if let Some(converted) = convert::to_duration(&lenient_ctx, value, from, fsp)? {
         return Ok(Datum::Duration(converted));
     }
     target.report(ctx, incorrect(), target.out_of_range())?;
-    let number = convert::to_f64(&quiet, value, from)?;
+    let number = convert::to_f64(&lenient_ctx, value, from)?;
     let nearest = if number.abs() > 8_385_959.0 { DURATION_MICROS_MAX } else { 0 };
     Ok(Datum::Duration(Duration(if number < 0.0 { -nearest } else { nearest })))
 }
@@ -485,9 +485,9 @@ fn assign_string(
         other => to_text(&other, from),
     };
     if !text.is_ascii()
-        && let Some((at, _)) = text.char_indices().find(|(_, c)| !charset.can_encode(*c))
+        && let Some((offset, _)) = text.char_indices().find(|(_, c)| !charset.can_encode(*c))
     {
-        ctx.bad_value(target.incorrect("string", printable(&text.as_bytes()[at..])))?;
+        ctx.bad_value(target.incorrect("string", printable(&text.as_bytes()[offset..])))?;
         text = convert::convert_charset(text, to.collation);
     }
     if to.flen != LENGTH_UNSPECIFIED && text.len() > to.flen as usize {
@@ -505,7 +505,7 @@ fn fit_double_text(number: f64, full_text: String, length: usize) -> String {
     if full_text.len() <= length {
         return full_text;
     }
-    let fitting = (0..17).rev().map(|digits| {
+    let candidates = (0..17).rev().map(|digits| {
         let text = format!("{number:.digits$e}");
         let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
         match mantissa.contains('.') {
@@ -513,7 +513,7 @@ fn fit_double_text(number: f64, full_text: String, length: usize) -> String {
             false => format!("{mantissa}e{exponent}"),
         }
     });
-    fitting.into_iter().find(|text| text.len() <= length).unwrap_or(full_text)
+    candidates.into_iter().find(|text| text.len() <= length).unwrap_or(full_text)
 }
 
 fn is_vector(value: &Datum) -> bool {

@@ -30,7 +30,7 @@ pub fn bytes_to_u64(bytes: &[u8]) -> u64 {
 }
 
 /// Returns the numeric value of a JSON number or boolean.
-fn number_of_json(value: &Datum, from: &FieldType) -> Option<Datum> {
+fn json_to_number(value: &Datum, from: &FieldType) -> Option<Datum> {
     let Datum::Bytes(stored) = value else { return None };
     if from.tp != MysqlType::Json {
         return None;
@@ -57,7 +57,7 @@ fn is_number_literal(value: &Datum, from: &FieldType) -> bool {
     matches!(value, Datum::Bytes(_)) && from.unsigned
 }
 
-fn time_number(value: Time, from: &FieldType) -> Decimal {
+fn time_to_decimal(value: Time, from: &FieldType) -> Decimal {
     if from.tp == MysqlType::Date {
         return Decimal::from(value.date_number());
     }
@@ -65,7 +65,7 @@ fn time_number(value: Time, from: &FieldType) -> Decimal {
     Decimal::from_i128(micros, 6).rescale(from.fsp())
 }
 
-fn duration_number(value: Duration, from: &FieldType) -> Decimal {
+fn duration_to_decimal(value: Duration, from: &FieldType) -> Decimal {
     let sign = if value.is_negative() { -1 } else { 1 };
     let micros = i128::from(value.to_number()) * 1_000_000 + sign * i128::from(value.micros());
     Decimal::from_i128(micros, 6).rescale(from.fsp())
@@ -77,20 +77,20 @@ fn duration_number(value: Duration, from: &FieldType) -> Decimal {
 ///
 /// In strict DML, fails if a string is not entirely numeric.
 pub fn to_f64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<f64> {
-    Ok(match number_of_json(value, from).as_ref().unwrap_or(value) {
+    Ok(match json_to_number(value, from).as_ref().unwrap_or(value) {
         Datum::Null => 0.0,
         Datum::Int(v) => *v as f64,
         Datum::UInt(v) => *v as f64,
         Datum::Double(v) => *v,
         Datum::Decimal(v) => v.to_f64(),
-        Datum::Time(v) => time_number(*v, from).to_f64(),
-        Datum::Duration(v) => duration_number(*v, from).to_f64(),
+        Datum::Time(v) => time_to_decimal(*v, from).to_f64(),
+        Datum::Duration(v) => duration_to_decimal(*v, from).to_f64(),
         Datum::Bytes(b) if is_number_literal(value, from) => bytes_to_u64(b) as f64,
         Datum::String(_) | Datum::Bytes(_) => {
             let text = number_text(value, from);
-            let (number, used) = number::parse_f64(&text);
+            let (number, consumed) = number::parse_f64(&text);
             // An empty string is zero, without a warning.
-            if used != Consumed::All && !text.trim_start().is_empty() {
+            if consumed != Consumed::All && !text.trim_start().is_empty() {
                 truncated(ctx, "DOUBLE", text)?;
             }
             number
@@ -104,7 +104,7 @@ pub fn to_f64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<f64>
 ///
 /// In strict DML, fails if a string is not entirely numeric.
 pub fn to_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Decimal> {
-    Ok(match number_of_json(value, from).as_ref().unwrap_or(value) {
+    Ok(match json_to_number(value, from).as_ref().unwrap_or(value) {
         Datum::Null => Decimal::ZERO,
         Datum::Int(v) => Decimal::from(*v),
         Datum::UInt(v) => Decimal::from(*v),
@@ -114,13 +114,13 @@ pub fn to_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<
             Decimal::max(65, 0).neg()
         }),
         Datum::Decimal(v) => *v,
-        Datum::Time(v) => time_number(*v, from),
-        Datum::Duration(v) => duration_number(*v, from),
+        Datum::Time(v) => time_to_decimal(*v, from),
+        Datum::Duration(v) => duration_to_decimal(*v, from),
         Datum::Bytes(b) if is_number_literal(value, from) => Decimal::from(bytes_to_u64(b)),
         Datum::String(_) | Datum::Bytes(_) => {
             let text = number_text(value, from);
-            let (number, used) = number::parse_decimal(&text);
-            if used != Consumed::All {
+            let (number, consumed) = number::parse_decimal(&text);
+            if consumed != Consumed::All {
                 truncated(ctx, "DECIMAL", text)?;
             }
             number
@@ -130,7 +130,7 @@ pub fn to_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<
 
 /// Rounds a temporal value to whole seconds, or truncates it under TIME_TRUNCATE_FRACTIONAL.
 #[must_use]
-pub fn whole_seconds(ctx: &EvalContext, value: &Datum) -> Datum {
+pub fn round_to_seconds(ctx: &EvalContext, value: &Datum) -> Datum {
     let truncates = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
     match value {
         Datum::Time(time) if truncates => Datum::Time(time.truncate(0)),
@@ -147,7 +147,7 @@ pub fn whole_seconds(ctx: &EvalContext, value: &Datum) -> Datum {
 ///
 /// In strict DML, fails if the value is out of range or a string is not an integer.
 pub fn to_i64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<i64> {
-    Ok(match number_of_json(value, from).as_ref().unwrap_or(value) {
+    Ok(match json_to_number(value, from).as_ref().unwrap_or(value) {
         Datum::Null => 0,
         Datum::Int(v) => *v,
         Datum::UInt(v) => *v as i64,
@@ -165,13 +165,15 @@ pub fn to_i64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<i64>
             }
             number
         }
-        Datum::Time(_) | Datum::Duration(_) => to_decimal(ctx, &whole_seconds(ctx, value), from)?.to_i64().0,
+        Datum::Time(_) | Datum::Duration(_) => {
+            to_decimal(ctx, &round_to_seconds(ctx, value), from)?.to_i64().0
+        }
         Datum::Bytes(b) if is_number_literal(value, from) => bytes_to_u64(b) as i64,
         Datum::String(_) | Datum::Bytes(_) => {
             let text = number_text(value, from);
             let parsed = number::parse_int(&text);
             let limit = if parsed.negative { 1u64 << 63 } else { u64::MAX };
-            if parsed.used != Consumed::All || parsed.overflow || parsed.magnitude > limit {
+            if parsed.consumed != Consumed::All || parsed.overflow || parsed.magnitude > limit {
                 truncated(ctx, "INTEGER", text)?;
             }
             let magnitude = parsed.magnitude.min(limit);
@@ -214,7 +216,7 @@ pub fn to_u64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<u64>
 /// # Errors
 ///
 /// In strict DML, fails if a string is not entirely numeric.
-pub fn truth(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Option<bool>> {
+pub fn to_bool(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Option<bool>> {
     Ok(match value {
         Datum::Null => None,
         Datum::Int(v) => Some(*v != 0),
@@ -310,7 +312,7 @@ pub fn to_time(
         _ if from.tp == MysqlType::Year => invalid(),
         _ => {
             let number = to_decimal(ctx, value, from)?;
-            let Some(mut parsed) = parse::datetime_of_number(number.truncate(0).to_i64().0, rules) else {
+            let Some(mut parsed) = parse::datetime_from_number(number.truncate(0).to_i64().0, rules) else {
                 return invalid();
             };
             match fraction(&number) {
@@ -359,7 +361,7 @@ pub fn to_duration(ctx: &EvalContext, value: &Datum, from: &FieldType, fsp: u8) 
         _ => {
             let number = to_decimal(ctx, value, from)?;
             let mut parsed =
-                parse::duration_of_number(number.truncate(0).to_i64().0).filter(|p| !p.out_of_range);
+                parse::duration_from_number(number.truncate(0).to_i64().0).filter(|p| !p.out_of_range);
             if let Some(p) = parsed.as_mut() {
                 let (micros, seventh_digit) = fraction(&number);
                 p.value.0 += if number.is_negative() { -i64::from(micros) } else { i64::from(micros) };
@@ -459,7 +461,7 @@ fn cast_year(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Datum
         text @ (Datum::String(_) | Datum::Bytes(_)) if !is_number_literal(text, from) => {
             let input = to_text(text, from);
             let parsed = number::parse_int(&input);
-            if parsed.used == Consumed::Prefix {
+            if parsed.consumed == Consumed::Prefix {
                 truncated(ctx, "YEAR", input)?;
             }
             parsed.magnitude.min(99_999) as i64 * if parsed.negative { -1 } else { 1 }
@@ -474,7 +476,7 @@ fn cast_year(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Datum
         return Ok(Datum::Null);
     }
     let Some(year) =
-        self::assignment::year_of_number(number, is_text && to_text(value, from).trim().len() != 4)
+        self::assignment::year_from_number(number, is_text && to_text(value, from).trim().len() != 4)
     else {
         truncated(ctx, "YEAR", to_text(value, from))?;
         return Ok(Datum::Null);

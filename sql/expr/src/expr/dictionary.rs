@@ -36,7 +36,7 @@ pub type DictColumn = DictionaryArray<UInt8Type>;
 /// Dictionary-encodes a column, or returns it unchanged if it has too many distinct values.
 #[must_use]
 pub fn encode(array: ArrayRef) -> ArrayRef {
-    let found = match array.data_type() {
+    let assigned_codes = match array.data_type() {
         DataType::Utf8 => codes(array.as_string::<i32>().iter()),
         DataType::Binary => codes(array.as_binary::<i32>().iter()),
         DataType::Int64 => codes(array.as_primitive::<Int64Type>().iter()),
@@ -44,11 +44,11 @@ pub fn encode(array: ArrayRef) -> ArrayRef {
         DataType::Decimal128(..) => codes(array.as_primitive::<Decimal128Type>().iter()),
         _ => None,
     };
-    let encoded = found.and_then(|(codes, first_rows)| {
+    let encoded = assigned_codes.and_then(|(codes, first_rows)| {
         let values = take(&array, &UInt32Array::from(first_rows), None).ok()?;
         DictColumn::try_new(codes.into(), values).ok()
     });
-    encoded.map_or(array, |coded| Arc::new(coded))
+    encoded.map_or(array, |dict| Arc::new(dict))
 }
 
 /// Returns the code of each row and the first row of each code.
@@ -101,7 +101,7 @@ pub fn decoded_size(array: &ArrayRef) -> usize {
 /// # Errors
 ///
 /// Returns `Internal` if a column does not have `rows` rows.
-pub fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+pub fn batch_from_columns(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let fields = columns.iter().map(|array| Field::new("", array.data_type().clone(), true));
     crate::array::from_arrays(&Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns, rows)
 }
@@ -141,7 +141,8 @@ pub fn filter_mask(rows: &RecordBatch, predicates: &[&Expr], ctx: &EvalContext) 
             break;
         }
         let used_columns = predicate.columns();
-        let is_text = |at: &usize| matches!(rows.column(*at).data_type(), DataType::Utf8 | DataType::Binary);
+        let is_text =
+            |index: &usize| matches!(rows.column(*index).data_type(), DataType::Utf8 | DataType::Binary);
         if selected == row_count
             || (selected * DENSE_SELECTION_RATIO > row_count
                 && is_infallible(predicate)
@@ -178,8 +179,8 @@ pub fn select(rows: &RecordBatch, selection: &BooleanBuffer, columns: &[usize]) 
     let filter = if columns.len() > 1 { filter.optimize() } else { filter }.build();
     let placeholder: ArrayRef = Arc::new(NullArray::new(filter.count()));
     let mut arrays = vec![placeholder; rows.num_columns()];
-    for at in columns {
-        arrays[*at] = filter.filter(rows.column(*at))?;
+    for index in columns {
+        arrays[*index] = filter.filter(rows.column(*index))?;
     }
-    batch_of(arrays, filter.count())
+    batch_from_columns(arrays, filter.count())
 }

@@ -107,7 +107,8 @@ impl Expr {
         if let Some((dict, results)) = self.eval_on_dictionary(ctx, &EvalInput::Batch(batch))?
             && results.null_count() == 0
         {
-            let truths = truth_of(ctx, &EvalValue::Array(results), self.field_type(), dict.values().len())?;
+            let truths =
+                to_bool_array(ctx, &EvalValue::Array(results), self.field_type(), dict.values().len())?;
             let mut passes = [false; 1 << u8::BITS];
             truths.values().set_indices().for_each(|code| passes[code] = true);
             return Ok(BooleanArray::new(
@@ -116,7 +117,7 @@ impl Expr {
             ));
         }
         let value = self.eval_value(ctx, &EvalInput::Batch(batch))?;
-        truth_of(ctx, &value, self.field_type(), batch.num_rows())
+        to_bool_array(ctx, &value, self.field_type(), batch.num_rows())
     }
 
     /// Evaluates the expression without expanding a scalar result to an array.
@@ -163,19 +164,19 @@ impl Expr {
         input: &EvalInput<'b>,
     ) -> Result<Option<(&'b DictColumn, ArrayRef)>> {
         let (Expr::Call(call), EvalInput::Batch(batch)) = (self, *input) else { return Ok(None) };
-        let Some(coded) = call.args.first().and_then(|arg| dictionary::column(arg, batch)) else {
+        let Some(dict) = call.args.first().and_then(|arg| dictionary::column(arg, batch)) else {
             return Ok(None);
         };
         let is_value = |arg: &Expr| matches!(arg, Expr::Literal { .. } | Expr::Param { .. });
         if call.func.lazy.is_some() || !call.args[1..].iter().all(is_value) || !is_infallible(self) {
             return Ok(None);
         }
-        let mut args = vec![EvalValue::Array(coded.values().clone())];
+        let mut args = vec![EvalValue::Array(dict.values().clone())];
         for arg in &call.args[1..] {
             args.push(arg.eval_value(ctx, input)?);
         }
-        let count = coded.values().len();
-        Ok(Some((coded, call.apply(ctx, &args, count)?.into_array(&call.field_type, count)?)))
+        let count = dict.values().len();
+        Ok(Some((dict, call.apply(ctx, &args, count)?.into_array(&call.field_type, count)?)))
     }
 }
 
@@ -200,7 +201,7 @@ fn adapt_param(ctx: &EvalContext, value: &Datum, to: &FieldType) -> Result<Datum
     if fits {
         return Ok(value.clone());
     }
-    convert::cast(ctx, value, &type_of(value), to)
+    convert::cast(ctx, value, &infer_type(value), to)
 }
 
 /// Returns the heap size of a value in bytes.
@@ -210,7 +211,7 @@ fn heap_size(value: &Datum) -> usize {
 
 /// Infers a field type from a value.
 #[must_use]
-pub fn type_of(value: &Datum) -> FieldType {
+pub fn infer_type(value: &Datum) -> FieldType {
     use crate::types::Collation;
     match value {
         Datum::Null => FieldType::null(),
@@ -314,7 +315,7 @@ impl Call {
 /// # Errors
 ///
 /// Fails in strict DML if a value cannot be converted to a number without loss.
-pub fn truth_of(
+pub fn to_bool_array(
     ctx: &EvalContext,
     value: &EvalValue,
     field_type: &FieldType,
@@ -322,7 +323,7 @@ pub fn truth_of(
 ) -> Result<BooleanArray> {
     let array = match value {
         EvalValue::Scalar(value) => {
-            let truth = convert::truth(ctx, value, field_type)?;
+            let truth = convert::to_bool(ctx, value, field_type)?;
             return Ok(match truth {
                 Some(truth) => BooleanArray::from(vec![truth; rows]),
                 None => BooleanArray::new_null(rows),
@@ -344,7 +345,7 @@ pub fn truth_of(
         return Ok(BooleanArray::new(bits, nulls));
     }
     let reader = DatumReader::new(array, field_type);
-    (0..rows).map(|row| convert::truth(ctx, &reader.get(row), field_type)).collect()
+    (0..rows).map(|row| convert::to_bool(ctx, &reader.get(row), field_type)).collect()
 }
 
 /// Builds a bitmap with one bit per value. The test results are written as bytes first so that the loop
@@ -354,7 +355,7 @@ fn collect_bits<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffe
     bytes.extend(values.iter().map(|value| u8::from(test(*value))));
     bytes.resize(values.len().next_multiple_of(8), 0);
     let gather =
-        |eight: &[u8; 8]| (u64::from_le_bytes(*eight).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
+        |chunk: &[u8; 8]| (u64::from_le_bytes(*chunk).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
     let bits: Vec<u8> = bytes.as_chunks::<8>().0.iter().map(gather).collect();
     BooleanBuffer::new(bits.into(), 0, values.len())
 }

@@ -338,16 +338,16 @@ impl Expr {
     /// Returns the indexes of the referenced columns, sorted and deduplicated.
     #[must_use]
     pub fn columns(&self) -> Vec<usize> {
-        let mut found = Vec::new();
+        let mut indexes = Vec::new();
         self.visit(&mut |expr| {
             if let Expr::Column { index, .. } = expr {
-                found.push(*index);
+                indexes.push(*index);
             }
             true
         });
-        found.sort_unstable();
-        found.dedup();
-        found
+        indexes.sort_unstable();
+        indexes.dedup();
+        indexes
     }
 
     /// Returns the highest volatility of any node in the tree. Parameters are stable.
@@ -355,12 +355,12 @@ impl Expr {
     pub fn volatility(&self) -> Volatility {
         let mut highest = Volatility::Immutable;
         self.visit(&mut |expr| {
-            let own = match expr {
+            let node_volatility = match expr {
                 Expr::Call(call) => call.func.volatility,
                 Expr::Param { .. } => Volatility::Stable,
                 _ => Volatility::Immutable,
             };
-            highest = highest.max(own);
+            highest = highest.max(node_volatility);
             true
         });
         highest
@@ -525,7 +525,7 @@ pub(crate) fn is_infallible(expr: &Expr) -> bool {
             | "and"
             | "or"
     );
-    let numbers = |e: &Expr| e.field_type().is_numeric() || e.field_type().is_temporal();
+    let is_number = |e: &Expr| e.field_type().is_numeric() || e.field_type().is_temporal();
     let tests_truth = matches!(call.func.name, "not" | "and" | "or");
-    is_safe_function && call.args.iter().all(|arg| is_infallible(arg) && (!tests_truth || numbers(arg)))
+    is_safe_function && call.args.iter().all(|arg| is_infallible(arg) && (!tests_truth || is_number(arg)))
 }

@@ -320,13 +320,13 @@ fn zip<T: ArrowPrimitiveType>(
         op: impl Fn(V, V) -> Option<V>,
     ) -> Option<Vec<V>> {
         let mut failed = false;
-        let each = pairs.enumerate().map(|(row, (x, y))| {
+        let results = pairs.enumerate().map(|(row, (x, y))| {
             op(x, y).unwrap_or_else(|| {
                 failed |= nulls.is_none_or(|nulls| nulls.is_valid(row));
                 V::default()
             })
         });
-        let out = each.collect();
+        let out = results.collect();
         (!failed).then_some(out)
     }
     let nulls = NullBuffer::union(a.nulls(), b.nulls());
@@ -399,17 +399,17 @@ fn vector(scope: &CallContext<'_>, args: &[EvalValue], _: usize) -> Option<Resul
 fn decimal_vector(scope: &CallContext<'_>, args: &[EvalValue]) -> Option<Result<EvalValue>> {
     let ret = scope.return_type();
     let scales = [scope.arg_type(0).decimals, scope.arg_type(1).decimals];
-    let (wide0, wide1) = (narrowed(&args[0], scales[0])?, narrowed(&args[1], scales[1])?);
-    let (a, b) = (wide0.operand(), wide1.operand());
+    let (left, right) = (narrow_decimal(&args[0], scales[0])?, narrow_decimal(&args[1], scales[1])?);
+    let (a, b) = (left.operand(), right.operand());
     let limit = POW10.get(ret.flen as usize).map_or(u128::MAX, |limit| limit.unsigned_abs());
-    let within = move |v: i128| (v.unsigned_abs() < limit).then_some(v);
+    let check_range = move |v: i128| (v.unsigned_abs() < limit).then_some(v);
     let target = ret.decimals;
     let factor = |scale: u8| POW10.get(usize::from(target.saturating_sub(scale))).copied();
     let (fa, fb) = (factor(scales[0])?, factor(scales[1])?);
     let (values, nulls) = match scope.call.func.name {
-        "+" => zip(&a, &b, |x, y| within(product(x, fa)?.checked_add(product(y, fb)?)?)),
-        "-" => zip(&a, &b, |x, y| within(product(x, fa)?.checked_sub(product(y, fb)?)?)),
-        "*" if target == scales[0] + scales[1] => zip(&a, &b, |x, y| within(product(x, y)?)),
+        "+" => zip(&a, &b, |x, y| check_range(product(x, fa)?.checked_add(product(y, fb)?)?)),
+        "-" => zip(&a, &b, |x, y| check_range(product(x, fa)?.checked_sub(product(y, fb)?)?)),
+        "*" if target == scales[0] + scales[1] => zip(&a, &b, |x, y| check_range(product(x, y)?)),
         _ => None,
     }?;
     let array: Result<ArrayRef> = if ret.flen <= 38 {
@@ -442,7 +442,7 @@ impl NarrowDecimal<'_> {
     }
 }
 
-fn narrowed(value: &EvalValue, scale: u8) -> Option<NarrowDecimal<'_>> {
+fn narrow_decimal(value: &EvalValue, scale: u8) -> Option<NarrowDecimal<'_>> {
     let array = match value {
         EvalValue::Scalar(Datum::Decimal(v)) => {
             return v.rescale(scale).unscaled_i128().map(NarrowDecimal::Scalar);

@@ -101,14 +101,14 @@ fn derive_from_args(call: &Call) -> Derivation {
     };
     let values = call.args.iter().enumerate().filter(|(i, _)| is_value(*i));
     let merged = values.map(|(_, arg)| derivation(arg)).reduce(|a, b| merge(a, b).unwrap_or(a));
-    let found = merged.unwrap_or(NUMERIC);
-    match found.coercibility {
+    let result = merged.unwrap_or(NUMERIC);
+    match result.coercibility {
         Coercibility::Numeric | Coercibility::Ignorable => Derivation {
             collation: call.field_type.collation,
             coercibility: Coercibility::Coercible,
             ascii: true,
         },
-        _ => found,
+        _ => result,
     }
 }
 
@@ -126,7 +126,7 @@ fn is_superset(left: &Derivation, right: &Derivation) -> bool {
 fn merge(a: Derivation, b: Derivation) -> Option<Derivation> {
     let ascii = a.ascii && b.ascii;
     let stronger = if a.coercibility <= b.coercibility { a } else { b };
-    let found = if a.collation.charset() != b.collation.charset() {
+    let winner = if a.collation.charset() != b.collation.charset() {
         // At equal coercibility, a binary string takes precedence over a nonbinary one.
         if a.collation == Collation::Binary {
             if a.coercibility <= b.coercibility { a } else { b }
@@ -152,7 +152,7 @@ fn merge(a: Derivation, b: Derivation) -> Option<Derivation> {
         let collation = a.collation.charset().bin_collation();
         Derivation { collation, coercibility: Coercibility::None, ascii }
     };
-    Some(Derivation { ascii, ..found })
+    Some(Derivation { ascii, ..winner })
 }
 
 /// Aggregates the collations of `args`. Returns the connection collation if none of them is a string.
@@ -173,33 +173,33 @@ fn merge_all(ctx: &EvalContext, args: &[&Expr], operation: &str, for_comparison:
         coercibility: Coercibility::Coercible,
         ascii: true,
     };
-    let all: Vec<Derivation> = args.iter().map(|arg| derivation(arg)).collect();
-    let Some((first, rest)) = all.split_first() else { return Ok(connection) };
+    let derivations: Vec<Derivation> = args.iter().map(|arg| derivation(arg)).collect();
+    let Some((first, rest)) = derivations.split_first() else { return Ok(connection) };
     let mut merged = *first;
     // After a conflict of character sets, or of collations in a comparison, only a later explicit COLLATE can
     // resolve the result.
     let mut has_conflict = false;
     for next in rest {
         merged = match merge(merged, *next) {
-            Some(both) => {
-                has_conflict |= for_comparison && both.coercibility == Coercibility::None;
-                both
+            Some(combined) => {
+                has_conflict |= for_comparison && combined.coercibility == Coercibility::None;
+                combined
             }
             None if merged.collation.charset() != next.collation.charset() => {
                 has_conflict = true;
                 Derivation { collation: Collation::Binary, coercibility: Coercibility::None, ascii: false }
             }
-            None => return Err(mix_error(&all, operation)),
+            None => return Err(mix_error(&derivations, operation)),
         };
     }
     if has_conflict && merged.coercibility != Coercibility::Explicit {
-        return Err(mix_error(&all, operation));
+        return Err(mix_error(&derivations, operation));
     }
     if merged.coercibility == Coercibility::Numeric {
         return Ok(connection);
     }
-    for (arg, own) in args.iter().zip(&all) {
-        check_convertible(arg, own, merged.collation)?;
+    for (arg, arg_derivation) in args.iter().zip(&derivations) {
+        check_convertible(arg, arg_derivation, merged.collation)?;
     }
     Ok(merged)
 }
@@ -244,16 +244,16 @@ fn check_convertible(arg: &Expr, source: &Derivation, to: Collation) -> Result<(
     Err(Error::CannotConvertString { value, from: from.name(), to: to.name() })
 }
 
-fn mix_error(all: &[Derivation], operation: &str) -> Error {
+fn mix_error(derivations: &[Derivation], operation: &str) -> Error {
     let operation = match operation {
         "in" => " IN ",
         "regexp" => "regexp_like",
         other => other,
     };
-    if operation == "UNION" || all.len() > 3 {
+    if operation == "UNION" || derivations.len() > 3 {
         return Error::IllegalMix { operation: operation.to_string() };
     }
-    let names = all.iter().map(|d| format!("({},{})", d.collation.name(), d.coercibility.name()));
+    let names = derivations.iter().map(|d| format!("({},{})", d.collation.name(), d.coercibility.name()));
     let names: Vec<String> = names.collect();
     match names.as_slice() {
         [a, b] => Error::IllegalMix2 { collations: format!("{a} and {b}"), operation: operation.to_string() },
@@ -274,7 +274,7 @@ pub fn common_type(ctx: &EvalContext, exprs: &[&Expr], operation: &str) -> Resul
     let all = |test: &dyn Fn(&FieldType) -> bool| non_null.iter().all(|e| test(e.field_type()));
     let max_by =
         |get: &dyn Fn(&FieldType) -> u32| non_null.iter().map(|e| get(e.field_type())).max().unwrap_or(0);
-    let found = if all(&|t| t == first.field_type()) {
+    let result_type = if all(&|t| t == first.field_type()) {
         let same = first.field_type().clone();
         if same.has_charset() {
             same.with_collation(text_collation(ctx, &non_null, operation)?)
@@ -290,7 +290,7 @@ pub fn common_type(ctx: &EvalContext, exprs: &[&Expr], operation: &str) -> Resul
     } else {
         common_string(ctx, &non_null, operation)?
     };
-    Ok(found.with_not_null(not_null))
+    Ok(result_type.with_not_null(not_null))
 }
 
 /// Returns the result collation. UNION compares its rows, so it needs a common collation; CASE and similar
@@ -318,11 +318,11 @@ fn common_string(ctx: &EvalContext, non_null: &[&Expr], operation: &str) -> Resu
 fn common_number(non_null: &[&Expr]) -> FieldType {
     let types: Vec<&FieldType> = non_null.iter().map(|e| e.field_type()).collect();
     if types.iter().any(|t| t.family() == Family::Double) {
-        let mut found = FieldType::double();
+        let mut result_type = FieldType::double();
         if types.iter().all(|t| t.tp == MysqlType::Float && t.decimals == NOT_FIXED_DECIMALS) {
-            found = FieldType::new(MysqlType::Float);
+            result_type = FieldType::new(MysqlType::Float);
         }
-        return found;
+        return result_type;
     }
     let mixed_sign = types.iter().any(|t| t.unsigned) && types.iter().any(|t| !t.unsigned);
     if types.iter().all(|t| t.family() == Family::Int) && !mixed_sign {

@@ -10,7 +10,7 @@ use super::registry::{self, FunctionEntry, VARIADIC};
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::{Error, Result};
-use crate::expr::eval::{EvalInput, EvalValue, truth_of};
+use crate::expr::eval::{EvalInput, EvalValue, to_bool_array};
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::types::{Datum, FieldType};
 
@@ -133,7 +133,7 @@ fn case_row(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue>
     for pair in args.chunks(2) {
         let [condition, then] = pair else { return pair[0].eval_value(scope.ctx, input) };
         let value = condition.eval_value(scope.ctx, input)?.get(condition.field_type(), 0);
-        if convert::truth(scope.ctx, &value, condition.field_type())? == Some(true) {
+        if convert::to_bool(scope.ctx, &value, condition.field_type())? == Some(true) {
             return then.eval_value(scope.ctx, input);
         }
     }
@@ -161,17 +161,17 @@ fn case_batch(scope: &CallContext<'_>, batch: &RecordBatch) -> Result<EvalValue>
             break;
         };
         let value = condition.eval_value(scope.ctx, &EvalInput::Batch(&rest))?;
-        let truths = truth_of(scope.ctx, &value, condition.field_type(), pending.len())?;
-        let taken: BooleanArray = truths.iter().map(|t| Some(t == Some(true))).collect();
-        if taken.true_count() == 0 {
+        let truths = to_bool_array(scope.ctx, &value, condition.field_type(), pending.len())?;
+        let selected: BooleanArray = truths.iter().map(|t| Some(t == Some(true))).collect();
+        if selected.true_count() == 0 {
             continue;
         }
-        let part = compute::filter_record_batch(&rest, &taken)?;
+        let part = compute::filter_record_batch(&rest, &selected)?;
         let values = branch_values(scope, then, &part)?;
-        let rows = pending.iter().zip(taken.values()).filter(|(_, t)| *t).map(|(row, _)| *row).collect();
+        let rows = pending.iter().zip(selected.values()).filter(|(_, t)| *t).map(|(row, _)| *row).collect();
         branches.push(Branch { rows, values });
-        rest = compute::filter_record_batch(&rest, &compute::not(&taken)?)?;
-        pending = pending.iter().zip(taken.values()).filter(|(_, t)| !*t).map(|(row, _)| *row).collect();
+        rest = compute::filter_record_batch(&rest, &compute::not(&selected)?)?;
+        pending = pending.iter().zip(selected.values()).filter(|(_, t)| !*t).map(|(row, _)| *row).collect();
     }
     gather(scope.return_type(), branches, batch.num_rows())
 }
@@ -197,9 +197,9 @@ fn gather(field_type: &FieldType, branches: Vec<Branch>, rows: usize) -> Result<
     }
     let null = EvalValue::Scalar(Datum::Null).into_array(field_type, 1)?;
     let mut indices = vec![(branches.len(), 0); rows];
-    for (number, branch) in branches.iter().enumerate() {
-        for (at, row) in branch.rows.iter().enumerate() {
-            indices[*row] = (number, at);
+    for (branch_index, branch) in branches.iter().enumerate() {
+        for (position, row) in branch.rows.iter().enumerate() {
+            indices[*row] = (branch_index, position);
         }
     }
     let mut arrays: Vec<&dyn Array> = branches.iter().map(|b| b.values.as_ref()).collect();

@@ -9,7 +9,7 @@ use super::control::{filter_input, scatter};
 use super::registry::{Arg, FunctionEntry, ret};
 use crate::convert;
 use crate::error::Result;
-use crate::expr::eval::{EvalInput, EvalValue, bools_to_ints, truth_of};
+use crate::expr::eval::{EvalInput, EvalValue, bools_to_ints, to_bool_array};
 use crate::expr::is_infallible;
 use crate::expr::{CallContext, ScalarFunction};
 use crate::types::Datum;
@@ -66,7 +66,7 @@ fn ret_not_null_boolean(t: &super::registry::TypeContext<'_>) -> crate::types::F
 }
 
 fn truth(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<Option<bool>> {
-    convert::truth(scope.ctx, &args[index], scope.arg_type(index))
+    convert::to_bool(scope.ctx, &args[index], scope.arg_type(index))
 }
 
 fn datum(truth: Option<bool>) -> Datum {
@@ -110,30 +110,30 @@ fn lazy(scope: &CallContext<'_>, input: &EvalInput<'_>, stop: bool) -> Result<Ev
     for arg in &scope.call.args {
         let undecided = match &result {
             None => None,
-            Some(so_far) => {
-                let decided = if stop { so_far.true_count() } else { so_far.false_count() };
+            Some(partial) => {
+                let decided = if stop { partial.true_count() } else { partial.false_count() };
                 if decided == rows && rows > 0 {
                     break;
                 }
                 (decided > 0 && !is_infallible(arg))
-                    .then(|| so_far.iter().map(|t| Some(t != Some(stop))).collect::<BooleanArray>())
+                    .then(|| partial.iter().map(|t| Some(t != Some(stop))).collect::<BooleanArray>())
             }
         };
         let truths = match &undecided {
-            None => truth_of(scope.ctx, &arg.eval_value(scope.ctx, input)?, arg.field_type(), rows)?,
+            None => to_bool_array(scope.ctx, &arg.eval_value(scope.ctx, input)?, arg.field_type(), rows)?,
             Some(undecided) => {
                 let part = filter_input(input, undecided)?;
                 let count = undecided.true_count();
                 let value = arg.eval_value(scope.ctx, &EvalInput::Batch(&part))?;
-                let truths = truth_of(scope.ctx, &value, arg.field_type(), count)?;
+                let truths = to_bool_array(scope.ctx, &value, arg.field_type(), count)?;
                 // Decided rows get the identity value, which leaves their result unchanged.
                 scatter(&truths, undecided, !stop)
             }
         };
         result = Some(match result {
             None => truths,
-            Some(so_far) if stop => compute::or_kleene(&so_far, &truths)?,
-            Some(so_far) => compute::and_kleene(&so_far, &truths)?,
+            Some(partial) if stop => compute::or_kleene(&partial, &truths)?,
+            Some(partial) => compute::and_kleene(&partial, &truths)?,
         });
     }
     let result = result.unwrap_or_else(|| BooleanArray::from(vec![!stop; rows]));
@@ -154,7 +154,7 @@ fn not(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn not_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
-    let truths = truth_of(scope.ctx, &args[0], scope.arg_type(0), rows);
+    let truths = to_bool_array(scope.ctx, &args[0], scope.arg_type(0), rows);
     Some(truths.and_then(|t| Ok(EvalValue::Array(bools_to_ints(&compute::not(&t)?)))))
 }
 

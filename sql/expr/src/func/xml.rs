@@ -80,15 +80,15 @@ fn update(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (source, new) = (text(&args[0]), text(&args[2]));
     let Some(document) = document(scope, source) else { return Ok(Datum::Null) };
     let XPathExpr::Nodes(nodes) = &expr else { return Ok(Datum::Null) };
-    let found = XPathEvaluator { scope, document: &document }.nodes(nodes, None);
-    let [NodeMatch { node, .. }] = found[..] else { return Ok(output(scope, source.into())) };
+    let matches = XPathEvaluator { scope, document: &document }.nodes(nodes, None);
+    let [NodeMatch { node, .. }] = matches[..] else { return Ok(output(scope, source.into())) };
     let node = document.nodes[node];
     if node.level == 0 {
         return Ok(output(scope, new.into()));
     }
     // An element's offset is that of its name, after the `<`.
     let bracket = usize::from(node.kind == XmlNodeKind::Element);
-    let (before, after) = (&source[..node.start - bracket], source.get(node.closed + bracket..));
+    let (before, after) = (&source[..node.start - bracket], source.get(node.close_offset + bracket..));
     let len = before.len() + new.len() + after.unwrap_or_default().len();
     super::string::output_within_limit(scope, "updatexml", len, || {
         [before, new, after.unwrap_or_default()].concat().into_bytes()
@@ -96,8 +96,8 @@ fn update(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 impl XPathEvaluator<'_> {
-    fn numbered(found: impl IntoIterator<Item = usize>) -> Vec<NodeMatch> {
-        found.into_iter().enumerate().map(|(position, node)| NodeMatch { node, position, count: 0 }).collect()
+    fn numbered(nodes: impl IntoIterator<Item = usize>) -> Vec<NodeMatch> {
+        nodes.into_iter().enumerate().map(|(position, node)| NodeMatch { node, position, count: 0 }).collect()
     }
 
     fn nodes(&self, nodes: &NodeSetExpr, context: Option<NodeMatch>) -> Vec<NodeMatch> {
@@ -106,18 +106,18 @@ impl XPathEvaluator<'_> {
             NodeSetExpr::Context => context.into_iter().collect(),
             NodeSetExpr::Step { from, axis, name } => self.step(&self.nodes(from, context), *axis, name),
             NodeSetExpr::Union(a, b) => {
-                let mut all: Vec<usize> =
+                let mut merged: Vec<usize> =
                     [a, b].into_iter().flat_map(|part| self.nodes(part, context)).map(|f| f.node).collect();
-                all.sort_unstable();
-                all.dedup();
-                Self::numbered(all)
+                merged.sort_unstable();
+                merged.dedup();
+                Self::numbered(merged)
             }
             NodeSetExpr::Where(from, condition) => {
-                self.filtered(from, context, |found| self.truth(condition, Some(found)))
+                self.filtered(from, context, |candidate| self.truth(condition, Some(candidate)))
             }
-            NodeSetExpr::At(from, position) => self.filtered(from, context, |found| {
-                let target = self.integer(self.value(position, Some(found)));
-                target == found.position as i64 + 1
+            NodeSetExpr::At(from, position) => self.filtered(from, context, |candidate| {
+                let target = self.integer(self.value(position, Some(candidate)));
+                target == candidate.position as i64 + 1
             }),
         }
     }
@@ -128,10 +128,11 @@ impl XPathEvaluator<'_> {
         context: Option<NodeMatch>,
         predicate: impl Fn(NodeMatch) -> bool,
     ) -> Vec<NodeMatch> {
-        let all = self.nodes(from, context);
-        let count = all.len();
-        let matching = all.into_iter().filter(|found| predicate(NodeMatch { count, ..*found }));
-        Self::numbered(matching.map(|found| found.node))
+        let candidates = self.nodes(from, context);
+        let count = candidates.len();
+        let matching =
+            candidates.into_iter().filter(|candidate| predicate(NodeMatch { count, ..*candidate }));
+        Self::numbered(matching.map(|matched| matched.node))
     }
 
     fn is_named(&self, node: usize, name: &str) -> bool {
@@ -140,28 +141,37 @@ impl XPathEvaluator<'_> {
 
     fn step(&self, from: &[NodeMatch], axis: Axis, name: &str) -> Vec<NodeMatch> {
         let nodes = &self.document.nodes;
-        let within = |node: usize| {
+        let descendants = |node: usize| {
             let level = nodes[node].level;
             (node + 1..nodes.len()).take_while(move |inner| nodes[*inner].level > level)
         };
-        let is = |node: usize, kind: XmlNodeKind| nodes[node].kind == kind && self.is_named(node, name);
-        let each = |find: &dyn Fn(usize) -> Vec<usize>| {
-            from.iter().flat_map(|found| Self::numbered(find(found.node))).collect::<Vec<NodeMatch>>()
+        let is_match = |node: usize, kind: XmlNodeKind| nodes[node].kind == kind && self.is_named(node, name);
+        let for_each_source = |find: &dyn Fn(usize) -> Vec<usize>| {
+            from.iter().flat_map(|source| Self::numbered(find(source.node))).collect::<Vec<NodeMatch>>()
         };
         match axis {
             Axis::SelfNode => {
                 Self::numbered(from.iter().map(|f| f.node).filter(|node| self.is_named(*node, name)))
             }
-            Axis::Child => each(&|node| {
-                within(node).filter(|c| nodes[*c].parent == node && is(*c, XmlNodeKind::Element)).collect()
+            Axis::Child => for_each_source(&|node| {
+                descendants(node)
+                    .filter(|c| nodes[*c].parent == node && is_match(*c, XmlNodeKind::Element))
+                    .collect()
             }),
-            Axis::Attribute => each(&|node| {
-                within(node).filter(|c| nodes[*c].parent == node && is(*c, XmlNodeKind::Attribute)).collect()
+            Axis::Attribute => for_each_source(&|node| {
+                descendants(node)
+                    .filter(|c| nodes[*c].parent == node && is_match(*c, XmlNodeKind::Attribute))
+                    .collect()
             }),
-            Axis::Descendant => each(&|node| within(node).filter(|c| is(*c, XmlNodeKind::Element)).collect()),
-            Axis::DescendantOrSelf => each(&|node| {
-                let own = Some(node).filter(|node| self.is_named(*node, name));
-                own.into_iter().chain(within(node).filter(|c| is(*c, XmlNodeKind::Element))).collect()
+            Axis::Descendant => for_each_source(&|node| {
+                descendants(node).filter(|c| is_match(*c, XmlNodeKind::Element)).collect()
+            }),
+            Axis::DescendantOrSelf => for_each_source(&|node| {
+                let self_node = Some(node).filter(|node| self.is_named(*node, name));
+                self_node
+                    .into_iter()
+                    .chain(descendants(node).filter(|c| is_match(*c, XmlNodeKind::Element)))
+                    .collect()
             }),
             Axis::Parent | Axis::Ancestor | Axis::AncestorOrSelf => self.ancestors(from, axis, name),
         }
@@ -171,39 +181,39 @@ impl XPathEvaluator<'_> {
     /// the innermost.
     fn ancestors(&self, from: &[NodeMatch], axis: Axis, name: &str) -> Vec<NodeMatch> {
         let nodes = &self.document.nodes;
-        let mut found = Vec::new();
-        for start in from.iter().map(|found| found.node) {
+        let mut ancestors = Vec::new();
+        for start in from.iter().map(|source| source.node) {
             if axis == Axis::AncestorOrSelf {
-                found.push(start);
+                ancestors.push(start);
             }
             let mut node = nodes[start].parent;
             if axis == Axis::Parent {
-                found.extend((start > 0).then_some(node));
+                ancestors.extend((start > 0).then_some(node));
                 continue;
             }
             while node > 0 {
-                found.push(node);
+                ancestors.push(node);
                 node = nodes[node].parent;
             }
         }
-        found.retain(|node| self.is_named(*node, name));
-        found.sort_unstable();
-        found.dedup();
-        let count = found.len();
-        let mut found = Self::numbered(found);
+        ancestors.retain(|node| self.is_named(*node, name));
+        ancestors.sort_unstable();
+        ancestors.dedup();
+        let count = ancestors.len();
+        let mut matches = Self::numbered(ancestors);
         if axis != Axis::Parent {
-            found.iter_mut().for_each(|matched| matched.position = count - 1 - matched.position);
+            matches.iter_mut().for_each(|matched| matched.position = count - 1 - matched.position);
         }
-        found
+        matches
     }
 
     /// Returns the text nodes that are direct children of the given nodes, without duplicates.
-    fn texts(&self, found: &[NodeMatch]) -> Vec<&str> {
+    fn texts(&self, matches: &[NodeMatch]) -> Vec<&str> {
         let mut parents = vec![false; self.document.nodes.len()];
-        found.iter().for_each(|matched| parents[matched.node] = true);
+        matches.iter().for_each(|matched| parents[matched.node] = true);
         let nodes = self.document.nodes.iter().enumerate();
-        let own = nodes.filter(|(_, node)| node.kind == XmlNodeKind::Text && parents[node.parent]);
-        own.map(|(index, _)| self.document.content(index)).collect()
+        let children = nodes.filter(|(_, node)| node.kind == XmlNodeKind::Text && parents[node.parent]);
+        children.map(|(index, _)| self.document.content(index)).collect()
     }
 
     fn value(&self, expr: &XPathExpr, context: Option<NodeMatch>) -> XPathValue {
@@ -246,8 +256,8 @@ impl XPathEvaluator<'_> {
     }
 
     fn call(&self, name: &str, args: &[XPathExpr], context: Option<NodeMatch>) -> XPathValue {
-        let text = |at: usize| self.text(self.value(&args[at], context));
-        let number = |at: usize| self.number(self.value(&args[at], context)).unwrap_or_default();
+        let text = |index: usize| self.text(self.value(&args[index], context));
+        let number = |index: usize| self.number(self.value(&args[index], context)).unwrap_or_default();
         let current = context.unwrap_or(NodeMatch { node: 0, position: 0, count: 0 });
         match (name, args) {
             ("true", _) => XPathValue::Bool(true),
@@ -273,8 +283,8 @@ impl XPathEvaluator<'_> {
             ("substring", _) => {
                 let (from, length) = (number(1), if args.len() > 2 { number(2) } else { f64::MAX });
                 let skipped = (from - 1.0).max(0.0) as usize;
-                let taken = if from < 1.0 { 0 } else { length.max(0.0) as usize };
-                XPathValue::Text(text(0).chars().skip(skipped).take(taken).collect())
+                let char_count = if from < 1.0 { 0 } else { length.max(0.0) as usize };
+                XPathValue::Text(text(0).chars().skip(skipped).take(char_count).collect())
             }
             _ => XPathValue::Text((0..args.len()).map(text).collect()),
         }
@@ -332,9 +342,9 @@ impl XPathEvaluator<'_> {
         }
     }
 
-    fn parsed(&self, text: &str, kind: &'static str) -> f64 {
-        let (value, used) = number::parse_f64(text);
-        if used != Consumed::All {
+    fn parse_number(&self, text: &str, kind: &'static str) -> f64 {
+        let (value, consumed) = number::parse_f64(text);
+        if consumed != Consumed::All {
             self.scope.ctx.warn(&Error::TruncatedWrong { kind, value: text.to_owned() });
         }
         value
@@ -345,13 +355,13 @@ impl XPathEvaluator<'_> {
             XPathValue::Null => None,
             XPathValue::Bool(value) => Some(f64::from(u8::from(value))),
             XPathValue::Number(value) => Some(value),
-            XPathValue::Text(text) => Some(self.parsed(&text, "DOUBLE")),
+            XPathValue::Text(text) => Some(self.parse_number(&text, "DOUBLE")),
         }
     }
 
     fn integer(&self, value: XPathValue) -> i64 {
         match value {
-            XPathValue::Text(text) => self.parsed(&text, "INTEGER") as i64,
+            XPathValue::Text(text) => self.parse_number(&text, "INTEGER") as i64,
             other => self.number(other).map_or(0, |value| value.round() as i64),
         }
     }

@@ -49,7 +49,7 @@ impl Grouping {
     pub fn partial(self, rows: Batches) -> Result<Batches> {
         let first_row_args = self.calls.iter().filter(|call| call.is_first).flat_map(|call| &call.args);
         let (key_columns, first_row_columns) =
-            (columns_of(&self.keys), columns_of(self.keys.iter().chain(first_row_args)));
+            (referenced_columns(&self.keys), referenced_columns(self.keys.iter().chain(first_row_args)));
         let groups = GroupStates::new(self, AggregatePhase::Partial)?;
         Ok(run(
             HashGrouper { key_table: groups.new_key_table()?, groups, key_columns, first_row_columns },
@@ -59,7 +59,7 @@ impl Grouping {
 }
 
 /// Returns the sorted indexes of the columns referenced by any of the expressions.
-pub(super) fn columns_of<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> Vec<usize> {
+pub(super) fn referenced_columns<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> Vec<usize> {
     let mut columns: Vec<usize> = exprs.into_iter().flat_map(Expr::columns).collect();
     columns.sort_unstable();
     columns.dedup();
@@ -131,10 +131,10 @@ impl GroupStates {
 
     /// Adds rows to their groups, of which there are now `total`. `first_rows` is a subset of the rows that
     /// includes the first row of each group.
-    fn add(&mut self, all: GroupedRows<'_>, firsts: GroupedRows<'_>, total: usize) -> Result<()> {
+    fn add(&mut self, all_rows: GroupedRows<'_>, first_rows: GroupedRows<'_>, total: usize) -> Result<()> {
         let mut state = self.grouping.keys.len();
         for (call, accumulator) in self.grouping.calls.iter().zip(&mut self.accumulators) {
-            let (rows, groups) = if call.is_first { firsts } else { all };
+            let (rows, groups) = if call.is_first { first_rows } else { all_rows };
             if self.phase == AggregatePhase::Final {
                 let end = state + call.function.state_fields()?.len();
                 accumulator.merge_batch(&rows.columns()[state..end], groups, total)?;
@@ -152,12 +152,12 @@ impl GroupStates {
     }
 
     /// Emits the groups selected by `emit_to`. `columns` holds their keys.
-    fn emit(&mut self, mut columns: Vec<ArrayRef>, which: EmitTo) -> Result<RecordBatch> {
+    fn emit(&mut self, mut columns: Vec<ArrayRef>, emit_to: EmitTo) -> Result<RecordBatch> {
         for accumulator in &mut self.accumulators {
             match self.phase {
-                AggregatePhase::Partial => columns.extend(accumulator.state(which)?),
+                AggregatePhase::Partial => columns.extend(accumulator.state(emit_to)?),
                 AggregatePhase::Complete | AggregatePhase::Final => {
-                    columns.push(accumulator.evaluate(which)?)
+                    columns.push(accumulator.evaluate(emit_to)?)
                 }
             }
         }
@@ -186,9 +186,9 @@ impl Grouper for StreamGrouper {
         let mut numbers = vec![0; before + rows.num_rows()];
         runs[1..].iter().for_each(|run| numbers[run.start] = 1);
         let mut number = 0;
-        for begins in &mut numbers {
-            number += *begins;
-            *begins = number;
+        for slot in &mut numbers {
+            number += *slot;
+            *slot = number;
         }
         let numbered = (rows, &numbers[before..]);
         self.groups.add(numbered, numbered, runs.len())?;
@@ -221,8 +221,8 @@ impl HashGrouper {
     /// combination number of every row.
     fn combinations(&self, rows: &RecordBatch) -> Option<(BooleanBuffer, Vec<usize>)> {
         let (mut combined, mut count) = (vec![0u16; rows.num_rows()], 1);
-        for at in &self.key_columns {
-            let column = rows.column(*at).as_dictionary_opt::<UInt8Type>()?;
+        for index in &self.key_columns {
+            let column = rows.column(*index).as_dictionary_opt::<UInt8Type>()?;
             let values = column.values().len();
             count = Some(count * values).filter(|count| *count <= COMBINATIONS_MAX)?;
             for (combined, code) in combined.iter_mut().zip(column.keys().values()) {

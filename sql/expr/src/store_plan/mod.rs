@@ -77,7 +77,7 @@ impl StoreStep {
     #[must_use]
     pub fn required_columns(&self) -> Option<Vec<usize>> {
         matches!(self, StoreStep::Project(_) | StoreStep::Aggregate { .. })
-            .then(|| groups::columns_of(self.exprs()))
+            .then(|| groups::referenced_columns(self.exprs()))
     }
 }
 

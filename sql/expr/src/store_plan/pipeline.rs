@@ -110,15 +110,15 @@ fn apply_step(
             });
             (operator::stable_top_n(rows, &schema, ordering.collect(), Some(*limit), task)?, schema)
         }
-        StoreStep::Limit(limit) => (limited(rows, *limit), schema),
+        StoreStep::Limit(limit) => (apply_limit(rows, *limit), schema),
         StoreStep::Sample(rate) => {
             let rate = *rate;
-            (rows.map(move |rows| sampled(&rows?, rate)).boxed(), schema)
+            (rows.map(move |rows| sample_rows(&rows?, rate)).boxed(), schema)
         }
     })
 }
 
-fn limited(rows: Batches, limit: usize) -> Batches {
+fn apply_limit(rows: Batches, limit: usize) -> Batches {
     let state = (rows, limit);
     futures::stream::try_unfold(state, |(mut rows, remaining)| async move {
         if remaining == 0 {
@@ -132,7 +132,7 @@ fn limited(rows: Batches, limit: usize) -> Batches {
     .boxed()
 }
 
-fn sampled(rows: &RecordBatch, rate: f64) -> DfResult<RecordBatch> {
+fn sample_rows(rows: &RecordBatch, rate: f64) -> DfResult<RecordBatch> {
     let mut random = rand::rng();
     let keep: BooleanArray = (0..rows.num_rows()).map(|_| Some(random.random_bool(rate))).collect();
     Ok(filter_record_batch(rows, &keep)?)

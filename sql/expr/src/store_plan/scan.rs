@@ -172,7 +172,7 @@ impl ScanDecoder {
         ctx: Arc<EvalContext>,
         capacity: usize,
     ) -> ScanDecoder {
-        let builder = |at: &usize| ColumnBuilder::new(&spec.columns[*at].field_type, capacity);
+        let builder = |index: &usize| ColumnBuilder::new(&spec.columns[*index].field_type, capacity);
         let builders = selected.iter().map(builder).collect();
         let hints = vec![0; selected.len()];
         let value_bytes = vec![0; selected.len()];
@@ -182,8 +182,8 @@ impl ScanDecoder {
         };
         let mut part_builders = vec![SmallVec::new(); parts];
         let mut handles = SmallVec::new();
-        for (builder_index, at) in selected.iter().enumerate() {
-            match spec.columns[*at].from {
+        for (builder_index, column_index) in selected.iter().enumerate() {
+            match spec.columns[*column_index].from {
                 ScanColumnSource::Part(part) => part_builders[part].push(builder_index),
                 ScanColumnSource::Handle | ScanColumnSource::RowKey => handles.push(builder_index),
                 ScanColumnSource::Stored { .. } => {}
@@ -221,7 +221,8 @@ impl ScanDecoder {
     /// Returns true if decoding reads the values.
     #[must_use]
     pub fn needs_value(&self) -> bool {
-        let is_stored = |at: &usize| matches!(self.spec.columns[*at].from, ScanColumnSource::Stored { .. });
+        let is_stored =
+            |index: &usize| matches!(self.spec.columns[*index].from, ScanColumnSource::Stored { .. });
         match self.spec.source {
             ScanSource::Rows => self.selected.iter().any(is_stored),
             ScanSource::Entries(_) => !self.selected.is_empty(),
@@ -238,9 +239,9 @@ impl ScanDecoder {
         if self.needs_alloc {
             self.needs_alloc = false;
             let builders = self.builders.iter_mut().zip(&self.value_bytes);
-            for ((builder, bytes), at) in builders.zip(&self.selected) {
+            for ((builder, bytes), index) in builders.zip(&self.selected) {
                 *builder =
-                    ColumnBuilder::with_bytes(&self.spec.columns[*at].field_type, self.capacity, *bytes);
+                    ColumnBuilder::with_bytes(&self.spec.columns[*index].field_type, self.capacity, *bytes);
             }
         }
         match &self.spec.source {
@@ -251,8 +252,8 @@ impl ScanDecoder {
 
     fn push_row(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let mut row: Option<RowView<'_>> = None;
-        for ((at, builder), hint) in self.selected.iter().zip(&mut self.builders).zip(&mut self.hints) {
-            let column = &self.spec.columns[*at];
+        for ((index, builder), hint) in self.selected.iter().zip(&mut self.builders).zip(&mut self.hints) {
+            let column = &self.spec.columns[*index];
             match &column.from {
                 ScanColumnSource::Stored { id, missing } => {
                     let view = match &row {
@@ -343,8 +344,8 @@ impl ScanDecoder {
     }
 }
 
-fn corrupt(what: &str) -> Error {
-    Error::Corrupt { what: what.to_owned() }
+fn corrupt(reason: &str) -> Error {
+    Error::Corrupt { what: reason.to_owned() }
 }
 
 /// Splits an index value into the optional handle and the restore data.

@@ -81,12 +81,12 @@ pub fn decode_plan(bytes: &[u8]) -> Result<(StorePlan, EvalContext, u64)> {
 
 fn check_step(step: &StoreStep, ctx: &EvalContext) -> Result<()> {
     let check = |expr: &Expr| {
-        let mut params_known = true;
+        let mut params_in_range = true;
         expr.visit(&mut |part| {
-            params_known &= !matches!(part, Expr::Param { index, .. } if *index >= ctx.params.len());
-            params_known
+            params_in_range &= !matches!(part, Expr::Param { index, .. } if *index >= ctx.params.len());
+            params_in_range
         });
-        match can_push_down(expr) && params_known {
+        match can_push_down(expr) && params_in_range {
             true => Ok(()),
             false => Err(malformed(format!("{expr} cannot be evaluated in a store"))),
         }
@@ -150,7 +150,7 @@ fn decode_scan(scan: copr::Scan) -> Result<(ScanSpec, bool)> {
     Ok((spec, scan.desc))
 }
 
-fn encode_all(exprs: &[Expr]) -> Vec<copr::Expr> {
+fn encode_exprs(exprs: &[Expr]) -> Vec<copr::Expr> {
     exprs.iter().map(encode_expr).collect()
 }
 
@@ -161,19 +161,19 @@ fn encode_keys(keys: &[(Expr, bool)]) -> Vec<copr::SortKey> {
 fn encode_step(step: &StoreStep) -> copr::Step {
     let step = match step {
         StoreStep::Filter(predicates) => {
-            WireStep::Filter(copr::Filter { predicates: encode_all(predicates) })
+            WireStep::Filter(copr::Filter { predicates: encode_exprs(predicates) })
         }
-        StoreStep::Project(exprs) => WireStep::Project(copr::Project { exprs: encode_all(exprs) }),
+        StoreStep::Project(exprs) => WireStep::Project(copr::Project { exprs: encode_exprs(exprs) }),
         StoreStep::Aggregate { group, calls, streaming } => {
             let call = |call: &AggregateCall| copr::AggregateCall {
                 name: call.name.clone(),
-                args: encode_all(&call.args),
+                args: encode_exprs(&call.args),
                 distinct: call.distinct,
                 order_by: encode_keys(&call.order_by),
                 separator: call.separator.clone(),
             };
             let calls = calls.iter().map(call).collect();
-            WireStep::Aggregate(copr::Aggregate { group: encode_all(group), calls, streams: *streaming })
+            WireStep::Aggregate(copr::Aggregate { group: encode_exprs(group), calls, streams: *streaming })
         }
         StoreStep::TopN { keys, limit } => {
             WireStep::TopN(copr::TopN { keys: encode_keys(keys), limit: *limit as u64 })
@@ -184,7 +184,7 @@ fn encode_step(step: &StoreStep) -> copr::Step {
     copr::Step { step: Some(step) }
 }
 
-fn decode_all(exprs: Vec<copr::Expr>, input: &[FieldType]) -> Result<Vec<Expr>> {
+fn decode_exprs(exprs: Vec<copr::Expr>, input: &[FieldType]) -> Result<Vec<Expr>> {
     exprs.into_iter().map(|expr| decode_expr(expr, input)).collect()
 }
 
@@ -199,20 +199,20 @@ fn decode_keys(keys: Vec<copr::SortKey>, input: &[FieldType]) -> Result<Vec<(Exp
 fn decode_step(step: copr::Step, input: &[FieldType]) -> Result<StoreStep> {
     let limit = |limit: u64| usize::try_from(limit).unwrap_or(usize::MAX);
     Ok(match step.step.ok_or_else(|| malformed("unknown step"))? {
-        WireStep::Filter(filter) => StoreStep::Filter(decode_all(filter.predicates, input)?),
-        WireStep::Project(project) => StoreStep::Project(decode_all(project.exprs, input)?),
+        WireStep::Filter(filter) => StoreStep::Filter(decode_exprs(filter.predicates, input)?),
+        WireStep::Project(project) => StoreStep::Project(decode_exprs(project.exprs, input)?),
         WireStep::Aggregate(aggregate) => {
             let call = |call: copr::AggregateCall| -> Result<AggregateCall> {
                 Ok(AggregateCall {
                     name: call.name,
-                    args: decode_all(call.args, input)?,
+                    args: decode_exprs(call.args, input)?,
                     distinct: call.distinct,
                     order_by: decode_keys(call.order_by, input)?,
                     separator: call.separator,
                 })
             };
             let calls = aggregate.calls.into_iter().map(call).collect::<Result<Vec<_>>>()?;
-            let group = decode_all(aggregate.group, input)?;
+            let group = decode_exprs(aggregate.group, input)?;
             if group.is_empty() && calls.is_empty() {
                 return Err(malformed("aggregation has no keys and no calls"));
             }

@@ -20,8 +20,8 @@ const NOT_NULL: u32 = 2;
 const ZEROFILL: u32 = 4;
 const BOOLEAN: u32 = 8;
 
-pub(super) fn malformed(what: impl std::fmt::Display) -> Error {
-    Error::Internal(format!("malformed plan: {what}"))
+pub(super) fn malformed(reason: impl std::fmt::Display) -> Error {
+    Error::Internal(format!("malformed plan: {reason}"))
 }
 
 /// Types indexed by their wire number. New types must be appended.
@@ -220,8 +220,9 @@ fn decode_leaf(leaf: Node, input: &[FieldType]) -> Result<Expr> {
         Node::Column(column) => {
             let index = column.index as usize;
             let field_type = decode_type(column.r#type)?;
-            let found = input.get(index).ok_or_else(|| malformed(format!("there is no column {index}")))?;
-            if found.arrow() != field_type.arrow() {
+            let input_type =
+                input.get(index).ok_or_else(|| malformed(format!("there is no column {index}")))?;
+            if input_type.arrow() != field_type.arrow() {
                 return Err(malformed(format!("column {index} has a mismatched type")));
             }
             Ok(Expr::Column { index, name: Arc::from(column.name), field_type })

@@ -17,17 +17,19 @@ fn weights_match_mysql_for_all_collations() {
     let chars = chars.map(|c| ((c as u32).to_string(), c.to_string()));
     let texts = chars.chain(pairs).filter(|(name, _)| crc32fast::hash(name.as_bytes()).is_multiple_of(512));
     let texts: Vec<(String, String)> = texts.collect();
-    let is_wrong = |line: &&str| {
+    let is_mismatch = |line: &&str| {
         let (name, expected) = line.split_once(' ').unwrap();
         let collation = Collation::from_name(name).unwrap();
-        let all = collation.charset().char_bytes_max() == 4;
-        let texts = texts.iter().filter(|(_, text)| all || text.chars().all(|c| c < '\u{10000}'));
+        let has_supplementary = collation.charset().char_bytes_max() == 4;
+        let texts =
+            texts.iter().filter(|(_, text)| has_supplementary || text.chars().all(|c| c < '\u{10000}'));
         let sums = texts.map(|(name, text)| {
             let weights = collation.weight_string(convert_charset(text.clone(), collation).as_bytes());
             u64::from(crc32fast::hash(format!("{name}:{}", hex::encode_upper(weights)).as_bytes()))
         });
         sums.sum::<u64>().to_string() != expected
     };
-    let wrong: Vec<&str> = include_str!("../types/weights/check.txt").lines().filter(is_wrong).collect();
-    assert_eq!(wrong, [""; 0]);
+    let mismatches: Vec<&str> =
+        include_str!("../types/weights/check.txt").lines().filter(is_mismatch).collect();
+    assert_eq!(mismatches, [""; 0]);
 }

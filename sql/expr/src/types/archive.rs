@@ -15,10 +15,10 @@ impl ArchiveReader {
         let mut reader = ArchiveReader { data: archive, pos: 0 };
         loop {
             let length = usize::from(reader.data[reader.pos]);
-            let found = &reader.data[reader.pos + 1..][..length];
+            let entry_name = &reader.data[reader.pos + 1..][..length];
             reader.pos += 1 + length;
             let size = u32::from(reader.u16()) | u32::from(reader.u16()) << 16;
-            if found == name.as_bytes() {
+            if entry_name == name.as_bytes() {
                 return reader;
             }
             reader.pos += size as usize;

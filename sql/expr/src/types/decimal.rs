@@ -265,8 +265,8 @@ impl Decimal {
         let numerator = to_bigint(self.value) * ten.pow(shift.max(0) as u32) * 2;
         let divisor = to_bigint(other.value) * ten.pow((-shift).max(0) as u32);
         let doubled: num_bigint::BigInt = numerator / divisor;
-        let one = if doubled.sign() == num_bigint::Sign::Minus { -1 } else { 1 };
-        from_bigint((doubled + one) / 2, u32::from(scale), u32::from(scale))
+        let sign = if doubled.sign() == num_bigint::Sign::Minus { -1 } else { 1 };
+        from_bigint((doubled + sign) / 2, u32::from(scale), u32::from(scale))
     }
 
     /// The remainder, with the dividend's sign; `None` for a zero divisor.
@@ -331,14 +331,14 @@ impl Decimal {
     #[must_use]
     pub fn parse_prefix(text: &str) -> Option<(Decimal, usize)> {
         let bytes = text.as_bytes();
-        let mut at = usize::from(matches!(bytes.first(), Some(b'+' | b'-')));
+        let mut pos = usize::from(matches!(bytes.first(), Some(b'+' | b'-')));
         let negative = bytes.first() == Some(&b'-');
-        let digits_from = at;
+        let digits_from = pos;
         let mut digits: Vec<u8> = Vec::new();
         let mut scale: i64 = 0;
         let mut seen_point = false;
-        while at < bytes.len() {
-            match bytes[at] {
+        while pos < bytes.len() {
+            match bytes[pos] {
                 b @ b'0'..=b'9' => {
                     digits.push(b - b'0');
                     scale += i64::from(seen_point);
@@ -346,17 +346,17 @@ impl Decimal {
                 b'.' if !seen_point => seen_point = true,
                 _ => break,
             }
-            at += 1;
+            pos += 1;
         }
         if digits.is_empty() {
             return None;
         }
-        debug_assert!(at > digits_from);
-        if let Some((exponent, used)) = parse_exponent(&bytes[at..]) {
+        debug_assert!(pos > digits_from);
+        if let Some((exponent, exponent_len)) = parse_exponent(&bytes[pos..]) {
             scale -= exponent;
-            at += used;
+            pos += exponent_len;
         }
-        Some((Decimal::from_digits(&digits, scale, negative), at))
+        Some((Decimal::from_digits(&digits, scale, negative), pos))
     }
 
     fn from_digits(digits: &[u8], scale: i64, negative: bool) -> Decimal {
@@ -370,18 +370,18 @@ impl Decimal {
         if int_digits > i64::from(DECIMAL_DIGITS_MAX) {
             return signed(Decimal::max(DECIMAL_PRECISION_MAX, 0));
         }
-        let keep = scale
+        let result_scale = scale
             .min(i64::from(DECIMAL_SCALE_MAX))
             .min((i64::from(DECIMAL_PRECISION_MAX) - int_digits).clamp(0, i64::from(DECIMAL_PRECISION_MAX)));
-        let used = (int_digits + keep).max(0).min(digits.len() as i64) as usize;
-        let mut value = digits[..used].iter().fold(I256::ZERO, |v, d| v * 10 + I256::from(*d));
-        if int_digits + keep >= 0 && digits.get(used).is_some_and(|d| *d >= 5) {
+        let digit_count = (int_digits + result_scale).max(0).min(digits.len() as i64) as usize;
+        let mut value = digits[..digit_count].iter().fold(I256::ZERO, |v, d| v * 10 + I256::from(*d));
+        if int_digits + result_scale >= 0 && digits.get(digit_count).is_some_and(|d| *d >= 5) {
             value += 1;
         }
-        let result = if keep < 0 {
-            Decimal { value: value * pow10((-keep) as u32), scale: 0 }
+        let result = if result_scale < 0 {
+            Decimal { value: value * pow10((-result_scale) as u32), scale: 0 }
         } else {
-            Decimal { value, scale: keep as u8 }
+            Decimal { value, scale: result_scale as u8 }
         };
         signed(result)
     }

@@ -58,8 +58,8 @@ impl Locale {
 
     /// Finds a locale by its MySQL id.
     #[must_use]
-    pub fn from_id(number: usize) -> Option<&'static Locale> {
-        LOCALES.get(number)
+    pub fn from_id(id: usize) -> Option<&'static Locale> {
+        LOCALES.get(id)
     }
 
     /// Returns the month names, starting with January.
@@ -86,7 +86,7 @@ impl Locale {
 
     /// Inserts thousands separators into the integer digits of a number.
     #[must_use]
-    pub fn grouped(&self, digits: &str) -> String {
+    pub fn group_digits(&self, digits: &str) -> String {
         let Some(separator) = self.separator else { return digits.to_owned() };
         let mut out = String::with_capacity(digits.len() * 4 / 3 + 1);
         for (index, digit) in digits.chars().enumerate() {
@@ -114,7 +114,7 @@ mod tests {
         for locale in LOCALES.iter() {
             assert_eq!(locale.names.len(), 38, "{}", locale.name);
         }
-        assert_eq!(Locale::find("en_in").unwrap().grouped("1234567"), "12,34,567");
-        assert_eq!(Locale::english().grouped("123456"), "123,456");
+        assert_eq!(Locale::find("en_in").unwrap().group_digits("1234567"), "12,34,567");
+        assert_eq!(Locale::english().group_digits("123456"), "123,456");
     }
 }

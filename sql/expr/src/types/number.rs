@@ -17,32 +17,32 @@ fn trim_start(text: &str) -> &str {
     text.trim_start_matches([' ', '\t', '\n', '\r', '\x0B', '\x0C'])
 }
 
-fn used(rest: &str) -> Consumed {
+fn consumed_before(rest: &str) -> Consumed {
     if trim_start(rest).is_empty() { Consumed::All } else { Consumed::Prefix }
 }
 
 /// Returns the length of the longest prefix that is a floating-point number.
 fn float_prefix_len(bytes: &[u8]) -> usize {
     let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
-    let mut at = usize::from(matches!(bytes.first(), Some(b'+' | b'-')));
-    let int_digits = digits(at);
-    at += int_digits;
+    let mut pos = usize::from(matches!(bytes.first(), Some(b'+' | b'-')));
+    let int_digits = digits(pos);
+    pos += int_digits;
     let mut fraction = 0;
-    if bytes.get(at) == Some(&b'.') {
-        fraction = digits(at + 1);
-        at += 1 + fraction;
+    if bytes.get(pos) == Some(&b'.') {
+        fraction = digits(pos + 1);
+        pos += 1 + fraction;
     }
     if int_digits + fraction == 0 {
         return 0;
     }
-    if matches!(bytes.get(at), Some(b'e' | b'E')) {
-        let sign = usize::from(matches!(bytes.get(at + 1), Some(b'+' | b'-')));
-        let exponent = digits((at + 1 + sign).min(bytes.len()));
+    if matches!(bytes.get(pos), Some(b'e' | b'E')) {
+        let sign = usize::from(matches!(bytes.get(pos + 1), Some(b'+' | b'-')));
+        let exponent = digits((pos + 1 + sign).min(bytes.len()));
         if exponent > 0 {
-            at += 1 + sign + exponent;
+            pos += 1 + sign + exponent;
         }
     }
-    at
+    pos
 }
 
 /// Parses a DOUBLE. Out-of-range values saturate.
@@ -57,7 +57,7 @@ pub fn parse_f64(text: &str) -> (f64, Consumed) {
     if value.is_infinite() {
         return (if value > 0.0 { f64::MAX } else { f64::MIN }, Consumed::Prefix);
     }
-    (value, used(&text[len..]))
+    (value, consumed_before(&text[len..]))
 }
 
 /// Parses a DECIMAL.
@@ -66,7 +66,7 @@ pub fn parse_decimal(text: &str) -> (Decimal, Consumed) {
     let text = trim_start(text);
     match Decimal::parse_prefix(text) {
         None => (Decimal::ZERO, Consumed::Nothing),
-        Some((value, len)) => (value, used(&text[len..])),
+        Some((value, len)) => (value, consumed_before(&text[len..])),
     }
 }
 
@@ -78,7 +78,7 @@ pub struct ParsedInt {
     pub magnitude: u64,
     /// The digits did not fit u64.
     pub overflow: bool,
-    pub used: Consumed,
+    pub consumed: Consumed,
 }
 
 /// Parses an integer prefix, as CAST(… AS SIGNED) does. `1.9` and `1e3` both yield 1.
@@ -90,18 +90,18 @@ pub fn parse_int(text: &str) -> ParsedInt {
     let digits = bytes[sign..].iter().take_while(|b| b.is_ascii_digit()).count();
     let negative = bytes.first() == Some(&b'-');
     if digits == 0 {
-        return ParsedInt { negative: false, magnitude: 0, overflow: false, used: Consumed::Nothing };
+        return ParsedInt { negative: false, magnitude: 0, overflow: false, consumed: Consumed::Nothing };
     }
     let parsed = text[sign..sign + digits].parse::<u64>();
     ParsedInt {
         negative,
         magnitude: parsed.unwrap_or(u64::MAX),
-        overflow: parsed_overflow(&text[sign..sign + digits]),
-        used: used(&text[sign + digits..]),
+        overflow: overflows_u64(&text[sign..sign + digits]),
+        consumed: consumed_before(&text[sign + digits..]),
     }
 }
 
-fn parsed_overflow(digits: &str) -> bool {
+fn overflows_u64(digits: &str) -> bool {
     digits.parse::<u64>().is_err()
 }
 

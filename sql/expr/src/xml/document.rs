@@ -19,7 +19,7 @@ pub struct XmlNode {
     pub start: usize,
     pub end: usize,
     /// End offset of the closing tag (excluding `>`) or of the attribute value.
-    pub closed: usize,
+    pub close_offset: usize,
 }
 
 /// A parsed XML document.
@@ -84,8 +84,14 @@ impl<'a> Document<'a> {
     ///
     /// Fails if the text is not well-formed.
     pub fn parse(text: &'a str) -> Result<Document<'a>> {
-        let root =
-            XmlNode { kind: XmlNodeKind::Element, parent: 0, level: 0, start: 0, end: 0, closed: text.len() };
+        let root = XmlNode {
+            kind: XmlNodeKind::Element,
+            parent: 0,
+            level: 0,
+            start: 0,
+            end: 0,
+            close_offset: text.len(),
+        };
         let mut reader = XmlParser { text, pos: 0, nodes: vec![root], open: 0 };
         while reader.pos < text.len() {
             if reader.rest().starts_with('<') {
@@ -155,7 +161,7 @@ impl XmlParser<'_> {
 
     fn enter(&mut self, kind: XmlNodeKind, start: usize, end: usize) {
         let level = self.nodes[self.open].level + 1;
-        self.nodes.push(XmlNode { kind, parent: self.open, level, start, end, closed: end });
+        self.nodes.push(XmlNode { kind, parent: self.open, level, start, end, close_offset: end });
         self.open = self.nodes.len() - 1;
     }
 
@@ -167,12 +173,12 @@ impl XmlParser<'_> {
             level,
             start,
             end,
-            closed: end,
+            close_offset: end,
         });
     }
 
     fn leave(&mut self) {
-        self.nodes[self.open].closed = self.pos;
+        self.nodes[self.open].close_offset = self.pos;
         self.open = self.nodes[self.open].parent;
     }
 
@@ -234,12 +240,12 @@ impl XmlParser<'_> {
     fn close(&mut self, start: usize, end: usize) -> Result<()> {
         let node = self.nodes[self.open];
         if self.open == 0 || node.end - node.start != end - start {
-            let wanted = match self.open {
+            let expected = match self.open {
                 0 => "END-OF-INPUT".to_owned(),
                 _ => format!("'</{}>'", &self.text[node.start..node.end]),
             };
             return self
-                .syntax_error(format!("'</{}>' unexpected ({wanted} wanted)", &self.text[start..end]));
+                .syntax_error(format!("'</{}>' unexpected ({expected} wanted)", &self.text[start..end]));
         }
         self.leave();
         Ok(())

@@ -22,7 +22,7 @@ const AXES: &[(&str, Axis)] = &[
     ("preceding-sibling", Axis::Child),
     ("self", Axis::SelfNode),
 ];
-const KINDS: &[&str] = &["comment", "node", "processing-instruction", "text"];
+const NODE_TYPES: &[&str] = &["comment", "node", "processing-instruction", "text"];
 
 struct XPathParser<'a> {
     text: &'a str,
@@ -73,22 +73,22 @@ impl<'a> XPathParser<'a> {
     }
 
     fn take(&mut self, length: usize) -> &'a str {
-        let taken = &self.rest()[..length];
+        let token = &self.rest()[..length];
         self.pos += length;
         self.skip_whitespace();
-        taken
+        token
     }
 
-    fn eat(&mut self, sign: &str) -> bool {
-        let found = self.rest().starts_with(sign);
-        if found {
-            self.take(sign.len());
+    fn eat(&mut self, symbol: &str) -> bool {
+        let is_match = self.rest().starts_with(symbol);
+        if is_match {
+            self.take(symbol.len());
         }
-        found
+        is_match
     }
 
-    fn expect(&mut self, sign: &str) -> Result<()> {
-        if self.eat(sign) { Ok(()) } else { self.syntax_error() }
+    fn expect(&mut self, symbol: &str) -> Result<()> {
+        if self.eat(symbol) { Ok(()) } else { self.syntax_error() }
     }
 
     /// Returns the length in bytes of the next name.
@@ -101,11 +101,11 @@ impl<'a> XPathParser<'a> {
 
     /// Consumes an operator keyword such as `and`.
     fn eat_word(&mut self, word: &str) -> bool {
-        let found = &self.rest()[..self.name_length()] == word;
-        if found {
+        let is_match = &self.rest()[..self.name_length()] == word;
+        if is_match {
             self.take(word.len());
         }
-        found
+        is_match
     }
 
     fn or(&mut self) -> Result<XPathExpr> {
@@ -125,7 +125,7 @@ impl<'a> XPathParser<'a> {
     }
 
     fn equality(&mut self) -> Result<XPathExpr> {
-        self.compared(Self::relation, &[("!=", Comparison::Unequal), ("=", Comparison::Equal)])
+        self.comparison_chain(Self::relation, &[("!=", Comparison::NotEqual), ("=", Comparison::Equal)])
     }
 
     fn relation(&mut self) -> Result<XPathExpr> {
@@ -135,24 +135,24 @@ impl<'a> XPathParser<'a> {
             ("<", Comparison::Less),
             (">", Comparison::Greater),
         ];
-        self.compared(Self::sum, &operators)
+        self.comparison_chain(Self::sum, &operators)
     }
 
-    fn compared(
+    fn comparison_chain(
         &mut self,
-        side: fn(&mut Self) -> Result<XPathExpr>,
+        operand: fn(&mut Self) -> Result<XPathExpr>,
         operators: &[(&str, Comparison)],
     ) -> Result<XPathExpr> {
-        let mut left = side(self)?;
+        let mut left = operand(self)?;
         loop {
             let operator = self.rest();
             let Some((_, comparison)) = operators.iter().find(|(sign, _)| self.eat(sign)) else {
                 return Ok(left);
             };
-            let right = side(self)?;
+            let right = operand(self)?;
             if matches!((&left, &right), (XPathExpr::Nodes(_), XPathExpr::Nodes(_))) {
-                let shown = error_context(operator);
-                return Err(format!("XPATH error: comparison of two nodesets is not supported: '{shown}'"));
+                let excerpt = error_context(operator);
+                return Err(format!("XPATH error: comparison of two nodesets is not supported: '{excerpt}'"));
             }
             left = XPathExpr::Compare(*comparison, Box::new(left), Box::new(right));
         }
@@ -335,7 +335,7 @@ impl<'a> XPathParser<'a> {
             axis = *named;
             self.take(length + 2);
         }
-        let mut nodes = self.named(from, axis)?;
+        let mut nodes = self.node_test(from, axis)?;
         while self.eat("[") {
             let outer = std::mem::replace(&mut self.context, NodeSetExpr::Context);
             let was_inside = std::mem::replace(&mut self.in_predicate, true);
@@ -350,7 +350,7 @@ impl<'a> XPathParser<'a> {
         Ok(nodes)
     }
 
-    fn named(&mut self, from: NodeSetExpr, axis: Axis) -> Result<NodeSetExpr> {
+    fn node_test(&mut self, from: NodeSetExpr, axis: Axis) -> Result<NodeSetExpr> {
         if self.eat("*") {
             return Ok(step(from, axis, "*"));
         }
@@ -358,7 +358,8 @@ impl<'a> XPathParser<'a> {
         if length == 0 {
             return self.syntax_error();
         }
-        if KINDS.contains(&&self.rest()[..length]) && self.rest()[length..].trim_start().starts_with('(') {
+        if NODE_TYPES.contains(&&self.rest()[..length]) && self.rest()[length..].trim_start().starts_with('(')
+        {
             self.take(length);
             self.take(1);
             self.expect(")")?;

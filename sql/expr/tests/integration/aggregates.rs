@@ -45,7 +45,7 @@ fn batch() -> RecordBatch {
     let columns: Vec<ArrayRef> = types
         .iter()
         .enumerate()
-        .map(|(c, t)| array::array_of(t, rows.iter().map(|r| &r[c])).unwrap())
+        .map(|(c, t)| array::array_from_datums(t, rows.iter().map(|r| &r[c])).unwrap())
         .collect();
     let fields: Vec<_> =
         types.iter().zip(["i", "b", "d", "f", "s", "y"]).map(|(t, n)| t.arrow_field(n)).collect();
@@ -136,12 +136,12 @@ fn sums_and_averages_keep_mysql_types() {
     assert_eq!(run(call("sum", "b", true)), "5");
     assert_eq!(run(call("avg", "d", true)), "3.000000");
     let ctx = Arc::new(EvalContext::default());
-    let type_of = |name, args| agg::resolve(&ctx, call(name, args, false)).unwrap().field_type.sql_name();
-    assert_eq!(type_of("sum", "i"), "decimal(32,0)");
-    assert_eq!(type_of("avg", "i"), "decimal(14,4)");
-    assert_eq!(type_of("sum", "b"), "decimal(42,0)");
-    assert_eq!(type_of("sum", "d"), "decimal(32,2)");
-    assert_eq!(type_of("avg", "d"), "decimal(14,6)");
+    let result_type = |name, args| agg::resolve(&ctx, call(name, args, false)).unwrap().field_type.sql_name();
+    assert_eq!(result_type("sum", "i"), "decimal(32,0)");
+    assert_eq!(result_type("avg", "i"), "decimal(14,4)");
+    assert_eq!(result_type("sum", "b"), "decimal(42,0)");
+    assert_eq!(result_type("sum", "d"), "decimal(32,2)");
+    assert_eq!(result_type("avg", "d"), "decimal(14,6)");
 }
 
 #[test]

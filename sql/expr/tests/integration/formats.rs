@@ -45,8 +45,8 @@ fn text(rng: &mut StdRng, collation: Collation) -> String {
 fn decimal(rng: &mut StdRng, precision: u32, scale: u8) -> Decimal {
     let digits = rng.random_range(1..=precision);
     let sign = if rng.random() { "-" } else { "" };
-    let all: String = (0..digits).map(|_| char::from(b'0' + rng.random_range(0..10u8))).collect();
-    Decimal::parse(&format!("{sign}{all}e-{scale}")).unwrap().rescale(scale)
+    let mantissa: String = (0..digits).map(|_| char::from(b'0' + rng.random_range(0..10u8))).collect();
+    Decimal::parse(&format!("{sign}{mantissa}e-{scale}")).unwrap().rescale(scale)
 }
 
 fn value(rng: &mut StdRng, field_type: &FieldType) -> Datum {
@@ -98,14 +98,14 @@ fn index_keys_preserve_order_and_round_trip() {
                 let order = compare_datums(&a, &b, field_type.collation);
                 let order = if descending { order.reverse() } else { order };
                 assert_eq!(ka.cmp(&kb), order, "{a:?} {b:?} as {}", field_type.sql_name());
-                let both = [ka.clone(), kb].concat();
-                assert_eq!(index_key::encoded_len(&both, &part).unwrap(), ka.len());
-                let mut rest = &both[..];
+                let concatenated = [ka.clone(), kb].concat();
+                assert_eq!(index_key::encoded_len(&concatenated, &part).unwrap(), ka.len());
+                let mut rest = &concatenated[..];
                 match index_key::decode(&mut rest, &part).unwrap() {
                     Some(decoded) => assert_eq!(decoded, a),
                     None => assert!(!index_key::is_restorable(&part) && !a.is_null()),
                 }
-                assert_eq!(rest.len(), both.len() - ka.len());
+                assert_eq!(rest.len(), concatenated.len() - ka.len());
             }
         }
     }
@@ -151,9 +151,9 @@ fn rows_round_trip() {
             assert_eq!(arrays[i].data_type(), &field_type.arrow());
         }
         assert_eq!(view.datum(9_999, &types[0], &Datum::Int(7)).unwrap(), Datum::Int(7));
-        for cut in 0..encoded.len().min(40) {
+        for len in 0..encoded.len().min(40) {
             // Decoding a truncated row may fail or return garbage, but must not panic.
-            if let Ok(view) = RowView::new(&encoded[..cut]) {
+            if let Ok(view) = RowView::new(&encoded[..len]) {
                 types.iter().enumerate().for_each(|(i, t)| drop(view.datum(id(i), t, &Datum::Null)));
             }
         }

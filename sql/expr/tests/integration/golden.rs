@@ -73,7 +73,7 @@ fn outcome<T>(result: std::thread::Result<Result<T>>, ok: impl Fn(T) -> String) 
     }
 }
 
-fn guarded<T>(run: impl Fn() -> T) -> std::thread::Result<T> {
+fn catch_panic<T>(run: impl Fn() -> T) -> std::thread::Result<T> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(run))
 }
 
@@ -91,12 +91,12 @@ fn expression_results_match_mysql() {
         {
             let (text, expected) = line.split_once('\t').unwrap_or_else(|| panic!("no tab in {line}"));
             count += 1;
-            let got = outcome(guarded(|| evaluate(&context(), text)), |v| v);
-            let batch = outcome(guarded(|| evaluate_batch(&context(), text)), |rows| {
+            let actual = outcome(catch_panic(|| evaluate(&context(), text)), |v| v);
+            let batch = outcome(catch_panic(|| evaluate_batch(&context(), text)), |rows| {
                 if rows.iter().all(|r| *r == rows[0]) { rows[0].clone() } else { format!("{rows:?}") }
             });
-            if got != expected {
-                failures.push(format!("{text}\n    expected {expected}\n    actual   {got}"));
+            if actual != expected {
+                failures.push(format!("{text}\n    expected {expected}\n    actual   {actual}"));
             } else if batch != expected {
                 failures.push(format!("{text}\n    expected {expected}\n    batch    {batch}"));
             }
@@ -137,10 +137,11 @@ fn column_assignment_matches_mysql() {
             panic!("{line}")
         };
         for (is_strict, expected) in [(true, strict), (false, lenient)] {
-            let got = guarded(|| assign(is_strict, column_type, text)).unwrap_or_else(|_| "PANIC".into());
-            if got != expected {
+            let actual =
+                catch_panic(|| assign(is_strict, column_type, text)).unwrap_or_else(|_| "PANIC".into());
+            if actual != expected {
                 failures.push(format!(
-                    "{column_type} <- {text} (strict {is_strict})\n    expected {expected}\n    actual   {got}"
+                    "{column_type} <- {text} (strict {is_strict})\n    expected {expected}\n    actual   {actual}"
                 ));
             }
         }

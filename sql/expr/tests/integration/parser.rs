@@ -98,20 +98,20 @@ impl Parser<'_> {
         self.tokens.get(self.pos)
     }
 
-    fn word(&mut self, word: &str) -> bool {
-        let found = self.peek() == Some(&Token::Word(word.into()));
-        self.pos += usize::from(found);
-        found
+    fn eat_word(&mut self, word: &str) -> bool {
+        let is_match = self.peek() == Some(&Token::Word(word.into()));
+        self.pos += usize::from(is_match);
+        is_match
     }
 
-    fn op(&mut self, op: &str) -> bool {
-        let found = self.peek() == Some(&Token::Op(op.into()));
-        self.pos += usize::from(found);
-        found
+    fn eat_op(&mut self, op: &str) -> bool {
+        let is_match = self.peek() == Some(&Token::Op(op.into()));
+        self.pos += usize::from(is_match);
+        is_match
     }
 
     fn expect(&mut self, op: &str) {
-        assert!(self.op(op), "{op} expected at {:?}", &self.tokens[self.pos..]);
+        assert!(self.eat_op(op), "{op} expected at {:?}", &self.tokens[self.pos..]);
     }
 
     fn call(&self, name: &str, args: Vec<Expr>) -> Result<Expr> {
@@ -158,16 +158,16 @@ impl Parser<'_> {
     fn infix_rest(&mut self, left: Expr, power: u8, name: &str) -> Result<Expr> {
         match name {
             "is" => {
-                let negated = self.word("not");
-                let test = ["null", "true", "false"].into_iter().find(|w| self.word(w)).unwrap();
-                let found = self.call(&format!("is_{test}"), vec![left])?;
-                if negated { self.call("not", vec![found]) } else { Ok(found) }
+                let negated = self.eat_word("not");
+                let test = ["null", "true", "false"].into_iter().find(|w| self.eat_word(w)).unwrap();
+                let predicate = self.call(&format!("is_{test}"), vec![left])?;
+                if negated { self.call("not", vec![predicate]) } else { Ok(predicate) }
             }
             "not" => {
                 let (_, name) = self.infix().unwrap();
                 self.pos += 1;
-                let found = self.infix_rest(left, power, &name)?;
-                self.call("not", vec![found])
+                let predicate = self.infix_rest(left, power, &name)?;
+                self.call("not", vec![predicate])
             }
             "in" => {
                 self.expect("(");
@@ -177,13 +177,13 @@ impl Parser<'_> {
             }
             "between" => {
                 let low = self.expr(6)?;
-                assert!(self.word("and"));
+                assert!(self.eat_word("and"));
                 let high = self.expr(6)?;
                 self.call("between", vec![left, low, high])
             }
             "like" => {
                 let mut args = vec![left, self.expr(6)?];
-                if self.word("escape") {
+                if self.eat_word("escape") {
                     args.push(self.expr(6)?);
                 }
                 self.call("like", args)
@@ -193,7 +193,7 @@ impl Parser<'_> {
                 self.pos += 1;
                 registry::collate(left, Collation::from_name(&name)?)
             }
-            "+" | "-" if self.word("interval") => {
+            "+" | "-" if self.eat_word("interval") => {
                 let (amount, unit) = self.interval()?;
                 self.call(if name == "+" { "date_add" } else { "date_sub" }, vec![left, amount, unit])
             }
@@ -218,17 +218,17 @@ impl Parser<'_> {
 
     fn list(&mut self, end: &str) -> Result<Vec<Expr>> {
         let mut items = Vec::new();
-        if self.op(end) {
+        if self.eat_op(end) {
             return Ok(items);
         }
         loop {
-            if self.word("interval") {
+            if self.eat_word("interval") {
                 let (amount, unit) = self.interval()?;
                 items.extend([amount, unit]);
             } else {
                 items.push(self.expr(0)?);
             }
-            if self.op(end) {
+            if self.eat_op(end) {
                 return Ok(items);
             }
             self.expect(",");
@@ -287,7 +287,7 @@ impl Parser<'_> {
         match word {
             "cast" => {
                 let arg = self.expr(0)?;
-                assert!(self.word("as"));
+                assert!(self.eat_word("as"));
                 let to = self.cast_type();
                 self.expect(")");
                 Ok(registry::explicit_cast(arg, to))
@@ -295,7 +295,7 @@ impl Parser<'_> {
             "extract" | "timestampdiff" | "timestampadd" | "get_format" => {
                 let Some(Token::Word(unit)) = self.peek().cloned() else { panic!("unit expected") };
                 self.pos += 1;
-                assert!(self.word("from") || self.op(","));
+                assert!(self.eat_word("from") || self.eat_op(","));
                 let mut args = vec![self.text(&unit)];
                 args.extend(self.list(")")?);
                 self.call(word, args)
@@ -311,13 +311,13 @@ impl Parser<'_> {
         let operand =
             if self.peek() == Some(&Token::Word("when".into())) { None } else { Some(self.expr(0)?) };
         let mut whens = Vec::new();
-        while self.word("when") {
+        while self.eat_word("when") {
             let when = self.expr(0)?;
-            assert!(self.word("then"));
+            assert!(self.eat_word("then"));
             whens.push((when, self.expr(0)?));
         }
-        let otherwise = if self.word("else") { Some(self.expr(0)?) } else { None };
-        assert!(self.word("end"));
+        let otherwise = if self.eat_word("else") { Some(self.expr(0)?) } else { None };
+        assert!(self.eat_word("end"));
         registry::case(self.ctx, operand, whens, otherwise)
     }
 
@@ -325,11 +325,11 @@ impl Parser<'_> {
         let Some(Token::Word(name)) = self.peek().cloned() else { panic!("type expected") };
         self.pos += 1;
         let mut numbers = Vec::new();
-        if self.op("(") {
+        if self.eat_op("(") {
             while let Some(Token::Number(n)) = self.peek().cloned() {
                 self.pos += 1;
                 numbers.push(n.parse::<u32>().unwrap());
-                self.op(",");
+                self.eat_op(",");
             }
             self.expect(")");
         }
@@ -359,8 +359,8 @@ impl Parser<'_> {
         let Some(Token::Word(name)) = self.peek().cloned() else { panic!("type expected") };
         self.pos += 1;
         let (mut numbers, mut elems) = (Vec::new(), Vec::new());
-        if self.op("(") {
-            while !self.op(")") {
+        if self.eat_op("(") {
+            while !self.eat_op(")") {
                 match self.peek().cloned() {
                     Some(Token::Number(n)) => numbers.push(n.parse::<u32>().unwrap()),
                     Some(Token::Text(t)) => elems.push(t),
@@ -373,7 +373,7 @@ impl Parser<'_> {
         let text = |tp| FieldType::new(tp).with_collation(self.ctx.connection_collation);
         let sized = |ft: FieldType| if let Some(n) = first { ft.with_flen(n) } else { ft };
         let fsp = first.unwrap_or(0) as u8;
-        let found = match name.as_str() {
+        let field_type = match name.as_str() {
             "tinyint" => FieldType::new(T::Tiny),
             "smallint" => FieldType::new(T::Short),
             "mediumint" => FieldType::new(T::Int24),
@@ -399,10 +399,10 @@ impl Parser<'_> {
             "set" => text(T::Set).with_elems(elems),
             other => panic!("type {other}"),
         };
-        if self.word("unsigned") {
-            return found.with_unsigned(true);
+        if self.eat_word("unsigned") {
+            return field_type.with_unsigned(true);
         }
-        if self.word("ascii") { found.with_collation(Collation::AsciiGeneralCi) } else { found }
+        if self.eat_word("ascii") { field_type.with_collation(Collation::AsciiGeneralCi) } else { field_type }
     }
 }
 

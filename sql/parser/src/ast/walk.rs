@@ -57,16 +57,16 @@ impl Expr {
 
     /// Returns the referenced columns from left to right.
     pub fn column_names(&self) -> Vec<&ColumnName> {
-        let mut found = Vec::new();
-        self.collect_columns(&mut found);
-        found
+        let mut names = Vec::new();
+        self.collect_columns(&mut names);
+        names
     }
 
-    fn collect_columns<'a>(&'a self, found: &mut Vec<&'a ColumnName>) {
+    fn collect_columns<'a>(&'a self, names: &mut Vec<&'a ColumnName>) {
         if let Expr::Column(name) = self {
-            found.push(name);
+            names.push(name);
         }
-        self.children().into_iter().for_each(|child| child.collect_columns(found));
+        self.children().into_iter().for_each(|child| child.collect_columns(names));
     }
 
     /// Returns whether the expression contains a user variable assignment.

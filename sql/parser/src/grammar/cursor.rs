@@ -138,9 +138,10 @@ impl<'a> Parser<'a> {
     }
 
     /// Returns a syntax error at the given offset.
-    pub fn error_at(&self, at: usize) -> Error {
-        let near: String = String::from_utf8_lossy(&self.src[at..]).chars().take(NEAR_LENGTH_MAX).collect();
-        let line = 1 + memchr::memchr_iter(b'\n', &self.src[..at]).count();
+    pub fn error_at(&self, offset: usize) -> Error {
+        let near: String =
+            String::from_utf8_lossy(&self.src[offset..]).chars().take(NEAR_LENGTH_MAX).collect();
+        let line = 1 + memchr::memchr_iter(b'\n', &self.src[..offset]).count();
         Error::Parse { near, line }
     }
 
@@ -188,11 +189,11 @@ impl<'a> Parser<'a> {
 
     /// Consumes the current token if it is of this kind.
     pub fn eat(&mut self, kind: Tok) -> bool {
-        let found = self.tok.kind == kind;
-        if found {
+        let is_match = self.tok.kind == kind;
+        if is_match {
             self.bump();
         }
-        found
+        is_match
     }
 
     /// Consumes and returns the current token, which must be of this kind.
@@ -226,18 +227,18 @@ impl<'a> Parser<'a> {
 
     /// Consumes the current token if it is this keyword.
     pub fn eat_kw(&mut self, keyword: &str) -> bool {
-        let found = self.is_kw(keyword);
-        if found {
+        let is_match = self.is_kw(keyword);
+        if is_match {
             self.bump();
         }
-        found
+        is_match
     }
 
     /// Consumes the current token if it is one of these keywords, and returns that keyword.
     pub fn eat_any(&mut self, keywords: &[&'static str]) -> Option<&'static str> {
-        let found = keywords.iter().copied().find(|keyword| self.is_kw(keyword))?;
+        let matched = keywords.iter().copied().find(|keyword| self.is_kw(keyword))?;
         self.bump();
-        Some(found)
+        Some(matched)
     }
 
     /// Consumes a sequence of keywords, or nothing unless all of them match.
@@ -314,7 +315,7 @@ impl<'a> Parser<'a> {
                 if self.bytes(token).first() == Some(&b'$') {
                     self.deprecated_without_replacement("$ as the first character of an unquoted identifier");
                 }
-                self.ident_of(token)
+                self.decode_ident(token)
             }
             _ => Err(self.error()),
         }
@@ -325,7 +326,7 @@ impl<'a> Parser<'a> {
     /// # Errors
     ///
     /// Returns `InvalidCharacterString` or `TooLongIdent`.
-    pub fn ident_of(&self, token: Token) -> Result<Ident> {
+    pub fn decode_ident(&self, token: Token) -> Result<Ident> {
         let bytes = self.bytes(token);
         let name = match token.kind {
             Tok::QuotedIdent => unescape(&bytes[1..bytes.len() - 1], bytes[0], false),
@@ -421,7 +422,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Returns the unescaped bytes of a string token.
-    pub fn string_of(&self, token: Token) -> Vec<u8> {
+    pub fn decode_string(&self, token: Token) -> Vec<u8> {
         let mut bytes = self.bytes(token);
         if token.kind == Tok::NationalStr {
             bytes = &bytes[1..];
@@ -438,11 +439,11 @@ impl<'a> Parser<'a> {
         match self.tok.kind {
             Tok::Str => {
                 let token = self.bump();
-                Ok(self.string_of(token))
+                Ok(self.decode_string(token))
             }
             Tok::HexStr | Tok::HexNum => {
                 let token = self.bump();
-                Ok(self.hex_of(token))
+                Ok(self.decode_hex(token))
             }
             _ => Err(self.error()),
         }
@@ -525,7 +526,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Returns the bytes of a hexadecimal literal.
-    pub fn hex_of(&self, token: Token) -> Vec<u8> {
+    pub fn decode_hex(&self, token: Token) -> Vec<u8> {
         let bytes = self.bytes(token);
         let digits = if token.kind == Tok::HexStr { &bytes[2..bytes.len() - 1] } else { &bytes[2..] };
         let value = |digit: u8| (digit as char).to_digit(16).unwrap_or(0) as u8;
@@ -535,7 +536,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Returns the bytes of a bit literal, most significant first.
-    pub fn bits_of(&self, token: Token) -> Vec<u8> {
+    pub fn decode_bits(&self, token: Token) -> Vec<u8> {
         let bytes = self.bytes(token);
         let digits = if token.kind == Tok::BitStr { &bytes[2..bytes.len() - 1] } else { &bytes[2..] };
         let mut out: Vec<u8> = digits
@@ -567,11 +568,11 @@ impl<'a> Parser<'a> {
     ///
     /// Returns a syntax error if the current token is not such an integer.
     pub fn unsigned(&mut self) -> Result<u64> {
-        let at = self.tok.start;
+        let start = self.tok.start;
         let value = match self.tok.kind {
             Tok::Int => std::str::from_utf8(self.bytes(self.tok)).ok().and_then(|text| text.parse().ok()),
             Tok::HexNum | Tok::HexStr => {
-                let bytes = self.hex_of(self.tok);
+                let bytes = self.decode_hex(self.tok);
                 (bytes.len() <= 8)
                     .then(|| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
             }
@@ -582,7 +583,7 @@ impl<'a> Parser<'a> {
                 self.bump();
                 Ok(value)
             }
-            None => Err(self.error_at(at)),
+            None => Err(self.error_at(start)),
         }
     }
 

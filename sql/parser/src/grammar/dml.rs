@@ -214,9 +214,9 @@ impl Parser<'_> {
     /// Returns true if `DELETE FROM` is followed by `t[.*], … USING`.
     fn multi_delete_ahead(&mut self) -> bool {
         let mark = self.mark();
-        let found = self.delete_targets().is_ok() && self.is_kw("USING");
+        let is_multi_table = self.delete_targets().is_ok() && self.is_kw("USING");
         self.reset(mark);
-        found
+        is_multi_table
     }
 
     /// `[schema.]table[.*], …`

@@ -105,22 +105,26 @@ impl Parser<'_> {
         let mut lexer =
             Lexer::new(src, self.options.ansi_quotes, !self.options.no_backslash_escapes).starting_at(start);
         let tok = lexer.next_token();
-        let mut reader = HintParser { src, lexer, tok, select };
+        let mut parser = HintParser { src, lexer, tok, select };
         let mut hints: Vec<Hint> = Vec::new();
         loop {
-            match reader.hint() {
+            match parser.hint() {
                 Ok(ParsedHint::Hint(hint)) => self.add_hint(&mut hints, hint),
                 Ok(ParsedHint::Variable(set)) => self.add_variable(set),
-                Err(HintSyntaxError(at)) => {
-                    let near = if at >= end { "*/".into() } else { String::from_utf8_lossy(&self.src[at..]) };
+                Err(HintSyntaxError(offset)) => {
+                    let near = if offset >= end {
+                        "*/".into()
+                    } else {
+                        String::from_utf8_lossy(&self.src[offset..])
+                    };
                     let near: String = near.chars().take(NEAR_LENGTH_MAX).collect();
-                    let line = 1 + memchr::memchr_iter(b'\n', &self.src[..at]).count();
+                    let line = 1 + memchr::memchr_iter(b'\n', &self.src[..offset]).count();
                     let warning = Error::OptimizerHintSyntax { near, line };
                     self.warn(warning.code(), warning.to_string());
                     return hints;
                 }
             }
-            if reader.tok.kind == Tok::Eof {
+            if parser.tok.kind == Tok::Eof {
                 return hints;
             }
         }
@@ -142,7 +146,7 @@ impl Parser<'_> {
                     && (other.indexes == hint.indexes)
             })
         };
-        match HINTS.iter().find(|(name, _)| *name == hint.name).map(|(_, form)| *form) {
+        match HINTS.iter().find(|(name, _)| *name == hint.name).map(|(_, syntax)| *syntax) {
             Some(HintSyntax::Tables | HintSyntax::Indexes | HintSyntax::Strategies) => {
                 let describe = |table: Option<&HintTable>| {
                     let indexes: Vec<String> = hint.indexes.iter().map(|name| format!(" `{name}`")).collect();
@@ -285,13 +289,13 @@ impl HintParser<'_> {
 
     fn hint(&mut self) -> Result<ParsedHint> {
         let name = self.text().to_ascii_uppercase();
-        let Some((_, form)) = HINTS.iter().find(|(hint_name, _)| *hint_name == name) else {
+        let Some((_, syntax)) = HINTS.iter().find(|(hint_name, _)| *hint_name == name) else {
             return self.syntax_error();
         };
         self.bump();
         self.expect(Tok::LParen)?;
         let mut hint = Hint { name, select: self.select, ..Hint::default() };
-        match form {
+        match syntax {
             HintSyntax::Variable => {
                 let set = self.variable()?;
                 self.expect(Tok::RParen)?;

@@ -356,14 +356,14 @@ impl Parser<'_> {
             {
                 let text = &self.src[start..end];
                 let skip = text.iter().position(|byte| *byte == b'+').map_or(0, |at| at + 1);
-                let blank = text[skip..].len() - text[skip..].trim_ascii_start().len();
-                return self.title(expr, start + skip + blank, end);
+                let whitespace_len = text[skip..].len() - text[skip..].trim_ascii_start().len();
+                return self.title(expr, start + skip + whitespace_len, end);
             }
             _ => String::from_utf8_lossy(&self.src[start..end]).into_owned(),
         };
         if title.len() > TITLE_LENGTH_MAX {
-            let cut = (0..=TITLE_LENGTH_MAX).rev().find(|at| title.is_char_boundary(*at)).unwrap_or(0);
-            title.truncate(cut);
+            let boundary = (0..=TITLE_LENGTH_MAX).rev().find(|at| title.is_char_boundary(*at)).unwrap_or(0);
+            title.truncate(boundary);
         }
         title
     }
@@ -375,7 +375,9 @@ impl Parser<'_> {
             inner.bump();
         }
         match inner.tok.kind {
-            Tok::Str | Tok::NationalStr => String::from_utf8_lossy(&inner.string_of(inner.tok)).into_owned(),
+            Tok::Str | Tok::NationalStr => {
+                String::from_utf8_lossy(&inner.decode_string(inner.tok)).into_owned()
+            }
             _ => String::new(),
         }
     }

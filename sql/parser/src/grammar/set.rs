@@ -31,9 +31,9 @@ impl Parser<'_> {
         }
         if self.is_kw("BINDING") && (self.next_is("ENABLED") || self.next_is("DISABLED")) {
             self.bump();
-            let verb = BindingAction::Enable(self.is_kw("ENABLED"));
+            let action = BindingAction::Enable(self.is_kw("ENABLED"));
             self.bump();
-            return self.binding_target(true, verb);
+            return self.binding_target(true, action);
         }
         if self.is_kw("RESOURCE") && self.next_is("GROUP") {
             return self.unsupported("SET RESOURCE GROUP");

@@ -12,12 +12,12 @@ impl Parser<'_> {
     /// Returns a syntax error, or a not-supported error for forms such as SHOW RELAYLOG EVENTS.
     pub fn show(&mut self) -> Result<Statement> {
         self.expect_kw("SHOW")?;
-        let what = match self.eat_any(&["BACKUPS", "RESTORES", "IMPORTS"]) {
+        let target = match self.eat_any(&["BACKUPS", "RESTORES", "IMPORTS"]) {
             Some(kinds) => ShowTarget::Tasks { kind: kinds.trim_end_matches('S') },
-            None => self.show_what()?,
+            None => self.show_target()?,
         };
         let filter = self.show_filter()?;
-        Ok(Statement::Show(Show { target: what, filter }))
+        Ok(Statement::Show(Show { target, filter }))
     }
 
     pub(crate) fn show_filter(&mut self) -> Result<Option<ShowFilter>> {
@@ -33,7 +33,7 @@ impl Parser<'_> {
         Ok(None)
     }
 
-    fn show_what(&mut self) -> Result<ShowTarget> {
+    fn show_target(&mut self) -> Result<ShowTarget> {
         let extended = self.eat_kw("EXTENDED");
         let full = self.eat_kw("FULL");
         if full || extended {
@@ -75,9 +75,9 @@ impl Parser<'_> {
         if self.is_kw("COUNT") {
             return self.show_count();
         }
-        let at = self.tok.start;
+        let offset = self.tok.start;
         let word = self.upper_word()?;
-        self.show_word(&word, at)
+        self.show_target_for_keyword(&word, offset)
     }
 
     /// `COUNT(*) WARNINGS | ERRORS`
@@ -93,7 +93,7 @@ impl Parser<'_> {
         }
     }
 
-    fn show_word(&mut self, word: &str, at: usize) -> Result<ShowTarget> {
+    fn show_target_for_keyword(&mut self, word: &str, offset: usize) -> Result<ShowTarget> {
         Ok(match word {
             "DATABASES" | "SCHEMAS" => ShowTarget::Databases,
             "TABLES" => ShowTarget::Tables { full: false, extended: false, schema: self.from_schema()? },
@@ -180,12 +180,12 @@ impl Parser<'_> {
             }
             "RELAYLOG" => return self.unsupported("SHOW RELAYLOG EVENTS"),
             "PARSE_TREE" => return self.unsupported("SHOW PARSE_TREE"),
-            _ => return Err(self.error_at(at)),
+            _ => return Err(self.error_at(offset)),
         })
     }
 
     fn show_create(&mut self) -> Result<ShowTarget> {
-        let at = self.tok.start;
+        let offset = self.tok.start;
         let word = self.upper_word()?;
         Ok(match word.as_str() {
             "TABLE" => ShowTarget::CreateTable(self.object_name()?),
@@ -199,7 +199,7 @@ impl Parser<'_> {
             "FUNCTION" => ShowTarget::CreateRoutine { kind: "FUNCTION", name: self.object_name()? },
             "TRIGGER" => ShowTarget::CreateRoutine { kind: "TRIGGER", name: self.object_name()? },
             "EVENT" => ShowTarget::CreateRoutine { kind: "EVENT", name: self.object_name()? },
-            _ => return Err(self.error_at(at)),
+            _ => return Err(self.error_at(offset)),
         })
     }
 

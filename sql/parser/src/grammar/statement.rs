@@ -62,7 +62,7 @@ impl Parser<'_> {
             b"LOAD" => self.load_data(),
             b"GRANT" => self.grant(),
             b"REVOKE" => self.revoke(),
-            _ => self.rare_statement(&String::from_utf8_lossy(upper)),
+            _ => self.other_statement(&String::from_utf8_lossy(upper)),
         }
     }
 
@@ -83,7 +83,7 @@ impl Parser<'_> {
         }
     }
 
-    fn rare_statement(&mut self, word: &str) -> Result<Statement> {
+    fn other_statement(&mut self, word: &str) -> Result<Statement> {
         match word {
             "PREPARE" | "EXECUTE" | "DEALLOCATE" => self.prepared(word),
             "DO" => {
@@ -250,7 +250,7 @@ impl Parser<'_> {
             let read_lock = self.eat_kws(&["WITH", "READ", "LOCK"]) || self.eat_kws(&["FOR", "EXPORT"]);
             return Ok(Statement::Flush { local, targets: vec![FlushTarget::Tables { names, read_lock }] });
         }
-        let what = self.comma_list(|p| {
+        let targets = self.comma_list(|p| {
             let mut text = p.upper_word()?;
             while p.is(Tok::Word) {
                 text.push(' ');
@@ -262,15 +262,15 @@ impl Parser<'_> {
                 _ => FlushTarget::Other(text),
             })
         })?;
-        Ok(Statement::Flush { local, targets: what })
+        Ok(Statement::Flush { local, targets })
     }
 
     /// `UPDATE HISTOGRAM ON columns [WITH n BUCKETS] [AUTO | MANUAL UPDATE] | DROP HISTOGRAM ON columns`
     fn histogram_clause(&mut self) -> Result<Option<HistogramClause>> {
-        let Some(verb) = self.eat_any(&["UPDATE", "DROP"]) else { return Ok(None) };
+        let Some(action) = self.eat_any(&["UPDATE", "DROP"]) else { return Ok(None) };
         self.expect_kws(&["HISTOGRAM", "ON"])?;
         let columns = self.comma_list(Self::ident)?;
-        if verb == "DROP" {
+        if action == "DROP" {
             return Ok(Some(HistogramClause { columns, buckets: None }));
         }
         if self.is_kw("USING") {
@@ -308,12 +308,12 @@ impl Parser<'_> {
         while self.eat_any(&["QUICK", "FAST", "MEDIUM", "EXTENDED", "CHANGED", "USE_FRM"]).is_some()
             || self.eat_kws(&["FOR", "UPGRADE"])
         {}
-        let verb = match word {
+        let op = match word {
             "CHECK" => MaintenanceOp::Check,
             "CHECKSUM" => MaintenanceOp::Checksum,
             "OPTIMIZE" => MaintenanceOp::Optimize,
             _ => MaintenanceOp::Repair,
         };
-        Ok(Statement::TableMaintenance { verb, tables })
+        Ok(Statement::TableMaintenance { verb: op, tables })
     }
 }

@@ -21,7 +21,7 @@ pub fn is_charset(name: &str) -> bool {
 
 /// The parenthesized arguments that a type name accepts.
 #[derive(Clone, Copy, PartialEq)]
-enum Args {
+enum TypeArgs {
     None,
     /// `[(n)]`
     Length,
@@ -40,51 +40,51 @@ impl Parser<'_> {
     ///
     /// Returns a syntax error if the type name is unknown or its arguments are malformed.
     pub fn data_type(&mut self) -> Result<DataType> {
-        let at = self.tok.start;
+        let offset = self.tok.start;
         let word = self.upper_word()?;
         use TypeName as T;
         let (name, args) = match word.as_str() {
-            "TINYINT" | "INT1" => (T::TinyInt, Args::Length),
-            "SMALLINT" | "INT2" => (T::SmallInt, Args::Length),
-            "MEDIUMINT" | "INT3" | "MIDDLEINT" => (T::MediumInt, Args::Length),
-            "INT" | "INTEGER" | "INT4" => (T::Int, Args::Length),
-            "BIGINT" | "INT8" => (T::BigInt, Args::Length),
-            "BOOL" | "BOOLEAN" => (T::Bool, Args::None),
-            "SERIAL" => (T::Serial, Args::None),
-            "DECIMAL" | "DEC" | "NUMERIC" | "FIXED" => (T::Decimal, Args::Precision),
-            "FLOAT" | "FLOAT4" => (T::Float, Args::Precision),
+            "TINYINT" | "INT1" => (T::TinyInt, TypeArgs::Length),
+            "SMALLINT" | "INT2" => (T::SmallInt, TypeArgs::Length),
+            "MEDIUMINT" | "INT3" | "MIDDLEINT" => (T::MediumInt, TypeArgs::Length),
+            "INT" | "INTEGER" | "INT4" => (T::Int, TypeArgs::Length),
+            "BIGINT" | "INT8" => (T::BigInt, TypeArgs::Length),
+            "BOOL" | "BOOLEAN" => (T::Bool, TypeArgs::None),
+            "SERIAL" => (T::Serial, TypeArgs::None),
+            "DECIMAL" | "DEC" | "NUMERIC" | "FIXED" => (T::Decimal, TypeArgs::Precision),
+            "FLOAT" | "FLOAT4" => (T::Float, TypeArgs::Precision),
             "DOUBLE" | "REAL" | "FLOAT8" => {
                 self.eat_kw("PRECISION");
-                (T::Double, Args::Both)
+                (T::Double, TypeArgs::Both)
             }
-            "BIT" => (T::Bit, Args::Length),
-            "DATE" => (T::Date, Args::None),
-            "TIME" => (T::Time, Args::Length),
-            "DATETIME" => (T::DateTime, Args::Length),
-            "TIMESTAMP" => (T::Timestamp, Args::Length),
-            "YEAR" => (T::Year, Args::Length),
+            "BIT" => (T::Bit, TypeArgs::Length),
+            "DATE" => (T::Date, TypeArgs::None),
+            "TIME" => (T::Time, TypeArgs::Length),
+            "DATETIME" => (T::DateTime, TypeArgs::Length),
+            "TIMESTAMP" => (T::Timestamp, TypeArgs::Length),
+            "YEAR" => (T::Year, TypeArgs::Length),
             "CHAR" | "CHARACTER" | "NCHAR" => return self.char_type(word == "NCHAR"),
             "NATIONAL" => return self.national_type(),
-            "VARCHAR" | "VARCHARACTER" => (T::VarChar, Args::Required),
+            "VARCHAR" | "VARCHARACTER" => (T::VarChar, TypeArgs::Required),
             "NVARCHAR" => return self.national_varchar(),
-            "TINYTEXT" => (T::TinyText, Args::None),
-            "TEXT" => (T::Text, Args::Length),
-            "MEDIUMTEXT" => (T::MediumText, Args::None),
-            "LONGTEXT" => (T::LongText, Args::None),
+            "TINYTEXT" => (T::TinyText, TypeArgs::None),
+            "TEXT" => (T::Text, TypeArgs::Length),
+            "MEDIUMTEXT" => (T::MediumText, TypeArgs::None),
+            "LONGTEXT" => (T::LongText, TypeArgs::None),
             "LONG" => return self.long_type(),
-            "BINARY" => (T::Binary, Args::Length),
-            "VARBINARY" => (T::VarBinary, Args::Required),
-            "TINYBLOB" => (T::TinyBlob, Args::None),
-            "BLOB" => (T::Blob, Args::Length),
-            "MEDIUMBLOB" => (T::MediumBlob, Args::None),
-            "LONGBLOB" => (T::LongBlob, Args::None),
+            "BINARY" => (T::Binary, TypeArgs::Length),
+            "VARBINARY" => (T::VarBinary, TypeArgs::Required),
+            "TINYBLOB" => (T::TinyBlob, TypeArgs::None),
+            "BLOB" => (T::Blob, TypeArgs::Length),
+            "MEDIUMBLOB" => (T::MediumBlob, TypeArgs::None),
+            "LONGBLOB" => (T::LongBlob, TypeArgs::None),
             "ENUM" => return self.enum_or_set_type(T::Enum),
             "SET" => return self.enum_or_set_type(T::Set),
-            "JSON" => (T::Json, Args::None),
-            "VECTOR" => (T::Vector, Args::Length),
+            "JSON" => (T::Json, TypeArgs::None),
+            "VECTOR" => (T::Vector, TypeArgs::Length),
             _ => match geometry(&word) {
-                Some(kind) => (T::Geometry(kind), Args::None),
-                None => return Err(self.error_at(at)),
+                Some(kind) => (T::Geometry(kind), TypeArgs::None),
+                None => return Err(self.error_at(offset)),
             },
         };
         let mut ty = DataType::plain(name);
@@ -93,16 +93,16 @@ impl Parser<'_> {
         Ok(ty)
     }
 
-    fn type_args(&mut self, ty: &mut DataType, args: Args) -> Result<()> {
-        if args == Args::None || (args != Args::Required && !self.is(Tok::LParen)) {
+    fn type_args(&mut self, ty: &mut DataType, args: TypeArgs) -> Result<()> {
+        if args == TypeArgs::None || (args != TypeArgs::Required && !self.is(Tok::LParen)) {
             return Ok(());
         }
         self.expect(Tok::LParen)?;
         ty.length = Some(self.length()?);
-        if args == Args::Both && !self.is(Tok::Comma) {
+        if args == TypeArgs::Both && !self.is(Tok::Comma) {
             return Err(self.error());
         }
-        if matches!(args, Args::Precision | Args::Both) && self.eat(Tok::Comma) {
+        if matches!(args, TypeArgs::Precision | TypeArgs::Both) && self.eat(Tok::Comma) {
             ty.decimals = Some(self.unsigned()?);
         }
         self.expect(Tok::RParen)?;
@@ -113,7 +113,7 @@ impl Parser<'_> {
         let varying = self.eat_kw("VARYING") || (national && self.eat_kw("VARCHAR"));
         let name = if varying { TypeName::VarChar } else { TypeName::Char };
         let mut ty = DataType::plain(name);
-        self.type_args(&mut ty, if varying { Args::Required } else { Args::Length })?;
+        self.type_args(&mut ty, if varying { TypeArgs::Required } else { TypeArgs::Length })?;
         if national {
             self.warn_national_charset();
             ty.charset = Some("utf8mb3".into());
@@ -132,7 +132,7 @@ impl Parser<'_> {
 
     fn national_varchar(&mut self) -> Result<DataType> {
         let mut ty = DataType::plain(TypeName::VarChar);
-        self.type_args(&mut ty, Args::Required)?;
+        self.type_args(&mut ty, TypeArgs::Required)?;
         self.warn_national_charset();
         ty.charset = Some("utf8mb3".into());
         self.type_attributes(&mut ty)?;

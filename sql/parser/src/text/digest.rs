@@ -189,18 +189,18 @@ static TOKENS: LazyLock<TokenTable> = LazyLock::new(|| {
     list.extend(signs.iter().map(|sign| (u16::from(sign.as_bytes()[0]), *sign)));
     list.push((u16::from(b'='), "+="));
     let canonical = |word: &'static str| {
-        SYNONYMS.iter().find(|(name, _)| *name == word).map_or(word, |(_, written)| written)
+        SYNONYMS.iter().find(|(name, _)| *name == word).map_or(word, |(_, spelling)| spelling)
     };
     let functions = FUNCTIONS.iter().copied();
     let numbered = list.iter().map(|(_, text)| *text).collect::<std::collections::HashSet<_>>();
     // Keywords without a token number do not occur in supported statements, but still need a text.
-    let rare: Vec<&str> = keywords::all()
+    let unnumbered: Vec<&str> = keywords::all()
         .iter()
         .map(|(word, _)| canonical(word))
         .chain(functions.clone().map(canonical))
         .filter(|word| !numbered.contains(word))
         .collect();
-    list.extend(rare.into_iter().map(|word| (0, word)));
+    list.extend(unnumbered.into_iter().map(|word| (0, word)));
     let by_text: AHashMap<&str, TokenId> =
         list.iter().enumerate().map(|(index, (_, text))| (*text, index as TokenId)).collect();
     let mut keywords: AHashMap<&str, (TokenId, bool)> =
@@ -232,7 +232,7 @@ struct SpecialTokens {
     minus: TokenId,
     plus: TokenId,
     at: TokenId,
-    is_in: TokenId,
+    in_keyword: TokenId,
     by: TokenId,
     null: TokenId,
 }
@@ -257,7 +257,7 @@ static SPECIAL: LazyLock<SpecialTokens> = LazyLock::new(|| {
         minus: word("-"),
         plus: word("+"),
         at: word("@"),
-        is_in: word("IN"),
+        in_keyword: word("IN"),
         by: word("BY"),
         null: word("NULL"),
     }
@@ -285,7 +285,7 @@ pub struct Digest<'a> {
 
 impl<'a> Digest<'a> {
     /// Computes the digest of the first statement in `sql`.
-    pub fn of(sql: &'a [u8], options: ParseOptions) -> Digest<'a> {
+    pub fn new(sql: &'a [u8], options: ParseOptions) -> Digest<'a> {
         let mut digest = Digest { tokens: Vec::with_capacity(32), bytes: 0, full: false, lists: vec![false] };
         let mut lexer = Lexer::new(sql, options.ansi_quotes, !options.no_backslash_escapes);
         let mut token = lexer.next_token();
@@ -346,7 +346,7 @@ impl<'a> Digest<'a> {
 
     /// Returns the token `back` positions before the last one, or `None` if an identifier is in between.
     fn last(&self, back: usize) -> Option<TokenId> {
-        let word = |piece: &DigestToken<'_>| match piece {
+        let word = |token: &DigestToken<'_>| match token {
             DigestToken::Word(word) => Some(*word),
             DigestToken::Column(_) => Some(SPECIAL.column),
             DigestToken::Name(_) | DigestToken::NameAt(_) => None,
@@ -405,7 +405,7 @@ impl<'a> Digest<'a> {
                 }
                 self.close();
             }
-            Tok::QuotedIdent => self.push(DigestToken::Name(unquoted(text))),
+            Tok::QuotedIdent => self.push(DigestToken::Name(unquote(text))),
             Tok::Word => {
                 self.word(text, sql.get(token.end..).unwrap_or_default(), options);
                 self.hint(&sql[token.end..next.start], options);
@@ -418,10 +418,10 @@ impl<'a> Digest<'a> {
     /// Returns the number if the token is a positional column reference, as in `ORDER BY 1, 2`. Such numbers
     /// are not normalized.
     fn column(&self, token: Token, next: Token, sql: &[u8]) -> Option<u32> {
-        let begins = self.last(0) == Some(SPECIAL.by) || self.last(0) == Some(SPECIAL.comma);
+        let starts_item = self.last(0) == Some(SPECIAL.by) || self.last(0) == Some(SPECIAL.comma);
         let follows_value = self.last(0) == Some(SPECIAL.comma)
             && self.last(1).is_some_and(|word| word == SPECIAL.value || word == SPECIAL.values);
-        if token.kind != Tok::Int || !begins || follows_value || self.lists.last() != Some(&true) {
+        if token.kind != Tok::Int || !starts_item || follows_value || self.lists.last() != Some(&true) {
             return None;
         }
         let infix_keywords: &[&[u8]] = &[
@@ -429,12 +429,12 @@ impl<'a> Digest<'a> {
             b"RLIKE", b"NOT", b"IN", b"MEMBER", b"SOUNDS",
         ];
         let word = &sql[next.start..next.end];
-        let ends = match next.kind {
+        let ends_item = match next.kind {
             Tok::Eof | Tok::Semicolon | Tok::Comma | Tok::RParen => true,
             Tok::Word => !infix_keywords.iter().any(|other| other.eq_ignore_ascii_case(word)),
             _ => false,
         };
-        ends.then(|| std::str::from_utf8(&sql[token.start..token.end]).ok()?.parse().ok()).flatten()
+        ends_item.then(|| std::str::from_utf8(&sql[token.start..token.end]).ok()?.parse().ok()).flatten()
     }
 
     /// Removes the unary signs that precede a numeric literal.
@@ -465,22 +465,23 @@ impl<'a> Digest<'a> {
 
     fn close(&mut self) {
         let inner = self.last(0).filter(|_| self.last(1) == Some(SPECIAL.open));
-        let (one, many) = match inner {
+        let (single_row, multiple_rows) = match inner {
             Some(word) if word == SPECIAL.value => (SPECIAL.row, SPECIAL.rows),
             Some(word) if word == SPECIAL.values => (SPECIAL.wide_row, SPECIAL.wide_rows),
             _ => return self.push(DigestToken::Word(SPECIAL.close)),
         };
         self.pop(2);
-        if self.last(0) == Some(SPECIAL.comma) && self.last(1).is_some_and(|word| word == one || word == many)
+        if self.last(0) == Some(SPECIAL.comma)
+            && self.last(1).is_some_and(|word| word == single_row || word == multiple_rows)
         {
             self.pop(2);
-            return self.push(DigestToken::Word(many));
+            return self.push(DigestToken::Word(multiple_rows));
         }
-        if self.last(0) == Some(SPECIAL.is_in) {
+        if self.last(0) == Some(SPECIAL.in_keyword) {
             self.pop(1);
             return self.push(DigestToken::Word(SPECIAL.in_list));
         }
-        self.push(DigestToken::Word(one));
+        self.push(DigestToken::Word(single_row));
     }
 
     /// Adds a user variable. Only a backquoted name is preserved.
@@ -488,7 +489,7 @@ impl<'a> Digest<'a> {
         self.push(DigestToken::Word(SPECIAL.at));
         match text.get(1) {
             None => {}
-            Some(b'`') => self.push(DigestToken::Name(unquoted(&text[1..]))),
+            Some(b'`') => self.push(DigestToken::Name(unquote(&text[1..]))),
             Some(_) => self.push_value(),
         }
     }
@@ -500,11 +501,11 @@ impl<'a> Digest<'a> {
             upper.make_ascii_uppercase();
             TOKENS.keywords.get(std::str::from_utf8(upper).ok()?).copied()
         });
-        let opens = match options.ignore_space {
+        let before_paren = match options.ignore_space {
             true => following.trim_ascii_start().first() == Some(&b'('),
             false => following.first() == Some(&b'('),
         };
-        let keyword = keyword.filter(|(_, is_function)| opens || !is_function);
+        let keyword = keyword.filter(|(_, is_function)| before_paren || !is_function);
         let name = String::from_utf8_lossy(text);
         // A word next to a dot is always an identifier, except in `@@global.x`.
         let has_dot = following.first() == Some(&b'.') && self.last(0) != Some(SPECIAL.at);
@@ -567,7 +568,7 @@ impl<'a> Digest<'a> {
                 }
                 Tok::UserVar if text.len() > 1 => {
                     let name = match text[1] {
-                        b'`' | b'"' => unquoted(&text[1..]),
+                        b'`' | b'"' => unquote(&text[1..]),
                         _ => String::from_utf8_lossy(&text[1..]),
                     };
                     match self.tokens.pop() {
@@ -588,7 +589,7 @@ impl<'a> Digest<'a> {
 }
 
 /// Removes the quotes from a quoted identifier.
-fn unquoted(text: &[u8]) -> Cow<'_, str> {
+fn unquote(text: &[u8]) -> Cow<'_, str> {
     let inner = &text[1..text.len() - 1];
     match memchr::memchr(text[0], inner) {
         None => String::from_utf8_lossy(inner),
@@ -604,7 +605,7 @@ fn unquoted(text: &[u8]) -> Cow<'_, str> {
 pub fn digest(sql: &[u8], options: ParseOptions) -> Result<([u8; 32], String)> {
     let parsed =
         parse_one(sql, options).map_err(|error| Error::ParseErrorInDigestFn { reason: error.to_string() })?;
-    let digest = Digest::of(&sql[..parsed.end], options);
+    let digest = Digest::new(&sql[..parsed.end], options);
     Ok((digest.hash(), digest.text()))
 }
 

@@ -87,13 +87,13 @@ pub fn with_hints_of(hinted: &[u8], sql: &[u8], options: ParseOptions) -> Vec<u8
     let mut out = Vec::with_capacity(plain.len() + 64);
     let mut copied = 0;
     for hint in scan(hinted, options).hints {
-        let at =
+        let offset =
             hint.preceding_words.checked_sub(1).and_then(|word| ends.get(word).copied()).unwrap_or(copied);
-        out.extend_from_slice(&plain[copied..at]);
+        out.extend_from_slice(&plain[copied..offset]);
         out.push(b' ');
         out.extend_from_slice(&hinted[hint.range]);
         out.push(b' ');
-        copied = at;
+        copied = offset;
     }
     out.extend_from_slice(&plain[copied..]);
     out

@@ -87,12 +87,12 @@ pub fn parameterize(sql: &[u8], options: ParseOptions) -> Option<ParameterizedSq
     }
     let mut lexer = Lexer::new(sql, options.ansi_quotes, !options.no_backslash_escapes);
     let mut token = lexer.next_token();
-    let verbs: [&[u8]; 4] = [b"SELECT", b"UPDATE", b"DELETE", b"INSERT"];
-    let verb = verbs.iter().position(|verb| is_word(sql, token, verb))?;
+    let keywords: [&[u8]; 4] = [b"SELECT", b"UPDATE", b"DELETE", b"INSERT"];
+    let keyword_index = keywords.iter().position(|verb| is_word(sql, token, verb))?;
     let mut scan = Parameterizer {
         sql,
         clause: ScannedClause::Verbatim,
-        is_insert: verb == 3,
+        is_insert: keyword_index == 3,
         depth: 0,
         in_list_depth: None,
         in_between: false,
@@ -112,7 +112,7 @@ pub fn parameterize(sql: &[u8], options: ParseOptions) -> Option<ParameterizedSq
             Tok::Semicolon | Tok::Error | Tok::Param => return None,
             Tok::Int | Tok::Decimal | Tok::Str if scan.is_value(token.kind, next) => {
                 let escapes = !options.no_backslash_escapes;
-                if let Some(value) = value_of(token.kind, &sql[token.start..token.end], escapes) {
+                if let Some(value) = literal_value(token.kind, &sql[token.start..token.end], escapes) {
                     scan.replace(token, value)?;
                 }
             }
@@ -136,36 +136,37 @@ impl Parameterizer<'_> {
     /// Returns true if the current literal, followed by `next`, can be parameterized.
     fn is_value(&self, kind: Tok, next: Token) -> bool {
         let word = |word: &[u8]| is_word(self.sql, next, word);
-        let ends = match next.kind {
+        let ends_value = match next.kind {
             Tok::Eof | Tok::Semicolon | Tok::RParen | Tok::Comma => true,
             Tok::Word => {
                 word(b"AND") || word(b"OR") || word(b"WHERE") || STOP_KEYWORDS.iter().any(|end| word(end))
             }
             _ => false,
         };
-        let listed =
+        let is_list_item =
             self.in_list_depth == Some(self.depth) && matches!(self.previous, Tok::LParen | Tok::Comma);
-        ends && match self.clause {
-            ScannedClause::Verbatim => false,
-            ScannedClause::Set => {
-                let is_added = matches!(self.previous, Tok::Plus | Tok::Minus) && kind != Tok::Str;
-                self.depth == 0 && (self.previous == Tok::Eq || is_added)
+        ends_value
+            && match self.clause {
+                ScannedClause::Verbatim => false,
+                ScannedClause::Set => {
+                    let is_added = matches!(self.previous, Tok::Plus | Tok::Minus) && kind != Tok::Str;
+                    self.depth == 0 && (self.previous == Tok::Eq || is_added)
+                }
+                // A decimal is converted to the type of the other operand at plan time, so it must stay a
+                // literal.
+                ScannedClause::Where if kind == Tok::Decimal => false,
+                ScannedClause::Values => self.depth == 1 && matches!(self.previous, Tok::LParen | Tok::Comma),
+                ScannedClause::Where => {
+                    let compared = matches!(
+                        self.previous,
+                        Tok::Eq | Tok::NullSafeEq | Tok::Ne | Tok::Lt | Tok::Le | Tok::Gt | Tok::Ge
+                    );
+                    compared
+                        || is_list_item
+                        || self.after_between_and
+                        || (self.in_between && self.previous == Tok::Word && word(b"AND"))
+                }
             }
-            // A decimal is converted to the type of the other operand at plan time, so it must stay a
-            // literal.
-            ScannedClause::Where if kind == Tok::Decimal => false,
-            ScannedClause::Values => self.depth == 1 && matches!(self.previous, Tok::LParen | Tok::Comma),
-            ScannedClause::Where => {
-                let compared = matches!(
-                    self.previous,
-                    Tok::Eq | Tok::NullSafeEq | Tok::Ne | Tok::Lt | Tok::Le | Tok::Gt | Tok::Ge
-                );
-                compared
-                    || listed
-                    || self.after_between_and
-                    || (self.in_between && self.previous == Tok::Word && word(b"AND"))
-            }
-        }
     }
 
     fn replace(&mut self, token: Token, value: Datum) -> Option<()> {
@@ -181,7 +182,7 @@ impl Parameterizer<'_> {
 
     /// Advances past a token. Returns true if no later literal can be parameterized.
     fn advance(&mut self, token: Token) -> bool {
-        let (mut upper, mut after_in) = (false, false);
+        let (mut after_between_and, mut after_in) = (false, false);
         match token.kind {
             Tok::LParen => {
                 self.depth += 1;
@@ -197,33 +198,36 @@ impl Parameterizer<'_> {
             }
             Tok::Word => {
                 let word = |word: &[u8]| is_word(self.sql, token, word);
-                let inside = self.clause != ScannedClause::Verbatim;
+                let in_clause = self.clause != ScannedClause::Verbatim;
                 if self.depth == 0 && word(b"WHERE") {
                     self.clause = ScannedClause::Where;
-                } else if self.depth == 0 && word(b"SET") && !inside {
+                } else if self.depth == 0 && word(b"SET") && !in_clause {
                     self.clause = ScannedClause::Set;
-                } else if self.depth == 0 && self.is_insert && !inside && (word(b"VALUES") || word(b"VALUE"))
+                } else if self.depth == 0
+                    && self.is_insert
+                    && !in_clause
+                    && (word(b"VALUES") || word(b"VALUE"))
                 {
                     self.clause = ScannedClause::Values;
-                } else if inside && STOP_KEYWORDS.iter().any(|end| word(end)) {
+                } else if in_clause && STOP_KEYWORDS.iter().any(|end| word(end)) {
                     return true;
                 } else if word(b"BETWEEN") {
                     self.in_between = true;
                 } else if word(b"AND") {
-                    upper = std::mem::take(&mut self.in_between);
+                    after_between_and = std::mem::take(&mut self.in_between);
                 } else if word(b"IN") {
                     after_in = true;
                 }
             }
             _ => {}
         }
-        (self.after_between_and, self.after_in, self.previous) = (upper, after_in, token.kind);
+        (self.after_between_and, self.after_in, self.previous) = (after_between_and, after_in, token.kind);
         false
     }
 }
 
 /// Returns the value of a simple literal: a 64-bit integer, a decimal, or a UTF-8 string without escapes.
-fn value_of(kind: Tok, text: &[u8], escapes: bool) -> Option<Datum> {
+fn literal_value(kind: Tok, text: &[u8], escapes: bool) -> Option<Datum> {
     let text = std::str::from_utf8(text).ok()?;
     if kind == Tok::Int {
         return text.parse().ok().map(Datum::Int);
@@ -242,19 +246,19 @@ mod tests {
     use super::*;
 
     fn normalize(sql: &str) -> Option<(String, Vec<String>)> {
-        let found = parameterize(sql.as_bytes(), ParseOptions::default())?;
-        let values = found.values.iter().map(|value| match value {
+        let parameterized = parameterize(sql.as_bytes(), ParseOptions::default())?;
+        let values = parameterized.values.iter().map(|value| match value {
             Datum::Int(number) => number.to_string(),
             Datum::Decimal(number) => number.to_string(),
             other => format!("{:?}", other.as_str().unwrap_or_default()),
         });
-        Some((String::from_utf8(found.text).expect("UTF-8"), values.collect()))
+        Some((String::from_utf8(parameterized.text).expect("UTF-8"), values.collect()))
     }
 
     fn assert_parameterized(sql: &str, text: &str, values: &[&str]) {
-        let (found, found_values) = normalize(sql).unwrap_or_else(|| panic!("no parameters in {sql}"));
-        assert_eq!(found, text);
-        assert_eq!(found_values, values, "{sql}");
+        let (actual_text, actual_values) = normalize(sql).unwrap_or_else(|| panic!("no parameters in {sql}"));
+        assert_eq!(actual_text, text);
+        assert_eq!(actual_values, values, "{sql}");
     }
 
     #[test]
@@ -322,8 +326,8 @@ mod tests {
         let ansi = ParseOptions { ansi_quotes: true, ..ParseOptions::default() };
         assert_eq!(parameterize(b"SELECT a FROM t WHERE a = \"b\"", ansi), None);
         let plain = ParseOptions { no_backslash_escapes: true, ..ParseOptions::default() };
-        let found =
+        let parameterized =
             parameterize(b"SELECT a FROM t WHERE a = 'b\\n'", plain).expect("statement has a parameter");
-        assert_eq!(found.values, [Datum::String("b\\n".to_owned())]);
+        assert_eq!(parameterized.values, [Datum::String("b\\n".to_owned())]);
     }
 }

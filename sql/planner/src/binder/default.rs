@@ -59,10 +59,10 @@ pub fn bind_over_columns(text: &str, columns: &[ColumnInfo], ctx: BindContext<'_
 
 /// Returns the row's columns by offset, including those that are being added or dropped, as they are still
 /// written. If a name occurs twice, the first column wins.
-fn written_columns(all: &[ColumnInfo]) -> Vec<OutputColumn> {
-    let mut names = HashSet::with_capacity(all.len());
-    let mut columns = Vec::with_capacity(all.len());
-    for (offset, column) in all.iter().enumerate().filter(|(_, column)| !column.hidden) {
+fn written_columns(table_columns: &[ColumnInfo]) -> Vec<OutputColumn> {
+    let mut names = HashSet::with_capacity(table_columns.len());
+    let mut columns = Vec::with_capacity(table_columns.len());
+    for (offset, column) in table_columns.iter().enumerate().filter(|(_, column)| !column.hidden) {
         if names.insert(column.name.to_lowercase()) {
             columns.push(OutputColumn::computed(offset, &column.name, column.ty.clone()));
         }

@@ -90,14 +90,14 @@ fn choose_indexes(plan: &mut LogicalPlan, hint: &Hint, kind: IndexHintKind, warn
             if hint.tables.iter().any(|table| table.name.eq_ignore_ascii_case(&scan.alias)) =>
         {
             let indexes = || scan.table.indexes.iter().map(|index| index.name.clone());
-            let is_known = |name: &String| indexes().any(|known| known.eq_ignore_ascii_case(name));
-            let (known, unknown): (Vec<_>, Vec<_>) = hint.indexes.iter().cloned().partition(is_known);
-            for index in unknown {
+            let exists = |name: &String| indexes().any(|existing| existing.eq_ignore_ascii_case(name));
+            let (resolved, unresolved): (Vec<_>, Vec<_>) = hint.indexes.iter().cloned().partition(exists);
+            for index in unresolved {
                 let qualified_name = format!("`{}`@`select#{}` `{index}`", scan.alias, hint.select);
                 let warning = Error::UnresolvedHintName { name: qualified_name, hint: hint.name.to_string() };
                 warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
             }
-            let indexes: Vec<_> = if hint.indexes.is_empty() { indexes().collect() } else { known };
+            let indexes: Vec<_> = if hint.indexes.is_empty() { indexes().collect() } else { resolved };
             if !indexes.is_empty() {
                 scan.hints.push(IndexHint { kind, indexes });
             }
@@ -151,7 +151,7 @@ fn apply_leading(plan: LogicalPlan, tables: &[String]) -> LogicalPlan {
             straight: true,
         });
     }
-    super::filtered(joined, conditions)
+    super::with_filter(joined, conditions)
 }
 
 fn is_named(plan: &LogicalPlan, name: &str) -> bool {

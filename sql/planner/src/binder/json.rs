@@ -23,7 +23,7 @@ use rutile_parser::ast::{JsonColumn, JsonFallback};
 /// Length of the VARCHAR that JSON_VALUE returns without RETURNING.
 const VALUE_LENGTH: u32 = 512;
 
-fn path(text: &str) -> Result<JsonPath> {
+fn parse_path(text: &str) -> Result<JsonPath> {
     Ok(JsonPath::parse(text).map_err(invalid_path_error)?)
 }
 
@@ -48,7 +48,7 @@ impl Binder<'_> {
         let document = self.call("json_table", vec![document])?;
         let mut columns = Vec::new();
         let definition = JsonTableSpec {
-            path: path(&table.path)?,
+            path: parse_path(&table.path)?,
             columns: self.json_columns(&table.columns, &mut columns)?,
         };
         Ok(LogicalPlan::JsonTable(LogicalJsonTable {
@@ -62,11 +62,11 @@ impl Binder<'_> {
 
     fn json_columns(
         &mut self,
-        defined: &[JsonColumn],
+        definitions: &[JsonColumn],
         output: &mut Vec<OutputColumn>,
     ) -> Result<Vec<JsonTableColumnSpec>> {
-        let mut columns = Vec::with_capacity(defined.len());
-        for column in defined {
+        let mut columns = Vec::with_capacity(definitions.len());
+        for column in definitions {
             columns.push(match column {
                 JsonColumn::Ordinality(name) => {
                     let ty = FieldType::new(MysqlType::Long).with_unsigned(true);
@@ -76,13 +76,13 @@ impl Binder<'_> {
                 JsonColumn::Exists { name, ty, path: text } => {
                     let ty = self.json_type(name, ty)?;
                     output.push(self.output(name, ty.clone()));
-                    JsonTableColumnSpec::Exists { path: path(text)?, name: name.clone(), ty }
+                    JsonTableColumnSpec::Exists { path: parse_path(text)?, name: name.clone(), ty }
                 }
                 JsonColumn::Value { name, ty, path: text, on_empty, on_error } => {
                     let ty = self.json_type(name, ty)?;
                     output.push(self.output(name, ty.clone()));
                     JsonTableColumnSpec::Value {
-                        path: path(text)?,
+                        path: parse_path(text)?,
                         on_empty: self.json_default(on_empty, name, &ty)?,
                         on_error: self.json_default(on_error, name, &ty)?,
                         name: name.clone(),
@@ -90,7 +90,7 @@ impl Binder<'_> {
                     }
                 }
                 JsonColumn::Nested { path: text, columns } => JsonTableColumnSpec::Nested(JsonTableSpec {
-                    path: path(text)?,
+                    path: parse_path(text)?,
                     columns: self.json_columns(columns, output)?,
                 }),
             });
@@ -115,12 +115,12 @@ impl Binder<'_> {
             ));
         };
         let text = String::from_utf8_lossy(value);
-        let value = json::parse(&text).map_err(|bad| invalid_json_error(bad, 1, "JSON_TABLE"))?;
-        rutile_expr::json_table::convert(&self.strict(), &value, name, ty)?;
+        let value = json::parse(&text).map_err(|error| invalid_json_error(error, 1, "JSON_TABLE"))?;
+        rutile_expr::json_table::convert(&self.strict_eval_context(), &value, name, ty)?;
         Ok(JsonTableFallback::Default(value))
     }
 
-    fn strict(&self) -> EvalContext {
+    fn strict_eval_context(&self) -> EvalContext {
         EvalContext { on_bad_value: OnBadValue::Fail, ..self.ctx.statement.eval.for_folding() }
     }
 
@@ -132,14 +132,14 @@ impl Binder<'_> {
         let document = self.bind_expr(&value.document, names)?;
         let ty = match &value.returning {
             None => FieldType::varchar(VALUE_LENGTH, Collation::Utf8mb4_0900Bin),
-            Some(written) => match self.cast_type(written)? {
-                ty if ty.has_charset() && !ty.is_binary_string() && written.charset.is_none() => {
+            Some(returning) => match self.cast_type(returning)? {
+                ty if ty.has_charset() && !ty.is_binary_string() && returning.charset.is_none() => {
                     ty.with_collation(Collation::Utf8mb4_0900Bin)
                 }
                 ty => ty,
             },
         };
-        let strict = self.strict();
+        let strict = self.strict_eval_context();
         let mut bind_fallback = |fallback: &JsonFallback| -> Result<JsonValueFallback> {
             Ok(match fallback {
                 JsonFallback::Null => JsonValueFallback::Null,
@@ -152,7 +152,7 @@ impl Binder<'_> {
             })
         };
         let (on_empty, on_error) = (bind_fallback(&value.on_empty)?, bind_fallback(&value.on_error)?);
-        path(&value.path)?;
+        parse_path(&value.path)?;
         Ok(value::call(document, &value.path, ty, on_empty, on_error))
     }
 }

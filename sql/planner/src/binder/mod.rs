@@ -118,7 +118,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
             (String::from_utf8_lossy(text).into_owned(), plan(target, params, ctx)?)
         }
         ast::ExplainTarget::Connection(id) => {
-            let (text, plan) = ctx.statement.environment.plan_of(*id)?;
+            let (text, plan) = ctx.statement.environment.connection_plan(*id)?;
             (text, Plan::clone(&plan))
         }
     };
@@ -126,11 +126,12 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     let uses = target.uses.clone();
     // A plan reveals a view's underlying tables, so the session's account needs SELECT on them.
     let access = ctx.statement.environment.access();
-    let hidden = |used: &TableUse| !access.has_some(Privileges::SELECT, &used.db, &used.table.name);
-    if uses.iter().any(|used| used.definer.is_some() && hidden(used)) {
+    let lacks_select =
+        |used: &TableUse| !access.has_any_on_table(Privileges::SELECT, &used.db, &used.table.name);
+    if uses.iter().any(|used| used.definer.is_some() && lacks_select(used)) {
         return Err(Error::ViewNoExplain);
     }
-    let cell = || {
+    let cell_type = || {
         FieldType::varchar(
             rutile_expr::types::field_type::LENGTH_UNSPECIFIED,
             rutile_expr::types::Collation::DEFAULT,
@@ -140,7 +141,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         .titles(explain.analyze)
         .iter()
         .enumerate()
-        .map(|(id, title)| OutputColumn::computed(id, *title, cell()));
+        .map(|(id, title)| OutputColumn::computed(id, *title, cell_type()));
     let schema = Schema::new(columns.collect());
     let body = PlanBody::Explain(ExplainPlan { analyze: explain.analyze, format, text, target, schema });
     let params = ctx.param_types.to_vec();
@@ -183,7 +184,7 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
                 query::clear_calc_found_rows(&mut unlimited.body);
                 LogicalStatement::Query(binder.bind_query(&unlimited, None)?)
             } else {
-                LogicalStatement::Query(query::limited(binder.bind_query(query, None)?, limit))
+                LogicalStatement::Query(query::with_limit(binder.bind_query(query, None)?, limit))
             }
         }
         ast::Statement::Insert(insert) => LogicalStatement::Insert(binder.bind_insert(insert)?),
@@ -263,7 +264,7 @@ pub(crate) struct Binder<'a> {
     window_columns: HashSet<ColumnId>,
     cacheable: bool,
     /// Whether the block being bound assigns user variables. If so, they are read per row.
-    assigning: bool,
+    assigns_user_vars: bool,
     /// Types of the user variables assigned so far, by lower-case name.
     assigned_types: HashMap<String, FieldType>,
     /// User variables that receive LOAD DATA fields, by lower-case name.
@@ -322,7 +323,7 @@ impl<'a> Binder<'a> {
             keys: Vec::new(),
             window_columns: HashSet::new(),
             cacheable: true,
-            assigning: false,
+            assigns_user_vars: false,
             assigned_types: HashMap::new(),
             load_variables: HashMap::new(),
             definition_columns: &[],
@@ -351,7 +352,7 @@ impl<'a> Binder<'a> {
                 let accounts = self.ctx.statement.schema.accounts();
                 let name = AccountName::new(&definer.0, &definer.1);
                 let name = accounts.resolve_definer(&name).map_or(name, |account| account.name.clone());
-                Arc::new(accounts.access_of(&name))
+                Arc::new(accounts.security_context(&name))
             }
         }
     }
@@ -431,6 +432,6 @@ fn column_expr(column: &OutputColumn) -> Expr {
 }
 
 /// Adds a filter on top of `plan`, unless `predicates` is empty.
-fn filtered(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
+fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
     if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
 }

@@ -21,20 +21,24 @@ pub fn bind_router(table: &TableInfo, ctx: BindContext<'_>) -> Result<Option<Arc
     if let Some(router) = partitioning.router.get() {
         return Ok(Some(Arc::clone(router)));
     }
-    let router = router(table, partitioning, ctx)?;
+    let router = build_router(table, partitioning, ctx)?;
     Ok(Some(Arc::clone(partitioning.router.get_or_init(|| Arc::new(router)))))
 }
 
-fn router(table: &TableInfo, partitioning: &Partitioning, ctx: BindContext<'_>) -> Result<Router> {
+fn build_router(table: &TableInfo, partitioning: &Partitioning, ctx: BindContext<'_>) -> Result<Router> {
     let eval = rutile_expr::EvalContext::default();
     let values: Vec<&PartitionValues> = partitioning.partitions.iter().map(|part| &part.values).collect();
-    let division = |function: &PartitionFunctionInfo, values: &[&PartitionValues], count| {
+    let build_level = |function: &PartitionFunctionInfo, values: &[&PartitionValues], count| {
         PartitionLevel::new(function.method, partition_key(table, function, ctx)?, values, count, &eval)
     };
-    let top = division(&partitioning.function, &values, values.len())?;
-    let each = partitioning.subpartition_count();
-    let sub = partitioning.sub.as_ref().map(|function| division(function, &[], each)).transpose()?;
-    Ok(Router::new(table, top, sub, each))
+    let top = build_level(&partitioning.function, &values, values.len())?;
+    let subpartition_count = partitioning.subpartition_count();
+    let sub = partitioning
+        .sub
+        .as_ref()
+        .map(|function| build_level(function, &[], subpartition_count))
+        .transpose()?;
+    Ok(Router::new(table, top, sub, subpartition_count))
 }
 
 /// Binds the expression or columns that a partitioning function is applied to.

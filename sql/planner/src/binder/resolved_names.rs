@@ -9,9 +9,9 @@ use rutile_parser::ast::{ColumnName, ResolvedColumn};
 
 /// Returns a column's canonical name, which includes the database unless the table has an alias.
 pub(super) fn qualified_name(column: &OutputColumn) -> ColumnName {
-    let of_named_table = !column.db.is_empty() && column.table == column.org_table;
+    let is_unaliased = !column.db.is_empty() && column.table == column.org_table;
     ColumnName {
-        schema: of_named_table.then(|| column.db.clone()),
+        schema: is_unaliased.then(|| column.db.clone()),
         table: (!column.table.is_empty()).then(|| column.table.clone()),
         name: column.name.clone(),
     }
@@ -38,13 +38,13 @@ impl Binder<'_> {
     ) {
         let Some(resolved) = &mut self.resolved_names else { return };
         let calls = names.aggregates.iter().flat_map(|aggregates| &aggregates.calls);
-        let of_item = item.expr.columns();
-        let is_aggregated = calls.into_iter().any(|call| of_item.contains(&call.output.id));
-        let is_titled =
+        let item_columns = item.expr.columns();
+        let is_aggregated = calls.into_iter().any(|call| item_columns.contains(&call.output.id));
+        let is_grouped_alias =
             item.aliased && names.aggregates.as_ref().is_some_and(|aggregates| aggregates.has_group_by);
         let position = items.iter().position(|other| std::ptr::eq(other, item));
         let target = match position {
-            Some(position) if names.clause == Clause::OrderBy && !is_aggregated && !is_titled => {
+            Some(position) if names.clause == Clause::OrderBy && !is_aggregated && !is_grouped_alias => {
                 ResolvedColumn::Item(position)
             }
             _ => match &item.column {
@@ -77,8 +77,8 @@ fn resolve_column(name: &ColumnName, names: &ExprScope<'_>) -> Option<ResolvedCo
         return Some(title(item));
     }
     // The columns of a set operation do not belong to a table.
-    let is_of_union = |(db, alias): &(String, String)| db.is_empty() && alias.is_empty();
-    if names.chain.scope.tables.first().is_some_and(is_of_union)
+    let is_set_operation = |(db, alias): &(String, String)| db.is_empty() && alias.is_empty();
+    if names.chain.scope.tables.first().is_some_and(is_set_operation)
         && let Ok(Some(column)) = names.chain.scope.find(name, names.clause)
     {
         return Some(ResolvedColumn::Title(column.name.clone()));

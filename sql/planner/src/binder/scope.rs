@@ -112,8 +112,8 @@ impl Scope {
     }
 
     fn check_unique(&self, db: &str, alias: &str) -> Result<()> {
-        let taken = self.tables.iter().any(|(d, a)| names_equal(a, alias) && names_equal(d, db));
-        if taken { Err(Error::NonUniqTable { table: alias.to_owned() }) } else { Ok(()) }
+        let is_duplicate = self.tables.iter().any(|(d, a)| names_equal(a, alias) && names_equal(d, db));
+        if is_duplicate { Err(Error::NonUniqTable { table: alias.to_owned() }) } else { Ok(()) }
     }
 
     /// Looks up a column in this scope only.
@@ -156,8 +156,9 @@ impl ScopeChain {
     /// nearest query inside it that does. An aggregate without columns belongs to this query if
     /// `allowed_here`.
     pub fn aggregation_scope(&self, columns: &[ColumnId], allowed_here: bool) -> Option<&ScopeChain> {
-        let has = |level: &ScopeChain| level.scope.columns.iter().any(|c| columns.contains(&c.column.id));
-        if has(self) || (columns.is_empty() && allowed_here) {
+        let provides_column =
+            |level: &ScopeChain| level.scope.columns.iter().any(|c| columns.contains(&c.column.id));
+        if provides_column(self) || (columns.is_empty() && allowed_here) {
             return None;
         }
         let (mut target, mut chain) = (None, self.outer.as_deref());
@@ -165,7 +166,7 @@ impl ScopeChain {
             if level.aggregates.borrow().is_some() {
                 target = Some(level);
             }
-            if has(level) || (columns.is_empty() && target.is_some()) {
+            if provides_column(level) || (columns.is_empty() && target.is_some()) {
                 return target;
             }
             chain = level.outer.as_deref();
@@ -269,9 +270,9 @@ mod tests {
 
     #[test]
     fn lookup_accepts_qualifiers_and_ignores_case() {
-        let both =
+        let joined =
             scope("d", "t", &["a", "b"], 0).concat(scope("d", "u", &["b", "c"], 2)).expect("two tables");
-        let id = |text: &str| both.find(&name(text), Clause::Where).map(|c| c.map(|c| c.id));
+        let id = |text: &str| joined.find(&name(text), Clause::Where).map(|c| c.map(|c| c.id));
         assert_eq!(id("A"), Ok(Some(0)));
         assert_eq!(id("u.b"), Ok(Some(2)));
         assert_eq!(id("d.T.B"), Ok(Some(1)));
@@ -284,8 +285,8 @@ mod tests {
 
     #[test]
     fn alias_must_be_unique_per_database() {
-        let again = scope("d", "t", &["a"], 0).concat(scope("d", "T", &["a"], 1));
-        assert_eq!(again.err(), Some(Error::NonUniqTable { table: "T".into() }));
+        let duplicate = scope("d", "t", &["a"], 0).concat(scope("d", "T", &["a"], 1));
+        assert_eq!(duplicate.err(), Some(Error::NonUniqTable { table: "T".into() }));
         assert!(scope("d", "t", &["a"], 0).concat(scope("e", "t", &["a"], 1)).is_ok());
     }
 

@@ -107,7 +107,7 @@ fn cast_length(ty: &DataType) -> Result<u32> {
 
 /// Returns whether both types have the same representation, so that no cast is needed.
 pub(super) fn same_representation(a: &FieldType, b: &FieldType) -> bool {
-    let detail = match a.family() {
+    let same_attributes = match a.family() {
         Family::Decimal => a.flen == b.flen && a.decimals == b.decimals,
         Family::Time | Family::Duration => a.tp == b.tp && a.decimals == b.decimals,
         Family::String => a.collation == b.collation,
@@ -116,5 +116,5 @@ pub(super) fn same_representation(a: &FieldType, b: &FieldType) -> bool {
         Family::Int => a.tp == b.tp || !matches!((a.tp, b.tp), (MysqlType::Bit, _) | (_, MysqlType::Bit)),
         Family::Null | Family::Json => true,
     };
-    a.family() == b.family() && a.arrow() == b.arrow() && detail
+    a.family() == b.family() && a.arrow() == b.arrow() && same_attributes
 }

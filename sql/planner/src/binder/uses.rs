@@ -14,33 +14,37 @@ use rutile_catalog::model::TableInfo;
 
 /// Returns the table accesses of a statement: writes first, then reads.
 pub(super) fn collect(bound: &BoundStatement, views: Vec<(TableUse, Vec<ColumnId>)>) -> Vec<TableUse> {
-    let mut found = UseCollector { views, ..UseCollector::default() };
+    let mut collector = UseCollector { views, ..UseCollector::default() };
     match &bound.statement {
-        LogicalStatement::Query(plan) => found.read(plan),
-        LogicalStatement::Insert(insert) => found.insert(insert),
+        LogicalStatement::Query(plan) => collector.read(plan),
+        LogicalStatement::Insert(insert) => collector.insert(insert),
         LogicalStatement::Update(update) => {
             for (index, target) in update.targets.iter().enumerate() {
-                let own = update.assignments.iter().filter(|assignment| assignment.target == index);
-                found.change(TableAction::Update, target, own.map(|assignment| assignment.column));
+                let assignments = update.assignments.iter().filter(|assignment| assignment.target == index);
+                collector.record_write(
+                    TableAction::Update,
+                    target,
+                    assignments.map(|assignment| assignment.column),
+                );
             }
-            found.assign(&update.assignments);
-            found.read_source(&update.reader);
+            collector.assign(&update.assignments);
+            collector.read_source(&update.reader);
         }
         LogicalStatement::Delete(delete) => {
             for target in &delete.targets {
-                found.change(TableAction::Delete, target, []);
+                collector.record_write(TableAction::Delete, target, []);
             }
-            found.read_source(&delete.reader);
+            collector.read_source(&delete.reader);
         }
     }
-    bound.ctes.iter().for_each(|cte| found.read(&cte.plan));
-    bound.subqueries.iter().for_each(|subquery| found.read(&subquery.plan));
-    found.finish()
+    bound.ctes.iter().for_each(|cte| collector.read(&cte.plan));
+    bound.subqueries.iter().for_each(|subquery| collector.read(&subquery.plan));
+    collector.finish()
 }
 
 #[derive(Default)]
 struct UseCollector<'p> {
-    changes: Vec<TableUse>,
+    writes: Vec<TableUse>,
     scans: Vec<&'p LogicalScan>,
     /// Columns that some expression reads.
     read: HashSet<ColumnId>,
@@ -69,7 +73,7 @@ impl<'p> UseCollector<'p> {
     fn insert(&mut self, insert: &'p InsertPlan<LogicalPlan>) {
         let definer = insert.view.as_ref().and_then(|view| view.definer.clone());
         let mut add = |action, columns| {
-            self.changes.push(table_use(action, &insert.db, &insert.table, columns, definer.clone()));
+            self.writes.push(table_use(action, &insert.db, &insert.table, columns, definer.clone()));
         };
         add(TableAction::Insert, insert.columns.iter().copied().collect());
         if insert.replace {
@@ -98,9 +102,14 @@ impl<'p> UseCollector<'p> {
         }
     }
 
-    fn change(&mut self, action: TableAction, target: &DmlTarget, columns: impl IntoIterator<Item = usize>) {
+    fn record_write(
+        &mut self,
+        action: TableAction,
+        target: &DmlTarget,
+        columns: impl IntoIterator<Item = usize>,
+    ) {
         let (columns, definer) = (columns.into_iter().collect(), target.definer.clone());
-        self.changes.push(table_use(action, &target.db, &target.table, columns, definer));
+        self.writes.push(table_use(action, &target.db, &target.table, columns, definer));
     }
 
     fn assign(&mut self, assignments: &[Assignment]) {
@@ -112,8 +121,8 @@ impl<'p> UseCollector<'p> {
     }
 
     fn finish(self) -> Vec<TableUse> {
-        let mut uses = self.changes;
-        let changed = uses.len();
+        let mut uses = self.writes;
+        let write_count = uses.len();
         for scan in self.scans {
             let columns = scan.offsets.iter().zip(scan.schema.ids());
             let read = columns.filter(|(offset, id)| **offset != ROW_KEY_OFFSET && self.read.contains(id));
@@ -121,10 +130,10 @@ impl<'p> UseCollector<'p> {
             let is_same = |existing: &&mut TableUse| {
                 Arc::ptr_eq(&existing.table, &scan.table) && existing.definer == scan.definer
             };
-            match uses[changed..].iter_mut().find(is_same) {
+            match uses[write_count..].iter_mut().find(is_same) {
                 Some(existing) => {
-                    let all: BTreeSet<usize> = existing.columns.iter().copied().chain(columns).collect();
-                    existing.columns = all.into_iter().collect();
+                    let merged: BTreeSet<usize> = existing.columns.iter().copied().chain(columns).collect();
+                    existing.columns = merged.into_iter().collect();
                 }
                 None => {
                     let definer = scan.definer.clone();

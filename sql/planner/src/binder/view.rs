@@ -123,7 +123,7 @@ pub(super) struct TargetView {
 /// statement.
 struct SavedState {
     ctes: Vec<Rc<super::query::CteScope>>,
-    assigning: bool,
+    assigns_user_vars: bool,
     literal_collation: Option<Collation>,
     resolved_names: Option<ast::ResolvedNames>,
     purpose: ScanPurpose,
@@ -161,7 +161,7 @@ impl Binder<'_> {
         self.views.push(table.id);
         let saved = SavedState {
             ctes: std::mem::take(&mut self.ctes),
-            assigning: std::mem::replace(&mut self.assigning, false),
+            assigns_user_vars: std::mem::replace(&mut self.assigns_user_vars, false),
             literal_collation: self.literal_collation.replace(view.collation),
             resolved_names: self.resolved_names.take(),
             purpose: self.purpose,
@@ -174,7 +174,8 @@ impl Binder<'_> {
             ScanPurpose::Read => self.bind_as_derived(&query),
             ScanPurpose::Lock | ScanPurpose::Modify => self.bind_target_view(&query, view, db, table, alias),
         };
-        (self.ctes, self.assigning, self.purpose) = (saved.ctes, saved.assigning, saved.purpose);
+        (self.ctes, self.assigns_user_vars, self.purpose) =
+            (saved.ctes, saved.assigns_user_vars, saved.purpose);
         (self.literal_collation, self.resolved_names) = (saved.literal_collation, saved.resolved_names);
         self.definer = saved.definer;
         self.views.pop();
@@ -182,9 +183,9 @@ impl Binder<'_> {
         if columns.len() != table.columns.len() {
             return Err(Error::ViewInvalid { view: format!("{db}.{}", table.name) });
         }
-        let used = self.table_use(TableAction::Select, db, table);
-        self.view_uses.push((used, columns.iter().map(|column| column.id).collect()));
-        let named = table.columns.iter().zip(columns).map(|(info, column)| OutputColumn {
+        let view_use = self.table_use(TableAction::Select, db, table);
+        self.view_uses.push((view_use, columns.iter().map(|column| column.id).collect()));
+        let view_columns = table.columns.iter().zip(columns).map(|(info, column)| OutputColumn {
             name: info.name.clone(),
             table: alias.to_owned(),
             db: db.to_owned(),
@@ -193,7 +194,7 @@ impl Binder<'_> {
             ..column
         });
         let mut scope = Scope::default();
-        scope.add_table(db, alias, named.map(|column| (column, true)))?;
+        scope.add_table(db, alias, view_columns.map(|column| (column, true)))?;
         Ok(BoundFrom { plan, scope })
     }
 
@@ -216,9 +217,9 @@ impl Binder<'_> {
             ViewAlgorithm::Undefined | ViewAlgorithm::Merge => self.bind_merged(query),
         };
         self.view_targets.cascades = cascades;
-        let own = std::mem::replace(&mut self.view_targets.conditions, conditions);
+        let view_conditions = std::mem::replace(&mut self.view_targets.conditions, conditions);
         if view.check.is_some() || cascades {
-            self.view_targets.checks.extend(own);
+            self.view_targets.checks.extend(view_conditions);
         }
         let mut bound = bound?;
         if self.views.len() > 1 {
@@ -364,9 +365,9 @@ impl Binder<'_> {
         if view.is_join {
             return Err(Error::DeleteFromJoinView { view: view.name.clone() });
         }
-        let found = scans.iter().position(|scan| view.has_base_scan(scan));
+        let position = scans.iter().position(|scan| view.has_base_scan(scan));
         let table = view.alias.clone();
-        found.map(Some).ok_or(Error::NonUpdatableTable { table, statement: "DELETE" })
+        position.map(Some).ok_or(Error::NonUpdatableTable { table, statement: "DELETE" })
     }
 
     /// Resolves the base table of an INSERT into a view. `listed` is the column list; `None` means all
@@ -374,7 +375,7 @@ impl Binder<'_> {
     pub(super) fn bind_insert_view(
         &mut self,
         name: &ast::ObjectName,
-        listed: Option<&[String]>,
+        column_list: Option<&[String]>,
         statement: &'static str,
     ) -> Result<InsertTarget<LogicalPlan>> {
         self.purpose = ScanPurpose::Modify;
@@ -398,12 +399,12 @@ impl Binder<'_> {
         if view.is_join && statement == "LOAD" {
             return Err(Error::NonUpdatableTable { table: name.name.clone(), statement });
         }
-        if view.is_join && listed.is_none() {
+        if view.is_join && column_list.is_none() {
             return Err(Error::JoinViewWithoutColumns { view: view.name });
         }
         let not_insertable = || Error::NotInsertable { table: name.name.clone(), statement };
         let computed = scope.columns.iter().find(|c| self.view_targets.computed.contains(&c.column.id));
-        if let (Some(computed), None) = (computed, listed) {
+        if let (Some(computed), None) = (computed, column_list) {
             return Err(Error::ColumnNotUpdatable { column: computed.column.name.clone() });
         }
         if !self.view_targets.computed.is_empty() || scans.is_empty() || tables != scans.len() {
@@ -419,19 +420,19 @@ impl Binder<'_> {
             let (name, offset) = (column.name.clone(), owner.1);
             columns.push((owner.0, TargetColumn { name, offset, in_default_list: true }));
         }
-        let is_listed = |column: &TargetColumn| {
-            listed.is_none_or(|listed| listed.iter().any(|name| names_equal(name, &column.name)))
+        let in_column_list = |column: &TargetColumn| {
+            column_list.is_none_or(|listed| listed.iter().any(|name| names_equal(name, &column.name)))
         };
-        let mut named: Vec<usize> =
-            columns.iter().filter(|(_, column)| is_listed(column)).map(|(scan, _)| *scan).collect();
-        named.dedup();
-        let target = match named[..] {
+        let mut target_scans: Vec<usize> =
+            columns.iter().filter(|(_, column)| in_column_list(column)).map(|(scan, _)| *scan).collect();
+        target_scans.dedup();
+        let target = match target_scans[..] {
             [] => 0,
-            [one] => one,
+            [index] => index,
             _ => return Err(Error::ViewMultiUpdate { view: view.name }),
         };
         let scan = &scans[target];
-        let checks = view.checks.iter().map(|condition| self.check_of_new_row(condition, scan, &scans));
+        let checks = view.checks.iter().map(|condition| self.inserted_row_check(condition, scan, &scans));
         let checks: Vec<RowCheck<LogicalPlan>> = checks.collect::<Result<_>>()?;
         if checks.is_empty() {
             self.subqueries.truncate(subqueries);
@@ -439,12 +440,13 @@ impl Binder<'_> {
         self.view_uses.clear();
         self.view_uses.push((self.table_use(TableAction::Insert, &view.db, &view.table), Vec::new()));
         let definer = scan.definer.clone();
-        let of_table = columns.into_iter().filter(|(scan, _)| *scan == target).map(|(_, column)| column);
+        let target_columns =
+            columns.into_iter().filter(|(scan, _)| *scan == target).map(|(_, column)| column);
         Ok(InsertTarget {
             db: scan.db.clone(),
             table: Arc::clone(&scan.table),
             name: name.name.clone(),
-            columns: of_table.collect(),
+            columns: target_columns.collect(),
             view: Some(InsertView { name: view.name, checks, definer }),
         })
     }
@@ -458,27 +460,27 @@ impl TargetView {
 }
 
 /// Counts the tables and derived tables that a FROM clause joins.
-fn count_sources(plan: &LogicalPlan, found: &mut usize) {
+fn count_sources(plan: &LogicalPlan, count: &mut usize) {
     match plan {
-        LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => count_sources(input, found),
+        LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => count_sources(input, count),
         LogicalPlan::Join(join) => {
-            count_sources(&join.left, found);
-            count_sources(&join.right, found);
+            count_sources(&join.left, count);
+            count_sources(&join.right, count);
         }
-        LogicalPlan::Apply(apply) => count_sources(&apply.outer, found),
-        _ => *found += 1,
+        LogicalPlan::Apply(apply) => count_sources(&apply.outer, count),
+        _ => *count += 1,
     }
 }
 
 fn is_row_by_row(query: &ast::Query, select: &ast::Select) -> bool {
-    let groups = |expr: &ast::Expr| match expr {
+    let is_aggregate_or_window = |expr: &ast::Expr| match expr {
         ast::Expr::Function(function) => {
             function.over.is_some() || super::query::aggregate::is_aggregate(&function.name)
         }
         _ => false,
     };
     let is_grouped = select.items.iter().any(|item| match item {
-        ast::SelectItem::Expr { expr, .. } => expr.any(&mut |part| groups(part)),
+        ast::SelectItem::Expr { expr, .. } => expr.any(&mut |part| is_aggregate_or_window(part)),
         ast::SelectItem::Wildcard | ast::SelectItem::TableWildcard(_) => false,
     });
     query.with.is_none()

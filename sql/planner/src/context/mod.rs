@@ -49,7 +49,7 @@ pub struct StatementContext {
     pub schema: Arc<InfoSchema>,
     /// Number of schema lease expirations on this server when the snapshot was taken. See
     /// `Catalog::hold_lease`.
-    pub lease_lapses: u64,
+    pub lease_expirations: u64,
     /// The current database as spelled in USE, if one is selected.
     pub database: Option<String>,
     /// Original SQL text of the statement.
@@ -96,19 +96,20 @@ impl StatementContext {
     }
 
     /// Returns the statistics that the optimizer uses for a table.
-    pub fn statistics_of(&self, table: &TableInfo) -> Arc<TableStats> {
-        let earlier = self.statistics_override.lock().clone();
-        earlier.map_or_else(|| self.statistics.table_stats(table), |earlier| earlier.table_stats(table))
+    pub fn table_statistics(&self, table: &TableInfo) -> Arc<TableStats> {
+        let overridden = self.statistics_override.lock().clone();
+        overridden
+            .map_or_else(|| self.statistics.table_stats(table), |statistics| statistics.table_stats(table))
     }
 
     /// Returns the row rules of a table, or `None` if it has none.
-    pub fn rules_of(&self, table: TableId) -> Option<&RowRules> {
+    pub fn row_rules(&self, table: TableId) -> Option<&RowRules> {
         self.rules.get()?.iter().find(|(id, _)| *id == table).map(|(_, rules)| rules)
     }
 
     /// Returns the offset and expression of each generated column of a table.
-    pub fn generated_of(&self, table: TableId) -> &[(usize, Expr)] {
-        self.rules_of(table).map_or(&[], |rules| &rules.generated)
+    pub fn generated_columns(&self, table: TableId) -> &[(usize, Expr)] {
+        self.row_rules(table).map_or(&[], |rules| &rules.generated)
     }
 }
 
@@ -276,7 +277,7 @@ pub trait Environment: Send + Sync {
     /// # Errors
     ///
     /// Returns `NoSuchThread` if the connection does not exist. Also fails if it has no plan.
-    fn plan_of(&self, connection: u64) -> Result<(String, Arc<Plan>)> {
+    fn connection_plan(&self, connection: u64) -> Result<(String, Arc<Plan>)> {
         Err(Error::NoSuchThread { id: connection })
     }
     /// Returns the session-scoped plan bindings.
@@ -386,10 +387,10 @@ impl StatementContext {
     ///
     /// Fails if the memory quota is exceeded.
     pub fn charge_writes(&self) -> Result<()> {
-        let Some(txn) = self.txn.begun_transaction() else { return Ok(()) };
-        let mut written = self.write_reservation.lock();
-        let written = written.get_or_insert_with(|| self.memory.reserve());
-        Ok(written.resize(txn.memory_bytes())?)
+        let Some(txn) = self.txn.active_transaction() else { return Ok(()) };
+        let mut reservation = self.write_reservation.lock();
+        let reservation = reservation.get_or_insert_with(|| self.memory.reserve());
+        Ok(reservation.resize(txn.memory_bytes())?)
     }
 
     /// Returns the database used to resolve unqualified names.

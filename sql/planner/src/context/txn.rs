@@ -117,7 +117,7 @@ impl StatementTxn {
         }
     }
 
-    fn view_of(&self, txn: &Transaction, ts: Timestamp) -> ReadView {
+    fn view_at(&self, txn: &Transaction, ts: Timestamp) -> ReadView {
         match (self.explicit, self.writes) {
             // In an autocommit statement all of the transaction's writes are the statement's own, so a plain
             // snapshot suffices.
@@ -147,7 +147,7 @@ impl StatementTxn {
     }
 
     /// Returns whether missing keys are also locked, which prevents concurrent inserts.
-    pub fn locks_absent(&self) -> bool {
+    pub fn locks_missing_keys(&self) -> bool {
         self.isolation != IsolationLevel::ReadCommitted
     }
 
@@ -189,7 +189,7 @@ impl StatementTxn {
     }
 
     /// Returns the transaction if it has begun.
-    pub fn begun_transaction(&self) -> Option<&Transaction> {
+    pub fn active_transaction(&self) -> Option<&Transaction> {
         self.txn.get()
     }
 
@@ -215,7 +215,7 @@ impl StatementTxn {
                 IsolationLevel::RepeatableRead | IsolationLevel::Serializable => txn.start_ts().await?,
                 IsolationLevel::ReadCommitted => self.client.timestamp().await?,
             };
-            Ok(self.view_of(txn, ts))
+            Ok(self.view_at(txn, ts))
         });
         Ok(view.await?.clone())
     }
@@ -223,7 +223,7 @@ impl StatementTxn {
     /// Returns a view of the latest committed data that needs no timestamp. It may replace
     /// [`StatementTxn::read_view`] only if the whole statement reads a single key. Returns `None` inside a
     /// transaction.
-    pub fn newest_view(&self) -> Option<ReadView> {
+    pub fn latest_view(&self) -> Option<ReadView> {
         let eligible = !self.explicit && self.txn.get().is_none() && self.staleness_s == 0;
         let eligible = eligible && !self.options.serializable;
         eligible.then(|| self.client.snapshot(Timestamp::MAX).read_from(self.options.read_from).into())
@@ -243,7 +243,7 @@ impl StatementTxn {
                 true => txn.refresh_for_update_ts().await?,
                 false => txn.start_ts().await?,
             };
-            Ok::<_, Error>(self.view_of(txn, ts).read_from(ReadFrom::Leader))
+            Ok::<_, Error>(self.view_at(txn, ts).read_from(ReadFrom::Leader))
         });
         Ok(view.await?.clone())
     }

@@ -62,7 +62,7 @@ pub fn choose(scan: &LogicalScan, order: &[SortKey], limited: bool) -> AccessPat
         if index.state.is_public()
             && !index.invisible
             && !scan.table.is_clustered(index)
-            && allowed(scan, index)
+            && is_allowed_by_hints(scan, index)
         {
             paths.extend(index_path(scan, index, order));
         }
@@ -105,13 +105,14 @@ fn lookup_cost(scan: &LogicalScan, index: &IndexInfo) -> f64 {
     LOOKUP_COST_PER_ROW - (LOOKUP_COST_PER_ROW - LOOKUP_COST_PER_ROW_CORRELATED) * order
 }
 
-fn allowed(scan: &LogicalScan, index: &IndexInfo) -> bool {
-    let named = |kind: IndexHintKind| {
+fn is_allowed_by_hints(scan: &LogicalScan, index: &IndexInfo) -> bool {
+    let is_hinted = |kind: IndexHintKind| {
         let mut hints = scan.hints.iter().filter(move |hint| hint.kind == kind);
         hints.any(|hint| hint.indexes.iter().any(|name| name.eq_ignore_ascii_case(&index.name)))
     };
-    let listed = scan.hints.iter().any(|hint| hint.kind != IndexHintKind::Ignore);
-    !named(IndexHintKind::Ignore) && (!listed || named(IndexHintKind::Use) || named(IndexHintKind::Force))
+    let has_allow_list = scan.hints.iter().any(|hint| hint.kind != IndexHintKind::Ignore);
+    !is_hinted(IndexHintKind::Ignore)
+        && (!has_allow_list || is_hinted(IndexHintKind::Use) || is_hinted(IndexHintKind::Force))
 }
 
 fn column_id(scan: &LogicalScan, offset: usize) -> Option<ColumnId> {
@@ -158,38 +159,38 @@ fn handle_columns(scan: &LogicalScan) -> Vec<KeyColumn> {
 
 fn table_path(scan: &LogicalScan, order: &[SortKey]) -> AccessPath {
     let columns = handle_columns(scan);
-    let found = match_key(&columns, &scan.filters);
-    let unique = !columns.is_empty() && found.points == columns.len();
-    path(scan, None, columns, found, order, true, unique)
+    let key_match = match_key(&columns, &scan.filters);
+    let unique = !columns.is_empty() && key_match.points == columns.len();
+    build_path(scan, None, columns, key_match, order, true, unique)
 }
 
 /// Builds the path through `index`, or returns `None` if the index does not contain all required rows.
 fn index_path(scan: &LogicalScan, index: &Arc<IndexInfo>, order: &[SortKey]) -> Option<AccessPath> {
     let columns = key_columns(scan, index);
-    let found = match_key(&columns, &scan.filters);
+    let key_match = match_key(&columns, &scan.filters);
     if let Some(position) = columns.iter().position(|column| column.multi) {
-        let path = |found| path(scan, Some(Arc::clone(index)), columns, found, &[], false, false);
-        return (found.conditions.columns.len() > position).then(|| path(found));
+        let path = |found| build_path(scan, Some(Arc::clone(index)), columns, found, &[], false, false);
+        return (key_match.conditions.columns.len() > position).then(|| path(key_match));
     }
-    let unique = index.unique && found.points == columns.len();
+    let unique = index.unique && key_match.points == columns.len();
     let covering = covers(&scan.table, index, &scan.offsets);
-    Some(path(scan, Some(Arc::clone(index)), columns, found, order, covering, unique))
+    Some(build_path(scan, Some(Arc::clone(index)), columns, key_match, order, covering, unique))
 }
 
-fn path(
+fn build_path(
     scan: &LogicalScan,
     index: Option<Arc<IndexInfo>>,
     columns: Vec<KeyColumn>,
-    found: KeyMatch,
+    key_match: KeyMatch,
     order: &[SortKey],
     covering: bool,
     unique: bool,
 ) -> AccessPath {
-    let rows = if unique { 1.0 } else { rows_in(scan, &found) };
-    let direction = scan_direction(&columns, &found, order);
+    let rows = if unique { 1.0 } else { estimate_range_rows(scan, &key_match) };
+    let direction = scan_direction(&columns, &key_match, order);
     let ordered = direction.is_some() && !scan.is_virtual;
     let desc = ordered && direction == Some(true);
-    AccessPath { index, key_match: found, merged_reads: Vec::new(), covering, ordered, desc, rows, cost: 0.0 }
+    AccessPath { index, key_match, merged_reads: Vec::new(), covering, ordered, desc, rows, cost: 0.0 }
 }
 
 /// Builds an index merge path for an OR condition in which every disjunct matches a prefix of some key.
@@ -205,11 +206,11 @@ fn index_merge_path(scan: &LogicalScan) -> Option<AccessPath> {
             continue;
         }
         let KeyRead { index, conditions } = reads.swap_remove(first).0;
-        let found = KeyMatch { conditions, ..KeyMatch::default() };
+        let key_match = KeyMatch { conditions, ..KeyMatch::default() };
         let merged_reads = reads.into_iter().map(|(read, _)| read).collect();
         best = Some(AccessPath {
             index,
-            key_match: found,
+            key_match,
             merged_reads,
             covering: false,
             ordered: false,
@@ -227,34 +228,34 @@ fn key_read(scan: &LogicalScan, condition: Expr) -> Option<(KeyRead, f64)> {
     split_and(condition, &mut |part| filters.push(part));
     let indexes = scan.table.indexes.iter().filter(|index| {
         let usable = index.state.is_public() && !index.invisible && !index.is_multi_valued();
-        usable && !scan.table.is_clustered(index) && allowed(scan, index)
+        usable && !scan.table.is_clustered(index) && is_allowed_by_hints(scan, index)
     });
     let keys = std::iter::once((None, handle_columns(scan)))
         .chain(indexes.map(|index| (Some(Arc::clone(index)), key_columns(scan, index))));
     let reads = keys.filter_map(|(index, columns)| {
-        let found = match_key(&columns, &filters);
-        if found.conditions.is_full() {
+        let key_match = match_key(&columns, &filters);
+        if key_match.conditions.is_full() {
             return None;
         }
-        let used: Vec<Expr> = found.used.iter().map(|i| filters[*i].clone()).collect();
+        let used: Vec<Expr> = key_match.used.iter().map(|i| filters[*i].clone()).collect();
         let rows = (scan.stats.rows * scan.selectivity(&used)).max(1.0);
-        Some((KeyRead { index, conditions: found.conditions }, rows))
+        Some((KeyRead { index, conditions: key_match.conditions }, rows))
     });
     reads.min_by(|a, b| a.1.total_cmp(&b.1))
 }
 
 /// Estimates the number of rows in the matched key ranges.
-fn rows_in(scan: &LogicalScan, found: &KeyMatch) -> f64 {
-    if found.used.is_empty() {
+fn estimate_range_rows(scan: &LogicalScan, key_match: &KeyMatch) -> f64 {
+    if key_match.used.is_empty() {
         return scan.stats.rows.max(1.0);
     }
-    let used: Vec<Expr> = found.used.iter().map(|i| scan.filters[*i].clone()).collect();
+    let used: Vec<Expr> = key_match.used.iter().map(|i| scan.filters[*i].clone()).collect();
     (scan.stats.rows * scan.selectivity(&used)).max(1.0)
 }
 
 /// Returns whether scanning the key forwards (`Some(false)`) or backwards (`Some(true)`) provides `order`.
 /// Columns fixed to one value may be skipped.
-fn scan_direction(columns: &[KeyColumn], found: &KeyMatch, order: &[SortKey]) -> Option<bool> {
+fn scan_direction(columns: &[KeyColumn], key_match: &KeyMatch, order: &[SortKey]) -> Option<bool> {
     if order.is_empty() {
         return None;
     }
@@ -262,12 +263,13 @@ fn scan_direction(columns: &[KeyColumn], found: &KeyMatch, order: &[SortKey]) ->
     let mut keys = order.iter().peekable();
     for (position, column) in columns.iter().enumerate() {
         let Some(key) = keys.peek() else { break };
-        let same = matches!((&key.expr, column.id), (Expr::Column { index, .. }, Some(id)) if *index == id);
+        let is_same_column =
+            matches!((&key.expr, column.id), (Expr::Column { index, .. }, Some(id)) if *index == id);
         let reversed = key.desc != column.desc;
-        if same && !column.prefix && backwards.is_none_or(|backwards| backwards == reversed) {
+        if is_same_column && !column.prefix && backwards.is_none_or(|backwards| backwards == reversed) {
             backwards = Some(reversed);
             keys.next();
-        } else if position < found.points {
+        } else if position < key_match.points {
             continue;
         } else {
             return None;
@@ -294,54 +296,47 @@ pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option
         return None;
     }
     let mut best: Option<(AccessPath, Vec<Expr>)> = None;
-    let mut consider =
-        |index: Option<Arc<IndexInfo>>, columns: Vec<KeyColumn>, covering: bool, unique: bool| {
-            let value = |column: &KeyColumn| {
-                let values = conditions.iter().chain(&scan.filters);
-                let mut values = values.filter_map(|condition| lookup_value(condition, column));
-                values.find(|value| !column.prefix && value.columns().iter().all(|id| outer.contains(*id)))
-            };
-            let values: Vec<Expr> = columns.iter().map_while(value).cloned().collect();
-            if values.iter().all(Expr::is_constant) {
-                return;
-            }
-            let column_ndv = |column: &KeyColumn| column.id.and_then(|id| scan.ndv(id)).unwrap_or(1.0);
-            let rows = match columns[..values.len()].iter().map(column_ndv).product::<f64>() {
-                _ if unique && columns.len() == values.len() => 1.0,
-                ndv => (scan.stats.rows / ndv).max(1.0),
-            };
-            let is_point = index.is_none() && matches!(scan.table.handle, HandleKind::Int { .. });
-            let per_key = if is_point { 0.0 } else { RANGE_COST };
-            let per_row = if is_point || (index.is_some() && !covering) { FETCH_COST } else { 1.0 };
-            let cost = (per_key + rows * per_row)
-                * (scan.stats.rows / LARGE_TABLE_ROWS_MIN).clamp(1.0, LOOKUP_PENALTY_MAX);
-            if best.as_ref().is_some_and(|(path, _)| path.cost <= cost) {
-                return;
-            }
-            let conditions = AccessConditions { keys: Some(Vec::new()), ..AccessConditions::default() };
-            let found = KeyMatch { conditions, ..KeyMatch::default() };
-            let merged_reads = Vec::new();
-            best = Some((
-                AccessPath {
-                    index,
-                    key_match: found,
-                    merged_reads,
-                    covering,
-                    ordered: false,
-                    desc: false,
-                    rows,
-                    cost,
-                },
-                values,
-            ));
+    let mut consider = |index: Option<Arc<IndexInfo>>,
+                        columns: Vec<KeyColumn>,
+                        covering: bool,
+                        unique: bool| {
+        let value = |column: &KeyColumn| {
+            let values = conditions.iter().chain(&scan.filters);
+            let mut values = values.filter_map(|condition| lookup_value(condition, column));
+            values.find(|value| !column.prefix && value.columns().iter().all(|id| outer.contains(*id)))
         };
+        let values: Vec<Expr> = columns.iter().map_while(value).cloned().collect();
+        if values.iter().all(Expr::is_constant) {
+            return;
+        }
+        let column_ndv = |column: &KeyColumn| column.id.and_then(|id| scan.ndv(id)).unwrap_or(1.0);
+        let rows = match columns[..values.len()].iter().map(column_ndv).product::<f64>() {
+            _ if unique && columns.len() == values.len() => 1.0,
+            ndv => (scan.stats.rows / ndv).max(1.0),
+        };
+        let is_point = index.is_none() && matches!(scan.table.handle, HandleKind::Int { .. });
+        let per_key = if is_point { 0.0 } else { RANGE_COST };
+        let per_row = if is_point || (index.is_some() && !covering) { FETCH_COST } else { 1.0 };
+        let cost = (per_key + rows * per_row)
+            * (scan.stats.rows / LARGE_TABLE_ROWS_MIN).clamp(1.0, LOOKUP_PENALTY_MAX);
+        if best.as_ref().is_some_and(|(path, _)| path.cost <= cost) {
+            return;
+        }
+        let conditions = AccessConditions { keys: Some(Vec::new()), ..AccessConditions::default() };
+        let key_match = KeyMatch { conditions, ..KeyMatch::default() };
+        let merged_reads = Vec::new();
+        best = Some((
+            AccessPath { index, key_match, merged_reads, covering, ordered: false, desc: false, rows, cost },
+            values,
+        ));
+    };
     consider(None, handle_columns(scan), true, true);
     for index in &scan.table.indexes {
         if index.state.is_public()
             && !index.invisible
             && !index.is_multi_valued()
             && !scan.table.is_clustered(index)
-            && allowed(scan, index)
+            && is_allowed_by_hints(scan, index)
         {
             let covering = covers(&scan.table, index, &scan.offsets);
             consider(Some(Arc::clone(index)), key_columns(scan, index), covering, index.unique);
@@ -366,20 +361,20 @@ pub fn point_keys(scan: &LogicalScan) -> Option<(Vec<PointKey>, Vec<usize>)> {
             && !index.is_multi_valued()
             && index.state.is_public()
             && !index.invisible
-            && allowed(scan, index);
+            && is_allowed_by_hints(scan, index);
         if usable && !scan.table.is_clustered(index) {
             candidates.push((Some(Arc::clone(index)), key_columns(scan, index)));
         }
     }
     let mut best: Option<(Vec<PointKey>, Vec<usize>)> = None;
     for (index, columns) in candidates {
-        let found = match_key(&columns, &scan.filters);
-        if found.conditions.columns.len() != columns.len() || columns.iter().any(|column| column.prefix) {
+        let key_match = match_key(&columns, &scan.filters);
+        if key_match.conditions.columns.len() != columns.len() || columns.iter().any(|column| column.prefix) {
             continue;
         }
-        let Some(keys) = full_keys(&index, &found) else { continue };
+        let Some(keys) = full_keys(&index, &key_match) else { continue };
         if best.as_ref().is_none_or(|(best_keys, _)| keys.len() < best_keys.len()) {
-            best = Some((keys, found.exact));
+            best = Some((keys, key_match.exact));
         }
     }
     best
@@ -388,10 +383,10 @@ pub fn point_keys(scan: &LogicalScan) -> Option<(Vec<PointKey>, Vec<usize>)> {
 /// Maximum number of keys in a batch point get.
 const POINT_KEYS_MAX: usize = 4096;
 
-fn full_keys(index: &Option<Arc<IndexInfo>>, found: &KeyMatch) -> Option<Vec<PointKey>> {
+fn full_keys(index: &Option<Arc<IndexInfo>>, key_match: &KeyMatch) -> Option<Vec<PointKey>> {
     let mut keys: Vec<Vec<Expr>> = vec![Vec::new()];
     let (mut exact_columns, mut lists) = (0, 0);
-    for conditions in &found.conditions.columns {
+    for conditions in &key_match.conditions.columns {
         // Each column must have exactly one condition, so that none contradicts it, and that condition must
         // be exact.
         let [condition] = conditions.as_slice() else { return None };
@@ -411,6 +406,6 @@ fn full_keys(index: &Option<Arc<IndexInfo>>, found: &KeyMatch) -> Option<Vec<Poi
         }
         exact_columns += 1;
     }
-    (found.exact.len() == exact_columns)
+    (key_match.exact.len() == exact_columns)
         .then(|| keys.into_iter().map(|values| PointKey { index: index.clone(), values }).collect())
 }

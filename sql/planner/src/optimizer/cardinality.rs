@@ -83,7 +83,7 @@ impl<'p> Estimates<'p> {
             }
             LogicalPlan::Limit { input, limit } => self.rows(input).min(limit_rows(limit)),
             LogicalPlan::Join(join) => self.join_rows(join),
-            LogicalPlan::Aggregate(aggregate) => self.groups(aggregate),
+            LogicalPlan::Aggregate(aggregate) => self.group_count(aggregate),
             LogicalPlan::Union { inputs, .. } => inputs.iter().map(|input| self.rows(input)).sum(),
             LogicalPlan::Apply(apply) => match apply.kind {
                 ApplyKind::Value(_) => self.rows(&apply.outer),
@@ -108,7 +108,7 @@ impl<'p> Estimates<'p> {
         }
     }
 
-    fn groups(&self, aggregate: &'p LogicalAggregate) -> f64 {
+    fn group_count(&self, aggregate: &'p LogicalAggregate) -> f64 {
         if aggregate.group.is_empty() {
             return 1.0;
         }
@@ -118,7 +118,7 @@ impl<'p> Estimates<'p> {
             let columns = expr.columns();
             product *= match columns.as_slice() {
                 [] => 1.0,
-                [one] => self.ndv(&aggregate.input, *one),
+                [column] => self.ndv(&aggregate.input, *column),
                 _ => input / ROWS_PER_GROUP,
             };
         }
@@ -141,7 +141,7 @@ impl<'p> Estimates<'p> {
             LogicalPlan::Project { input, exprs, schema } => {
                 let expr = schema.position(id).map(|position| &exprs[position]);
                 match expr.map(Expr::columns).as_deref() {
-                    Some([one]) => self.ndv(input, *one),
+                    Some([column]) => self.ndv(input, *column),
                     _ => rows,
                 }
             }
@@ -150,7 +150,7 @@ impl<'p> Estimates<'p> {
             LogicalPlan::Aggregate(aggregate) => {
                 let group = aggregate.schema.position(id).and_then(|position| aggregate.group.get(position));
                 match group.map(Expr::columns).as_deref() {
-                    Some([one]) => self.ndv(&aggregate.input, *one),
+                    Some([column]) => self.ndv(&aggregate.input, *column),
                     _ => rows,
                 }
             }
@@ -203,7 +203,7 @@ impl<'p> Estimates<'p> {
             JoinKind::Semi | JoinKind::Anti | JoinKind::NullAwareAnti | JoinKind::Mark => false,
             JoinKind::Right => true,
             JoinKind::Inner | JoinKind::Left => {
-                let fixed = equated(&join.filter, join.right.schema());
+                let fixed = equated_columns(&join.filter, join.right.schema());
                 let covered = |key: &Vec<ColumnId>| key.iter().all(|id| fixed.contains(id));
                 !self.unique_keys(&join.right).iter().any(covered)
             }
@@ -230,7 +230,7 @@ impl<'p> Estimates<'p> {
         let mut selectivity = 1.0;
         for condition in conditions {
             match equi_join_pair(condition, left.schema(), right.schema()) {
-                Some(found) => pairs.push(found),
+                Some(pair) => pairs.push(pair),
                 None => selectivity *= OTHER_CONDITION_SELECTIVITY,
             }
         }
@@ -315,8 +315,8 @@ fn limit_rows(limit: &LimitClause) -> f64 {
 }
 
 /// Returns the columns of `side` that `conditions` equate with an expression outside it.
-pub fn equated(conditions: &[Expr], side: &Schema) -> HashSet<ColumnId> {
-    let mut found = HashSet::new();
+pub fn equated_columns(conditions: &[Expr], side: &Schema) -> HashSet<ColumnId> {
+    let mut columns = HashSet::new();
     for condition in conditions {
         let Expr::Call(call) = condition else { continue };
         let ("=", [left, right]) = (call.func.name, call.args.as_slice()) else { continue };
@@ -326,11 +326,11 @@ pub fn equated(conditions: &[Expr], side: &Schema) -> HashSet<ColumnId> {
                 && (!field_type.is_string() || field_type.collation == call.collation)
                 && other.columns().iter().all(|id| !side.contains(*id))
             {
-                found.insert(*index);
+                columns.insert(*index);
             }
         }
     }
-    found
+    columns
 }
 
 fn scan_keys(scan: &LogicalScan) -> Vec<Vec<ColumnId>> {

@@ -30,41 +30,43 @@ pub fn push(plan: PhysicalPlan) -> PhysicalPlan {
 fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
     let PhysicalPlan { node, schema, rows } = plan;
     let make_plan = |node: PhysicalNode| PhysicalPlan { node, schema: schema.clone(), rows };
-    let boxed = |plan: Box<PhysicalPlan>| Box::new(push_side(*plan, is_lookup));
+    let push_child = |plan: Box<PhysicalPlan>| Box::new(push_side(*plan, is_lookup));
     match node {
         PhysicalNode::TableReader(reader) => {
             // Lookups by a complete handle use batch gets instead.
-            let points = is_lookup && !matches!(reader.access.table.handle, HandleKind::Common);
-            let many =
-                (is_lookup || reader.scanned >= SCANNED_ROWS_MIN) && !points && all_pushable(&reader.filter);
+            let uses_batch_get = is_lookup && !matches!(reader.access.table.handle, HandleKind::Common);
+            let should_push = (is_lookup || reader.scanned >= SCANNED_ROWS_MIN)
+                && !uses_batch_get
+                && all_pushable(&reader.filter);
             let gather = GatherOptions { keep_order: reader.keep_order, is_lookup };
-            gathered(make_plan(PhysicalNode::TableReader(reader)), many, gather)
+            with_gather(make_plan(PhysicalNode::TableReader(reader)), should_push, gather)
         }
         PhysicalNode::IndexReader(reader) => {
-            let many = (is_lookup || reader.scanned >= SCANNED_ROWS_MIN) && all_pushable(&reader.filter);
+            let should_push =
+                (is_lookup || reader.scanned >= SCANNED_ROWS_MIN) && all_pushable(&reader.filter);
             let gather = GatherOptions { keep_order: reader.keep_order, is_lookup };
-            gathered(make_plan(PhysicalNode::IndexReader(reader)), many, gather)
+            with_gather(make_plan(PhysicalNode::IndexReader(reader)), should_push, gather)
         }
         PhysicalNode::Filter { input, predicates } => {
             let can_push = all_pushable(&predicates);
-            push_below_gather(boxed(input), can_push, |input| {
+            push_below_gather(push_child(input), can_push, |input| {
                 make_plan(PhysicalNode::Filter { input, predicates })
             })
         }
         PhysicalNode::Project { input, exprs } => {
             let can_push =
                 all_pushable(&exprs) && exprs.len() <= input.schema.len() && !exprs.iter().any(may_be_long);
-            push_below_gather(boxed(input), can_push, |input| {
+            push_below_gather(push_child(input), can_push, |input| {
                 make_plan(PhysicalNode::Project { input, exprs })
             })
         }
         PhysicalNode::Aggregate(node) => {
-            aggregate(AggregateNode { input: boxed(node.input), ..node }, make_plan)
+            push_aggregate(AggregateNode { input: push_child(node.input), ..node }, make_plan)
         }
-        PhysicalNode::Sort { input, keys, limit } => sort(boxed(input), keys, limit, make_plan),
-        PhysicalNode::Limit { input, limit } => limited(boxed(input), limit, make_plan),
+        PhysicalNode::Sort { input, keys, limit } => push_sort(push_child(input), keys, limit, make_plan),
+        PhysicalNode::Limit { input, limit } => push_limit(push_child(input), limit, make_plan),
         PhysicalNode::HashJoin(mut join) => {
-            (join.left, join.right) = (boxed(join.left), boxed(join.right));
+            (join.left, join.right) = (push_child(join.left), push_child(join.right));
             join.lookup = join.lookup.map(|lookup| {
                 let plan = Box::new(push_side(*lookup.plan, true));
                 ProbeLookup { plan, ..lookup }
@@ -72,24 +74,24 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
             make_plan(PhysicalNode::HashJoin(join))
         }
         PhysicalNode::LoopJoin(mut join) => {
-            (join.left, join.right) = (boxed(join.left), boxed(join.right));
+            (join.left, join.right) = (push_child(join.left), push_child(join.right));
             make_plan(PhysicalNode::LoopJoin(join))
         }
         PhysicalNode::IndexJoin(mut join) => {
-            join.outer = boxed(join.outer);
+            join.outer = push_child(join.outer);
             join.inner = Box::new(push_side(*join.inner, true));
             make_plan(PhysicalNode::IndexJoin(join))
         }
         PhysicalNode::Apply(mut apply) => {
-            (apply.outer, apply.inner) = (boxed(apply.outer), boxed(apply.inner));
+            (apply.outer, apply.inner) = (push_child(apply.outer), push_child(apply.inner));
             make_plan(PhysicalNode::Apply(apply))
         }
         PhysicalNode::Lock(mut lock) => {
-            lock.input = boxed(lock.input);
+            lock.input = push_child(lock.input);
             make_plan(PhysicalNode::Lock(lock))
         }
         PhysicalNode::Window(mut window) => {
-            window.input = boxed(window.input);
+            window.input = push_child(window.input);
             make_plan(PhysicalNode::Window(window))
         }
         PhysicalNode::Union { inputs } => {
@@ -123,22 +125,22 @@ struct GatherOptions {
 }
 
 impl GatherOptions {
-    fn of(gather: &Gather) -> GatherOptions {
+    fn from_gather(gather: &Gather) -> GatherOptions {
         GatherOptions { keep_order: gather.keep_order, is_lookup: gather.is_lookup }
     }
 
-    fn in_any_order(gather: &Gather) -> GatherOptions {
-        GatherOptions { keep_order: false, ..GatherOptions::of(gather) }
+    fn unordered(gather: &Gather) -> GatherOptions {
+        GatherOptions { keep_order: false, ..GatherOptions::from_gather(gather) }
     }
 }
 
-fn gathered(plan: PhysicalPlan, enabled: bool, options: GatherOptions) -> PhysicalPlan {
+fn with_gather(plan: PhysicalPlan, enabled: bool, options: GatherOptions) -> PhysicalPlan {
     if !enabled {
         return plan;
     }
     let (schema, rows) = (plan.schema.clone(), plan.rows);
-    let GatherOptions { keep_order, is_lookup: looks_up } = options;
-    let gather = Gather { input: Box::new(plan), keep_order, is_lookup: looks_up };
+    let GatherOptions { keep_order, is_lookup } = options;
+    let gather = Gather { input: Box::new(plan), keep_order, is_lookup };
     PhysicalPlan { node: PhysicalNode::Gather(gather), schema, rows }
 }
 
@@ -161,59 +163,62 @@ fn push_below_gather(
 ) -> PhysicalPlan {
     match input.node {
         PhysicalNode::Gather(gather) if can_push && can_extend(&gather) => {
-            let options = GatherOptions::of(&gather);
-            gathered(make(gather.input), true, options)
+            let options = GatherOptions::from_gather(&gather);
+            with_gather(make(gather.input), true, options)
         }
         node => make(Box::new(PhysicalPlan { node, ..*input })),
     }
 }
 
-fn aggregate(node: AggregateNode, make_plan: impl Fn(PhysicalNode) -> PhysicalPlan) -> PhysicalPlan {
+fn push_aggregate(node: AggregateNode, make_plan: impl Fn(PhysicalNode) -> PhysicalPlan) -> PhysicalPlan {
     let can_push = all_pushable(&node.group)
         && node.calls.iter().all(|call| can_push_down_aggregate(&call.to_agg_call()))
         && !(node.group.is_empty() && node.calls.is_empty());
     let input = *node.input;
     match input.node {
         PhysicalNode::Gather(gather) if can_push && can_extend(&gather) => {
-            let (group, calls, streams) = (node.group.clone(), node.calls.clone(), node.is_streaming);
-            let options = GatherOptions { keep_order: streams, ..GatherOptions::of(&gather) };
+            let (group, calls, is_streaming) = (node.group.clone(), node.calls.clone(), node.is_streaming);
+            let options = GatherOptions { keep_order: is_streaming, ..GatherOptions::from_gather(&gather) };
             let partial = AggregateNode {
                 stage: AggregatePhase::Partial,
                 input: gather.input,
                 group,
                 calls,
-                is_streaming: streams,
+                is_streaming,
             };
             let partial = make_plan(PhysicalNode::Aggregate(partial));
-            let input = Box::new(gathered(partial, true, options));
+            let input = Box::new(with_gather(partial, true, options));
             make_plan(PhysicalNode::Aggregate(AggregateNode { stage: AggregatePhase::Final, input, ..node }))
         }
-        mut below => {
-            if let PhysicalNode::IndexLookup(lookup) = &mut below {
+        mut child => {
+            if let PhysicalNode::IndexLookup(lookup) = &mut child {
                 lookup.feeds_aggregate = can_push;
             }
-            let input = Box::new(PhysicalPlan { node: below, ..input });
+            let input = Box::new(PhysicalPlan { node: child, ..input });
             make_plan(PhysicalNode::Aggregate(AggregateNode { input, ..node }))
         }
     }
 }
 
-fn sort(
+fn push_sort(
     input: Box<PhysicalPlan>,
     keys: Vec<SortKey>,
     limit: Option<LimitClause>,
     make_plan: impl Fn(PhysicalNode) -> PhysicalPlan,
 ) -> PhysicalPlan {
     let can_push = keys.iter().all(|key| can_push_down(&key.expr));
-    let region_limit = limit.as_ref().and_then(per_region_limit).filter(is_small);
+    let region_limit = limit.as_ref().and_then(per_region_limit).filter(fits_in_heap);
     let input = match (input.node, region_limit) {
         (PhysicalNode::Gather(gather), Some(region_limit)) if can_push && can_extend(&gather) => {
-            let options = GatherOptions::in_any_order(&gather);
-            let first =
+            let options = GatherOptions::unordered(&gather);
+            let partial_sort =
                 PhysicalNode::Sort { input: gather.input, keys: keys.clone(), limit: Some(region_limit) };
-            let first =
-                PhysicalPlan { node: first, schema: input.schema.clone(), rows: output_rows(&make_plan) };
-            gathered(first, true, options)
+            let partial_sort = PhysicalPlan {
+                node: partial_sort,
+                schema: input.schema.clone(),
+                rows: output_rows(&make_plan),
+            };
+            with_gather(partial_sort, true, options)
         }
         (node, _) => PhysicalPlan { node, ..*input },
     };
@@ -224,7 +229,7 @@ fn output_rows(make_plan: &impl Fn(PhysicalNode) -> PhysicalPlan) -> f64 {
     make_plan(PhysicalNode::Values { rows: Vec::new() }).rows
 }
 
-fn limited(
+fn push_limit(
     input: Box<PhysicalPlan>,
     limit: LimitClause,
     make_plan: impl Fn(PhysicalNode) -> PhysicalPlan,
@@ -232,8 +237,8 @@ fn limited(
     let region_limit = per_region_limit(&limit);
     let input = match (input.node, region_limit) {
         (PhysicalNode::Gather(gather), Some(region_limit)) if can_extend(&gather) => {
-            let options = GatherOptions::of(&gather);
-            gathered(
+            let options = GatherOptions::from_gather(&gather);
+            with_gather(
                 make_plan(PhysicalNode::Limit { input: gather.input, limit: region_limit }),
                 true,
                 options,
@@ -245,7 +250,7 @@ fn limited(
 }
 
 /// Returns whether a store can hold this many rows in its TopN heap.
-fn is_small(limit: &LimitClause) -> bool {
+fn fits_in_heap(limit: &LimitClause) -> bool {
     match &limit.count {
         Some(Expr::Literal { value, .. }) => value.as_u64().is_some_and(|rows| rows <= HEAP_ROWS_MAX),
         _ => true,

@@ -49,7 +49,7 @@ pub fn choose<'p>(
     if !matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) {
         return None;
     }
-    let scan = table(inner)?;
+    let scan = base_scan(inner)?;
     let outer_rows = estimates.rows(outer);
     let is_hinted = scan.join_method == Some(JoinMethod::Index);
     if scan.stats.is_pseudo() && outer_rows > PSEUDO_STATS_LOOKUPS_MAX && !is_hinted {
@@ -75,7 +75,7 @@ pub fn find_lookup(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) ->
         .map(|condition| rewrite_for_table(inner, condition.clone(), &|id| schema.contains(id)))
         .collect::<Option<Vec<_>>>()
         .unwrap_or_default();
-    let scan = table(inner)?;
+    let scan = base_scan(inner)?;
     let forbidden = matches!(scan.join_method, Some(JoinMethod::Hash | JoinMethod::Merge));
     if forbidden || access_path::point_keys(scan).is_some() {
         return None;
@@ -89,12 +89,12 @@ pub fn find_lookup(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) ->
 
 /// Returns the join method that a hint requests for the plan's table.
 pub fn hinted_method(plan: &LogicalPlan) -> Option<JoinMethod> {
-    table(plan)?.join_method
+    base_scan(plan)?.join_method
 }
 
 /// Returns the cost of scanning a plan's table, or `None` unless it reads exactly one stored table.
 pub fn scan_cost(plan: &LogicalPlan) -> Option<f64> {
-    let scan = table(plan).filter(|scan| !scan.is_virtual)?;
+    let scan = base_scan(plan).filter(|scan| !scan.is_virtual)?;
     Some(match access_path::point_keys(scan) {
         Some((keys, _)) => keys.len() as f64,
         None => access_path::choose(scan, &[], false).cost,
@@ -103,13 +103,13 @@ pub fn scan_cost(plan: &LogicalPlan) -> Option<f64> {
 
 /// Returns the table below a chain of operators, if a key filter on the chain's output can be pushed down to
 /// it.
-fn table(plan: &LogicalPlan) -> Option<&LogicalScan> {
+fn base_scan(plan: &LogicalPlan) -> Option<&LogicalScan> {
     match plan {
         LogicalPlan::Scan(scan) => scan.limit.is_none().then_some(scan),
         LogicalPlan::Filter { input, .. }
         | LogicalPlan::Project { input, .. }
-        | LogicalPlan::Distinct { input } => table(input),
-        LogicalPlan::Aggregate(aggregate) if !aggregate.group.is_empty() => table(&aggregate.input),
+        | LogicalPlan::Distinct { input } => base_scan(input),
+        LogicalPlan::Aggregate(aggregate) if !aggregate.group.is_empty() => base_scan(&aggregate.input),
         _ => None,
     }
 }
@@ -121,11 +121,12 @@ fn rewrite_for_table(plan: &LogicalPlan, condition: Expr, outer: &dyn Fn(ColumnI
         LogicalPlan::Scan(_) => return Some(condition),
         LogicalPlan::Filter { input, .. } | LogicalPlan::Distinct { input } => (input, Box::new(Some)),
         LogicalPlan::Project { input, exprs, schema } => {
-            (input, Box::new(|id| bare(schema.position(id).map(|position| &exprs[position]))))
+            (input, Box::new(|id| column_id(schema.position(id).map(|position| &exprs[position]))))
         }
         LogicalPlan::Aggregate(aggregate) => {
-            let group =
-                |id| bare(aggregate.schema.position(id).and_then(|position| aggregate.group.get(position)));
+            let group = |id| {
+                column_id(aggregate.schema.position(id).and_then(|position| aggregate.group.get(position)))
+            };
             (&aggregate.input, Box::new(group))
         }
         _ => return None,
@@ -138,7 +139,7 @@ fn rewrite_for_table(plan: &LogicalPlan, condition: Expr, outer: &dyn Fn(ColumnI
     rewrite_for_table(input, renamed, outer)
 }
 
-fn bare(expr: Option<&Expr>) -> Option<ColumnId> {
+fn column_id(expr: Option<&Expr>) -> Option<ColumnId> {
     match expr {
         Some(Expr::Column { index, .. }) => Some(*index),
         _ => None,

@@ -116,20 +116,20 @@ impl JoinGraph {
         match plan {
             LogicalPlan::Join(join) if is_reorderable(&join) => {
                 let LogicalJoin { kind, left, right, filter, .. } = join;
-                let before = self.nodes.len();
+                let first_node = self.nodes.len();
                 self.flatten(*left, conditions, leaf);
                 if kind == JoinKind::Inner {
                     self.flatten(*right, conditions, leaf);
                     conditions.extend(filter);
                     return;
                 }
-                let own: HashSet<ColumnId> = right.schema().ids().collect();
+                let right_columns: HashSet<ColumnId> = right.schema().ids().collect();
                 let mut requires = 0;
-                for id in filter.iter().flat_map(Expr::columns).filter(|id| !own.contains(id)) {
+                for id in filter.iter().flat_map(Expr::columns).filter(|id| !right_columns.contains(id)) {
                     requires |= self.owners.get(&id).map_or(0, |index| 1 << index);
                 }
                 if requires == 0 {
-                    requires = ((1 << self.nodes.len()) - 1) & !((1 << before) - 1);
+                    requires = ((1 << self.nodes.len()) - 1) & !((1 << first_node) - 1);
                 }
                 self.add(leaf(*right), kind, filter, requires);
             }
@@ -155,9 +155,10 @@ impl JoinGraph {
         };
         let (l, r) = (left.field_type(), right.field_type());
         let same_type = l.arrow() == r.arrow() && l.family() == r.family() && l.family() != Family::Double;
-        let text = l.is_string() && (l.collation != call.collation || r.collation != call.collation);
+        let collation_differs =
+            l.is_string() && (l.collation != call.collation || r.collation != call.collation);
         let in_graph = [left, right].iter().all(|column| self.mask_of(column) != 0);
-        (call.func.name == "=" && same_type && !text && in_graph && l.family() != Family::Enum)
+        (call.func.name == "=" && same_type && !collation_differs && in_graph && l.family() != Family::Enum)
             .then(|| (left.clone(), right.clone()))
     }
 
@@ -166,13 +167,16 @@ impl JoinGraph {
         let mut members = vec![(left.clone(), node_of(&left)), (right.clone(), node_of(&right))];
         let touches = |class: &EquivalenceClass| {
             class.members.iter().any(|(member, _)| {
-                *member == left || *member == right || same(member, &left) || same(member, &right)
+                *member == left
+                    || *member == right
+                    || is_same_column(member, &left)
+                    || is_same_column(member, &right)
             })
         };
         let (touched, mut rest): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.classes).into_iter().partition(touches);
         for (member, index) in touched.into_iter().flat_map(|class| class.members) {
-            if !members.iter().any(|(existing, _)| same(existing, &member)) {
+            if !members.iter().any(|(existing, _)| is_same_column(existing, &member)) {
                 members.push((member, index));
             }
         }
@@ -185,11 +189,11 @@ impl JoinGraph {
     fn push_down_local_conditions(&mut self) {
         for class in &self.classes {
             for index in 0..self.nodes.len() {
-                let mut own =
+                let mut node_columns =
                     class.members.iter().filter(|(_, owner)| *owner == index).map(|(column, _)| column);
-                let Some(first) = own.next() else { continue };
-                for other in own {
-                    let Some(equality) = equality_of(&self.equalities, first, other) else { continue };
+                let Some(first) = node_columns.next() else { continue };
+                for other in node_columns {
+                    let Some(equality) = build_equality(&self.equalities, first, other) else { continue };
                     self.conditions.push((equality, 1 << index));
                 }
             }
@@ -211,7 +215,7 @@ impl JoinGraph {
     }
 
     /// Returns the nodes outside `mask` that a condition or equality connects to it.
-    pub fn neighbours(&self, mask: Mask) -> Mask {
+    pub fn neighbors(&self, mask: Mask) -> Mask {
         let conditions = self.conditions.iter().map(|(_, referenced)| *referenced);
         let classes = self.classes.iter().map(|class| class.mask);
         let required = self.nodes.iter().enumerate().filter(|(_, node)| node.requires != 0);
@@ -220,7 +224,7 @@ impl JoinGraph {
             .chain(classes)
             .chain(required)
             .filter(|referenced| referenced & mask != 0)
-            .fold(0, |all, of| all | of)
+            .fold(0, |union, referenced| union | referenced)
             & !mask
     }
 
@@ -229,21 +233,26 @@ impl JoinGraph {
     /// as they were not pushed down.
     pub fn conditions_between(&self, left: Mask, right: Mask, is_dependent: bool) -> Vec<Expr> {
         let both = left | right;
-        let mut found = Vec::new();
+        let mut conditions = Vec::new();
         for class in &self.classes {
             let members_in =
                 |mask: Mask| class.members.iter().filter(move |(_, index)| mask & (1 << index) != 0);
             let pairs = members_in(left).flat_map(|(l, _)| members_in(right).map(move |(r, _)| (l, r)));
-            let mut all: Vec<(&Expr, &Expr)> = pairs.collect();
+            let mut candidates: Vec<(&Expr, &Expr)> = pairs.collect();
             // Prefer an equality that appears in the query.
-            all.sort_by_key(|(l, r)| !self.equalities.iter().any(|equality| equates(equality, l, r)));
-            found.extend(all.first().and_then(|(l, r)| equality_of(&self.equalities, l, r)));
+            candidates.sort_by_key(|(l, r)| !self.equalities.iter().any(|equality| equates(equality, l, r)));
+            conditions.extend(candidates.first().and_then(|(l, r)| build_equality(&self.equalities, l, r)));
         }
-        let ready = |of: Mask| of & !both == 0 && of & !left != 0 && (is_dependent || of & !right != 0);
-        found.extend(
-            self.conditions.iter().filter(|(_, of)| ready(*of)).map(|(condition, _)| condition.clone()),
+        let is_evaluable = |referenced: Mask| {
+            referenced & !both == 0 && referenced & !left != 0 && (is_dependent || referenced & !right != 0)
+        };
+        conditions.extend(
+            self.conditions
+                .iter()
+                .filter(|(_, referenced)| is_evaluable(*referenced))
+                .map(|(condition, _)| condition.clone()),
         );
-        found
+        conditions
     }
 }
 
@@ -253,21 +262,23 @@ pub fn is_semi_or_anti(kind: JoinKind) -> bool {
 }
 
 /// Compares columns by id, as a column's type differs where an outer join makes it nullable.
-fn same(a: &Expr, b: &Expr) -> bool {
+fn is_same_column(a: &Expr, b: &Expr) -> bool {
     crate::plan::exprs::same_expr(a, b)
 }
 
 fn equates(condition: &Expr, left: &Expr, right: &Expr) -> bool {
     let [a, b] = condition.args() else { return false };
-    (same(a, left) && same(b, right)) || (same(a, right) && same(b, left))
+    (is_same_column(a, left) && is_same_column(b, right))
+        || (is_same_column(a, right) && is_same_column(b, left))
 }
 
 /// Builds `left = right`, using an existing equality as the template.
-fn equality_of(equalities: &[Expr], left: &Expr, right: &Expr) -> Option<Expr> {
-    if let Some(written) = equalities.iter().find(|equality| equates(equality, left, right)) {
-        return Some(written.clone());
+fn build_equality(equalities: &[Expr], left: &Expr, right: &Expr) -> Option<Expr> {
+    if let Some(existing) = equalities.iter().find(|equality| equates(equality, left, right)) {
+        return Some(existing.clone());
     }
-    let template = equalities.iter().find(|equality| equality.args().iter().any(|arg| same(arg, left)))?;
+    let template =
+        equalities.iter().find(|equality| equality.args().iter().any(|arg| is_same_column(arg, left)))?;
     let Expr::Call(call) = template else { return None };
     let mut call = call.clone();
     call.args = vec![left.clone(), right.clone()];

@@ -28,7 +28,7 @@ const BUILD_COST: f64 = 1.5;
 /// Reorders every group of joins in a tree.
 pub fn reorder(mut plan: LogicalPlan) -> LogicalPlan {
     if matches!(&plan, LogicalPlan::Join(join) if is_reorderable(join)) && count_nodes(&plan) <= NODES_MAX {
-        return ordered(JoinGraph::new(plan, &mut reorder));
+        return build_best_plan(JoinGraph::new(plan, &mut reorder));
     }
     for child in children_mut(&mut plan) {
         let input = std::mem::replace(child, LogicalPlan::dual());
@@ -46,21 +46,21 @@ struct JoinTree {
     sides: Option<(Mask, Mask)>,
 }
 
-fn ordered(mut graph: JoinGraph) -> LogicalPlan {
+fn build_best_plan(mut graph: JoinGraph) -> LogicalPlan {
     let count = graph.nodes.len();
-    let all = Mask::MAX >> (Mask::BITS as usize - count);
+    let all_nodes = Mask::MAX >> (Mask::BITS as usize - count);
     let mut search = Search::new(&graph);
-    let trees = if count <= EXACT_MAX { search.exact(all) } else { search.greedy() };
+    let trees = if count <= EXACT_MAX { search.exact(all_nodes) } else { search.greedy() };
     let mut nodes: Vec<Option<JoinNode>> = std::mem::take(&mut graph.nodes).into_iter().map(Some).collect();
-    let plan = build(all, &graph, &trees, &mut nodes);
+    let plan = build(all_nodes, &graph, &trees, &mut nodes);
     // Conditions that no join evaluates: they reference no node, or only the graph's single node.
     let remaining: Vec<Expr> = graph
         .conditions
         .iter()
-        .filter(|(_, mask)| mask.count_ones() == 0 || (count == 1 && *mask == all))
+        .filter(|(_, mask)| mask.count_ones() == 0 || (count == 1 && *mask == all_nodes))
         .map(|(condition, _)| condition.clone())
         .collect();
-    filtered(plan, remaining)
+    with_filter(plan, remaining)
 }
 
 /// State of the join order search, with precomputed and memoized estimates.
@@ -87,7 +87,7 @@ struct Search<'g> {
 #[derive(Debug, Clone, Copy, Default)]
 struct NodeSet {
     mask: Mask,
-    neighbours: Mask,
+    neighbors: Mask,
     requires: Mask,
 }
 
@@ -96,7 +96,7 @@ impl NodeSet {
         let mask = self.mask | other.mask;
         NodeSet {
             mask,
-            neighbours: (self.neighbours | other.neighbours) & !mask,
+            neighbors: (self.neighbors | other.neighbors) & !mask,
             requires: self.requires | other.requires,
         }
     }
@@ -141,23 +141,23 @@ impl<'g> Search<'g> {
         let mut classes = vec![Vec::new(); graph.nodes.len()];
         let mut members = Vec::with_capacity(graph.classes.len());
         for (number, class) in graph.classes.iter().enumerate() {
-            let mut all = Vec::with_capacity(class.members.len());
+            let mut class_members = Vec::with_capacity(class.members.len());
             for (column, index) in &class.members {
                 let Some(id) = column.columns().first().copied() else { continue };
-                all.push((*index, id, estimates.ndv(&graph.nodes[*index].plan, id)));
+                class_members.push((*index, id, estimates.ndv(&graph.nodes[*index].plan, id)));
                 if classes[*index].last().is_none_or(|(last_class, _)| *last_class != number) {
                     classes[*index].push((number, id));
                 }
             }
-            members.push(all);
+            members.push(class_members);
         }
-        let joining = graph.conditions.iter().filter(|(_, of)| of.count_ones() > 1);
-        let conditions = joining.map(|(condition, of)| {
+        let joining = graph.conditions.iter().filter(|(_, mask)| mask.count_ones() > 1);
+        let conditions = joining.map(|(condition, mask)| {
             let equal = condition.function_name() == Some("=");
             (
-                *of,
+                *mask,
                 if equal {
-                    equality_selectivity(graph, *of)
+                    equality_selectivity(graph, *mask)
                 } else {
                     cardinality::OTHER_CONDITION_SELECTIVITY
                 },
@@ -167,7 +167,7 @@ impl<'g> Search<'g> {
         let dependent =
             dependent.map(|(index, node)| (1 << index, dependent_factor(graph, node, &estimates)));
         Search {
-            adjacent: (0..graph.nodes.len()).map(|index| graph.neighbours(1 << index)).collect(),
+            adjacent: (0..graph.nodes.len()).map(|index| graph.neighbors(1 << index)).collect(),
             conditions: conditions.collect(),
             dependent: dependent.collect(),
             inner_rows: HashMap::new(),
@@ -182,17 +182,17 @@ impl<'g> Search<'g> {
 
     fn single(&self, index: usize) -> (NodeSet, JoinTree) {
         let JoinNode { rows, requires, ref plan, .. } = self.graph.nodes[index];
-        let set = NodeSet { mask: 1 << index, neighbours: self.adjacent[index], requires };
+        let set = NodeSet { mask: 1 << index, neighbors: self.adjacent[index], requires };
         (set, JoinTree { rows, cost: index_join::scan_cost(plan).unwrap_or(rows), sides: None })
     }
 
     /// Finds the cheapest tree by dynamic programming. Masks are visited in ascending order, so all subsets
     /// of a set are solved before it.
-    fn exact(&mut self, all: Mask) -> HashMap<Mask, JoinTree> {
-        let mut sets = vec![NodeSet::default(); all as usize + 1];
-        let mut trees: Vec<Option<JoinTree>> = vec![None; all as usize + 1];
-        let connected = is_connected(all, &self.adjacent);
-        for mask in 1..=all {
+    fn exact(&mut self, all_nodes: Mask) -> HashMap<Mask, JoinTree> {
+        let mut sets = vec![NodeSet::default(); all_nodes as usize + 1];
+        let mut trees: Vec<Option<JoinTree>> = vec![None; all_nodes as usize + 1];
+        let connected = is_connected(all_nodes, &self.adjacent);
+        for mask in 1..=all_nodes {
             let (lowest, tree) = self.single(mask.trailing_zeros() as usize);
             let set = sets[(mask & (mask - 1)) as usize].union_with(lowest);
             sets[mask as usize] = set;
@@ -203,18 +203,18 @@ impl<'g> Search<'g> {
             if !set.is_self_contained() {
                 continue;
             }
-            let rows = self.rows_of(mask);
+            let rows = self.estimate_rows(mask);
             // Consider cross products only if the set cannot be built otherwise.
             for products in [false, true] {
                 let solved = trees[mask as usize].is_some();
-                if products && (solved || (mask != all && set.neighbours != 0 && connected)) {
+                if products && (solved || (mask != all_nodes && set.neighbors != 0 && connected)) {
                     break;
                 }
                 let mut part = (mask - 1) & mask;
                 while part != 0 {
                     let (left, right) = (sets[part as usize], sets[(mask & !part) as usize]);
                     if left.mask & lowest.mask != 0
-                        && (products || left.neighbours & right.mask != 0)
+                        && (products || left.neighbors & right.mask != 0)
                         && let Some(sides) = left.join_sides(right)
                         && let (Some(l), Some(r)) = (&trees[sides.0 as usize], &trees[sides.1 as usize])
                     {
@@ -245,11 +245,11 @@ impl<'g> Search<'g> {
             for (i, left) in roots.iter().enumerate() {
                 for right in &roots[i + 1..] {
                     let Some(sides) = left.join_sides(*right) else { continue };
-                    let product = left.neighbours & right.mask == 0;
+                    let product = left.neighbors & right.mask == 0;
                     if best.as_ref().is_some_and(|previous| product && !previous.0) {
                         continue;
                     }
-                    let rows = self.rows_of(left.mask | right.mask);
+                    let rows = self.estimate_rows(left.mask | right.mask);
                     if best.as_ref().is_none_or(|previous| (product, rows) < (previous.0, previous.1)) {
                         best = Some((product, rows, sides));
                     }
@@ -271,10 +271,10 @@ impl<'g> Search<'g> {
     fn join_cost(&mut self, (l, r): (Mask, Mask), (left, right): (&JoinTree, &JoinTree), rows: f64) -> f64 {
         let (small, large) = (left.rows.min(right.rows), left.rows.max(right.rows));
         let hashed = left.cost + right.cost + small * BUILD_COST + large;
-        let forwards = self.lookup_cost(l, r).map(|each| left.cost + left.rows * each);
+        let forwards = self.lookup_cost(l, r).map(|cost_per_row| left.cost + left.rows * cost_per_row);
         let can_swap = self.graph.nodes[r.trailing_zeros() as usize].kind == JoinKind::Inner;
         let backwards = if can_swap { self.lookup_cost(r, l) } else { None };
-        let backwards = backwards.map(|each| right.cost + right.rows * each);
+        let backwards = backwards.map(|cost_per_row| right.cost + right.rows * cost_per_row);
         [forwards, backwards].into_iter().flatten().fold(hashed, f64::min) + rows
     }
 
@@ -288,7 +288,7 @@ impl<'g> Search<'g> {
         let has_member =
             |class: &usize| self.members[*class].iter().any(|(owner, ..)| near & 1 << owner != 0);
         let conditions = self.graph.conditions.iter().enumerate();
-        let between = conditions.filter(|(_, (_, of))| of & into != 0 && of & !(near | into) == 0);
+        let between = conditions.filter(|(_, (_, mask))| mask & into != 0 && mask & !(near | into) == 0);
         let classes = self.classes[index].iter().map(|(class, _)| *class).filter(has_member);
         let joined_on: Vec<usize> =
             classes.chain(between.map(|(number, _)| self.members.len() + number)).collect();
@@ -309,15 +309,15 @@ impl<'g> Search<'g> {
     }
 
     /// Estimates the row count of the join of a set, which is independent of the join order.
-    fn rows_of(&mut self, mask: Mask) -> f64 {
+    fn estimate_rows(&mut self, mask: Mask) -> f64 {
         if let Some(rows) = self.rows.get(&mask) {
             return *rows;
         }
         let inner = node_indexes(mask).filter(|index| self.graph.nodes[*index].kind == JoinKind::Inner);
         let inner = inner.fold(0, |inner, index| inner | 1 << index);
-        let mut rows = self.inner_rows_of(inner);
-        for (of, factor) in self.conditions.iter().chain(&self.dependent) {
-            if of & !mask == 0 {
+        let mut rows = self.estimate_inner_rows(inner);
+        for (referenced, factor) in self.conditions.iter().chain(&self.dependent) {
+            if referenced & !mask == 0 {
                 rows *= factor;
             }
         }
@@ -328,7 +328,7 @@ impl<'g> Search<'g> {
 
     /// Estimates the row count of a set from its equivalence classes alone, by joining its last node to the
     /// others.
-    fn inner_rows_of(&mut self, mask: Mask) -> f64 {
+    fn estimate_inner_rows(&mut self, mask: Mask) -> f64 {
         if mask == 0 {
             return 1.0;
         }
@@ -336,41 +336,42 @@ impl<'g> Search<'g> {
             return *rows;
         }
         let last = (Mask::BITS - 1 - mask.leading_zeros()) as usize;
-        let before = mask & !(1 << last);
-        let rows =
-            self.inner_rows_of(before) * self.graph.nodes[last].rows * self.class_selectivity(before, last);
+        let preceding = mask & !(1 << last);
+        let rows = self.estimate_inner_rows(preceding)
+            * self.graph.nodes[last].rows
+            * self.class_selectivity(preceding, last);
         self.inner_rows.insert(mask, rows);
         rows
     }
 
     /// Estimates the selectivity of joining a node to the nodes in `joined` on their common equivalence
     /// classes.
-    fn class_selectivity(&self, have: Mask, index: usize) -> f64 {
+    fn class_selectivity(&self, joined: Mask, index: usize) -> f64 {
         // Group the column pairs by partner node, so that they count as one composite key.
         let mut by_partner: Vec<(usize, Vec<(ColumnId, ColumnId)>)> = Vec::new();
-        for (class, own) in &self.classes[index] {
+        for (class, column) in &self.classes[index] {
             // Use the partner with the highest NDV; the earlier joins have already applied the others.
-            let partners = self.members[*class].iter().filter(|(owner, ..)| have & (1 << owner) != 0);
+            let partners = self.members[*class].iter().filter(|(owner, ..)| joined & (1 << owner) != 0);
             let Some((owner, other, _)) = partners.max_by(|a, b| a.2.total_cmp(&b.2)) else { continue };
             match by_partner.iter_mut().find(|(partner, _)| partner == owner) {
-                Some((_, pairs)) => pairs.push((*other, *own)),
-                None => by_partner.push((*owner, vec![(*other, *own)])),
+                Some((_, pairs)) => pairs.push((*other, *column)),
+                None => by_partner.push((*owner, vec![(*other, *column)])),
             }
         }
-        let own = &self.graph.nodes[index].plan;
+        let plan = &self.graph.nodes[index].plan;
         let parts = by_partner.iter().map(|(owner, pairs)| {
-            self.estimates.equi_join_selectivity(&self.graph.nodes[*owner].plan, own, pairs)
+            self.estimates.equi_join_selectivity(&self.graph.nodes[*owner].plan, plan, pairs)
         });
         parts.product()
     }
 }
 
-fn is_connected(all: Mask, adjacent: &[Mask]) -> bool {
+fn is_connected(all_nodes: Mask, adjacent: &[Mask]) -> bool {
     let mut reached: Mask = 1;
     loop {
-        let next = node_indexes(reached).fold(reached, |next, place| next | adjacent[place]) & all;
+        let next = node_indexes(reached).fold(reached, |next, index| next | adjacent[index]) & all_nodes;
         if next == reached {
-            return reached == all;
+            return reached == all_nodes;
         }
         reached = next;
     }
@@ -433,7 +434,7 @@ fn join(
     let mut join =
         LogicalJoin { kind, left: Box::new(left), right: Box::new(right), filter, schema, straight: false };
     join.schema = join_schema(&join);
-    filtered(LogicalPlan::Join(join), above)
+    with_filter(LogicalPlan::Join(join), above)
 }
 
 /// Joins the nodes in written order. This is the fallback for sets for which the search found no tree.
@@ -443,18 +444,18 @@ fn join_in_written_order(
     graph: &JoinGraph,
     nodes: &mut [Option<JoinNode>],
 ) -> LogicalPlan {
-    let mut have: Mask = mask & mask.wrapping_neg();
+    let mut joined: Mask = mask & mask.wrapping_neg();
     let mut plan = first.plan;
-    for index in node_indexes(mask & !have) {
+    for index in node_indexes(mask & !joined) {
         let Some(node) = nodes[index].take() else { continue };
         let dependent = (node.requires != 0).then_some((node.kind, node.on));
-        let conditions = graph.conditions_between(have, 1 << index, dependent.is_some());
+        let conditions = graph.conditions_between(joined, 1 << index, dependent.is_some());
         plan = join(plan, node.plan, dependent, conditions);
-        have |= 1 << index;
+        joined |= 1 << index;
     }
     plan
 }
 
-fn filtered(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
+fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
     if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
 }

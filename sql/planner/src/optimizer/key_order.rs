@@ -9,7 +9,7 @@ use rutile_catalog::model::{HandleKind, IndexInfo};
 
 /// Makes `input` keep its order if that makes the rows of each group adjacent. Returns whether it does.
 pub fn try_stream_aggregate(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {
-    let order = order_of(input);
+    let order = output_order(input);
     let is_key = |position: &usize| keys.iter().any(|key| column(key) == Some(*position));
     let is_sorted = !keys.is_empty() && order.get(..keys.len()).is_some_and(|first| first.iter().all(is_key));
     if is_sorted {
@@ -25,8 +25,12 @@ pub fn try_merge_join(join: &mut HashJoin) {
     }
     let pair =
         |(left, right)| join.on.iter().find(|(l, r)| column(l) == Some(left) && column(r) == Some(right));
-    let on: Vec<_> =
-        order_of(&join.left).into_iter().zip(order_of(&join.right)).map_while(pair).cloned().collect();
+    let on: Vec<_> = output_order(&join.left)
+        .into_iter()
+        .zip(output_order(&join.right))
+        .map_while(pair)
+        .cloned()
+        .collect();
     if on.len() == join.on.len() && on.iter().all(|(key, _)| !key.field_type().is_string()) {
         keep_order(&mut join.left);
         keep_order(&mut join.right);
@@ -39,10 +43,10 @@ fn column(expr: &Expr) -> Option<usize> {
 }
 
 /// Returns the positions of the columns by which a plan's rows ascend if it keeps its order.
-fn order_of(plan: &PhysicalPlan) -> Vec<usize> {
+fn output_order(plan: &PhysicalPlan) -> Vec<usize> {
     let through = |input: &PhysicalPlan, exprs: &[Expr]| {
-        let position_of = |below| exprs.iter().position(|expr| column(expr) == Some(below));
-        order_of(input).into_iter().map_while(position_of).collect()
+        let position_of = |input_position| exprs.iter().position(|expr| column(expr) == Some(input_position));
+        output_order(input).into_iter().map_while(position_of).collect()
     };
     match &plan.node {
         PhysicalNode::TableReader(reader) if !reader.desc => {
@@ -56,7 +60,7 @@ fn order_of(plan: &PhysicalPlan) -> Vec<usize> {
         PhysicalNode::IndexReader(reader) if !reader.desc => {
             output_positions(&reader.access, ascending(&reader.index))
         }
-        PhysicalNode::Filter { input, .. } => order_of(input),
+        PhysicalNode::Filter { input, .. } => output_order(input),
         PhysicalNode::Project { input, exprs } => through(input, exprs),
         PhysicalNode::Aggregate(node) if node.is_streaming => through(&node.input, &node.group),
         _ => Vec::new(),

@@ -13,7 +13,7 @@ use rutile_expr::{Call, EvalContext, Expr};
 
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::ColumnId;
-use rutile_catalog::table::multi_valued::elements_of;
+use rutile_catalog::table::multi_valued::lookup_values;
 
 /// One column of an index or handle.
 #[derive(Debug, Clone)]
@@ -51,7 +51,7 @@ const COMBINED_RANGES_MAX: usize = 10_000;
 
 /// Matches filters with the leading columns of a key.
 pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> KeyMatch {
-    let mut found = KeyMatch::default();
+    let mut key_match = KeyMatch::default();
     let mut ranges: usize = 1;
     for column in columns {
         let Some(id) = column.id else { break };
@@ -70,36 +70,36 @@ pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> KeyMatch {
                 exact_filters.push(i);
             }
         }
-        let first = found.conditions.columns.is_empty();
+        let first = key_match.conditions.columns.is_empty();
         ranges = ranges.saturating_mul(count_ranges(&on_column));
         if on_column.is_empty() || (!first && ranges > COMBINED_RANGES_MAX) {
             break;
         }
-        found.used.extend(used);
-        found.exact.extend(exact_filters);
-        found.conditions.columns.push(on_column);
+        key_match.used.extend(used);
+        key_match.exact.extend(exact_filters);
+        key_match.conditions.columns.push(on_column);
         // After a range or a prefix column, the following key columns are not in order.
         match (point, list) {
-            (true, _) if !column.prefix => found.points += 1,
-            (_, true) if !column.prefix => found.lists += 1,
+            (true, _) if !column.prefix => key_match.points += 1,
+            (_, true) if !column.prefix => key_match.lists += 1,
             _ => {
-                found.range = true;
+                key_match.range = true;
                 break;
             }
         }
     }
-    found
+    key_match
 }
 
 /// Returns an upper bound on the number of ranges that the conditions on one column produce.
-fn count_ranges(all: &[RangeExpr]) -> usize {
-    let one = |condition: &RangeExpr| match condition {
+fn count_ranges(conditions: &[RangeExpr]) -> usize {
+    let range_count = |condition: &RangeExpr| match condition {
         RangeExpr::In(list) => list.len(),
-        RangeExpr::Or(alternatives) => alternatives.iter().map(|all| count_ranges(all)).sum(),
+        RangeExpr::Or(alternatives) => alternatives.iter().map(|conjuncts| count_ranges(conjuncts)).sum(),
         RangeExpr::Cmp { .. } | RangeExpr::IsNull | RangeExpr::IsNotNull | RangeExpr::Like { .. } => 1,
     };
     // When range sets are intersected, each range boundary starts at most one new range.
-    1 + all.iter().map(|condition| one(condition).saturating_sub(1)).sum::<usize>()
+    1 + conditions.iter().map(|condition| range_count(condition).saturating_sub(1)).sum::<usize>()
 }
 
 fn is_point(condition: &RangeExpr) -> bool {
@@ -109,9 +109,9 @@ fn is_point(condition: &RangeExpr) -> bool {
 fn is_list(condition: &RangeExpr) -> bool {
     match condition {
         RangeExpr::In(_) => true,
-        RangeExpr::Or(alternatives) => {
-            alternatives.iter().all(|all| all.iter().any(|one| is_point(one) || is_list(one)))
-        }
+        RangeExpr::Or(alternatives) => alternatives
+            .iter()
+            .all(|conjuncts| conjuncts.iter().any(|conjunct| is_point(conjunct) || is_list(conjunct))),
         other => is_point(other),
     }
 }
@@ -132,11 +132,11 @@ fn condition_on(filter: &Expr, id: ColumnId, column: &KeyColumn) -> Option<(Vec<
                 (_, true) => (flip(op), left),
                 _ => return None,
             };
-            let exact = usable(value, call, column)?;
+            let exact = check_bound(value, call, column)?;
             Some((vec![RangeExpr::Cmp { op, value: value.clone() }], exact))
         }
         ("between", [value, low, high]) if is_column(value) => {
-            let exact = usable(low, call, column)? & usable(high, call, column)?;
+            let exact = check_bound(low, call, column)? & check_bound(high, call, column)?;
             let low = RangeExpr::Cmp { op: RangeOp::Ge, value: low.clone() };
             let high = RangeExpr::Cmp { op: RangeOp::Le, value: high.clone() };
             Some((vec![low, high], exact))
@@ -144,7 +144,7 @@ fn condition_on(filter: &Expr, id: ColumnId, column: &KeyColumn) -> Option<(Vec<
         ("in", [value, list @ ..]) if is_column(value) => {
             let mut exact = true;
             for item in list {
-                exact &= usable(item, call, column)?;
+                exact &= check_bound(item, call, column)?;
             }
             Some((vec![RangeExpr::In(list.to_vec())], exact))
         }
@@ -158,9 +158,9 @@ fn condition_on(filter: &Expr, id: ColumnId, column: &KeyColumn) -> Option<(Vec<
         }
         ("or", alternatives) => {
             let mut exact = true;
-            let mut any = Vec::with_capacity(alternatives.len());
+            let mut disjuncts = Vec::with_capacity(alternatives.len());
             for alternative in alternatives {
-                let mut all = Vec::new();
+                let mut conjuncts = Vec::new();
                 let mut parts = Vec::new();
                 crate::optimizer::rules::push_down::split_and(alternative.clone(), &mut |part| {
                     parts.push(part)
@@ -169,17 +169,17 @@ fn condition_on(filter: &Expr, id: ColumnId, column: &KeyColumn) -> Option<(Vec<
                     match condition_on(part, id, column) {
                         Some((conditions, part_exact)) => {
                             exact &= part_exact;
-                            all.extend(conditions);
+                            conjuncts.extend(conditions);
                         }
                         None => exact = false,
                     }
                 }
-                if all.is_empty() {
+                if conjuncts.is_empty() {
                     return None;
                 }
-                any.push(all);
+                disjuncts.push(conjuncts);
             }
-            Some((vec![RangeExpr::Or(any)], exact))
+            Some((vec![RangeExpr::Or(disjuncts)], exact))
         }
         _ => None,
     }
@@ -197,7 +197,7 @@ fn elements_condition(
     match (call.func.name, call.args.as_slice()) {
         ("member_of", [Expr::Literal { value, field_type }, array]) if is_column(array) => {
             let [value] =
-                elements_of(&eval, &Json::from_datum(value, field_type), &column.ty)?.try_into().ok()?;
+                lookup_values(&eval, &Json::from_datum(value, field_type), &column.ty)?.try_into().ok()?;
             Some(RangeExpr::Cmp { op: RangeOp::Eq, value: literal(value) })
         }
         ("member_of", [value, array]) if is_column(array) && value.is_constant() => {
@@ -212,19 +212,19 @@ fn elements_condition(
         ("json_contains", [array, document]) if is_column(array) => {
             // An array that contains all elements contains the first. An empty document gives no condition,
             // as every array contains it.
-            let first = elements_of(&eval, &document_of(document)?, &column.ty)?.into_iter().next()?;
+            let first = lookup_values(&eval, &literal_document(document)?, &column.ty)?.into_iter().next()?;
             Some(RangeExpr::Cmp { op: RangeOp::Eq, value: literal(first) })
         }
         ("json_overlaps", [array, document] | [document, array]) if is_column(array) => {
-            let any = elements_of(&eval, &document_of(document)?, &column.ty)?;
-            Some(RangeExpr::In(any.into_iter().map(literal).collect()))
+            let elements = lookup_values(&eval, &literal_document(document)?, &column.ty)?;
+            Some(RangeExpr::In(elements.into_iter().map(literal).collect()))
         }
         _ => None,
     }
 }
 
 /// Returns the JSON document that a literal represents.
-fn document_of(expr: &Expr) -> Option<Json> {
+fn literal_document(expr: &Expr) -> Option<Json> {
     match expr {
         Expr::Literal { value: Datum::String(text), .. } => json::parse(text).ok(),
         Expr::Literal { value: Datum::Bytes(stored), field_type } if field_type.tp == MysqlType::Json => {
@@ -258,14 +258,14 @@ fn flip(op: RangeOp) -> RangeOp {
 
 /// Returns `None` if `value` cannot bound a range of the column, and `Some(true)` if the range is equivalent
 /// to the comparison.
-fn usable(value: &Expr, call: &Call, column: &KeyColumn) -> Option<bool> {
+fn check_bound(value: &Expr, call: &Call, column: &KeyColumn) -> Option<bool> {
     if !value.is_constant() {
         return None;
     }
     if matches!(value, Expr::Literal { value: Datum::Null, .. }) {
         return Some(true);
     }
-    comparable(value, call, column).then_some(true)
+    is_comparable(value, call, column).then_some(true)
 }
 
 /// Returns the other side of an equality with a key column, if its values can be looked up in the key.
@@ -278,11 +278,11 @@ pub fn lookup_value<'e>(condition: &'e Expr, column: &KeyColumn) -> Option<&'e E
         (false, true) => left,
         _ => return None,
     };
-    (!value.columns().contains(&id) && comparable(value, call, column)).then_some(value)
+    (!value.columns().contains(&id) && is_comparable(value, call, column)).then_some(value)
 }
 
 /// Returns whether `value` is compared with the column in the column's key order.
-fn comparable(value: &Expr, call: &Call, column: &KeyColumn) -> bool {
+fn is_comparable(value: &Expr, call: &Call, column: &KeyColumn) -> bool {
     // TIMESTAMP is stored in UTC while values are in the session's time zone. YEAR and BIT have their own
     // conversions.
     if matches!(column.ty.tp, MysqlType::Timestamp | MysqlType::Year | MysqlType::Bit) {
@@ -346,25 +346,25 @@ mod tests {
             call("=", vec![Expr::int(1), column(0)]),
             call("<", vec![column(2), Expr::int(9)]),
         ];
-        let found = match_key(&int_key(), &filters);
-        assert_eq!((found.points, found.lists, found.range), (1, 0, true));
-        assert_eq!(found.exact, [1, 0]);
+        let key_match = match_key(&int_key(), &filters);
+        assert_eq!((key_match.points, key_match.lists, key_match.range), (1, 0, true));
+        assert_eq!(key_match.exact, [1, 0]);
     }
 
     #[test]
     fn match_stops_at_unconstrained_column() {
-        let found = match_key(&int_key(), &[call("=", vec![column(1), Expr::int(5)])]);
-        assert!(found.conditions.is_full() && found.exact.is_empty());
+        let key_match = match_key(&int_key(), &[call("=", vec![column(1), Expr::int(5)])]);
+        assert!(key_match.conditions.is_full() && key_match.exact.is_empty());
     }
 
     #[test]
     fn lists_are_combined_up_to_a_limit() {
         let list =
             |id, length| call("in", std::iter::once(column(id)).chain((0..length).map(Expr::int)).collect());
-        let found = match_key(&int_key(), &[list(0, 100), list(1, 100)]);
-        assert_eq!((found.lists, found.exact), (2, vec![0, 1]));
-        let found = match_key(&int_key(), &[list(0, 100), list(1, 101)]);
-        assert_eq!((found.lists, found.exact, found.used), (1, vec![0], vec![0]));
+        let key_match = match_key(&int_key(), &[list(0, 100), list(1, 100)]);
+        assert_eq!((key_match.lists, key_match.exact), (2, vec![0, 1]));
+        let key_match = match_key(&int_key(), &[list(0, 100), list(1, 101)]);
+        assert_eq!((key_match.lists, key_match.exact, key_match.used), (1, vec![0], vec![0]));
         assert_eq!(match_key(&int_key(), &[list(0, 20_000)]).lists, 1);
     }
 

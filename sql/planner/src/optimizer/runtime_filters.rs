@@ -107,11 +107,11 @@ fn push_filter_in_store(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool
 /// Rewrites an expression over a projection's output in terms of its input.
 fn through_projection(key: Expr, exprs: &[Expr]) -> Option<Expr> {
     let in_range = key.columns().iter().all(|column| *column < exprs.len());
-    let below = |part: Expr| match &part {
+    let substitute = |part: Expr| match &part {
         Expr::Column { index, .. } => exprs[*index].clone(),
         _ => part,
     };
-    in_range.then(|| key.transform(&mut |part| below(part)))
+    in_range.then(|| key.transform(&mut |part| substitute(part)))
 }
 
 impl HashJoin {

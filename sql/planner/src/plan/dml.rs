@@ -60,7 +60,7 @@ impl<P> InsertView<P> {
 
 impl<P> InsertTarget<P> {
     /// Creates a target for inserting directly into `table`.
-    pub fn of_table(db: String, table: Arc<TableInfo>) -> Self {
+    pub fn for_table(db: String, table: Arc<TableInfo>) -> Self {
         let column = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| TargetColumn {
             name: column.name.clone(),
             offset,

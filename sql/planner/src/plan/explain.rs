@@ -50,9 +50,9 @@ pub struct ExplainNode {
 
 /// Returns the tree of the main plan, followed by those of its CTEs and subqueries.
 pub fn describe(plan: &Plan, measure: RuntimeStatsFn<'_>, partitions: PartitionsFn<'_>) -> Vec<ExplainNode> {
-    let mut lines = ExplainBuilder { measure, partitions, serial: 0, task: "root" };
+    let mut builder = ExplainBuilder { measure, partitions, serial: 0, task: "root" };
     let body = match &plan.body {
-        PlanBody::Query(query) => lines.node(query),
+        PlanBody::Query(query) => builder.node(query),
         PlanBody::Insert(insert) => {
             let name = if insert.replace { "Replace" } else { "Insert" };
             let rows = match &insert.source {
@@ -63,7 +63,7 @@ pub fn describe(plan: &Plan, measure: RuntimeStatsFn<'_>, partitions: Partitions
                 InsertSource::Values(_) => None,
                 InsertSource::Query(query) => Some(&**query),
             };
-            lines.statement(name, format!("table:{}", insert.table.name), rows, query)
+            builder.statement(name, format!("table:{}", insert.table.name), rows, query)
         }
         PlanBody::Update(update) => {
             let set = update.assignments.iter().map(|assignment| {
@@ -74,23 +74,23 @@ pub fn describe(plan: &Plan, measure: RuntimeStatsFn<'_>, partitions: Partitions
                 }
             });
             let set = set.collect::<Vec<_>>().join(", ");
-            lines.statement("Update", target_names(&update.targets), set, Some(&update.reader))
+            builder.statement("Update", target_names(&update.targets), set, Some(&update.reader))
         }
         PlanBody::Delete(delete) => {
-            lines.statement("Delete", target_names(&delete.targets), String::new(), Some(&delete.reader))
+            builder.statement("Delete", target_names(&delete.targets), String::new(), Some(&delete.reader))
         }
         PlanBody::Explain(explain) => return describe(&explain.target, measure, partitions),
     };
-    let mut all = vec![body];
+    let mut trees = vec![body];
     for cte in &plan.ctes {
-        all.push(lines.statement("CTE", format!("cte:{}", cte.name), String::new(), Some(&cte.plan)));
+        trees.push(builder.statement("CTE", format!("cte:{}", cte.name), String::new(), Some(&cte.plan)));
     }
     for subquery in &plan.subqueries {
         let kind = if subquery.kind == SubqueryKind::Exists { "exists" } else { "scalar" };
         let info = format!("{kind}, param:{}", subquery.slot);
-        all.push(lines.statement("Subquery", String::new(), info, Some(&subquery.plan)));
+        trees.push(builder.statement("Subquery", String::new(), info, Some(&subquery.plan)));
     }
-    all
+    trees
 }
 
 fn target_names(targets: &[super::dml::DmlTarget]) -> String {
@@ -142,12 +142,12 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
         PhysicalNode::PointGet(get) => (
             "Point_Get",
             object(&get.access, get.key.index.as_deref()),
-            joined([key(&get.key), filter(&get.filter)]),
+            join_non_empty([key(&get.key), filter(&get.filter)]),
         ),
         PhysicalNode::BatchPointGet(get) => {
             let index = get.keys.first().and_then(|key| key.index.as_deref());
             let keys = format!("keys:{}", get.keys.len());
-            ("Batch_Point_Get", object(&get.access, index), joined([keys, filter(&get.filter)]))
+            ("Batch_Point_Get", object(&get.access, index), join_non_empty([keys, filter(&get.filter)]))
         }
         PhysicalNode::TableReader(reader) => {
             let name = if reader.conditions.is_full() { "TableFullScan" } else { "TableRangeScan" };
@@ -156,7 +156,7 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
                 filter(&reader.filter),
                 order(reader.keep_order, reader.desc),
             ];
-            (name, object(&reader.access, None), joined(details))
+            (name, object(&reader.access, None), join_non_empty(details))
         }
         PhysicalNode::IndexReader(reader) => {
             let name = if reader.conditions.is_full() { "IndexFullScan" } else { "IndexRangeScan" };
@@ -165,7 +165,7 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
                 filter(&reader.filter),
                 order(reader.keep_order, reader.desc),
             ];
-            (name, object(&reader.access, Some(&reader.index)), joined(details))
+            (name, object(&reader.access, Some(&reader.index)), join_non_empty(details))
         }
         PhysicalNode::IndexLookup(reader) => {
             let extra_reads = reader.merged_reads.iter().map(|read| {
@@ -178,7 +178,7 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
                 filter(&reader.filter),
                 order(reader.keep_order, reader.desc),
             ];
-            ("IndexLookUp", object(&reader.access, Some(&reader.index)), joined(details))
+            ("IndexLookUp", object(&reader.access, Some(&reader.index)), join_non_empty(details))
         }
         PhysicalNode::MemTable(table) => ("MemTableScan", object(&table.access, None), filter(&table.filter)),
         PhysicalNode::Values { rows } => ("TableDual", String::new(), format!("rows:{}", rows.len())),
@@ -198,7 +198,7 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
                 true => String::new(),
                 false => format!("order by:{}", sort_keys(&window.order_by)),
             };
-            ("Window", String::new(), joined([format!("funcs:{calls}"), partition, order]))
+            ("Window", String::new(), join_non_empty([format!("funcs:{calls}"), partition, order]))
         }
         PhysicalNode::Filter { predicates, .. } => ("Selection", String::new(), exprs(predicates)),
         PhysicalNode::Project { exprs: list, .. } => ("Projection", String::new(), exprs(list)),
@@ -210,18 +210,23 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
             (
                 if join.is_merge_join { "MergeJoin" } else { "HashJoin" },
                 String::new(),
-                joined([join_kind(join.kind).into(), format!("equal:[{on}]"), filter(&join.filter), lookup]),
+                join_non_empty([
+                    join_kind(join.kind).into(),
+                    format!("equal:[{on}]"),
+                    filter(&join.filter),
+                    lookup,
+                ]),
             )
         }
         PhysicalNode::LoopJoin(join) => {
-            ("LoopJoin", String::new(), joined([join_kind(join.kind).into(), filter(&join.filter)]))
+            ("LoopJoin", String::new(), join_non_empty([join_kind(join.kind).into(), filter(&join.filter)]))
         }
         PhysicalNode::IndexJoin(join) => {
             let kind = join_kind(join.kind).to_owned();
             (
                 "IndexJoin",
                 String::new(),
-                joined([kind, format!("outer key:{}", exprs(&join.keys)), filter(&join.filter)]),
+                join_non_empty([kind, format!("outer key:{}", exprs(&join.keys)), filter(&join.filter)]),
             )
         }
         PhysicalNode::Aggregate(aggregate) => {
@@ -243,11 +248,11 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
             (
                 if aggregate.is_streaming { "StreamAgg" } else { "HashAgg" },
                 String::new(),
-                joined([stage, group, calls]),
+                join_non_empty([stage, group, calls]),
             )
         }
         PhysicalNode::Sort { keys, limit, .. } => match limit {
-            Some(limit) => ("TopN", String::new(), joined([sort_keys(keys), limit_text(limit)])),
+            Some(limit) => ("TopN", String::new(), join_non_empty([sort_keys(keys), limit_text(limit)])),
             None => ("Sort", String::new(), sort_keys(keys)),
         },
         PhysicalNode::Limit { limit, .. } => ("Limit", String::new(), limit_text(limit)),
@@ -290,7 +295,7 @@ fn object(access: &TableAccess, index: Option<&IndexInfo>) -> String {
     }
 }
 
-fn joined<const N: usize>(parts: [String; N]) -> String {
+fn join_non_empty<const N: usize>(parts: [String; N]) -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
 }
 
@@ -319,8 +324,10 @@ fn ranges(conditions: &AccessConditions, _index: Option<&IndexInfo>) -> String {
     if conditions.keys.is_some() {
         return "range:[in(outer keys)]".to_owned();
     }
-    let columns =
-        conditions.columns.iter().map(|all| all.iter().map(range).collect::<Vec<_>>().join(" and "));
+    let columns = conditions
+        .columns
+        .iter()
+        .map(|conjuncts| conjuncts.iter().map(range).collect::<Vec<_>>().join(" and "));
     format!("range:[{}]", columns.collect::<Vec<_>>().join("; "))
 }
 
@@ -342,8 +349,9 @@ fn range(condition: &RangeExpr) -> String {
         RangeExpr::IsNotNull => "is not null".into(),
         RangeExpr::Like { pattern, .. } => format!("like {pattern}"),
         RangeExpr::Or(alternatives) => {
-            let one = |all: &Vec<RangeExpr>| all.iter().map(range).collect::<Vec<_>>().join(" and ");
-            alternatives.iter().map(one).collect::<Vec<_>>().join(" or ")
+            let format_disjunct =
+                |conjuncts: &Vec<RangeExpr>| conjuncts.iter().map(range).collect::<Vec<_>>().join(" and ");
+            alternatives.iter().map(format_disjunct).collect::<Vec<_>>().join(" or ")
         }
     }
 }

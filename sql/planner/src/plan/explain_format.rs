@@ -64,7 +64,7 @@ impl Format {
         measure: RuntimeStatsFn<'_>,
         partitions: PartitionsFn<'_>,
     ) -> Vec<Vec<Option<String>>> {
-        let one = |text: String| vec![vec![Some(text)]];
+        let single_cell = |text: String| vec![vec![Some(text)]];
         let nodes = || describe(&explain.target, measure, partitions);
         let root = || build_tree(&explain.target, measure);
         match self {
@@ -76,15 +76,15 @@ impl Format {
             Format::Tree => {
                 let mut text = String::new();
                 root().write_tree(0, &mut text);
-                one(text)
+                single_cell(text)
             }
-            Format::Json(1) => one(format!("{:#}", query_block::document(&root()))),
-            Format::Json(_) => one(format!("{:#}", document(explain, &root()))),
-            Format::TidbJson => one(tidb_json(&nodes(), explain.analyze)),
+            Format::Json(1) => single_cell(format!("{:#}", query_block::document(&root()))),
+            Format::Json(_) => single_cell(format!("{:#}", document(explain, &root()))),
+            Format::TidbJson => single_cell(tidb_json(&nodes(), explain.analyze)),
             Format::Dot => {
                 let mut text = String::new();
                 nodes().iter().for_each(|node| dot(node, &mut text));
-                one(text)
+                single_cell(text)
             }
         }
     }
@@ -99,8 +99,8 @@ pub fn node_rows(nodes: &[ExplainNode], analyze: bool, numbered: bool) -> Vec<Ve
 
 /// Formats a plan as a `TIDB_JSON` document.
 pub fn tidb_json(nodes: &[ExplainNode], analyze: bool) -> String {
-    let all = Value::Array(nodes.iter().map(|node| json(node, analyze)).collect());
-    format!("{all:#}")
+    let document = Value::Array(nodes.iter().map(|node| json(node, analyze)).collect());
+    format!("{document:#}")
 }
 
 /// Builds the top-level document of MySQL's JSON format, version 2.
@@ -131,7 +131,7 @@ fn estimate(node: &ExplainNode) -> String {
 /// Returns the actual row count and execution info of a node.
 fn actual(node: &ExplainNode) -> (String, &str) {
     match &node.runtime_stats {
-        Some(measured) => (measured.rows.to_string(), &measured.text),
+        Some(stats) => (stats.rows.to_string(), &stats.text),
         None => ("N/A".to_owned(), ""),
     }
 }
@@ -148,17 +148,17 @@ impl RowFormatter {
         let id = if self.numbered { id(node) } else { node.name.to_owned() };
         let mut row = vec![format!("{branch}{id}"), estimate(node), node.task.into(), node.object.clone()];
         if self.analyze {
-            let (rows, run) = actual(node);
+            let (rows, execution_info) = actual(node);
             row.insert(2, rows);
-            row.push(run.to_owned());
+            row.push(execution_info.to_owned());
         }
         row.push(node.info.clone());
         self.rows.push(row);
         for (i, input) in node.inputs.iter().enumerate() {
             let last = i + 1 == node.inputs.len();
             let branch = format!("{indent}{}", if last { "└─" } else { "├─" });
-            let below = format!("{indent}{}", if last { "  " } else { "│ " });
-            self.add(input, &branch, &below);
+            let child_indent = format!("{indent}{}", if last { "  " } else { "│ " });
+            self.add(input, &branch, &child_indent);
         }
     }
 }
@@ -173,9 +173,9 @@ fn json(node: &ExplainNode, analyze: bool) -> Value {
         "subOperators": node.inputs.iter().map(|input| json(input, analyze)).collect::<Vec<_>>(),
     });
     if analyze {
-        let (rows, run) = actual(node);
+        let (rows, execution_info) = actual(node);
         object["actRows"] = rows.into();
-        object["executeInfo"] = run.into();
+        object["executeInfo"] = execution_info.into();
     }
     object
 }
@@ -186,7 +186,7 @@ fn dot(root: &ExplainNode, text: &mut String) {
     while let Some(node) = stack.pop() {
         let parts = [id(node), node.object.clone(), node.info.clone(), actual_label(node)];
         let label: Vec<_> =
-            parts.into_iter().filter(|part| !part.is_empty()).map(|part| escaped(&part)).collect();
+            parts.into_iter().filter(|part| !part.is_empty()).map(|part| escape_dot(&part)).collect();
         let style = if node.task == "store" { ", style=filled, fillcolor=lightgrey" } else { "" };
         let _ = writeln!(text, "  \"{}\" [label=\"{}\"{style}];", id(node), label.join("\\n"));
         for input in &node.inputs {
@@ -199,12 +199,12 @@ fn dot(root: &ExplainNode, text: &mut String) {
 
 fn actual_label(node: &ExplainNode) -> String {
     match (&node.runtime_stats, node.rows) {
-        (Some(measured), _) => format!("rows:{}, {}", measured.rows, measured.text),
+        (Some(stats), _) => format!("rows:{}, {}", stats.rows, stats.text),
         (None, Some(_)) => format!("rows:{}", estimate(node)),
         (None, None) => String::new(),
     }
 }
 
-fn escaped(text: &str) -> String {
+fn escape_dot(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"")
 }

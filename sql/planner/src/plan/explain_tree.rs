@@ -69,7 +69,7 @@ pub fn build_tree(plan: &Plan, measure: RuntimeStatsFn<'_>) -> ExplainStep {
 
 impl ExplainStep {
     fn new(operation: impl Into<String>, properties: Value) -> ExplainStep {
-        let properties = if let Value::Object(facts) = properties { facts } else { Map::new() };
+        let properties = if let Value::Object(map) = properties { map } else { Map::new() };
         ExplainStep { operation: operation.into(), properties, ..ExplainStep::default() }
     }
 
@@ -213,7 +213,7 @@ impl TreeBuilder<'_> {
         if predicates.len() > 1 { format!("({text})") } else { text }
     }
 
-    fn filtered(&self, step: ExplainStep, predicates: &[Expr], columns: &[&OutputColumn]) -> ExplainStep {
+    fn with_filter(&self, step: ExplainStep, predicates: &[Expr], columns: &[&OutputColumn]) -> ExplainStep {
         if predicates.is_empty() {
             return step;
         }
@@ -222,7 +222,7 @@ impl TreeBuilder<'_> {
         ExplainStep::new(format!("Filter: {condition}"), properties).with_inputs([step])
     }
 
-    fn limited(&self, step: ExplainStep, limit: &LimitClause) -> ExplainStep {
+    fn with_limit(&self, step: ExplainStep, limit: &LimitClause) -> ExplainStep {
         let number = |expr: &Option<Expr>| expr.as_ref().map(ToString::to_string);
         let count = number(&limit.count).unwrap_or_default();
         let offset = number(&limit.offset).filter(|offset| offset != "0");
@@ -259,20 +259,20 @@ impl TreeBuilder<'_> {
     }
 
     fn describe_node(&mut self, plan: &PhysicalPlan) -> ExplainStep {
-        let own: Vec<&OutputColumn> = plan.schema.columns.iter().collect();
+        let output_columns: Vec<&OutputColumn> = plan.schema.columns.iter().collect();
         match &plan.node {
             PhysicalNode::PointGet(get) => {
                 let key = self.point(&get.access, &get.key);
                 let step = self.lookup("Single-row index lookup", &get.access, get.key.index.as_deref(), key);
                 let columns: Vec<&OutputColumn> = get.columns.columns.iter().collect();
-                self.filtered(step, &get.filter, &columns)
+                self.with_filter(step, &get.filter, &columns)
             }
             PhysicalNode::BatchPointGet(get) => {
                 let index = get.keys.first().and_then(|key| key.index.as_deref());
                 let keys = get.keys.iter().map(|key| format!("({})", self.point(&get.access, key)));
                 let keys = keys.collect::<Vec<_>>().join(" OR ");
                 let step = self.range("Index range scan", &get.access, index, keys);
-                self.filtered(step, &get.filter, &own)
+                self.with_filter(step, &get.filter, &output_columns)
             }
             PhysicalNode::TableReader(reader) => {
                 let mut step = match reader.conditions.is_full() {
@@ -280,7 +280,7 @@ impl TreeBuilder<'_> {
                     false => self.reader("Index", &reader.access, None, &reader.conditions, reader.desc),
                 };
                 step.rows = Some(reader.scanned);
-                self.filtered(step, &reader.filter, &own)
+                self.with_filter(step, &reader.filter, &output_columns)
             }
             PhysicalNode::IndexReader(reader) => {
                 let index = Some(&*reader.index);
@@ -288,7 +288,7 @@ impl TreeBuilder<'_> {
                     self.reader("Covering index", &reader.access, index, &reader.conditions, reader.desc);
                 step.set_property("covering", true);
                 step.rows = Some(reader.scanned);
-                self.filtered(step, &reader.filter, &own)
+                self.with_filter(step, &reader.filter, &output_columns)
             }
             PhysicalNode::IndexLookup(reader) => {
                 let index = Some(&*reader.index);
@@ -299,12 +299,15 @@ impl TreeBuilder<'_> {
                     let merged = reader.merged_reads.iter().map(|read| {
                         self.reader("Index", &reader.access, read.index.as_deref(), &read.conditions, false)
                     });
-                    let all = std::iter::once(step).chain(merged).collect::<Vec<_>>();
-                    step = ExplainStep::new("Deduplicate rows sorted by row ID", properties).with_inputs(all);
+                    let inputs = std::iter::once(step).chain(merged).collect::<Vec<_>>();
+                    step =
+                        ExplainStep::new("Deduplicate rows sorted by row ID", properties).with_inputs(inputs);
                 }
-                self.filtered(step, &reader.filter, &own)
+                self.with_filter(step, &reader.filter, &output_columns)
             }
-            PhysicalNode::MemTable(table) => self.filtered(table_scan(&table.access), &table.filter, &own),
+            PhysicalNode::MemTable(table) => {
+                self.with_filter(table_scan(&table.access), &table.filter, &output_columns)
+            }
             PhysicalNode::Values { rows } if rows.is_empty() => {
                 ExplainStep::new("Zero rows", json!({ "access_type": "zero_rows" }))
             }
@@ -323,15 +326,15 @@ impl TreeBuilder<'_> {
             }
             PhysicalNode::Filter { input, predicates } => {
                 let columns: Vec<&OutputColumn> = input.schema.columns.iter().collect();
-                let below = self.node(input);
-                self.filtered(below, predicates, &columns)
+                let child = self.node(input);
+                self.with_filter(child, predicates, &columns)
             }
             PhysicalNode::Project { input, .. } => self.node(input),
             PhysicalNode::Gather(gather) => self.node(&gather.input),
             PhysicalNode::Lock(lock) => self.node(&lock.input),
             PhysicalNode::Limit { input, limit } => {
-                let below = self.node(input);
-                self.limited(below, limit)
+                let child = self.node(input);
+                self.with_limit(child, limit)
             }
             PhysicalNode::Sort { input, keys, limit } => {
                 let columns: Vec<&OutputColumn> = input.schema.columns.iter().collect();
@@ -343,7 +346,7 @@ impl TreeBuilder<'_> {
                     let _ = write!(text, ", limit input to {count} row(s) per chunk");
                 }
                 let step = ExplainStep::new(text, properties).with_inputs([self.node(input)]);
-                limit.iter().fold(step, |step, limit| self.limited(step, limit))
+                limit.iter().fold(step, |step, limit| self.with_limit(step, limit))
             }
             PhysicalNode::Window(window) => {
                 let columns: Vec<&OutputColumn> = window.input.schema.columns.iter().collect();
@@ -394,7 +397,7 @@ impl TreeBuilder<'_> {
                 let on =
                     |(l, r): &(Expr, Expr)| format!("({} = {})", self.sql(l, &left), self.sql(r, &right));
                 let on = hash.on.iter().map(on).collect::<Vec<_>>().join(", ");
-                let both: Vec<&OutputColumn> = left.iter().chain(&right).copied().collect();
+                let join_columns: Vec<&OutputColumn> = left.iter().chain(&right).copied().collect();
                 let kind = match hash.kind {
                     JoinKind::Inner => "Inner hash join",
                     JoinKind::Left | JoinKind::Right => "Left hash join",
@@ -403,7 +406,8 @@ impl TreeBuilder<'_> {
                 };
                 let mut text = format!("{kind} {}", if on.is_empty() { "(no condition)" } else { &on });
                 if !hash.filter.is_empty() {
-                    let _ = write!(text, ", extra conditions: {}", self.condition(&hash.filter, &both));
+                    let _ =
+                        write!(text, ", extra conditions: {}", self.condition(&hash.filter, &join_columns));
                 }
                 if hash.is_merge_join {
                     let text =
@@ -418,11 +422,11 @@ impl TreeBuilder<'_> {
                 join(&text, "hash").with_inputs([probe, build])
             }
             PhysicalNode::LoopJoin(loops) => {
-                let both: Vec<&OutputColumn> =
+                let join_columns: Vec<&OutputColumn> =
                     loops.left.schema.columns.iter().chain(&loops.right.schema.columns).collect();
                 let inputs = [self.node(&loops.left), self.node(&loops.right)];
                 let step = join(nested_loop(loops.kind), "nested_loop").with_inputs(inputs);
-                self.filtered(step, &loops.filter, &both)
+                self.with_filter(step, &loops.filter, &join_columns)
             }
             PhysicalNode::IndexJoin(index) => self.index_join(index),
             PhysicalNode::Union { inputs } => {
@@ -465,7 +469,7 @@ impl TreeBuilder<'_> {
         let step = ExplainStep::new(format!("Table scan on {}", read.name), properties);
         let materialize = format!("Materialize CTE {} if needed", read.name);
         let properties = json!({ "access_type": "materialize" });
-        let below = match self
+        let child = match self
             .plan
             .ctes
             .get(number)
@@ -474,19 +478,20 @@ impl TreeBuilder<'_> {
             Some(cte) => ExplainStep::new(materialize, properties).with_inputs([self.node(&cte.plan)]),
             None => ExplainStep::new(format!("{materialize} (query plan printed elsewhere)"), properties),
         };
-        step.with_inputs([below])
+        step.with_inputs([child])
     }
 
     fn index_join(&mut self, index: &IndexJoin) -> ExplainStep {
         let outer_columns: Vec<&OutputColumn> = index.outer.schema.columns.iter().collect();
         let outer = self.node(&index.outer);
         let keys = index.keys.iter().map(|key| self.sql(key, &outer_columns)).collect();
-        let before = std::mem::replace(&mut self.keys, keys);
+        let saved_keys = std::mem::replace(&mut self.keys, keys);
         let inner = self.node(&index.inner);
-        self.keys = before;
-        let both: Vec<&OutputColumn> = outer_columns.into_iter().chain(&index.inner.schema.columns).collect();
+        self.keys = saved_keys;
+        let join_columns: Vec<&OutputColumn> =
+            outer_columns.into_iter().chain(&index.inner.schema.columns).collect();
         let step = join(nested_loop(index.kind), "nested_loop").with_inputs([outer, inner]);
-        self.filtered(step, &index.filter, &both)
+        self.with_filter(step, &index.filter, &join_columns)
     }
 
     fn order(&self, keys: &[SortKey], columns: &[&OutputColumn]) -> String {
@@ -524,7 +529,8 @@ impl TreeBuilder<'_> {
             _ => false,
         };
         let parts = names.into_iter().zip(&conditions.columns).enumerate();
-        let parts = parts.map(|(position, (name, all))| self.key_part(name, all, position));
+        let parts = parts
+            .map(|(position, (name, column_conditions))| self.key_part(name, column_conditions, position));
         let parts: Vec<String> = parts.collect();
         let mut step = match conditions.columns.iter().all(is_point) {
             true => self.lookup(&format!("{name} lookup"), access, index, parts.join(", ")),
@@ -540,7 +546,7 @@ impl TreeBuilder<'_> {
     /// Prints the conditions on one key column.
     fn key_part(&self, name: &str, conditions: &[RangeExpr], position: usize) -> String {
         let value = |value: &Expr| self.sql(value, &[]);
-        let (mut low, mut high, mut others) = (None, None, Vec::new());
+        let (mut low, mut high, mut parts) = (None, None, Vec::new());
         for condition in conditions {
             match condition {
                 RangeExpr::Cmp { op: RangeOp::Gt, value: v } => low = Some(format!("{} < ", value(v))),
@@ -548,32 +554,33 @@ impl TreeBuilder<'_> {
                 RangeExpr::Cmp { op: RangeOp::Lt, value: v } => high = Some(format!(" < {}", value(v))),
                 RangeExpr::Cmp { op: RangeOp::Le, value: v } => high = Some(format!(" <= {}", value(v))),
                 RangeExpr::Cmp { op: RangeOp::Eq | RangeOp::NullEq, value: v } => {
-                    others.push(format!("{name} = {}", value(v)));
+                    parts.push(format!("{name} = {}", value(v)));
                 }
                 RangeExpr::In(keys) if keys.is_empty() => {
-                    others.push(format!("{name} = {}", self.keys.get(position).map_or("…", String::as_str)));
+                    parts.push(format!("{name} = {}", self.keys.get(position).map_or("…", String::as_str)));
                 }
                 RangeExpr::In(keys) => {
-                    others.push(
+                    parts.push(
                         keys.iter()
                             .map(|key| format!("{name} = {}", value(key)))
                             .collect::<Vec<_>>()
                             .join(") OR ("),
                     );
                 }
-                RangeExpr::IsNull => others.push(format!("{name} = NULL")),
+                RangeExpr::IsNull => parts.push(format!("{name} = NULL")),
                 RangeExpr::IsNotNull => low = Some("NULL < ".to_owned()),
-                RangeExpr::Like { pattern, .. } => others.push(format!("{name} like {}", value(pattern))),
-                RangeExpr::Or(all) => {
-                    let all = all.iter().map(|alternative| self.key_part(name, alternative, position));
-                    others.push(all.collect::<Vec<_>>().join(") OR ("));
+                RangeExpr::Like { pattern, .. } => parts.push(format!("{name} like {}", value(pattern))),
+                RangeExpr::Or(alternatives) => {
+                    let disjuncts =
+                        alternatives.iter().map(|alternative| self.key_part(name, alternative, position));
+                    parts.push(disjuncts.collect::<Vec<_>>().join(") OR ("));
                 }
             }
         }
         if low.is_some() || high.is_some() {
-            others.push(format!("{}{name}{}", low.unwrap_or_default(), high.unwrap_or_default()));
+            parts.push(format!("{}{name}{}", low.unwrap_or_default(), high.unwrap_or_default()));
         }
-        others.join(" AND ")
+        parts.join(" AND ")
     }
 
     fn lookup(
@@ -646,18 +653,18 @@ fn key_names<'t>(table: &'t TableInfo, index: Option<&'t IndexInfo>) -> Vec<&'t 
 fn table_scan(access: &TableAccess) -> ExplainStep {
     let mut step =
         ExplainStep::new(format!("Table scan on {}", access.alias), json!({ "access_type": "table" }));
-    name_table(&mut step, access);
+    set_table_properties(&mut step, access);
     step
 }
 
 fn index_step(access: &TableAccess, index: Option<&IndexInfo>) -> ExplainStep {
     let mut step = ExplainStep::new("", json!({ "access_type": "index", "index_name": index_name(index) }));
     step.set_property("key_columns", key_names(&access.table, index));
-    name_table(&mut step, access);
+    set_table_properties(&mut step, access);
     step
 }
 
-fn name_table(step: &mut ExplainStep, access: &TableAccess) {
+fn set_table_properties(step: &mut ExplainStep, access: &TableAccess) {
     step.set_property("table_name", access.alias.as_str());
     step.set_property("schema_name", access.db.as_str());
     let columns = access.offsets.iter().filter_map(|offset| access.table.columns.get(*offset));

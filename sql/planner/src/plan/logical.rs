@@ -111,12 +111,12 @@ pub struct LogicalJsonTable {
 impl LogicalJsonTable {
     /// Replaces the input and recomputes the schema.
     pub fn with_input(self, input: LogicalPlan) -> LogicalJsonTable {
-        let own = self.schema.len() - self.table.width();
-        let own = self.schema.columns[own..].iter().cloned().map(|mut column| {
+        let input_width = self.schema.len() - self.table.width();
+        let json_columns = self.schema.columns[input_width..].iter().cloned().map(|mut column| {
             column.ty.not_null &= !self.optional;
             column
         });
-        let schema = Schema::new(input.schema().columns.iter().cloned().chain(own).collect());
+        let schema = Schema::new(input.schema().columns.iter().cloned().chain(json_columns).collect());
         LogicalJsonTable { input: Box::new(input), schema, ..self }
     }
 }

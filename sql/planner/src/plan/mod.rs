@@ -146,7 +146,7 @@ pub enum ApplyKind {
 impl Plan {
     /// Returns whether these parameter values match the types that the plan was built for.
     pub fn accepts(&self, values: &[Datum]) -> bool {
-        let fits = |(ty, value): (&FieldType, &Datum)| match value {
+        let matches_type = |(ty, value): (&FieldType, &Datum)| match value {
             Datum::Null => true,
             Datum::Int(_) => ty.family() == Family::Int && !ty.unsigned,
             Datum::UInt(_) => ty.family() == Family::Int && ty.unsigned,
@@ -157,7 +157,7 @@ impl Plan {
             Datum::Time(_) => ty.family() == Family::Time,
             Datum::Duration(_) => ty.family() == Family::Duration,
         };
-        self.params.len() == values.len() && self.params.iter().zip(values).all(fits)
+        self.params.len() == values.len() && self.params.iter().zip(values).all(matches_type)
     }
 
     /// Returns whether the plan has a full table scan without a LIMIT.

@@ -229,14 +229,14 @@ impl HashJoin {
 
     /// Returns a copy whose inputs are empty placeholders with the same schemas.
     pub fn without_inputs(&self) -> HashJoin {
-        let columns = |plan: &PhysicalPlan| {
+        let placeholder = |plan: &PhysicalPlan| {
             let node = PhysicalNode::Values { rows: Vec::new() };
             Box::new(PhysicalPlan { node, schema: Arc::clone(&plan.schema), rows: plan.rows })
         };
         HashJoin {
             kind: self.kind,
-            left: columns(&self.left),
-            right: columns(&self.right),
+            left: placeholder(&self.left),
+            right: placeholder(&self.right),
             on: self.on.clone(),
             null_equal: self.null_equal,
             filter: self.filter.clone(),
@@ -376,13 +376,13 @@ impl PhysicalPlan {
     }
 
     /// Returns whether the plan is a point get that locks its row before reading it.
-    pub fn locks_first(&self) -> bool {
+    pub fn locks_before_read(&self) -> bool {
         match &self.node {
             PhysicalNode::PointGet(get) => get.lock.is_some(),
             PhysicalNode::Filter { input, .. }
             | PhysicalNode::Project { input, .. }
             | PhysicalNode::Sort { input, .. }
-            | PhysicalNode::Limit { input, .. } => input.locks_first(),
+            | PhysicalNode::Limit { input, .. } => input.locks_before_read(),
             _ => false,
         }
     }
@@ -393,7 +393,7 @@ impl PhysicalPlan {
     }
 
     /// Returns whether a table row may appear in the output more than once.
-    pub fn repeats_rows(&self) -> bool {
+    pub fn may_repeat_rows(&self) -> bool {
         let joins = matches!(
             self.node,
             PhysicalNode::HashJoin(_)
@@ -403,7 +403,7 @@ impl PhysicalPlan {
                 | PhysicalNode::JsonTable(_)
                 | PhysicalNode::Recursion(_)
         );
-        joins || self.inputs().into_iter().any(PhysicalPlan::repeats_rows)
+        joins || self.inputs().into_iter().any(PhysicalPlan::may_repeat_rows)
     }
 
     /// Returns whether the plan has a full table scan without a LIMIT.

@@ -42,22 +42,25 @@ fn block(step: &ExplainStep, selects: &mut u64) -> Value {
 fn content(step: &ExplainStep, selects: &mut u64) -> Map<String, Value> {
     let (subqueries, inputs): (Vec<&ExplainStep>, Vec<&ExplainStep>) =
         step.inputs.iter().partition(|input| input.heading.is_some());
-    let below = |selects: &mut u64| inputs.first().map_or_else(Map::new, |input| content(input, selects));
+    let input_members =
+        |selects: &mut u64| inputs.first().map_or_else(Map::new, |input| content(input, selects));
     let wrap = |name: &str, properties: Value, inner: Map<String, Value>| {
         let mut operation =
             if let Value::Object(node_properties) = properties { node_properties } else { Map::new() };
         operation.extend(inner);
         Map::from_iter([(name.to_owned(), Value::Object(operation))])
     };
-    let mut found = match text(step, "access_type") {
-        "sort" => wrap("ordering_operation", json!({ "using_filesort": true }), below(selects)),
+    let mut members = match text(step, "access_type") {
+        "sort" => wrap("ordering_operation", json!({ "using_filesort": true }), input_members(selects)),
         "aggregate" if step.properties.get("group_by") == Some(&true.into()) => {
             let properties = json!({ "using_temporary_table": true, "using_filesort": false });
-            wrap("grouping_operation", properties, below(selects))
+            wrap("grouping_operation", properties, input_members(selects))
         }
-        "window" => {
-            wrap("windowing", json!({ "functions": step.properties.get("functions") }), below(selects))
-        }
+        "window" => wrap(
+            "windowing",
+            json!({ "functions": step.properties.get("functions") }),
+            input_members(selects),
+        ),
         "append" => {
             // The union itself does not count as a query block.
             *selects -= 1;
@@ -82,7 +85,7 @@ fn content(step: &ExplainStep, selects: &mut u64) -> Map<String, Value> {
                 Some(last) => {
                     Map::from_iter([("nested_loop".to_owned(), tables.into_iter().chain([last]).collect())])
                 }
-                None => below(selects),
+                None => input_members(selects),
             }
         }
         "rows_fetched_before_execution" | "zero_rows" => {
@@ -93,28 +96,28 @@ fn content(step: &ExplainStep, selects: &mut u64) -> Map<String, Value> {
             let table = json!({ verb: true, "table_name": text(step, "table_name"), "access_type": "ALL" });
             let mut found = Map::from_iter([("table".to_owned(), table)]);
             if source == "select" {
-                found.insert("insert_from".to_owned(), Value::Object(below(selects)));
+                found.insert("insert_from".to_owned(), Value::Object(input_members(selects)));
             }
             found
         }
         verb @ ("update" | "delete") => {
-            let mut found = below(selects);
+            let mut found = input_members(selects);
             if let Some(Value::Object(table)) = found.get_mut("table") {
                 table.insert(verb.to_owned(), true.into());
             }
             found
         }
-        _ => below(selects),
+        _ => input_members(selects),
     };
     if !subqueries.is_empty() {
         let subquery = |step: &&ExplainStep| {
             let once = step.heading.as_ref().is_some_and(|heading| heading.contains("once"));
             json!({ "dependent": !once, "cacheable": once, "query_block": block(step, selects) })
         };
-        let all: Vec<Value> = subqueries.iter().map(subquery).collect();
-        found.insert("attached_subqueries".to_owned(), all.into());
+        let blocks: Vec<Value> = subqueries.iter().map(subquery).collect();
+        members.insert("attached_subqueries".to_owned(), blocks.into());
     }
-    found
+    members
 }
 
 /// Appends the tables of a join in read order. `condition` is the filter on the step's rows.
@@ -184,7 +187,7 @@ impl TraditionalRows {
     fn collect(&mut self, value: &Value, kind: &str, id: u64) {
         let object = match value {
             Value::Object(object) => object,
-            Value::Array(all) => return all.iter().for_each(|one| self.collect(one, kind, id)),
+            Value::Array(items) => return items.iter().for_each(|item| self.collect(item, kind, id)),
             _ => return,
         };
         let id = object.get("select_id").and_then(Value::as_u64).unwrap_or(id);
@@ -205,12 +208,12 @@ impl TraditionalRows {
             let extras = std::mem::take(&mut self.extras);
             self.rows.push(row(table, kind, id, &extras));
         }
-        let others = object.iter().filter(|(name, _)| *name != "table" && *name != "attached_subqueries");
-        for (name, inner) in others {
+        let children = object.iter().filter(|(name, _)| *name != "table" && *name != "attached_subqueries");
+        for (name, inner) in children {
             match inner.as_array().filter(|_| name == "query_specifications") {
-                Some(all) => {
-                    for (i, one) in all.iter().enumerate() {
-                        self.collect(one, if i == 0 { kind } else { "UNION" }, id);
+                Some(specifications) => {
+                    for (i, specification) in specifications.iter().enumerate() {
+                        self.collect(specification, if i == 0 { kind } else { "UNION" }, id);
                     }
                 }
                 None => self.collect(inner, kind, id),

@@ -38,7 +38,7 @@ pub fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementCo
             if info.generated.is_some() {
                 return Err(Error::WrongUsage { left: "DEFAULT".into(), right: "generated column".into() });
             }
-            info.default = column::default_of(info, expr, text, *parenthesized, &ctx.eval)?;
+            info.default = column::build_default(info, expr, text, *parenthesized, &ctx.eval)?;
             Ok(())
         }
         A::DropDefault(name) => {
@@ -155,7 +155,7 @@ fn add(
     if let Some(algorithm) = computed {
         altered.require_rebuild(algorithm);
     }
-    altered.key_definitions.extend(ForeignKeyDef::all_of_column(def));
+    altered.key_definitions.extend(ForeignKeyDef::from_column_def(def));
     let checks = altered.table.checks.len();
     crate::ddl::definition::check::add_column_checks(&mut altered.table, def, &ctx.eval)?;
     if altered.table.checks.len() > checks {
@@ -166,7 +166,7 @@ fn add(
 
 /// Returns the definition that new statements see, without the objects that a running change is adding or
 /// dropping.
-pub fn public_part(table: &TableInfo) -> TableInfo {
+pub fn public_definition(table: &TableInfo) -> TableInfo {
     let mut table = TableInfo { change: None, ..table.clone() };
     table.indexes.retain(|index| index.state.is_public());
     table.foreign_keys.retain(|key| key.state.is_public());
@@ -318,7 +318,7 @@ fn change(
     }
     built.info.origin_default = before.origin_default.clone();
     let indexed = table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == offset));
-    let effect = DataEffect::of(&before, &built.info, indexed)?;
+    let effect = DataEffect::classify(&before, &built.info, indexed)?;
     table.columns[offset] = built.info.clone();
     altered.positions.extend(position.map(|position| (before.id, position.clone())));
     match effect {
@@ -341,7 +341,7 @@ enum DataEffect {
 }
 
 impl DataEffect {
-    fn of(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> Result<DataEffect> {
+    fn classify(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> Result<DataEffect> {
         if old.is_virtual() != new.is_virtual() {
             return Err(Error::UnsupportedActionOnGeneratedColumn { what: "Changing the STORED status" });
         }

@@ -23,7 +23,7 @@ fn current_position(altered: &AlteredTable, name: &str) -> Option<usize> {
 /// # Errors
 ///
 /// Returns `CantDropFieldOrKey` if the index does not exist.
-pub fn drop_one(altered: &mut AlteredTable, name: &str) -> Result<()> {
+pub fn remove_index(altered: &mut AlteredTable, name: &str) -> Result<()> {
     let Some(position) = current_position(altered, name) else {
         return match all_columns_dropped(altered, name) {
             true => Ok(()),
@@ -93,8 +93,9 @@ pub fn check_index_names(table: &TableInfo) -> Result<()> {
 
 /// Drops implicit foreign key indexes that an explicit index can replace.
 pub fn drop_superseded(table: &mut TableInfo) {
-    let supersedes =
-        |index: &Arc<IndexInfo>, columns: &[ColumnId]| !index.generated && index.serves_foreign_key(columns);
+    let supersedes = |index: &Arc<IndexInfo>, columns: &[ColumnId]| {
+        !index.generated && index.supports_foreign_key(columns)
+    };
     let existing = table.indexes.clone();
     table.indexes.retain(|index| {
         let columns: Vec<_> = index.columns.iter().map(|part| part.column).collect();
@@ -115,8 +116,8 @@ pub fn push_index(table: &mut TableInfo, def: &IndexDef) -> Result<IndexId> {
         return Err(Error::MultiplePrimaryKey);
     }
     let id = table.next_index_id;
-    let taken = |name: &str| table.indexes.iter().any(|index| index.name.eq_ignore_ascii_case(name));
-    let built = index::build(def, id, &table.columns, taken)?;
+    let name_in_use = |name: &str| table.indexes.iter().any(|index| index.name.eq_ignore_ascii_case(name));
+    let built = index::build(def, id, &table.columns, name_in_use)?;
     if built.primary {
         for part in &built.columns {
             table.columns[part.offset].ty.not_null = true;

@@ -27,7 +27,7 @@ use rutile_planner::context::StatementContext;
 
 use self::algorithm::DdlAlgorithm;
 use self::indexes::{
-    check_index_names, drop_foreign_key, drop_one, drop_superseded, edit_index, push_index, rename_index,
+    check_index_names, drop_foreign_key, drop_superseded, edit_index, push_index, remove_index, rename_index,
 };
 use super::definition::foreign_key;
 use super::definition::foreign_key::{ForeignKeyContext, ForeignKeyDef};
@@ -156,7 +156,7 @@ async fn run(
     }
     // Validate the statement before changing anything.
     let schema = catalog.snapshot();
-    let current = Arc::new(columns::public_part(&table));
+    let current = Arc::new(columns::public_definition(&table));
     let planned = alter_table(&current, actions, ForeignKeyContext::new(&schema, &database, ctx), ctx)?;
     drop(schema);
     let options = actions.iter().filter_map(|action| match action {
@@ -167,10 +167,11 @@ async fn run(
     algorithm::check(actions, &planned)?;
     // An empty table is replaced by a new one, which avoids a backfill.
     let touches_rows = planned.needs_rebuild || planned.adds_indexes();
-    let rows = if touches_rows { TableSize::of(catalog.client(), &table).await? } else { TableSize::Small };
+    let rows =
+        if touches_rows { TableSize::classify(catalog.client(), &table).await? } else { TableSize::Small };
     let started_job = Mutex::new(None);
     let queue = queue::QueueEntry::new(ctx, catalog);
-    let beginning = retry_while_busy_unless(
+    let start_job = retry_while_busy_unless(
         || queue.is_cancelled(),
         ctx,
         catalog,
@@ -197,7 +198,7 @@ async fn run(
             result
         },
     );
-    if let Err(error) = beginning.await {
+    if let Err(error) = start_job.await {
         queue.leave(&error).await?;
         return Err(error);
     }
@@ -332,7 +333,8 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
             Ok(())
         }
         A::AddConstraint(TableConstraint::ForeignKey { name, index, columns, reference }) => {
-            let definition = ForeignKeyDef::of_table(name.as_ref(), index.as_ref(), columns, reference)?;
+            let definition =
+                ForeignKeyDef::from_constraint(name.as_ref(), index.as_ref(), columns, reference)?;
             altered.key_definitions.push(definition);
             Ok(())
         }
@@ -350,14 +352,14 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
             altered.table.checks[position].enforced = *enforced;
             Ok(())
         }
-        A::DropIndex(name) => drop_one(altered, name),
-        A::DropPrimaryKey => drop_one(altered, index::PRIMARY),
+        A::DropIndex(name) => remove_index(altered, name),
+        A::DropPrimaryKey => remove_index(altered, index::PRIMARY),
         A::DropConstraint(name) if drop_foreign_key(altered, name) => Ok(()),
         A::DropConstraint(name) if check::position(&altered.table, name).is_some() => {
             apply(altered, &A::DropCheck(name.clone()), ctx)
         }
         A::DropConstraint(name) => match altered.table.index(name).is_some_and(|index| index.unique) {
-            true => drop_one(altered, name),
+            true => remove_index(altered, name),
             false => Err(Error::ConstraintNotFound { name: name.clone() }),
         },
         A::DropForeignKey(name) => match drop_foreign_key(altered, name) {
@@ -408,7 +410,7 @@ fn set_option(altered: &mut AlteredTable, option: &TableOption) -> Result<()> {
     if options.charset.is_some() || options.collate.is_some() {
         let (charset, collate) = (options.charset.as_deref(), options.collate.as_deref());
         // Existing columns keep their collation. The new default applies only to columns added later.
-        table.collation = types::collation_of(charset, collate, table.collation)?;
+        table.collation = types::resolve_collation(charset, collate, table.collation)?;
     }
     options.merge_into(&mut table.options);
     Ok(())
@@ -417,7 +419,7 @@ fn set_option(altered: &mut AlteredTable, option: &TableOption) -> Result<()> {
 fn convert(altered: &mut AlteredTable, charset: &str, collate: Option<&str>) -> Result<()> {
     let table = &mut altered.table;
     let mut converted = false;
-    let collation = types::collation_of(Some(charset), collate, table.collation)?;
+    let collation = types::resolve_collation(Some(charset), collate, table.collation)?;
     table.collation = collation;
     for column in &mut table.columns {
         if column.ty.has_charset() && !column.ty.is_binary_string() && column.ty.collation != collation {

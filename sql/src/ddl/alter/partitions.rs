@@ -33,7 +33,7 @@ fn cannot_remove_all() -> Error {
     Error::DropLastPartition
 }
 
-fn wrong_list(action: &str) -> Error {
+fn partition_list_error(action: &str) -> Error {
     Error::DropPartitionNonExistent { action: action.to_owned() }
 }
 
@@ -61,7 +61,9 @@ pub fn apply(altered: &mut AlteredTable, action: &PartitionAction, ctx: &Stateme
         }
         A::Rebuild(names) => {
             // Rebuilding would produce identical partitions, so only the names are validated.
-            return resolve_names(&partitioning, names).map(drop).ok_or_else(|| wrong_list("REBUILD"));
+            return resolve_names(&partitioning, names)
+                .map(drop)
+                .ok_or_else(|| partition_list_error("REBUILD"));
         }
         A::AddCount(_) if is_range_or_list(&partitioning) => {
             let is_range = partitioning.function.method == PartitionMethod::Range;
@@ -126,16 +128,16 @@ fn build_partitions(
     defs: &[PartitionDef],
     ctx: &StatementContext,
 ) -> Result<Vec<PartitionInfo>> {
-    let mut all =
+    let mut partitions =
         defs.iter().map(|def| partition::build_partition(table, def, ctx)).collect::<Result<Vec<_>>>()?;
     if partitioning.sub.is_some() {
-        let each = partitioning.subpartition_count();
-        partition::name_subpartitions(&mut all, each);
-        if all.iter().any(|info| info.subpartitions.len() != each) {
+        let subpartition_count = partitioning.subpartition_count();
+        partition::name_subpartitions(&mut partitions, subpartition_count);
+        if partitions.iter().any(|info| info.subpartitions.len() != subpartition_count) {
             return Err(Error::PartitionWrongNoSubpart);
         }
     }
-    Ok(all)
+    Ok(partitions)
 }
 
 /// Implements REORGANIZE PARTITION: replaces adjacent partitions with others that cover the same values.
@@ -152,14 +154,19 @@ fn reorganize(
     let mut positions = Vec::with_capacity(names.len());
     for name in names {
         let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
-        positions
-            .push(partitioning.partitions.iter().position(same).ok_or_else(|| wrong_list("REORGANIZE"))?);
+        positions.push(
+            partitioning
+                .partitions
+                .iter()
+                .position(same)
+                .ok_or_else(|| partition_list_error("REORGANIZE"))?,
+        );
     }
     positions.sort_unstable();
     positions.dedup();
     let (first, last) = (positions[0], positions[positions.len() - 1]);
     if positions.len() != names.len() {
-        return Err(wrong_list("REORGANIZE"));
+        return Err(partition_list_error("REORGANIZE"));
     }
     if !is_range_or_list(partitioning) && names.len() != defs.len() {
         return Err(Error::ReorgHashOnlyOnSameNo);
@@ -266,11 +273,16 @@ fn edit(
         PartitionAction::Drop(names) => {
             for name in names {
                 let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
-                let position =
-                    partitioning.partitions.iter().position(same).ok_or_else(|| wrong_list("DROP"))?;
-                let each = partitioning.subpartition_count();
-                dropped
-                    .extend((position * each..(position + 1) * each).map(|place| partitioning.at(place).id));
+                let position = partitioning
+                    .partitions
+                    .iter()
+                    .position(same)
+                    .ok_or_else(|| partition_list_error("DROP"))?;
+                let subpartition_count = partitioning.subpartition_count();
+                dropped.extend(
+                    (position * subpartition_count..(position + 1) * subpartition_count)
+                        .map(|index| partitioning.at(index).id),
+                );
                 partitioning.partitions.remove(position);
                 if partitioning.partitions.is_empty() {
                     return Err(cannot_remove_all());
@@ -289,7 +301,7 @@ fn edit(
                 Error::UnknownPartition { partition, table: table.name.clone() }
             };
             fresh = resolve_names(&partitioning, names).ok_or_else(missing)?;
-            dropped.extend(fresh.iter().map(|place| partitioning.at(*place).id));
+            dropped.extend(fresh.iter().map(|index| partitioning.at(*index).id));
         }
         _ => return Err(Error::internal("partition action is not metadata-only")),
     }
@@ -317,10 +329,10 @@ async fn exchange(
     }
     let find = |schema: &InfoSchema| {
         find_table(schema, &other_database, &other.name)?;
-        let found =
+        let tables =
             [lookup_table(schema, database, name)?, lookup_table(schema, &other_database, &other.name)?];
-        check_exchangeable(&found[0].1, partition, &found[1].1)?;
-        Ok(found.to_vec())
+        check_exchangeable(&tables[0].1, partition, &tables[1].1)?;
+        Ok(tables.to_vec())
     };
     let client = catalog.client();
     let mut ids = (TableId(0), TableId(0));
@@ -328,14 +340,14 @@ async fn exchange(
     let mut last_row_id = 0;
     let validate = async {
         let schema = catalog.snapshot();
-        let found = find(&schema)?;
-        let (table, other) = (&found[0].1, &found[1].1);
+        let tables = find(&schema)?;
+        let (table, other) = (&tables[0].1, &tables[1].1);
         check_rows(table, partition, other, ctx, client).await?;
         last_row_id = auto_id::last_row_id(client, table.id).await?;
         last_row_id = last_row_id.max(auto_id::last_row_id(client, other.id).await?);
         Ok(())
     };
-    exclusively_after(*guard, ctx, catalog, find, validate, |schema, fresh| {
+    exclusively_after(*guard, ctx, catalog, find, validate, |schema, allocator| {
         let [(database, table), (other_database, other)] = &find(schema)?[..] else {
             return Err(Error::SchemaChanged);
         };
@@ -348,7 +360,7 @@ async fn exchange(
         let position = single_position(partitioning, partition).ok_or(Error::SchemaChanged)?;
         std::mem::swap(&mut partitioning.at_mut(position).id, &mut other.id);
         // Use new IDs, for which no server has cached row IDs.
-        table.id = TableId(fresh.next_id());
+        table.id = TableId(allocator.next_id());
         ids = (table.id, other.id);
         let puts = [(*database, table), (*other_database, other)];
         let changes =
@@ -358,13 +370,13 @@ async fn exchange(
     })
     .await?;
     for id in [ids.0, ids.1] {
-        auto_id::begin_row_ids_above(client, id, last_row_id).await?;
+        auto_id::rebase_row_id(client, id, last_row_id).await?;
     }
-    catalog.reopen(*guard).await
+    catalog.unblock_tables(*guard).await
 }
 
 fn single_position(partitioning: &Partitioning, name: &str) -> Option<usize> {
-    partitioning.positions_of(name).filter(|positions| positions.len() == 1).map(|places| places.start)
+    partitioning.positions_of(name).filter(|positions| positions.len() == 1).map(|range| range.start)
 }
 
 /// Checks that a table can be exchanged with a partition.
@@ -419,8 +431,8 @@ async fn check_rows(
     ctx: &StatementContext,
     client: &Client,
 ) -> Result<()> {
-    let names = BindContext { statement: ctx, param_types: &[] };
-    let router = bind_router(table, names)?.ok_or_else(not_partitioned)?;
+    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let router = bind_router(table, bind_ctx)?.ok_or_else(not_partitioned)?;
     let position =
         table.partitioning.as_ref().and_then(|partitioning| single_position(partitioning, partition));
     let snapshot = client.snapshot(client.timestamp().await?);

@@ -18,7 +18,7 @@ fn reads_changed_default(old: &TableInfo, new: &TableInfo) -> Result<bool> {
     let default =
         |table: &TableInfo, name: &str| table.column(name).map(|(_, column)| column.default.clone());
     for text in computed.chain(checked) {
-        let names = expression::defaults_of(&rutile_parser::parse_expr(text)?);
+        let names = expression::default_references(&rutile_parser::parse_expr(text)?);
         if names.iter().any(|name| default(old, name) != default(new, name)) {
             return Ok(true);
         }

@@ -19,7 +19,7 @@ use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
 /// Number of keys checked concurrently.
-const PARALLEL: usize = 16;
+const CHECK_CONCURRENCY: usize = 16;
 /// Maximum number of attempts to repair a key after write conflicts.
 const ATTEMPTS_MAX: usize = 100;
 
@@ -35,18 +35,18 @@ pub async fn verify_unique(
     ctx: &StatementContext,
 ) -> Result<()> {
     let (client, eval) = (&ctx.client, &*ctx.eval);
-    let now = client.snapshot(client.timestamp().await?);
+    let snapshot = client.snapshot(client.timestamp().await?);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     for index in pending.indexes.iter().filter(|index| index.unique) {
         let checker = UniqueChecker { pending: &pending, table, index, eval, client };
-        let all = index::index_range(table, index);
+        let index_range = index::index_range(table, index);
         // Deleted entries may precede the first live entry.
-        let mut parts = sample::split_range(&now, all.clone(), threads).await?;
+        let mut parts = sample::split_range(&snapshot, index_range.clone(), threads).await?;
         match parts.first_mut() {
-            Some(first) => first.start = all.start,
-            None => parts.push(all),
+            Some(first) => first.start = index_range.start,
+            None => parts.push(index_range),
         }
-        try_join_all(parts.into_iter().map(|part| checker.verify_range(&now, part, ctx))).await?;
+        try_join_all(parts.into_iter().map(|part| checker.verify_range(&snapshot, part, ctx))).await?;
     }
     Ok(())
 }
@@ -67,16 +67,16 @@ struct KeyState {
 }
 
 impl UniqueChecker<'_> {
-    async fn verify_range(&self, now: &Snapshot, range: KeyRange, ctx: &StatementContext) -> Result<()> {
+    async fn verify_range(&self, snapshot: &Snapshot, range: KeyRange, ctx: &StatementContext) -> Result<()> {
         let options =
             ScanOptions { changed_since: Some(self.pending.snapshot.ts()), ..ScanOptions::default() };
-        let mut changed = now.scan(range, options);
+        let mut changed = snapshot.scan(range, options);
         while let Some(page) = changed.next_page().await? {
             ctx.check_cancelled()?;
-            let view = ReadView::from(now.clone());
+            let view = ReadView::from(snapshot.clone());
             let mut checks = FuturesUnordered::new();
             for pair in page {
-                if checks.len() == PARALLEL {
+                if checks.len() == CHECK_CONCURRENCY {
                     checks.next().await.transpose()?;
                 }
                 checks.push(self.verify_key(&view, pair.key));
@@ -127,17 +127,17 @@ impl UniqueChecker<'_> {
         let handle = |value: &Bytes| index::handle_of_entry(table, index, key, value);
         let handles: BTreeSet<Handle> = versions.iter().chain(&stored).map(handle).collect::<Result<_>>()?;
         let rows: Vec<Bytes> = handles.iter().map(|handle| row::row_key(table.id, handle)).collect();
-        let found = view.batch_get(rows.clone()).await?;
+        let row_values = view.batch_get(rows.clone()).await?;
         let mut expected: Option<Bytes> = None;
         for (handle, row_key) in handles.iter().zip(&rows) {
-            let Some(stored) = found.get(row_key) else { continue };
+            let Some(stored) = row_values.get(row_key) else { continue };
             let values = row::decode_row(self.eval, table, handle, stored)?;
-            for index_row in IndexRows::of(table, index, &values).rows() {
+            for index_row in IndexRows::new(table, index, &values).rows() {
                 let entry = index::entry(self.eval, table, index, index_row, handle)?;
                 if entry.key == *key
                     && expected.replace(entry.value.clone()).is_some_and(|other| other != entry.value)
                 {
-                    return Err(index::duplicate(table, index, &values));
+                    return Err(index::duplicate_entry_error(table, index, &values));
                 }
             }
         }

@@ -41,7 +41,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::bulk::ingest;
 use rutile_executor::bulk::ingest::IngestOutcome;
 use rutile_executor::bulk::sort::{Chunk, MergeIterator, SortedSource};
-use rutile_executor::bulk::{MEMORY_BYTES_MAX, Priority, blocking, spill};
+use rutile_executor::bulk::{MEMORY_BYTES_MAX, Priority, run_in_background, spill};
 use rutile_planner::context::StatementContext;
 
 /// Tables with fewer rows are backfilled with transactions.
@@ -79,9 +79,9 @@ pub async fn fill(
     if !ctx.client.supports(rutile_client::Feature::Files) || is_small(table, &ctx.client).await? {
         return rows::fill(table, indexes, progress, ctx).await.map(|()| None);
     }
-    let indexes = indexes_of(table, indexes);
-    let all = row::row_range(table.id);
-    let mut splitter = RangeSplitter::new(all.clone(), progress, &ctx.client);
+    let indexes = indexes_by_id(table, indexes);
+    let table_range = row::row_range(table.id);
+    let mut splitter = RangeSplitter::new(table_range.clone(), progress, &ctx.client);
     if !indexes.iter().any(|index| index.unique) {
         // Non-unique indexes need no cross-range check.
         splitter.begin_small();
@@ -97,18 +97,18 @@ pub async fn fill(
     let backfill = IngestBackfill::begin(table, &indexes, ts, progress, ctx);
     while let Some(range) = splitter.next().await? {
         let (BackfillResult { entries, .. }, parts) = backfill.fill_distributed(job, &range).await?;
-        let is_single_range = range == all && parts == 1;
+        let is_single_range = range == table_range && parts == 1;
         progress
             .finish_with(range, |checkpoint| *checkpoint.entries.entry(table.id.0).or_default() += entries);
         if is_single_range {
             return Ok(Some(PendingUniqueCheck { snapshot: backfill.snapshot.clone(), indexes }));
         }
     }
-    backfill.check_across_ranges(all).await?;
+    backfill.check_across_ranges(table_range).await?;
     Ok(Some(PendingUniqueCheck { snapshot: backfill.snapshot.clone(), indexes }))
 }
 
-fn indexes_of(table: &TableInfo, ids: &[IndexId]) -> Vec<Arc<IndexInfo>> {
+fn indexes_by_id(table: &TableInfo, ids: &[IndexId]) -> Vec<Arc<IndexInfo>> {
     ids.iter().filter_map(|id| table.indexes.iter().find(|info| info.id == *id).cloned()).collect()
 }
 
@@ -144,7 +144,7 @@ impl<'a> IngestBackfill<'a> {
         let gathered = self.gather(rows, &mut reservation).await?;
         result.rows = self.progress.rows().0 - before;
         for (index, sorted) in self.indexes.iter().zip(gathered) {
-            let merge = blocking(move || MergeIterator::new(sorted, INDEX_PREFIX_LEN)).await?;
+            let merge = run_in_background(move || MergeIterator::new(sorted, INDEX_PREFIX_LEN)).await?;
             let entries = self.ingest(index, merge).await?;
             if index.unique {
                 result.entries += entries;
@@ -155,16 +155,18 @@ impl<'a> IngestBackfill<'a> {
 
     /// Detects duplicates across ranges. They collapse into one entry, so the index has fewer entries than
     /// were written.
-    async fn check_across_ranges(&self, all: KeyRange) -> Result<()> {
-        let expected =
-            self.progress.checkpoint().and_then(|anchor| anchor.entries.get(&self.table.id.0).copied());
+    async fn check_across_ranges(&self, table_range: KeyRange) -> Result<()> {
+        let expected = self
+            .progress
+            .checkpoint()
+            .and_then(|checkpoint| checkpoint.entries.get(&self.table.id.0).copied());
         let mut actual = 0;
         for index in self.indexes.iter().filter(|index| index.unique) {
             actual += count(&self.snapshot, index::index_range(self.table, index), self.ctx).await?;
         }
         if expected != Some(actual) {
             // Backfill again as one range, so that the duplicates collide and are reported.
-            self.fill_range(all).await?;
+            self.fill_range(table_range).await?;
         }
         Ok(())
     }
@@ -172,7 +174,7 @@ impl<'a> IngestBackfill<'a> {
     /// Scans a row range and returns its sorted entries for each index.
     async fn gather(&self, rows: KeyRange, reservation: &mut Reservation) -> Result<Vec<Vec<SortedSource>>> {
         let memory_max = MEMORY_BYTES_MAX.min(self.ctx.memory.quota_bytes() / 3);
-        let mut all: Vec<Vec<SortedSource>> = self.indexes.iter().map(|_| Vec::new()).collect();
+        let mut sources: Vec<Vec<SortedSource>> = self.indexes.iter().map(|_| Vec::new()).collect();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let view = ReadView::from(self.snapshot.clone());
         let request = self.entries.request()?;
@@ -186,7 +188,7 @@ impl<'a> IngestBackfill<'a> {
                 Some((pages, page)) = reading.next(), if working.len() <= threads => {
                     if let Some(page) = page? {
                         let entries = Arc::clone(&self.entries);
-                        working.push(blocking(move || entries.encode_page(page)));
+                        working.push(run_in_background(move || entries.encode_page(page)));
                         reading.push(next_page(pages));
                     }
                     None
@@ -197,15 +199,15 @@ impl<'a> IngestBackfill<'a> {
             let Some((rows, chunks)) = chunks else { continue };
             self.progress.add_rows_throttled(rows).await;
             reservation.grow(chunks.iter().map(Chunk::bytes).sum())?;
-            all.iter_mut().zip(chunks).for_each(|(all, chunk)| all.push(SortedSource::InMemory(chunk)));
+            sources.iter_mut().zip(chunks).for_each(|(all, chunk)| all.push(SortedSource::InMemory(chunk)));
             if reservation.bytes() > memory_max {
-                for sorted in &mut all {
+                for sorted in &mut sources {
                     spill(sorted, INDEX_PREFIX_LEN, Priority::Background).await?;
                 }
                 reservation.force_resize(0);
             }
         }
-        Ok(all)
+        Ok(sources)
     }
 
     /// Ingests the entries of one index and returns their number.
@@ -222,7 +224,7 @@ impl<'a> IngestBackfill<'a> {
         let stored = self.snapshot.get(&row::row_key(self.table.id, &handle)).await?;
         let stored = stored.ok_or_else(|| Error::internal("index entry has no row"))?;
         let row = row::decode_row(&self.ctx.eval, self.table, &handle, &stored)?;
-        Ok(index::duplicate(self.table, index, &row))
+        Ok(index::duplicate_entry_error(self.table, index, &row))
     }
 }
 
@@ -236,12 +238,12 @@ pub async fn count(snapshot: &Snapshot, range: KeyRange, ctx: &StatementContext)
     let parts = sample::split_range(snapshot, range, 2 * threads).await?;
     let counting = parts.into_iter().map(|part| async {
         let options = ScanOptions { key_only: true, ..ScanOptions::default() };
-        let (mut pages, mut found) = (snapshot.scan(part, options), 0);
+        let (mut pages, mut keys) = (snapshot.scan(part, options), 0);
         while let Some(page) = pages.next_page().await? {
             ctx.check_cancelled()?;
-            found += page.len() as u64;
+            keys += page.len() as u64;
         }
-        Ok::<_, Error>(found)
+        Ok::<_, Error>(keys)
     });
     Ok(futures::future::try_join_all(counting).await?.into_iter().sum())
 }

@@ -43,7 +43,7 @@ pub async fn fill(
     let backfill = TxnBackfill { table, indexes: added, ctx };
     for range in progress.remaining_in(&row::row_range(table.id)) {
         backfill
-            .range(range, |rows, done| {
+            .fill_range(range, |rows, done| {
                 progress.add_rows(rows);
                 progress.finish(done);
             })
@@ -84,7 +84,7 @@ impl<'a> TxnBackfill<'a> {
                 for ExpectedEntry { entry, row_key, .. } in expected {
                     if entry.distinct && stored.get(&entry.key) != Some(&entry.value) {
                         is_complete = false;
-                        self.range(KeyRange::point(&row_key), |_, _| ()).await?;
+                        self.fill_range(KeyRange::point(&row_key), |_, _| ()).await?;
                     }
                 }
             }
@@ -96,11 +96,11 @@ impl<'a> TxnBackfill<'a> {
     }
 
     /// Backfills a row range. Calls `done` with the row count and key range of each batch.
-    async fn range(&self, mut range: KeyRange, done: impl Fn(u64, KeyRange)) -> Result<()> {
+    async fn fill_range(&self, mut range: KeyRange, done: impl Fn(u64, KeyRange)) -> Result<()> {
         let mut attempts = 0;
         while !range.is_empty() {
             self.ctx.check_cancelled()?;
-            match self.batch(&range).await {
+            match self.fill_batch(&range).await {
                 Ok((rows, next)) => {
                     done(rows, KeyRange::new(range.start, next.clone()));
                     range.start = next;
@@ -115,7 +115,7 @@ impl<'a> TxnBackfill<'a> {
 
     /// Backfills the first batch of rows in `range`. Returns their number and the start key of the next
     /// batch.
-    async fn batch(&self, range: &KeyRange) -> Result<(u64, Bytes)> {
+    async fn fill_batch(&self, range: &KeyRange) -> Result<(u64, Bytes)> {
         let txn =
             self.ctx.client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
         let options = ScanOptions { limit: Some(BATCH_ROWS), ..ScanOptions::default() };
@@ -127,10 +127,11 @@ impl<'a> TxnBackfill<'a> {
         let expected = self.entries(&pairs)?;
         let existing = txn.batch_get(distinct_keys(&expected)).await?;
         for ExpectedEntry { index, entry, row, .. } in expected {
-            let other = existing.get(&entry.key).cloned().or_else(|| txn.own_write(&entry.key).flatten());
+            let other =
+                existing.get(&entry.key).cloned().or_else(|| txn.buffered_write(&entry.key).flatten());
             match other {
                 Some(value) if entry.distinct && value != entry.value => {
-                    return Err(index::duplicate(self.table, index, &row));
+                    return Err(index::duplicate_entry_error(self.table, index, &row));
                 }
                 Some(_) if entry.distinct => {}
                 _ => txn.put(entry.key, entry.value)?,
@@ -148,7 +149,7 @@ impl<'a> TxnBackfill<'a> {
             let handle = row::handle_of_row_key(table, &pair.key)?;
             let row = Arc::new(row::decode_row(eval, table, &handle, &pair.value)?);
             for &index in &self.indexes {
-                for index_row in IndexRows::of(table, index, &row).rows() {
+                for index_row in IndexRows::new(table, index, &row).rows() {
                     let entry = index::entry(eval, table, index, index_row, &handle)?;
                     expected.push(ExpectedEntry {
                         index,
@@ -164,5 +165,5 @@ impl<'a> TxnBackfill<'a> {
 }
 
 fn distinct_keys(expected: &[ExpectedEntry<'_>]) -> Vec<Bytes> {
-    expected.iter().filter(|wanted| wanted.entry.distinct).map(|wanted| wanted.entry.key.clone()).collect()
+    expected.iter().filter(|item| item.entry.distinct).map(|item| item.entry.key.clone()).collect()
 }

@@ -133,7 +133,7 @@ impl EntryEncoder {
             };
             let handle = handle.ok_or_else(|| Error::internal("scanned row has no handle"))?;
             for ((index, key), chunk) in self.indexes.iter().zip(&mut entry_keys).zip(&mut *chunks) {
-                for index_row in IndexRows::of(&self.table, index, &row).rows() {
+                for index_row in IndexRows::new(&self.table, index, &row).rows() {
                     key.truncate(INDEX_PREFIX_LEN);
                     value.clear();
                     let distinct = index::write_key(key, &self.eval, &self.table, index, index_row, &handle)?;

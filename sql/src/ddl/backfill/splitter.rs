@@ -10,9 +10,9 @@ use crate::ddl::job::progress::ProgressTracker;
 use rutile_error::Result;
 
 /// Number of regions in the first range. Most tables have fewer.
-const REGIONS: usize = 16;
+const INITIAL_REGIONS: usize = 16;
 /// Number of regions in the first range when extra ranges cost nothing.
-const REGIONS_FEW: usize = 2;
+const INITIAL_REGIONS_SMALL: usize = 2;
 /// Maximum number of regions whose rows are scanned and sorted at once.
 const REGIONS_MAX: usize = 64;
 /// Target duration of one range, which bounds the work lost in a failover.
@@ -20,7 +20,7 @@ const TARGET_DURATION: Duration = Duration::from_secs(20);
 
 /// Yields the unfinished parts of a key range.
 pub struct RangeSplitter<'a> {
-    all: KeyRange,
+    range: KeyRange,
     progress: &'a ProgressTracker,
     client: &'a Client,
     regions: usize,
@@ -29,13 +29,13 @@ pub struct RangeSplitter<'a> {
 
 impl<'a> RangeSplitter<'a> {
     /// Creates a splitter. Each range must be recorded in `progress` before the next one is requested.
-    pub fn new(all: KeyRange, progress: &'a ProgressTracker, client: &'a Client) -> RangeSplitter<'a> {
-        RangeSplitter { all, progress, client, regions: REGIONS, started_at: None }
+    pub fn new(range: KeyRange, progress: &'a ProgressTracker, client: &'a Client) -> RangeSplitter<'a> {
+        RangeSplitter { range, progress, client, regions: INITIAL_REGIONS, started_at: None }
     }
 
     /// Starts with a small range that finishes quickly.
     pub fn begin_small(&mut self) {
-        self.regions = REGIONS_FEW;
+        self.regions = INITIAL_REGIONS_SMALL;
     }
 
     /// Returns the next range, sized by the duration of the previous one.
@@ -48,7 +48,7 @@ impl<'a> RangeSplitter<'a> {
             let scale = TARGET_DURATION.as_secs_f64() / started_at.elapsed().as_secs_f64().max(0.001);
             self.regions = ((self.regions as f64 * scale) as usize).clamp(1, REGIONS_MAX);
         }
-        let Some(remaining) = self.progress.remaining_in(&self.all).into_iter().next() else {
+        let Some(remaining) = self.progress.remaining_in(&self.range).into_iter().next() else {
             return Ok(None);
         };
         let end = self.range_end(&remaining).await?;

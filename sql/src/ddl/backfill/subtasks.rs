@@ -11,7 +11,7 @@ use std::time::Duration;
 use rutile_client::{Client, KeyRange, Timestamp, TxnOptions};
 use tokio::task::JoinHandle;
 
-use super::{IngestBackfill, indexes_of};
+use super::{IngestBackfill, indexes_by_id};
 use crate::ddl::job::context::JobHost;
 use crate::ddl::job::progress::{ProgressTracker, StopReason};
 use rutile_catalog::Catalog;
@@ -39,22 +39,22 @@ impl IngestBackfill<'_> {
             return Ok((self.fill_range(local).await?, 1));
         }
         edit(job, &self.ctx.client, |stored| stored.clone_from(&subtasks)).await?;
-        let all = async {
-            let mut all = self.fill_range(local).await?;
+        let run = async {
+            let mut total = self.fill_range(local).await?;
             for (server, subtask) in &subtasks {
                 let result = self.await_subtask(job, *server, subtask, catalog).await?;
-                all.rows += result.rows;
-                all.entries += result.entries;
+                total.rows += result.rows;
+                total.entries += result.entries;
             }
-            Ok((all, 1 + subtasks.len()))
+            Ok((total, 1 + subtasks.len()))
         };
-        let all = all.await;
+        let outcome = run.await;
         // Remove the subtasks even after a failure, so that the other servers stop too.
         edit(job, &self.ctx.client, |stored| {
             stored.retain(|server, subtask| subtasks.get(server) != Some(subtask))
         })
         .await?;
-        all
+        outcome
     }
 
     /// Splits a range into this server's part and subtasks for the other servers.
@@ -64,10 +64,10 @@ impl IngestBackfill<'_> {
         if regions.len() < 2 * REGIONS_MIN || self.progress.limit().is_some() {
             return Ok((local, subtasks));
         }
-        let mut others = catalog.responding_servers().await?;
-        others.retain(|server| *server != catalog.server_id());
-        let parts = (others.len() + 1).min(regions.len() / REGIONS_MIN);
-        for (part, server) in (1..parts).rev().zip(others) {
+        let mut other_servers = catalog.responsive_servers().await?;
+        other_servers.retain(|server| *server != catalog.server_id());
+        let parts = (other_servers.len() + 1).min(regions.len() / REGIONS_MIN);
+        for (part, server) in (1..parts).rev().zip(other_servers) {
             let end =
                 std::mem::replace(&mut local.end, regions[part * regions.len() / parts].1.start.clone());
             let (indexes, rows) =
@@ -93,22 +93,22 @@ impl IngestBackfill<'_> {
             let stored =
                 meta::subtasks(&self.ctx.client.snapshot(Timestamp::MAX), job).await?.remove(&server);
             match stored
-                .filter(|noted| (&noted.rows, noted.snapshot_ts) == (&subtask.rows, subtask.snapshot_ts))
+                .filter(|record| (&record.rows, record.snapshot_ts) == (&subtask.rows, subtask.snapshot_ts))
             {
                 Some(Subtask { result: Some(filled), .. }) => {
                     self.progress.add_rows_throttled(filled.rows).await;
                     return Ok(filled);
                 }
-                Some(_) if catalog.responding_servers().await?.contains(&server) => {
+                Some(_) if catalog.responsive_servers().await?.contains(&server) => {
                     tokio::time::sleep(POLL_INTERVAL).await
                 }
-                _ => return self.fill_range(range_of(subtask)).await,
+                _ => return self.fill_range(subtask_range(subtask)).await,
             }
         }
     }
 }
 
-fn range_of(subtask: &Subtask) -> KeyRange {
+fn subtask_range(subtask: &Subtask) -> KeyRange {
     KeyRange::new(subtask.rows.0.clone(), subtask.rows.1.clone())
 }
 
@@ -209,11 +209,11 @@ async fn fill(
         .physical_tables()
         .find(|table| table.id == subtask.table);
     let table = Arc::new(table.ok_or(Error::SchemaChanged)?.clone());
-    let indexes = indexes_of(&table, &subtask.indexes);
+    let indexes = indexes_by_id(&table, &subtask.indexes);
     if indexes.len() < subtask.indexes.len() {
         return Err(Error::SchemaChanged);
     }
     IngestBackfill::begin(&table, &indexes, Timestamp(subtask.snapshot_ts), progress, &ctx)
-        .fill_range(range_of(subtask))
+        .fill_range(subtask_range(subtask))
         .await
 }

@@ -55,7 +55,7 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
             origin_default: ColumnDefault::Null,
             auto_increment: def.ty.name == TypeName::Serial,
             on_update_now: false,
-            generated: generated::of_column(def, ctx)?,
+            generated: generated::from_column_def(def, ctx)?,
             comment: String::new(),
             invisible: false,
             hidden: false,
@@ -83,7 +83,7 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
         None if info.ty.not_null || column.primary || info.generated.is_some() => ColumnDefault::None,
         None => ColumnDefault::Null,
         Some(_) if info.auto_increment => return Err(Error::InvalidDefault { column: info.name.clone() }),
-        Some((expr, text, parenthesized)) => default_of(info, expr, text, parenthesized, ctx)?,
+        Some((expr, text, parenthesized)) => build_default(info, expr, text, parenthesized, ctx)?,
     };
     Ok(column)
 }
@@ -200,7 +200,7 @@ fn is_now(call: &Function) -> bool {
 /// # Errors
 ///
 /// Returns `InvalidDefault` or `BlobCantHaveDefault`, or fails if a default expression is not allowed.
-pub fn default_of(
+pub fn build_default(
     info: &ColumnInfo,
     expr: &Expr,
     text: &str,

@@ -9,8 +9,8 @@ use rutile_expr::context::WarningLevel;
 use rutile_catalog::model::TableInfo;
 use rutile_error::{Error, Result};
 
-const TABLE_MAX: usize = 2048;
-const PART_MAX: usize = 1024;
+const TABLE_COMMENT_CHARS_MAX: usize = 2048;
+const COLUMN_OR_INDEX_COMMENT_CHARS_MAX: usize = 1024;
 
 /// Enforces the length limits on all comments of a definition.
 ///
@@ -19,18 +19,22 @@ const PART_MAX: usize = 1024;
 /// Returns error 1628, 1629 or 1688 for an overlong comment in strict mode.
 pub fn enforce_limits(table: &mut TableInfo, eval: &EvalContext) -> Result<()> {
     let name = &table.name;
-    let error = || Error::TooLongTableComment { table: name.clone(), max: TABLE_MAX };
-    enforce_limit(&mut table.comment, TABLE_MAX, error, eval)?;
+    let error = || Error::TooLongTableComment { table: name.clone(), max: TABLE_COMMENT_CHARS_MAX };
+    enforce_limit(&mut table.comment, TABLE_COMMENT_CHARS_MAX, error, eval)?;
     for column in &mut table.columns {
         let name = &column.name;
-        let error = || Error::TooLongFieldComment { column: name.clone(), max: PART_MAX };
-        enforce_limit(&mut column.comment, PART_MAX, error, eval)?;
+        let error =
+            || Error::TooLongFieldComment { column: name.clone(), max: COLUMN_OR_INDEX_COMMENT_CHARS_MAX };
+        enforce_limit(&mut column.comment, COLUMN_OR_INDEX_COMMENT_CHARS_MAX, error, eval)?;
     }
-    for index in table.indexes.iter_mut().filter(|index| index.comment.len() > PART_MAX) {
+    for index in
+        table.indexes.iter_mut().filter(|index| index.comment.len() > COLUMN_OR_INDEX_COMMENT_CHARS_MAX)
+    {
         let index = Arc::make_mut(index);
         let name = &index.name;
-        let error = || Error::TooLongIndexComment { index: name.clone(), max: PART_MAX };
-        enforce_limit(&mut index.comment, PART_MAX, error, eval)?;
+        let error =
+            || Error::TooLongIndexComment { index: name.clone(), max: COLUMN_OR_INDEX_COMMENT_CHARS_MAX };
+        enforce_limit(&mut index.comment, COLUMN_OR_INDEX_COMMENT_CHARS_MAX, error, eval)?;
     }
     Ok(())
 }

@@ -45,10 +45,11 @@ pub fn build_with(
 ) -> Result<TableInfo> {
     let create = &*generated_key::with_key(create, ctx)?;
     check_table_name(&create.name.name)?;
-    let mut given = vec![table_options::default_engine(create.temporary, ctx)?];
-    given.extend_from_slice(&create.options);
-    let options = table_options::read(&given, &create.name.name)?;
-    let collation = types::collation_of(options.charset.as_deref(), options.collate.as_deref(), database)?;
+    let mut option_list = vec![table_options::default_engine(create.temporary, ctx)?];
+    option_list.extend_from_slice(&create.options);
+    let options = table_options::read(&option_list, &create.name.name)?;
+    let collation =
+        types::resolve_collation(options.charset.as_deref(), options.collate.as_deref(), database)?;
     let mut columns: Vec<BuiltColumn> = Vec::with_capacity(create.columns.len() + selected.len());
     for def in &create.columns {
         check_new_name(&columns, &def.name)?;
@@ -146,10 +147,15 @@ pub fn add_foreign_keys(
     fk_context: ForeignKeyContext<'_>,
 ) -> Result<()> {
     let mut definitions: Vec<ForeignKeyDef> =
-        create.columns.iter().flat_map(ForeignKeyDef::all_of_column).collect();
+        create.columns.iter().flat_map(ForeignKeyDef::from_column_def).collect();
     for constraint in &create.constraints {
         if let TableConstraint::ForeignKey { name, index, columns, reference } = constraint {
-            definitions.push(ForeignKeyDef::of_table(name.as_ref(), index.as_ref(), columns, reference)?);
+            definitions.push(ForeignKeyDef::from_constraint(
+                name.as_ref(),
+                index.as_ref(),
+                columns,
+                reference,
+            )?);
         }
     }
     for definition in &definitions {
@@ -176,7 +182,7 @@ pub fn check_table_name(name: &str) -> Result<()> {
 
 /// Returns the index definitions in MySQL's naming order: column attributes first, then table constraints.
 fn index_defs(create: &CreateTable, columns: &[BuiltColumn]) -> Result<Vec<IndexDef>> {
-    let of_column = |kind, name: &str| IndexDef {
+    let column_index = |kind, name: &str| IndexDef {
         kind,
         name: None,
         columns: vec![IndexColumn {
@@ -188,10 +194,10 @@ fn index_defs(create: &CreateTable, columns: &[BuiltColumn]) -> Result<Vec<Index
     let mut defs = Vec::new();
     for column in columns {
         if column.primary {
-            defs.push(of_column(IndexKind::Primary, &column.info.name));
+            defs.push(column_index(IndexKind::Primary, &column.info.name));
         }
         if column.unique {
-            defs.push(of_column(IndexKind::Unique, &column.info.name));
+            defs.push(column_index(IndexKind::Unique, &column.info.name));
         }
     }
     for constraint in &create.constraints {
@@ -234,14 +240,14 @@ fn build_indexes(
 ) -> Result<Vec<Arc<IndexInfo>>> {
     let mut indexes: Vec<Arc<IndexInfo>> = Vec::with_capacity(defs.len());
     // Collect the explicit names first, so that generated names avoid them.
-    let given: Vec<&str> = defs.iter().filter_map(|def| def.name.as_deref()).collect();
+    let explicit_names: Vec<&str> = defs.iter().filter_map(|def| def.name.as_deref()).collect();
     for (position, def) in defs.iter().enumerate() {
         let named = def.name.is_some();
-        let taken = |name: &str| {
+        let name_in_use = |name: &str| {
             indexes.iter().any(|index: &Arc<IndexInfo>| index.name.eq_ignore_ascii_case(name))
-                || (!named && given.iter().any(|other| other.eq_ignore_ascii_case(name)))
+                || (!named && explicit_names.iter().any(|other| other.eq_ignore_ascii_case(name)))
         };
-        let index = index::build(def, IndexId(position as i64 + 1), columns, taken)?;
+        let index = index::build(def, IndexId(position as i64 + 1), columns, name_in_use)?;
         indexes.push(Arc::new(index));
     }
     index::sort(&mut indexes, columns);

@@ -77,11 +77,16 @@ pub fn first_nondeterministic_function(expr: &ast::Expr) -> Option<String> {
 /// Fails if the expression cannot be parsed.
 pub fn references(text: &str) -> Result<Vec<String>> {
     let expr = rutile_parser::parse_expr(text)?;
-    Ok(expr.column_names().into_iter().map(|name| name.name.clone()).chain(defaults_of(&expr)).collect())
+    Ok(expr
+        .column_names()
+        .into_iter()
+        .map(|name| name.name.clone())
+        .chain(default_references(&expr))
+        .collect())
 }
 
 /// Returns the columns referenced as `DEFAULT(column)`.
-pub fn defaults_of(expr: &ast::Expr) -> Vec<String> {
+pub fn default_references(expr: &ast::Expr) -> Vec<String> {
     let mut names = Vec::new();
     expr.any(&mut |part| {
         if let E::Default(Some(column)) = part {
@@ -168,10 +173,10 @@ pub fn stored(owner: ExprOwner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalCo
         if rutile_expr::agg::is_aggregate(&name) {
             return Err(Error::InvalidGroupFunction);
         }
-        let known = rutile_expr::registry::exists(&name);
-        if !known || !owner.allows(&name) {
-            let known = known || STATEFUL_FUNCTIONS.contains(&name.as_str());
-            return Err(owner.disallowed_function(&if known { name } else { format!("`{name}`") }));
+        let is_builtin = rutile_expr::registry::exists(&name);
+        if !is_builtin || !owner.allows(&name) {
+            let is_builtin = is_builtin || STATEFUL_FUNCTIONS.contains(&name.as_str());
+            return Err(owner.disallowed_function(&if is_builtin { name } else { format!("`{name}`") }));
         }
     }
     let charset = ctx.connection_collation.charset().name();
@@ -180,7 +185,7 @@ pub fn stored(owner: ExprOwner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalCo
 
 /// Returns the canonical lowercase names of the functions that an expression calls.
 fn functions(expr: &ast::Expr) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut names = Vec::new();
     expr.any(&mut |part| {
         let name = match part {
             E::Function(function) => function.name.to_lowercase(),
@@ -188,9 +193,9 @@ fn functions(expr: &ast::Expr) -> Vec<String> {
             E::Match { .. } => "match".to_owned(),
             _ => return false,
         };
-        let known = rutile_expr::registry::lookup(&name);
-        found.push(known.map_or(name, |entry| entry.function.name.to_owned()));
+        let builtin = rutile_expr::registry::lookup(&name);
+        names.push(builtin.map_or(name, |entry| entry.function.name.to_owned()));
         false
     });
-    found
+    names
 }

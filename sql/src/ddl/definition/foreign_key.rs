@@ -9,7 +9,7 @@ use rutile_catalog::model::{
     CatalogChange, ColumnId, ForeignKeyInfo, IndexInfo, InfoSchema, ReferentialAction, SchemaState, TableId,
     TableInfo,
 };
-use rutile_catalog::table::foreign_key::name_of;
+use rutile_catalog::table::foreign_key::constraint_name;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{IndexColumn, IndexDef, IndexKeyPart, IndexKind, IndexOptions, Reference};
@@ -26,7 +26,7 @@ pub struct ForeignKeyDef {
 
 impl ForeignKeyDef {
     /// Creates the definition for `column … REFERENCES …`.
-    pub fn of_column(column: &str, reference: &Reference) -> ForeignKeyDef {
+    pub fn from_column_reference(column: &str, reference: &Reference) -> ForeignKeyDef {
         ForeignKeyDef {
             name: None,
             index: None,
@@ -40,7 +40,7 @@ impl ForeignKeyDef {
     /// # Errors
     ///
     /// Fails if a key part is an expression.
-    pub fn of_table(
+    pub fn from_constraint(
         name: Option<&String>,
         index: Option<&String>,
         columns: &[IndexColumn],
@@ -56,9 +56,11 @@ impl ForeignKeyDef {
     }
 
     /// Returns the foreign keys declared in a column definition.
-    pub fn all_of_column(def: &ast::ColumnDef) -> impl Iterator<Item = ForeignKeyDef> {
+    pub fn from_column_def(def: &ast::ColumnDef) -> impl Iterator<Item = ForeignKeyDef> {
         def.options.iter().filter_map(|option| match option {
-            ast::ColumnOption::References(reference) => Some(ForeignKeyDef::of_column(&def.name, reference)),
+            ast::ColumnOption::References(reference) => {
+                Some(ForeignKeyDef::from_column_reference(&def.name, reference))
+            }
             _ => None,
         })
     }
@@ -108,14 +110,14 @@ pub fn build(
         Some(name) => name.clone(),
         None => generated_name(table),
     };
-    check_name_free(&name, table, context)?;
+    check_name_unique(&name, table, context)?;
     let mut columns: Vec<ColumnId> = Vec::with_capacity(def.columns.len());
     for column in &def.columns {
         let offset = table.column_offset(column);
         let offset = offset.ok_or_else(|| Error::KeyColumnMissing { column: column.clone() })?;
         columns.push(table.columns[offset].id);
     }
-    let supports_key = |index: &Arc<IndexInfo>| index.serves_foreign_key(&columns);
+    let supports_key = |index: &Arc<IndexInfo>| index.supports_foreign_key(&columns);
     let index = (!table.indexes.iter().any(supports_key)).then(|| index_for(def, table));
     if !table.supports_foreign_keys() {
         return Ok((None, index));
@@ -126,8 +128,8 @@ pub fn build(
     let parent = match context.names_table(table, &parent_database, &parent_name) {
         true => Some(table),
         false => {
-            let found = context.schema.table(&parent_database, &parent_name);
-            found.filter(|parent| parent.view.is_none()).map(|parent| &**parent)
+            let candidate = context.schema.table(&parent_database, &parent_name);
+            candidate.filter(|parent| parent.view.is_none()).map(|parent| &**parent)
         }
     };
     if table.partitioning.is_some() || parent.is_some_and(|parent| parent.partitioning.is_some()) {
@@ -205,11 +207,11 @@ fn number_of_generated(table: &str, key: &str) -> Option<u64> {
 }
 
 /// Checks that the foreign key name is unique within the database.
-fn check_name_free(name: &str, table: &TableInfo, context: ForeignKeyContext<'_>) -> Result<()> {
-    let others =
+fn check_name_unique(name: &str, table: &TableInfo, context: ForeignKeyContext<'_>) -> Result<()> {
+    let tables =
         context.schema.database(context.database).into_iter().flat_map(|entry| entry.tables.values());
-    let others = others.filter(|other| other.id != table.id).flat_map(|other| &other.foreign_keys);
-    match others.chain(&table.foreign_keys).any(|key| key.name.eq_ignore_ascii_case(name)) {
+    let other_keys = tables.filter(|other| other.id != table.id).flat_map(|other| &other.foreign_keys);
+    match other_keys.chain(&table.foreign_keys).any(|key| key.name.eq_ignore_ascii_case(name)) {
         true => Err(Error::DupForeignKeyName { name: name.to_owned() }),
         false => Ok(()),
     }
@@ -271,15 +273,15 @@ fn check_parent(table: &TableInfo, key: &ForeignKeyInfo, parent: &TableInfo) -> 
             return Err(Error::ForeignKeyUsesVirtual { name, column });
         }
         let child_column = table.columns.iter().find(|column| column.id == *child_id);
-        if let Some(own) =
+        if let Some(incompatible) =
             child_column.filter(|child_column| !is_compatible(&child_column.ty, &parent_column.ty))
         {
-            let (column, referenced) = (own.name.clone(), parent_column.name.clone());
+            let (column, referenced) = (incompatible.name.clone(), parent_column.name.clone());
             return Err(Error::IncompatibleReference { column, referenced, name: key.name.clone() });
         }
         referenced.push(parent_column.id);
     }
-    match parent.unique_key_of(&referenced) {
+    match parent.unique_key_on(&referenced) {
         Some(_) => Ok(()),
         None => Err(Error::NoReferencedKey { name: key.name.clone(), table: parent.name.clone() }),
     }
@@ -346,8 +348,8 @@ pub fn propagate(
     context: ForeignKeyContext<'_>,
 ) -> Result<Vec<CatalogChange>> {
     if let Some(old) = old {
-        check_own(old, new)?;
-        rename_own(old, new, to, context);
+        check_child_keys(old, new)?;
+        rename_constraints(old, new, to, context);
     }
     let referrers: Vec<_> = match old {
         Some(old) => context.schema.referrers(old.id).to_vec(),
@@ -390,7 +392,7 @@ fn needed_index(old: &TableInfo, new: &TableInfo) -> Error {
 }
 
 /// Checks that the table's own foreign keys still have their columns and an index.
-fn check_own(old: &TableInfo, new: &TableInfo) -> Result<()> {
+fn check_child_keys(old: &TableInfo, new: &TableInfo) -> Result<()> {
     for key in &new.foreign_keys {
         let exists = |id: &ColumnId| new.columns.iter().any(|column| column.id == *id);
         if let Some(dropped) = key.columns.iter().find(|id| !exists(id)) {
@@ -400,7 +402,7 @@ fn check_own(old: &TableInfo, new: &TableInfo) -> Result<()> {
         }
         check_nullable(new, key)?;
         check_generated(new, key)?;
-        if !new.indexes.iter().any(|index| index.serves_foreign_key(&key.columns)) {
+        if !new.indexes.iter().any(|index| index.supports_foreign_key(&key.columns)) {
             return Err(needed_index(old, new));
         }
     }
@@ -408,7 +410,7 @@ fn check_own(old: &TableInfo, new: &TableInfo) -> Result<()> {
 }
 
 /// Updates self-referencing keys, and constraint names generated from the table name.
-fn rename_own(old: &TableInfo, new: &mut TableInfo, to: &str, context: ForeignKeyContext<'_>) {
+fn rename_constraints(old: &TableInfo, new: &mut TableInfo, to: &str, context: ForeignKeyContext<'_>) {
     let (columns, name) = (new.columns.clone(), new.name.clone());
     for check in &mut new.checks {
         if let Some(number) = check.name.strip_prefix(&format!("{}_chk_", old.name)) {
@@ -471,7 +473,7 @@ pub fn check_unreferenced(dropped: &[TableId], schema: &InfoSchema) -> Result<()
 /// Returns `TruncateReferenced` otherwise.
 pub fn check_truncate(table: TableId, schema: &InfoSchema) -> Result<()> {
     match schema.referrers(table).iter().find(|other| other.table.id != table) {
-        Some(other) => Err(Error::TruncateReferenced { key: name_of(other) }),
+        Some(other) => Err(Error::TruncateReferenced { key: constraint_name(other) }),
         None => Ok(()),
     }
 }

@@ -13,7 +13,7 @@ use rutile_parser::ast;
 ///
 /// Returns `WrongUsage` for a conflicting attribute such as DEFAULT, or fails if the expression is not
 /// allowed.
-pub fn of_column(def: &ast::ColumnDef, ctx: &EvalContext) -> Result<Option<GeneratedColumn>> {
+pub fn from_column_def(def: &ast::ColumnDef, ctx: &EvalContext) -> Result<Option<GeneratedColumn>> {
     use ast::ColumnOption as O;
     let generated = def.options.iter().find_map(|option| match option {
         O::Generated { expr, text, stored } => Some((expr, text, *stored)),
@@ -69,7 +69,9 @@ pub fn check(table: &TableInfo) -> Result<()> {
     }
     let mut key = table.primary().into_iter().flat_map(|primary| &primary.columns);
     match key.any(|part| table.columns[part.offset].is_virtual()) {
-        true => Err(Error::UnsupportedActionOnGeneratedColumn { what: "Defining a virtual generated column as primary key" }),
+        true => Err(Error::UnsupportedActionOnGeneratedColumn {
+            what: "Defining a virtual generated column as primary key",
+        }),
         false => Ok(()),
     }
 }

@@ -25,7 +25,7 @@ pub fn build(
     def: &IndexDef,
     id: IndexId,
     columns: &[ColumnInfo],
-    taken: impl Fn(&str) -> bool,
+    name_in_use: impl Fn(&str) -> bool,
 ) -> Result<IndexInfo> {
     match def.kind {
         IndexKind::Fulltext => return Err(Error::not_supported("FULLTEXT indexes")),
@@ -46,16 +46,18 @@ pub fn build(
         if parts.iter().any(|other: &IndexColumnInfo| other.column == column.id) {
             return Err(Error::DupFieldName { column: name.clone() });
         }
-        let prefix = prefix_of(column, *length)?;
+        let prefix = prefix_length(column, *length)?;
         let multi = column.elements.is_some();
         parts.push(IndexColumnInfo { column: column.id, offset, prefix, desc: part.desc, multi });
     }
     check_length(&parts, columns)?;
     let name = match &def.name {
         _ if primary => PRIMARY.to_string(),
-        Some(name) => checked_name(name, &taken)?,
-        None if parts.iter().any(|part| columns[part.offset].hidden) => generated_name(FUNCTIONAL, &taken),
-        None => generated_name(&columns[parts[0].offset].name, &taken),
+        Some(name) => checked_name(name, &name_in_use)?,
+        None if parts.iter().any(|part| columns[part.offset].hidden) => {
+            generated_name(FUNCTIONAL, &name_in_use)
+        }
+        None => generated_name(&columns[parts[0].offset].name, &name_in_use),
     };
     if primary && def.options.invisible == Some(true) {
         return Err(Error::DropPrimaryInvisible);
@@ -80,26 +82,26 @@ fn find<'a>(columns: &'a [ColumnInfo], name: &str) -> Option<(usize, &'a ColumnI
     columns.iter().enumerate().find(|(_, column)| column.name.to_lowercase() == name.to_lowercase())
 }
 
-fn checked_name(name: &str, taken: impl Fn(&str) -> bool) -> Result<String> {
+fn checked_name(name: &str, name_in_use: impl Fn(&str) -> bool) -> Result<String> {
     if name.eq_ignore_ascii_case(PRIMARY) || name.is_empty() || name.ends_with(' ') {
         return Err(Error::WrongNameForIndex { key: name.into() });
     }
-    if taken(name) {
+    if name_in_use(name) {
         return Err(Error::DupKeyName { key: name.into() });
     }
     Ok(name.into())
 }
 
 /// Generates an index name as MySQL does: the first column's name, with a numeric suffix if that is taken.
-fn generated_name(column: &str, taken: impl Fn(&str) -> bool) -> String {
-    if !taken(column) && !column.eq_ignore_ascii_case(PRIMARY) {
+fn generated_name(column: &str, name_in_use: impl Fn(&str) -> bool) -> String {
+    if !name_in_use(column) && !column.eq_ignore_ascii_case(PRIMARY) {
         return column.into();
     }
-    (2..).map(|number| format!("{column}_{number}")).find(|name| !taken(name)).unwrap_or_default()
+    (2..).map(|number| format!("{column}_{number}")).find(|name| !name_in_use(name)).unwrap_or_default()
 }
 
 /// Validates the prefix length of a key part and returns the length to store.
-fn prefix_of(column: &ColumnInfo, length: Option<u64>) -> Result<Option<u32>> {
+fn prefix_length(column: &ColumnInfo, length: Option<u64>) -> Result<Option<u32>> {
     let ty = column.key_type();
     if ty.tp == MysqlType::Json {
         return Err(Error::JsonUsedAsKey { column: column.name.clone() });

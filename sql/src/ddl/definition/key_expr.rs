@@ -126,11 +126,12 @@ fn validate(
 
 /// Returns the index type of array elements. Strings use the binary collation of JSON documents.
 fn element_type(cast: &FieldType, declared: &ast::DataType) -> Result<FieldType> {
-    let cannot = |what: &str| Err(Error::not_supported(format!("CAST-ing data to array of {what}")));
+    let unsupported =
+        |type_name: &str| Err(Error::not_supported(format!("CAST-ing data to array of {type_name}")));
     match cast.tp {
-        MysqlType::Json => cannot("JSON"),
-        MysqlType::Double | MysqlType::Float => cannot("DOUBLE"),
-        _ if cast.is_string() && declared.length.is_none() => cannot("char/binary BLOBs"),
+        MysqlType::Json => unsupported("JSON"),
+        MysqlType::Double | MysqlType::Float => unsupported("DOUBLE"),
+        _ if cast.is_string() && declared.length.is_none() => unsupported("char/binary BLOBs"),
         _ if cast.is_string() && !cast.is_binary_string() => {
             Ok(FieldType::varchar(cast.flen, Collation::Utf8mb4Bin))
         }

@@ -5,7 +5,7 @@ use rutile_expr::types::{Datum, FieldType, MysqlType, format};
 use rutile_expr::{EvalContext, Expr, OnBadValue};
 
 use rutile_catalog::model::TableInfo;
-use rutile_catalog::model::partition::router::{PartitionKey, encode_all, value_of};
+use rutile_catalog::model::partition::router::{PartitionKey, encode_all, to_datum};
 use rutile_catalog::model::partition::{
     PartitionDeclaration, PartitionFunctionInfo, PartitionInfo, PartitionInput, PartitionMethod,
     PartitionValue, PartitionValues, Partitioning,
@@ -25,7 +25,7 @@ pub const PARTITIONS_MAX: u64 = 8192;
 const COLUMNS_MAX: usize = 16;
 
 /// Canonical names of the functions allowed in a partitioning expression.
-const ALLOWED: [&str; 33] = [
+const ALLOWED_FUNCTIONS: [&str; 33] = [
     // Implicit conversions.
     "cast",
     "fuzzy_date",
@@ -95,7 +95,7 @@ pub fn set_partitioning(
     if count.saturating_mul(sub_count) > PARTITIONS_MAX {
         return Err(too_many());
     }
-    let declaration_of = |each: bool, count: Option<u64>| match (each, count) {
+    let declaration = |is_explicit: bool, count: Option<u64>| match (is_explicit, count) {
         (true, _) => PartitionDeclaration::Explicit,
         (false, Some(_)) => PartitionDeclaration::Count,
         (false, None) => PartitionDeclaration::Implicit,
@@ -104,8 +104,8 @@ pub fn set_partitioning(
         function,
         sub,
         partitions: Vec::with_capacity(count as usize),
-        declaration: declaration_of(!clause.partitions.is_empty(), clause.count),
-        sub_declaration: declaration_of(declared_subs > 0, clause.sub_count),
+        declaration: declaration(!clause.partitions.is_empty(), clause.count),
+        sub_declaration: declaration(declared_subs > 0, clause.sub_count),
         router: Default::default(),
     };
     table.partitioning = Some(partitioning.clone());
@@ -249,7 +249,7 @@ fn check_expr(table: &TableInfo, expr: &Expr) -> Result<()> {
         return nondeterministic();
     }
     check_calls(expr, &mut |call, args| match call {
-        _ if !ALLOWED.contains(&call) => Err(not_allowed_function()),
+        _ if !ALLOWED_FUNCTIONS.contains(&call) => Err(not_allowed_function()),
         "unix_timestamp" if args.iter().any(|arg| arg.field_type().tp != MysqlType::Timestamp) => {
             nondeterministic()
         }
@@ -274,8 +274,8 @@ fn check_calls(expr: &Expr, check: &mut dyn FnMut(&str, &[Expr]) -> Result<()>) 
 /// Converts a partition's VALUES clause to the types of the partitioning function.
 fn values(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) -> Result<PartitionValues> {
     let partitioning = table.partitioning.as_ref().ok_or_else(|| Error::internal("no partitioning"))?;
-    let names = BindContext { statement: ctx, param_types: &[] };
-    let key = partition_key(table, &partitioning.function, names)?;
+    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let key = partition_key(table, &partitioning.function, bind_ctx)?;
     let types = key.types();
     let is_column = matches!(key, PartitionKey::Columns(_));
     let only = |name: &str, values: &str| Error::PartitionWrongValues {
@@ -340,7 +340,7 @@ fn constant(
             _ => Err(Error::ValuesIsNotIntType { partition: partition.to_string() }),
         };
     }
-    let wrong = || Error::WrongTypeColumnValue;
+    let type_error = || Error::WrongTypeColumnValue;
     let value = match value {
         Datum::Null => return Ok(PartitionValue::Null),
         Datum::Int(_) | Datum::UInt(_) if ty.family() == Family::Int => {
@@ -349,7 +349,7 @@ fn constant(
         Datum::String(_) | Datum::Bytes(_) if ty.is_binary_string() => {
             let bytes = value.as_bytes().unwrap_or_default();
             if bytes.len() > ty.flen as usize {
-                return Err(wrong());
+                return Err(type_error());
             }
             PartitionValue::Bytes(hex::encode_upper(bytes))
         }
@@ -358,12 +358,12 @@ fn constant(
             PartitionValue::Text(format::to_text(&value, expr.field_type()))
         }
         Datum::Bytes(bytes) if ty.is_string() => {
-            PartitionValue::Text(String::from_utf8(bytes).map_err(|_| wrong())?)
+            PartitionValue::Text(String::from_utf8(bytes).map_err(|_| type_error())?)
         }
-        _ => return Err(wrong()),
+        _ => return Err(type_error()),
     };
     let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..EvalContext::default() };
-    value_of(&value, ty, &strict).map_err(|_| wrong())?;
+    to_datum(&value, ty, &strict).map_err(|_| type_error())?;
     Ok(value)
 }
 
@@ -383,9 +383,9 @@ pub fn check(table: &TableInfo, ctx: &StatementContext) -> Result<()> {
         return Err(too_many());
     }
     check_names(partitioning)?;
-    let names = BindContext { statement: ctx, param_types: &[] };
-    check_order(partitioning, &partition_key(table, &partitioning.function, names)?.types())?;
-    let router = bind_router(table, names)?.ok_or_else(|| Error::internal("no partitioning"))?;
+    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    check_order(partitioning, &partition_key(table, &partitioning.function, bind_ctx)?.types())?;
+    let router = bind_router(table, bind_ctx)?.ok_or_else(|| Error::internal("no partitioning"))?;
     let columns = router.offsets();
     for index in table.indexes.iter().filter(|index| index.unique) {
         let has = |offset: &usize| index.columns.iter().any(|p| p.offset == *offset && p.prefix.is_none());
@@ -453,13 +453,16 @@ fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
 pub fn check_altered(old: &TableInfo, altered: &mut AlteredTable, ctx: &StatementContext) -> Result<()> {
     let new = &altered.table;
     let mut moves = false;
-    let names = BindContext { statement: ctx, param_types: &[] };
+    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
     let same_function = old.partitioning.as_ref().map(|old| &old.function)
         == new.partitioning.as_ref().map(|new| &new.function);
-    if same_function && let Some(router) = bind_router(old, names)? {
+    if same_function && let Some(router) = bind_router(old, bind_ctx)? {
         for offset in router.offsets() {
             let column = &old.columns[offset];
-            let current = new.columns.iter().find(|now| now.id == column.id && now.name == column.name);
+            let current = new
+                .columns
+                .iter()
+                .find(|candidate| candidate.id == column.id && candidate.name == column.name);
             let Some(current) = current else {
                 return Err(Error::DependentByPartitionFunc { column: column.name.clone() });
             };

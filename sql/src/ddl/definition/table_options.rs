@@ -16,13 +16,13 @@ pub struct TableOptions {
     pub comment: Option<String>,
     pub auto_increment: Option<u64>,
     /// Display-only options as (uppercase name, value). A value of `None` removes the option.
-    pub others: Vec<(String, Option<String>)>,
+    pub display_options: Vec<(String, Option<String>)>,
 }
 
 impl TableOptions {
     /// Merges the display-only options into a table's option list.
     pub fn merge_into(self, options: &mut Vec<(String, String)>) {
-        for (name, value) in self.others {
+        for (name, value) in self.display_options {
             options.retain(|(other, _)| *other != name);
             options.extend(value.map(|value| (name, value)));
         }
@@ -47,7 +47,7 @@ pub fn read(list: &[TableOption], table: &str) -> Result<TableOptions> {
                 let engine = engine::canonical_name(name)
                     .map(|name| Some(name).filter(|name| *name != engine::INNODB));
                 let value = engine.map(|engine| (engine::OPTION.to_owned(), engine.map(str::to_owned)));
-                options.others.extend(value);
+                options.display_options.extend(value);
             }
             TableOption::AutoIncrement(value) => options.auto_increment = Some(*value),
             TableOption::Charset(name) => options.charset = Some(name.clone()),
@@ -58,9 +58,11 @@ pub fn read(list: &[TableOption], table: &str) -> Result<TableOptions> {
             }
             TableOption::RowFormat(format) => {
                 let value = (format != "DEFAULT").then(|| format.clone());
-                options.others.push(("ROW_FORMAT".into(), value));
+                options.display_options.push(("ROW_FORMAT".into(), value));
             }
-            TableOption::Other { name, value } => options.others.extend(display_option(name, value, table)?),
+            TableOption::Other { name, value } => {
+                options.display_options.extend(display_option(name, value, table)?)
+            }
         }
     }
     Ok(options)
@@ -134,10 +136,10 @@ pub fn check_engines<'o>(
         }
         ctx.eval.warnings.push(WarningLevel::Warning, unknown.code(), unknown.to_string());
         if let Some(create) = created
-            && let TableOption::Engine(instead) = default_engine(create.temporary, ctx)?
+            && let TableOption::Engine(substitute) = default_engine(create.temporary, ctx)?
         {
             let warning =
-                Error::UsingOtherHandler { engine: instead.to_string(), table: create.name.name.clone() };
+                Error::UsingOtherHandler { engine: substitute.to_string(), table: create.name.name.clone() };
             ctx.eval.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         }
     }

@@ -61,7 +61,7 @@ impl JobHost {
         StatementContext {
             connection_id: 0,
             schema: self.catalog.snapshot(),
-            lease_lapses: self.catalog.lease().lapses,
+            lease_expirations: self.catalog.lease().expirations,
             database: None,
             text: bytes::Bytes::new(),
             eval: Arc::new(eval),

@@ -28,7 +28,7 @@ pub async fn submit(verb: JobAction, ids: &[u64], catalog: &Catalog) -> Result<(
         let id = JobId(i64::try_from(*id).unwrap_or(i64::MAX));
         let rejection = match meta::job(&snapshot, id).await? {
             None => Some(Error::DdlJobNotFound { id: id.0 }),
-            Some(job) => rejection_of(verb, &job, meta::control_request(&snapshot, id).await?),
+            Some(job) => rejection_error(verb, &job, meta::control_request(&snapshot, id).await?),
         };
         if let Some(error) = rejection {
             txn.rollback().await?;
@@ -46,7 +46,7 @@ pub async fn submit(verb: JobAction, ids: &[u64], catalog: &Catalog) -> Result<(
 }
 
 /// Returns TiDB's error if the job cannot accept the request.
-fn rejection_of(verb: JobAction, job: &DdlJob, pending: Option<ControlRequest>) -> Option<Error> {
+fn rejection_error(verb: JobAction, job: &DdlJob, pending: Option<ControlRequest>) -> Option<Error> {
     let id = job.id.0;
     if job.state.is_finished() {
         let done = match verb {

@@ -65,17 +65,17 @@ fn tables_with_jobs(host: &JobHost) -> Vec<(TableId, TableChange)> {
 /// Takes over abandoned jobs. `idle` records since when each of this server's own jobs has not been running.
 async fn adopt_abandoned(host: &JobHost, idle: &mut HashMap<u64, Instant>) -> Result<()> {
     let server_id = host.catalog.server_id();
-    let mut others = tables_with_jobs(host);
-    others.retain(|(_, change)| change.server != server_id || host.catalog.is_abandoned(change));
-    let own_jobs = others.iter().map(|(_, change)| change).filter(|change| change.server == server_id);
+    let mut candidates = tables_with_jobs(host);
+    candidates.retain(|(_, change)| change.server != server_id || host.catalog.is_abandoned(change));
+    let own_jobs = candidates.iter().map(|(_, change)| change).filter(|change| change.server == server_id);
     let since = |job: u64| (job, idle.get(&job).copied().unwrap_or_else(Instant::now));
     *idle = own_jobs.map(|change| since(change.job)).collect();
-    if others.is_empty() {
+    if candidates.is_empty() {
         return Ok(());
     }
-    let responding = host.catalog.responding_servers().await?;
+    let responding = host.catalog.responsive_servers().await?;
     let is_leader = responding.first() == Some(&server_id);
-    for (table, change) in others {
+    for (table, change) in candidates {
         let is_stalled = idle.get(&change.job).is_some_and(|since| since.elapsed() > START_GRACE_PERIOD);
         // An owner that is merely slow finds out at its next step that it has lost the job.
         if is_stalled || is_leader && !responding.contains(&change.server) {
@@ -89,17 +89,18 @@ async fn adopt(table: TableId, change: TableChange, host: &JobHost) -> Result<()
     let (id, catalog) = (JobId(change.job as i64), &host.catalog);
     // An earlier local task for this job must end first, even if another server owned the job in between.
     // Otherwise both tasks would act as the owner.
-    let Some(guard) = catalog.take_job(id) else { return Ok(()) };
+    let Some(guard) = catalog.register_job(id) else { return Ok(()) };
     let mut adopted = None;
     let changed = catalog.change_with_job(Some(id), |schema, _, record| {
         let (database, current) = schema.table_by_id(table).ok_or(Error::SchemaChanged)?;
-        let current_change = current.change.filter(|now| now.is(change)).ok_or(Error::SchemaChanged)?;
+        let current_change =
+            current.change.filter(|marker| marker.is_same_change(change)).ok_or(Error::SchemaChanged)?;
         adopted = record.map(|record| DdlJob { server: guard.server, ..record });
         // The table and the record are written together, so the record has been lost. Leave the definition as
         // it is and make the table usable again.
         let Some(job) = &adopted else { return Ok(vec![current.undo_change(database.id)]) };
         let info = TableInfo {
-            change: Some(step::change_of(job, current_change.access)),
+            change: Some(step::table_change(job, current_change.access)),
             ..TableInfo::clone(current)
         };
         Ok(vec![

@@ -3,8 +3,8 @@
 use rutile_parser::ast::{AlterAction, IndexKind, TableConstraint, TableOption};
 
 /// Returns the job type of an ALTER TABLE: that of its only action, or the multi-schema change type.
-pub fn of_alter(actions: &[AlterAction]) -> &'static str {
-    let mut kinds = actions.iter().filter_map(of_action);
+pub fn for_alter(actions: &[AlterAction]) -> &'static str {
+    let mut kinds = actions.iter().filter_map(for_action);
     match (kinds.next(), kinds.next()) {
         (None, _) => "alter table",
         (Some(kind), None) => kind,
@@ -13,7 +13,7 @@ pub fn of_alter(actions: &[AlterAction]) -> &'static str {
 }
 
 /// Returns the job type of an action, or `None` for a clause that only selects how the change is done.
-fn of_action(action: &AlterAction) -> Option<&'static str> {
+fn for_action(action: &AlterAction) -> Option<&'static str> {
     use AlterAction as A;
     Some(match action {
         A::AddColumn { .. } => "add column",

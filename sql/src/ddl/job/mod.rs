@@ -65,17 +65,17 @@ impl TableSize {
     /// # Errors
     ///
     /// Fails if a timestamp or scan request fails.
-    pub async fn of(client: &Client, table: &TableInfo) -> Result<TableSize> {
+    pub async fn classify(client: &Client, table: &TableInfo) -> Result<TableSize> {
         let snapshot = client.snapshot(client.timestamp().await?);
-        let mut found = 0;
+        let mut rows = 0;
         for id in table.physical_ids() {
             let options = ScanOptions {
-                limit: Some(ONLINE_REBUILD_ROWS_MIN - found),
+                limit: Some(ONLINE_REBUILD_ROWS_MIN - rows),
                 key_only: true,
                 ..ScanOptions::default()
             };
-            found += snapshot.scan(row::row_range(id), options).collect().await?.len();
-            if found >= ONLINE_REBUILD_ROWS_MIN {
+            rows += snapshot.scan(row::row_range(id), options).collect().await?.len();
+            if rows >= ONLINE_REBUILD_ROWS_MIN {
                 // Other store implementations cannot report concurrent changes, so the rebuild must be
                 // offline.
                 return Ok(if client.supports(rutile_client::Feature::Files) {
@@ -85,7 +85,7 @@ impl TableSize {
                 });
             }
         }
-        Ok(if found == 0 { TableSize::Empty } else { TableSize::Small })
+        Ok(if rows == 0 { TableSize::Empty } else { TableSize::Small })
     }
 }
 
@@ -124,12 +124,12 @@ pub fn begin(
         rebuild: rebuild.is_some(),
         online: rebuild == Some(TableSize::Large),
         algorithm: altered.algorithm,
-        stage: JobStage::Begun,
+        stage: JobStage::Initial,
         since: 0,
         settings: context::job_settings(ctx),
         old: altered.old,
     };
-    let mut job = queued.unwrap_or_else(|| record(kind::of_alter(actions), schema, ctx, catalog));
+    let mut job = queued.unwrap_or_else(|| record(kind::for_alter(actions), schema, ctx, catalog));
     (job.database_id, job.database) = (database.id.0, database.name.clone());
     (job.table_id, job.table) = (work.old.id, work.old.name.clone());
     let to = stages::next(&work);
@@ -213,7 +213,7 @@ pub async fn finish(job: DdlJob, ctx: &StatementContext, catalog: &Arc<Catalog>)
     };
     let (id, kind) = (job.id, job.kind.clone());
     // If this server stalled after the first step, its failover task may already have resumed the job.
-    let Some(guard) = catalog.take_job(id) else { return wait_for_remote(id, ctx, catalog).await };
+    let Some(guard) = catalog.register_job(id) else { return wait_for_remote(id, ctx, catalog).await };
     let (progress, mut running) = Runner::new(job, host).start(guard);
     let mut killed = false;
     let mut stage_guard = None;

@@ -34,14 +34,14 @@ impl JobOwnership {
     ///
     /// Returns `SchemaChanged` if another server already owns the job, or a storage error.
     pub async fn fence(&self, txn: &Transaction) -> Result<()> {
-        if !self.is_held(&Meta::new(txn).await?).await? {
+        if !self.is_owner(&Meta::new(txn).await?).await? {
             return Err(Error::SchemaChanged);
         }
         txn.lock_keys(vec![meta::job_key(self.id).into()], LockOptions::default()).await?;
         Ok(())
     }
 
-    async fn is_held(&self, meta: &Meta<'_>) -> Result<bool> {
+    async fn is_owner(&self, meta: &Meta<'_>) -> Result<bool> {
         Ok(meta.job(self.id).await?.is_some_and(|record| record.server == self.server))
     }
 
@@ -55,7 +55,7 @@ impl JobOwnership {
             let options = TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() };
             let txn = self.client.begin(options).await?;
             let meta = Meta::new(&txn).await?;
-            if !self.is_held(&meta).await? {
+            if !self.is_owner(&meta).await? {
                 txn.rollback().await?;
                 return Ok(false);
             }

@@ -182,8 +182,8 @@ impl ProgressTracker {
         if let Some(checkpoint) = &mut state.checkpoint {
             edit(checkpoint);
         }
-        let at = state.finished.partition_point(|other| other.start < range.start);
-        state.finished.insert(at, range);
+        let index = state.finished.partition_point(|other| other.start < range.start);
+        state.finished.insert(index, range);
         let mut merged: Vec<KeyRange> = Vec::with_capacity(state.finished.len());
         for range in state.finished.drain(..) {
             match merged.last_mut() {
@@ -261,7 +261,7 @@ impl ProgressTracker {
     }
 
     /// Waits until the stop reason satisfies `predicate`.
-    pub async fn until(&self, predicate: impl Fn(Option<StopReason>) -> bool) {
+    pub async fn wait_until(&self, predicate: impl Fn(Option<StopReason>) -> bool) {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
@@ -275,12 +275,12 @@ impl ProgressTracker {
 
     /// Formats the state for the process list, such as `add index: 1200 of about 5000 rows (24 %)`.
     pub fn describe(&self, kind: &str) -> String {
-        let (done, all) = self.rows();
+        let (done, total) = self.rows();
         match (self.stop_reason(), self.stage.text()) {
             (Some(StopReason::Paused), _) => format!("{kind}: paused"),
             (_, waits) if !waits.is_empty() => format!("{kind}: {waits}"),
-            _ if all == 0 => kind.to_owned(),
-            _ => format!("{kind}: {done} of about {all} rows ({} %)", done * 100 / all),
+            _ if total == 0 => kind.to_owned(),
+            _ => format!("{kind}: {done} of about {total} rows ({} %)", done * 100 / total),
         }
     }
 

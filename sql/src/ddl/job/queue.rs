@@ -67,7 +67,7 @@ impl<'a> QueueEntry<'a> {
         let mut queued = None;
         self.catalog
             .change(|schema, _| {
-                let mut job = record(kind::of_alter(actions), schema, self.ctx, self.catalog);
+                let mut job = record(kind::for_alter(actions), schema, self.ctx, self.catalog);
                 (job.state, job.schema_state, job.ended_ms) = (JobState::Queueing, SchemaState::Absent, None);
                 job.database_id = schema.database(database).map_or(0, |entry| entry.info.id.0);
                 (job.database, job.table, job.table_id) = (database.to_owned(), table.name.clone(), table.id);

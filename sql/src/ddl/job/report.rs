@@ -23,7 +23,7 @@ const SAFE_POINT_TICKS: u32 = 120;
 /// Runs until the task is aborted or the server stops.
 pub async fn run(job: DdlJob, host: JobHost, progress: Arc<ProgressTracker>) {
     let ownership = JobOwnership::new(&job, host.catalog.client());
-    let mut speed = Speed { at: Instant::now(), rows: progress.rows().0, rows_per_s: 0.0 };
+    let mut speed = RowRate { measured_at: Instant::now(), rows: progress.rows().0, rows_per_s: 0.0 };
     let (mut tick, mut ticks_to_renewal) = (0u32, 0);
     loop {
         tokio::select! {
@@ -68,18 +68,18 @@ async fn apply_control_requests(job: &DdlJob, host: &JobHost, progress: &Progres
 }
 
 /// An exponential moving average of rows per second.
-struct Speed {
-    at: Instant,
+struct RowRate {
+    measured_at: Instant,
     rows: u64,
     rows_per_s: f64,
 }
 
-impl Speed {
+impl RowRate {
     fn measure(&mut self, progress: &ProgressTracker) -> f64 {
         let (now, (rows, _)) = (Instant::now(), progress.rows());
-        let rate = rows.saturating_sub(self.rows) as f64 / (now - self.at).as_secs_f64();
+        let rate = rows.saturating_sub(self.rows) as f64 / (now - self.measured_at).as_secs_f64();
         let rows_per_s = if self.rows_per_s > 0.0 { self.rows_per_s * 0.7 + rate * 0.3 } else { rate };
-        *self = Speed { at: now, rows, rows_per_s };
+        *self = RowRate { measured_at: now, rows, rows_per_s };
         rows_per_s
     }
 }

@@ -197,7 +197,7 @@ impl Runner {
         let work = self.work()?;
         let table = step::table_id(&work);
         let mut tables = vec![table];
-        if work.stage == JobStage::Judged {
+        if work.stage == JobStage::Validating {
             let keys: Vec<_> =
                 work.target.foreign_keys.iter().filter(|key| !key.state.is_public()).cloned().collect();
             tables.extend(foreign_key::parents(&keys, table, &self.host.catalog.snapshot()));
@@ -210,11 +210,11 @@ impl Runner {
         };
         // A request that arrived after the point of no return is ignored.
         let stops = |reason: Option<StopReason>| {
-            reason.is_some_and(|why| why == StopReason::OwnershipLost || !is_irrevocable)
+            reason.is_some_and(|reason| reason == StopReason::OwnershipLost || !is_irrevocable)
         };
         tokio::select! {
             biased;
-            () = self.progress.until(stops) => Err(Error::QueryInterrupted),
+            () = self.progress.wait_until(stops) => Err(Error::QueryInterrupted),
             waited = self.host.catalog.wait_for_version(work.since, &tables, timeout, self.progress.stage()) => waited,
         }
     }
@@ -238,7 +238,7 @@ impl Runner {
                 for table in table.physical_tables() {
                     let table = Arc::new(table.clone());
                     let filled = backfill::fill(self.job.id, &table, &added, &self.progress, &ctx).await?;
-                    pending_checks.extend(filled.map(|unsettled| (unsettled, table)));
+                    pending_checks.extend(filled.map(|pending| (pending, table)));
                 }
                 if !pending_checks.is_empty() {
                     // Repeat the stage as a new version, to wait for transactions that may not have seen all
@@ -251,7 +251,7 @@ impl Runner {
                 }
             }
             JobStage::Copying => {
-                let checkpoint_target = self.progress.checkpoint().map(|anchor| anchor.target_id);
+                let checkpoint_target = self.progress.checkpoint().map(|checkpoint| checkpoint.target_id);
                 if checkpoint_target != Some(online::first_id(&work.old, &work.target)) {
                     self.reset_rebuild_target().await?;
                 }
@@ -281,7 +281,7 @@ impl Runner {
                     self.outcome.affected_rows = copied.rows;
                 }
             }
-            JobStage::Judged if work.settings.foreign_key_checks => {
+            JobStage::Validating if work.settings.foreign_key_checks => {
                 let table = step::table_id(work);
                 let rows =
                     validate::validate_foreign_keys(table, &catalog.snapshot(), &self.progress, &ctx).await?;
@@ -397,7 +397,7 @@ impl Runner {
             return Ok(());
         }
         self.record(JobState::Paused).await?;
-        self.progress.until(|reason| reason != Some(StopReason::Paused)).await;
+        self.progress.wait_until(|reason| reason != Some(StopReason::Paused)).await;
         // If saving the state fails now, the next step saves it.
         self.job.state = JobState::Running;
         self.record(JobState::Running).await
@@ -419,14 +419,14 @@ impl Runner {
         self.progress.resume();
         loop {
             let Ok(work) = self.work() else { return };
-            let to = stages::back(&work);
+            let to = stages::previous(&work);
             self.job.state = match to {
-                JobStage::Begun if cancelled_by_user => JobState::Cancelled,
-                JobStage::Begun => JobState::RolledBack,
+                JobStage::Initial if cancelled_by_user => JobState::Cancelled,
+                JobStage::Initial => JobState::RolledBack,
                 _ => JobState::RollingBack,
             };
             match self.step(to).await {
-                Ok(()) if to == JobStage::Begun => return,
+                Ok(()) if to == JobStage::Initial => return,
                 // Ignore a timeout: a longer-running transaction may see a spurious duplicate, which is
                 // harmless.
                 Ok(()) => drop(self.wait().await),

@@ -10,17 +10,17 @@ use rutile_catalog::model::{ColumnDefault, ColumnInfo, IndexInfo, SchemaState, T
 
 /// The stages of an in-place change.
 const IN_PLACE: [JobStage; 7] = [
-    JobStage::Begun,
+    JobStage::Initial,
     JobStage::DeleteOnly,
     JobStage::WriteOnly,
-    JobStage::Judged,
+    JobStage::Validating,
     JobStage::Public,
-    JobStage::Leaving,
+    JobStage::DropDeleteOnly,
     JobStage::Done,
 ];
 /// The stages of a table rebuild.
 const REBUILD: [JobStage; 5] =
-    [JobStage::Begun, JobStage::Copying, JobStage::Frozen, JobStage::Judged, JobStage::Done];
+    [JobStage::Initial, JobStage::Copying, JobStage::Frozen, JobStage::Validating, JobStage::Done];
 
 fn stages(work: &JobWork) -> &'static [JobStage] {
     if work.rebuild { &REBUILD } else { &IN_PLACE }
@@ -28,14 +28,14 @@ fn stages(work: &JobWork) -> &'static [JobStage] {
 
 /// Returns the next stage that changes the definition or processes rows.
 pub fn next(work: &JobWork) -> JobStage {
-    let now = definition(work, work.stage);
+    let current = definition(work, work.stage);
     let mut later = stages(work).iter().copied().filter(|stage| *stage > work.stage).peekable();
     while let Some(stage) = later.next() {
         let Some(after) = later.peek() else { break };
         let candidate = definition(work, stage);
         // The new table must not be written while any server still reads the old one.
-        let swaps = work.rebuild && stage == JobStage::Judged;
-        if swaps || has_work(work, stage) || candidate != now && candidate != definition(work, *after) {
+        let swaps = work.rebuild && stage == JobStage::Validating;
+        if swaps || has_work(work, stage) || candidate != current && candidate != definition(work, *after) {
             return stage;
         }
     }
@@ -43,26 +43,26 @@ pub fn next(work: &JobWork) -> JobStage {
 }
 
 /// Returns the previous stage for a rollback.
-pub fn back(work: &JobWork) -> JobStage {
+pub fn previous(work: &JobWork) -> JobStage {
     if work.rebuild {
-        return JobStage::Begun;
+        return JobStage::Initial;
     }
-    let now = definition(work, work.stage);
+    let current = definition(work, work.stage);
     let mut earlier = IN_PLACE.iter().rev().copied().filter(|stage| *stage < work.stage).peekable();
     while let Some(stage) = earlier.next() {
         let Some(before) = earlier.peek() else { break };
         let candidate = definition(work, stage);
-        if candidate != now && candidate != definition(work, *before) {
+        if candidate != current && candidate != definition(work, *before) {
             return stage;
         }
     }
-    JobStage::Begun
+    JobStage::Initial
 }
 
 /// Returns whether the job can no longer be rolled back, because dropped indexes have lost entries or clients
 /// may have used what was added.
 pub fn is_irrevocable(work: &JobWork) -> bool {
-    work.stage >= JobStage::Public && back(work) != JobStage::Begun
+    work.stage >= JobStage::Public && previous(work) != JobStage::Initial
 }
 
 /// Returns whether the stage processes existing rows.
@@ -71,16 +71,18 @@ pub fn has_work(work: &JobWork, stage: JobStage) -> bool {
         JobStage::WriteOnly => !work.rebuild && added_indexes(work).next().is_some(),
         JobStage::Copying => work.rebuild && work.online,
         JobStage::Frozen => work.rebuild,
-        JobStage::Judged => work.target.foreign_keys.iter().any(|key| !key.state.is_public()),
-        JobStage::Begun | JobStage::DeleteOnly | JobStage::Public | JobStage::Leaving | JobStage::Done => {
-            false
-        }
+        JobStage::Validating => work.target.foreign_keys.iter().any(|key| !key.state.is_public()),
+        JobStage::Initial
+        | JobStage::DeleteOnly
+        | JobStage::Public
+        | JobStage::DropDeleteOnly
+        | JobStage::Done => false,
     }
 }
 
 /// Returns whether statements see the target definition in this stage.
 pub fn shows_target(work: &JobWork, stage: JobStage) -> bool {
-    stage >= if work.rebuild { JobStage::Judged } else { JobStage::Public }
+    stage >= if work.rebuild { JobStage::Validating } else { JobStage::Public }
 }
 
 /// Returns the indexes that only the target has.
@@ -93,31 +95,34 @@ pub fn dropped_indexes(work: &JobWork) -> impl Iterator<Item = &Arc<IndexInfo>> 
     missing_indexes(&work.old, &work.target)
 }
 
-fn missing_indexes<'a>(of: &'a TableInfo, from: &'a TableInfo) -> impl Iterator<Item = &'a Arc<IndexInfo>> {
-    of.indexes.iter().filter(|index| from.indexes.iter().all(|other| other.id != index.id))
+fn missing_indexes<'a>(
+    table: &'a TableInfo,
+    from: &'a TableInfo,
+) -> impl Iterator<Item = &'a Arc<IndexInfo>> {
+    table.indexes.iter().filter(|index| from.indexes.iter().all(|other| other.id != index.id))
 }
 
-fn missing_columns<'a>(of: &'a TableInfo, from: &'a TableInfo) -> impl Iterator<Item = &'a ColumnInfo> {
-    of.columns.iter().filter(|column| from.columns.iter().all(|other| other.id != column.id))
+fn missing_columns<'a>(table: &'a TableInfo, from: &'a TableInfo) -> impl Iterator<Item = &'a ColumnInfo> {
+    table.columns.iter().filter(|column| from.columns.iter().all(|other| other.id != column.id))
 }
 
 /// Returns the table definition that is published in a stage.
 pub fn definition(work: &JobWork, stage: JobStage) -> TableInfo {
     use SchemaState::{DeleteOnly, WriteOnly};
     match stage {
-        JobStage::Begun | JobStage::Copying | JobStage::Frozen => TableInfo::clone(&work.old),
-        JobStage::Judged if work.rebuild => TableInfo::clone(&work.target),
-        JobStage::DeleteOnly => before(work, DeleteOnly, false),
-        JobStage::WriteOnly => before(work, WriteOnly, false),
-        JobStage::Judged => before(work, WriteOnly, true),
-        JobStage::Public => after(work, WriteOnly),
-        JobStage::Leaving => after(work, DeleteOnly),
-        JobStage::Done => done(&work.target),
+        JobStage::Initial | JobStage::Copying | JobStage::Frozen => TableInfo::clone(&work.old),
+        JobStage::Validating if work.rebuild => TableInfo::clone(&work.target),
+        JobStage::DeleteOnly => old_with_added(work, DeleteOnly, false),
+        JobStage::WriteOnly => old_with_added(work, WriteOnly, false),
+        JobStage::Validating => old_with_added(work, WriteOnly, true),
+        JobStage::Public => target_with_dropped(work, WriteOnly),
+        JobStage::DropDeleteOnly => target_with_dropped(work, DeleteOnly),
+        JobStage::Done => final_definition(&work.target),
     }
 }
 
 /// Returns the old definition plus the objects being added.
-fn before(work: &JobWork, state: SchemaState, enforces_keys: bool) -> TableInfo {
+fn old_with_added(work: &JobWork, state: SchemaState, enforces_keys: bool) -> TableInfo {
     let mut table = TableInfo::clone(&work.old);
     add_columns(&mut table, missing_columns(&work.target, &work.old));
     add_indexes(&mut table, added_indexes(work), state);
@@ -131,8 +136,8 @@ fn before(work: &JobWork, state: SchemaState, enforces_keys: bool) -> TableInfo 
 }
 
 /// Returns the target definition plus the objects being dropped.
-fn after(work: &JobWork, state: SchemaState) -> TableInfo {
-    let mut table = done(&work.target);
+fn target_with_dropped(work: &JobWork, state: SchemaState) -> TableInfo {
+    let mut table = final_definition(&work.target);
     add_columns(&mut table, missing_columns(&work.old, &work.target));
     for column in table.columns.iter_mut().filter(|column| !column.state.is_public()) {
         if column.ty.not_null && column.origin_default == ColumnDefault::Null {
@@ -147,7 +152,7 @@ fn after(work: &JobWork, state: SchemaState) -> TableInfo {
     table
 }
 
-fn done(target: &TableInfo) -> TableInfo {
+fn final_definition(target: &TableInfo) -> TableInfo {
     let mut table = target.clone();
     table.foreign_keys.iter_mut().for_each(|key| key.state = SchemaState::Public);
     table

@@ -16,7 +16,7 @@ use crate::ddl::definition::foreign_key::ForeignKeyContext;
 use crate::ddl::{rename, writable_database};
 
 /// Returns the marker that identifies the job in its table's definition.
-pub fn change_of(job: &DdlJob, access: TableAccess) -> TableChange {
+pub fn table_change(job: &DdlJob, access: TableAccess) -> TableChange {
     TableChange { server: job.server, job: job.id.0 as u64, recorded: true, access, creates: false }
 }
 
@@ -35,10 +35,10 @@ pub fn owned_table<'a>(
     schema: &'a InfoSchema,
 ) -> Result<&'a (Arc<DatabaseInfo>, Arc<TableInfo>)> {
     let work = job.work.as_ref().ok_or(Error::SchemaChanged)?;
-    let marker = change_of(job, TableAccess::All);
-    let is_held = |table: &TableInfo| table.change.is_some_and(|change| change.is(marker));
-    let found = schema.table_by_id(table_id(work));
-    found.filter(|(_, table)| work.stage == JobStage::Begun || is_held(table)).ok_or(Error::SchemaChanged)
+    let marker = table_change(job, TableAccess::All);
+    let is_owned = |table: &TableInfo| table.change.is_some_and(|change| change.is_same_change(marker));
+    let entry = schema.table_by_id(table_id(work));
+    entry.filter(|(_, table)| work.stage == JobStage::Initial || is_owned(table)).ok_or(Error::SchemaChanged)
 }
 
 /// Computes the job record and catalog changes that move a job forward or back to stage `to`.
@@ -65,21 +65,21 @@ pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, 
             false => (&work.target, &mut work.old),
         };
         let into = Arc::make_mut(into);
-        if rename::taken(schema, to_database, &into.name, current.id) {
+        if rename::name_exists(schema, to_database, &into.name, current.id) {
             return Err(Error::TableExists { table: into.name.clone() });
         }
         changes.extend(foreign_key::propagate(Some(from), into, &entry.info.name, fk_context)?);
     }
-    let is_end = matches!(to, JobStage::Begun | JobStage::Done);
+    let is_end = matches!(to, JobStage::Initial | JobStage::Done);
     let mut table = definition(&work, to);
     table.locks.clone_from(&current.locks);
-    table.change = (!is_end).then(|| change_of(job, access(&work, to)));
-    if to == JobStage::Begun {
+    table.change = (!is_end).then(|| table_change(job, access(&work, to)));
+    if to == JobStage::Initial {
         // Never reuse IDs, because data may remain under them.
         table.next_column_id = table.next_column_id.max(work.target.next_column_id);
         table.next_index_id = table.next_index_id.max(work.target.next_index_id);
     }
-    if to == JobStage::Judged {
+    if to == JobStage::Validating {
         let new: Vec<_> =
             work.target.foreign_keys.iter().filter(|key| !key.state.is_public()).cloned().collect();
         changes.extend(foreign_key::bump_versions(&foreign_key::parents(&new, current.id, schema), schema));
@@ -122,8 +122,8 @@ pub fn access(work: &JobWork, stage: JobStage) -> TableAccess {
     match stage {
         JobStage::Frozen => TableAccess::Read,
         // The target has replaced the old table, but validation may still roll that back.
-        JobStage::Judged if work.rebuild && stages::has_work(work, stage) => TableAccess::None,
-        JobStage::Judged if work.rebuild => TableAccess::Read,
+        JobStage::Validating if work.rebuild && stages::has_work(work, stage) => TableAccess::None,
+        JobStage::Validating if work.rebuild => TableAccess::Read,
         _ => TableAccess::All,
     }
 }
@@ -134,14 +134,14 @@ fn schema_state(work: &JobWork, stage: JobStage) -> SchemaState {
         && work.target.indexes.len() + work.target.columns.len()
             < work.old.indexes.len() + work.old.columns.len();
     match stage {
-        JobStage::Begun => SchemaState::Absent,
+        JobStage::Initial => SchemaState::Absent,
         JobStage::DeleteOnly => SchemaState::DeleteOnly,
         JobStage::WriteOnly | JobStage::Copying | JobStage::Frozen => SchemaState::WriteReorganization,
-        JobStage::Judged => SchemaState::WriteOnly,
+        JobStage::Validating => SchemaState::WriteOnly,
         JobStage::Public if only_drops => SchemaState::WriteOnly,
-        JobStage::Leaving if only_drops => SchemaState::DeleteOnly,
+        JobStage::DropDeleteOnly if only_drops => SchemaState::DeleteOnly,
         JobStage::Done if only_drops => SchemaState::Absent,
-        JobStage::Public | JobStage::Leaving | JobStage::Done => SchemaState::Public,
+        JobStage::Public | JobStage::DropDeleteOnly | JobStage::Done => SchemaState::Public,
     }
 }
 
@@ -155,7 +155,8 @@ fn sync_parent_names(table: &mut Arc<TableInfo>, current: &TableInfo) {
         {
             continue;
         }
-        let existing = Arc::make_mut(table).foreign_keys.iter_mut().find(|own| own.name == key.name);
+        let existing =
+            Arc::make_mut(table).foreign_keys.iter_mut().find(|candidate| candidate.name == key.name);
         if let Some(current) = existing {
             current.parent_database.clone_from(&key.parent_database);
             current.parent.clone_from(&key.parent);

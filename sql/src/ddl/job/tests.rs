@@ -39,7 +39,7 @@ fn work(create: &str, alter: &str) -> JobWork {
         target: Arc::new(altered.table),
         old,
         database: "test".to_owned(),
-        stage: JobStage::Begun,
+        stage: JobStage::Initial,
         since: 0,
         settings: super::context::job_settings(&ctx),
     }
@@ -49,22 +49,23 @@ fn work(create: &str, alter: &str) -> JobWork {
 /// use.
 #[test]
 fn transaction_reports_oldest_definition_in_use() {
-    let at = |version| TableInfo {
+    let table_at = |version| TableInfo {
         version,
         ..TableInfo::clone(&work("CREATE TABLE t (a INT)", "ALTER TABLE t ADD COLUMN b INT").old)
     };
-    let schema =
-        |version| Arc::new(test_context::context(&[Arc::new(at(version))]).schema.with_changes(version, &[]));
+    let schema = |version| {
+        Arc::new(test_context::context(&[Arc::new(table_at(version))]).schema.with_changes(version, &[]))
+    };
     let usage = Arc::new(MetadataLocks::default());
     let transaction = usage.begin(schema(5), 1);
-    transaction.touch([&Arc::new(at(5))]);
-    let table = [at(5).id];
-    assert_eq!(usage.in_use(&schema(5)).user_of_older(&table, 5), None);
+    transaction.touch([&Arc::new(table_at(5))]);
+    let table = [table_at(5).id];
+    assert_eq!(usage.in_use(&schema(5)).blocking_connection(&table, 5), None);
     // A change that waits for users of versions before 8 must wait for this transaction, unless it concerns
     // another table.
     let in_use = usage.in_use(&schema(9));
-    assert_eq!(in_use.user_of_older(&table, 8), Some(1));
-    assert_eq!(in_use.user_of_older(&[], 8), None);
+    assert_eq!(in_use.blocking_connection(&table, 8), Some(1));
+    assert_eq!(in_use.blocking_connection(&[], 8), None);
     assert_eq!((in_use.schema, in_use.oldest()), (9, 5));
     drop(transaction);
     assert_eq!(usage.in_use(&schema(9)).oldest(), 9);
@@ -116,13 +117,13 @@ fn stages_match_golden_file() {
         let (create, alter) = (lines.next().expect("CREATE TABLE"), lines.next().expect("ALTER TABLE"));
         let _ = writeln!(out, "{create}\n{alter}");
         let work = work(create, alter);
-        let mut back = JobWork { stage: JobStage::Begun, ..work.clone() };
+        let mut back = JobWork { stage: JobStage::Initial, ..work.clone() };
         for (stage, table) in stage_sequence(work.clone()) {
             let rows = if has_work(&work, stage) { " rows" } else { "" };
             back.stage = stage;
             let returns = match stage {
-                JobStage::Begun | JobStage::Leaving | JobStage::Done => String::new(),
-                _ => format!(" back to {:?}", stages::back(&back)),
+                JobStage::Initial | JobStage::DropDeleteOnly | JobStage::Done => String::new(),
+                _ => format!(" back to {:?}", stages::previous(&back)),
             };
             let _ = writeln!(out, "{stage:?}{rows}{returns}: {}", describe(&table));
         }
@@ -173,14 +174,14 @@ impl Store {
             }
         }
         store.row = value.map(|value| {
-            let of = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| match column
+            let column_value = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| match column
                 .state
                 .is_public()
             {
                 true => value,
                 false => old.as_ref().map_or(origin(&column.origin_default), |old| old[offset]),
             };
-            let row: Vec<i64> = table.columns.iter().enumerate().map(of).collect();
+            let row: Vec<i64> = table.columns.iter().enumerate().map(column_value).collect();
             store.entries.extend(Store::entries(table, &row, |id| state(id).is_writable()));
             let written = table.columns.iter().zip(&row).filter(|(column, _)| column.state.is_writable());
             written.map(|(column, value)| (column.id, *value)).collect()

@@ -4,7 +4,7 @@ use rutile_client::{ScanOptions, Snapshot};
 
 use super::progress::ProgressTracker;
 use rutile_catalog::model::{InfoSchema, TableId};
-use rutile_catalog::table::foreign_key::{Parent, ParentKey, no_parent};
+use rutile_catalog::table::foreign_key::{Parent, ParentKey, missing_parent_error};
 use rutile_catalog::table::{Row, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
@@ -36,7 +36,7 @@ pub async fn validate_foreign_keys(
         }
         for key in &keys {
             if !have_parents(&rows, key, &snapshot, ctx).await? {
-                return Err(no_parent(&database.name, table, key.key));
+                return Err(missing_parent_error(&database.name, table, key.key));
             }
         }
         count += page.len() as u64;

@@ -68,14 +68,14 @@ struct UnvalidatedColumns {
 
 impl UnvalidatedColumns {
     /// With ALGORITHM=COPY, MySQL validates all virtual columns, so the set is empty.
-    fn of(new: &TableInfo, algorithm: DdlAlgorithm, eval: &EvalContext) -> UnvalidatedColumns {
+    fn new(table: &TableInfo, algorithm: DdlAlgorithm, eval: &EvalContext) -> UnvalidatedColumns {
         let is_unvalidated = |(offset, column): &(usize, &ColumnInfo)| {
             algorithm < DdlAlgorithm::Copy
                 && column.is_virtual()
-                && !new.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == *offset))
+                && !table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == *offset))
         };
         let offsets =
-            new.columns.iter().enumerate().filter(is_unvalidated).map(|(offset, _)| offset).collect();
+            table.columns.iter().enumerate().filter(is_unvalidated).map(|(offset, _)| offset).collect();
         let eval = EvalContext { on_bad_value: OnBadValue::Warn, ..eval.for_folding() };
         UnvalidatedColumns { offsets, eval: Arc::new(eval) }
     }
@@ -113,16 +113,16 @@ impl Copier {
     ) -> Result<Copier> {
         let is_new =
             |(offset, _): &(usize, Expr)| old.columns.iter().all(|old| old.id != new.columns[*offset].id);
-        let names = BindContext { statement: ctx, param_types: &[] };
-        let mut defaults = bind_defaults("", new, names)?;
+        let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+        let mut defaults = bind_defaults("", new, bind_ctx)?;
         defaults.retain(is_new);
         let eval = constraint::dml_context(&ctx.eval, false);
         Ok(Copier {
             old: Arc::clone(old),
             new: Arc::clone(new),
             defaults,
-            rules: Arc::new(bind_rules(new, names)?),
-            unvalidated: UnvalidatedColumns::of(new, algorithm, &eval),
+            rules: Arc::new(bind_rules(new, bind_ctx)?),
+            unvalidated: UnvalidatedColumns::new(new, algorithm, &eval),
             eval,
             row: 0,
             last_auto_id: 0,
@@ -208,12 +208,12 @@ impl Copier {
     /// Returns `DupEntry` if a unique key already exists, or a storage error.
     pub async fn put(&self, entries: Vec<EncodedPair>, txn: &Transaction) -> Result<()> {
         let distinct = entries.iter().filter(|entry| entry.unique.is_some()).map(|entry| entry.key.clone());
-        let mut taken: HashMap<Bytes, Bytes> = txn.batch_get(distinct.collect()).await?;
+        let mut existing: HashMap<Bytes, Bytes> = txn.batch_get(distinct.collect()).await?;
         for EncodedPair { key, value, unique } in entries {
             if let Some((index, row)) = unique
-                && taken.insert(key.clone(), Bytes::new()).is_some()
+                && existing.insert(key.clone(), Bytes::new()).is_some()
             {
-                return Err(index::duplicate(&self.new, &self.new.indexes[index], &row));
+                return Err(index::duplicate_entry_error(&self.new, &self.new.indexes[index], &row));
             }
             txn.put(key, value)?;
         }
@@ -227,7 +227,7 @@ impl Copier {
     /// Returns `NoPartitionForValue` if no partition matches.
     pub fn table_of(&self, row: &Row) -> Result<&TableInfo> {
         match &self.rules.router {
-            Some(router) => router.table_of(&self.eval, &self.new, row),
+            Some(router) => router.physical_table(&self.eval, &self.new, row),
             None => Ok(&self.new),
         }
     }
@@ -246,7 +246,7 @@ impl Copier {
         pairs.push(EncodedPair { key: row::row_key(table.id, handle), value, unique });
         for (position, index) in self.new.indexes.iter().enumerate() {
             if Some(position) != clustered {
-                for index_row in IndexRows::of(&self.new, index, &row).rows() {
+                for index_row in IndexRows::new(&self.new, index, &row).rows() {
                     let entry = index::entry(&self.eval, table, index, index_row, handle)?;
                     let unique = entry.distinct.then(|| (position, Arc::clone(&row)));
                     pairs.push(EncodedPair { key: entry.key, value: entry.value, unique });
@@ -278,8 +278,8 @@ impl Copier {
         for generated in &self.rules.generated {
             let is_unvalidated = self.unvalidated.offsets.contains(&generated.0);
             let eval = if is_unvalidated { &self.unvalidated.eval } else { &self.eval };
-            let at = RowContext::for_update(self.row, is_unvalidated);
-            constraint::generate(eval, &self.new, std::slice::from_ref(generated), &mut row, at)?;
+            let row_ctx = RowContext::for_update(self.row, is_unvalidated);
+            constraint::generate(eval, &self.new, std::slice::from_ref(generated), &mut row, row_ctx)?;
         }
         constraint::check_conditions(&self.eval, &self.rules.checks, &row)?;
         Ok(row)

@@ -25,8 +25,8 @@ use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, 
 use rutile_catalog::model::{HandleKind, TableId, TableInfo};
 use rutile_catalog::table::{auto_id, index, row};
 use rutile_error::{Error, Result};
-use rutile_executor::bulk::blocking;
 use rutile_executor::bulk::ingest::SstIngester;
+use rutile_executor::bulk::run_in_background;
 use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
 use rutile_planner::context::StatementContext;
 
@@ -55,7 +55,7 @@ const ROUNDS_MAX: usize = 12;
 /// timestamps.
 pub struct OnlineRebuild {
     copy: Copier,
-    claim: JobOwnership,
+    ownership: JobOwnership,
     snapshot: Snapshot,
     rows: i64,
     last_auto_id: u64,
@@ -105,10 +105,10 @@ fn changes_since(ts: Timestamp) -> ScanOptions {
 
 /// Starts a change journal in each region of the old table by sending it a one-key scan.
 async fn begin_journals(copy: &Copier, client: &Client) -> Result<()> {
-    let now = client.snapshot(client.timestamp().await?);
+    let snapshot = client.snapshot(client.timestamp().await?);
     for id in copy.old.physical_ids_not_in(&copy.new) {
         for (_, part) in client.regions(&row::row_range(id)).await? {
-            now.scan(KeyRange::point(&part.start), changes_since(now.ts())).collect().await?;
+            snapshot.scan(KeyRange::point(&part.start), changes_since(snapshot.ts())).collect().await?;
         }
     }
     Ok(())
@@ -124,7 +124,7 @@ impl OnlineRebuild {
     /// request fails.
     pub async fn begin(
         copy: Copier,
-        claim: JobOwnership,
+        ownership: JobOwnership,
         ctx: &StatementContext,
         progress: &ProgressTracker,
     ) -> Result<Option<OnlineRebuild>> {
@@ -140,7 +140,7 @@ impl OnlineRebuild {
         let (rows, last_auto_id) = (checkpoint.rows, checkpoint.last_auto_id);
         let snapshot = client.snapshot(ts).in_background();
         let mut rebuild =
-            OnlineRebuild { copy: copy.with_private_warnings(), claim, snapshot, rows, last_auto_id };
+            OnlineRebuild { copy: copy.with_private_warnings(), ownership, snapshot, rows, last_auto_id };
         if let Some(catch_up_ts) = checkpoint.catch_up_ts {
             rebuild.snapshot = client.snapshot(ts);
             // The initial copy was complete. Redo the interrupted catch-up round.
@@ -182,7 +182,7 @@ impl OnlineRebuild {
         }
         let ids = new.physical_ids_not_in(&self.copy.old);
         for table in new.physical_tables().filter(|table| ids.contains(&table.id)) {
-            backfill::fill(self.claim.id, &Arc::new(table.clone()), &indexes, progress, ctx).await?;
+            backfill::fill(self.ownership.id, &Arc::new(table.clone()), &indexes, progress, ctx).await?;
         }
         Ok(())
     }
@@ -192,15 +192,15 @@ impl OnlineRebuild {
         let ids = self.copy.old.physical_ids_not_in(&self.copy.new);
         let (is_single_table, mut is_single_range) = (ids.len() == 1, false);
         for id in ids {
-            let all = row::row_range(id);
-            let mut pieces = RangeSplitter::new(all.clone(), progress, &ctx.client);
-            while let Some(piece) = pieces.next().await? {
-                is_single_range = is_single_table && piece == all;
-                if !self.copy_range(&piece, ctx, progress).await? {
+            let table_range = row::row_range(id);
+            let mut splitter = RangeSplitter::new(table_range.clone(), progress, &ctx.client);
+            while let Some(range) = splitter.next().await? {
+                is_single_range = is_single_table && range == table_range;
+                if !self.copy_range(&range, ctx, progress).await? {
                     return Ok(false);
                 }
                 let (rows, last_auto_id) = (self.rows, self.last_auto_id);
-                progress.finish_with(piece, |checkpoint| {
+                progress.finish_with(range, |checkpoint| {
                     (checkpoint.rows, checkpoint.last_auto_id) = (rows, last_auto_id)
                 });
             }
@@ -227,7 +227,7 @@ impl OnlineRebuild {
 
     async fn copy_range(
         &mut self,
-        piece: &KeyRange,
+        range: &KeyRange,
         ctx: &StatementContext,
         progress: &ProgressTracker,
     ) -> Result<bool> {
@@ -236,7 +236,7 @@ impl OnlineRebuild {
         let in_order = !is_partitioned && preserves_handles(&self.copy);
         let mut ingester =
             SstIngester::new(self.snapshot.ts(), common_prefix_len(&self.copy.new), in_order, ctx);
-        let mut pages = self.snapshot.scan(piece.clone(), ScanOptions::default()).into_pages().boxed();
+        let mut pages = self.snapshot.scan(range.clone(), ScanOptions::default()).into_pages().boxed();
         let mut working = FuturesUnordered::new();
         let mut at_end = false;
         while !at_end || !working.is_empty() {
@@ -246,7 +246,7 @@ impl OnlineRebuild {
                     match page? {
                         Some(page) => {
                             let copy = self.copy.clone();
-                            working.push(blocking(move || convert(copy, page)));
+                            working.push(run_in_background(move || convert(copy, page)));
                         }
                         None => at_end = true,
                     }
@@ -282,7 +282,7 @@ impl OnlineRebuild {
         let row = row::decode_row(&self.copy.eval, new, &handle, &pair.value)?;
         let clustered = new.indexes.iter().find(|index| new.is_clustered(index));
         Err(clustered.map_or(Error::internal("two rows have the same handle"), |index| {
-            index::duplicate(new, index, &row)
+            index::duplicate_entry_error(new, index, &row)
         }))
     }
 
@@ -299,7 +299,7 @@ impl OnlineRebuild {
             (checkpoint.rows, checkpoint.last_auto_id) = (rows, last_auto_id);
         });
         // Save the checkpoint before any partial write, so that the next job owner knows about the round.
-        if !self.claim.save_progress(progress, 0.0).await? {
+        if !self.ownership.save_progress(progress, 0.0).await? {
             return Err(Error::SchemaChanged);
         }
         self.apply_changes(now, false, ctx).await
@@ -340,15 +340,15 @@ impl OnlineRebuild {
     async fn remove(
         &mut self,
         keys: &[Bytes],
-        also: Option<&Snapshot>,
+        retry_snapshot: Option<&Snapshot>,
         ctx: &StatementContext,
     ) -> Result<()> {
         let old_rows = self.encode_rows(keys, &self.snapshot).await?;
         self.rows -= old_rows.rows as i64;
         let txn = ctx.client.begin(optimistic()).await?;
-        self.claim.fence(&txn).await?;
+        self.ownership.fence(&txn).await?;
         let mut written = old_rows.pairs;
-        if let Some(also) = also {
+        if let Some(also) = retry_snapshot {
             written.extend(self.encode_rows(keys, also).await?.pairs);
         }
         written.into_iter().try_for_each(|written| txn.delete(written.key))?;
@@ -361,7 +361,7 @@ impl OnlineRebuild {
         self.rows += new_rows.rows as i64;
         self.last_auto_id = self.last_auto_id.max(new_rows.last_auto_id);
         let txn = ctx.client.begin(optimistic()).await?;
-        self.claim.fence(&txn).await?;
+        self.ownership.fence(&txn).await?;
         self.copy.put(new_rows.pairs, &txn).await?;
         txn.commit().await?;
         Ok(())
@@ -369,10 +369,10 @@ impl OnlineRebuild {
 
     /// Returns the new table's pairs for these rows of the old table, as of the snapshot.
     async fn encode_rows(&self, keys: &[Bytes], snapshot: &Snapshot) -> Result<EncodedRows> {
-        let found = snapshot.batch_get(keys.to_vec()).await?;
+        let values = snapshot.batch_get(keys.to_vec()).await?;
         let mut copy = self.copy.clone();
         let mut encoded = EncodedRows::default();
-        for (key, value) in &found {
+        for (key, value) in &values {
             let (row, handle) = copy.row(key, value)?;
             copy.write(row, &handle, &mut encoded.pairs)?;
             encoded.rows += 1;
@@ -395,7 +395,7 @@ impl OnlineRebuild {
         let Copier { old, new, .. } = &self.copy;
         if new.handle == HandleKind::Hidden {
             let last = auto_id::last_row_id(client, old.id).await?;
-            auto_id::begin_row_ids_above(client, new.id, last).await?;
+            auto_id::rebase_row_id(client, new.id, last).await?;
         }
         let next_auto_id =
             new.auto_column().filter(|_| self.last_auto_id > 0).map_or(0, |_| self.last_auto_id + 1);

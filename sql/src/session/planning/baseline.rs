@@ -49,13 +49,13 @@ impl Session {
         params: usize,
         ctx: &StatementContext,
     ) -> Result<Plan> {
-        let explained = match statement {
+        let explain_offset = match statement {
             Statement::Explain(explain) => Some(explain.statement_offset),
             Statement::Query(_) if self.settings().plan_baselines => None,
             _ => return plan_without_stalling(statement, text, params, ctx),
         };
-        let query_text = text.get(explained.unwrap_or(0)..).unwrap_or_default();
-        if !self.settings().plan_baselines || has_effects(query_text) {
+        let query_text = text.get(explain_offset.unwrap_or(0)..).unwrap_or_default();
+        if !self.settings().plan_baselines || has_side_effects(query_text) {
             return plan_without_stalling(statement, text, params, ctx);
         }
         let plan_with = |basis: &StatsSnapshot| {
@@ -72,24 +72,24 @@ impl Session {
         if let Some(basis) = pinned {
             return plan_with(&basis);
         }
-        let newest = plan_without_stalling(statement, text, params, ctx)?;
+        let new_plan = plan_without_stalling(statement, text, params, ctx)?;
         // EXPLAIN shows the plan that would run, but does not affect the baseline.
-        if explained.is_some() || !depends_on_statistics(&newest) {
-            return Ok(newest);
+        if explain_offset.is_some() || !depends_on_statistics(&new_plan) {
+            return Ok(new_plan);
         }
         let Some(baseline) = existing else {
             let entry = Baseline {
-                basis: ctx.statistics.snapshot(newest.tables()),
+                basis: ctx.statistics.snapshot(new_plan.tables()),
                 generation,
                 status: BaselineStatus::Accepted,
             };
             baselines.insert(key, Arc::new(Mutex::new(entry)));
-            return Ok(newest);
+            return Ok(new_plan);
         };
-        let old_basis = baseline.lock().evaluate(&newest, ctx);
-        let Some(basis) = old_basis else { return Ok(newest) };
-        let earlier = plan_with(&basis)?;
-        let differs = shape(&earlier) != shape(&newest);
+        let old_basis = baseline.lock().evaluate(&new_plan, ctx);
+        let Some(basis) = old_basis else { return Ok(new_plan) };
+        let baseline_plan = plan_with(&basis)?;
+        let differs = plan_shape(&baseline_plan) != plan_shape(&new_plan);
         let mut guard = baseline.lock();
         match guard.status {
             BaselineStatus::Pending(_) if differs => {
@@ -97,28 +97,28 @@ impl Session {
                 let request =
                     StatementRequest { params: request.params.clone(), ..StatementRequest::default() };
                 self.pending_verification = Some(PlanVerification {
-                    plan: Arc::new(newest),
+                    plan: Arc::new(new_plan),
                     baseline: Arc::clone(&baseline),
                     request,
                 });
             }
             BaselineStatus::Pending(count) if count >= MATCHES_TO_ACCEPT => {
                 (guard.status, guard.basis) =
-                    (BaselineStatus::Accepted, ctx.statistics.snapshot(newest.tables()));
+                    (BaselineStatus::Accepted, ctx.statistics.snapshot(new_plan.tables()));
             }
             BaselineStatus::Pending(count) => guard.status = BaselineStatus::Pending(count + 1),
             BaselineStatus::Accepted | BaselineStatus::Rejected | BaselineStatus::Verifying => {}
         }
         // Not cacheable, so that the next execution checks the baseline again.
-        Ok(Plan { cacheable: false, ..earlier })
+        Ok(Plan { cacheable: false, ..baseline_plan })
     }
 
     /// Runs the new plan in the background after the statement ran with the accepted plan. The run is limited
     /// to the time that the statement took.
     pub(crate) fn spawn_plan_verification(&mut self, verification: PlanVerification, execution: &Execution) {
-        let PlanVerification { plan, baseline: proof, request } = verification;
+        let PlanVerification { plan, baseline: shared_baseline, request } = verification;
         if execution.error != 0 {
-            proof.lock().status = BaselineStatus::Pending(0);
+            shared_baseline.lock().status = BaselineStatus::Pending(0);
             return;
         }
         let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
@@ -127,22 +127,22 @@ impl Session {
             // The run has no effects that the session can see.
             (eval.warnings, eval.killed, eval.stage) = (Arc::default(), Arc::default(), Arc::default());
         }
-        let used = self.instance.catalog.begin_transaction(self.connection.id);
-        used.touch(plan.tables());
-        ctx.hold_metadata_locks(used);
+        let txn_schema = self.instance.catalog.begin_transaction(self.connection.id);
+        txn_schema.touch(plan.tables());
+        ctx.hold_metadata_locks(txn_schema);
         let ctx = Arc::new(ctx);
         let basis = ctx.statistics.snapshot(plan.tables());
         let instance = Arc::clone(&self.instance);
         let limit = execution.elapsed.max(VERIFICATION_TIMEOUT_MIN);
         tokio::spawn(async move {
-            let ran = tokio::time::timeout(limit, run(&plan, &ctx)).await;
+            let result = tokio::time::timeout(limit, run(&plan, &ctx)).await;
             ctx.cancel.cancel();
-            let mut baseline = proof.lock();
+            let mut baseline = shared_baseline.lock();
             if baseline.status != BaselineStatus::Verifying {
                 // Newer statistics have arrived in the meantime.
                 return;
             }
-            if matches!(ran, Ok(Ok(()))) {
+            if matches!(result, Ok(Ok(()))) {
                 (baseline.status, baseline.basis) = (BaselineStatus::Accepted, basis);
                 Counters::increment(&instance.baselines.replaced);
             } else {
@@ -167,23 +167,24 @@ async fn run(plan: &Plan, ctx: &Arc<StatementContext>) -> Result<()> {
 /// Returns whether statistics can affect the plan: it is a read-only query with a choice of indexes or join
 /// orders.
 fn depends_on_statistics(plan: &Plan) -> bool {
-    let is_stored = |table: &Arc<TableInfo>| table.kind == TableKind::Base && !table.id.is_temporary();
+    let is_base_table = |table: &Arc<TableInfo>| table.kind == TableKind::Base && !table.id.is_temporary();
     matches!(plan.body, PlanBody::Query(_))
         && !plan.locks
         && !plan.from_binding
-        && plan.tables().all(is_stored)
+        && plan.tables().all(is_base_table)
         && (plan.tables().nth(1).is_some() || plan.tables().any(|table| !table.indexes.is_empty()))
 }
 
 /// Returns whether running the query again could have side effects: locks, sleeps or variables.
-fn has_effects(text: &[u8]) -> bool {
-    let calls: [&[u8]; 5] = [b"sleep", b"benchmark", b"_lock", b"last_insert_id", b"@"];
-    let is_in = |word: &&[u8]| text.windows(word.len()).any(|found| found.eq_ignore_ascii_case(word));
-    calls.iter().any(is_in)
+fn has_side_effects(text: &[u8]) -> bool {
+    let markers: [&[u8]; 5] = [b"sleep", b"benchmark", b"_lock", b"last_insert_id", b"@"];
+    let occurs_in_text =
+        |word: &&[u8]| text.windows(word.len()).any(|window| window.eq_ignore_ascii_case(word));
+    markers.iter().any(occurs_in_text)
 }
 
 /// Returns the plan's operator tree as text, without estimates.
-fn shape(plan: &Plan) -> String {
+fn plan_shape(plan: &Plan) -> String {
     fn write(line: &ExplainNode, text: &mut String) {
         text.extend([line.name, " ", &line.object, " ", &line.info, "("]);
         line.inputs.iter().for_each(|input| write(input, text));

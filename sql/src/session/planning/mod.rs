@@ -24,9 +24,11 @@ use rutile_planner::plan::Plan;
 /// column.
 pub fn plan(statement: &Statement, params: usize, ctx: &StatementContext) -> Result<Plan> {
     let param_types = binder::param_types(&ctx.eval);
-    let names = BindContext { statement: ctx, param_types: &param_types };
-    let Some(hinted) = apply_binding(statement, ctx) else { return binder::plan(statement, params, names) };
-    let mut plan = binder::plan(&hinted, params, names)?;
+    let bind_ctx = BindContext { statement: ctx, param_types: &param_types };
+    let Some(hinted) = apply_binding(statement, ctx) else {
+        return binder::plan(statement, params, bind_ctx);
+    };
+    let mut plan = binder::plan(&hinted, params, bind_ctx)?;
     plan.from_binding = true;
     Ok(plan)
 }
@@ -35,7 +37,7 @@ pub fn plan(statement: &Statement, params: usize, ctx: &StatementContext) -> Res
 fn apply_binding(statement: &Statement, ctx: &StatementContext) -> Option<Statement> {
     let session_bindings = ctx.environment.bindings();
     let scopes = [&session_bindings, ctx.schema.bindings()];
-    if scopes.iter().all(|bindings| bindings.all.is_empty()) {
+    if scopes.iter().all(|bindings| bindings.entries.is_empty()) {
         return None;
     }
     let (mut explain, text) = match statement {

@@ -78,7 +78,7 @@ impl Session {
         }
         let normalized = normalize::parameterize(text, settings.parse)?;
         // The cache is shared, but temporary tables and session bindings are private to this session.
-        if !self.temporary.is_empty() || !self.state.bindings.read().all.is_empty() {
+        if !self.temporary.is_empty() || !self.state.bindings.read().entries.is_empty() {
             return None;
         }
         let key = self.plan_cache_key(&normalized);
@@ -101,8 +101,13 @@ impl Session {
                 false
             }
             PlanCacheEntry::Ready(ready) => {
-                let (database, open) = (self.database.as_deref(), self.open_txn.is_some());
-                ready.cached.key.matches_parts((schema_version, statistics), database, &settings.plan, open)
+                let (database, in_transaction) = (self.database.as_deref(), self.open_txn.is_some());
+                ready.cached.key.matches_parts(
+                    (schema_version, statistics),
+                    database,
+                    &settings.plan,
+                    in_transaction,
+                )
             }
         };
         if is_valid {
@@ -146,13 +151,17 @@ impl Session {
     /// because it depends on the literals.
     fn plan_parameterized(&mut self, normalized: &ParameterizedSql) -> Option<ParameterizedPlan> {
         let parsed = parse_one(&normalized.text, self.settings().parse).ok()?;
-        let with_plan = matches!(
+        let is_plannable = matches!(
             parsed.statement,
             Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
         );
         let into = matches!(&parsed.statement, Statement::Query(query) if query.into.is_some());
         let is_plain = parsed.warnings.is_empty() && parsed.set_vars.is_empty();
-        if !with_plan || into || !is_plain || parsed.params != normalized.values.len() || parsed.depth > DEEP
+        if !is_plannable
+            || into
+            || !is_plain
+            || parsed.params != normalized.values.len()
+            || parsed.depth > DEEP
         {
             return None;
         }

@@ -11,7 +11,7 @@ use crate::{backup, show};
 use rutile_catalog::meta::task::BackgroundTask;
 use rutile_catalog::model::TableKind;
 use rutile_error::{Error, Result};
-use rutile_executor::system_tables::{batch, s, u};
+use rutile_executor::system_tables::{batch, string, uint};
 use rutile_parser::ast::{Admin, Backup, BackupAction, ObjectName};
 use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
@@ -26,14 +26,14 @@ impl Session {
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
         match admin {
-            Admin::Jobs { action: verb, ids } => {
-                control::submit(*verb, ids, &self.instance.catalog).await?;
+            Admin::Jobs { action, ids } => {
+                control::submit(*action, ids, &self.instance.catalog).await?;
                 let columns = [
                     ("JOB_ID", FieldType::bigint_unsigned()),
                     ("RESULT", FieldType::varchar(64, Collation::DEFAULT)),
                 ];
                 let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
-                let rows: Vec<_> = ids.iter().map(|id| vec![u(*id), s("successful")]).collect();
+                let rows: Vec<_> = ids.iter().map(|id| vec![uint(*id), string("successful")]).collect();
                 let rows = ResultRows::Batches(vec![batch(&types, &rows)?]);
                 let column = |(id, (title, ty)): (usize, &(&str, FieldType))| {
                     OutputColumn::computed(id, *title, ty.clone())
@@ -74,7 +74,7 @@ impl Session {
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
         let start = std::time::Instant::now();
-        let done = match &statement.action {
+        let summary = match &statement.action {
             BackupAction::Create(kind) => backup::back_up(statement, *kind, ctx).await?,
             BackupAction::Restore { renamed, as_of } => {
                 let as_of = as_of.as_ref().map(|time| self.timestamp_of(time, ctx)).transpose()?;
@@ -85,7 +85,7 @@ impl Session {
                 return Ok(self.output_to_result(Output::Done, Arc::clone(ctx)));
             }
         };
-        Ok(self.output_to_result(show::tasks::done(&done, start.elapsed())?, Arc::clone(ctx)))
+        Ok(self.output_to_result(show::tasks::backup_result(&summary, start.elapsed())?, Arc::clone(ctx)))
     }
 
     /// Checks that the indexes are consistent with the rows. Fails with error 8223 otherwise.

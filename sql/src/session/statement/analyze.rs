@@ -10,7 +10,7 @@ use rutile_catalog::model::{ColumnId, TableInfo, TableKind};
 use rutile_catalog::statistics::build::HistogramRequests;
 use rutile_catalog::statistics::worker;
 use rutile_error::Result;
-use rutile_executor::system_tables::{batch, s};
+use rutile_executor::system_tables::{batch, string};
 use rutile_parser::ast::{Analyze, HistogramClause, ObjectName};
 use rutile_planner::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
@@ -24,7 +24,7 @@ pub(crate) struct TableMessages {
 
 impl TableMessages {
     pub fn push(&mut self, kind: &str, text: impl Into<String>) {
-        self.rows.push(vec![s(&self.table), s(self.op), s(kind), s(text.into())]);
+        self.rows.push(vec![string(&self.table), string(self.op), string(kind), string(text.into())]);
     }
 
     /// Reports that the name refers to a view instead of a base table.
@@ -95,12 +95,12 @@ impl Session {
     pub(crate) async fn collect_statistics(
         &self,
         table: &Arc<TableInfo>,
-        shown: &HistogramRequests,
+        histograms: &HistogramRequests,
         ctx: &Arc<StatementContext>,
     ) -> Result<()> {
         let statistics = &self.instance.statistics;
         tokio::select! {
-            done = worker::analyze(&self.instance.client, statistics, table, shown, &ctx.memory) => done,
+            done = worker::analyze(&self.instance.client, statistics, table, histograms, &ctx.memory) => done,
             () = ctx.cancel.cancelled() => Err(rutile_error::Error::QueryInterrupted),
         }
     }
@@ -117,7 +117,7 @@ impl Session {
             messages.push("Error", format!("Table '{db}.{}' doesn't exist", name.name));
             return Ok(());
         };
-        let mut found: Vec<(String, ColumnId)> = Vec::new();
+        let mut columns: Vec<(String, ColumnId)> = Vec::new();
         for column in &clause.columns {
             match table.column(column) {
                 None => messages.push("Error", format!("The column '{column}' does not exist.")),
@@ -128,16 +128,16 @@ impl Session {
                         format!("The column '{}' is covered by a single-part unique index.", info.name);
                     messages.push("Error", text);
                 }
-                Some((_, info)) => found.push((info.name.clone(), info.id)),
+                Some((_, info)) => columns.push((info.name.clone(), info.id)),
             }
         }
-        let ids: Vec<ColumnId> = found.iter().map(|(_, id)| *id).collect();
+        let ids: Vec<ColumnId> = columns.iter().map(|(_, id)| *id).collect();
         match clause.buckets {
-            Some(_) if found.is_empty() => {}
+            Some(_) if columns.is_empty() => {}
             Some(buckets) => {
-                let shown: HistogramRequests = ids.iter().map(|id| (*id, buckets)).collect();
-                self.collect_statistics(&table, &shown, ctx).await?;
-                for (name, _) in &found {
+                let histograms: HistogramRequests = ids.iter().map(|id| (*id, buckets)).collect();
+                self.collect_statistics(&table, &histograms, ctx).await?;
+                for (name, _) in &columns {
                     messages.push("status", format!("Histogram statistics created for column '{name}'."));
                 }
             }
@@ -145,7 +145,7 @@ impl Session {
                 let statistics = &self.instance.statistics;
                 let dropped =
                     worker::drop_histograms(&self.instance.client, statistics, &table, &ids).await?;
-                for (name, id) in &found {
+                for (name, id) in &columns {
                     match dropped.contains(id) {
                         true => messages
                             .push("status", format!("Histogram statistics removed for column '{name}'.")),

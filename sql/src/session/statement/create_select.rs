@@ -34,8 +34,8 @@ impl Session {
         self.check_plan(&plan)?;
         let columns = &plan.schema().columns;
         let catalog = Arc::clone(&self.instance.catalog);
-        let filling = create_select::begin(create, columns, &ctx, &catalog).await?;
-        self.note_temporary_change(&statement);
+        let pending_table = create_select::begin(create, columns, &ctx, &catalog).await?;
+        self.record_temporary_table_change(&statement);
         let insert = Insert {
             replace: select.replace,
             ignore: select.ignore,
@@ -48,14 +48,14 @@ impl Session {
             row_alias: None,
             on_duplicate: Vec::new(),
         };
-        let mut filled =
+        let mut insert_result =
             Box::pin(self.run(Arc::new(Statement::Insert(Box::new(insert))), request, cancel)).await;
         if !create.temporary
-            && let Err(error) = Box::pin(self.commit_open()).await
+            && let Err(error) = Box::pin(self.commit_open_txn()).await
         {
-            filled = Err(error);
+            insert_result = Err(error);
         }
-        Box::pin(create_select::end(filling, filled.is_ok(), &ctx, &catalog)).await?;
-        filled
+        Box::pin(create_select::end(pending_table, insert_result.is_ok(), &ctx, &catalog)).await?;
+        insert_result
     }
 }

@@ -15,7 +15,7 @@ use crate::session::{QueryResult, Session, planning};
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::statistics::build::HistogramRequests;
 use rutile_error::{Error, Result};
-use rutile_executor::system_tables::{batch, s};
+use rutile_executor::system_tables::{batch, string};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{AlterTable, MaintenanceOp, ObjectName, PartitionNames};
 use rutile_parser::parse_one;
@@ -82,14 +82,14 @@ impl Session {
         let op = verb.map_or("analyze", MaintenanceOp::name);
         let mut messages =
             TableMessages { rows: Vec::new(), table: format!("{db}.{}", alter.table.name), op };
-        let is_known = |names: &PartitionNames| match names {
+        let partitions_exist = |names: &PartitionNames| match names {
             PartitionNames::All => true,
             PartitionNames::Named(names) => table.named_partitions(names).is_ok(),
         };
         if table.partitioning.is_none() {
             messages.push("Error", "Partition management on a not partitioned table is not possible");
             messages.push("status", "Operation failed");
-        } else if !is_known(names) {
+        } else if !partitions_exist(names) {
             messages.push("Error", format!("Error in list of partitions to {db}.{}", alter.table.name));
             messages.push("status", "Operation failed");
         } else if verb == Some(MaintenanceOp::Check) {
@@ -99,8 +99,8 @@ impl Session {
                 self.collect_statistics(&table, &HistogramRequests::new(), ctx).await?;
             }
             if verb == Some(MaintenanceOp::Optimize) {
-                let rebuilt = "Table does not support optimize on partitions. All partitions will be rebuilt and analyzed.";
-                messages.push("note", rebuilt);
+                let note = "Table does not support optimize on partitions. All partitions will be rebuilt and analyzed.";
+                messages.push("note", note);
             }
             messages.push("status", "OK");
         }
@@ -112,7 +112,7 @@ impl Session {
         let mut rows = Vec::with_capacity(tables.len());
         for name in tables {
             let db = database_of(name, ctx)?;
-            let title = s(format!("{db}.{}", name.name));
+            let title = string(format!("{db}.{}", name.name));
             let Some(table) = ctx.schema.table(&db, &name.name) else {
                 let error = Error::NoSuchTable { db, table: name.name.clone() };
                 ctx.eval.warnings.push(
@@ -164,8 +164,8 @@ async fn check(
     ctx: &Arc<StatementContext>,
 ) -> Result<()> {
     let mismatches = check_indexes(db, table, None, ctx).await?;
-    for (index, fault) in &mismatches {
-        messages.push("Warning", format!("Index '{index}' {fault}"));
+    for (index, description) in &mismatches {
+        messages.push("Warning", format!("Index '{index}' {description}"));
     }
     match mismatches.is_empty() {
         true => messages.push("status", "OK"),
@@ -202,8 +202,8 @@ pub(crate) async fn check_indexes(
         let by_index = count_and_checksum(db, table, &columns, &hint, ctx).await?;
         if by_rows[0] != by_index[0] {
             let counts = [&by_index[0], &by_rows[0]].map(|count| count.as_u64().unwrap_or_default());
-            let fault = format!("contains {} entries, should be {}.", counts[0], counts[1]);
-            mismatches.push((index.name.clone(), fault));
+            let description = format!("contains {} entries, should be {}.", counts[0], counts[1]);
+            mismatches.push((index.name.clone(), description));
         } else if by_rows != by_index {
             mismatches.push((index.name.clone(), "has other values than the rows.".to_owned()));
         }

@@ -45,7 +45,7 @@ impl Session {
         for item in items {
             changes.push(match item {
                 SetItem::User { name, value } => {
-                    let (datum, field_type) = self.value(value, ctx).await?;
+                    let (datum, field_type) = self.eval_expr(value, ctx).await?;
                     VariableChange::User(name.clone(), datum, field_type)
                 }
                 SetItem::System { scope, name, value } => {
@@ -56,7 +56,7 @@ impl Session {
                         Some(Expr::Column(word)) if word.table.is_none() => {
                             Some(Datum::from(word.name.as_str()))
                         }
-                        Some(expr) => Some(self.value(expr, ctx).await?.0),
+                        Some(expr) => Some(self.eval_expr(expr, ctx).await?.0),
                         None => None,
                     };
                     self.system_change(*scope, name, value)?
@@ -76,8 +76,8 @@ impl Session {
     }
 
     async fn assign(&mut self, values: Vec<(&'static str, VariableValue)>) -> Result<()> {
-        let before = self.settings();
-        let tracked = before.track_variables.clone();
+        let old_settings = self.settings();
+        let tracked = old_settings.track_variables.clone();
         for (name, value) in &values {
             let is_tracked = &*tracked == "*" || tracked.split(',').any(|other| other.trim() == *name);
             if is_tracked {
@@ -89,8 +89,8 @@ impl Session {
         }
         self.state.variables.write().set(values);
         // Enabling autocommit commits the open transaction.
-        if !before.autocommit && self.settings().autocommit {
-            self.commit_open().await?;
+        if !old_settings.autocommit && self.settings().autocommit {
+            self.commit_open_txn().await?;
         }
         Ok(())
     }
@@ -112,10 +112,10 @@ impl Session {
             _ => {}
         }
         if global {
-            self.state.access().check_server("SUPER or SYSTEM_VARIABLES_ADMIN")?;
+            self.state.access().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
         } else if crate::session::authorization::RESTRICTED_VARIABLES.contains(&variable.name) {
             let one_of = "SUPER, SYSTEM_VARIABLES_ADMIN or SESSION_VARIABLES_ADMIN";
-            self.state.access().check_server(one_of)?;
+            self.state.access().check_global(one_of)?;
         }
         if matches!(scope, Some(VarScope::Persist | VarScope::PersistOnly)) {
             return Err(Error::not_supported("SET PERSIST"));
@@ -129,7 +129,7 @@ impl Session {
             None => self.state.variables.read().default_value(variable, &self.instance.globals()),
         };
         match global {
-            true => Ok(VariableChange::Global(canonical(variable.name), value)),
+            true => Ok(VariableChange::Global(canonical_name(variable.name), value)),
             false => Ok(VariableChange::Session(with_dependents(variable.name, value))),
         }
     }
@@ -193,12 +193,12 @@ impl Session {
         let mut truncated = false;
         let value = coerce(variable, &current, datum, &mut truncated)?;
         if truncated {
-            let shown = match datum {
+            let value_text = match datum {
                 Datum::Int(number) => number.to_string(),
                 Datum::UInt(number) => number.to_string(),
                 other => format!("{other:?}"),
             };
-            let warning = Error::TruncatedWrongValue { kind: variable.name.to_owned(), value: shown };
+            let warning = Error::TruncatedWrongValue { kind: variable.name.to_owned(), value: value_text };
             self.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         }
         Ok(value)
@@ -211,8 +211,8 @@ impl Session {
         Ok(VariableChange::Session(vec![
             ("character_set_client", VariableValue::text(charset.name())),
             ("character_set_results", VariableValue::text(charset.name())),
-            ("character_set_connection", variables.get_known("character_set_database")),
-            ("collation_connection", variables.get_known("collation_database")),
+            ("character_set_connection", variables.get_by_name("character_set_database")),
+            ("collation_connection", variables.get_by_name("collation_database")),
         ]))
     }
 
@@ -234,7 +234,7 @@ impl Session {
             }
             Some(VarScope::Session) => self.state.variables.write().set(values),
             Some(VarScope::Global) => {
-                self.state.access().check_server("SUPER or SYSTEM_VARIABLES_ADMIN")?;
+                self.state.access().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
                 values.into_iter().for_each(|(name, value)| self.instance.set_global(name, value));
             }
             Some(VarScope::Persist | VarScope::PersistOnly) => {
@@ -245,7 +245,7 @@ impl Session {
     }
 
     /// Evaluates an expression that may contain subqueries.
-    async fn value(&self, expr: &Expr, ctx: &Arc<StatementContext>) -> Result<(Datum, FieldType)> {
+    async fn eval_expr(&self, expr: &Expr, ctx: &Arc<StatementContext>) -> Result<(Datum, FieldType)> {
         let mut is_subquery = |part: &Expr| {
             matches!(
                 part,
@@ -253,7 +253,7 @@ impl Session {
             )
         };
         if !expr.any(&mut is_subquery) {
-            return self.constant(expr, ctx);
+            return self.eval_constant(expr, ctx);
         }
         let item = ast::SelectItem::Expr { expr: expr.clone(), alias: None, title: String::new() };
         let select = ast::Select { items: vec![item], ..ast::Select::default() };
@@ -271,7 +271,7 @@ impl Session {
     }
 
     /// Evaluates an expression that references no table.
-    pub(crate) fn constant(&self, expr: &Expr, ctx: &StatementContext) -> Result<(Datum, FieldType)> {
+    pub(crate) fn eval_constant(&self, expr: &Expr, ctx: &StatementContext) -> Result<(Datum, FieldType)> {
         if let Expr::Literal(literal) = expr
             && let Some(simple) = simple_literal(literal, ctx.eval.connection_collation)
         {
@@ -301,7 +301,7 @@ fn simple_literal(literal: &Literal, collation: Collation) -> Option<(Datum, Fie
 }
 
 /// Maps a legacy variable alias to its current name.
-fn canonical(name: &'static str) -> &'static str {
+fn canonical_name(name: &'static str) -> &'static str {
     match name {
         "tx_isolation" => "transaction_isolation",
         "tx_read_only" => "transaction_read_only",
@@ -469,8 +469,8 @@ impl Session {
 
     /// Restores the variables that hints overrode, at the end of the statement.
     pub(crate) fn restore_hinted_variables(&mut self) {
-        if let Some(before) = self.saved_variables.take() {
-            *self.state.variables.write() = *before;
+        if let Some(saved) = self.saved_variables.take() {
+            *self.state.variables.write() = *saved;
         }
     }
 }

@@ -31,18 +31,18 @@ struct LockedTable {
 
 impl LockedTables {
     /// Checks that the locks allow reading the table, or writing it if `is_write` is set.
-    fn check(&self, database: &str, table: &str, changes: bool) -> Result<()> {
+    fn check(&self, database: &str, table: &str, is_write: bool) -> Result<()> {
         let LockScope::Named(tables) = &self.scope else {
-            return if changes { Err(conflicting_lock()) } else { Ok(()) };
+            return if is_write { Err(conflicting_lock()) } else { Ok(()) };
         };
         let (lower_database, lower_table) = (database.to_lowercase(), table.to_lowercase());
-        let found = || {
+        let matching = || {
             tables.iter().filter(|locked| locked.database == lower_database && locked.table == lower_table)
         };
-        if found().next().is_none() {
+        if matching().next().is_none() {
             return Err(Error::TableNotLocked { table: table.to_string() });
         }
-        if changes && !found().any(|locked| locked.writable) {
+        if is_write && !matching().any(|locked| locked.writable) {
             return Err(Error::TableNotLockedForWrite { table: table.to_string() });
         }
         Ok(())
@@ -75,7 +75,7 @@ impl Session {
             }
         }
         add_tables_of_views(&mut named, &ctx.schema);
-        let find = |schema: &InfoSchema| find_named(&named, schema);
+        let find = |schema: &InfoSchema| lock_requests_for_named(&named, schema);
         let holder = self.instance.catalog.new_lock_holder();
         table_locks::lock(holder, ctx, &self.instance.catalog, find).await?;
         self.locked_tables = Some(LockedTables { holder, scope: LockScope::Named(named) });
@@ -101,7 +101,10 @@ impl Session {
             }
             self.unlock_tables().await?;
             let holder = self.instance.catalog.new_lock_holder();
-            table_locks::lock(holder, ctx, &self.instance.catalog, |schema| Ok(find_all(schema))).await?;
+            table_locks::lock(holder, ctx, &self.instance.catalog, |schema| {
+                Ok(lock_requests_for_all(schema))
+            })
+            .await?;
             self.locked_tables = Some(LockedTables { holder, scope: LockScope::All });
         }
         Ok(())
@@ -146,11 +149,11 @@ impl Session {
             _ => return,
         };
         let current = self.database.as_deref().unwrap_or_default();
-        let full = |name: &ObjectName| {
+        let qualified = |name: &ObjectName| {
             (name.schema.as_deref().unwrap_or(current).to_lowercase(), name.name.to_lowercase())
         };
         for (from, to) in pairs {
-            let (from, to) = (full(from), full(to));
+            let (from, to) = (qualified(from), qualified(to));
             for locked in tables.iter_mut().filter(|own| own.database == from.0 && own.table == from.1) {
                 (locked.database, locked.table) = to.clone();
             }
@@ -170,8 +173,8 @@ impl Session {
     /// Checks that the table locks allow the plan's reads and writes.
     pub(crate) fn check_locks(&self, plan: &Plan) -> Result<()> {
         let Some(locked) = &self.locked_tables else { return Ok(()) };
-        let shared = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
-        for used in plan.uses.iter().filter(|used| shared(&used.table)) {
+        let is_lockable = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
+        for used in plan.uses.iter().filter(|used| is_lockable(&used.table)) {
             locked.check(&used.db, &used.table.name, used.action != TableAction::Select)?;
         }
         Ok(())
@@ -197,8 +200,9 @@ impl Session {
             Statement::TruncateTable(name) => vec![name],
             // A name introduced by an earlier pair is locked under its old name.
             Statement::RenameTable(pairs) => {
-                let is_new = |at: usize, name: &ObjectName| pairs[..at].iter().any(|(_, to)| to == name);
-                let old = pairs.iter().enumerate().filter(|(at, (from, _))| !is_new(*at, from));
+                let is_new =
+                    |index: usize, name: &ObjectName| pairs[..index].iter().any(|(_, to)| to == name);
+                let old = pairs.iter().enumerate().filter(|(index, (from, _))| !is_new(*index, from));
                 old.map(|(_, (from, _))| from).collect()
             }
             Statement::CreateIndex(create) => vec![&create.table],
@@ -239,8 +243,8 @@ fn add_tables_of_views(named: &mut Vec<LockedTable>, schema: &InfoSchema) {
     }
 }
 
-fn find_named(named: &[LockedTable], schema: &InfoSchema) -> Result<Vec<LockRequest>> {
-    let mut found: Vec<LockRequest> = Vec::with_capacity(named.len());
+fn lock_requests_for_named(named: &[LockedTable], schema: &InfoSchema) -> Result<Vec<LockRequest>> {
+    let mut requests: Vec<LockRequest> = Vec::with_capacity(named.len());
     for LockedTable { database, table, writable } in named {
         let entry = schema.database(database).ok_or_else(|| Error::BadDb { db: database.clone() })?;
         let info = schema.table(database, table);
@@ -257,15 +261,15 @@ fn find_named(named: &[LockedTable], schema: &InfoSchema) -> Result<Vec<LockRequ
             });
         }
         let access_for_others = if *writable { TableAccess::None } else { TableAccess::Read };
-        match found.iter_mut().find(|(_, other, _)| other.id == info.id) {
+        match requests.iter_mut().find(|(_, other, _)| other.id == info.id) {
             Some((_, _, existing)) => *existing = access_for_others.max(*existing),
-            None => found.push((entry.info.id, Arc::clone(info), access_for_others)),
+            None => requests.push((entry.info.id, Arc::clone(info), access_for_others)),
         }
     }
-    Ok(found)
+    Ok(requests)
 }
 
-fn find_all(schema: &InfoSchema) -> Vec<LockRequest> {
-    let stored = schema.all_tables().filter(|(_, table)| table.kind == TableKind::Base);
-    stored.map(|(database, table)| (database.id, Arc::clone(table), TableAccess::Read)).collect()
+fn lock_requests_for_all(schema: &InfoSchema) -> Vec<LockRequest> {
+    let base_tables = schema.all_tables().filter(|(_, table)| table.kind == TableKind::Base);
+    base_tables.map(|(database, table)| (database.id, Arc::clone(table), TableAccess::Read)).collect()
 }

@@ -19,7 +19,7 @@ use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::statistics::TableDelta;
 use rutile_error::{Error, Result};
-use rutile_executor::writer::duplicate_of_key;
+use rutile_executor::writer::duplicate_key_error;
 use rutile_planner::context::{IsolationLevel, StatementTxn};
 
 /// A transaction that spans several statements.
@@ -117,7 +117,7 @@ impl OpenTransaction {
     /// Pins the schema when the transaction's first statement starts.
     pub fn pin(&mut self, catalog: &Catalog, connection: u64) {
         if self.schema.is_none() {
-            self.lease_lapses = catalog.lease().lapses;
+            self.lease_lapses = catalog.lease().expirations;
             self.schema = Some(catalog.begin_transaction(connection));
         }
     }
@@ -141,10 +141,10 @@ impl OpenTransaction {
             *snapshot_schema = Some(Arc::clone(current));
             return Ok(());
         }
-        let began = self.schema.as_ref().map(TransactionSchema::start_schema);
-        let Some(schema) = snapshot_schema.as_ref().or(began) else { return Ok(()) };
-        let is_stored = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
-        match tables.any(|table| is_stored(table) && schema.table_by_id(table.id).is_none()) {
+        let start_schema = self.schema.as_ref().map(TransactionSchema::start_schema);
+        let Some(schema) = snapshot_schema.as_ref().or(start_schema) else { return Ok(()) };
+        let is_base_table = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
+        match tables.any(|table| is_base_table(table) && schema.table_by_id(table.id).is_none()) {
             true => Err(Error::TableDefinitionChanged),
             false => Ok(()),
         }
@@ -170,7 +170,7 @@ impl OpenTransaction {
     /// Returns the schema for the next statement, given the latest schema.
     pub fn schema(&self, current: Arc<InfoSchema>) -> Arc<InfoSchema> {
         match (&self.historical_schema, &self.schema) {
-            (Some(past), _) => Arc::clone(past),
+            (Some(historical), _) => Arc::clone(historical),
             (None, Some(schema)) => schema.view(&current),
             (None, None) => current,
         }
@@ -289,8 +289,8 @@ impl OpenTransaction {
 
     fn position(&self, name: &str) -> Result<usize> {
         let lower = name.to_lowercase();
-        let found = self.savepoints.iter().position(|(other, _)| *other == lower);
-        found.ok_or_else(|| no_savepoint(name))
+        let position = self.savepoints.iter().position(|(other, _)| *other == lower);
+        position.ok_or_else(|| no_savepoint(name))
     }
 
     /// Runs `ROLLBACK TO name`. Later savepoints are removed.
@@ -400,7 +400,7 @@ pub async fn commit_error(
 ) -> Error {
     match error {
         rutile_client::Error::AlreadyExists { key } => {
-            duplicate_of_key(schema, client, eval, &key, txn).await
+            duplicate_key_error(schema, client, eval, &key, txn).await
         }
         other => other.into(),
     }

@@ -18,7 +18,7 @@ impl Session {
     pub(crate) fn timestamp_of(&self, expr: &Expr, ctx: &StatementContext) -> Result<Timestamp> {
         // UNIX_TIMESTAMP handles time zones and parses datetime strings.
         let seconds = Function::call("UNIX_TIMESTAMP", vec![expr.clone()]);
-        let (datum, _) = self.constant(&seconds, ctx)?;
+        let (datum, _) = self.eval_constant(&seconds, ctx)?;
         let millis = match &datum {
             Datum::Int(seconds) => u64::try_from(*seconds).unwrap_or(0) * 1000,
             Datum::UInt(seconds) => seconds * 1000,

@@ -80,12 +80,12 @@ fn mysql_command_line() -> Result<()> {
     if let Ok(program) = std::env::var("MYSQL_CLIENT") {
         command_line(&program, &db)?;
     }
-    let wrong = Command::new("mysql")
+    let denied = Command::new("mysql")
         .args(["-h", "127.0.0.1", "-u", "nobody", "-pwrong"])
         .arg(format!("-P{}", db.ports.sql))
         .args(["-e", "SELECT 1"])
         .output()?;
-    let message = String::from_utf8_lossy(&wrong.stderr).to_string();
+    let message = String::from_utf8_lossy(&denied.stderr).to_string();
     ensure!(message.contains("1045") && message.contains("Access denied for user 'nobody'@"), "{message}");
     db.stop()
 }

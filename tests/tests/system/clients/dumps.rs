@@ -64,7 +64,11 @@ fn dumps_round_trip() -> Result<()> {
             let dumped = dump(&program, &db, &[options, &["all_there_is"]].concat(), &first)?;
             load(&db, &copy, &first)?;
             run(client("mysql", &db).args(["-e", &format!("CREATE DATABASE {imported}")]))?;
-            import(&db, &dir.path().join("checkpoint"), &["--database", &imported, &first.to_string_lossy()])?;
+            import(
+                &db,
+                &dir.path().join("checkpoint"),
+                &["--database", &imported, &first.to_string_lossy()],
+            )?;
             ensure!(dumped.len() > 10_000, "{program} {options:?} has written {} bytes", dumped.len());
             for copy in [copy, imported] {
                 let again = dump(&program, &db, &[options, &[copy.as_str()]].concat(), &second)?;
@@ -227,20 +231,20 @@ fn full_dump_imports_accounts() -> Result<()> {
     run(client("mysql", &db).args(["--default-character-set=utf8mb4"]).stdin(file))?;
     let users = query(&[], "SELECT user, host FROM mysql.user ORDER BY user")?;
     ensure!(users == "clerk\tlocalhost\nroot\t%\nsales\t%\nshop\t%\n", "{users}");
-    let who = query(&["-uclerk", "-psecret2"], "SELECT CURRENT_USER(), CURRENT_ROLE(); SHOW GRANTS")?;
+    let identity = query(&["-uclerk", "-psecret2"], "SELECT CURRENT_USER(), CURRENT_ROLE(); SHOW GRANTS")?;
     let expected = "clerk@localhost\t`sales`@`%`\n\
                     GRANT PROCESS ON *.* TO `clerk`@`localhost`\n\
                     GRANT BACKUP_ADMIN ON *.* TO `clerk`@`localhost`\n\
                     GRANT SELECT (`id`, `name`), UPDATE ON `shop`.`item` TO `clerk`@`localhost`\n\
                     GRANT `sales`@`%` TO `clerk`@`localhost`\n";
-    ensure!(who == expected, "{who}");
+    ensure!(identity == expected, "{identity}");
     let grants = query(&[], "SHOW GRANTS FOR shop")?;
     ensure!(grants.contains("GRANT SELECT, INSERT ON `shop`.* TO `shop`@`%` WITH GRANT OPTION"), "{grants}");
     // Rutile's own dump can be loaded again.
     if have("mysqldump") {
-        let all = tempfile::NamedTempFile::new()?;
-        dump("mysqldump", &db, &["--all-databases"], all.path())?;
-        run(client("mysql", &db).stdin(File::open(all.path())?))?;
+        let full_dump = tempfile::NamedTempFile::new()?;
+        dump("mysqldump", &db, &["--all-databases"], full_dump.path())?;
+        run(client("mysql", &db).stdin(File::open(full_dump.path())?))?;
     }
     db.stop()
 }

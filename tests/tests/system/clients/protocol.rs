@@ -60,7 +60,7 @@ impl RawConn {
     }
 
     /// Sends a command and returns the error number of its ERR response.
-    fn error_of(&mut self, payload: &[u8]) -> Result<u16> {
+    fn error_code(&mut self, payload: &[u8]) -> Result<u16> {
         let response = self.command(payload)?;
         ensure!(response[0] == 0xff, "no error but {response:?}");
         Ok(u16::from_le_bytes([response[1], response[2]]))
@@ -100,13 +100,13 @@ fn commands_succeed_or_fail_with_mysql_error_codes() -> Result<()> {
     ensure!(raw.command(&[27, 1, 0])?[0] == 0xfe, "COM_SET_OPTION: several statements off");
     // COM_BINLOG_DUMP, COM_REGISTER_REPLICA, COM_SLEEP and unknown command bytes.
     for command in [18, 21, 0, 30, 200] {
-        ensure!(raw.error_of(&[command, 0, 0, 0, 0])? == 1047, "command {command}");
+        ensure!(raw.error_code(&[command, 0, 0, 0, 0])? == 1047, "command {command}");
     }
-    ensure!(raw.error_of(b"\x02no_such_db")? == 1049, "COM_INIT_DB");
-    ensure!(raw.error_of(b"\x17\x63\0\0\0\0\x01\0\0\0")? == 1243, "unknown prepared statement");
-    ensure!(raw.error_of(b"\x03SELEC 1")? == 1064, "syntax");
-    ensure!(raw.error_of(b"\x03")? == 1065, "empty query");
-    ensure!(raw.error_of(b"\x03SELECT 1; SELECT 2")? == 1064, "several statements, switched off");
+    ensure!(raw.error_code(b"\x02no_such_db")? == 1049, "COM_INIT_DB");
+    ensure!(raw.error_code(b"\x17\x63\0\0\0\0\x01\0\0\0")? == 1243, "unknown prepared statement");
+    ensure!(raw.error_code(b"\x03SELEC 1")? == 1064, "syntax");
+    ensure!(raw.error_code(b"\x03")? == 1065, "empty query");
+    ensure!(raw.error_code(b"\x03SELECT 1; SELECT 2")? == 1064, "several statements, switched off");
     ensure!(raw.rows("SELECT 7")? == [vec![1, b'7']], "the connection still works");
     Ok(())
 }
@@ -212,13 +212,15 @@ async fn authentication_initial_database_and_kill_query() -> Result<()> {
 fn mutate_packet(rng: &mut StdRng, packet: &[u8]) -> Vec<u8> {
     let mut packet = packet.to_vec();
     for _ in 0..rng.random_range(1..4) {
-        let at = rng.random_range(1..=packet.len());
+        let offset = rng.random_range(1..=packet.len());
         match rng.random_range(0..4) {
-            0 => packet.truncate(at),
-            1 => packet.insert(at, rng.random()),
-            2 => packet.splice(at.., [[0xff; 9], [0xfe; 9], [0; 9]][rng.random_range(0..3)]).for_each(drop),
-            _ if at < packet.len() => {
-                packet[at] = [0, 1, 0x7f, 0x80, 0xfb, 0xfe, 0xff][rng.random_range(0..7)]
+            0 => packet.truncate(offset),
+            1 => packet.insert(offset, rng.random()),
+            2 => {
+                packet.splice(offset.., [[0xff; 9], [0xfe; 9], [0; 9]][rng.random_range(0..3)]).for_each(drop)
+            }
+            _ if offset < packet.len() => {
+                packet[offset] = [0, 1, 0x7f, 0x80, 0xfb, 0xfe, 0xff][rng.random_range(0..7)]
             }
             _ => {}
         }

@@ -17,13 +17,13 @@ fn ctl_error(cluster: &Cluster, args: &[&str]) -> Result<String> {
 /// Adds an operator and waits until it has succeeded.
 fn run_operator(cluster: &Cluster, args: &[&str]) -> Result<()> {
     let region = args[1];
-    let all: Vec<&str> = ["operators", "add"].iter().chain(args).copied().collect();
+    let command: Vec<&str> = ["operators", "add"].iter().chain(args).copied().collect();
     // A region that has just changed may be busy for a moment.
-    wait_until(&format!("{args:?} is accepted"), || cluster.ctl(&all).map(|_| true))?;
+    wait_until(&format!("{args:?} is accepted"), || cluster.ctl(&command).map(|_| true))?;
     wait_until(&format!("{args:?} has ended"), || {
-        let shown = cluster.ctl(&["operators", "show", region])?;
-        ensure!(!shown.contains("timeout") && !shown.contains("cancel"), "{shown}");
-        Ok(shown.to_lowercase().starts_with("success"))
+        let output = cluster.ctl(&["operators", "show", region])?;
+        ensure!(!output.contains("timeout") && !output.contains("cancel"), "{output}");
+        Ok(output.to_lowercase().starts_with("success"))
     })
 }
 
@@ -37,9 +37,9 @@ fn operators_schedulers_config_and_decommission() -> Result<()> {
     ensure!(status.success() && stderr.is_empty(), "{status}: {stderr}");
 
     // Disable the schedulers, so that only this test moves regions.
-    let on = cluster.ctl(&["scheduler", "list"])?;
-    ensure!(on.lines().eq(SCHEDULERS), "{on}");
-    for name in on.lines() {
+    let enabled = cluster.ctl(&["scheduler", "list"])?;
+    ensure!(enabled.lines().eq(SCHEDULERS), "{enabled}");
+    for name in enabled.lines() {
         cluster.ctl(&["scheduler", "off", name])?;
     }
     ensure!(cluster.ctl(&["scheduler", "list"])? == "all schedulers are off");
@@ -54,10 +54,10 @@ fn operators_schedulers_config_and_decommission() -> Result<()> {
 
     operators(&cluster)?;
     cancel_stuck_operator(&mut cluster)?;
-    for name in on.lines() {
+    for name in enabled.lines() {
         cluster.ctl(&["scheduler", "on", name])?;
     }
-    ensure!(cluster.ctl(&["scheduler", "list"])? == on);
+    ensure!(cluster.ctl(&["scheduler", "list"])? == enabled);
     decommission_store(&mut cluster)
 }
 
@@ -72,11 +72,11 @@ fn operators(cluster: &Cluster) -> Result<()> {
     let region = cluster.region_of("xm")?;
     ensure!(region.start == "\"xm\"", "{region:?}");
     let (id, leader) = (region.id.to_string(), region.leader.context("no leader")?);
-    let others: Vec<u64> = region.stores.iter().copied().filter(|store| *store != leader).collect();
+    let followers: Vec<u64> = region.stores.iter().copied().filter(|store| *store != leader).collect();
 
-    run_operator(cluster, &["transfer-leader", &id, &others[0].to_string()])?;
-    ensure!(cluster.region(region.id)?.leader == Some(others[0]));
-    let removed = others[1].to_string();
+    run_operator(cluster, &["transfer-leader", &id, &followers[0].to_string()])?;
+    ensure!(cluster.region(region.id)?.leader == Some(followers[0]));
+    let removed = followers[1].to_string();
     run_operator(cluster, &["remove-peer", &id, &removed])?;
     ensure!(cluster.region(region.id)?.stores.len() == 2);
     ensure!(ctl_error(cluster, &["operators", "add", "remove-peer", &id, &removed])?.contains("has no peer"));
@@ -119,8 +119,8 @@ fn cancel_stuck_operator(cluster: &mut Cluster) -> Result<()> {
     let region = cluster.region_of("xa")?.id.to_string();
     cluster.ctl(&["operators", "add", "add-peer", &region, &store.to_string()])?;
     wait_until("the operator is running", || Ok(cluster.ctl(&["operators"])?.contains("admin-add-peer")))?;
-    let shown = cluster.ctl(&["operators", "show", &region])?;
-    ensure!(shown.to_lowercase().starts_with("running"), "{shown}");
+    let output = cluster.ctl(&["operators", "show", &region])?;
+    ensure!(output.to_lowercase().starts_with("running"), "{output}");
     cluster.ctl(&["operators", "cancel", &region])?;
     ensure!(ctl_error(cluster, &["operators", "cancel", &region])?.contains("no running operator"));
     wait_until("no operator is running", || Ok(cluster.ctl(&["operators"])? == "no running operators"))?;

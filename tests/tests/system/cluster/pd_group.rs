@@ -29,31 +29,31 @@ impl Group {
     }
 
     fn members(&self) -> String {
-        let each: Vec<String> =
+        let entries: Vec<String> =
             (1..).zip(&self.peers).map(|(i, peer)| format!("pd-{i}=http://{peer}")).collect();
-        each.join(",")
+        entries.join(",")
     }
 
-    fn data(&self, at: usize) -> PathBuf {
-        self.cluster.dir().join(format!("pd-{}", at + 1))
+    fn data(&self, index: usize) -> PathBuf {
+        self.cluster.dir().join(format!("pd-{}", index + 1))
     }
 
-    fn command(&self, at: usize, data: &Path, members: &str) -> Command {
+    fn command(&self, index: usize, data: &Path, members: &str) -> Command {
         let mut command = Command::new(binary().unwrap());
         command
-            .args(["pd", "--name", &format!("pd-{}", at + 1), "--initial-cluster", members])
-            .args(["--client-addr", &self.clients[at], "--peer-addr", &self.peers[at]])
+            .args(["pd", "--name", &format!("pd-{}", index + 1), "--initial-cluster", members])
+            .args(["--client-addr", &self.clients[index], "--peer-addr", &self.peers[index]])
             .args(["--log-level", "warn", "--data-dir"])
             .arg(data);
         command
     }
 
-    fn start_member(&self, at: usize) {
-        self.cluster.pds[at].spawn().unwrap();
+    fn start_member(&self, index: usize) {
+        self.cluster.pds[index].spawn().unwrap();
     }
 
-    fn kill_member(&self, at: usize) {
-        self.cluster.pds[at].kill();
+    fn kill_member(&self, index: usize) {
+        self.cluster.pds[index].kill();
     }
 
     /// Returns the index of the leader, as reported by the running members.
@@ -63,7 +63,7 @@ impl Group {
             let text = String::from_utf8(self.cluster.ctl_output(&["members"])?.stdout).unwrap();
             let named = text.lines().find(|line| line.contains("\tleader\t")).map(str::to_owned);
             leader = named.and_then(|line| self.clients.iter().position(|client| line.contains(client)));
-            Ok(leader.is_some_and(|at| self.cluster.pds[at].is_running()))
+            Ok(leader.is_some_and(|index| self.cluster.pds[index].is_running()))
         })
         .await
         .unwrap();

@@ -91,14 +91,14 @@ fn playground_keeps_its_cluster_across_restarts() {
 fn port_in_use_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
-    let taken = holder.local_addr().unwrap().port();
+    let used_port = holder.local_addr().unwrap().port();
     for flag in ["--sql-port", "--status-port", "--pd-port", "--kv-port"] {
         let mut args: Vec<String> = Ports::free().unwrap().args();
-        let at = args.iter().position(|arg| arg == flag).unwrap();
-        args[at + 1] = taken.to_string();
+        let index = args.iter().position(|arg| arg == flag).unwrap();
+        args[index + 1] = used_port.to_string();
         let output = rutile().args(["--data-dir", dir.path().to_str().unwrap()]).args(args).output().unwrap();
         let text = error_line(&output);
-        assert!(text.contains(&taken.to_string()) && text.contains(flag), "{text}");
+        assert!(text.contains(&used_port.to_string()) && text.contains(flag), "{text}");
     }
 }
 
@@ -165,7 +165,7 @@ fn wait_for_page(port: u16, path: &str, word: &str) {
 }
 
 #[test]
-fn a_playground_shows_the_metrics_of_its_stores() {
+fn playground_exports_store_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let playground = DefaultCommand::start(dir.path());
     wait_for_page(playground.ports.status, "/metrics", "rutile_kv_files_ingested_total");
@@ -177,26 +177,27 @@ fn processes_start_in_any_order() {
     let _permit = Permit::acquire(Weight::Cluster);
     let dir = tempfile::tempdir().unwrap();
     let [sql, sql_status, kv, kv_status, pd, peer] = rutile_tests::ports::free().unwrap();
-    let at = |port: u16| format!("127.0.0.1:{port}");
+    let address = |port: u16| format!("127.0.0.1:{port}");
     let data = |name: &str| dir.path().join(name).display().to_string();
-    let log_with = |name: &str, word: &str| {
+    let wait_for_log = |name: &str, word: &str| {
         let file = dir.path().join(format!("{name}.log"));
         let is_logged = || Ok(std::fs::read_to_string(&file)?.contains(word));
         wait_until(&format!("the log of {name} has {word}"), is_logged).unwrap();
     };
-    let (pd_addr, peer_url) = (at(pd), format!("pd-1=http://{}", at(peer)));
-    let sql_args = ["sql", "--addr", &at(sql), "--status-addr", &at(sql_status), "--pd", &pd_addr];
+    let (pd_addr, peer_url) = (address(pd), format!("pd-1=http://{}", address(peer)));
+    let sql_args = ["sql", "--addr", &address(sql), "--status-addr", &address(sql_status), "--pd", &pd_addr];
     let _sql = spawn(dir.path(), sql, &sql_args);
     wait_for_page(sql_status, "/status", "placement driver");
     let kv_data = data("kv");
-    let kv_args = ["kv", "--data-dir", &kv_data, "--addr", &at(kv), "--status-addr", &at(kv_status)];
+    let kv_args =
+        ["kv", "--data-dir", &kv_data, "--addr", &address(kv), "--status-addr", &address(kv_status)];
     let kv_args = [&kv_args[..], &["--pd", &pd_addr]].concat();
     {
         let _kv = spawn(dir.path(), kv, &kv_args);
         wait_for_page(kv_status, "/status", "placement driver");
-        log_with("kv", &pd_addr);
+        wait_for_log("kv", &pd_addr);
     }
-    let pd_args = ["pd", "--data-dir", &data("pd"), "--client-addr", &pd_addr, "--peer-addr", &at(peer)];
+    let pd_args = ["pd", "--data-dir", &data("pd"), "--client-addr", &pd_addr, "--peer-addr", &address(peer)];
     let _pd = spawn(dir.path(), pd, &[&pd_args[..], &["--initial-cluster", &peer_url]].concat());
     wait_for_page(sql_status, "/status", "first store");
     assert!(
@@ -206,5 +207,5 @@ fn processes_start_in_any_order() {
     let _kv = spawn(dir.path(), kv, &kv_args);
     wait_for_page(sql_status, "/status", "ready");
     assert!(TcpStream::connect(("127.0.0.1", sql)).is_ok());
-    log_with("sql", "waiting for the first store");
+    wait_for_log("sql", "waiting for the first store");
 }

@@ -111,11 +111,11 @@ fn mismatched_raft_logs_and_data_are_rejected() {
         let text = one.startup_error(&mixed, first);
         assert!(text.contains(name) && text.contains("is inconsistent"), "{text}");
     }
-    for (name, lost, what) in [("no-logs", "raft", "no raft logs"), ("no-data", "db", "no data")] {
+    for (name, lost, expected) in [("no-logs", "raft", "no raft logs"), ("no-data", "db", "no data")] {
         let half = one.data(name);
         copy(&one.data("kv-1"), &half);
         std::fs::remove_dir_all(half.join(lost)).unwrap();
         let text = one.startup_error(&half, first);
-        assert!(text.contains(name) && text.contains(what), "{text}");
+        assert!(text.contains(name) && text.contains(expected), "{text}");
     }
 }

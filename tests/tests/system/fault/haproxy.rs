@@ -30,7 +30,7 @@ impl Proxy {
         let dir = tempfile::tempdir().unwrap();
         let [port] = rutile_tests::ports::free().unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], port));
-        let server_lines = (1..).zip(servers).map(|(i, at)| format!("  server sql-{i} {at} check\n"));
+        let server_lines = (1..).zip(servers).map(|(i, server)| format!("  server sql-{i} {server} check\n"));
         let config = format!(
             "defaults\n  mode tcp\n  timeout connect 2s\n  timeout client 1h\n  timeout server 1h\n  retries 3\n  option redispatch\n\
              listen mysql\n  bind {address}\n  balance leastconn\n  option mysql-check user haproxy_check\n  \

@@ -13,7 +13,7 @@ use super::load::WriteLoad;
 
 fn report_recovery_times(scenario: &str, mut durations: Vec<Duration>, failures: usize) {
     durations.sort();
-    let ms = |at: usize| durations[at].as_millis();
+    let ms = |index: usize| durations[index].as_millis();
     println!(
         "{scenario}: writes resumed after {} / {} / {} ms (min, median, max of {}); {failures} statements failed",
         ms(0),
@@ -26,8 +26,8 @@ fn report_recovery_times(scenario: &str, mut durations: Vec<Duration>, failures:
 }
 
 /// Waits until a restarted process accepts connections and every region has three up-to-date replicas.
-async fn wait_for_restart(cluster: &Cluster, index: NodeId) {
-    let address = cluster[index].address;
+async fn wait_for_restart(cluster: &Cluster, node: NodeId) {
+    let address = cluster[node].address;
     eventually("the process is back", || async {
         assert_eq!(cluster.unexpected_exit(), None);
         tokio::net::TcpStream::connect(address).await.is_ok()

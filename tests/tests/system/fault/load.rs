@@ -104,7 +104,7 @@ impl WriteLoad {
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        first.into_iter().flatten().map(|at| at - from).max().expect("there are writers")
+        first.into_iter().flatten().map(|ended| ended - from).max().expect("there are writers")
     }
 
     /// Reconnects every writer to its assigned server.

@@ -94,8 +94,8 @@ impl Nemesis {
         if self.remaining.is_empty() {
             self.remaining = self.kinds.clone();
         }
-        let at = self.rng.random_range(0..self.remaining.len());
-        self.remaining.swap_remove(at)
+        let index = self.rng.random_range(0..self.remaining.len());
+        self.remaining.swap_remove(index)
     }
 
     /// Injects one fault (occasionally two), waits for a random time and heals the cluster. Returns a
@@ -116,10 +116,10 @@ impl Nemesis {
     /// Injects the next fault and returns its description.
     async fn inject(&mut self, cluster: &Cluster) -> String {
         let fault = self.next_fault();
-        let of = |role| cluster.with_role(role).collect::<Vec<_>>();
-        let (stores, pds, sqls) = (of(Role::Kv), of(Role::Pd), of(Role::Sql));
+        let nodes = |role| cluster.with_role(role).collect::<Vec<_>>();
+        let (stores, pds, sqls) = (nodes(Role::Kv), nodes(Role::Pd), nodes(Role::Sql));
         let store = *stores.choose(&mut self.rng).expect("there are stores");
-        let other = stores.iter().copied().find(|at| *at != store).unwrap_or(store);
+        let other = stores.iter().copied().find(|node| *node != store).unwrap_or(store);
         let pd = *pds.choose(&mut self.rng).expect("there are PD members");
         let sql = *sqls.choose(&mut self.rng).expect("there are SQL servers");
         let pd_leader = match fault {
@@ -162,7 +162,7 @@ impl Nemesis {
         other: NodeId,
     ) -> &'static str {
         let network = cluster.network.as_ref().expect("chosen only with a network");
-        let host = |at: NodeId| cluster[at].host;
+        let host = |node: NodeId| cluster[node].host;
         let hosts = || cluster.processes().map(|process| process.host).filter(|h| *h != host(victim));
         match fault {
             PartitionStore => cluster.isolate(host(victim), false),
@@ -171,7 +171,7 @@ impl Nemesis {
             DropStoreInbound => hosts().for_each(|from| network.block(from, host(victim))),
             PartitionTwoStores | PartitionSqlFromStore => network.partition(host(victim), host(other)),
             PartitionStoreFromPd => {
-                cluster.with_role(Role::Pd).for_each(|at| network.partition(host(victim), host(at)))
+                cluster.with_role(Role::Pd).for_each(|node| network.partition(host(victim), host(node)))
             }
             PacketLoss => {
                 let percent = self.rng.random_range(2..15);

@@ -35,10 +35,10 @@ async fn assert_fully_replicated(cluster: &Cluster) {
     }
 }
 
-fn print_distribution(what: &str, counts: &BTreeMap<u64, (i64, i64)>, start: Instant) {
+fn print_distribution(label: &str, counts: &BTreeMap<u64, (i64, i64)>, start: Instant) {
     let lines: Vec<String> =
         counts.iter().map(|(id, (l, r))| format!("{id}: {l} leaders, {r} regions")).collect();
-    println!("{what} after {:.1} s: {}", start.elapsed().as_secs_f64(), lines.join("; "));
+    println!("{label} after {:.1} s: {}", start.elapsed().as_secs_f64(), lines.join("; "));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

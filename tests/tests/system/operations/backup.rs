@@ -45,10 +45,10 @@ impl Bucket {
             (self.runtime.block_on(TcpListener::bind(("127.0.0.1", self.ports[1])))?, self.ports[0]);
         self.link = Some(self.runtime.spawn(async move {
             let mut links = JoinSet::new();
-            while let Ok((mut near, _)) = listener.accept().await {
+            while let Ok((mut client, _)) = listener.accept().await {
                 links.spawn(async move {
                     tokio::io::copy_bidirectional(
-                        &mut near,
+                        &mut client,
                         &mut TcpStream::connect(("127.0.0.1", server)).await?,
                     )
                     .await
@@ -157,8 +157,9 @@ const SUMS: &str =
 #[test]
 fn point_in_time_restore_is_consistent_under_faults() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    let mut all = TlsCluster::start(3)?;
-    let (port, mut bucket, ended) = (all.sql[0].port, Bucket::start(&all.shell)?, AtomicBool::new(false));
+    let mut cluster = TlsCluster::start(3)?;
+    let (port, mut bucket, ended) =
+        (cluster.sql[0].port, Bucket::start(&cluster.shell)?, AtomicBool::new(false));
     let bank = |statements: &str| sql(port, &format!("USE bank; SET time_zone = '+00:00'; {statements}"));
     sql(port, "CREATE DATABASE bank")?;
     bank(&format!(
@@ -182,18 +183,18 @@ fn point_in_time_restore_is_consistent_under_faults() -> Result<()> {
             });
             wait_until("the backup is running", || Ok(!bank("SHOW BACKUPS WHERE Percent > 0")?.is_empty()))?;
             bucket.disconnect();
-            all.kv.iter_mut().try_for_each(|store| store.restart())?;
+            cluster.kv.iter_mut().try_for_each(|store| store.restart())?;
             bucket.connect()?;
             first.join().ok().context("no backup")??;
             for step in 0..8 {
                 match step {
-                    0 => drop(all.shell.run(&format!("seq 20000 >bank.imported.csv; rutile import --server 127.0.0.1:{port} bank.imported.csv"))?),
+                    0 => drop(cluster.shell.run(&format!("seq 20000 >bank.imported.csv; rutile import --server 127.0.0.1:{port} bank.imported.csv"))?),
                     1 => drop(bank("ALTER TABLE account ADD INDEX (balance)")?),
                     2 => bucket.disconnect(),
                     3 => drop(bank("TRUNCATE transfer")?),
                     4 => {
-                        all.kv[1].restart()?;
-                        all.sql[1..].iter_mut().try_for_each(|server| server.restart())?;
+                        cluster.kv[1].restart()?;
+                        cluster.sql[1..].iter_mut().try_for_each(|server| server.restart())?;
                         wait_until("the error is reported", || Ok(bank("SHOW BACKUPS")?.contains("cannot be used")))?;
                         bucket.connect()?;
                     }
@@ -205,33 +206,33 @@ fn point_in_time_restore_is_consistent_under_faults() -> Result<()> {
             }
             anyhow::Ok(())
         };
-        let done = scenario();
+        let result = scenario();
         ended.store(true, Ordering::Relaxed);
-        done
+        result
     })?;
     let last = &restore_points[restore_points.len() - 1].0;
     wait_until("the log has caught up", || {
         Ok(!bank(&format!("SHOW BACKUPS WHERE State = 'continuous' AND Until_UTC > '{last}'"))?.is_empty())
     })?;
-    for (at, (time, sums)) in restore_points.iter().enumerate() {
-        bank(&format!("RESTORE DATABASE bank AS then{at} FROM '{url}' AS OF TIMESTAMP '{time}'"))?;
-        let found = bank(&format!("USE then{at}; ADMIN CHECK TABLE account, transfer; {SUMS}"))?;
+    for (step, (time, sums)) in restore_points.iter().enumerate() {
+        bank(&format!("RESTORE DATABASE bank AS then{step} FROM '{url}' AS OF TIMESTAMP '{time}'"))?;
+        let restored_sums = bank(&format!("USE then{step}; ADMIN CHECK TABLE account, transfer; {SUMS}"))?;
         ensure!(
-            found == *sums && found.starts_with("1000000\t"),
-            "step {at}, {time}: {found} and not {sums}"
+            restored_sums == *sums && restored_sums.starts_with("1000000\t"),
+            "step {step}, {time}: {restored_sums} and not {sums}"
         );
-        ensure!(bank(&format!("SELECT COUNT(*) FROM then{at}.imported"))? == "20000");
-        ensure!(bank(&format!("SHOW INDEX FROM then{at}.account"))?.contains("balance") == (at >= 1));
+        ensure!(bank(&format!("SELECT COUNT(*) FROM then{step}.imported"))? == "20000");
+        ensure!(bank(&format!("SHOW INDEX FROM then{step}.account"))?.contains("balance") == (step >= 1));
     }
     expect_failure(
         bank(&format!("RESTORE DATABASE bank AS later FROM '{url}' AS OF TIMESTAMP NOW() + INTERVAL 1 HOUR")),
         "does not include",
     )?;
     expect_contains(
-        &all.shell.run(&format!("rutile backup stop '{url}' --server 127.0.0.1:{port}"))?,
+        &cluster.shell.run(&format!("rutile backup stop '{url}' --server 127.0.0.1:{port}"))?,
         "was stopped",
     )?;
-    expect_contains(&all.shell.run(&format!("rutile backup verify '{url}'"))?, "is good")
+    expect_contains(&cluster.shell.run(&format!("rutile backup verify '{url}'"))?, "is good")
 }
 
 /// Returns a recent millisecond in which nothing was committed, and the sums that the cluster reports as of

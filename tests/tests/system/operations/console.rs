@@ -13,11 +13,11 @@ fn console_shows_activity_of_all_servers() -> Result<()> {
     if !tools::have("chromium") {
         return Ok(());
     }
-    let mut all = TlsCluster::start(3)?;
+    let mut cluster = TlsCluster::start(3)?;
     let (script, sql, console) =
-        (source("tests/clients/python/console.py"), all.sql[0].port, all.other_ports[1][2]);
-    println!("{}", all.shell.run(&format!("python -B {} work {sql} {console}", script.display()))?);
-    all.sql.iter_mut().try_for_each(|server| server.restart())?;
-    all.kv[2].kill();
-    all.shell.run(&format!("python -B {} afterwards {sql} {console}", script.display())).map(drop)
+        (source("tests/clients/python/console.py"), cluster.sql[0].port, cluster.other_ports[1][2]);
+    println!("{}", cluster.shell.run(&format!("python -B {} work {sql} {console}", script.display()))?);
+    cluster.sql.iter_mut().try_for_each(|server| server.restart())?;
+    cluster.kv[2].kill();
+    cluster.shell.run(&format!("python -B {} afterwards {sql} {console}", script.display())).map(drop)
 }

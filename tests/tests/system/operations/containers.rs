@@ -17,8 +17,8 @@ fn compose_file_commands_are_valid() -> Result<()> {
     let commands: Vec<&str> =
         compose.lines().filter_map(|line| line.trim().strip_prefix("command: ")).collect();
     for role in ["pd", "kv", "sql"] {
-        let of_role = commands.iter().filter(|command| command.split(' ').next() == Some(role)).count();
-        ensure!(of_role >= 2, "{of_role} of {role}");
+        let count = commands.iter().filter(|command| command.split(' ').next() == Some(role)).count();
+        ensure!(count >= 2, "{count} of {role}");
     }
     for command in commands {
         let printed = tools::run(

@@ -25,15 +25,16 @@ fn kubernetes_manifests_are_valid() -> Result<()> {
 
 #[test]
 fn dashboard_and_alerts_use_existing_metrics() -> Result<()> {
-    let all = TlsCluster::start(1)?;
-    sql(all.sql[0].port, "CREATE DATABASE d")?;
-    let ports =
-        [all.pd[0].port, all.other_ports[0][1], all.other_ports[0][2]].map(|port| port.to_string()).join(",");
-    let served = all
+    let cluster = TlsCluster::start(1)?;
+    sql(cluster.sql[0].port, "CREATE DATABASE d")?;
+    let ports = [cluster.pd[0].port, cluster.other_ports[0][1], cluster.other_ports[0][2]]
+        .map(|port| port.to_string())
+        .join(",");
+    let served = cluster
         .shell
         .run(&format!("curl -fsS --cacert authority/ca.crt https://127.0.0.1:{{{ports}}}/metrics"))?;
     serde_json::from_slice::<serde_json::Value>(&std::fs::read(source("deploy/grafana.json"))?)?;
-    let named = all.shell.run(&format!(
+    let named = cluster.shell.run(&format!(
         "cd {}; grep -oh 'rutile_[a-z_]*' grafana.json alerts.yaml",
         source("deploy").display()
     ))?;

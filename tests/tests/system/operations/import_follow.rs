@@ -42,9 +42,9 @@ fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
     drop(load);
     let (succeeded, log) = cut_over(following)?;
     ensure!(succeeded && log.contains("applications can now use"), "{log}");
-    let all =
+    let select_all =
         "USE moving; SELECT * FROM sbtest1 ORDER BY id; SELECT * FROM child ORDER BY 1; SELECT * FROM seen";
-    ensure!(sql(from, all)? == sql(to, all)?);
+    ensure!(sql(from, select_all)? == sql(to, select_all)?);
 
     sql(to, "UPDATE moving.sbtest1 SET k = k + 1 LIMIT 1")?;
     ensure!(!cut_over(follow("DIFFER: moving.sbtest1")?)?.0);

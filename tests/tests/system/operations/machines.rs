@@ -37,12 +37,12 @@ impl Shell {
     }
 
     fn command(&self, line: &str) -> Result<Command> {
-        let ours = [process::binary()?, tools::python()]
+        let bin_dirs = [process::binary()?, tools::python()]
             .map(|program| program.with_file_name("").display().to_string());
         let mut command = Command::new("bash");
         command.args(["-eo", "pipefail", "-c", line]).current_dir(self.dir()).stdin(Stdio::null());
         command
-            .env("PATH", format!("{}:{}:/usr/sbin", ours.join(":"), std::env::var("PATH")?))
+            .env("PATH", format!("{}:{}:/usr/sbin", bin_dirs.join(":"), std::env::var("PATH")?))
             .env("NO_PROXY", "127.0.0.1,localhost");
         Ok(command)
     }
@@ -85,8 +85,11 @@ pub fn expect_failure(result: Result<String>, words: &str) -> Result<()> {
     match result {
         Ok(printed) => bail!("did not fail with \"{words}\": {printed}"),
         Err(error) => {
-            let all = format!("{error:#}");
-            expect_contains(all.split_once(" ended with ").map_or(&all, |(_, printed)| printed), words)
+            let message = format!("{error:#}");
+            expect_contains(
+                message.split_once(" ended with ").map_or(&message, |(_, printed)| printed),
+                words,
+            )
         }
     }
 }
@@ -140,7 +143,7 @@ impl TlsCluster {
         );
         let dir = shell.dir().display();
         let role = |role: &str,
-                    at: usize,
+                    port_index: usize,
                     flags: &dyn Fn(usize, u16, u16) -> String|
          -> Result<Vec<ServerProcess>> {
             (0..count)
@@ -148,8 +151,11 @@ impl TlsCluster {
                     start(
                         &shell,
                         &format!("{role}{n}"),
-                        ports[n][at],
-                        &format!("{role} --certs {dir}/node {}", flags(n, ports[n][at], ports[n][at + 3])),
+                        ports[n][port_index],
+                        &format!(
+                            "{role} --certs {dir}/node {}",
+                            flags(n, ports[n][port_index], ports[n][port_index + 3])
+                        ),
                     )
                 })
                 .collect()
@@ -172,7 +178,7 @@ impl TlsCluster {
             pd,
             kv,
             sql,
-            other_ports: ports.iter().map(|all| [all[3], all[4], all[5]]).collect(),
+            other_ports: ports.iter().map(|machine| [machine[3], machine[4], machine[5]]).collect(),
             pd_endpoints,
             shell,
             _permit: permit,

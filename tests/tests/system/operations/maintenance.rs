@@ -31,8 +31,9 @@ async fn rolling_restart_causes_no_errors_and_loses_no_locks() -> Result<()> {
         .shell
         .spawn(&format!("{sysbench} --threads=4 --time=600 --report-interval=1 run >load.log 2>&1"))?;
     for n in 0..3 {
-        for process in
-            [&mut cluster.pd[n], &mut cluster.kv[n]].into_iter().chain(cluster.sql.get_mut(n).filter(|_| n > 0))
+        for process in [&mut cluster.pd[n], &mut cluster.kv[n]]
+            .into_iter()
+            .chain(cluster.sql.get_mut(n).filter(|_| n > 0))
         {
             cluster.shell.wait("sleep 1; tail -n 1 load.log | grep 'tps: [1-9]' || ! cat load.log")?;
             process.stop()?;
@@ -112,7 +113,7 @@ fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
 
 #[test]
 fn data_and_backups_of_past_releases_open() -> Result<()> {
-    let archives = Shell::new()?.run(&format!("ls {}/*.tar.xz", source("tests/releases").display()))?;
+    let archives = Shell::new()?.run(&format!("ls {}/*[0-9].tar.xz", source("tests/releases").display()))?;
     for archive in archives.lines() {
         let (shell, [port]) = (Shell::new()?, ports::free()?);
         shell.run(&format!("tar xf {archive}"))?;

@@ -8,5 +8,6 @@ mod import_follow;
 mod machines;
 mod maintenance;
 mod port_fuzz;
+mod releases;
 mod security;
 mod tikv_compat;

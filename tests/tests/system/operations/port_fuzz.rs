@@ -24,20 +24,20 @@ fn size(pid: u32) -> Result<(u64, u64)> {
 fn fuzzing_every_port_does_no_harm() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let seconds: u64 = std::env::var("PORT_FUZZ_SECONDS").map_or(Ok(20), |seconds| seconds.parse())?;
-    let all = TlsCluster::start(3)?;
-    let (mysql, [peer, status, console]) = (all.sql[0].port, all.other_ports[0]);
+    let cluster = TlsCluster::start(3)?;
+    let (mysql, [peer, status, console]) = (cluster.sql[0].port, cluster.other_ports[0]);
     sql(
         mysql,
         "CREATE DATABASE kept; CREATE TABLE kept.t AS SELECT 42 AS n; ALTER USER root IDENTIFIED BY 'not guessed'",
     )?;
-    all.shell.run("rutile cert ca other; rutile cert node foreign 127.0.0.1 --ca other")?;
+    cluster.shell.run("rutile cert ca other; rutile cert node foreign 127.0.0.1 --ca other")?;
     let (script, ports) = (
         source("tests/clients/python/strangers.py"),
-        format!("{mysql} {} {peer} {} {status} {console}", all.pd[0].port, all.kv[0].port),
+        format!("{mysql} {} {peer} {} {status} {console}", cluster.pd[0].port, cluster.kv[0].port),
     );
-    let fuzz = |seconds| all.shell.run(&format!("python -B {} {seconds} {ports}", script.display()));
+    let fuzz = |seconds| cluster.shell.run(&format!("python -B {} {seconds} {ports}", script.display()));
     println!("{}", fuzz(seconds / 10)?);
-    let targets = [&all.pd[0], &all.kv[0], &all.sql[0]];
+    let targets = [&cluster.pd[0], &cluster.kv[0], &cluster.sql[0]];
     let before = targets.map(|process| size(process.pid()));
     println!("{}", fuzz(seconds - seconds / 10)?);
     for (process, before) in targets.into_iter().zip(before) {
@@ -46,10 +46,10 @@ fn fuzzing_every_port_does_no_harm() -> Result<()> {
         wait_until("memory and open files are back within bounds", || {
             size(process.pid()).map(|now| now.0 < kb + GROWTH_KB_MAX && now.1 < files + MORE_FILES_MAX)
         })?;
-        ensure!(!process.log().contains("panicked"), "{}", all.shell.run("grep -A3 -m3 panicked *.log")?);
+        ensure!(!process.log().contains("panicked"), "{}", cluster.shell.run("grep -A3 -m3 panicked *.log")?);
     }
     ensure!(
-        all.sql[0]
+        cluster.sql[0]
             .log()
             .lines()
             .filter(|line| line.contains("login") && line.contains("\"error\":0"))
@@ -58,9 +58,9 @@ fn fuzzing_every_port_does_no_harm() -> Result<()> {
         "the fuzzer logged in"
     );
     ensure!(
-        all.shell.run(&format!(
+        cluster.shell.run(&format!(
             "mysql --no-defaults -h127.0.0.1 -P{mysql} -uroot -p'not guessed' -Ne 'TABLE kept.t'"
         ))? == "42"
     );
-    all.wait_for_replicas()
+    cluster.wait_for_replicas()
 }

@@ -90,8 +90,8 @@ fn invalid_certificates_are_rejected_and_renewed_ones_reloaded() -> Result<()> {
     let (shell, kv) = (&cluster.shell, cluster.kv[0].port);
     shell.run("rutile cert node expired 127.0.0.1 --days 0; rutile cert ca other; rutile cert node foreign 127.0.0.1 --ca other; sleep 1.1")?;
     expect_contains(&curl(shell, "admin", kv, "/vitals")?, "now_ms")?;
-    for who in ["expired", "foreign"] {
-        ensure!(curl(shell, who, kv, "/vitals").is_err(), "{who} was accepted");
+    for cert_dir in ["expired", "foreign"] {
+        ensure!(curl(shell, cert_dir, kv, "/vitals").is_err(), "{cert_dir} was accepted");
     }
     expect_failure(shell.run("timeout 20 rutile kv --certs expired"), "expired")?;
     expect_failure(
@@ -118,7 +118,8 @@ fn audit_log_records_logins_and_grants_without_secrets() -> Result<()> {
         "CREATE USER eve IDENTIFIED BY 'hunter2'; PREPARE p FROM 'GRANT SELECT ON *.* TO eve'; EXECUTE p",
     )?;
     let as_eve = |password, statement| {
-        cluster.shell
+        cluster
+            .shell
             .run(&format!("mysql --no-defaults -h127.0.0.1 -P{port} -ueve -p{password} -e \"{statement}\""))
     };
     expect_failure(as_eve("hunter3", "DO 1"), "1045")?;

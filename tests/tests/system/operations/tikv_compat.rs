@@ -159,7 +159,9 @@ async fn sql_layer_runs_on_tikv() -> Result<()> {
     ensure!(shop("SELECT COUNT(*), SUM(v) FROM big WHERE v % 2 GROUP BY v > 0")? == "10000\t100000000");
     expect_failure(shop(&format!("BACKUP DATABASE shop TO 'file://{dir}/backup'")), "mysqldump")?;
     wait_until("heartbeats come", || {
-        Ok(!shell.run(&format!("curl -s 127.0.0.1:{backend_pd}/metrics"))?.contains("region_heartbeats_total 0"))
+        Ok(!shell
+            .run(&format!("curl -s 127.0.0.1:{backend_pd}/metrics"))?
+            .contains("region_heartbeats_total 0"))
     })?;
 
     let mut other = process::connect(port, "shop").await?;

@@ -418,10 +418,10 @@ impl Shell {
         let script = example.script.replace("\nN=1 ", &format!("\nN={} ", self.machine));
         let output = self.run(&script).with_context(|| example.location.clone())?;
         eprintln!("{}\n{script}{output}", example.location);
-        if let Some(shown) = &example.output {
+        if let Some(documented) = &example.output {
             ensure!(
-                output == *shown,
-                "{}: the page shows\n{shown}but the output is\n{output}",
+                output == *documented,
+                "{}: the page shows\n{documented}but the output is\n{output}",
                 example.location
             );
         }
@@ -430,9 +430,9 @@ impl Shell {
 
     /// Repeats a command until it succeeds.
     fn wait_for(&mut self, command: &str) -> Result<()> {
-        let begun = Instant::now();
+        let start = Instant::now();
         while !self.run(&format!("if {command} >/dev/null 2>&1; then echo ready; fi"))?.contains("ready") {
-            if begun.elapsed() > READY_TIMEOUT {
+            if start.elapsed() > READY_TIMEOUT {
                 bail!(
                     "machine {}: {command} still fails after {READY_TIMEOUT:?}{}",
                     self.machine,

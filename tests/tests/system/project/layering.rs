@@ -114,9 +114,10 @@ fn cycles(mut graph: ImportGraph) -> ImportGraph {
 
 #[test]
 fn top_level_modules_have_no_import_cycles() {
-    let found = LAYERS.iter().map(|(dir, _)| (dir, cycles(import_graph(&root().join(dir).join("src")))));
-    let found: Vec<_> = found.filter(|(_, cycles)| !cycles.is_empty()).collect();
-    assert!(found.is_empty(), "import cycles: {found:?}");
+    let cycles_by_crate =
+        LAYERS.iter().map(|(dir, _)| (dir, cycles(import_graph(&root().join(dir).join("src")))));
+    let cycles_by_crate: Vec<_> = cycles_by_crate.filter(|(_, cycles)| !cycles.is_empty()).collect();
+    assert!(cycles_by_crate.is_empty(), "import cycles: {cycles_by_crate:?}");
 }
 
 #[test]
@@ -124,7 +125,10 @@ fn crates_depend_only_on_lower_layers() {
     let mut violations = vec![];
     for (dir, allowed) in LAYERS {
         for key in manifest_keys(dir, "dependencies") {
-            if key.strip_prefix("rutile-").is_some_and(|name| !allowed.split(' ').any(|own| own == name)) {
+            if key
+                .strip_prefix("rutile-")
+                .is_some_and(|name| !allowed.split(' ').any(|allowed_name| allowed_name == name))
+            {
                 violations.push(format!("{dir} depends on {key}"));
             }
         }

@@ -4,13 +4,13 @@ use rutile_tests::cluster::Cluster;
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::wait::until_async;
 
-use super::jobs::{jobs, new_job};
+use super::jobs::{jobs, wait_for_running_job};
 use super::*;
 
 const ROWS: u64 = 40_000;
 
 /// Starts two SQL servers with a populated table, and returns a connection to each.
-async fn filled() -> Result<(Cluster, Conn, Conn)> {
+async fn start_populated_cluster() -> Result<(Cluster, Conn, Conn)> {
     let small = "region-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'\n";
     let mut cluster = Cluster::start_configured(small)?;
     cluster.add_stores(1)?;
@@ -18,20 +18,20 @@ async fn filled() -> Result<(Cluster, Conn, Conn)> {
         cluster.add_sql_configured("gc_life_time_seconds = 1")?;
     }
     let connect = |server: usize| rutile_tests::process::connect(cluster.sql[server].port, "test");
-    let (mut one, other) = (connect(0).await?, connect(1).await?);
-    one.query_drop("CREATE TABLE t (id INT PRIMARY KEY, k INT, twice INT, pad VARCHAR(100))").await?;
+    let (mut conn, second_conn) = (connect(0).await?, connect(1).await?);
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, k INT, twice INT, pad VARCHAR(100))").await?;
     for first in (0..ROWS).step_by(2000) {
         let rows =
             (first..first + 2000).map(|id| format!("({id}, -{id}, {}, REPEAT('x', 90))", id % (ROWS - 1)));
-        one.query_drop(format!("INSERT INTO t VALUES {}", rows.collect::<Vec<_>>().join(","))).await?;
+        conn.query_drop(format!("INSERT INTO t VALUES {}", rows.collect::<Vec<_>>().join(","))).await?;
     }
-    Ok((cluster, one, other))
+    Ok((cluster, conn, second_conn))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_servers_share_index_backfill() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    let (cluster, mut conn, _) = filled().await?;
+    let (cluster, mut conn, _) = start_populated_cluster().await?;
     conn.query_drop("ALTER TABLE t ADD INDEX k (k)").await?;
     conn.query_drop("ALTER TABLE t ADD UNIQUE u (k, twice)").await?;
     ensure!(cluster.sql[1].log().contains("backfill subtask finished"), "{}", cluster.sql[1].log());
@@ -61,13 +61,13 @@ async fn start_throttled(
     let mut changer = rutile_tests::process::connect(cluster.sql[0].port, "test").await?;
     conn.query_drop("BEGIN; UPDATE t SET pad = '' WHERE id = 1").await?;
     let change = tokio::spawn(async move { changer.query_drop(change).await });
-    let id = new_job(conn).await?.id;
-    limit(conn, id, rows_per_s).await?;
+    let id = wait_for_running_job(conn).await?.id;
+    set_rate_limit(conn, id, rows_per_s).await?;
     conn.query_drop("COMMIT").await?;
     Ok((id, change))
 }
 
-async fn limit(conn: &mut Conn, job: u64, rows_per_s: u64) -> Result<()> {
+async fn set_rate_limit(conn: &mut Conn, job: u64, rows_per_s: u64) -> Result<()> {
     Ok(conn.query_drop(format!("ADMIN ALTER DDL JOBS {job} MAX_ROWS_PER_SECOND = {rows_per_s}")).await?)
 }
 
@@ -78,21 +78,21 @@ async fn check_resumes_from_checkpoint(
     rows_per_s: u64,
     rows_before: u64,
 ) -> Result<()> {
-    let (cluster, _, mut conn) = filled().await?;
+    let (cluster, _, mut conn) = start_populated_cluster().await?;
     let (id, _) = start_throttled(&cluster, &mut conn, change, rows_per_s).await?;
-    while new_job(&mut conn).await?.rows < rows_before {
+    while wait_for_running_job(&mut conn).await?.rows < rows_before {
         conn.query_drop("UPDATE t SET k = k - 100000 WHERE id IN (1, 30000)").await?;
     }
-    limit(&mut conn, id, 1).await?;
+    set_rate_limit(&mut conn, id, 1).await?;
     cluster.sql[0].kill();
     // Unfinished work is redone.
     let (mut rows, start) = (ROWS, Instant::now());
     while rows >= rows_before {
         ensure!(start.elapsed() < Duration::from_secs(60), "no server took over the job");
-        rows = new_job(&mut conn).await?.rows;
+        rows = wait_for_running_job(&mut conn).await?.rows;
     }
     ensure!(rows > 500, "the job restarted: {rows} rows");
-    limit(&mut conn, id, 0).await?;
+    set_rate_limit(&mut conn, id, 0).await?;
     wait_until(&mut conn, "SELECT COUNT(*) FROM information_schema.statistics WHERE index_name = 'k'", 1)
         .await?;
     Ok(conn.query_drop("ADMIN CHECK TABLE t").await?)
@@ -115,12 +115,12 @@ async fn job_older_than_gc_life_time_does_not_restart() -> Result<()> {
 /// locked for a failed DROP becomes usable again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ddl_survives_store_outage() -> Result<()> {
-    let (mut cluster, mut dropper, mut conn) = filled().await?;
+    let (mut cluster, mut dropper, mut conn) = start_populated_cluster().await?;
     dropper.query_drop("CREATE TABLE kept (id INT PRIMARY KEY); INSERT INTO kept VALUES (1)").await?;
     let mut holder = rutile_tests::process::connect(cluster.sql[0].port, "test").await?;
     holder.query_drop("BEGIN; SELECT * FROM kept").await?;
     let (id, change) = start_throttled(&cluster, &mut conn, "ALTER TABLE t ADD INDEX k (k)", 2000).await?;
-    while new_job(&mut conn).await?.rows < 2000 {}
+    while wait_for_running_job(&mut conn).await?.rows < 2000 {}
     let dropping =
         tokio::spawn(async move { dropper.query_drop("SET lock_wait_timeout = 3; DROP TABLE kept").await });
     let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE '%DROP TABLE%' AND state LIKE 'waiting%'";
@@ -132,7 +132,7 @@ async fn ddl_survives_store_outage() -> Result<()> {
         .await?;
     cluster.stores[0].restart()?;
     holder.query_drop("ROLLBACK").await?;
-    limit(&mut conn, id, 0).await?;
+    set_rate_limit(&mut conn, id, 0).await?;
     change.await??;
     conn.query_drop("ADMIN CHECK TABLE t; SET lock_wait_timeout = 30").await?;
     wait_until(&mut conn, "SELECT COUNT(*) FROM kept", 1).await

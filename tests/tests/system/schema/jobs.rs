@@ -36,7 +36,7 @@ async fn running_job(conn: &mut Conn) -> Result<Option<JobRow>> {
 }
 
 /// Waits for the job of an ALTER that was just sent.
-pub async fn new_job(conn: &mut Conn) -> Result<JobRow> {
+pub async fn wait_for_running_job(conn: &mut Conn) -> Result<JobRow> {
     let start = Instant::now();
     loop {
         if let Some(job) = running_job(conn).await? {
@@ -65,7 +65,7 @@ async fn job_fails_over_when_owner_is_killed() -> Result<()> {
     let change = tokio::spawn(async move { changer.query_drop("ALTER TABLE s.t ADD INDEX k (k)").await });
     let mut other = rutile_tests::process::connect(second.port, "").await?;
     wait_until(&mut other, WAITING, 1).await?;
-    let job = new_job(&mut other).await?;
+    let job = wait_for_running_job(&mut other).await?;
     ensure!(job.schema_state == "delete only", "{job:?}");
     drop(second);
     ensure!(change.await?.is_err(), "the server was killed");
@@ -192,13 +192,19 @@ async fn admin_check_detects_index_corruption() -> Result<()> {
         }
         txn.commit().await?;
         let result = conn.query_drop(format!("ADMIN CHECK TABLE {table}")).await;
-        ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 8223), "{fault}: {result:?}");
+        ensure!(
+            matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 8223),
+            "{fault}: {result:?}"
+        );
         let messages: Vec<(String, String, String, String)> =
             conn.query(format!("CHECK TABLE {table}")).await?;
         ensure!(messages.last().is_some_and(|last| last.3 == "Corrupt"), "{fault}: {messages:?}");
         conn.query_drop(format!("ADMIN CHECK INDEX {table} other")).await?;
         let result = conn.query_drop(format!("ADMIN CHECK INDEX {table} k")).await;
-        ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 8223), "{fault}: {result:?}");
+        ensure!(
+            matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 8223),
+            "{fault}: {result:?}"
+        );
     }
     db.stop()
 }
@@ -231,7 +237,7 @@ async fn job_can_be_paused_resumed_and_cancelled() -> Result<()> {
     wait_until(&mut conn, WAITING, 1).await?;
     let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%waiting for the transaction of%'";
     wait_until(&mut conn, waits, 1).await?;
-    let job = new_job(&mut conn).await?;
+    let job = wait_for_running_job(&mut conn).await?;
     conn.query_drop(format!("ADMIN PAUSE DDL JOBS {}", job.id)).await?;
     let paused = "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%: paused'";
     wait_until(&mut conn, paused, 1).await?;
@@ -258,7 +264,7 @@ async fn job_can_be_paused_resumed_and_cancelled() -> Result<()> {
             conn.query_drop(format!("KILL QUERY {}", id.context("no ALTER is running")?)).await?;
             1317
         } else {
-            let job = new_job(&mut conn).await?;
+            let job = wait_for_running_job(&mut conn).await?;
             conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await?;
             8214
         };
@@ -312,7 +318,7 @@ async fn jobs_on_one_table_are_queued() -> Result<()> {
         Ok(tokio::spawn(async move { changer.query_drop(sql).await }))
     };
     let first = alter("ALTER TABLE s.t ADD INDEX a (k)").await?;
-    new_job(&mut conn).await?;
+    wait_for_running_job(&mut conn).await?;
     let second = alter("ALTER TABLE s.t ADD INDEX b (k)").await?;
     let third = alter("CREATE INDEX c ON s.t (k)").await?;
     let start = Instant::now();

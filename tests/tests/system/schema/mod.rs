@@ -22,11 +22,11 @@ use tikv_client::TransactionClient;
 async fn wait_until(conn: &mut Conn, query: &str, expected: i64) -> Result<()> {
     let start = Instant::now();
     loop {
-        let found: Option<i64> = conn.query_first(query).await?;
-        if found == Some(expected) {
+        let actual: Option<i64> = conn.query_first(query).await?;
+        if actual == Some(expected) {
             return Ok(());
         }
-        ensure!(start.elapsed() < Duration::from_secs(30), "{query}: {found:?} and not {expected}");
+        ensure!(start.elapsed() < Duration::from_secs(30), "{query}: {actual:?} and not {expected}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -213,7 +213,8 @@ async fn inserts_during_alter_of_empty_table_are_preserved() -> Result<()> {
         conn.query_drop(format!("CREATE TABLE s.t{round} (id INT NOT NULL, k INT)")).await?;
         let server = if round % 2 == 0 { db.ports.sql } else { second.port };
         let mut writer = rutile_tests::process::connect(server, "").await?;
-        let table_exists = format!("SELECT COUNT(*) FROM information_schema.tables WHERE table_name = 't{round}'");
+        let table_exists =
+            format!("SELECT COUNT(*) FROM information_schema.tables WHERE table_name = 't{round}'");
         wait_until(&mut writer, &table_exists, 1).await?;
         let writing = tokio::spawn(async move {
             for id in 0..40 {

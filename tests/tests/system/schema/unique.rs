@@ -12,7 +12,7 @@ const ADD: &str = "ALTER TABLE s.t ADD UNIQUE INDEX u (u)";
 const USE: &str = "SELECT * FROM s.t WHERE id = 0";
 
 /// Creates a table in which each row's value equals its id.
-async fn numbered(db: &Playground, rows: u64) -> Result<Conn> {
+async fn create_numbered_table(db: &Playground, rows: u64) -> Result<Conn> {
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
     conn.query_drop("CREATE TABLE s.t (id INT PRIMARY KEY, u INT)").await?;
@@ -60,7 +60,7 @@ fn is_duplicate(result: &mysql_async::Result<()>) -> bool {
 async fn duplicate_committed_after_ingest_is_detected() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
-    let mut conn = numbered(&db, 3000).await?;
+    let mut conn = create_numbered_table(&db, 3000).await?;
     let (mut writer, change) = open_during_backfill(&db, "UPDATE s.t SET u = 900 WHERE id = 1").await?;
     wait_for_job(&mut conn, "ROW_COUNT >= 3000").await?;
     writer.query_drop("COMMIT").await?;
@@ -73,7 +73,7 @@ async fn duplicate_committed_after_ingest_is_detected() -> Result<()> {
 async fn value_moved_to_backfilled_row_keeps_its_entry() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
-    let mut conn = numbered(&db, 1000).await?;
+    let mut conn = create_numbered_table(&db, 1000).await?;
     let (mut holder, change) =
         open_during_backfill(&db, "SELECT * FROM s.t WHERE id = 400 FOR UPDATE").await?;
     wait_for_job(&mut conn, "ROW_COUNT > 0").await?;
@@ -91,7 +91,7 @@ async fn value_moved_to_backfilled_row_keeps_its_entry() -> Result<()> {
 async fn changing_letter_case_is_not_a_duplicate() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
-    let mut conn = numbered(&db, 1).await?;
+    let mut conn = create_numbered_table(&db, 1).await?;
     conn.query_drop("ALTER TABLE s.t MODIFY u VARCHAR(9)").await?;
     let (mut before, mut changer) = (begin(&db, USE).await?, db.connect("").await?);
     let change = tokio::spawn(async move { changer.query_drop(ADD).await });
@@ -113,7 +113,7 @@ async fn changing_letter_case_is_not_a_duplicate() -> Result<()> {
 async fn unique_backfill_detects_concurrent_duplicates() -> Result<()> {
     const ROWS: u64 = 12_000;
     let mut db = Playground::start()?;
-    let mut conn = numbered(&db, ROWS).await?;
+    let mut conn = create_numbered_table(&db, ROWS).await?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = Vec::new();
     for writer in 0..3 {

@@ -1,6 +1,6 @@
 //! Metadata lock waits of DDL jobs, and cancellation and timeouts while they wait.
 
-use super::jobs::new_job;
+use super::jobs::wait_for_running_job;
 use super::unique::begin;
 use super::*;
 
@@ -14,7 +14,7 @@ async fn spawn_ddl(db: &Playground, statement: &'static str) -> Result<DdlTask> 
     Ok(tokio::spawn(async move { changer.query_drop(statement).await }))
 }
 
-async fn two_tables(db: &Playground) -> Result<Conn> {
+async fn create_two_tables(db: &Playground) -> Result<Conn> {
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
     for table in ["t", "other"] {
@@ -27,12 +27,12 @@ async fn two_tables(db: &Playground) -> Result<Conn> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn remote_transaction_blocks_ddl_only_on_its_tables() -> Result<()> {
     let mut db = Playground::start()?;
-    let mut conn = two_tables(&db).await?;
+    let mut conn = create_two_tables(&db).await?;
     let second = SqlServer::start(&db)?;
     let mut holder = rutile_tests::process::connect(second.port, "").await?;
     holder.query_drop(format!("BEGIN; {USE}")).await?;
     let change = spawn_ddl(&db, "ALTER TABLE s.t ADD INDEX a (k, id)").await?;
-    new_job(&mut conn).await?;
+    wait_for_running_job(&mut conn).await?;
     conn.query_drop("SET lock_wait_timeout = 20").await?;
     conn.query_drop("ALTER TABLE s.other ADD INDEX a (k, id)").await?;
     conn.query_drop("DROP TABLE s.other").await?;
@@ -50,10 +50,10 @@ async fn remote_transaction_blocks_ddl_only_on_its_tables() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_finishes_when_cancelled_too_late() -> Result<()> {
     let mut db = Playground::start()?;
-    let mut conn = two_tables(&db).await?;
+    let mut conn = create_two_tables(&db).await?;
     let mut before = begin(&db, USE).await?;
     let change = spawn_ddl(&db, "ALTER TABLE s.t DROP INDEX k").await?;
-    let job = new_job(&mut conn).await?;
+    let job = wait_for_running_job(&mut conn).await?;
     let mut later = begin(&db, USE).await?;
     before.query_drop(format!("ADMIN CANCEL DDL JOBS {}; COMMIT", job.id)).await?;
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -69,10 +69,10 @@ async fn job_finishes_when_cancelled_too_late() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_cannot_be_cancelled_once_column_is_public() -> Result<()> {
     let mut db = Playground::start()?;
-    let mut conn = two_tables(&db).await?;
+    let mut conn = create_two_tables(&db).await?;
     let mut before = begin(&db, USE).await?;
     let change = spawn_ddl(&db, "ALTER TABLE s.t ADD COLUMN c INT, DROP COLUMN k").await?;
-    let job = new_job(&mut conn).await?;
+    let job = wait_for_running_job(&mut conn).await?;
     let mut later = begin(&db, USE).await?;
     before.query_drop("COMMIT").await?;
     let column_exists =
@@ -90,7 +90,7 @@ async fn job_cannot_be_cancelled_once_column_is_public() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_ddl_respects_lock_wait_timeout() -> Result<()> {
     let mut db = Playground::start()?;
-    let mut conn = two_tables(&db).await?;
+    let mut conn = create_two_tables(&db).await?;
     conn.query_drop("ALTER TABLE s.t ADD COLUMN v INT DEFAULT 5; SET lock_wait_timeout = 1").await?;
     let before: Option<(String, String)> = conn.query_first("SHOW CREATE TABLE s.t").await?;
     let holder = begin(&db, USE).await?;

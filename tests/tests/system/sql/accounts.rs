@@ -6,13 +6,13 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, OptsBuilder};
 use rutile_tests::process::{Playground, SqlServer};
 
-async fn log_in(port: u16, user: &str) -> Result<Conn> {
+async fn connect_as(port: u16, user: &str) -> Result<Conn> {
     let options = OptsBuilder::default().ip_or_hostname("127.0.0.1").tcp_port(port).user(Some(user));
     Ok(Conn::new(options.prefer_socket(Some(false))).await?)
 }
 
 /// Returns a statement's error number, or 0 if it succeeds.
-async fn error_of(conn: &mut Conn, sql: &str) -> Result<u16> {
+async fn error_code(conn: &mut Conn, sql: &str) -> Result<u16> {
     match conn.query_drop(sql).await {
         Ok(()) => Ok(0),
         Err(mysql_async::Error::Server(error)) => Ok(error.code),
@@ -29,16 +29,16 @@ async fn grant_and_revoke_apply_on_all_servers_immediately() -> Result<()> {
     root.query_drop("CREATE DATABASE s; CREATE TABLE s.t (id INT PRIMARY KEY, v INT)").await?;
     root.query_drop("INSERT INTO s.t VALUES (1, 2)").await?;
     root.query_drop("CREATE USER app").await?;
-    let mut app = log_in(second.port, "app").await?;
+    let mut app = connect_as(second.port, "app").await?;
     for _ in 0..5 {
-        ensure!(error_of(&mut app, "SELECT v FROM s.t WHERE id = 1").await? == 1142);
+        ensure!(error_code(&mut app, "SELECT v FROM s.t WHERE id = 1").await? == 1142);
         root.query_drop("GRANT SELECT ON s.t TO app").await?;
-        ensure!(error_of(&mut app, "SELECT v FROM s.t WHERE id = 1").await? == 0);
+        ensure!(error_code(&mut app, "SELECT v FROM s.t WHERE id = 1").await? == 0);
         root.query_drop("REVOKE SELECT ON s.t FROM app").await?;
     }
     root.query_drop("DROP USER app").await?;
-    ensure!(log_in(second.port, "app").await.is_err(), "a dropped account can still log in");
-    ensure!(error_of(&mut app, "SELECT v FROM s.t").await? == 1142);
+    ensure!(connect_as(second.port, "app").await.is_err(), "a dropped account can still log in");
+    ensure!(error_code(&mut app, "SELECT v FROM s.t").await? == 1142);
     drop(second);
     db.stop()
 }
@@ -52,12 +52,13 @@ async fn cached_plans_check_privileges() -> Result<()> {
     root.query_drop("CREATE DATABASE s; CREATE TABLE s.t (id INT PRIMARY KEY, v INT, w INT)").await?;
     root.query_drop("INSERT INTO s.t VALUES (1, 2, 3)").await?;
     root.query_drop("CREATE USER app, other; GRANT SELECT (id, v) ON s.t TO app").await?;
-    let (mut app, mut other) = (log_in(db.ports.sql, "app").await?, log_in(db.ports.sql, "other").await?);
+    let (mut app, mut other) =
+        (connect_as(db.ports.sql, "app").await?, connect_as(db.ports.sql, "other").await?);
     for _ in 0..4 {
-        ensure!(error_of(&mut root, READ).await? == 0 && error_of(&mut app, READ).await? == 0);
-        ensure!(error_of(&mut other, READ).await? == 1142);
-        ensure!(error_of(&mut root, "SELECT w FROM s.t WHERE id = 1").await? == 0);
-        ensure!(error_of(&mut app, "SELECT w FROM s.t WHERE id = 1").await? == 1143);
+        ensure!(error_code(&mut root, READ).await? == 0 && error_code(&mut app, READ).await? == 0);
+        ensure!(error_code(&mut other, READ).await? == 1142);
+        ensure!(error_code(&mut root, "SELECT w FROM s.t WHERE id = 1").await? == 0);
+        ensure!(error_code(&mut app, "SELECT w FROM s.t WHERE id = 1").await? == 1143);
     }
     let prepared = app.prep("SELECT v FROM s.t WHERE id = ?").await?;
     for _ in 0..3 {

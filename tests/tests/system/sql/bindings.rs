@@ -29,7 +29,8 @@ async fn global_bindings_apply_on_all_servers_and_survive_restart() -> Result<()
         conn.query_drop(sql).await?;
     }
     let mut remote_conn = connect(other.port, "d").await?;
-    let is_bound_to = |index: &str, (plan, bound): &(String, bool)| plan.contains(&format!("using {index}")) && *bound;
+    let is_bound_to =
+        |index: &str, (plan, bound): &(String, bool)| plan.contains(&format!("using {index}")) && *bound;
     conn.query_drop("CREATE GLOBAL BINDING FOR SELECT * FROM t WHERE b = 1 AND c = 1 USING SELECT * FROM t FORCE INDEX (kc) WHERE b = 1 AND c = 1")
         .await?;
     for (conn, value) in [(&mut conn, 2), (&mut remote_conn, 3)] {

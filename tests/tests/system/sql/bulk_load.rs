@@ -93,7 +93,10 @@ async fn bulk_load_preserves_concurrent_writes() -> Result<()> {
         ended.store(true, Ordering::Relaxed);
         let written = writing.await??;
         let actual = counts(&mut conn, "t").await?;
-        ensure!(actual == (ROWS + written, ROWS + written), "expected {ROWS} + {written} rows, got {actual:?}");
+        ensure!(
+            actual == (ROWS + written, ROWS + written),
+            "expected {ROWS} + {written} rows, got {actual:?}"
+        );
     }
     db.stop()
 }

@@ -38,13 +38,13 @@ const QUERIES: [&str; 17] = [
 
 async fn query_results(conn: &mut Conn, push_down: bool) -> Result<Vec<String>> {
     conn.query_drop(format!("SET rutile_coprocessor = {}", u8::from(push_down))).await?;
-    let mut all = Vec::new();
+    let mut results = Vec::new();
     for query in QUERIES {
         let rows: Vec<Row> = conn.query(query).await.with_context(|| query.to_owned())?;
         let text: Vec<_> = rows.into_iter().map(|row| format!("{:?}", row.unwrap())).collect();
-        all.push(text.join("\n"));
+        results.push(text.join("\n"));
     }
-    Ok(all)
+    Ok(results)
 }
 
 async fn compare(conn: &mut Conn) -> Result<()> {
@@ -120,9 +120,9 @@ async fn gather_info(conn: &mut Conn, query: &str) -> Result<String> {
     Ok((0..line.len()).map(|at| cell(line, at)).find(|text| text.contains("regions:")).unwrap_or_default())
 }
 
-fn number(info: &str, name: &str) -> Result<u64> {
-    let at = info.find(name).with_context(|| format!("no {name} in {info}"))? + name.len();
-    let digits: String = info[at..].chars().take_while(char::is_ascii_digit).collect();
+fn parse_counter(info: &str, name: &str) -> Result<u64> {
+    let offset = info.find(name).with_context(|| format!("no {name} in {info}"))? + name.len();
+    let digits: String = info[offset..].chars().take_while(char::is_ascii_digit).collect();
     Ok(digits.parse()?)
 }
 
@@ -157,10 +157,10 @@ async fn pushdown_matches_local_execution() -> Result<()> {
 
     let groups = "SELECT g, SUM(v) FROM t GROUP BY g";
     let info = gather_info(&mut conn, groups).await?;
-    ensure!(number(&info, "regions:")? >= 20, "{info}");
-    ensure!(number(&info, "scanned keys:")? == ROWS as u64, "{info}");
+    ensure!(parse_counter(&info, "regions:")? >= 20, "{info}");
+    ensure!(parse_counter(&info, "scanned keys:")? == ROWS as u64, "{info}");
     let rows = gather_info(&mut conn, "SELECT * FROM t WHERE id >= 0 AND v >= 0").await?;
-    let (group_bytes, row_bytes) = (number(&info, "bytes:")?, number(&rows, "bytes:")?);
+    let (group_bytes, row_bytes) = (parse_counter(&info, "bytes:")?, parse_counter(&rows, "bytes:")?);
     println!("{group_bytes} bytes for the groups, {row_bytes} for the rows");
 
     // The transaction's own writes are visible.
@@ -298,7 +298,7 @@ async fn repeated_scans_see_every_write() -> Result<()> {
     }
     conn.query_drop("SET rutile_result_cache = OFF").await?;
     let info = gather_info(&mut conn, sum).await?;
-    let (scanned, cached) = (number(&info, "scanned keys:")?, number(&info, "cached keys:")?);
+    let (scanned, cached) = (parse_counter(&info, "scanned keys:")?, parse_counter(&info, "cached keys:")?);
     ensure!(scanned == ROWS as u64 && cached > scanned / 2, "{info}");
     for writer in writers {
         ensure!(writer.await?? > 0);
@@ -321,7 +321,7 @@ async fn coprocessor_cache_is_used_until_data_changes() -> Result<()> {
         let expected = Some(ROWS * 10 + round);
         // Background writes, such as leases and statistics, occasionally invalidate the region.
         let mut attempts = 0..100;
-        while number(&gather_info(&mut conn, sum).await?, "cache hits:")? == 0 {
+        while parse_counter(&gather_info(&mut conn, sum).await?, "cache hits:")? == 0 {
             attempts.next().context("the coprocessor cache was never hit")?;
         }
         ensure!(conn.query_first(sum).await? == expected, "round {round}");

@@ -16,7 +16,7 @@ const OUT_OF_MEMORY: u16 = 8175;
 const SCHEMA_CHANGED: u16 = 8028;
 
 /// Returns a statement's error number, or 0 if it succeeds.
-async fn error_of(conn: &mut Conn, sql: &str) -> Result<u16> {
+async fn error_code(conn: &mut Conn, sql: &str) -> Result<u16> {
     match conn.query_drop(sql).await {
         Ok(()) => Ok(0),
         Err(Error::Server(error)) => Ok(error.code),
@@ -24,7 +24,7 @@ async fn error_of(conn: &mut Conn, sql: &str) -> Result<u16> {
     }
 }
 
-async fn value_of(conn: &mut Conn, sql: &str) -> Result<Value> {
+async fn query_value(conn: &mut Conn, sql: &str) -> Result<Value> {
     match conn.query_first::<mysql_async::Row, _>(sql).await {
         Ok(row) => Ok(row.and_then(|row| row.get(0)).unwrap_or(Value::NULL)),
         Err(error) => bail!("{}: {error}", &sql[..sql.len().min(80)]),
@@ -58,22 +58,22 @@ async fn function_result_size_is_limited() -> Result<()> {
         "TO_BASE64(REPEAT('a', 60000000))",
         "QUOTE(REPEAT('a', 67108864))",
     ] {
-        ensure!(value_of(&mut conn, &format!("SELECT {call} IS NULL")).await? == text("1"), "{call}");
+        ensure!(query_value(&mut conn, &format!("SELECT {call} IS NULL")).await? == text("1"), "{call}");
         let warnings: Vec<(String, u16, String)> = conn.query("SHOW WARNINGS").await?;
         ensure!(warnings.len() == 1 && warnings[0].1 == 1301, "{call}: {warnings:?}");
     }
     let regexp = "SELECT REGEXP_REPLACE(REPEAT('a', 60000), 'a', REPEAT('b', 10000))";
-    ensure!(error_of(&mut conn, regexp).await? == 3684);
+    ensure!(error_code(&mut conn, regexp).await? == 3684);
     // Each result fits on its own, but not all together. Rows are computed in batches.
     let many = format!("SELECT {}", chain(", ", "REPEAT('a', 60000000)", 100));
-    ensure!(error_of(&mut conn, &many).await? == OUT_OF_MEMORY);
+    ensure!(error_code(&mut conn, &many).await? == OUT_OF_MEMORY);
     let hex = format!("SELECT LENGTH({}'a'{})", "HEX(".repeat(40), ")".repeat(40));
-    ensure!(error_of(&mut conn, &hex).await? == OUT_OF_MEMORY);
+    ensure!(error_code(&mut conn, &hex).await? == OUT_OF_MEMORY);
     conn.query_drop("CREATE DATABASE b").await?;
     conn.query_drop("CREATE TABLE b.t (a INT)").await?;
     conn.query_drop(format!("INSERT INTO b.t VALUES {}", chain(",", "(1)", 200))).await?;
     let long = "SELECT SUM(LENGTH(long_text)) FROM (SELECT REPEAT(a, 20000000) long_text FROM b.t) u";
-    ensure!(value_of(&mut conn, long).await? == text("4000000000"));
+    ensure!(query_value(&mut conn, long).await? == text("4000000000"));
     db.stop()
 }
 
@@ -102,27 +102,27 @@ async fn deep_and_long_statements_succeed_or_are_rejected() -> Result<()> {
         (format!("SELECT SUM(n) FROM ({}) u", chain(" UNION ALL ", "SELECT 1 n", 1000)), "1000"),
     ] {
         let start = Instant::now();
-        ensure!(value_of(&mut conn, &sql).await? == text(expected), "{}", &sql[..80]);
+        ensure!(query_value(&mut conn, &sql).await? == text(expected), "{}", &sql[..80]);
         ensure!(start.elapsed() < Duration::from_secs(20), "{:?}: {}", start.elapsed(), &sql[..80]);
     }
     // Run the same expression as a prepared statement and through EXECUTE.
     let prepared: Option<i64> = conn.exec_first(format!("SELECT ? + {sum}"), (1,)).await?;
     ensure!(prepared == Some(1501), "{prepared:?}");
     conn.query_drop(format!("PREPARE s FROM 'SELECT {sum}'")).await?;
-    ensure!(value_of(&mut conn, "EXECUTE s").await? == text("1500"));
+    ensure!(query_value(&mut conn, "EXECUTE s").await? == text("1500"));
     for (open, close) in [("1+", ""), ("ABS(", ")"), ("-", ""), ("(", ")"), ("CASE WHEN ", " THEN 1 END")] {
         let deep = format!("SELECT {}1{}", open.repeat(50_000), close.repeat(50_000));
-        ensure!(error_of(&mut conn, &deep).await? == TOO_DEEP, "{open}");
+        ensure!(error_code(&mut conn, &deep).await? == TOO_DEEP, "{open}");
     }
     // 16 MB in one value, and in many.
     conn.query_drop("CREATE TABLE b.long_texts (a INT PRIMARY KEY, c LONGTEXT)").await?;
     conn.query_drop(format!("INSERT INTO b.long_texts VALUES (1, '{}')", "x".repeat(5 << 20))).await?;
     let long = format!("SELECT LENGTH('{}')", "x".repeat(16 << 20));
-    ensure!(value_of(&mut conn, &long).await? == text("16777216"));
+    ensure!(query_value(&mut conn, &long).await? == text("16777216"));
     let rows: Vec<String> = (0..400_000).map(|n| format!("({n}, '{n:030}')")).collect();
     let rows = format!("SELECT COUNT(*) FROM (VALUES {}) u", rows.join(",").replace('(', "ROW("));
     ensure!(rows.len() > 16 << 20);
-    ensure!(value_of(&mut conn, &rows).await? == text("400000"));
+    ensure!(query_value(&mut conn, &rows).await? == text("400000"));
     db.stop()
 }
 
@@ -148,32 +148,32 @@ async fn exceeding_memory_quota_fails_only_that_statement() -> Result<()> {
     conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
     // Sorts spill to disk.
     let sorted = "SELECT MAX(a) FROM (SELECT c, a FROM b.t ORDER BY c, a DESC LIMIT 1000000) u";
-    ensure!(value_of(&mut conn, sorted).await? != Value::NULL);
+    ensure!(query_value(&mut conn, sorted).await? != Value::NULL);
     // Joins spill too.
     let joined = "SELECT COUNT(*) FROM b.t x JOIN b.t y ON CONCAT(x.c, x.a) = CONCAT(y.c, y.a)";
-    ensure!(value_of(&mut conn, joined).await? == text("131072"));
+    ensure!(query_value(&mut conn, joined).await? == text("131072"));
     let outer = "SELECT COUNT(*), COUNT(y.a) FROM b.t x LEFT JOIN b.t y ON x.a = y.a + 1 AND x.c = y.c WHERE x.a >= 0";
     let (rows, matched): (i64, i64) = conn.query_first(outer).await?.expect("counts");
     ensure!(rows == 131_072 && (1..rows).contains(&matched), "{rows} rows, {matched} matches");
     let without =
         "SELECT COUNT(x.c) FROM b.t x WHERE NOT EXISTS (SELECT * FROM b.t y WHERE y.a + 0 = x.a + 0)";
-    ensure!(value_of(&mut conn, without).await? == text("0"));
+    ensure!(query_value(&mut conn, without).await? == text("0"));
     // A join cannot spill if all rows have the same key.
     let same = "SELECT COUNT(*) FROM b.t x JOIN b.t y ON x.c = y.c AND x.a + y.a = 0";
-    ensure!(error_of(&mut conn, same).await? == OUT_OF_MEMORY);
+    ensure!(error_code(&mut conn, same).await? == OUT_OF_MEMORY);
     conn.query_drop("SET rutile_mem_quota_query = DEFAULT").await?;
-    ensure!(value_of(&mut conn, joined).await? == text("131072"));
+    ensure!(query_value(&mut conn, joined).await? == text("131072"));
     // A transaction's writes count against the quota, and the transaction survives the statement that exceeds
     // it.
     conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
     conn.query_drop("BEGIN; INSERT INTO b.t (c) VALUES ('kept')").await?;
-    ensure!(error_of(&mut conn, "INSERT INTO b.t (c) SELECT c FROM b.t").await? == OUT_OF_MEMORY);
-    ensure!(value_of(&mut conn, "SELECT COUNT(*) FROM b.t WHERE c = 'kept'").await? == text("1"));
+    ensure!(error_code(&mut conn, "INSERT INTO b.t (c) SELECT c FROM b.t").await? == OUT_OF_MEMORY);
+    ensure!(query_value(&mut conn, "SELECT COUNT(*) FROM b.t WHERE c = 'kept'").await? == text("1"));
     conn.query_drop("ROLLBACK").await?;
     // Aggregations spill, provided that a few groups fit in memory.
     conn.query_drop("SET rutile_mem_quota_query = 64000000").await?;
     let grouped = "SELECT COUNT(*) FROM (SELECT a + 1 FROM b.t GROUP BY a + 1, c) u";
-    ensure!(value_of(&mut conn, grouped).await? == text("131072"));
+    ensure!(query_value(&mut conn, grouped).await? == text("131072"));
     // All memory is released eventually: cursor rows, rows in flight and buffered writes.
     other.query_drop("COMMIT").await?;
     drop((conn, other));
@@ -197,14 +197,14 @@ async fn wait_until_executing(conn: &mut mysql_async::Conn, id: u32) -> Result<(
 async fn run_and_kill(db: &Playground, sql: &'static str, stop: &str) -> Result<u16> {
     let (mut conn, mut other) = (db.connect("b").await?, db.connect("").await?);
     let id = conn.id();
-    let running = tokio::spawn(async move { error_of(&mut conn, sql).await });
+    let running = tokio::spawn(async move { error_code(&mut conn, sql).await });
     wait_until_executing(&mut other, id).await?;
     let start = Instant::now();
     other.query_drop(format!("{stop} {id}")).await?;
-    let ended = running.await?;
+    let result = running.await?;
     ensure!(start.elapsed() < Duration::from_secs(5), "{sql} kept running for {:?}", start.elapsed());
     // A killed connection may be closed before it receives the error.
-    if stop == "KILL" { Ok(ended.unwrap_or(INTERRUPTED)) } else { ended }
+    if stop == "KILL" { Ok(result.unwrap_or(INTERRUPTED)) } else { result }
 }
 
 const SLOW_STATEMENTS: [&str; 5] = [
@@ -230,11 +230,11 @@ async fn any_running_statement_can_be_cancelled() -> Result<()> {
         let start = Instant::now();
         let hinted = sql.replacen("SELECT", "SELECT /*+ MAX_EXECUTION_TIME(200) */", 1);
         conn.query_drop("USE b").await?;
-        ensure!(error_of(&mut conn, &hinted).await? == TIMED_OUT, "{hinted}");
+        ensure!(error_code(&mut conn, &hinted).await? == TIMED_OUT, "{hinted}");
         ensure!(start.elapsed() < Duration::from_secs(5), "{hinted} took {:?}", start.elapsed());
     }
     conn.query_drop("SET max_execution_time = 200").await?;
-    ensure!(error_of(&mut conn, SLOW_STATEMENTS[0]).await? == TIMED_OUT);
+    ensure!(error_code(&mut conn, SLOW_STATEMENTS[0]).await? == TIMED_OUT);
     conn.query_drop("SET max_execution_time = 0").await?;
     // A client disconnect cancels its statement.
     for sql in SLOW_STATEMENTS {
@@ -247,7 +247,7 @@ async fn any_running_statement_can_be_cancelled() -> Result<()> {
         let start = Instant::now();
         loop {
             let count = "SELECT COUNT(*) FROM information_schema.processlist WHERE command = 'Query'";
-            if value_of(&mut conn, count).await? == text("1") {
+            if query_value(&mut conn, count).await? == text("1") {
                 break;
             }
             ensure!(
@@ -283,11 +283,11 @@ async fn server_recovers_after_schema_lease_expires() -> Result<()> {
     other.query_drop("ALTER TABLE b.changed ADD INDEX (a)").await?;
     kill(pid, Signal::SIGCONT)?;
     conn.query_drop("COMMIT").await?;
-    ensure!(error_of(&mut stale, "COMMIT").await? == SCHEMA_CHANGED);
-    ensure!(error_of(&mut stale, "INSERT INTO b.changed VALUES (2)").await? == 0);
+    ensure!(error_code(&mut stale, "COMMIT").await? == SCHEMA_CHANGED);
+    ensure!(error_code(&mut stale, "INSERT INTO b.changed VALUES (2)").await? == 0);
     conn.query_drop("INSERT INTO b.t VALUES (2)").await?;
     conn.query_drop("ALTER TABLE b.t ADD COLUMN c INT").await?;
-    ensure!(value_of(&mut conn, "SELECT COUNT(*) FROM b.t").await? == text("2"));
+    ensure!(query_value(&mut conn, "SELECT COUNT(*) FROM b.t").await? == text("2"));
     db.stop()
 }
 
@@ -327,11 +327,15 @@ async fn large_rows_are_streamed_and_memory_is_released() -> Result<()> {
         ensure!(seen.len() == ROWS, "{seen:?}");
     }
     conn.query_drop("ANALYZE TABLE b.t").await?;
-    ensure!(error_of(&mut conn, "SELECT c FROM b.t ORDER BY c DESC").await? == OUT_OF_MEMORY);
+    ensure!(error_code(&mut conn, "SELECT c FROM b.t ORDER BY c DESC").await? == OUT_OF_MEMORY);
     conn.query_drop("DELETE FROM b.t").await?;
     let deadline = Instant::now() + Duration::from_secs(30);
     while resident_mib(server.pid())? > idle + 200 {
-        ensure!(Instant::now() < deadline, "{} MiB still resident, {idle} when idle", resident_mib(server.pid())?);
+        ensure!(
+            Instant::now() < deadline,
+            "{} MiB still resident, {idle} when idle",
+            resident_mib(server.pid())?
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     db.stop()
@@ -355,14 +359,14 @@ async fn server_memory_quota_limits_all_statements() -> Result<()> {
     for conn in &mut conns {
         conn.query_drop("BEGIN").await?;
         for _ in 0..3 {
-            rejected += u32::from(error_of(conn, write).await? == OUT_OF_MEMORY);
+            rejected += u32::from(error_code(conn, write).await? == OUT_OF_MEMORY);
         }
     }
     ensure!(rejected > 0, "135 MB of writes fit into 100 MB");
     for conn in &mut conns {
         conn.query_drop("ROLLBACK").await?;
     }
-    ensure!(error_of(&mut conns[0], write).await? == 0);
+    ensure!(error_code(&mut conns[0], write).await? == 0);
     drop(conns);
     db.stop()
 }
@@ -393,9 +397,9 @@ async fn full_disk_still_accepts_deletes() -> Result<()> {
     )?;
     db.spawn()?;
     let mut conn = db.connect("b").await?;
-    ensure!(error_of(&mut conn, "INSERT INTO t VALUES (4)").await? != 0);
+    ensure!(error_code(&mut conn, "INSERT INTO t VALUES (4)").await? != 0);
     for sql in ["DELETE FROM t WHERE a = 1", "DELETE FROM t", "TRUNCATE t", "DROP TABLE u"] {
-        ensure!(error_of(&mut conn, sql).await? == 0, "{sql}");
+        ensure!(error_code(&mut conn, sql).await? == 0, "{sql}");
     }
     drop(conn);
     db.stop()

@@ -9,7 +9,7 @@ use rutile_tests::process::Playground;
 use rutile_tests::wait::until_async;
 
 /// Waits until the log contains `text`, and returns the log.
-async fn log_with(path: &Path, text: &str) -> Result<String> {
+async fn wait_for_log(path: &Path, text: &str) -> Result<String> {
     let mut log = String::new();
     until_async(&format!("{} has {text:?}", path.display()), async || {
         log = std::fs::read_to_string(path).unwrap_or_default();
@@ -40,7 +40,7 @@ async fn slow_log_matches_mysql_format() -> Result<()> {
     run(&mut conn, &["INSERT INTO t VALUES (1, 1), (2, 2)", "SELECT * FROM t WHERE b = 1"]).await?;
     run(&mut conn, &["CREATE USER u IDENTIFIED BY 'pw1'", "ALTER USER u IDENTIFIED BY 'pw2'"]).await?;
     run(&mut conn, &["SET PASSWORD FOR u = 'pw3'", "SELECT 'the end'"]).await?;
-    let log = log_with(&path, "SELECT 'the end'").await?;
+    let log = wait_for_log(&path, "SELECT 'the end'").await?;
     ensure!(!log.contains("pw"), "{log}");
     // Without this header format, mysqldumpslow mistakes the header for a statement.
     ensure!(log.starts_with('/') && log.contains("Unix socket: none\n"), "{log}");
@@ -60,7 +60,7 @@ async fn slow_log_matches_mysql_format() -> Result<()> {
     // Rotation: the file is renamed, and a new one begins.
     std::fs::rename(&path, dir.path().join("slow.log.1"))?;
     run(&mut conn, &["FLUSH SLOW LOGS", "SELECT 'rotated'"]).await?;
-    ensure!(!log_with(&path, "rotated").await?.contains("the end"));
+    ensure!(!wait_for_log(&path, "rotated").await?.contains("the end"));
 
     // An invalid path changes nothing and produces a helpful warning.
     let rejected = conn.query_drop("SET GLOBAL slow_query_log_file = '/no/such/folder/slow.log'").await;

@@ -10,12 +10,12 @@ use rutile_tests::process::Playground;
 async fn query_cached(conn: &mut Conn, sql: &str) -> Result<(Vec<String>, bool)> {
     let rows: Vec<Row> = conn.query(sql).await?;
     let cached: Option<i64> = conn.query_first("SELECT @@last_plan_from_cache").await?;
-    let shown = |row: Row| -> String {
+    let format_row = |row: Row| -> String {
         let cells: Vec<String> = row.unwrap().iter().map(|value| value.as_sql(false)).collect();
         cells.join(", ")
     };
-    let shown = rows.into_iter().map(shown).collect();
-    Ok((shown, cached == Some(1)))
+    let formatted = rows.into_iter().map(format_row).collect();
+    Ok((formatted, cached == Some(1)))
 }
 
 /// Runs three statements of the same shape: a cache miss, a first hit and a hit with other literals.

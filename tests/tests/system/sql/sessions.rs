@@ -63,7 +63,7 @@ async fn sleep_runs_concurrently_and_is_interrupted_by_kill() -> Result<()> {
 }
 
 /// Returns a statement's error number, or 0 if it succeeds.
-async fn error_of(conn: &mut Conn, statement: &str) -> Result<u16> {
+async fn error_code(conn: &mut Conn, statement: &str) -> Result<u16> {
     match conn.query_drop(statement).await {
         Ok(()) => Ok(0),
         Err(mysql_async::Error::Server(error)) => Ok(error.code),
@@ -90,9 +90,9 @@ async fn locked_tables_are_locked_on_every_server() -> Result<()> {
     ] {
         owner.query_drop(lock).await?;
         let got = (
-            error_of(&mut other, "SELECT * FROM t").await?,
-            error_of(&mut other, "INSERT INTO t VALUES (1)").await?,
-            error_of(&mut other, "INSERT INTO free VALUES (1)").await?,
+            error_code(&mut other, "SELECT * FROM t").await?,
+            error_code(&mut other, "INSERT INTO t VALUES (1)").await?,
+            error_code(&mut other, "INSERT INTO free VALUES (1)").await?,
         );
         ensure!(got == (read, written, elsewhere), "{lock}: {got:?}");
         owner.query_drop("UNLOCK TABLES").await?;
@@ -128,7 +128,7 @@ async fn temporary_table_is_full_when_memory_quota_is_exhausted() -> Result<()> 
     let insert = format!("INSERT INTO f.t (a) VALUES ('{}')", "x".repeat(ROW_BYTES));
     let mut rows = 0;
     let error = loop {
-        match error_of(&mut conn, &insert).await? {
+        match error_code(&mut conn, &insert).await? {
             0 => rows += 1,
             error => break error,
         }

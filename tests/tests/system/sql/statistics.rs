@@ -19,13 +19,13 @@ async fn plan(conn: &mut Conn, sql: &str) -> Result<String> {
     Ok(rows.iter().map(line).collect::<Vec<_>>().join("\n"))
 }
 
-fn by_index(plan: &str) -> bool {
+fn uses_index(plan: &str) -> bool {
     plan.contains("IndexLookUp") && plan.contains("kf")
 }
 
 /// Returns whether the rare value uses the index and the common one uses a full scan.
 async fn plans_differ(conn: &mut Conn) -> Result<bool> {
-    Ok(by_index(&plan(conn, RARE).await?) && plan(conn, COMMON).await?.contains("FullScan"))
+    Ok(uses_index(&plan(conn, RARE).await?) && plan(conn, COMMON).await?.contains("FullScan"))
 }
 
 /// Inserts 8,000 rows, 10 of which have the rare value.
@@ -55,7 +55,7 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
     remote_conn.query_drop("SET GLOBAL rutile_auto_analyze = OFF").await?;
     fill(&mut conn).await?;
     // Without statistics, every value uses the index.
-    ensure!(by_index(&plan(&mut conn, COMMON).await?));
+    ensure!(uses_index(&plan(&mut conn, COMMON).await?));
 
     let result: Vec<(String, String, String, String)> = conn.query("ANALYZE TABLE d.t, d.nope").await?;
     let words: Vec<&str> =
@@ -65,7 +65,8 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
         "{result:?}"
     );
     ensure!(plans_differ(&mut conn).await?, "{}", plan(&mut conn, COMMON).await?);
-    until_async("the other server has loaded the statistics", async || plans_differ(&mut remote_conn).await).await?;
+    until_async("the other server has loaded the statistics", async || plans_differ(&mut remote_conn).await)
+        .await?;
 
     let cardinality = "SELECT index_name, seq_in_index, cardinality FROM information_schema.statistics \
                        WHERE table_schema = 'd' ORDER BY 1, 2";
@@ -75,7 +76,7 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
     let rows: Option<u64> =
         conn.query_first("SELECT table_rows FROM information_schema.tables WHERE table_schema = 'd'").await?;
     ensure!(rows == Some(8000), "{rows:?}");
-    Box::pin(histograms(&mut conn)).await?;
+    Box::pin(check_histograms(&mut conn)).await?;
 
     // Changes made through one server are counted on the other.
     remote_conn.query_drop("DELETE FROM d.t WHERE id < 500").await?;
@@ -98,7 +99,7 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
     db.stop()
 }
 
-async fn histograms(conn: &mut Conn) -> Result<()> {
+async fn check_histograms(conn: &mut Conn) -> Result<()> {
     let text = async |conn: &mut Conn, sql: &str| -> Result<Vec<String>> {
         let rows: Vec<(String, String, String, String)> = conn.query(sql).await?;
         Ok(rows.into_iter().map(|(table, op, kind, text)| format!("{table} {op} {kind} {text}")).collect())

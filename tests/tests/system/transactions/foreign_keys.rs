@@ -28,22 +28,22 @@ fn is_expected(error: &Error) -> bool {
 
 /// Randomly adds and removes parent and child rows, with autocommit and in transactions. Returns the number
 /// of successful statements.
-async fn work(port: u16, seed: u64, stop: Arc<AtomicBool>, next: Arc<AtomicU64>) -> Result<u64> {
-    let mut random = rand::rngs::StdRng::seed_from_u64(seed);
+async fn run_worker(port: u16, seed: u64, stop: Arc<AtomicBool>, next: Arc<AtomicU64>) -> Result<u64> {
+    let mut rng = rand::rngs::StdRng::seed_from_u64(seed);
     let mut conn = connect(port, "f").await?;
     let mut done = 0;
     while !stop.load(Ordering::Relaxed) {
-        let parent = random.random_range(0..PARENTS);
+        let parent = rng.random_range(0..PARENTS);
         let child = next.fetch_add(1, Ordering::Relaxed);
-        let statement = match random.random_range(0..10) {
+        let statement = match rng.random_range(0..10) {
             0..=4 => format!("INSERT INTO c VALUES ({child}, {parent})"),
-            5 => format!("INSERT INTO p VALUES ({parent}), ({})", random.random_range(0..PARENTS)),
+            5 => format!("INSERT INTO p VALUES ({parent}), ({})", rng.random_range(0..PARENTS)),
             6 => format!("DELETE FROM p WHERE id = {parent}"),
-            7 => format!("UPDATE p SET id = {} WHERE id = {parent}", random.random_range(0..PARENTS)),
+            7 => format!("UPDATE p SET id = {} WHERE id = {parent}", rng.random_range(0..PARENTS)),
             8 => format!("UPDATE c SET p = {parent} ORDER BY id DESC LIMIT 3"),
             _ => format!("REPLACE INTO p VALUES ({parent})"),
         };
-        let in_transaction = random.random_bool(0.3);
+        let in_transaction = rng.random_bool(0.3);
         let run = async |conn: &mut Conn| {
             if in_transaction {
                 conn.query_drop("BEGIN").await?;
@@ -79,7 +79,7 @@ async fn concurrent_dml_leaves_no_orphans() -> Result<()> {
         conn.query_drop(format!("CREATE TABLE c (id INT PRIMARY KEY, p INT, {key})")).await?;
         let second = SqlServer::start(&db)?;
         let (stop, next) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let worker = |port, seed| tokio::spawn(work(port, seed, Arc::clone(&stop), Arc::clone(&next)));
+        let worker = |port, seed| tokio::spawn(run_worker(port, seed, Arc::clone(&stop), Arc::clone(&next)));
         let surviving: Vec<_> = (0..3).map(|seed| worker(db.ports.sql, seed)).collect();
         let doomed: Vec<_> = (3..6).map(|seed| worker(second.port, seed)).collect();
         for round in 0..8 {

@@ -10,7 +10,7 @@ use mysql_async::prelude::Queryable;
 use rutile_tests::process::Playground;
 use rutile_tests::wait::until_async;
 
-fn code(result: &std::result::Result<(), mysql_async::Error>) -> Option<u16> {
+fn error_code(result: &std::result::Result<(), mysql_async::Error>) -> Option<u16> {
     match result {
         Err(mysql_async::Error::Server(error)) => Some(error.code),
         _ => None,
@@ -18,7 +18,12 @@ fn code(result: &std::result::Result<(), mysql_async::Error>) -> Option<u16> {
 }
 
 /// Counts the rows through an index and through a table scan.
-async fn by_index_and_rows(conn: &mut Conn, table: &str, index: &str, column: &str) -> Result<(i64, i64)> {
+async fn count_by_index_and_scan(
+    conn: &mut Conn,
+    table: &str,
+    index: &str,
+    column: &str,
+) -> Result<(i64, i64)> {
     let by_index = format!("SELECT COUNT(*) FROM {table} FORCE INDEX ({index}) WHERE {column} > -1");
     let by_rows = format!("SELECT COUNT(*) FROM {table} IGNORE INDEX ({index}) WHERE {column} + 0 > -1");
     let by_index: Option<i64> = conn.query_first(by_index).await?;
@@ -40,12 +45,12 @@ async fn row_matched_twice_by_join_is_changed_once() -> Result<()> {
         conn.query_drop("UPDATE u JOIN o ON u.id = o.id SET u.a = o.q").await?;
         ensure!(conn.affected_rows() == 2, "{} rows changed", conn.affected_rows());
         conn.query_drop("COMMIT").await?;
-        let (by_index, by_rows) = by_index_and_rows(&mut conn, "u", "a", "a").await?;
+        let (by_index, by_rows) = count_by_index_and_scan(&mut conn, "u", "a", "a").await?;
         ensure!((by_index, by_rows) == (2, 2), "{by_index} entries, {by_rows} rows");
     }
     conn.query_drop("DELETE u FROM u JOIN o ON u.id = o.id").await?;
     ensure!(conn.affected_rows() == 2, "{} rows deleted", conn.affected_rows());
-    ensure!(by_index_and_rows(&mut conn, "u", "a", "a").await? == (0, 0));
+    ensure!(count_by_index_and_scan(&mut conn, "u", "a", "a").await? == (0, 0));
     Ok(())
 }
 
@@ -76,7 +81,7 @@ async fn statement_does_not_see_its_own_writes() -> Result<()> {
         conn.query_drop("DELETE FROM t WHERE id >= 50000000").await?;
         ensure!(conn.affected_rows() as i64 == rows, "{} rows deleted", conn.affected_rows());
         conn.query_drop("COMMIT").await?;
-        ensure!(by_index_and_rows(&mut conn, "t", "k", "k").await? == (rows, rows));
+        ensure!(count_by_index_and_scan(&mut conn, "t", "k", "k").await? == (rows, rows));
     }
     Ok(())
 }
@@ -85,7 +90,7 @@ const JOBS: i64 = 60;
 const WORKERS: i64 = 4;
 
 /// Claims jobs until none is left. Returns their ids.
-async fn work(mut conn: Conn, worker: i64, isolation: &str, select: &str) -> Result<Vec<i64>> {
+async fn run_worker(mut conn: Conn, worker: i64, isolation: &str, select: &str) -> Result<Vec<i64>> {
     conn.query_drop(format!("SET SESSION TRANSACTION ISOLATION LEVEL {isolation}")).await?;
     let mut done = Vec::new();
     loop {
@@ -106,7 +111,7 @@ async fn work(mut conn: Conn, worker: i64, isolation: &str, select: &str) -> Res
 /// Four workers share a queue. Each job is claimed once, and no worker gets an empty result while jobs
 /// remain.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_queue_hands_out_each_job_once() -> Result<()> {
+async fn each_queued_job_is_claimed_once() -> Result<()> {
     let db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE q; USE q").await?;
@@ -126,7 +131,8 @@ async fn a_job_queue_hands_out_each_job_once() -> Result<()> {
                 let mut workers = Vec::new();
                 for worker in 1..=WORKERS {
                     let (conn, isolation, select) = (db.connect("q").await?, isolation, select);
-                    workers.push(tokio::spawn(async move { work(conn, worker, isolation, select).await }));
+                    workers
+                        .push(tokio::spawn(async move { run_worker(conn, worker, isolation, select).await }));
                 }
                 let mut claims = BTreeMap::new();
                 for worker in workers {
@@ -161,12 +167,12 @@ async fn nowait_and_skip_locked_handle_locked_rows() -> Result<()> {
         for (condition, free) in [("id = 2", 0), ("u = 20", 0), ("id IN (1, 2)", 1), ("v = 5", 2)] {
             let nowait =
                 conn.query_drop(format!("SELECT * FROM t WHERE {condition} FOR UPDATE NOWAIT")).await;
-            ensure!(code(&nowait) == Some(3572), "{condition}: {nowait:?}");
+            ensure!(error_code(&nowait) == Some(3572), "{condition}: {nowait:?}");
             let skipped = format!("SELECT id FROM t WHERE {condition} FOR UPDATE SKIP LOCKED");
             let rows: Vec<i64> = conn.query(skipped).await?;
             ensure!(rows.len() == free && !rows.contains(&2), "{condition}: {rows:?}");
             let waiting = conn.query_drop(format!("SELECT * FROM t WHERE {condition} FOR UPDATE")).await;
-            ensure!(code(&waiting) == Some(1205), "{condition}: {waiting:?}");
+            ensure!(error_code(&waiting) == Some(1205), "{condition}: {waiting:?}");
         }
         // Only the tables that are named are locked.
         let sql = "SELECT t.id FROM t JOIN other ON t.id = other.id FOR UPDATE OF other NOWAIT";
@@ -182,7 +188,7 @@ async fn nowait_and_skip_locked_handle_locked_rows() -> Result<()> {
     holder.query_drop("SELECT * FROM t WHERE id > 5 FOR UPDATE").await?;
     for row in ["(9, 1, 1)", "(7, 90, 1)"] {
         let waiting = conn.query_drop(format!("INSERT INTO t VALUES {row}")).await;
-        ensure!(code(&waiting) == Some(1205), "{row}: {waiting:?}");
+        ensure!(error_code(&waiting) == Some(1205), "{row}: {waiting:?}");
     }
     conn.query_drop("INSERT INTO t VALUES (8, 80, 1)").await?;
     holder.query_drop("COMMIT").await?;
@@ -263,11 +269,11 @@ async fn for_share_locks_are_shared() -> Result<()> {
     first.query_drop("SELECT * FROM t WHERE id = 1 FOR SHARE").await?;
     second.query_drop("SELECT * FROM t WHERE v = 1 FOR SHARE NOWAIT").await?;
     let exclusive = third.query_drop("SELECT * FROM t WHERE id = 1 FOR UPDATE NOWAIT").await;
-    ensure!(code(&exclusive) == Some(3572), "{exclusive:?}");
+    ensure!(error_code(&exclusive) == Some(3572), "{exclusive:?}");
     let free: Vec<i64> = third.query("SELECT id FROM t FOR UPDATE SKIP LOCKED").await?;
     ensure!(free == [2], "{free:?}");
     let changed = first.query_drop("UPDATE t SET v = 5 WHERE id = 1").await;
-    ensure!(code(&changed) == Some(1205), "{changed:?}");
+    ensure!(error_code(&changed) == Some(1205), "{changed:?}");
     second.query_drop("COMMIT").await?;
     first.query_drop("UPDATE t SET v = 5 WHERE id = 1").await?;
     first.query_drop("COMMIT").await?;
@@ -294,7 +300,7 @@ async fn missing_rows_are_locked_only_under_repeatable_read() -> Result<()> {
             ensure!(row.is_none());
             let start = Instant::now();
             let insert = format!("INSERT INTO t ({column}) VALUES ({value})");
-            let actual = code(&inserting.query_drop(insert).await);
+            let actual = error_code(&inserting.query_drop(insert).await);
             ensure!(actual == expected, "{isolation}, {condition}: {actual:?}");
             ensure!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
             locking.query_drop("ROLLBACK; DELETE FROM t").await?;
@@ -319,7 +325,7 @@ async fn deadlock_victim_is_fully_rolled_back() -> Result<()> {
         b.query_drop("UPDATE t SET v = 21 WHERE id = 1").await
     };
     let (first, second) = tokio::join!(a.query_drop("UPDATE t SET v = 11 WHERE id = 2"), crossing);
-    let codes = (code(&first), code(&second));
+    let codes = (error_code(&first), error_code(&second));
     a.query_drop("COMMIT").await?;
     b.query_drop("COMMIT").await?;
     let values: Vec<i64> = a.query("SELECT v FROM t ORDER BY id").await?;

@@ -32,7 +32,7 @@ async fn commit_with_retry(conn: &mut Conn, statements: &[String]) -> Result<()>
     bail!("never committed: {statements:?}")
 }
 
-async fn serializable(db: &Playground, database: &str) -> Result<Conn> {
+async fn connect_serializable(db: &Playground, database: &str) -> Result<Conn> {
     let mut conn = db.connect(database).await?;
     conn.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE").await?;
     Ok(conn)
@@ -49,7 +49,7 @@ async fn no_phantoms_in_counted_range() -> Result<()> {
         .await?;
     let mut clients = Vec::new();
     for client in 0..CLIENTS {
-        let mut conn = serializable(&db, "s").await?;
+        let mut conn = connect_serializable(&db, "s").await?;
         clients.push(tokio::spawn(async move {
             for round in 0..ROUNDS {
                 let id = client * ROUNDS + round;
@@ -85,8 +85,8 @@ async fn no_write_skew() -> Result<()> {
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
     conn.query_drop("CREATE TABLE s.a (id INT PRIMARY KEY); CREATE TABLE s.b (id INT PRIMARY KEY)").await?;
-    let (mut one, mut two) = (serializable(&db, "s").await?, serializable(&db, "s").await?);
-    let mut reader = serializable(&db, "s").await?;
+    let (mut one, mut two) = (connect_serializable(&db, "s").await?, connect_serializable(&db, "s").await?);
+    let mut reader = connect_serializable(&db, "s").await?;
     for conn in [&mut one, &mut two, &mut reader] {
         conn.query_drop("BEGIN").await?;
     }

@@ -43,8 +43,8 @@ impl ProxyFaults {
 
     fn inspect(&self, request: &[u8]) {
         let needle = self.needle.lock().unwrap();
-        let found = |needle: &Vec<u8>| request.windows(needle.len()).any(|window| window == needle);
-        if needle.as_ref().is_some_and(found) {
+        let is_in_request = |needle: &Vec<u8>| request.windows(needle.len()).any(|window| window == needle);
+        if needle.as_ref().is_some_and(is_in_request) {
             self.seen.fetch_add(1, Ordering::SeqCst);
             self.drop_responses.store(true, Ordering::SeqCst);
         }
@@ -92,7 +92,7 @@ async fn forward(mut client: TcpStream, store: SocketAddr, faults: Arc<ProxyFaul
 }
 
 /// Starts a store that advertises the proxy's address, and a SQL server with a table.
-async fn behind_proxy() -> Result<(Cluster, Arc<ProxyFaults>, Conn)> {
+async fn start_behind_proxy() -> Result<(Cluster, Arc<ProxyFaults>, Conn)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let (port, faults) = (listener.local_addr()?.port(), Arc::new(ProxyFaults::default()));
     let mut cluster = Cluster::start()?;
@@ -119,7 +119,7 @@ async fn wait_for_dropped_response(faults: &ProxyFaults) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_commit_response_is_reported_as_undetermined() -> Result<()> {
-    let (cluster, faults, mut conn) = behind_proxy().await?;
+    let (cluster, faults, mut conn) = start_behind_proxy().await?;
     let mut explicit = cluster.connect("d").await?;
     let mut autocommit = cluster.connect("d").await?;
     explicit.query_drop("BEGIN").await?;
@@ -165,7 +165,7 @@ async fn lost_commit_response_is_reported_as_undetermined() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_returns_true_result_after_network_recovers() -> Result<()> {
-    let (cluster, faults, mut conn) = behind_proxy().await?;
+    let (cluster, faults, mut conn) = start_behind_proxy().await?;
     let mut sum = 0;
     for round in 0..6 {
         faults.arm("needle");

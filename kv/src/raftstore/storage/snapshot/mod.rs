@@ -48,7 +48,8 @@ impl SnapshotSource {
         let state = snapshot.get(Cf::Raft, &keys::region_state(region_id))?;
         let applied = snapshot.get(Cf::Raft, &keys::apply_state(region_id))?;
         let (Some(state), Some(applied)) = (state, applied) else { return Ok(None) };
-        let corrupt = |what| Error::Corruption(format!("the {what} state of region {region_id} cannot be decoded"));
+        let corrupt =
+            |kind| Error::Corruption(format!("the {kind} state of region {region_id} cannot be decoded"));
         let state = RegionLocalState::decode(state).map_err(|_| corrupt("region"))?;
         let applied = RaftApplyState::decode(applied).map_err(|_| corrupt("apply"))?;
         if state.state() != PeerState::Normal {

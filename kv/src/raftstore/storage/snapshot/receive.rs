@@ -55,7 +55,7 @@ impl SnapshotFiles {
     }
 
     /// Removes all snapshot files except those of `keep`. Called at startup.
-    pub(crate) fn remove_others(engine: &Engine, keep: &[SnapshotFiles]) {
+    pub(crate) fn remove_all_except(engine: &Engine, keep: &[SnapshotFiles]) {
         let Ok(entries) = std::fs::read_dir(dir(engine)) else { return };
         for entry in entries.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();

@@ -22,7 +22,9 @@ impl Scheduler {
     /// error.
     pub async fn export(&self, req: &ExportRequest) -> Result<ExportResponse> {
         if req.start_key >= req.end_key || req.since > req.version {
-            return Err(Error::InvalidRequest("the export's key range or timestamp range is invalid".to_owned()));
+            return Err(Error::InvalidRequest(
+                "the export's key range or timestamp range is invalid".to_owned(),
+            ));
         }
         let ctx = req.context.clone().unwrap_or_default();
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));

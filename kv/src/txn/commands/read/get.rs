@@ -22,16 +22,16 @@ impl Scheduler {
         let key = Key::from_raw(&req.key);
         let scope = || ReadScope::Keys(std::slice::from_ref(&key));
         let mut cached = self.begin_cached_read(&ctx, &options, scope()).await?;
-        let found = cached.as_mut().and_then(|cached_entry| {
+        let cache_hit = cached.as_mut().and_then(|cached_entry| {
             cached_entry.try_read(key.encoded(), |cache, flow| {
-                let found = cache.get(key.encoded(), options.ts)?;
-                flow.add(1, size(&key, found.as_ref()) as u64);
-                Ok(found)
+                let version = cache.get(key.encoded(), options.ts)?;
+                flow.add(1, size(&key, version.as_ref()) as u64);
+                Ok(version)
             })
         });
-        if let Some(found) = found {
+        if let Some(version) = cache_hit {
             self.check_safe_point(options.ts)?;
-            return Ok(response(found, req));
+            return Ok(response(version, req));
         }
         let scope = scope();
         let snapshot = self.read_snapshot(&ctx, &options, scope).await?;
@@ -39,19 +39,19 @@ impl Scheduler {
             return Err(key_not_in_region(key.raw(), snapshot.region()).into());
         }
         self.check_safe_point(options.ts)?;
-        let found = PointGetter::new(&snapshot, &options).get(&key)?;
-        snapshot.count_read(1, size(&key, found.as_ref()));
+        let version = PointGetter::new(&snapshot, &options).get(&key)?;
+        snapshot.count_read(1, size(&key, version.as_ref()));
         self.fill_cache(&ctx, cached);
-        Ok(response(found, req))
+        Ok(response(version, req))
     }
 }
 
-fn size(key: &Key, found: Option<&VersionedValue>) -> usize {
-    key.raw().len() + found.map_or(0, |version| version.value.len())
+fn size(key: &Key, version: Option<&VersionedValue>) -> usize {
+    key.raw().len() + version.map_or(0, |version| version.value.len())
 }
 
-fn response(found: Option<VersionedValue>, req: &GetRequest) -> GetResponse {
-    match found {
+fn response(version: Option<VersionedValue>, req: &GetRequest) -> GetResponse {
+    match version {
         Some(version) => GetResponse {
             value: version.value,
             commit_ts: if req.need_commit_ts { version.commit_ts.0 } else { 0 },

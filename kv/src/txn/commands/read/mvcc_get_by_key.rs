@@ -33,10 +33,10 @@ impl Scheduler {
                 short_value: lock.short_value.unwrap_or_default(),
             });
         }
-        let mut found = reader.seek_write(&key, Timestamp::MAX)?;
-        while let Some((commit_ts, write)) = found {
+        let mut record = reader.seek_write(&key, Timestamp::MAX)?;
+        while let Some((commit_ts, write)) = record {
             if write.write_type == WriteType::Put && write.short_value.is_none() {
-                let value = reader.value_of(&key, &write)?.unwrap_or_default();
+                let value = reader.load_value(&key, &write)?.unwrap_or_default();
                 info.values.push(MvccValue { start_ts: write.start_ts.0, value });
             }
             info.writes.push(MvccWrite {
@@ -45,7 +45,7 @@ impl Scheduler {
                 commit_ts: commit_ts.0,
                 short_value: write.short_value.unwrap_or_default(),
             });
-            found = reader.next_write(&key)?;
+            record = reader.next_write(&key)?;
         }
         Ok(MvccGetByKeyResponse { info: Some(info), ..MvccGetByKeyResponse::default() })
     }

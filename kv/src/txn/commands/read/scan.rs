@@ -13,7 +13,7 @@ use crate::mvcc::pair::{Arena, PairKey};
 use crate::mvcc::scanner::MvccScanner;
 use crate::mvcc::version_cache::{CacheMiss, VersionCache};
 use crate::mvcc::{self, ReadOptions};
-use crate::raftstore::region::changed_key_index::ChangeJournal;
+use crate::raftstore::region::change_journal::ChangeJournal;
 use crate::raftstore::{FlowCounter, RegionSnapshot};
 use crate::txn::error::{Error, Result};
 use crate::txn::read::encoded_bound;
@@ -84,11 +84,11 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     priority: CommandPri,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
-    let done = match priority {
+    let result = match priority {
         CommandPri::Low => background::run(work).await,
         _ => tokio::task::spawn_blocking(work).await.map_err(Into::into),
     };
-    done.map_err(|e| Error::InvalidRequest(format!("scan stopped: {e}")))
+    result.map_err(|e| Error::InvalidRequest(format!("scan stopped: {e}")))
 }
 
 /// Returns the keys in a range that changed after a timestamp.
@@ -194,7 +194,7 @@ fn scan_pairs(
     if !reverse && options.isolation == IsolationLevel::Si {
         match scan_pairs_fast(snapshot, lower, upper, options.clone(), page) {
             Err(Error::Mvcc(mvcc::Error::KeyIsLocked(_))) => {}
-            done => return done,
+            result => return result,
         }
     }
     let mut bytes = 0;

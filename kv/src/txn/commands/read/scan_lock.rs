@@ -21,15 +21,15 @@ impl Scheduler {
         let ctx = req.context.clone().unwrap_or_default();
         let max_ts = Timestamp(req.max_version);
         let (lower, upper) = (encoded_bound(&req.start_key), encoded_bound(&req.end_key));
-        self.begin_range_read(&lower, &upper, &ReadOptions::at(max_ts)).await?;
+        self.begin_range_read(&lower, &upper, &ReadOptions::for_ts(max_ts)).await?;
         let reader = self.unlatched_reader(&ctx).await?;
-        let found = reader.find_locks(&lower, &upper, req.limit as usize, |l| l.start_ts <= max_ts)?;
+        let found_locks = reader.find_locks(&lower, &upper, req.limit as usize, |l| l.start_ts <= max_ts)?;
         let same_key = |(a, _): &(Key, FoundLock), (b, _): &(Key, FoundLock)| a == b;
         let info = |key_locks: &[(Key, FoundLock)]| {
             let locks: Vec<Lock> = key_locks.iter().map(|(_, found)| found.lock.clone()).collect();
             to_lock_info(&locks, key_locks[0].0.raw())
         };
-        let locks = found.chunk_by(same_key).map(info).collect();
+        let locks = found_locks.chunk_by(same_key).map(info).collect();
         Ok(ScanLockResponse { locks, ..ScanLockResponse::default() })
     }
 }

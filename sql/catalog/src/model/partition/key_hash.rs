@@ -31,77 +31,77 @@ fn latin1_weight(byte: u8) -> u8 {
 
 /// Hash state: MySQL's `nr1` and `nr2`.
 pub struct KeyHash {
-    first: u64,
-    second: u64,
+    nr1: u64,
+    nr2: u64,
 }
 
 impl Default for KeyHash {
     fn default() -> Self {
-        KeyHash { first: 1, second: 4 }
+        KeyHash { nr1: 1, nr2: 4 }
     }
 }
 
 impl KeyHash {
     /// Returns the hash of the values added so far.
     pub fn finish(&self) -> u32 {
-        self.first as u32
+        self.nr1 as u32
     }
 
     /// Hashes the stored bytes of a number as if they were a latin1 string, as MySQL does.
-    fn number(&mut self, bytes: &[u8]) {
+    fn add_number(&mut self, bytes: &[u8]) {
         let end = bytes.iter().rposition(|byte| *byte != b' ').map_or(0, |at| at + 1);
-        self.bytes(bytes[..end].iter().copied().map(latin1_weight));
+        self.add_bytes(bytes[..end].iter().copied().map(latin1_weight));
     }
 
-    fn bytes(&mut self, bytes: impl IntoIterator<Item = u8>) {
+    fn add_bytes(&mut self, bytes: impl IntoIterator<Item = u8>) {
         for byte in bytes {
-            let mixed = (self.first & 63).wrapping_add(self.second).wrapping_mul(u64::from(byte));
-            self.first ^= mixed.wrapping_add(self.first << 8);
-            self.second = self.second.wrapping_add(3);
+            let mixed = (self.nr1 & 63).wrapping_add(self.nr2).wrapping_mul(u64::from(byte));
+            self.nr1 ^= mixed.wrapping_add(self.nr1 << 8);
+            self.nr2 = self.nr2.wrapping_add(3);
         }
     }
 
     /// Adds a column value in stored form to the hash.
     pub fn add(&mut self, value: &Datum, ty: &FieldType) {
         match (ty.family(), value) {
-            (_, Datum::Null) => self.first ^= (self.first << 1) | 1,
-            (Family::String, value) => self.text(value.as_bytes().unwrap_or_default(), ty),
+            (_, Datum::Null) => self.nr1 ^= (self.nr1 << 1) | 1,
+            (Family::String, value) => self.add_text(value.as_bytes().unwrap_or_default(), ty),
             (Family::Time, Datum::Time(time)) if ty.tp == MysqlType::Date => {
                 let packed = time.day() | time.month() << 5 | time.year() << 9;
-                self.number(&packed.to_le_bytes()[..3]);
+                self.add_number(&packed.to_le_bytes()[..3]);
             }
-            (Family::Time, Datum::Time(time)) => self.bytes(time_bytes(*time, ty)),
-            (Family::Duration, Datum::Duration(time)) => self.bytes(duration_bytes(time.0, ty.fsp())),
+            (Family::Time, Datum::Time(time)) => self.add_bytes(time_bytes(*time, ty)),
+            (Family::Duration, Datum::Duration(time)) => self.add_bytes(duration_bytes(time.0, ty.fsp())),
             (Family::Double, Datum::Double(value)) if ty.tp == MysqlType::Float => {
-                self.number(&(*value as f32).to_le_bytes());
+                self.add_number(&(*value as f32).to_le_bytes());
             }
-            (Family::Double, Datum::Double(value)) => self.number(&value.to_le_bytes()),
-            (_, Datum::UInt(value)) if ty.tp == MysqlType::Bit => self.bytes(value.to_be_bytes()),
-            (Family::Decimal, Datum::Decimal(value)) => self.number(&decimal_bytes(value, ty)),
+            (Family::Double, Datum::Double(value)) => self.add_number(&value.to_le_bytes()),
+            (_, Datum::UInt(value)) if ty.tp == MysqlType::Bit => self.add_bytes(value.to_be_bytes()),
+            (Family::Decimal, Datum::Decimal(value)) => self.add_number(&decimal_bytes(value, ty)),
             (Family::Int | Family::Enum, Datum::Int(value)) => {
-                self.number(&value.to_le_bytes()[..width(ty)]);
+                self.add_number(&value.to_le_bytes()[..width(ty)]);
             }
             (Family::Int | Family::Enum, Datum::UInt(value)) => {
                 let value = if ty.tp == MysqlType::Year { value.saturating_sub(1900) } else { *value };
-                self.number(&value.to_le_bytes()[..width(ty)]);
+                self.add_number(&value.to_le_bytes()[..width(ty)]);
             }
             (_, value) => {
                 // Equal values have equal keys.
                 let mut key = Vec::with_capacity(16);
                 let _ = index_key::encode(value, &index_key::KeyPart::new(ty), &mut key);
-                self.bytes(key);
+                self.add_bytes(key);
             }
         }
     }
 
     /// Hashes a string so that strings that are equal under the collation hash equally.
-    fn text(&mut self, text: &[u8], ty: &FieldType) {
+    fn add_text(&mut self, text: &[u8], ty: &FieldType) {
         let collation = ty.collation;
         if collation == Collation::Binary {
-            return self.bytes(text.iter().copied());
+            return self.add_bytes(text.iter().copied());
         }
         if collation.pads_space() || is_bytewise(collation) {
-            return self.padded(String::from_utf8_lossy(text).trim_end_matches(' '), collation);
+            return self.add_padded_text(String::from_utf8_lossy(text).trim_end_matches(' '), collation);
         }
         let mut text = text.to_vec();
         if ty.tp == MysqlType::Char {
@@ -109,22 +109,22 @@ impl KeyHash {
             let bytes_max = ty.flen as usize * collation.charset().char_bytes_max() as usize;
             text.resize(bytes_max.max(text.len()), b' ');
         }
-        let mut hash = self.first ^ FNV_OFFSET;
+        let mut hash = self.nr1 ^ FNV_OFFSET;
         for weight in collation.sort_key(&text).chunks(2) {
             let weight = weight.iter().fold(0, |weight, byte| weight << 8 | u64::from(*byte));
             hash = (hash ^ weight).wrapping_mul(FNV_PRIME);
         }
-        self.first = hash;
+        self.nr1 = hash;
     }
 
     /// Hashes a string, with trailing spaces already removed, by the weights of its characters.
-    fn padded(&mut self, text: &str, collation: Collation) {
+    fn add_padded_text(&mut self, text: &str, collation: Collation) {
         let charset = collation.charset();
         if is_bytewise(collation) {
-            return self.bytes(charset.encode(text).iter().copied());
+            return self.add_bytes(charset.encode(text).iter().copied());
         }
         if collation == Collation::Latin1SwedishCi {
-            return self.bytes(charset.encode(text).iter().copied().map(latin1_weight));
+            return self.add_bytes(charset.encode(text).iter().copied().map(latin1_weight));
         }
         let is_general = collation.name().ends_with("general_ci");
         for char in text.chars() {
@@ -136,9 +136,9 @@ impl KeyHash {
             };
             let [high, low] = weight.to_be_bytes();
             match (charset.char_bytes_max(), is_general) {
-                (1, _) => self.bytes([low]),
-                (_, true) => self.bytes([low, high]),
-                (_, false) => self.bytes([high, low]),
+                (1, _) => self.add_bytes([low]),
+                (_, true) => self.add_bytes([low, high]),
+                (_, false) => self.add_bytes([high, low]),
             }
         }
     }

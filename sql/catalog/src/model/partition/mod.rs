@@ -147,23 +147,23 @@ impl Partitioning {
 
     /// Returns the physical partition at `position`, mutably.
     pub fn at_mut(&mut self, position: usize) -> &mut PartitionInfo {
-        let each = self.subpartition_count();
-        let partition = &mut self.partitions[position / each];
+        let subpartition_count = self.subpartition_count();
+        let partition = &mut self.partitions[position / subpartition_count];
         match partition.subpartitions.len() {
             0 => partition,
-            _ => &mut partition.subpartitions[position % each],
+            _ => &mut partition.subpartitions[position % subpartition_count],
         }
     }
 
     /// Returns the physical positions covered by the partition or subpartition with this name.
     pub fn positions_of(&self, name: &str) -> Option<std::ops::Range<usize>> {
-        let each = self.subpartition_count();
-        let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
-        if let Some(at) = self.partitions.iter().position(same) {
-            return Some(at * each..(at + 1) * each);
+        let subpartition_count = self.subpartition_count();
+        let has_name = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
+        if let Some(index) = self.partitions.iter().position(has_name) {
+            return Some(index * subpartition_count..(index + 1) * subpartition_count);
         }
-        let at = self.physical().position(same)?;
-        Some(at..at + 1)
+        let position = self.physical().position(has_name)?;
+        Some(position..position + 1)
     }
 
     /// Assigns consecutive IDs, starting at `first`, to all physical partitions.
@@ -216,8 +216,8 @@ impl TableInfo {
 
     /// Returns the physical IDs of this table that `other` does not have.
     pub fn physical_ids_not_in(&self, other: &TableInfo) -> Vec<TableId> {
-        let others = other.physical_ids();
-        self.physical_ids().into_iter().filter(|id| !others.contains(id)).collect()
+        let other_ids = other.physical_ids();
+        self.physical_ids().into_iter().filter(|id| !other_ids.contains(id)).collect()
     }
 
     /// Returns the IDs under which rows and index entries are stored.
@@ -260,7 +260,7 @@ impl TableInfo {
     }
 
     /// Returns the physical table with this ID: a partition or the table itself.
-    pub fn physical_of(&self, id: TableId) -> Option<&TableInfo> {
+    pub fn physical_by_id(&self, id: TableId) -> Option<&TableInfo> {
         match &self.partitioning {
             Some(partitioning) => {
                 let found = partitioning.physical().find(|partition| partition.id == id)?;
@@ -276,7 +276,7 @@ impl InfoSchema {
     pub fn physical_table(&self, id: TableId) -> Option<&TableInfo> {
         match self.table_by_id(id) {
             Some((_, table)) => Some(table),
-            None => self.all_tables().find_map(|(_, table)| table.physical_of(id)),
+            None => self.all_tables().find_map(|(_, table)| table.physical_by_id(id)),
         }
     }
 }

@@ -214,7 +214,7 @@ fn linear_position(hash: i64, count: usize) -> usize {
 pub fn encode_all(values: &[PartitionValue], types: &[FieldType], eval: &EvalContext) -> Result<Vec<u8>> {
     let mut key = Vec::with_capacity(16);
     for (value, ty) in values.iter().zip(types) {
-        match value_of(value, ty, eval)? {
+        match to_datum(value, ty, eval)? {
             Some(value) => index_key::encode(&value, &KeyPart::new(ty), &mut key)?,
             None => {
                 key.push(MAX_VALUE_BYTE);
@@ -230,7 +230,7 @@ pub fn encode_all(values: &[PartitionValue], types: &[FieldType], eval: &EvalCon
 /// # Errors
 ///
 /// Fails if the stored value is corrupt or cannot be converted.
-pub fn value_of(value: &PartitionValue, ty: &FieldType, eval: &EvalContext) -> Result<Option<Datum>> {
+pub fn to_datum(value: &PartitionValue, ty: &FieldType, eval: &EvalContext) -> Result<Option<Datum>> {
     let text = match value {
         PartitionValue::MaxValue => return Ok(None),
         PartitionValue::Null => return Ok(Some(Datum::Null)),
@@ -290,7 +290,7 @@ impl Router {
     ///
     /// Returns `NoPartitionForValue` if no partition matches, or an internal error if the table is not
     /// partitioned.
-    pub fn table_of<'t>(
+    pub fn physical_table<'t>(
         &self,
         eval: &EvalContext,
         table: &'t TableInfo,
@@ -308,7 +308,7 @@ impl Router {
     ///
     /// Returns `NoPartitionForValue` if no partition matches.
     pub fn locate_stored(&self, row: &[Datum]) -> Result<usize> {
-        let Some(top) = self.top.locate(&self.eval, row)? else { return Err(self.no_partition(row)) };
+        let Some(top) = self.top.locate(&self.eval, row)? else { return Err(self.no_partition_error(row)) };
         let sub = match &self.sub {
             Some(sub) => sub.locate(&self.eval, row)?.unwrap_or_default(),
             None => 0,
@@ -316,7 +316,7 @@ impl Router {
         Ok(top * self.subpartition_count + sub)
     }
 
-    fn no_partition(&self, row: &[Datum]) -> Error {
+    fn no_partition_error(&self, row: &[Datum]) -> Error {
         let value = match &self.top.key {
             PartitionKey::Expr(expr) => match integer(&self.eval, expr, row) {
                 Ok(Datum::Int(value)) => value.to_string(),

@@ -22,7 +22,7 @@ pub(super) enum BulkLoadState {
 }
 
 impl BulkLoadState {
-    pub fn of(plan: &InsertPlan) -> BulkLoadState {
+    pub fn for_plan(plan: &InsertPlan) -> BulkLoadState {
         // Resolving conflicts with existing rows needs a transaction.
         if plan.replace || !plan.on_duplicate.is_empty() {
             BulkLoadState::Disabled
@@ -38,7 +38,7 @@ impl Inserter<'_> {
         if !matches!(self.load, BulkLoadState::Pending) {
             return Ok(());
         }
-        let bytes = self.ctx.txn.begun_transaction().map_or(0, |txn| txn.size_bytes());
+        let bytes = self.ctx.txn.active_transaction().map_or(0, |txn| txn.size_bytes());
         if self.counts.inserted < ROWS_MIN && bytes < BYTES_MIN {
             return Ok(());
         }
@@ -95,9 +95,9 @@ impl Inserter<'_> {
             if rows.is_empty() {
                 break;
             }
-            let ready =
+            let to_new_row =
                 |(row, handle)| NewRow { row, handle, generated: None, explicit: None, source: Vec::new() };
-            let new_rows = rows.into_iter().map(ready).collect();
+            let new_rows = rows.into_iter().map(to_new_row).collect();
             self.write_in_transaction(new_rows).await?;
         }
         self.counts = InsertCounts { records: before.records, ..std::mem::take(&mut self.counts) };

@@ -37,7 +37,7 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
             for chunk in rows.chunks(CHUNK_ROWS) {
                 let mut new_rows = Vec::with_capacity(chunk.len());
                 for values in chunk {
-                    new_rows.push(inserter.row_of_values(values, rows.len() == 1).await?);
+                    new_rows.push(inserter.row_from_values(values, rows.len() == 1).await?);
                 }
                 inserter.write(new_rows).await?;
             }
@@ -53,7 +53,7 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
                 let rows = chunks.next().await?;
                 let mut new_rows = Vec::with_capacity(rows.len());
                 for source in rows {
-                    new_rows.push(inserter.row_of_source(source, &types).await?);
+                    new_rows.push(inserter.row_from_source(source, &types).await?);
                 }
                 inserter.write(new_rows).await?;
             }
@@ -100,7 +100,7 @@ pub(crate) struct Inserter<'a> {
     row_number: usize,
     load: BulkLoadState,
     /// Whether the AUTO_INCREMENT column's maximum value has been generated.
-    reached_max: bool,
+    reached_auto_increment_max: bool,
 }
 
 /// Returns the columns' defaults if a VALUES expression reads columns. A missing default is not an error
@@ -142,8 +142,8 @@ impl<'a> Inserter<'a> {
             unassigned: unassigned(plan, eval),
             counts: InsertCounts::default(),
             row_number: 0,
-            load: BulkLoadState::of(plan),
-            reached_max: false,
+            load: BulkLoadState::for_plan(plan),
+            reached_auto_increment_max: false,
         })
     }
 
@@ -162,10 +162,10 @@ impl<'a> Inserter<'a> {
     }
 
     /// Builds the row for one VALUES list.
-    async fn row_of_values(&mut self, values: &[InsertValue], single: bool) -> Result<NewRow> {
+    async fn row_from_values(&mut self, values: &[InsertValue], single: bool) -> Result<NewRow> {
         self.row_number += 1;
         let mut row = self.default_row()?;
-        let mut auto_given = false;
+        let mut auto_specified = false;
         let mut deferred = Vec::new();
         for (offset, value) in self.plan.columns.iter().zip(values) {
             let slot = ColumnSlot {
@@ -174,23 +174,23 @@ impl<'a> Inserter<'a> {
                 row: self.row_number,
             };
             let InsertValue::Expr(expr) = value else {
-                if self.has_expression(*offset) {
+                if self.has_default_expr(*offset) {
                     deferred.push(*offset);
                     continue;
                 }
-                row[*offset] = self.default_of(*offset)?;
+                row[*offset] = self.column_default(*offset)?;
                 continue;
             };
-            let value = dml::value_of(self.eval, expr, &row)?;
-            auto_given |= slot.column.auto_increment;
+            let value = dml::eval_row_expr(self.eval, expr, &row)?;
+            auto_specified |= slot.column.auto_increment;
             row[*offset] = self.convert_value(value, expr.field_type(), slot, single)?;
         }
         self.compute_defaults(&mut row, &deferred, single)?;
-        self.finish(row, auto_given, single, Vec::new()).await
+        self.finish(row, auto_specified, single, Vec::new()).await
     }
 
     /// Returns whether the column's default is an expression.
-    fn has_expression(&self, offset: usize) -> bool {
+    fn has_default_expr(&self, offset: usize) -> bool {
         self.plan.defaults.iter().any(|(other, _)| *other == offset)
     }
 
@@ -206,7 +206,7 @@ impl<'a> Inserter<'a> {
                 column: &self.table().columns[*offset],
                 row: self.row_number,
             };
-            let value = dml::value_of(self.eval, expr, row)?;
+            let value = dml::eval_row_expr(self.eval, expr, row)?;
             row[*offset] = self.convert_value(value, expr.field_type(), slot, single)?;
         }
         Ok(())
@@ -222,35 +222,35 @@ impl<'a> Inserter<'a> {
     }
 
     /// Builds the row for one line of LOAD DATA. The values already have their columns' types.
-    pub(crate) async fn row_of_line(&mut self, values: Row) -> Result<NewRow> {
+    pub(crate) async fn row_from_line(&mut self, values: Row) -> Result<NewRow> {
         self.row_number += 1;
         let mut row = self.default_row()?;
-        let mut auto_given = false;
+        let mut auto_specified = false;
         for (offset, value) in self.plan.columns.iter().zip(values) {
-            auto_given |= self.table().columns[*offset].auto_increment;
+            auto_specified |= self.table().columns[*offset].auto_increment;
             row[*offset] = value;
         }
         self.compute_defaults(&mut row, &[], false)?;
-        self.finish(row, auto_given, false, Vec::new()).await
+        self.finish(row, auto_specified, false, Vec::new()).await
     }
 
     /// Builds the row for one row of the source query.
-    pub(crate) async fn row_of_source(&mut self, source: Row, types: &[FieldType]) -> Result<NewRow> {
+    pub(crate) async fn row_from_source(&mut self, source: Row, types: &[FieldType]) -> Result<NewRow> {
         self.row_number += 1;
         let mut row = self.default_row()?;
-        let mut auto_given = false;
+        let mut auto_specified = false;
         for ((offset, value), ty) in self.plan.columns.iter().zip(&source).zip(types) {
             let slot = ColumnSlot {
                 table: &self.table().name,
                 column: &self.table().columns[*offset],
                 row: self.row_number,
             };
-            auto_given |= slot.column.auto_increment;
+            auto_specified |= slot.column.auto_increment;
             row[*offset] = self.convert_value(value.clone(), ty, slot, false)?;
         }
         self.compute_defaults(&mut row, &[], false)?;
         let source = if self.plan.on_duplicate.is_empty() { Vec::new() } else { source };
-        self.finish(row, auto_given, false, source).await
+        self.finish(row, auto_specified, false, source).await
     }
 
     /// Converts a value for its column. NULL for the AUTO_INCREMENT column requests a generated value.
@@ -275,18 +275,18 @@ impl<'a> Inserter<'a> {
         for offset in 0..self.table().columns.len() {
             let named = self.plan.columns.contains(&offset);
             let is_auto_increment = self.table().columns[offset].auto_increment;
-            row.push(if is_auto_increment || self.has_expression(offset) {
+            row.push(if is_auto_increment || self.has_default_expr(offset) {
                 Datum::Null
             } else if named {
                 self.unassigned.get(offset).cloned().unwrap_or_default()
             } else {
-                self.default_of(offset)?
+                self.column_default(offset)?
             });
         }
         Ok(row)
     }
 
-    fn default_of(&mut self, offset: usize) -> Result<Datum> {
+    fn column_default(&mut self, offset: usize) -> Result<Datum> {
         let column = &self.table().columns[offset];
         if column.auto_increment || column.generated.is_some() {
             // These are computed in `finish`.
@@ -328,13 +328,19 @@ impl<'a> Inserter<'a> {
     }
 
     /// Computes the row's AUTO_INCREMENT value, generated columns and handle.
-    async fn finish(&mut self, mut row: Row, auto_given: bool, single: bool, source: Row) -> Result<NewRow> {
+    async fn finish(
+        &mut self,
+        mut row: Row,
+        auto_specified: bool,
+        single: bool,
+        source: Row,
+    ) -> Result<NewRow> {
         let table = self.table();
         let (mut generated, mut explicit) = (None, None);
         if let Some((offset, column)) = table.auto_column() {
             let zero_is_a_value = self.eval.sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO);
             let number = auto_number(&row[offset]);
-            if number.is_none() || (number == Some(0) && !(zero_is_a_value && auto_given)) {
+            if number.is_none() || (number == Some(0) && !(zero_is_a_value && auto_specified)) {
                 let (increment, first) = self.ctx.settings.auto_increment;
                 let value = auto_id::next_increment(&self.ctx.client, table, increment, first).await?;
                 let value = self.capped(value, &column.ty)?;
@@ -345,8 +351,8 @@ impl<'a> Inserter<'a> {
                 explicit = Some(value as u64);
             }
         }
-        let at = RowContext { number: self.row_number, single_row: single, ignore: self.plan.ignore };
-        constraint::generate(self.eval, table, self.ctx.generated_of(table.id), &mut row, at)?;
+        let row_ctx = RowContext { number: self.row_number, single_row: single, ignore: self.plan.ignore };
+        constraint::generate(self.eval, table, self.ctx.generated_columns(table.id), &mut row, row_ctx)?;
         let handle = match table.handle {
             HandleKind::Hidden => Handle::from_i64(auto_id::next_row_id(&self.ctx.client, table.id).await?),
             HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(self.eval, table, &row)?
@@ -361,11 +367,12 @@ impl<'a> Inserter<'a> {
     fn capped(&mut self, value: u64, ty: &FieldType) -> Result<u64> {
         let type_max = auto_id::max_value(ty);
         if value == u64::MAX
-            || (value > type_max && (self.reached_max || self.table().auto_increment > type_max))
+            || (value > type_max
+                && (self.reached_auto_increment_max || self.table().auto_increment > type_max))
         {
             return Err(Error::AutoIncrementFailed);
         }
-        self.reached_max |= value >= type_max;
+        self.reached_auto_increment_max |= value >= type_max;
         Ok(value.min(type_max))
     }
 
@@ -399,13 +406,13 @@ impl<'a> Inserter<'a> {
                 continue;
             }
             if self.plan.replace {
-                insert::write(self, &new).await?;
+                insert::replace_row(self, &new).await?;
             } else if !self.plan.on_duplicate.is_empty() {
                 self.write_or_update(&new).await?;
             } else if self.plan.ignore
                 && let Some(conflict) = self.writer.conflict(&new.row, &new.handle)?
             {
-                let duplicate = index::duplicate(self.table(), conflict.index, &new.row);
+                let duplicate = index::duplicate_entry_error(self.table(), conflict.index, &new.row);
                 dml::ignore_violation(self.eval, Err(duplicate))?;
             } else if self.plan.ignore {
                 self.insert_or_skip(&new).await?;
@@ -461,7 +468,7 @@ impl<'a> Inserter<'a> {
     /// otherwise 0 (1 with `CLIENT_FOUND_ROWS`).
     async fn update_existing(&mut self, new: &NewRow, conflict: UniqueConflict<'a>) -> Result<()> {
         let table = self.table();
-        let old = self.writer.row_of(&conflict.handle, &new.row).await?;
+        let old = self.writer.get_row(&conflict.handle, &new.row).await?;
         let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
         let columns = table.columns.len();
         let mut input: Row = old.iter().chain(&new.row).chain(&new.source).cloned().collect();
@@ -475,9 +482,9 @@ impl<'a> Inserter<'a> {
                 continue;
             }
             input[assignment.column] = match &assignment.value {
-                InsertValue::Default => self.default_of(assignment.column)?,
+                InsertValue::Default => self.column_default(assignment.column)?,
                 InsertValue::Expr(expr) => {
-                    let value = dml::value_of(self.eval, expr, &input)?;
+                    let value = dml::eval_row_expr(self.eval, expr, &input)?;
                     dml::convert_assigned(self.eval, value, expr.field_type(), slot, self.plan.ignore)?
                 }
             };
@@ -495,16 +502,16 @@ impl<'a> Inserter<'a> {
             self.ctx.effects.set_stored_id(id as u64);
         }
         let assigned = |offset| self.plan.on_duplicate.iter().any(|a| a.column == offset);
-        let at = RowContext::for_update(self.row_number, self.plan.ignore);
-        dml::fill_automatic_columns(self.ctx, self.eval, table, &mut changed, assigned, at)?;
+        let row_ctx = RowContext::for_update(self.row_number, self.plan.ignore);
+        dml::fill_automatic_columns(self.ctx, self.eval, table, &mut changed, assigned, row_ctx)?;
         if !self.check_view(&changed).await? {
             return Ok(());
         }
-        let new_handle = self.writer.handle_of(&changed, &conflict.handle)?;
+        let new_handle = self.writer.updated_handle(&changed, &conflict.handle)?;
         // A statement that resolves duplicates must detect them now rather than at commit.
         self.writer.disable_lazy_check();
         let mut change = RowChange { old, old_handle: conflict.handle, new: changed, new_handle };
-        change.new_handle = self.writer.handle_after(&change).await?;
+        change.new_handle = self.writer.handle_after_update(&change).await?;
         self.writer.prepare_changes(std::slice::from_ref(&change)).await?;
         let txn = self.ctx.txn.transaction_for(self.table().id).await?;
         let savepoint = txn.savepoint();
@@ -548,7 +555,7 @@ fn auto_datum(value: u64, ty: &FieldType) -> Result<Datum> {
 
 /// Replaces one row. Each deleted row and the inserted row count as affected; replacing an identical row
 /// counts once.
-pub(crate) async fn write(inserter: &mut Inserter<'_>, new: &NewRow) -> Result<()> {
+pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Result<()> {
     while let Some(conflict) = inserter.writer.conflict(&new.row, &new.handle)? {
         let generated = inserter
             .table()
@@ -556,9 +563,9 @@ pub(crate) async fn write(inserter: &mut Inserter<'_>, new: &NewRow) -> Result<(
             .is_some_and(|(offset, _)| new.generated.is_some() && conflict.index.columns[0].offset == offset);
         if generated {
             // An exhausted AUTO_INCREMENT counter must not replace an existing row.
-            return Err(index::duplicate(inserter.table(), conflict.index, &new.row));
+            return Err(index::duplicate_entry_error(inserter.table(), conflict.index, &new.row));
         }
-        let old = inserter.writer.row_of(&conflict.handle, &new.row).await?;
+        let old = inserter.writer.get_row(&conflict.handle, &new.row).await?;
         let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
         inserter.writer.delete(&old, &conflict.handle)?;
         if old != new.row {

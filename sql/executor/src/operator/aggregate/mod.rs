@@ -55,19 +55,19 @@ fn distinct(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> Res
     let (node, plan, ctx) = (node.clone(), plan.clone(), ctx.clone());
     let rows = async move {
         match small_input::read(input).await? {
-            Buffered::All(batches) => {
+            Buffered::Small(batches) => {
                 let batch = concat_batches(&node.input.schema.arrow(), &batches)?;
-                let distinct = distinct_of(&batch, &node, &plan, &ctx)?;
+                let distinct = distinct_rows(&batch, &node, &plan, &ctx)?;
                 Ok(futures::stream::once(async move { Ok(distinct) }).boxed())
             }
-            Buffered::Many(rows) => grouped(&node, &plan, &ctx, Some(rows)),
+            Buffered::Large(rows) => grouped(&node, &plan, &ctx, Some(rows)),
         }
     };
     Ok(futures::stream::once(rows).try_flatten().boxed())
 }
 
 /// Returns the first row of each set of rows with equal keys.
-fn distinct_of(
+fn distinct_rows(
     batch: &RecordBatch,
     node: &AggregateNode,
     plan: &PhysicalPlan,
@@ -78,7 +78,7 @@ fn distinct_of(
     let rows = keys(&node.group, &values, batch, ctx)?;
     let mut seen = AHashSet::with_capacity(rows.num_rows());
     let first: UInt32Array =
-        (0..rows.num_rows()).filter(|row| seen.insert(rows.row(*row).data())).map(|at| at as u32).collect();
+        (0..rows.num_rows()).filter(|row| seen.insert(rows.row(*row).data())).map(|row| row as u32).collect();
     let columns = values.iter().map(|value| take(value, &first, None)).collect::<Result<Vec<_>, _>>()?;
     filter::batch(&plan.schema.arrow(), columns, first.len())
 }

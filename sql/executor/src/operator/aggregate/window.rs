@@ -63,14 +63,14 @@ struct WindowState {
     order_keys: usize,
     /// How far ahead the functions look. `group_keys` is the number of leading keys that delimit the rows
     /// that must be evaluated together.
-    reach: Lookahead,
+    lookahead: Lookahead,
     group_keys: usize,
     functions: Vec<WindowFunction>,
     schema: SchemaRef,
     eval: Arc<EvalContext>,
     /// The buffered rows of partitions that may be incomplete.
     pending: Vec<BufferedRows>,
-    disk: SpillManager,
+    spill_manager: SpillManager,
     /// The spill files of the pending rows, in order.
     spill_files: Vec<Arc<dyn SpillFile>>,
     output: WindowOutput,
@@ -101,22 +101,25 @@ impl WindowState {
             exprs.extend(function.inputs.iter().cloned());
             functions.push(function);
         }
-        let reach = functions.iter().map(WindowFunction::lookahead).max().unwrap_or(Lookahead::Partition);
+        let lookahead = functions.iter().map(WindowFunction::lookahead).max().unwrap_or(Lookahead::Partition);
         let partition_keys = node.partition_by.len();
-        let group_keys =
-            if reach == Lookahead::Partition { partition_keys } else { partition_keys + node.order_by.len() };
+        let group_keys = if lookahead == Lookahead::Partition {
+            partition_keys
+        } else {
+            partition_keys + node.order_by.len()
+        };
         let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
         Ok(WindowState {
             exprs,
             partition_keys,
             order_keys: node.order_by.len(),
-            reach,
+            lookahead,
             group_keys,
             functions,
             schema: Arc::clone(schema),
             eval: Arc::clone(&ctx.eval),
             pending: Vec::new(),
-            disk: SpillManager::new(ctx.task().runtime_env(), metrics, node.input.schema.arrow()),
+            spill_manager: SpillManager::new(ctx.task().runtime_env(), metrics, node.input.schema.arrow()),
             spill_files: Vec::new(),
             output: WindowOutput::default(),
             last: None,
@@ -142,7 +145,7 @@ impl WindowState {
             self.buffer(part(0, last))?;
             self.complete()?;
         } else if let Some(pending) = self.pending.last()
-            && !continues_group(&self.last_of(pending)?, &values)?
+            && !continues_group(&self.last_group_keys(pending)?, &values)?
         {
             self.complete()?;
         }
@@ -151,7 +154,7 @@ impl WindowState {
 
     /// Returns how many of the rows can be evaluated without seeing later rows.
     fn complete_rows(&self, count: usize, values: &[ArrayRef]) -> Result<usize> {
-        if self.reach == Lookahead::Row {
+        if self.lookahead == Lookahead::Row {
             return Ok(count);
         }
         let groups = WindowRows::new(count, &values[..self.group_keys], &[])?.partitions;
@@ -159,7 +162,7 @@ impl WindowState {
     }
 
     /// Returns the last row's values of the keys that delimit evaluation groups.
-    fn last_of(&self, part: &BufferedRows) -> Result<Vec<ArrayRef>> {
+    fn last_group_keys(&self, part: &BufferedRows) -> Result<Vec<ArrayRef>> {
         let last = UInt32Array::from(vec![part.count as u32 - 1]);
         let keys = part.values[..self.group_keys].iter();
         Ok(keys.map(|key| take(key, &last, None)).collect::<Result<_, _>>()?)
@@ -171,7 +174,8 @@ impl WindowState {
         if rows > self.eval.memory.quota_bytes() / 4 {
             let rows: Vec<RecordBatch> =
                 self.pending.iter_mut().filter_map(|part| part.rows.take()).collect();
-            self.spill_files.extend(self.disk.spill_record_batch_and_finish(&rows, "rows of a window")?);
+            self.spill_files
+                .extend(self.spill_manager.spill_record_batch_and_finish(&rows, "rows of a window")?);
         }
         Ok(self.reservation.resize(self.pending.iter().map(|part| part.bytes(&self.exprs)).sum())?)
     }
@@ -200,20 +204,21 @@ impl WindowState {
         {
             rows.before = Some(*before);
         }
-        if self.reach < Lookahead::Partition {
+        if self.lookahead < Lookahead::Partition {
             let last = UInt32Array::from(vec![count as u32 - 1]);
             let keys = partition_by.iter().map(|key| take(key, &last, None)).collect::<Result<_, _>>()?;
             self.last = Some((keys, rows.progress()));
         }
         let mut results = Vec::with_capacity(self.functions.len());
         for function in &mut self.functions {
-            let (inputs, others) = values.split_at(function.inputs.len());
+            let (inputs, rest) = values.split_at(function.inputs.len());
             results.push(function.eval(&self.eval, inputs, &rows)?);
-            values = others;
+            values = rest;
         }
         let files = std::mem::take(&mut self.spill_files).into_iter();
-        let files =
-            files.map(|file| self.disk.read_spill_as_stream(file, None)).collect::<Result<Vec<_>, _>>()?;
+        let files = files
+            .map(|file| self.spill_manager.read_spill_as_stream(file, None))
+            .collect::<Result<Vec<_>, _>>()?;
         let spilled = futures::stream::iter(files).flatten().map(|batch| batch.map_err(Error::from));
         let spilled = Some(spilled.boxed());
         self.output = WindowOutput {
@@ -271,10 +276,13 @@ impl BufferedRows {
     /// Returns the memory in use. Values that are plain columns share the rows' buffers while those are in
     /// memory.
     fn bytes(&self, exprs: &[Expr]) -> usize {
-        let own =
+        let has_own_buffer =
             |(expr, _): &(&Expr, &ArrayRef)| self.rows.is_none() || !matches!(expr, Expr::Column { .. });
-        let values =
-            exprs.iter().zip(&self.values).filter(own).map(|(_, value)| value.get_array_memory_size());
+        let values = exprs
+            .iter()
+            .zip(&self.values)
+            .filter(has_own_buffer)
+            .map(|(_, value)| value.get_array_memory_size());
         values.sum::<usize>() + self.row_bytes()
     }
 }

@@ -55,19 +55,19 @@ impl MaterializedCte {
 pub(crate) fn open(read: &PhysicalCteRead, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let (read, schema, ctx) = (read.clone(), schema.arrow(), ctx.clone());
     let batches = async move {
-        let mut chosen = Vec::new();
-        let all = match read.source {
+        let mut projected = Vec::new();
+        let cte_batches = match read.source {
             CteRows::All(cte) => ctx.ctes[cte].rows(&ctx).await?,
             CteRows::New(number) => {
                 let new = ctx.new_rows.iter().find(|(other, _)| *other == number);
                 &new.ok_or_else(|| Error::internal("recursive CTE rows are read outside the recursion"))?.1
             }
         };
-        for batch in all {
+        for batch in cte_batches {
             let columns = read.positions.iter().map(|position| Arc::clone(batch.column(*position))).collect();
-            chosen.push(filter::batch(&schema, columns, batch.num_rows()));
+            projected.push(filter::batch(&schema, columns, batch.num_rows()));
         }
-        Ok::<_, rutile_error::Error>(futures::stream::iter(chosen))
+        Ok::<_, rutile_error::Error>(futures::stream::iter(projected))
     };
     futures::stream::once(batches).try_flatten().boxed()
 }

@@ -36,9 +36,9 @@ const SEEN_ROW_BYTES: usize = 48;
 pub(crate) fn open(recursion: &Arc<PhysicalRecursion>, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let (recursion, schema, ctx) = (Arc::clone(recursion), Arc::clone(schema), ctx.clone());
     let rows = async move {
-        let mut found = RecursionRows::new(schema, &recursion, &ctx)?;
-        found.run(&recursion, &ctx).await?;
-        let RecursionRows { processed, recent, reservation, .. } = found;
+        let mut result = RecursionRows::new(schema, &recursion, &ctx)?;
+        result.run(&recursion, &ctx).await?;
+        let RecursionRows { processed, recent, reservation, .. } = result;
         // Keep the reservation alive until the last batch is dropped.
         let rows = processed.into_iter().chain(recent).map(move |batch| {
             let _ = &reservation;

@@ -12,7 +12,7 @@ use rutile_expr::array::{ColumnBuilder, datum_at};
 use rutile_expr::types::Datum;
 
 use crate::operator;
-use crate::operator::explain::Originals;
+use crate::operator::explain::OriginalNodes;
 use crate::operator::filter;
 use crate::operator::{ExecContext, RowStream, subquery_value};
 use rutile_error::Result;
@@ -29,7 +29,7 @@ pub(crate) fn open(apply: &PhysicalApply, schema: &SchemaRef, ctx: &ExecContext)
     let outer = operator::open(&apply.outer, ctx)?;
     let copy = Arc::new(apply.clone());
     if let Some(profile) = &ctx.profile {
-        profile.add_copy(&Originals::of(&apply.inner), &copy.inner);
+        profile.add_copy(&OriginalNodes::from_plan(&apply.inner), &copy.inner);
     }
     let apply = copy;
     let (schema, ctx) = (Arc::clone(schema), ctx.clone());
@@ -113,7 +113,7 @@ async fn join_rows(
     ctx: &ExecContext,
 ) -> Result<RecordBatch> {
     let inner_schema = apply.inner.schema.arrow();
-    let (mut outer_indices, mut found) = (Vec::new(), Vec::new());
+    let (mut outer_indices, mut inner_batches) = (Vec::new(), Vec::new());
     for row in 0..batch.num_rows() {
         ctx.statement.check_cancelled()?;
         let slots = apply.bindings.iter().map(|(_, slot)| *slot);
@@ -123,11 +123,11 @@ async fn join_rows(
         while let Some(part) = rows.next().await {
             let part = part?;
             outer_indices.resize(outer_indices.len() + part.num_rows(), row as u32);
-            found.push(part);
+            inner_batches.push(part);
         }
         if optional && outer_indices.len() == before {
             let nulls = inner_schema.fields().iter().map(|field| new_null_array(field.data_type(), 1));
-            found.push(filter::batch(&inner_schema, nulls.collect(), 1)?);
+            inner_batches.push(filter::batch(&inner_schema, nulls.collect(), 1)?);
             outer_indices.push(row as u32);
         }
     }
@@ -135,6 +135,6 @@ async fn join_rows(
     let outer_indices = UInt32Array::from(outer_indices);
     let copies = batch.columns().iter().map(|column| Ok(take(column, &outer_indices, None)?));
     let mut columns = copies.collect::<Result<Vec<_>>>()?;
-    columns.extend(concat_batches(&inner_schema, &found)?.columns().iter().cloned());
+    columns.extend(concat_batches(&inner_schema, &inner_batches)?.columns().iter().cloned());
     filter::batch(&schema.arrow(), columns, rows)
 }

@@ -14,7 +14,7 @@ use rutile_expr::physical::PhysicalExpression;
 use rutile_expr::types::Datum;
 
 use crate::operator;
-use crate::operator::explain::Originals;
+use crate::operator::explain::OriginalNodes;
 use crate::operator::{ExecContext, RowStream};
 use crate::operator::{datafusion, filter, join};
 use rutile_catalog::model::HandleKind;
@@ -29,7 +29,7 @@ const OUTER_ROWS_MIN: usize = 64;
 
 pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let outer = operator::open(&node.outer, ctx)?;
-    let originals = ctx.profile.as_ref().map(|_| Originals::of(&node.inner));
+    let originals = ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&node.inner));
     let (node, schema, ctx) = (Arc::new(node.clone()), Arc::clone(&plan.schema), ctx.clone());
     let joined = chunks(outer, node.outer.schema.arrow())
         .map(move |chunk| join_chunk(&node, chunk?, &schema, originals.as_ref(), &ctx));
@@ -53,11 +53,11 @@ fn chunks(outer: RowStream, schema: arrow::datatypes::SchemaRef) -> RowStream {
             if rows == 0 {
                 return Ok(None);
             }
-            let all = arrow::compute::concat_batches(&schema, &buffered)?;
-            let taken = size.min(rows);
-            let rest = all.slice(taken, rows - taken);
+            let batch = arrow::compute::concat_batches(&schema, &buffered)?;
+            let len = size.min(rows);
+            let rest = batch.slice(len, rows - len);
             let buffered = if rest.num_rows() > 0 { vec![rest] } else { Vec::new() };
-            Ok(Some((all.slice(0, taken), (outer, buffered, (size * 4).min(INDEX_JOIN_OUTER_ROWS_MAX)))))
+            Ok(Some((batch.slice(0, len), (outer, buffered, (size * 4).min(INDEX_JOIN_OUTER_ROWS_MAX)))))
         }
     })
     .boxed()
@@ -67,23 +67,23 @@ fn join_chunk(
     node: &IndexJoin,
     chunk: RecordBatch,
     schema: &SchemaRef,
-    originals: Option<&Originals>,
+    originals: Option<&OriginalNodes>,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
     let mut inner = (*node.inner).clone();
-    set_keys(&mut inner, keys_of(&node.keys, std::slice::from_ref(&chunk), ctx)?)?;
+    set_keys(&mut inner, lookup_keys(&node.keys, std::slice::from_ref(&chunk), ctx)?)?;
     if let (Some(profile), Some(originals)) = (&ctx.profile, originals) {
         profile.add_copy(originals, &inner);
     }
-    let found = datafusion::input(operator::open(&inner, ctx)?, inner.schema.arrow());
+    let inner_input = datafusion::input(operator::open(&inner, ctx)?, inner.schema.arrow());
     let outer = futures::stream::once(async move { Ok(chunk) }).boxed();
     let outer = datafusion::input(outer, node.outer.schema.arrow());
-    let (of_outer, of_inner) = (node.outer.schema.arrow(), node.inner.schema.arrow());
+    let (outer_schema, inner_schema) = (node.outer.schema.arrow(), node.inner.schema.arrow());
     let key = |expr: &Expr, names: &Schema| PhysicalExpression::with_schema(expr.clone(), names, &ctx.eval);
     let on = node
         .on
         .iter()
-        .map(|(outer, inner)| (key(inner, of_inner.as_ref()), key(outer, of_outer.as_ref())))
+        .map(|(outer, inner)| (key(inner, inner_schema.as_ref()), key(outer, outer_schema.as_ref())))
         .collect();
     let inputs = [(&*node.outer, JoinSide::Right), (&*node.inner, JoinSide::Left)];
     let condition = join::condition(&node.filter, inputs, ctx);
@@ -97,7 +97,7 @@ fn join_chunk(
         }
     };
     let (mode, nulls) = (PartitionMode::CollectLeft, NullEquality::NullEqualsNothing);
-    let operator = HashJoinExec::try_new(found, outer, on, condition, &kind, None, mode, nulls, false)?;
+    let operator = HashJoinExec::try_new(inner_input, outer, on, condition, &kind, None, mode, nulls, false)?;
     let rows = datafusion::run(Arc::new(operator), ctx.task())?;
     // The operator outputs the inner columns first.
     let split =
@@ -106,27 +106,27 @@ fn join_chunk(
     Ok(rows
         .map(move |batch| {
             let batch = batch?;
-            let (found, outer) = batch.columns().split_at(split);
-            filter::batch(&schema, outer.iter().chain(found).cloned().collect(), batch.num_rows())
+            let (inner_columns, outer) = batch.columns().split_at(split);
+            filter::batch(&schema, outer.iter().chain(inner_columns).cloned().collect(), batch.num_rows())
         })
         .boxed())
 }
 
 /// Evaluates the lookup keys of `rows`, omitting keys that contain NULL.
-pub(crate) fn keys_of(keys: &[Expr], rows: &[RecordBatch], ctx: &ExecContext) -> Result<Vec<Vec<Datum>>> {
-    let mut found: Vec<Vec<Datum>> = Vec::with_capacity(rows.iter().map(RecordBatch::num_rows).sum());
+pub(crate) fn lookup_keys(keys: &[Expr], rows: &[RecordBatch], ctx: &ExecContext) -> Result<Vec<Vec<Datum>>> {
+    let mut values: Vec<Vec<Datum>> = Vec::with_capacity(rows.iter().map(RecordBatch::num_rows).sum());
     for batch in rows {
         let columns = keys.iter().map(|key| Ok((key.eval(&ctx.eval, batch)?, key.field_type())));
         let columns = columns.collect::<Result<Vec<_>>>()?;
         for row in 0..batch.num_rows() {
             let key: Vec<Datum> = columns.iter().map(|(array, ty)| datum_at(array, ty, row)).collect();
             // Adjacent keys are often equal. Other duplicates are removed when the ranges are built.
-            if !key.iter().any(Datum::is_null) && found.last() != Some(&key) {
-                found.push(key);
+            if !key.iter().any(Datum::is_null) && values.last() != Some(&key) {
+                values.push(key);
             }
         }
     }
-    Ok(found)
+    Ok(values)
 }
 
 /// Sets the lookup keys of the reader below a chain of operators.

@@ -23,7 +23,7 @@ use rutile_expr::Expr;
 use rutile_expr::physical::PhysicalExpression;
 
 use super::cooperative::with_yielding;
-use super::explain::Originals;
+use super::explain::OriginalNodes;
 use super::small_input;
 use super::small_input::Buffered;
 use super::{ExecContext, RowStream};
@@ -47,10 +47,11 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
         return run_hash_join(join, (build, operator::open(probe, ctx)?), &plan.schema, ctx);
     }
     // The best way to read the probe side is known only once the build side has been read.
-    let originals = ctx.profile.as_ref().map(|_| (Originals::of(probe), Originals::root(probe)));
+    let originals =
+        ctx.profile.as_ref().map(|_| (OriginalNodes::from_plan(probe), OriginalNodes::root(probe)));
     let (join, schema, ctx) = (Arc::new(join.clone()), plan.schema.clone(), ctx.clone());
     let joined = async move {
-        let copied = |copy: &PhysicalPlan, root: bool| {
+        let register_copy = |copy: &PhysicalPlan, root: bool| {
             if let (Some(profile), Some(originals)) = (&ctx.profile, &originals) {
                 profile.add_copy(if root { &originals.1 } else { &originals.0 }, copy);
             }
@@ -58,17 +59,17 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
         let build = match &join.lookup {
             None => build,
             Some(lookup) => match small_input::read_up_to(lookup.rows_max, build).await? {
-                Buffered::Many(build_rows) => build_rows,
-                Buffered::All(batches) => {
+                Buffered::Large(build_rows) => build_rows,
+                Buffered::Small(batches) => {
                     let mut side = (*lookup.plan).clone();
-                    index_join::set_keys(&mut side, index_join::keys_of(&lookup.keys, &batches, &ctx)?)?;
-                    copied(&side, true);
+                    index_join::set_keys(&mut side, index_join::lookup_keys(&lookup.keys, &batches, &ctx)?)?;
+                    register_copy(&side, true);
                     let build_rows = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
                     return run_hash_join(&join, (build_rows, operator::open(&side, &ctx)?), &schema, &ctx);
                 }
             },
         };
-        copied(join.build_and_probe().1, false);
+        register_copy(join.build_and_probe().1, false);
         run_hash_join(&join, runtime_filter::with_runtime_filters(&join, build, &ctx)?, &schema, &ctx)
     };
     Ok(futures::stream::once(joined).try_flatten().boxed())
@@ -213,10 +214,10 @@ pub(crate) fn condition(
     inputs: [(&PhysicalPlan, JoinSide); 2],
     ctx: &ExecContext,
 ) -> Option<JoinFilter> {
-    let all = all_of(conditions, ctx)?;
+    let predicate = conjunction(conditions, ctx)?;
     let [(first, first_side), (second, second_side)] = inputs;
     let split = first.schema.len();
-    let used = all.columns();
+    let used = predicate.columns();
     let column = |position: &usize| match position.checked_sub(split) {
         Some(index) => ColumnIndex { index, side: second_side },
         None => ColumnIndex { index: *position, side: first_side },
@@ -228,15 +229,15 @@ pub(crate) fn condition(
     };
     let schema = ArrowSchema::new(used.iter().map(field).collect::<Vec<_>>());
     let columns = used.iter().map(column).collect();
-    let compact =
-        all.map_columns(&|position| used.iter().position(|column| *column == position).unwrap_or(position));
+    let compact = predicate
+        .map_columns(&|position| used.iter().position(|column| *column == position).unwrap_or(position));
     Some(JoinFilter::new(PhysicalExpression::predicate(compact, &ctx.eval), columns, Arc::new(schema)))
 }
 
 /// Returns the conjunction of `conditions`.
-fn all_of(conditions: &[Expr], ctx: &ExecContext) -> Option<Expr> {
-    let mut all = conditions.iter().cloned();
-    let first = all.next()?;
+fn conjunction(conditions: &[Expr], ctx: &ExecContext) -> Option<Expr> {
+    let mut conjuncts = conditions.iter().cloned();
+    let first = conjuncts.next()?;
     let and = |a, b| rutile_expr::registry::resolve(&ctx.eval, "and", vec![a, b]).ok();
-    all.try_fold(first, and)
+    conjuncts.try_fold(first, and)
 }

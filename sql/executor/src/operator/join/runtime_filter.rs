@@ -41,39 +41,42 @@ pub(crate) fn with_runtime_filters(
         let key = if join.build_right { right } else { left };
         FilterBuilder { key: key.clone(), slot: *slot, keys: Some(RuntimeFilterBuilder::default()) }
     };
-    let sets: Vec<FilterBuilder> = join.runtime_filters.iter().map(new_builder).collect();
-    let sets = Arc::new(Mutex::new((sets, ctx.statement.memory.reserve())));
-    let (shared_sets, eval) = (Arc::clone(&sets), Arc::clone(&ctx.eval));
+    let builders: Vec<FilterBuilder> = join.runtime_filters.iter().map(new_builder).collect();
+    let builders = Arc::new(Mutex::new((builders, ctx.statement.memory.reserve())));
+    let (shared_builders, eval) = (Arc::clone(&builders), Arc::clone(&ctx.eval));
     let build = build.map(move |batch| {
         let batch = batch?;
-        let (sets, memory) = &mut *shared_sets.lock();
+        let (sets, memory) = &mut *shared_builders.lock();
         add_keys(sets, memory, &batch, &eval)?;
         Ok(batch)
     });
     let (join, ctx) = (Arc::clone(join), ctx.clone());
     let opened = async move {
-        let (sets, memory) = &mut *sets.lock();
-        let sets = std::mem::take(sets).into_iter();
+        let (builders, memory) = &mut *builders.lock();
+        let builders = std::mem::take(builders).into_iter();
         memory.resize(0)?;
-        let values = sets.map(|set| (set.slot, set.keys.map_or(Datum::Null, RuntimeFilterBuilder::finish)));
+        let values = builders
+            .map(|builder| (builder.slot, builder.keys.map_or(Datum::Null, RuntimeFilterBuilder::finish)));
         operator::open(join.build_and_probe().1, &ctx.with_params(values))
     };
     Ok((build.boxed(), futures::stream::once(opened).try_flatten().boxed()))
 }
 
 fn add_keys(
-    sets: &mut [FilterBuilder],
+    builders: &mut [FilterBuilder],
     memory: &mut Reservation,
     batch: &RecordBatch,
     eval: &rutile_expr::EvalContext,
 ) -> Result<()> {
-    for set in sets.iter_mut() {
-        let Some(keys) = &mut set.keys else { continue };
-        keys.add(&set.key.eval(eval, batch)?);
+    for builder in builders.iter_mut() {
+        let Some(keys) = &mut builder.keys else { continue };
+        keys.add(&builder.key.eval(eval, batch)?);
         if keys.len() > KEYS_MAX {
-            set.keys = None;
+            builder.keys = None;
         }
     }
-    memory.resize(sets.iter().filter_map(|set| set.keys.as_ref()).map(RuntimeFilterBuilder::bytes).sum())?;
+    memory.resize(
+        builders.iter().filter_map(|builder| builder.keys.as_ref()).map(RuntimeFilterBuilder::bytes).sum(),
+    )?;
     Ok(())
 }

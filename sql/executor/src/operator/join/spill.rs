@@ -61,8 +61,8 @@ pub(crate) fn run(
         }
         let (build_plan, probe_plan) = join.build_and_probe();
         let keys = |is_build: bool| {
-            let of_left = is_build != join.build_right;
-            let key = |(left, right): &(Expr, Expr)| if of_left { left.clone() } else { right.clone() };
+            let is_left = is_build != join.build_right;
+            let key = |(left, right): &(Expr, Expr)| if is_left { left.clone() } else { right.clone() };
             join.on.iter().map(key).collect::<Vec<_>>()
         };
         let build = futures::stream::iter(buffered.into_iter().map(Ok)).chain(build).boxed();

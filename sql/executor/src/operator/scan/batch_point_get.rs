@@ -35,8 +35,8 @@ struct BatchPointGetState {
 impl BatchPointGetState {
     async fn begin(get: BatchPointGet, schema: SchemaRef, ctx: ExecContext) -> Result<RowStream> {
         let view = ctx.view(&get.access).await?;
-        let decoder = BatchDecoder::of_rows(&get.access, schema.arrow(), &ctx.eval, get.keys.len())?;
-        let fetch = RowFetch::of(row_keys(&get, &view, &ctx).await?);
+        let decoder = BatchDecoder::for_rows(&get.access, schema.arrow(), &ctx.eval, get.keys.len())?;
+        let fetch = RowFetch::new(row_keys(&get, &view, &ctx).await?);
         let state = BatchPointGetState { get, view, decoder, fetch, ctx };
         Ok(futures::stream::try_unfold(state, |mut state| async move {
             Ok(state.next().await?.map(|batch| (batch, state)))
@@ -59,11 +59,11 @@ async fn row_keys(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> Re
         let Some(values) = point_get::key_values(logical_table, key, ctx)? else { continue };
         let columns = point_get::key_columns(logical_table, key);
         let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { continue };
-        let found = match &key.index {
+        let encoded = match &key.index {
             None => handle_of_values(table, &values)?.map(|handle| row_key(table.id, &handle)),
             Some(index) => unique_key(table, index, &values)?,
         };
-        if let Some(found) = found.filter(|found| seen.insert(found.clone())) {
+        if let Some(found) = encoded.filter(|encoded| seen.insert(encoded.clone())) {
             if key.index.is_none() { keys.push(found) } else { entries.push(found) }
         }
     }

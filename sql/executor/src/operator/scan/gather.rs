@@ -17,7 +17,7 @@ use rutile_proto::copr;
 use super::row_batch::{entries_spec, rows_spec};
 use super::{key_ranges, partitions, table_reader};
 use crate::operator;
-use crate::operator::explain::{CoprocessorStats, Originals};
+use crate::operator::explain::{CoprocessorStats, OriginalNodes};
 use crate::operator::{ExecContext, RowStream};
 use crate::operator::{aggregate, filter, limit};
 use rutile_catalog::model::HandleKind;
@@ -50,16 +50,16 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     while let Some(below) = leaf.inputs().first() {
         leaf = below;
     }
-    if gather.keep_order && partitions::ids(access_of(leaf)?, &ctx.eval)?.len() > 1 {
+    if gather.keep_order && partitions::ids(table_access(leaf)?, &ctx.eval)?.len() > 1 {
         // The partitions must be merged in order, which the coprocessor path cannot do.
         return Ok(true);
     }
     let ranges = match &leaf.node {
         PhysicalNode::IndexReader(reader) if gather.is_lookup => {
-            key_ranges::of_index(&reader.access, &reader.index, &reader.conditions, &ctx.eval)?
+            key_ranges::for_index(&reader.access, &reader.index, &reader.conditions, &ctx.eval)?
         }
         PhysicalNode::TableReader(reader) if !reader.conditions.is_full() => {
-            key_ranges::of_table(&reader.access, &reader.conditions, &ctx.eval)?
+            key_ranges::for_table(&reader.access, &reader.conditions, &ctx.eval)?
         }
         _ => return Ok(false),
     };
@@ -72,7 +72,7 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     if gather.is_lookup {
         return Ok(!should_use_coprocessor(&ranges, ctx));
     }
-    if matches!(access_of(leaf)?.table.handle, HandleKind::Common) {
+    if matches!(table_access(leaf)?.table.handle, HandleKind::Common) {
         return Ok(false);
     }
     let mut spans = ranges.iter().map(|range| {
@@ -124,9 +124,9 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
     }
     let (ctx, input) = (ctx.clone(), (*gather.input).clone());
     let node = ctx.profile.as_ref().map_or(0, |profile| profile.key(plan));
-    let originals = ctx.profile.as_ref().map(|_| Originals::of(&gather.input));
+    let originals = ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&gather.input));
     let started = async move {
-        let view = ctx.view(access_of(&input)?).await?;
+        let view = ctx.view(table_access(&input)?).await?;
         let mut ranges: Vec<KeyRange> = ranges.into();
         // Partition order may differ from key order.
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
@@ -172,11 +172,11 @@ pub(crate) fn send_request(
 }
 
 /// Returns the table that a chain reads.
-fn access_of(plan: &PhysicalPlan) -> Result<&TableAccess> {
+fn table_access(plan: &PhysicalPlan) -> Result<&TableAccess> {
     match (&plan.node, plan.inputs().first()) {
         (PhysicalNode::TableReader(reader), _) => Ok(&reader.access),
         (PhysicalNode::IndexReader(reader), _) => Ok(&reader.access),
-        (_, Some(input)) => access_of(input),
+        (_, Some(input)) => table_access(input),
         (_, None) => Err(Error::internal("coprocessor plan has no table or index reader")),
     }
 }
@@ -192,7 +192,7 @@ struct ChainScan {
 
 /// Appends the coprocessor steps of a chain, starting with the reader's, and returns its scan.
 fn chain(plan: &PhysicalPlan, steps: &mut Vec<StoreStep>, ctx: &ExecContext) -> Result<ChainScan> {
-    let limit_of = |clause: &Option<LimitClause>| -> Result<Option<usize>> {
+    let eval_limit = |clause: &Option<LimitClause>| -> Result<Option<usize>> {
         let bounds = clause.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
         Ok(bounds.map(limit::Bounds::fetch).filter(|fetch| *fetch != usize::MAX))
     };
@@ -204,8 +204,8 @@ fn chain(plan: &PhysicalPlan, steps: &mut Vec<StoreStep>, ctx: &ExecContext) -> 
     };
     match &plan.node {
         PhysicalNode::TableReader(reader) => {
-            let ranges = key_ranges::of_table(&reader.access, &reader.conditions, &ctx.eval)?;
-            let fetch_limit = limit_of(&reader.limit)?;
+            let ranges = key_ranges::for_table(&reader.access, &reader.conditions, &ctx.eval)?;
+            let fetch_limit = eval_limit(&reader.limit)?;
             read(&reader.filter, fetch_limit);
             Ok(ChainScan {
                 spec: rows_spec(&reader.access, &ctx.eval)?,
@@ -216,8 +216,8 @@ fn chain(plan: &PhysicalPlan, steps: &mut Vec<StoreStep>, ctx: &ExecContext) -> 
         }
         PhysicalNode::IndexReader(reader) => {
             let index = &reader.index;
-            let ranges = key_ranges::of_index(&reader.access, index, &reader.conditions, &ctx.eval)?;
-            let fetch_limit = limit_of(&reader.limit)?;
+            let ranges = key_ranges::for_index(&reader.access, index, &reader.conditions, &ctx.eval)?;
+            let fetch_limit = eval_limit(&reader.limit)?;
             read(&reader.filter, fetch_limit);
             Ok(ChainScan {
                 spec: entries_spec(&reader.access, index),
@@ -249,13 +249,13 @@ fn chain(plan: &PhysicalPlan, steps: &mut Vec<StoreStep>, ctx: &ExecContext) -> 
         PhysicalNode::Sort { input, keys, limit } => {
             let below = chain(input, steps, ctx)?;
             let keys = keys.iter().map(|key| (key.expr.clone(), key.desc)).collect();
-            let limit = limit_of(limit)?.unwrap_or(usize::MAX);
+            let limit = eval_limit(limit)?.unwrap_or(usize::MAX);
             steps.push(StoreStep::TopN { keys, limit });
             Ok(below)
         }
         PhysicalNode::Limit { input, limit } => {
             let below = chain(input, steps, ctx)?;
-            let fetch_limit = limit_of(&Some(limit.clone()))?;
+            let fetch_limit = eval_limit(&Some(limit.clone()))?;
             steps.extend(fetch_limit.map(StoreStep::Limit));
             Ok(ChainScan { fetch_limit, ..below })
         }
@@ -305,17 +305,17 @@ impl GatherState {
             self.ctx.eval.stage.add_examined(summary.scanned_keys);
         }
         if let (Some(profile), Some(summary)) = (&self.ctx.profile, response.summary) {
-            profile.add_coprocessor_stats(self.node, |work: &mut CoprocessorStats| {
+            profile.add_coprocessor_stats(self.node, |copr: &mut CoprocessorStats| {
                 if is_cached {
-                    work.cache_hits += 1;
+                    copr.cache_hits += 1;
                     return;
                 }
-                work.scanned_keys += summary.scanned_keys;
-                work.file_keys += summary.filed_keys;
-                work.skipped_keys += summary.skipped_keys;
-                work.cached_keys += summary.kept_keys;
-                work.returned_rows += summary.returned_rows;
-                work.store_time_ns += summary.time_ns;
+                copr.scanned_keys += summary.scanned_keys;
+                copr.file_keys += summary.filed_keys;
+                copr.skipped_keys += summary.skipped_keys;
+                copr.cached_keys += summary.kept_keys;
+                copr.returned_rows += summary.returned_rows;
+                copr.store_time_ns += summary.time_ns;
             });
         }
         if !response.rows.is_empty() {
@@ -328,11 +328,11 @@ impl GatherState {
     fn record_stats(&self, at_end: bool) {
         if let Some(profile) = self.ctx.profile.as_ref().filter(|_| at_end) {
             let stats = self.responses.stats();
-            profile.add_coprocessor_stats(self.node, |work: &mut CoprocessorStats| {
-                work.regions += stats.regions.load(Ordering::Relaxed);
-                work.requests += stats.requests.load(Ordering::Relaxed);
-                work.retries += stats.retries.load(Ordering::Relaxed);
-                work.bytes += stats.bytes.load(Ordering::Relaxed);
+            profile.add_coprocessor_stats(self.node, |copr: &mut CoprocessorStats| {
+                copr.regions += stats.regions.load(Ordering::Relaxed);
+                copr.requests += stats.requests.load(Ordering::Relaxed);
+                copr.retries += stats.retries.load(Ordering::Relaxed);
+                copr.bytes += stats.bytes.load(Ordering::Relaxed);
             });
         }
     }

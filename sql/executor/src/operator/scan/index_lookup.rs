@@ -29,7 +29,7 @@ use rutile_planner::plan::physical::{IndexLookup, PhysicalPlan};
 use rutile_planner::plan::range::AccessConditions;
 
 /// Number of row keys to collect before their rows are fetched.
-const FETCHED_MIN: usize = 8192;
+const FETCH_BATCH_KEYS_MIN: usize = 8192;
 /// Minimum number of rows for a coprocessor request instead of batch gets.
 const COPROCESSOR_ROWS_MIN: usize = 256;
 /// Estimated overhead per key in the set of seen rows.
@@ -37,13 +37,13 @@ const SEEN_BYTES: usize = 48;
 
 pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
-    let decoder = BatchDecoder::of_rows(&reader.access, plan.schema.arrow(), &ctx.eval, 64)?;
+    let decoder = BatchDecoder::for_rows(&reader.access, plan.schema.arrow(), &ctx.eval, 64)?;
     let in_any_order = !reader.keep_order && bounds.is_none();
-    let bounds_of_entries = bounds.filter(|_| reader.filter.is_empty());
+    let entry_bounds = bounds.filter(|_| reader.filter.is_empty());
     let source = |index: Option<&Arc<IndexInfo>>, conditions: &AccessConditions| -> Result<KeySource> {
         let ranges = match index {
-            Some(index) => key_ranges::of_index(&reader.access, index, conditions, &ctx.eval)?,
-            None => key_ranges::of_table(&reader.access, conditions, &ctx.eval)?,
+            Some(index) => key_ranges::for_index(&reader.access, index, conditions, &ctx.eval)?,
+            None => key_ranges::for_table(&reader.access, conditions, &ctx.eval)?,
         };
         let use_coprocessor = index.is_some() && in_any_order && gather::should_use_coprocessor(&ranges, ctx);
         let entries = match use_coprocessor {
@@ -53,7 +53,7 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
                 reader.desc,
                 reader.keep_order,
                 index.is_none(),
-                bounds_of_entries,
+                entry_bounds,
             )),
         };
         Ok(KeySource { index: index.cloned(), entries })
@@ -62,16 +62,16 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
     let merged = reader.merged_reads.iter().map(|read| source(read.index.as_ref(), &read.conditions));
     let sources = std::iter::once(first).chain(merged).collect::<Result<VecDeque<_>>>()?;
     // As in MySQL, the rows of a single range are returned in index order even if no order was requested.
-    let in_stores = sources.iter().all(|source| matches!(source.entries, Entries::PendingRequest(_)))
+    let push_down = sources.iter().all(|source| matches!(source.entries, Entries::PendingRequest(_)))
         || (in_any_order && reader.feeds_aggregate);
-    let in_stores = in_stores && ctx.statement.uses_coprocessor() && reader.filter.iter().all(can_push_down);
+    let push_down = push_down && ctx.statement.uses_coprocessor() && reader.filter.iter().all(can_push_down);
     let state = IndexLookupState {
         reader: reader.clone(),
         decoder,
         sources,
         fetch: RowFetch::default(),
         coprocessor_rows: None,
-        coprocessor_schema: in_stores.then(|| plan.schema.arrow()),
+        coprocessor_schema: push_down.then(|| plan.schema.arrow()),
         node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
         ctx: ctx.clone(),
         remaining: row_limit(bounds),
@@ -138,7 +138,7 @@ impl IndexLookupState {
                 let keys = self.dedup_keys(keys)?;
                 self.coprocessor_rows = self.read_via_coprocessor(&keys, &view)?;
                 if self.coprocessor_rows.is_none() {
-                    self.fetch = RowFetch::of(keys);
+                    self.fetch = RowFetch::new(keys);
                 }
                 continue;
             };
@@ -189,14 +189,14 @@ impl IndexLookupState {
                     let page = pages.next(view).await?.unwrap_or_default();
                     page.into_iter().map(key).collect::<Result<Vec<Bytes>>>()?
                 }
-                Entries::Responses(found) => {
+                Entries::Responses(responses) => {
                     // A batch holds the keys of only one range, so collect several before fetching.
                     let mut keys = Vec::new();
-                    while keys.len() < FETCHED_MIN
-                        && let Some(batch) = found.try_next().await?
+                    while keys.len() < FETCH_BATCH_KEYS_MIN
+                        && let Some(batch) = responses.try_next().await?
                     {
-                        let found = batch.column(0).as_binary::<i32>().iter().flatten();
-                        keys.extend(found.map(Bytes::copy_from_slice));
+                        let row_keys = batch.column(0).as_binary::<i32>().iter().flatten();
+                        keys.extend(row_keys.map(Bytes::copy_from_slice));
                     }
                     keys
                 }

@@ -12,11 +12,11 @@ use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::IndexReader;
 
 pub(crate) fn open(reader: &IndexReader, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
-    let ranges = key_ranges::of_index(&reader.access, &reader.index, &reader.conditions, &ctx.eval)?;
+    let ranges = key_ranges::for_index(&reader.access, &reader.index, &reader.conditions, &ctx.eval)?;
     let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
-    let decoder = BatchDecoder::of_entries(&reader.access, &reader.index, schema.arrow(), &ctx.eval);
-    let bounds_of_pairs = bounds.filter(|_| reader.filter.is_empty());
-    let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, false, bounds_of_pairs);
+    let decoder = BatchDecoder::for_index_entries(&reader.access, &reader.index, schema.arrow(), &ctx.eval);
+    let scan_bounds = bounds.filter(|_| reader.filter.is_empty());
+    let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, false, scan_bounds);
     let state = (reader.clone(), decoder, pages, ctx.clone(), row_limit(bounds));
     Ok(futures::stream::try_unfold(
         state,

@@ -21,10 +21,10 @@ async fn read(
 ) -> Result<arrow::record_batch::RecordBatch> {
     let access = &table.access;
     let (name, offsets) = (&access.table.name, &access.offsets);
-    let all = system_tables::read(&access.db, name, offsets, &table.filter, &ctx.statement).await?;
-    let rows = arrow::record_batch::RecordBatchOptions::new().with_row_count(Some(all.num_rows()));
-    let columns = access.offsets.iter().map(|offset| all.column(*offset).clone()).collect();
-    let batch = arrow::record_batch::RecordBatch::try_new_with_options(schema.arrow(), columns, &rows)
+    let full_batch = system_tables::read(&access.db, name, offsets, &table.filter, &ctx.statement).await?;
+    let options = arrow::record_batch::RecordBatchOptions::new().with_row_count(Some(full_batch.num_rows()));
+    let columns = access.offsets.iter().map(|offset| full_batch.column(*offset).clone()).collect();
+    let batch = arrow::record_batch::RecordBatch::try_new_with_options(schema.arrow(), columns, &options)
         .map_err(|error| {
             Error::internal(format!("system table does not match the plan's schema: {error}"))
         })?;

@@ -30,18 +30,18 @@ const ENUMERATED_ROWS_MAX: usize = 1024;
 /// Fails if a pruning condition or the partitioning function cannot be evaluated.
 pub fn ids(access: &TableAccess, eval: &EvalContext) -> Result<Vec<TableId>> {
     let table = &access.table;
-    let (Some(read), Some(partitioning)) = (&access.partitions, &table.partitioning) else {
+    let (Some(pruning), Some(partitioning)) = (&access.partitions, &table.partitioning) else {
         return Ok(vec![table.id]);
     };
-    Ok(prune(read, table, eval)?.into_iter().map(|index| partitioning.at(index).id).collect())
+    Ok(prune(pruning, table, eval)?.into_iter().map(|index| partitioning.at(index).id).collect())
 }
 
 /// Returns the names of the partitions to read, as EXPLAIN shows them, or `None` if the table is not
 /// partitioned.
 pub fn names(access: &TableAccess, eval: &EvalContext) -> Option<String> {
-    let (read, partitioning) = (access.partitions.as_ref()?, access.table.partitioning.as_ref()?);
+    let (pruning, partitioning) = (access.partitions.as_ref()?, access.table.partitioning.as_ref()?);
     // Pruning fails if it needs the result of a subquery that has not run.
-    let indexes = prune(read, &access.table, eval).ok()?;
+    let indexes = prune(pruning, &access.table, eval).ok()?;
     if indexes.len() == partitioning.physical().count() {
         return Some("all".to_owned());
     }
@@ -64,18 +64,18 @@ pub fn names(access: &TableAccess, eval: &EvalContext) -> Option<String> {
 /// # Errors
 ///
 /// Fails if a pruning condition or the partitioning function cannot be evaluated.
-pub fn prune(read: &PartitionPruning, table: &TableInfo, eval: &EvalContext) -> Result<Vec<usize>> {
+pub fn prune(pruning: &PartitionPruning, table: &TableInfo, eval: &EvalContext) -> Result<Vec<usize>> {
     let Some(partitioning) = &table.partitioning else { return Ok(vec![0]) };
-    let each = read.router.subpartition_count;
-    let pruner = Pruner { read, table, eval };
-    let top = pruner.prune_level(&read.router.top)?;
-    let sub = read.router.sub.as_ref().map(|sub| pruner.prune_level(sub)).transpose()?.flatten();
+    let subpartition_count = pruning.router.subpartition_count;
+    let pruner = Pruner { pruning, table, eval };
+    let top = pruner.prune_level(&pruning.router.top)?;
+    let sub = pruning.router.sub.as_ref().map(|sub| pruner.prune_level(sub)).transpose()?.flatten();
     let is_read = |index: &usize| {
-        read.named.as_ref().is_none_or(|named| named.contains(index))
-            && top.as_ref().is_none_or(|top| top.contains(&(index / each)))
-            && sub.as_ref().is_none_or(|sub| sub.contains(&(index % each)))
+        pruning.named.as_ref().is_none_or(|named| named.contains(index))
+            && top.as_ref().is_none_or(|top| top.contains(&(index / subpartition_count)))
+            && sub.as_ref().is_none_or(|sub| sub.contains(&(index % subpartition_count)))
     };
-    Ok((0..partitioning.partitions.len() * each).filter(is_read).collect())
+    Ok((0..partitioning.partitions.len() * subpartition_count).filter(is_read).collect())
 }
 
 /// Returns the physical table that holds the row with these key values, or `None` if no partition accepts
@@ -91,13 +91,13 @@ pub fn physical_table<'a>(
     values: &[Datum],
 ) -> Result<Option<&'a TableInfo>> {
     let table = &*access.table;
-    let (Some(read), Some(partitioning)) = (&access.partitions, &table.partitioning) else {
+    let (Some(pruning), Some(partitioning)) = (&access.partitions, &table.partitioning) else {
         return Ok(Some(table));
     };
     let mut row = vec![Datum::Null; table.columns.len()];
     columns.zip(values).for_each(|(offset, value)| row[offset] = value.clone());
-    match read.router.locate_stored(&row) {
-        Ok(index) if read.named.as_ref().is_none_or(|named| named.contains(&index)) => {
+    match pruning.router.locate_stored(&row) {
+        Ok(index) if pruning.named.as_ref().is_none_or(|named| named.contains(&index)) => {
             Ok(Some(table.physical(partitioning.at(index))))
         }
         Ok(_) | Err(Error::NoPartitionForValue { .. }) => Ok(None),
@@ -107,7 +107,7 @@ pub fn physical_table<'a>(
 
 /// The partitions that can hold rows with a given value in one column.
 pub struct PartitionCandidates {
-    parts_each: usize,
+    subpartition_count: usize,
     /// The partition index, or `None` if the value does not determine it. It is out of range if no partition
     /// accepts the value.
     top: Option<usize>,
@@ -117,8 +117,8 @@ pub struct PartitionCandidates {
 impl PartitionCandidates {
     /// Returns whether such rows can be in the physical partition `index`.
     pub fn contains(&self, index: usize) -> bool {
-        self.top.is_none_or(|top| top == index / self.parts_each)
-            && self.sub.is_none_or(|sub| sub == index % self.parts_each)
+        self.top.is_none_or(|top| top == index / self.subpartition_count)
+            && self.sub.is_none_or(|sub| sub == index % self.subpartition_count)
     }
 }
 
@@ -128,48 +128,48 @@ impl PartitionCandidates {
 ///
 /// Fails if the partitioning function cannot be evaluated.
 pub fn candidates_for(
-    read: &PartitionPruning,
+    pruning: &PartitionPruning,
     table: &TableInfo,
     offset: usize,
     value: Datum,
 ) -> Result<PartitionCandidates> {
-    let router = &read.router;
+    let router = &pruning.router;
     let mut row = vec![Datum::Null; table.columns.len()];
     row[offset] = value;
-    let locate = |division: &PartitionLevel| -> Result<Option<usize>> {
-        match division.key.offsets().iter().all(|other| *other == offset) {
-            true => Ok(Some(division.locate(&router.eval, &row)?.unwrap_or(usize::MAX))),
+    let locate = |level: &PartitionLevel| -> Result<Option<usize>> {
+        match level.key.offsets().iter().all(|other| *other == offset) {
+            true => Ok(Some(level.locate(&router.eval, &row)?.unwrap_or(usize::MAX))),
             false => Ok(None),
         }
     };
     let sub = router.sub.as_ref().map(locate).transpose()?.flatten();
-    Ok(PartitionCandidates { parts_each: router.subpartition_count, top: locate(&router.top)?, sub })
+    Ok(PartitionCandidates { subpartition_count: router.subpartition_count, top: locate(&router.top)?, sub })
 }
 
 struct Pruner<'a> {
-    read: &'a PartitionPruning,
+    pruning: &'a PartitionPruning,
     table: &'a TableInfo,
     eval: &'a EvalContext,
 }
 
 impl Pruner<'_> {
     /// Returns the matching partitions of one level, or `None` for all.
-    fn prune_level(&self, division: &PartitionLevel) -> Result<Option<BTreeSet<usize>>> {
-        match self.by_enumeration(division)? {
+    fn prune_level(&self, level: &PartitionLevel) -> Result<Option<BTreeSet<usize>>> {
+        match self.by_enumeration(level)? {
             Some(indexes) => Ok(Some(indexes)),
-            None => self.by_keys(division),
+            None => self.by_keys(level),
         }
     }
 
     fn conditions(&self, offset: usize) -> &[RangeExpr] {
-        let found = self.read.conditions.iter().find(|(column, _)| *column == offset);
-        found.map_or(&[], |(_, conditions)| conditions)
+        let entry = self.pruning.conditions.iter().find(|(column, _)| *column == offset);
+        entry.map_or(&[], |(_, conditions)| conditions)
     }
 
     /// Returns whether the conditions may select invalid dates, such as day 0 of a month.
     fn may_select_invalid_dates(&self, offset: usize, conditions: &[RangeExpr]) -> Result<bool> {
         let ty = compared_type(&self.table.columns[offset].ty);
-        let ranges = key_ranges::of_types(std::slice::from_ref(&ty), vec![conditions.to_vec()], self.eval)?;
+        let ranges = key_ranges::for_types(std::slice::from_ref(&ty), vec![conditions.to_vec()], self.eval)?;
         let month = |key: &[u8]| match index_key::decode(&mut &*key, &KeyPart::new(&ty)) {
             Ok(Some(Datum::Time(time))) => Some((time.year(), time.month(), time.day() > 0)),
             _ => None,
@@ -182,9 +182,9 @@ impl Pruner<'_> {
     }
 
     /// Prunes by evaluating the partitioning function on every value combination that the conditions allow.
-    fn by_enumeration(&self, division: &PartitionLevel) -> Result<Option<BTreeSet<usize>>> {
+    fn by_enumeration(&self, level: &PartitionLevel) -> Result<Option<BTreeSet<usize>>> {
         let mut rows = vec![vec![Datum::Null; self.table.columns.len()]];
-        let mut offsets = division.key.offsets();
+        let mut offsets = level.key.offsets();
         offsets.sort_unstable();
         offsets.dedup();
         for offset in offsets {
@@ -194,28 +194,29 @@ impl Pruner<'_> {
             else {
                 return Ok(None);
             };
-            let with = |row: &Vec<Datum>, value: &Datum| {
+            let row_with_value = |row: &Vec<Datum>, value: &Datum| {
                 let mut row = row.clone();
                 row[offset] = to_storage(self.eval, value, ty);
                 row
             };
-            rows = rows.iter().flat_map(|row| values.iter().map(|value| with(row, value))).collect();
+            rows =
+                rows.iter().flat_map(|row| values.iter().map(|value| row_with_value(row, value))).collect();
         }
         let mut indexes = BTreeSet::new();
         for row in &rows {
-            indexes.extend(division.locate(&self.read.router.eval, row)?);
+            indexes.extend(level.locate(&self.pruning.router.eval, row)?);
         }
         Ok(Some(indexes))
     }
 
     /// Prunes by comparing the conditions' key ranges with the partition bounds.
-    fn by_keys(&self, division: &PartitionLevel) -> Result<Option<BTreeSet<usize>>> {
-        let (conditions, or_null) = match &division.key {
+    fn by_keys(&self, level: &PartitionLevel) -> Result<Option<BTreeSet<usize>>> {
+        let (conditions, or_null) = match &level.key {
             PartitionKey::Columns(columns) => {
                 (columns.iter().map(|(offset, _)| self.conditions(*offset).to_vec()).collect(), false)
             }
             PartitionKey::Expr(Expr::Column { index, .. }) => (vec![self.conditions(*index).to_vec()], false),
-            PartitionKey::Expr(expr) => match MonotonicFunction::of(expr, self.table) {
+            PartitionKey::Expr(expr) => match MonotonicFunction::from_expr(expr, self.table) {
                 Some(monotonic) => {
                     let conditions = self.conditions(monotonic.offset);
                     let or_null =
@@ -228,12 +229,12 @@ impl Pruner<'_> {
         if conditions.first().is_none_or(Vec::is_empty) {
             return Ok(None);
         }
-        let ranges = key_ranges::of_types(&division.key.types(), conditions, self.eval)?;
+        let ranges = key_ranges::for_types(&level.key.types(), conditions, self.eval)?;
         let within = |key: &[u8], range: &KeyRange| {
             range.start[..] <= *key && (range.end.is_empty() || *key < range.end[..])
         };
         let mut indexes = BTreeSet::new();
-        match &division.mapping {
+        match &level.mapping {
             PartitionMapping::Hash { .. } => return Ok(None),
             PartitionMapping::List(list) => {
                 let is_in = |key: &Vec<u8>| ranges.iter().any(|range| within(key, range));
@@ -277,13 +278,13 @@ struct MonotonicFunction<'a> {
     name: &'a str,
     offset: usize,
     /// Whether the function is strictly increasing on the column's values.
-    strictly: bool,
+    is_strict: bool,
     /// Whether the function returns NULL for invalid dates.
     or_null: bool,
 }
 
 impl<'a> MonotonicFunction<'a> {
-    fn of(expr: &'a Expr, table: &TableInfo) -> Option<MonotonicFunction<'a>> {
+    fn from_expr(expr: &'a Expr, table: &TableInfo) -> Option<MonotonicFunction<'a>> {
         let (name, [argument]) = (expr.function_name()?, expr.args()) else { return None };
         // Skip the wrapper that allows dates with zero parts.
         let argument = match (argument.function_name(), argument.args()) {
@@ -296,7 +297,7 @@ impl<'a> MonotonicFunction<'a> {
         }
         let by_day = table.columns[*index].ty.tp == MysqlType::Date;
         let or_null = matches!(name, "to_days" | "to_seconds");
-        Some(MonotonicFunction { expr, name, offset: *index, strictly: by_day && or_null, or_null })
+        Some(MonotonicFunction { expr, name, offset: *index, is_strict: by_day && or_null, or_null })
     }
 
     /// Converts conditions on the column to conditions on the function's result. Some are weakened or
@@ -335,15 +336,15 @@ impl<'a> MonotonicFunction<'a> {
             RangeExpr::IsNull => Ok(Some(RangeExpr::IsNull)),
             RangeExpr::IsNotNull | RangeExpr::Like { .. } => Ok(None),
             RangeExpr::Or(alternatives) => {
-                let mut any = Vec::with_capacity(alternatives.len());
+                let mut disjuncts = Vec::with_capacity(alternatives.len());
                 for alternative in alternatives {
-                    let all = self.map_conditions(alternative, pruner)?;
-                    if all.is_empty() {
+                    let conjuncts = self.map_conditions(alternative, pruner)?;
+                    if conjuncts.is_empty() {
                         return Ok(None);
                     }
-                    any.push(all);
+                    disjuncts.push(conjuncts);
                 }
-                Ok(Some(RangeExpr::Or(any)))
+                Ok(Some(RangeExpr::Or(disjuncts)))
             }
         }
     }
@@ -354,7 +355,7 @@ impl<'a> MonotonicFunction<'a> {
         let mut row = vec![Datum::Null; columns.len()];
         row[self.offset] = to_storage(pruner.eval, time, &columns[self.offset].ty);
         let ty = FieldType { unsigned: self.expr.field_type().unsigned, ..FieldType::bigint() };
-        Ok(match self.expr.eval_row(&pruner.read.router.eval, &row)? {
+        Ok(match self.expr.eval_row(&pruner.pruning.router.eval, &row)? {
             Datum::Null => None,
             Datum::UInt(value) if !ty.unsigned => Some(Expr::literal(Datum::Int(value as i64), ty)),
             Datum::Int(value) if ty.unsigned => Some(Expr::literal(Datum::UInt(value as u64), ty)),
@@ -372,9 +373,9 @@ impl<'a> MonotonicFunction<'a> {
             RangeOp::Lt => time.micros() == 0,
             // The last second of a day counts as its end.
             _ if self.name == "to_days" => {
-                (self.strictly && at_midnight) || (time.hour(), time.minute(), time.second()) == (23, 59, 59)
+                (self.is_strict && at_midnight) || (time.hour(), time.minute(), time.second()) == (23, 59, 59)
             }
-            _ => self.strictly && at_midnight,
+            _ => self.is_strict && at_midnight,
         }
     }
 }

@@ -47,7 +47,7 @@ pub async fn run(
         Some(clause) => ReadMode::Locked(clause),
         None => {
             let newest = match is_whole_statement && get.key.index.is_none() && !get.access.current {
-                true => ctx.statement.txn.newest_view(),
+                true => ctx.statement.txn.latest_view(),
                 false => None,
             };
             ReadMode::View(match newest {
@@ -61,7 +61,7 @@ pub async fn run(
     let value = source.read(&key, ctx).await?;
     let Some(value) = value else { return Ok(None) };
     let input = get.columns.arrow();
-    let mut decoder = BatchDecoder::of_rows(&get.access, input, &ctx.eval, 1)?;
+    let mut decoder = BatchDecoder::for_rows(&get.access, input, &ctx.eval, 1)?;
     let mut row = decoder.decode_one(&key, &value)?;
     if !get.filter.is_empty() {
         row = filter::filter(row, &get.filter, &ctx.eval)?;

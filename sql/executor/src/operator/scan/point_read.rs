@@ -47,7 +47,7 @@ pub enum PointCell<'a> {
 
 impl PointRead {
     /// Returns the fast path for a plan, if it qualifies.
-    pub fn of(plan: &Plan) -> Option<PointRead> {
+    pub fn from_plan(plan: &Plan) -> Option<PointRead> {
         let PlanBody::Query(query) = &plan.body else { return None };
         let PhysicalNode::PointGet(get) = &query.node else { return None };
         let plain = plan.subqueries.is_empty()
@@ -67,13 +67,13 @@ impl PointRead {
             Some((offset != key).then_some(column.id.0))
         };
         let read = &get.access.offsets;
-        let picked = |expr: &Expr| match expr {
+        let column_offset = |expr: &Expr| match expr {
             Expr::Column { index, .. } => read.get(*index).copied(),
             _ => None,
         };
         let offsets = match &get.project {
             None => read.clone(),
-            Some(exprs) => exprs.iter().map(picked).collect::<Option<Vec<_>>>()?,
+            Some(exprs) => exprs.iter().map(column_offset).collect::<Option<Vec<_>>>()?,
         };
         Some(PointRead {
             table: get.access.table.id,

@@ -47,21 +47,21 @@ pub fn rows_spec(access: &TableAccess, eval: &EvalContext) -> Result<Arc<ScanSpe
 pub fn entries_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
     let table = &access.table;
     let column = |offset: &usize| {
-        let own = index.columns.iter().position(|c| c.offset == *offset && c.prefix.is_none());
+        let part_index = index.columns.iter().position(|c| c.offset == *offset && c.prefix.is_none());
         let field_type = table.columns[*offset].ty.clone();
-        ScanColumn { field_type, from: own.map_or(ScanColumnSource::Handle, ScanColumnSource::Part) }
+        ScanColumn { field_type, from: part_index.map_or(ScanColumnSource::Handle, ScanColumnSource::Part) }
     };
     let columns = access.offsets.iter().map(column).collect();
-    Arc::new(ScanSpec { source: entries_of(table, index), columns })
+    Arc::new(ScanSpec { source: index_source(table, index), columns })
 }
 
 /// Returns the specification for decoding row keys from index entries.
 pub fn row_keys_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
     let key = ScanColumn { field_type: row_key_type(), from: ScanColumnSource::RowKey };
-    Arc::new(ScanSpec { source: entries_of(&access.table, index), columns: vec![key] })
+    Arc::new(ScanSpec { source: index_source(&access.table, index), columns: vec![key] })
 }
 
-fn entries_of(table: &TableInfo, index: &IndexInfo) -> ScanSource {
+fn index_source(table: &TableInfo, index: &IndexInfo) -> ScanSource {
     let part = |part: &IndexColumnInfo| ScanIndexPart {
         column_id: part.column.0,
         field_type: table.columns[part.offset].key_type().clone(),
@@ -87,7 +87,7 @@ impl BatchDecoder {
     /// # Errors
     ///
     /// Fails if a column's original default cannot be evaluated.
-    pub fn of_rows(
+    pub fn for_rows(
         access: &TableAccess,
         schema: SchemaRef,
         eval: &Arc<EvalContext>,
@@ -103,7 +103,7 @@ impl BatchDecoder {
     }
 
     /// Creates a decoder for the entries of a covering index.
-    pub fn of_entries(
+    pub fn for_index_entries(
         access: &TableAccess,
         index: &IndexInfo,
         schema: SchemaRef,

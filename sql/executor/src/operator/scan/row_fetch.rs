@@ -16,7 +16,7 @@ pub(crate) struct RowFetch {
 }
 
 impl RowFetch {
-    pub(crate) fn of(keys: Vec<Bytes>) -> RowFetch {
+    pub(crate) fn new(keys: Vec<Bytes>) -> RowFetch {
         RowFetch { keys: keys.into(), prefetched: HashMap::new() }
     }
 
@@ -27,11 +27,11 @@ impl RowFetch {
             return Ok(None);
         }
         let unread = self.keys.iter().filter(|key| !self.prefetched.contains_key(*key)).cloned().collect();
-        let (found, remaining) = view.batch_get_page(unread).await?;
+        let (values, remaining) = view.batch_get_page(unread).await?;
         if self.prefetched.is_empty() {
-            self.prefetched = found;
+            self.prefetched = values;
         } else {
-            self.prefetched.extend(found);
+            self.prefetched.extend(values);
         }
         let remaining: HashSet<Bytes> = remaining.into_iter().collect();
         let mut rows = Vec::with_capacity(self.keys.len());

@@ -23,11 +23,11 @@ use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::TableReader;
 
 pub(crate) fn open(reader: &TableReader, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
-    let ranges = key_ranges::of_table(&reader.access, &reader.conditions, &ctx.eval)?;
+    let ranges = key_ranges::for_table(&reader.access, &reader.conditions, &ctx.eval)?;
     let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
-    let decoder = BatchDecoder::of_rows(&reader.access, schema.arrow(), &ctx.eval, 64)?;
+    let decoder = BatchDecoder::for_rows(&reader.access, schema.arrow(), &ctx.eval, 64)?;
     let rows = match single_rows(reader, &ranges) {
-        Some(keys) => RowSource::Keys(RowFetch::of(keys)),
+        Some(keys) => RowSource::Keys(RowFetch::new(keys)),
         None => {
             let bounds = bounds.filter(|_| reader.filter.is_empty());
             RowSource::Ranges(PagedScan::new(

@@ -10,7 +10,7 @@ use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::Accumulator;
 
 use super::single_group::{RetractableGroups, SingleGroup};
-use crate::array::{DatumReader, array_of};
+use crate::array::{DatumReader, array_from_datums};
 use crate::index_key::{self, KeyPart};
 use crate::types::{Datum, FieldType};
 
@@ -41,7 +41,7 @@ impl<G: RetractableGroups> Distinct<G> {
         if !self.seen.insert(key) {
             return Ok(());
         }
-        let array = array_of(&self.field_type, [value])?;
+        let array = array_from_datums(&self.field_type, [value])?;
         self.inner.update_batch(&[array])
     }
 }
@@ -81,8 +81,8 @@ impl<G: RetractableGroups> Accumulator for Distinct<G> {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        let all: Vec<u8> = self.seen.iter().flatten().copied().collect();
-        Ok(vec![ScalarValue::Binary(Some(all))])
+        let encoded: Vec<u8> = self.seen.iter().flatten().copied().collect();
+        Ok(vec![ScalarValue::Binary(Some(encoded))])
     }
 
     fn size(&self) -> usize {

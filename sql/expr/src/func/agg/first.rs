@@ -92,17 +92,20 @@ impl GroupsAccumulator for FirstRowAccumulator {
     }
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        let all = concat(&self.chunks.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
+        let values = concat(&self.chunks.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
         let count = match emit {
             EmitTo::All => self.groups,
             EmitTo::First(count) => count,
         };
         self.groups -= count;
-        let rest =
-            if self.groups == 0 { new_empty_array(all.data_type()) } else { all.slice(count, self.groups) };
+        let rest = if self.groups == 0 {
+            new_empty_array(values.data_type())
+        } else {
+            values.slice(count, self.groups)
+        };
         self.bytes = rest.get_array_memory_size();
         self.chunks = vec![rest];
-        Ok(all.slice(0, count))
+        Ok(values.slice(0, count))
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {

@@ -138,13 +138,13 @@ impl GroupConcatAccumulator {
         let mut entries: Vec<&Vec<Datum>> = self.entries.iter().collect();
         entries.sort_by(|a, b| self.order(a, b));
         let mut out = Vec::new();
-        for (number, entry) in entries.iter().enumerate() {
-            if number > 0 {
+        for (index, entry) in entries.iter().enumerate() {
+            if index > 0 {
                 out.extend_from_slice(self.spec.separator.as_bytes());
             }
             out.extend_from_slice(entry[0].as_bytes().unwrap_or_default());
             if out.len() > limit {
-                self.spec.ctx.warn(&Error::CutByGroupConcat { row: number as u64 + 1 });
+                self.spec.ctx.warn(&Error::CutByGroupConcat { row: index as u64 + 1 });
                 out.truncate(limit);
                 while self.spec.field_type.collation != Collation::Binary
                     && std::str::from_utf8(&out).is_err()
@@ -192,15 +192,15 @@ impl Accumulator for GroupConcatAccumulator {
     }
 
     fn state(&mut self) -> DfResult<Vec<ScalarValue>> {
-        let mut all = Vec::new();
+        let mut state = Vec::new();
         for entry in &self.entries {
             let columns: Vec<(i64, &Datum)> = entry.iter().enumerate().map(|(i, d)| (i as i64, d)).collect();
             let mut encoded = Vec::new();
             row::encode(&columns, &mut encoded);
-            all.extend_from_slice(&(encoded.len() as u32).to_le_bytes());
-            all.extend_from_slice(&encoded);
+            state.extend_from_slice(&(encoded.len() as u32).to_le_bytes());
+            state.extend_from_slice(&encoded);
         }
-        Ok(vec![ScalarValue::Binary(Some(all))])
+        Ok(vec![ScalarValue::Binary(Some(state))])
     }
 
     fn size(&self) -> usize {

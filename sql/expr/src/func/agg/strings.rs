@@ -14,7 +14,7 @@ use datafusion_expr::{
 
 use super::bits::BitOp;
 use super::single_group::{RetractableGroups, SingleGroup};
-use crate::array::array_of;
+use crate::array::array_from_datums;
 use crate::func::compare::ByteArrayView;
 use crate::types::{Datum, FieldType};
 
@@ -45,7 +45,7 @@ struct StringUdaf {
 }
 
 impl StringUdaf {
-    fn state(&self) -> StringAccumulator {
+    fn new_accumulator(&self) -> StringAccumulator {
         StringAccumulator { fold: self.fold, field_type: self.field_type.clone(), groups: Vec::new() }
     }
 }
@@ -72,7 +72,7 @@ impl AggregateUDFImpl for StringUdaf {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(SingleGroup(self.state())))
+        Ok(Box::new(SingleGroup(self.new_accumulator())))
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
@@ -80,7 +80,7 @@ impl AggregateUDFImpl for StringUdaf {
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(self.state()))
+        Ok(Box::new(self.new_accumulator()))
     }
 }
 
@@ -128,7 +128,7 @@ impl GroupsAccumulator for StringAccumulator {
     ) -> Result<()> {
         self.groups.resize(total_groups.max(self.groups.len()), None);
         let Some(array) = values.first() else { return Ok(()) };
-        let Some(strings) = ByteArrayView::of(array) else { return Ok(()) };
+        let Some(strings) = ByteArrayView::new(array) else { return Ok(()) };
         for (row, group) in groups.iter().enumerate() {
             if array.is_valid(row) && filter.is_none_or(|f| f.is_valid(row) && f.value(row)) {
                 self.add(*group, strings.get(row))?;
@@ -144,13 +144,13 @@ impl GroupsAccumulator for StringAccumulator {
         };
         let groups = emit.take_needed(&mut self.groups).into_iter();
         let values: Vec<Datum> = groups.map(|state| Datum::from(state.or_else(|| empty.clone()))).collect();
-        Ok(array_of(&self.field_type, &values)?)
+        Ok(array_from_datums(&self.field_type, &values)?)
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
         let groups = emit.take_needed(&mut self.groups);
         let values: Vec<Datum> = groups.into_iter().map(Datum::from).collect();
-        Ok(vec![array_of(&self.field_type, &values)?])
+        Ok(vec![array_from_datums(&self.field_type, &values)?])
     }
 
     fn merge_batch(&mut self, values: &[ArrayRef], groups: &[usize], total_groups: usize) -> Result<()> {

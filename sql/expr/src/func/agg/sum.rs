@@ -65,7 +65,7 @@ struct SumUdaf {
 }
 
 impl SumUdaf {
-    fn sums(&self) -> SumAccumulator {
+    fn new_accumulator(&self) -> SumAccumulator {
         SumAccumulator {
             is_avg: self.is_avg,
             scale: self.from.decimal_scale(),
@@ -109,7 +109,7 @@ impl AggregateUDFImpl for SumUdaf {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> DfResult<Box<dyn Accumulator>> {
-        let sums = self.sums();
+        let sums = self.new_accumulator();
         if self.distinct {
             return Ok(Box::new(collected::Distinct::new(self.from.clone(), SingleGroup(sums))));
         }
@@ -121,7 +121,7 @@ impl AggregateUDFImpl for SumUdaf {
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> DfResult<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(self.sums()))
+        Ok(Box::new(self.new_accumulator()))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> DfResult<Box<dyn Accumulator>> {
@@ -151,7 +151,7 @@ fn overflow(name: &str) -> datafusion_common::DataFusionError {
 }
 
 /// Calls `add` for each non-NULL row that passes the filter.
-fn each_row(
+fn for_each_row(
     array: &dyn Array,
     groups: &[usize],
     filter: Option<&BooleanArray>,
@@ -250,17 +250,21 @@ impl SumAccumulator {
             }
         }
         if let Some(a) = any.downcast_ref::<Decimal128Array>() {
-            each_row(a, groups, filter, |row, group| self.add_small(group, a.value(row), sign))
+            for_each_row(a, groups, filter, |row, group| self.add_small(group, a.value(row), sign))
         } else if let Some(a) = any.downcast_ref::<Int64Array>() {
-            each_row(a, groups, filter, |row, group| self.add_small(group, i128::from(a.value(row)), sign))
+            for_each_row(a, groups, filter, |row, group| {
+                self.add_small(group, i128::from(a.value(row)), sign)
+            })
         } else if let Some(a) = any.downcast_ref::<UInt64Array>() {
-            each_row(a, groups, filter, |row, group| self.add_small(group, i128::from(a.value(row)), sign))
+            for_each_row(a, groups, filter, |row, group| {
+                self.add_small(group, i128::from(a.value(row)), sign)
+            })
         } else if let Some(a) = any.downcast_ref::<Decimal256Array>() {
-            each_row(a, groups, filter, |row, group| {
+            for_each_row(a, groups, filter, |row, group| {
                 self.add_exact(group, from_arrow_i256(a.value(row)), sign)
             })
         } else if let Some(a) = any.downcast_ref::<Float64Array>() {
-            each_row(a, groups, filter, |row, group| {
+            for_each_row(a, groups, filter, |row, group| {
                 if let Totals::Double(totals) = &mut self.totals {
                     totals[group] += f64::from(sign) * a.value(row);
                 }
@@ -384,12 +388,12 @@ impl GroupsAccumulator for SumAccumulator {
     }
 
     fn size(&self) -> usize {
-        let item = match &self.totals {
+        let total_bytes = match &self.totals {
             Totals::Double(_) => 8,
             Totals::Small(_) => 16,
             Totals::Large(_) => 32,
         };
-        self.counts.capacity() * (8 + item)
+        self.counts.capacity() * (8 + total_bytes)
     }
 }
 

@@ -174,9 +174,9 @@ fn interval(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Int(-1));
     }
-    let above =
+    let first_greater =
         args[1..].iter().position(|v| !v.is_null() && compare_datums(v, &args[0], scope.collation()).is_gt());
-    Ok(Datum::Int(above.unwrap_or(args.len() - 1) as i64))
+    Ok(Datum::Int(first_greater.unwrap_or(args.len() - 1) as i64))
 }
 
 fn sort_key(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -221,7 +221,7 @@ fn ints(values: Vec<i64>, nulls: Option<NullBuffer>) -> EvalValue {
 }
 
 /// Compares arrays of one primitive type. The operation is known at compile time, so the loop is branch-free.
-fn primitive<T: ArrowPrimitiveType>(
+fn compare_primitives<T: ArrowPrimitiveType>(
     name: &str,
     a: &PrimitiveArray<T>,
     b: &EvalValue,
@@ -295,38 +295,41 @@ fn compare_array(
     rows: usize,
 ) -> Option<Result<EvalValue>> {
     let any = a.as_any();
-    let found = if let Some(x) = any.downcast_ref::<Int64Array>() {
-        primitive::<Int64Type>(name, x, b, |v| match v {
-            Datum::Int(v) => Some(*v),
-            Datum::UInt(v) => i64::try_from(*v).ok(),
-            Datum::Duration(v) => Some(v.0),
-            _ => None,
-        })
-    } else if let Some(x) = any.downcast_ref::<UInt64Array>() {
-        primitive::<UInt64Type>(name, x, b, |v| match v {
-            Datum::UInt(v) => Some(*v),
-            Datum::Int(v) => u64::try_from(*v).ok(),
-            Datum::Time(v) => Some(v.0),
-            _ => None,
-        })
-    } else if let Some(x) = any.downcast_ref::<Float64Array>() {
-        primitive::<Float64Type>(name, x, b, |v| if let Datum::Double(v) = v { Some(*v) } else { None })
-    } else if let Some(x) = any.downcast_ref::<Decimal128Array>() {
-        let scale = scope.arg_type(1 - b_index).decimals;
-        if scope.arg_type(b_index).decimals != scale {
-            return None;
-        }
-        primitive::<Decimal128Type>(name, x, b, |v| match v {
-            Datum::Decimal(v) => v.rescale(scale).unscaled_i128(),
-            _ => None,
-        })
-    } else {
-        return strings(scope, name, a, b, rows);
-    };
-    found.map(Ok)
+    let result =
+        if let Some(x) = any.downcast_ref::<Int64Array>() {
+            compare_primitives::<Int64Type>(name, x, b, |v| match v {
+                Datum::Int(v) => Some(*v),
+                Datum::UInt(v) => i64::try_from(*v).ok(),
+                Datum::Duration(v) => Some(v.0),
+                _ => None,
+            })
+        } else if let Some(x) = any.downcast_ref::<UInt64Array>() {
+            compare_primitives::<UInt64Type>(name, x, b, |v| match v {
+                Datum::UInt(v) => Some(*v),
+                Datum::Int(v) => u64::try_from(*v).ok(),
+                Datum::Time(v) => Some(v.0),
+                _ => None,
+            })
+        } else if let Some(x) = any.downcast_ref::<Float64Array>() {
+            compare_primitives::<Float64Type>(name, x, b, |v| {
+                if let Datum::Double(v) = v { Some(*v) } else { None }
+            })
+        } else if let Some(x) = any.downcast_ref::<Decimal128Array>() {
+            let scale = scope.arg_type(1 - b_index).decimals;
+            if scope.arg_type(b_index).decimals != scale {
+                return None;
+            }
+            compare_primitives::<Decimal128Type>(name, x, b, |v| match v {
+                Datum::Decimal(v) => v.rescale(scale).unscaled_i128(),
+                _ => None,
+            })
+        } else {
+            return compare_strings(scope, name, a, b, rows);
+        };
+    result.map(Ok)
 }
 
-fn strings(
+fn compare_strings(
     scope: &CallContext<'_>,
     name: &str,
     a: &ArrayRef,
@@ -335,7 +338,7 @@ fn strings(
 ) -> Option<Result<EvalValue>> {
     let collation = scope.collation();
     let test = ordering_test(name);
-    let left = ByteArrayView::of(a)?;
+    let left = ByteArrayView::new(a)?;
     let compare = |x: &[u8], y: &[u8]| -> i64 {
         match name {
             "=" => i64::from(collation.equal(x, y)),
@@ -350,7 +353,7 @@ fn strings(
             Some(Ok(ints(values, a.nulls().cloned())))
         }
         EvalValue::Array(b) => {
-            let right = ByteArrayView::of(b)?;
+            let right = ByteArrayView::new(b)?;
             let values = (0..rows).map(|row| compare(left.get(row), right.get(row))).collect();
             Some(Ok(ints(values, NullBuffer::union(a.nulls(), b.nulls()))))
         }
@@ -364,7 +367,7 @@ pub(super) enum ByteArrayView<'a> {
 }
 
 impl<'a> ByteArrayView<'a> {
-    pub(super) fn of(array: &'a ArrayRef) -> Option<ByteArrayView<'a>> {
+    pub(super) fn new(array: &'a ArrayRef) -> Option<ByteArrayView<'a>> {
         let any = array.as_any();
         let string = any.downcast_ref::<StringArray>().map(ByteArrayView::String);
         string.or_else(|| any.downcast_ref::<BinaryArray>().map(ByteArrayView::Binary))
@@ -397,7 +400,7 @@ fn in_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option
         let set: ahash::AHashSet<i64> =
             set.collect::<Option<Vec<_>>>()?.into_iter().filter_map(|v| v.try_into().ok()).collect();
         column.values().iter().map(|v| set.contains(v)).collect()
-    } else if let Some(column) = ByteArrayView::of(array) {
+    } else if let Some(column) = ByteArrayView::new(array) {
         let collation = scope.collation();
         let set: ahash::AHashSet<Vec<u8>> =
             list.iter().map(|v| v.as_bytes().map(|b| collation.sort_key(b))).collect::<Option<_>>()?;

@@ -25,7 +25,7 @@ const BLOCK_BYTES: usize = size_of::<u64>();
 /// Internal function `in_key_set(key, filter)`: tests whether the filter may contain the key. A NULL filter
 /// matches all keys.
 pub static IN_RUNTIME_FILTER: ScalarFunction =
-    ScalarFunction::with_nulls("in_key_set", scalar).vectorized(vector).lazily(in_place);
+    ScalarFunction::with_nulls("in_key_set", scalar).vectorized(vector).lazily(eval_in_place);
 
 /// Builds an expression that tests `key` against the filter that `filter` evaluates to.
 #[must_use]
@@ -87,18 +87,18 @@ impl RuntimeFilterBuilder {
         let mut blocks = vec![0u64; self.hashes.len().div_ceil(KEYS_PER_BLOCK).max(1)];
         let count = blocks.len();
         for hash in self.hashes {
-            blocks[block_of(hash, count)] |= bits_of(hash);
+            blocks[block_index(hash, count)] |= block_mask(hash);
         }
         Datum::Bytes(blocks.iter().flat_map(|block| block.to_le_bytes()).collect())
     }
 }
 
-fn block_of(hash: u64, blocks: usize) -> usize {
+fn block_index(hash: u64, blocks: usize) -> usize {
     ((u128::from(hash) * blocks as u128) >> 64) as usize
 }
 
 /// Selects four bits using the low end of the hash; the high end selects the block.
-fn bits_of(hash: u64) -> u64 {
+fn block_mask(hash: u64) -> u64 {
     1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63) | 1 << (hash >> 18 & 63)
 }
 
@@ -109,7 +109,7 @@ fn mix(mut value: u64) -> u64 {
     value ^ (value >> 31)
 }
 
-fn hash_of_bytes(bytes: &[u8]) -> u64 {
+fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut hash = bytes.len() as u64;
     for chunk in bytes.chunks(8) {
         let mut word = [0; 8];
@@ -134,24 +134,24 @@ fn for_each_hash(keys: &ArrayRef, mut visit: impl FnMut(usize, u64)) -> Option<(
         }
         DataType::Decimal128(..) => {
             let values = keys.as_primitive::<Decimal128Type>().values();
-            rows.for_each(|row| visit(row, hash_of_bytes(&values[row].to_le_bytes())));
+            rows.for_each(|row| visit(row, hash_bytes(&values[row].to_le_bytes())));
         }
         _ => {
-            let values = ByteArrayView::of(keys)?;
-            rows.for_each(|row| visit(row, hash_of_bytes(values.get(row))));
+            let values = ByteArrayView::new(keys)?;
+            rows.for_each(|row| visit(row, hash_bytes(values.get(row))));
         }
     }
     Some(())
 }
 
 /// Evaluates the filter directly from the parameter list, to avoid copying what may be megabytes.
-fn in_place(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
+fn eval_in_place(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
     let CallContext { ctx, call } = scope;
     let key = call.args[0].eval_value(ctx, input)?;
     if let (EvalValue::Array(keys), Expr::Param { index, .. }) = (&key, &call.args[1])
-        && let Some(found) = ctx.params.get(*index).and_then(|set| probe(keys, set, input.rows()))
+        && let Some(result) = ctx.params.get(*index).and_then(|set| probe(keys, set, input.rows()))
     {
-        return found;
+        return result;
     }
     call.apply(ctx, &[key, call.args[1].eval_value(ctx, input)?], input.rows())
 }
@@ -166,22 +166,22 @@ fn probe(keys: &ArrayRef, filter: &Datum, rows: usize) -> Option<Result<EvalValu
         return Some(Ok(EvalValue::Scalar(Datum::bool(true))));
     }
     let (blocks, _) = filter.as_bytes()?.as_chunks::<BLOCK_BYTES>();
-    let mut found = vec![0i64; rows];
+    let mut matches = vec![0i64; rows];
     for_each_hash(keys, |row, hash| {
-        let block = blocks.get(block_of(hash, blocks.len())).map_or(0, |block| u64::from_le_bytes(*block));
-        found[row] = i64::from(block & bits_of(hash) == bits_of(hash));
+        let block = blocks.get(block_index(hash, blocks.len())).map_or(0, |block| u64::from_le_bytes(*block));
+        matches[row] = i64::from(block & block_mask(hash) == block_mask(hash));
     })?;
-    Some(Ok(EvalValue::Array(Arc::new(Int64Array::from(found)))))
+    Some(Ok(EvalValue::Array(Arc::new(Int64Array::from(matches)))))
 }
 
 fn scalar(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let key = EvalValue::Array(repeat(scope.arg_type(0), &args[0], 1)?);
-    let found = match vector(scope, &[key, EvalValue::Scalar(args[1].clone())], 1) {
-        Some(Ok(EvalValue::Array(found))) => found.as_primitive::<Int64Type>().value(0) != 0,
+    let is_match = match vector(scope, &[key, EvalValue::Scalar(args[1].clone())], 1) {
+        Some(Ok(EvalValue::Array(matches))) => matches.as_primitive::<Int64Type>().value(0) != 0,
         // An unsupported key type always matches.
         _ => true,
     };
-    Ok(Datum::bool(found))
+    Ok(Datum::bool(is_match))
 }
 
 #[cfg(test)]
@@ -196,11 +196,11 @@ mod tests {
     fn count_matches(set: ArrayRef, keys: ArrayRef, ty: FieldType) -> usize {
         let mut builder = RuntimeFilterBuilder::default();
         builder.add(&set);
-        let test = may_contain(Expr::column(0, "k", ty), Expr::literal(builder.finish(), filter_type()));
+        let predicate = may_contain(Expr::column(0, "k", ty), Expr::literal(builder.finish(), filter_type()));
         let schema = Schema::new(vec![Field::new("k", keys.data_type().clone(), true)]);
         let batch = RecordBatch::try_new(Arc::new(schema), vec![keys]).expect("batch is valid");
-        let found = test.eval_predicate(&EvalContext::default(), &batch).expect("predicate evaluates");
-        found.iter().filter(|found| *found == Some(true)).count()
+        let results = predicate.eval_predicate(&EvalContext::default(), &batch).expect("predicate evaluates");
+        results.iter().filter(|result| *result == Some(true)).count()
     }
 
     #[test]
@@ -227,8 +227,8 @@ mod tests {
     #[test]
     fn empty_filter_and_null_keys_never_match() {
         let keys = || -> ArrayRef { Arc::new(UInt64Array::from(vec![Some(1), None, Some(u64::MAX)])) };
-        let none: ArrayRef = Arc::new(UInt64Array::from(Vec::<u64>::new()));
-        assert_eq!(count_matches(none, keys(), FieldType::bigint_unsigned()), 0);
+        let empty: ArrayRef = Arc::new(UInt64Array::from(Vec::<u64>::new()));
+        assert_eq!(count_matches(empty, keys(), FieldType::bigint_unsigned()), 0);
         assert_eq!(count_matches(keys(), keys(), FieldType::bigint_unsigned()), 2);
     }
 }

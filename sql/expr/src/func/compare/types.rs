@@ -113,11 +113,11 @@ fn exceeds_decimal_precision(a: &Expr, b: &Expr) -> bool {
 
 /// Converts to a DECIMAL of the operand's own scale. A column is wrapped in a cast so that no index is used,
 /// because an index cannot represent the other operand's scale.
-fn as_own_decimal(ctx: &EvalContext, expr: Expr) -> Expr {
-    let own_type = decimal_type(&[&expr]);
+fn to_decimal_keeping_scale(ctx: &EvalContext, expr: Expr) -> Expr {
+    let operand_type = decimal_type(&[&expr]);
     match &expr {
-        Expr::Column { .. } => registry::conversion(&crate::func::cast::CAST, expr, own_type),
-        _ => fold_constant(ctx, convert_to(ctx, expr, &CompareAs::Decimal, &own_type)),
+        Expr::Column { .. } => registry::conversion(&crate::func::cast::CAST, expr, operand_type),
+        _ => fold_constant(ctx, convert_to(ctx, expr, &CompareAs::Decimal, &operand_type)),
     }
 }
 
@@ -278,14 +278,15 @@ fn refine_constant(
     column: &FieldType,
 ) -> (&'static str, Expr) {
     let Expr::Literal { value, field_type: from } = &constant else { return (name, constant) };
-    let found = match column.family() {
+    let converted = match column.family() {
         Family::Int if column.tp == MysqlType::Year => {
             let number = match value {
                 Datum::Int(number) => Some(*number),
                 other => exact_number(other).map(|number| number.to_i64().0),
             };
             // Zero is ambiguous (0 means year 0, '0' means 2000), so it is not converted.
-            let year = number.filter(|number| *number > 0).and_then(|n| assignment::year_of_number(n, false));
+            let year =
+                number.filter(|number| *number > 0).and_then(|n| assignment::year_from_number(n, false));
             year.map(|year| Expr::literal(Datum::UInt(year), FieldType::bigint_unsigned()))
         }
         Family::Int => {
@@ -312,7 +313,7 @@ fn refine_constant(
         }),
         _ => None,
     };
-    (name, found.unwrap_or(constant))
+    (name, converted.unwrap_or(constant))
 }
 
 /// Runs a conversion and discards the result if it raised a warning; the original value is then compared.
@@ -388,7 +389,7 @@ fn compare(
     let collation = if let CompareAs::String(collation) = kind { collation } else { Collation::Binary };
     let separate_scales = kind == CompareAs::Decimal && exceeds_decimal_precision(&a, &b);
     let convert = |e: Expr| match separate_scales {
-        true => as_own_decimal(ctx, e),
+        true => to_decimal_keeping_scale(ctx, e),
         false => fold_constant(ctx, convert_to(ctx, e, &kind, &decimal)),
     };
     let args = vec![convert(a), convert(b)];
@@ -411,8 +412,8 @@ fn unify(ctx: &EvalContext, args: Vec<Expr>, name: &str) -> Result<(Vec<Expr>, C
         kind = Some(match (kind, next) {
             (None, next) => next,
             (Some(CompareAs::String(_)), CompareAs::String(_)) => {
-                let all: Vec<&Expr> = args.iter().collect();
-                CompareAs::String(coercion::aggregate_to_compare(ctx, &all, name)?)
+                let operands: Vec<&Expr> = args.iter().collect();
+                CompareAs::String(coercion::aggregate_to_compare(ctx, &operands, name)?)
             }
             (Some(a), b) if a == b => a,
             (Some(CompareAs::Time(x)), CompareAs::Time(y)) => CompareAs::Time(x.max(y)),
@@ -424,8 +425,8 @@ fn unify(ctx: &EvalContext, args: Vec<Expr>, name: &str) -> Result<(Vec<Expr>, C
         });
     }
     let kind = kind.unwrap_or(CompareAs::Int);
-    let all: Vec<&Expr> = args.iter().filter(|a| a.field_type().family() != Family::Null).collect();
-    let decimal = decimal_type(&all);
+    let non_null: Vec<&Expr> = args.iter().filter(|a| a.field_type().family() != Family::Null).collect();
+    let decimal = decimal_type(&non_null);
     let collation = if let CompareAs::String(collation) = kind { collation } else { Collation::Binary };
     let args = args.into_iter().map(|e| fold_constant(ctx, convert_to(ctx, e, &kind, &decimal))).collect();
     Ok((args, collation))
@@ -495,14 +496,15 @@ pub(crate) fn resolve_greatest_least(
     let families: Vec<Family> = args.iter().map(|arg| arg.field_type().family()).collect();
     let fsp =
         args.iter().map(|arg| if is_number(arg) { 0 } else { registry::fsp_of(arg) }).max().unwrap_or(0);
-    let numbers = |family: &Family| matches!(family, Family::Int | Family::Decimal | Family::Double);
+    let is_numeric_family =
+        |family: &Family| matches!(family, Family::Int | Family::Decimal | Family::Double);
     let field_type = if families.contains(&Family::Time) {
         let has_time_part = args.iter().any(|arg| {
             let tp = arg.field_type().tp;
             matches!(tp, MysqlType::DateTime | MysqlType::Timestamp | MysqlType::Time)
         });
         if has_time_part { FieldType::datetime(fsp) } else { FieldType::date() }
-    } else if families.contains(&Family::Duration) && families.iter().any(numbers) {
+    } else if families.contains(&Family::Duration) && families.iter().any(is_numeric_family) {
         FieldType::varchar(LENGTH_UNSPECIFIED, ctx.connection_collation)
     } else {
         let refs: Vec<&Expr> = args.iter().collect();

@@ -162,15 +162,15 @@ fn is_uuid(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// Moves the high parts of the timestamp first, so that version 1 UUIDs sort by time.
-fn swapped(b: [u8; 16]) -> [u8; 16] {
+fn swap_time_fields(b: [u8; 16]) -> [u8; 16] {
     [b[6], b[7], b[4], b[5], b[0], b[1], b[2], b[3], b[8], b[9], b[10], b[11], b[12], b[13], b[14], b[15]]
 }
 
-fn unswapped(b: [u8; 16]) -> [u8; 16] {
+fn unswap_time_fields(b: [u8; 16]) -> [u8; 16] {
     [b[4], b[5], b[6], b[7], b[2], b[3], b[0], b[1], b[8], b[9], b[10], b[11], b[12], b[13], b[14], b[15]]
 }
 
-fn is_swap(args: &[Datum]) -> bool {
+fn has_swap_flag(args: &[Datum]) -> bool {
     args.get(1).is_some_and(|a| int(a) != 0)
 }
 
@@ -184,7 +184,7 @@ fn uuid_to_bin(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         });
     };
     let raw = parsed.into_bytes();
-    Ok(Datum::Bytes(if is_swap(args) { swapped(raw) } else { raw }.to_vec()))
+    Ok(Datum::Bytes(if has_swap_flag(args) { swap_time_fields(raw) } else { raw }.to_vec()))
 }
 
 fn bin_to_uuid(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -195,7 +195,7 @@ fn bin_to_uuid(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
             function: "bin_to_uuid",
         });
     };
-    let raw = if is_swap(args) { unswapped(raw) } else { raw };
+    let raw = if has_swap_flag(args) { unswap_time_fields(raw) } else { raw };
     Ok(Datum::String(uuid::Uuid::from_bytes(raw).to_string()))
 }
 

@@ -123,7 +123,7 @@ pub(super) fn document<'a>(
     match &args[index] {
         Datum::Bytes(stored) if ty.family() == Family::Json => Ok(Cow::Borrowed(stored)),
         Datum::String(text) => {
-            let parsed = json::parse(text).map_err(|bad| invalid_json_error(bad, index + 1, function))?;
+            let parsed = json::parse(text).map_err(|error| invalid_json_error(error, index + 1, function))?;
             Ok(Cow::Owned(parsed.to_bytes()))
         }
         Datum::Bytes(_) => {
@@ -182,11 +182,11 @@ fn valid(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// Returns NULL for a call with a NULL argument, after validating the document arguments that precede it.
 pub(super) fn validate_then_null(scope: &CallContext<'_>, args: &[Datum], documents: usize) -> Result<Datum> {
-    for at in 0..documents {
-        if args[at].is_null() {
+    for index in 0..documents {
+        if args[index].is_null() {
             break;
         }
-        document(scope, args, at)?;
+        document(scope, args, index)?;
     }
     Ok(Datum::Null)
 }
@@ -204,11 +204,11 @@ fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// wildcards.
 fn extract_paths(document: &[u8], paths: &[JsonPath]) -> Datum {
     let view = JsonView::new(document);
-    let found: Vec<JsonView<'_>> = paths.iter().flat_map(|path| path.find(view)).collect();
-    match &found[..] {
+    let matches: Vec<JsonView<'_>> = paths.iter().flat_map(|path| path.find(view)).collect();
+    match &matches[..] {
         [] => Datum::Null,
-        [one] if paths.len() == 1 && !paths[0].has_wildcard() => Datum::Bytes(one.bytes().to_vec()),
-        all => to_datum(&Json::Array(all.iter().map(|value| value.to_tree()).collect())),
+        [single] if paths.len() == 1 && !paths[0].has_wildcard() => Datum::Bytes(single.bytes().to_vec()),
+        values => to_datum(&Json::Array(values.iter().map(|value| value.to_tree()).collect())),
     }
 }
 
@@ -219,17 +219,17 @@ fn extract_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> O
         documents.as_binary_opt::<i32>().filter(|_| scope.arg_type(0).family() == Family::Json)?;
     // An invalid path falls back to row-by-row evaluation, which reports the error.
     let constant =
-        |arg: &EvalValue| arg.as_scalar().filter(|path| !path.is_null()).and_then(|it| path(it).ok());
+        |arg: &EvalValue| arg.as_scalar().filter(|path| !path.is_null()).and_then(|value| path(value).ok());
     let paths = args[1..].iter().map(constant).collect::<Option<Vec<JsonPath>>>()?;
-    let mut found = ColumnBuilder::new(scope.return_type(), rows);
+    let mut builder = ColumnBuilder::new(scope.return_type(), rows);
     for row in 0..rows {
         let part =
             if documents.is_null(row) { Datum::Null } else { extract_paths(documents.value(row), &paths) };
-        if let Err(error) = found.push(&part) {
+        if let Err(error) = builder.push(&part) {
             return Some(Err(error));
         }
     }
-    Some(Ok(EvalValue::Array(found.finish())))
+    Some(Ok(EvalValue::Array(builder.finish())))
 }
 
 /// Returns the input document of JSON_TABLE.
@@ -251,7 +251,7 @@ fn unquote(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     }
     match json::parse(quoted) {
         Ok(string) => Ok(Datum::String(string.to_unquoted())),
-        Err(bad) => Err(invalid_json_error(bad, 1, "json_unquote")),
+        Err(error) => Err(invalid_json_error(error, 1, "json_unquote")),
     }
 }
 
@@ -279,8 +279,9 @@ fn object(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return Err(Error::WrongParamCount { function: "JSON_OBJECT".to_owned() });
     }
     let mut members = Vec::with_capacity(args.len() / 2);
-    for at in (0..args.len()).step_by(2) {
-        members.push((member_name(&args[at], scope.arg_type(at))?, arg_to_json(scope, args, at + 1)));
+    for index in (0..args.len()).step_by(2) {
+        members
+            .push((member_name(&args[index], scope.arg_type(index))?, arg_to_json(scope, args, index + 1)));
     }
     Ok(to_datum(&Json::object(members)))
 }
@@ -314,12 +315,14 @@ fn json_contains(target: &Json, candidate: &Json) -> bool {
         (Json::Object(target), Json::Object(candidate)) => candidate.iter().all(|(name, candidate)| {
             target.iter().any(|(key, value)| key == name && json_contains(value, candidate))
         }),
-        (Json::Array(elements), Json::Array(wanted)) => wanted.iter().all(|candidates| match candidates {
-            Json::Array(_) => {
-                elements.iter().any(|e| matches!(e, Json::Array(_)) && json_contains(e, candidates))
-            }
-            _ => json_contains(target, candidates),
-        }),
+        (Json::Array(elements), Json::Array(candidate_elements)) => {
+            candidate_elements.iter().all(|item| match item {
+                Json::Array(_) => {
+                    elements.iter().any(|e| matches!(e, Json::Array(_)) && json_contains(e, item))
+                }
+                _ => json_contains(target, item),
+            })
+        }
         (Json::Array(elements), candidate) => {
             elements.iter().any(|element| json_contains(element, candidate))
         }
@@ -336,7 +339,7 @@ fn contains(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mut view = JsonView::new(&target);
     if let Some(path) = args.get(2) {
         match single_value_path(path)?.find(view).first() {
-            Some(found) => view = *found,
+            Some(matched) => view = *matched,
             None => return Ok(Datum::Null),
         }
     }
@@ -360,17 +363,17 @@ fn contains_path(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return validate_then_null(scope, args, 1);
     }
     let document = document(scope, args, 0)?;
-    let one = one_or_all(&args[1], "json_contains_path")?;
+    let is_one_mode = one_or_all(&args[1], "json_contains_path")?;
     for value in &args[2..] {
         if value.is_null() {
             return Ok(Datum::Null);
         }
         // Stop at the first match for `one`, or at the first miss for `all`.
-        if path(value)?.find(JsonView::new(&document)).is_empty() != one {
-            return Ok(Datum::bool(one));
+        if path(value)?.find(JsonView::new(&document)).is_empty() != is_one_mode {
+            return Ok(Datum::bool(is_one_mode));
         }
     }
-    Ok(Datum::bool(!one))
+    Ok(Datum::bool(!is_one_mode))
 }
 
 fn overlaps(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -379,8 +382,8 @@ fn overlaps(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
             a.iter().any(|(name, x)| b.iter().any(|(other, y)| name == other && equal(x, y)))
         }
         (Json::Array(a), Json::Array(b)) => a.iter().any(|x| b.iter().any(|y| equal(x, y))),
-        (Json::Array(elements), one) | (one, Json::Array(elements)) => {
-            elements.iter().any(|x| equal(x, &one))
+        (Json::Array(elements), other) | (other, Json::Array(elements)) => {
+            elements.iter().any(|x| equal(x, &other))
         }
         (a, b) => equal(&a, &b),
     }))
@@ -390,7 +393,7 @@ fn member_of(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let candidate = arg_to_json(scope, args, 0);
     Ok(Datum::bool(match document_tree(scope, args, 1)? {
         Json::Array(elements) => elements.iter().any(|element| equal(element, &candidate)),
-        one => equal(&one, &candidate),
+        other => equal(&other, &candidate),
     }))
 }
 
@@ -399,16 +402,16 @@ fn keys(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return validate_then_null(scope, args, 1);
     }
     let document = document(scope, args, 0)?;
-    let mut found = Some(JsonView::new(&document));
+    let mut current = Some(JsonView::new(&document));
     if let Some(value) = args.get(1) {
         for leg in single_value_path(value)?.0 {
             // Unlike in other functions, an object is not autowrapped in an array here.
             let is_cell = matches!(leg, Leg::Cell(_));
-            let inner = found.filter(|view| !is_cell || view.is_array());
-            found = inner.and_then(|view| JsonPath(vec![leg]).find(view).first().copied());
+            let inner = current.filter(|view| !is_cell || view.is_array());
+            current = inner.and_then(|view| JsonPath(vec![leg]).find(view).first().copied());
         }
     }
-    let Some(view) = found.filter(|view| view.is_object()) else { return Ok(Datum::Null) };
+    let Some(view) = current.filter(|view| view.is_object()) else { return Ok(Datum::Null) };
     let names = (0..view.count()).map(|index| Json::String(view.member_at(index).0.to_owned()));
     Ok(to_datum(&Json::Array(names.collect())))
 }
@@ -438,7 +441,7 @@ fn search(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return Ok(Datum::Null);
     }
     let document = document(scope, args, 0)?;
-    let one = one_or_all(&args[1], "json_search")?;
+    let is_one_mode = one_or_all(&args[1], "json_search")?;
     let escape = match args.get(3) {
         None | Some(Datum::Null) => Some('\\'),
         Some(escape) => text(escape).chars().next(),
@@ -448,20 +451,20 @@ fn search(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let view = JsonView::new(&document);
     let roots: Option<Vec<JsonView<'_>>> =
         (!paths.is_empty()).then(|| paths.iter().flat_map(|path| path.find(view)).collect());
-    let mut found = Vec::new();
+    let mut matched_paths = Vec::new();
     let mut legs = Vec::new();
     walk(view, &mut legs, roots.is_none(), roots.as_deref().unwrap_or_default(), &mut |legs, value| {
         if let Json::String(text) = value.to_tree()
             && pattern.matches(text.as_bytes())
-            && (!one || found.is_empty())
+            && (!is_one_mode || matched_paths.is_empty())
         {
-            found.push(Json::String(JsonPath(legs.to_vec()).to_string()));
+            matched_paths.push(Json::String(JsonPath(legs.to_vec()).to_string()));
         }
     });
-    Ok(match found.len() {
+    Ok(match matched_paths.len() {
         0 => Datum::Null,
-        1 => to_datum(&found[0]),
-        _ => to_datum(&Json::Array(found)),
+        1 => to_datum(&matched_paths[0]),
+        _ => to_datum(&Json::Array(matched_paths)),
     })
 }
 
@@ -469,25 +472,25 @@ fn search(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 fn walk<'a>(
     value: JsonView<'a>,
     legs: &mut Vec<Leg>,
-    within: bool,
+    is_under_root: bool,
     roots: &[JsonView<'a>],
     visit: &mut dyn FnMut(&[Leg], JsonView<'a>),
 ) {
-    let within = within || roots.iter().any(|wanted| wanted.as_ptr() == value.as_ptr());
+    let is_under_root = is_under_root || roots.iter().any(|root| root.as_ptr() == value.as_ptr());
     if value.is_array() {
         for (index, element) in value.children().enumerate() {
             legs.push(Leg::Cell(json::Index::FromStart(index)));
-            walk(element, legs, within, roots, visit);
+            walk(element, legs, is_under_root, roots, visit);
             legs.pop();
         }
     } else if value.is_object() {
         for index in 0..value.count() {
             let (name, member) = value.member_at(index);
             legs.push(Leg::Member(name.to_owned()));
-            walk(member, legs, within, roots, visit);
+            walk(member, legs, is_under_root, roots, visit);
             legs.pop();
         }
-    } else if within {
+    } else if is_under_root {
         visit(legs, value);
     }
 }

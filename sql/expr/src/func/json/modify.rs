@@ -71,7 +71,7 @@ fn add(document: &mut Json, legs: &[Leg], value: Json) {
 }
 
 /// Applies `change` to the document for each path-value pair.
-fn each_pair(
+fn apply_pairs(
     scope: &CallContext<'_>,
     args: &[Datum],
     mut change: impl FnMut(&mut Json, &[Leg], Json) -> Result<()>,
@@ -83,16 +83,16 @@ fn each_pair(
         return validate_then_null(scope, args, 1);
     }
     let mut document = document_tree(scope, args, 0)?;
-    for at in (1..args.len()).step_by(2) {
-        change(&mut document, &single_value_path(&args[at])?.0, arg_to_json(scope, args, at + 1))?;
+    for index in (1..args.len()).step_by(2) {
+        change(&mut document, &single_value_path(&args[index])?.0, arg_to_json(scope, args, index + 1))?;
     }
     Ok(to_datum(&document))
 }
 
 fn set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    each_pair(scope, args, |document, legs, value| {
+    apply_pairs(scope, args, |document, legs, value| {
         match find(document, legs) {
-            Some(found) => *found = value,
+            Some(target) => *target = value,
             None => add(document, legs, value),
         }
         Ok(())
@@ -100,7 +100,7 @@ fn set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn insert(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    each_pair(scope, args, |document, legs, value| {
+    apply_pairs(scope, args, |document, legs, value| {
         if find(document, legs).is_none() {
             add(document, legs, value);
         }
@@ -109,16 +109,16 @@ fn insert(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    each_pair(scope, args, |document, legs, value| {
-        if let Some(found) = find(document, legs) {
-            *found = value;
+    apply_pairs(scope, args, |document, legs, value| {
+        if let Some(target) = find(document, legs) {
+            *target = value;
         }
         Ok(())
     })
 }
 
 fn append(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    each_pair(scope, args, |document, legs, value| {
+    apply_pairs(scope, args, |document, legs, value| {
         match find(document, legs) {
             Some(Json::Array(elements)) => elements.push(value),
             Some(other) => {
@@ -133,7 +133,7 @@ fn append(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// JSON_ARRAY_INSERT(): shifts the following elements to the right.
 fn insert_cell(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    each_pair(scope, args, |document, legs, value| {
+    apply_pairs(scope, args, |document, legs, value| {
         let Some((Leg::Cell(index), parents)) = legs.split_last() else {
             return Err(json_error(3165, "A path expression is not a path to a cell in an array."));
         };
@@ -158,7 +158,9 @@ fn remove(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         match (last, find(&mut document, parents)) {
             (Leg::Member(name), Some(Json::Object(members))) => members.retain(|(key, _)| key != name),
             (Leg::Cell(index), Some(Json::Array(elements))) => {
-                if let Some(place) = index.resolve(elements.len()).filter(|place| *place < elements.len()) {
+                if let Some(place) =
+                    index.resolve(elements.len()).filter(|position| *position < elements.len())
+                {
                     elements.remove(place);
                 }
             }
@@ -168,30 +170,30 @@ fn remove(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(to_datum(&document))
 }
 
-fn merged(scope: &CallContext<'_>, args: &[Datum], merge: fn(Json, Json) -> Json) -> Result<Datum> {
+fn merge_documents(scope: &CallContext<'_>, args: &[Datum], merge: fn(Json, Json) -> Json) -> Result<Datum> {
     if args.iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
     let mut document = document_tree(scope, args, 0)?;
-    for at in 1..args.len() {
-        document = merge(document, document_tree(scope, args, at)?);
+    for index in 1..args.len() {
+        document = merge(document, document_tree(scope, args, index)?);
     }
     Ok(to_datum(&document))
 }
 
 fn merge_preserve(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    merged(scope, args, preserve)
+    merge_documents(scope, args, preserve)
 }
 
 fn merge_patch(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    merged(scope, args, patch)
+    merge_documents(scope, args, patch)
 }
 
 /// JSON_MERGE_PRESERVE: merges objects member by member and concatenates everything else as arrays.
 fn preserve(a: Json, b: Json) -> Json {
     match (a, b) {
-        (Json::Object(mut members), Json::Object(others)) => {
-            for (name, value) in others {
+        (Json::Object(mut members), Json::Object(other_members)) => {
+            for (name, value) in other_members {
                 match members.iter_mut().find(|(key, _)| *key == name) {
                     Some((_, old)) => *old = preserve(std::mem::replace(old, Json::Null), value),
                     None => set_member(&mut members, &name, value),
@@ -204,16 +206,16 @@ fn preserve(a: Json, b: Json) -> Json {
                 Json::Array(elements) => elements,
                 other => vec![other],
             };
-            let mut all = elements(a);
-            all.extend(elements(b));
-            Json::Array(all)
+            let mut merged = elements(a);
+            merged.extend(elements(b));
+            Json::Array(merged)
         }
     }
 }
 
 /// JSON_MERGE_PATCH (RFC 7396): a null value removes the member.
-fn patch(target: Json, with: Json) -> Json {
-    let Json::Object(changes) = with else { return with };
+fn patch(target: Json, patch_document: Json) -> Json {
+    let Json::Object(changes) = patch_document else { return patch_document };
     let mut members = match target {
         Json::Object(members) => members,
         _ => Vec::new(),

@@ -31,7 +31,7 @@ thread_local! {
 fn parse_arg(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<Json> {
     match &args[index] {
         Datum::String(text) => parse_preserving_order(text)
-            .map_err(|bad| invalid_json_error(bad, index + 1, scope.call.func.name)),
+            .map_err(|error| invalid_json_error(error, index + 1, scope.call.func.name)),
         _ => Ok(JsonView::new(&document(scope, args, index)?).to_tree()),
     }
 }
@@ -50,7 +50,7 @@ fn schema(scope: &CallContext<'_>, args: &[Datum]) -> Result<Arc<JsonSchema>> {
                 format!("Invalid JSON type in argument 1 to function {function}; an object is required.");
             return Err(json_error(3853, message));
         }
-        let schema = Arc::new(JsonSchema::new(document).map_err(|bad| match bad {
+        let schema = Arc::new(JsonSchema::new(document).map_err(|error| match error {
             JsonSchemaError::RemoteReference => {
                 Error::NotSupported { what: "references in JSON Schema".to_owned() }
             }
@@ -61,17 +61,17 @@ fn schema(scope: &CallContext<'_>, args: &[Datum]) -> Result<Arc<JsonSchema>> {
     })
 }
 
-fn failure(scope: &CallContext<'_>, args: &[Datum]) -> Result<Option<SchemaViolation>> {
+fn find_violation(scope: &CallContext<'_>, args: &[Datum]) -> Result<Option<SchemaViolation>> {
     let schema = schema(scope, args)?;
     Ok(schema.validate(&parse_arg(scope, args, 1)?).err())
 }
 
 fn valid(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(Datum::bool(failure(scope, args)?.is_none()))
+    Ok(Datum::bool(find_violation(scope, args)?.is_none()))
 }
 
 fn report(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let failure = failure(scope, args)?;
+    let failure = find_violation(scope, args)?;
     let mut members = vec![("valid".to_owned(), Json::Bool(failure.is_none()))];
     if let Some(SchemaViolation { keyword, schema, document }) = failure {
         let reason = format!(

@@ -2,7 +2,7 @@
 
 use crate::context::EvalContext;
 use crate::convert;
-use crate::convert::assignment::year_of_number;
+use crate::convert::assignment::year_from_number;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::json;
@@ -53,8 +53,8 @@ fn value(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
     }
-    let fallback = |at: usize, error: Error| match &args[at] {
-        Datum::Int(0) => Ok(args[at + 1].clone()),
+    let fallback = |index: usize, error: Error| match &args[index] {
+        Datum::Int(0) => Ok(args[index + 1].clone()),
         _ => Err(error),
     };
     let document = match json::document(scope, args, 0) {
@@ -65,29 +65,32 @@ fn value(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         }
         Err(error) => return Err(error),
     };
-    let found = json::path(&args[1])?.find(JsonView::new(&document));
-    let value = match found.as_slice() {
+    let matches = json::path(&args[1])?.find(JsonView::new(&document));
+    let value = match matches.as_slice() {
         [] => {
             let message = "No value was found by 'json_value' on the specified path.".to_owned();
             return fallback(2, Error::Json { code: 3966, message });
         }
-        [one] => one.to_tree(),
+        [single] => single.to_tree(),
         many => Json::Array(many.iter().map(|value| value.to_tree()).collect()),
     };
     if value == Json::Null {
         return Ok(Datum::Null);
     }
-    match converted(scope, &value) {
+    match convert_value(scope, &value) {
         Some(value) => Ok(value),
         None => fallback(
             4,
-            Error::DataOutOfRange { kind: kind(scope.return_type()), expr: "json_value".to_owned() },
+            Error::DataOutOfRange {
+                kind: error_type_name(scope.return_type()),
+                expr: "json_value".to_owned(),
+            },
         ),
     }
 }
 
 /// Returns the type name used in error 1690.
-fn kind(ty: &FieldType) -> &'static str {
+fn error_type_name(ty: &FieldType) -> &'static str {
     match ty.tp {
         MysqlType::Year => "YEAR",
         MysqlType::Date => "DATE",
@@ -104,12 +107,12 @@ fn kind(ty: &FieldType) -> &'static str {
     }
 }
 
-fn converted(scope: &CallContext<'_>, value: &Json) -> Option<Datum> {
+fn convert_value(scope: &CallContext<'_>, value: &Json) -> Option<Datum> {
     let (ctx, to) = (scope.ctx, scope.return_type());
     match to.family() {
         Family::Json => Some(Datum::Bytes(value.to_bytes())),
         Family::Int if to.tp == MysqlType::Year => match scalar::to_integer(value)? {
-            Datum::Int(year) if year == 0 || year > 99 => year_of_number(year, false).map(Datum::UInt),
+            Datum::Int(year) if year == 0 || year > 99 => year_from_number(year, false).map(Datum::UInt),
             _ => None,
         },
         Family::Int => match scalar::to_integer(value)? {

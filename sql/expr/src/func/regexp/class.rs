@@ -12,12 +12,12 @@ use crate::error::Result;
 #[derive(Default)]
 struct Union {
     plain: String,
-    others: Vec<String>,
+    alternatives: Vec<String>,
 }
 
 impl Union {
     fn pattern(self) -> String {
-        let mut parts = self.others;
+        let mut parts = self.alternatives;
         if !self.plain.is_empty() {
             parts.insert(0, format!("[{}]", self.plain));
         }
@@ -56,15 +56,15 @@ impl Translator {
                 ']' if !first => break,
                 '[' if self.peek() == Some(':') && self.closes_posix() => {
                     let class = self.posix_class()?;
-                    union.others.push(class);
+                    union.alternatives.push(class);
                 }
                 '[' => {
                     let inner = self.set(depth + 1)?;
-                    union.others.push(inner);
+                    union.alternatives.push(inner);
                 }
                 '&' | '-' if !first && self.peek() == Some(c) => {
                     self.pos += 1;
-                    let merged = combined(before.take(), std::mem::take(&mut union).pattern());
+                    let merged = combine(before.take(), std::mem::take(&mut union).pattern());
                     before = Some((merged, if c == '&' { SetOperator::And } else { SetOperator::Minus }));
                 }
                 '-' if from.is_some() && !matches!(self.peek(), None | Some(']' | '[')) => {
@@ -84,15 +84,15 @@ impl Translator {
             }
             (from, first) = (single, false);
         }
-        if negated && before.is_none() && union.others.is_empty() {
+        if negated && before.is_none() && union.alternatives.is_empty() {
             return Ok(format!("[^{}]", union.plain));
         }
-        let merged = combined(before, union.pattern());
+        let merged = combine(before, union.pattern());
         Ok(if negated { format!("(?:(?!{merged})(?s:.))") } else { merged })
     }
 
     fn closes_posix(&self) -> bool {
-        self.chars[self.pos..].windows(2).any(|two| two == [':', ']'])
+        self.chars[self.pos..].windows(2).any(|pair| pair == [':', ']'])
     }
 
     /// Translates the end of a range whose `-` has been consumed. If a class follows, the `-` is a literal.
@@ -146,7 +146,7 @@ impl Translator {
     }
 }
 
-fn combined(before: Option<(String, SetOperator)>, next: String) -> String {
+fn combine(before: Option<(String, SetOperator)>, next: String) -> String {
     match before {
         None => next,
         Some((before, SetOperator::And)) => format!("(?:(?={next}){before})"),

@@ -101,8 +101,8 @@ fn compile(scope: &CallContext<'_>, pattern: &str, match_type: &str) -> Result<A
         let is_cached = |(key, _): &(PatternKey, Arc<Regex>)| {
             key.pattern == pattern && key.insensitive == insensitive && key.options == options
         };
-        if let Some(at) = cache.iter().position(is_cached) {
-            let hit = cache.remove(at);
+        if let Some(index) = cache.iter().position(is_cached) {
+            let hit = cache.remove(index);
             let regex = hit.1.clone();
             cache.push(hit);
             return Ok(regex);
@@ -123,12 +123,12 @@ fn compile(scope: &CallContext<'_>, pattern: &str, match_type: &str) -> Result<A
     })
 }
 
-fn regex_of(scope: &CallContext<'_>, args: &[Datum], match_type: usize) -> Result<Arc<Regex>> {
+fn compile_args(scope: &CallContext<'_>, args: &[Datum], match_type: usize) -> Result<Arc<Regex>> {
     compile(scope, text(&args[1]), args.get(match_type).map_or("", text))
 }
 
 fn like(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let regex = regex_of(scope, args, 2)?;
+    let regex = compile_args(scope, args, 2)?;
     Ok(Datum::Int(i64::from(regex.is_match(text(&args[0]).as_bytes()).map_err(match_error)?)))
 }
 
@@ -172,9 +172,9 @@ fn matches<'t>(regex: &Regex, subject: &'t str, from: usize) -> impl Iterator<It
                 next = None;
                 Some(Err(match_error(error)))
             }
-            Ok(found) => {
-                let found = found?;
-                let span = (found.start(), found.end());
+            Ok(matched) => {
+                let matched = matched?;
+                let span = (matched.start(), matched.end());
                 // After an empty match, advance by one character.
                 next = match span.1 > span.0 {
                     true => Some(span.1),
@@ -187,7 +187,7 @@ fn matches<'t>(regex: &Regex, subject: &'t str, from: usize) -> impl Iterator<It
 }
 
 fn instr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let regex = regex_of(scope, args, 5)?;
+    let regex = compile_args(scope, args, 5)?;
     let subject = text(&args[0]);
     let from = offset(subject, args.get(2))?;
     if from == subject.len() && from > 0 {
@@ -203,40 +203,40 @@ fn instr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     };
     // Unlike the other REGEXP functions, this one treats the start position as the beginning of the string.
     let hit = matches(&regex, &subject[from..], 0).nth(occurrence(args.get(3)) - 1).transpose()?;
-    let at = hit.map(|found| from + if after { found.span.1 } else { found.span.0 });
-    Ok(Datum::Int(at.map_or(0, |at| subject[..at].chars().count() as i64 + 1)))
+    let byte_offset = hit.map(|matched| from + if after { matched.span.1 } else { matched.span.0 });
+    Ok(Datum::Int(byte_offset.map_or(0, |at| subject[..at].chars().count() as i64 + 1)))
 }
 
 fn substr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let regex = regex_of(scope, args, 4)?;
+    let regex = compile_args(scope, args, 4)?;
     let subject = text(&args[0]);
     if args.get(2).is_some_and(|position| int(position) < 1) {
         return Err(Error::WrongParametersToNative { function: "regexp_substr" });
     }
     let from = offset(subject, args.get(2))?;
     let hit = matches(&regex, subject, from).nth(occurrence(args.get(3)) - 1).transpose()?;
-    Ok(hit.map_or(Datum::Null, |found| super::string::output(scope, found.group(0).as_bytes().to_vec())))
+    Ok(hit.map_or(Datum::Null, |matched| super::string::output(scope, matched.group(0).as_bytes().to_vec())))
 }
 
 fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let regex = regex_of(scope, args, 5)?;
+    let regex = compile_args(scope, args, 5)?;
     let (subject, replacement) = (text(&args[0]), text(&args[2]));
     let from = offset(subject, args.get(3))?;
     // A negative occurrence means the first.
-    let target_occurrence = args.get(4).map_or(0, |wanted| if int(wanted) < 0 { 1 } else { int(wanted) });
+    let target_occurrence = args.get(4).map_or(0, |arg| if int(arg) < 0 { 1 } else { int(arg) });
     let mut out = String::with_capacity(subject.len());
     let mut last = 0;
     if subject.is_empty() {
         return Ok(super::string::output(scope, Vec::new()));
     }
-    for (i, found) in matches(&regex, subject, from).enumerate() {
-        let found = found?;
+    for (i, matched) in matches(&regex, subject, from).enumerate() {
+        let matched = matched?;
         if target_occurrence > 0 && i as i64 + 1 != target_occurrence {
             continue;
         }
-        out.push_str(&subject[last..found.span.0]);
-        expand(replacement, &regex, &found, &mut out)?;
-        last = found.span.1;
+        out.push_str(&subject[last..matched.span.0]);
+        expand(replacement, &regex, &matched, &mut out)?;
+        last = matched.span.1;
         if out.len() as u64 > scope.ctx.max_allowed_packet {
             let message = "The result string is larger than the result buffer.".to_string();
             return Err(Error::Regexp { code: 3684, message });
@@ -251,7 +251,7 @@ fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// Appends the replacement for a match. `$1` and `${name}` refer to groups, and a backslash escapes the next
 /// character.
-fn expand(replacement: &str, regex: &Regex, found: &RegexMatch<'_>, out: &mut String) -> Result<()> {
+fn expand(replacement: &str, regex: &Regex, matched: &RegexMatch<'_>, out: &mut String) -> Result<()> {
     let count = regex.captures_len();
     let bad_name =
         || Error::Regexp { code: 3887, message: "A capture group has an invalid name.".to_string() };
@@ -272,18 +272,18 @@ fn expand(replacement: &str, regex: &Regex, found: &RegexMatch<'_>, out: &mut St
                         if number >= count {
                             return Err(out_of_bounds());
                         }
-                        let longer = |number: usize, c: &char| {
+                        let append_digit = |number: usize, c: &char| {
                             Some(number * 10 + c.to_digit(10)? as usize).filter(|n| *n < count)
                         };
-                        while let Some(more) = chars.peek().and_then(|c| longer(number, c)) {
-                            number = more;
+                        while let Some(extended) = chars.peek().and_then(|c| append_digit(number, c)) {
+                            number = extended;
                             chars.next();
                         }
                         number
                     }
                     _ => return Err(bad_name()),
                 };
-                out.push_str(found.group(group));
+                out.push_str(matched.group(group));
             }
             other => out.push(other),
         }

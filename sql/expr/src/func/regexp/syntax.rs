@@ -23,7 +23,7 @@ pub(crate) const DEPTH_MAX: usize = 250;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegexError {
     IllegalArgument,
-    Syntax { at: usize },
+    Syntax { position: usize },
     BadEscape,
     NotImplemented,
     MismatchedParenthesis,
@@ -43,7 +43,7 @@ impl From<RegexError> for Error {
         use RegexError as R;
         let (code, message) = match error {
             R::IllegalArgument => (3685, "Illegal argument to a regular expression."),
-            R::Syntax { at } => {
+            R::Syntax { position: at } => {
                 let message = format!("Syntax error in regular expression on line 1, character {}.", at + 1);
                 return Error::Regexp { code: 3688, message };
             }
@@ -128,20 +128,20 @@ pub fn translate(pattern: &str, options: RegexOptions) -> Result<String> {
 
 /// Counts the capturing groups, `(` and `(?<name>`, outside of sets and escapes.
 fn count_captures(chars: &[char]) -> usize {
-    let (mut count, mut at, mut set) = (0, 0, 0usize);
-    while at < chars.len() {
-        match chars[at] {
-            '\\' => at += 1,
-            '[' => set += 1,
-            ']' => set = set.saturating_sub(1),
-            '(' if set == 0 => {
-                let named =
-                    chars[at + 1..].starts_with(&['?', '<']) && !matches!(chars.get(at + 3), Some('=' | '!'));
-                count += usize::from(named || chars.get(at + 1) != Some(&'?'));
+    let (mut count, mut pos, mut set_depth) = (0, 0, 0usize);
+    while pos < chars.len() {
+        match chars[pos] {
+            '\\' => pos += 1,
+            '[' => set_depth += 1,
+            ']' => set_depth = set_depth.saturating_sub(1),
+            '(' if set_depth == 0 => {
+                let named = chars[pos + 1..].starts_with(&['?', '<'])
+                    && !matches!(chars.get(pos + 3), Some('=' | '!'));
+                count += usize::from(named || chars.get(pos + 1) != Some(&'?'));
             }
             _ => {}
         }
-        at += 1;
+        pos += 1;
     }
     count
 }
@@ -158,13 +158,13 @@ impl Translator {
     }
 
     pub(crate) fn eat(&mut self, text: &str) -> bool {
-        let found = text.chars().enumerate().all(|(i, c)| self.chars.get(self.pos + i) == Some(&c));
-        self.pos += if found { text.chars().count() } else { 0 };
-        found
+        let is_match = text.chars().enumerate().all(|(i, c)| self.chars.get(self.pos + i) == Some(&c));
+        self.pos += if is_match { text.chars().count() } else { 0 };
+        is_match
     }
 
     fn syntax_error(&self) -> Error {
-        RegexError::Syntax { at: self.pos.saturating_sub(1) }.into()
+        RegexError::Syntax { position: self.pos.saturating_sub(1) }.into()
     }
 
     fn atom(&mut self, text: &str) {

@@ -19,7 +19,13 @@ pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::custom(ScalarFunction::strict("conv", conv), 3, 3, resolve_conv),
     FunctionEntry::fixed(ScalarFunction::strict("ascii", ascii), 1, 1, &[Arg::Str], ret::int),
     FunctionEntry::fixed(ScalarFunction::strict("ord", ord), 1, 1, &[Arg::Str], ret::int),
-    FunctionEntry::fixed(ScalarFunction::with_nulls("char", char_of), 1, VARIADIC, &[Arg::Int], ret::binary),
+    FunctionEntry::fixed(
+        ScalarFunction::with_nulls("char", char_from_codes),
+        1,
+        VARIADIC,
+        &[Arg::Int],
+        ret::binary,
+    ),
     FunctionEntry::custom(ScalarFunction::with_nulls("format", format), 2, 3, resolve_format),
     FunctionEntry::fixed(ScalarFunction::strict("to_base64", to_base64), 1, 1, &[Arg::Str], ret::text),
     FunctionEntry::fixed(ScalarFunction::strict("from_base64", from_base64), 1, 1, &[Arg::Str], ret::binary),
@@ -59,7 +65,7 @@ fn unhex(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     )
 }
 
-fn in_base(mut value: u64, base: u64) -> String {
+fn format_radix(mut value: u64, base: u64) -> String {
     let mut digits = Vec::new();
     loop {
         digits.push(char::from_digit((value % base) as u32, base as u32).unwrap_or('0').to_ascii_uppercase());
@@ -77,14 +83,14 @@ fn resolve_conv(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr
     // A hexadecimal literal is treated as a number.
     let is_bits = number.field_type().is_binary_string() && number.field_type().unsigned;
     let number = registry::to_string(ctx, if is_bits { registry::to_int(number) } else { number }, None);
-    let mut all = vec![number];
+    let mut call_args = vec![number];
     match entry.function.name {
-        "bin" => all.extend([Expr::int(10), Expr::int(2)]),
-        "oct" => all.extend([Expr::int(10), Expr::int(8)]),
-        _ => all.extend(args.map(registry::to_int)),
+        "bin" => call_args.extend([Expr::int(10), Expr::int(2)]),
+        "oct" => call_args.extend([Expr::int(10), Expr::int(8)]),
+        _ => call_args.extend(args.map(registry::to_int)),
     }
     let collation = ctx.connection_collation;
-    Ok(entry.call(all, FieldType::varchar(64, collation), collation))
+    Ok(entry.call(call_args, FieldType::varchar(64, collation), collation))
 }
 
 fn conv(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -113,9 +119,12 @@ fn conv(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if to < 0 {
         let signed = value as i64;
         let sign = if signed < 0 { "-" } else { "" };
-        return Ok(Datum::String(format!("{sign}{}", in_base(signed.unsigned_abs(), to.unsigned_abs()))));
+        return Ok(Datum::String(format!(
+            "{sign}{}",
+            format_radix(signed.unsigned_abs(), to.unsigned_abs())
+        )));
     }
-    Ok(Datum::String(in_base(value, to as u64)))
+    Ok(Datum::String(format_radix(value, to as u64)))
 }
 
 fn ascii(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -141,7 +150,7 @@ fn ord(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(first.iter().fold(0, |sum, b| sum << 8 | i64::from(*b))))
 }
 
-fn char_of(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+fn char_from_codes(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mut out = Vec::new();
     for arg in args.iter().filter(|a| !a.is_null()) {
         let code = (int(arg) as u32).to_be_bytes();
@@ -170,7 +179,7 @@ fn resolve_format(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Ex
 fn shortest_fixed(value: f64, digits: u8) -> String {
     let rounded = crate::types::number::format_fixed(value, digits);
     match rounded.parse::<f64>() {
-        Ok(same) if same == value => {
+        Ok(parsed) if parsed == value => {
             let shortest = value.to_string();
             let fraction_len = shortest.split_once('.').map_or(0, |(_, fraction)| fraction.len());
             let point = if fraction_len == 0 && digits > 0 { "." } else { "" };
@@ -209,7 +218,7 @@ fn format(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         }
     };
     let (sign, plain) = plain.strip_prefix('-').map_or(("", plain.as_str()), |rest| ("-", rest));
-    let int_part = locale.grouped(plain.split('.').next().unwrap_or_default());
+    let int_part = locale.group_digits(plain.split('.').next().unwrap_or_default());
     let fraction = plain.split_once('.').map(|(_, fraction)| format!("{}{fraction}", locale.point));
     Ok(Datum::String(format!("{sign}{int_part}{}", fraction.unwrap_or_default())))
 }

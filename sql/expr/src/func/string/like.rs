@@ -28,8 +28,8 @@ const PREFILTER_TOKENS_MAX: usize = 32;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Token {
     Char(char),
-    One,
-    Many,
+    AnyChar,
+    AnySequence,
 }
 
 /// A compiled pattern.
@@ -59,26 +59,26 @@ impl Pattern {
         while let Some(c) = chars.next() {
             let token = match c {
                 c if Some(c) == escape && chars.peek().is_some() => Token::Char(chars.next().unwrap_or(c)),
-                '%' => Token::Many,
-                '_' => Token::One,
+                '%' => Token::AnySequence,
+                '_' => Token::AnyChar,
                 c => Token::Char(c),
             };
-            if token != Token::Many || tokens.last() != Some(&Token::Many) {
+            if token != Token::AnySequence || tokens.last() != Some(&Token::AnySequence) {
                 tokens.push(token);
             }
         }
-        let literal = if collation.is_bin() { Pattern::literal_of(&tokens, collation) } else { None };
+        let literal = if collation.is_bin() { Pattern::extract_literal(&tokens, collation) } else { None };
         Pattern { tokens, collation, literal }
     }
 
-    fn literal_of(tokens: &[Token], collation: Collation) -> Option<(bool, Vec<u8>, bool)> {
+    fn extract_literal(tokens: &[Token], collation: Collation) -> Option<(bool, Vec<u8>, bool)> {
         let (open_start, tokens) = match tokens {
-            [Token::Many, rest @ ..] => (true, rest),
-            all => (false, all),
+            [Token::AnySequence, rest @ ..] => (true, rest),
+            rest => (false, rest),
         };
         let (tokens, open_end) = match tokens {
-            [rest @ .., Token::Many] => (rest, true),
-            all => (all, false),
+            [rest @ .., Token::AnySequence] => (rest, true),
+            rest => (rest, false),
         };
         let mut text = Vec::new();
         for token in tokens {
@@ -126,7 +126,7 @@ impl Pattern {
     /// Returns the longest alphanumeric run of the pattern, in lower case. An ASCII string that does not
     /// contain it cannot match.
     fn required_substring(&self) -> Vec<u8> {
-        if self.literal.is_some() || self.tokens.first() != Some(&Token::Many) {
+        if self.literal.is_some() || self.tokens.first() != Some(&Token::AnySequence) {
             return Vec::new();
         }
         let differs_from_symbols =
@@ -143,32 +143,32 @@ impl Pattern {
 
     /// Matches the pattern. Backtracking to the most recent `%` is sufficient.
     fn run(&self, len: usize, char_at: impl Fn(usize) -> char) -> bool {
-        let (mut at, mut token) = (0, 0);
+        let (mut pos, mut token) = (0, 0);
         let mut retry: Option<(usize, usize)> = None;
         loop {
             let matched = match self.tokens.get(token) {
-                Some(Token::Many) => {
+                Some(Token::AnySequence) => {
                     token += 1;
                     if token == self.tokens.len() {
                         return true;
                     }
-                    retry = Some((at, token));
+                    retry = Some((pos, token));
                     continue;
                 }
-                Some(Token::One) => at < len,
-                Some(Token::Char(c)) => at < len && self.equal(*c, char_at(at)),
-                None if at == len => return true,
+                Some(Token::AnyChar) => pos < len,
+                Some(Token::Char(c)) => pos < len && self.equal(*c, char_at(pos)),
+                None if pos == len => return true,
                 None => false,
             };
             if matched {
-                at += 1;
+                pos += 1;
                 token += 1;
                 continue;
             }
             match retry {
                 Some((from, after)) if from < len => {
                     retry = Some((from + 1, after));
-                    (at, token) = (from + 1, after);
+                    (pos, token) = (from + 1, after);
                 }
                 _ => return false,
             }
@@ -188,7 +188,7 @@ impl Pattern {
     }
 }
 
-fn escape_of(value: Option<&Datum>) -> Result<Option<char>> {
+fn escape_char(value: Option<&Datum>) -> Result<Option<char>> {
     let Some(value) = value else { return Ok(Some('\\')) };
     let text = value.as_str().unwrap_or_default();
     let mut chars = text.chars();
@@ -198,12 +198,12 @@ fn escape_of(value: Option<&Datum>) -> Result<Option<char>> {
     }
 }
 
-fn pattern_of(scope: &CallContext<'_>, pattern: &Datum, escape: Option<&Datum>) -> Result<Pattern> {
-    Ok(Pattern::new(pattern.as_bytes().unwrap_or_default(), escape_of(escape)?, scope.collation()))
+fn compile_pattern(scope: &CallContext<'_>, pattern: &Datum, escape: Option<&Datum>) -> Result<Pattern> {
+    Ok(Pattern::new(pattern.as_bytes().unwrap_or_default(), escape_char(escape)?, scope.collation()))
 }
 
 fn like(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let pattern = pattern_of(scope, &args[1], args.get(2))?;
+    let pattern = compile_pattern(scope, &args[1], args.get(2))?;
     Ok(Datum::bool(pattern.matches(args[0].as_bytes().unwrap_or_default())))
 }
 
@@ -215,8 +215,8 @@ fn vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Re
         None => None,
         Some(value) => Some(value.as_scalar().filter(|e| !e.is_null())?),
     };
-    let texts = ByteArrayView::of(array)?;
-    let pattern = match pattern_of(scope, pattern, escape) {
+    let texts = ByteArrayView::new(array)?;
+    let pattern = match compile_pattern(scope, pattern, escape) {
         Ok(pattern) => pattern,
         Err(e) => return Some(Err(e)),
     };

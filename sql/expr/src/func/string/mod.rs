@@ -120,8 +120,8 @@ pub(super) fn unify_strings(
     args: Vec<Expr>,
     operation: &str,
 ) -> Result<(Vec<Expr>, Collation)> {
-    let all: Vec<&Expr> = args.iter().collect();
-    let collation = super::coercion::aggregate(ctx, &all, operation)?.collation;
+    let arg_refs: Vec<&Expr> = args.iter().collect();
+    let collation = super::coercion::aggregate(ctx, &arg_refs, operation)?.collation;
     let args = args.into_iter().map(|arg| super::registry::to_string(ctx, arg, Some(collation))).collect();
     Ok((args, collation))
 }
@@ -184,16 +184,16 @@ fn char_count(value: &Datum) -> usize {
 fn char_slice(value: &Datum, from: usize, len: usize) -> &[u8] {
     match value {
         Datum::String(s) if !s.is_ascii() => {
-            let at = |n: usize| s.char_indices().nth(n).map_or(s.len(), |(i, _)| i);
-            let start = at(from);
+            let byte_offset = |n: usize| s.char_indices().nth(n).map_or(s.len(), |(i, _)| i);
+            let start = byte_offset(from);
             let rest = &s[start..];
             let end = rest.char_indices().nth(len).map_or(rest.len(), |(i, _)| i);
             &rest.as_bytes()[..end]
         }
         other => {
-            let all = bytes(other);
-            let start = from.min(all.len());
-            &all[start..start.saturating_add(len).min(all.len())]
+            let data = bytes(other);
+            let start = from.min(data.len());
+            &data[start..start.saturating_add(len).min(data.len())]
         }
     }
 }
@@ -212,10 +212,10 @@ fn concat_ws(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return Ok(Datum::Null);
     }
     let parts: Vec<&[u8]> = args[1..].iter().filter(|a| !a.is_null()).map(bytes).collect();
-    joined(scope, "concat_ws", &parts, bytes(&args[0]))
+    join_within_limit(scope, "concat_ws", &parts, bytes(&args[0]))
 }
 
-fn joined(
+fn join_within_limit(
     scope: &CallContext<'_>,
     function: &'static str,
     parts: &[&[u8]],
@@ -298,32 +298,32 @@ fn find(haystack: &[u8], needle: &[u8], from: usize) -> Option<usize> {
 }
 
 fn substring_index(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (all, delimiter, count) = (bytes(&args[0]), bytes(&args[1]), int(&args[2]));
+    let (subject, delimiter, count) = (bytes(&args[0]), bytes(&args[1]), int(&args[2]));
     if delimiter.is_empty() || count == 0 {
         return Ok(output(scope, Vec::new()));
     }
     let steps = count.unsigned_abs();
-    let mut found = 0;
+    let mut occurrences = 0;
     if count > 0 {
         let mut from = 0;
-        while let Some(at) = find(all, delimiter, from) {
-            found += 1;
-            if found == steps {
-                return Ok(output(scope, all[..at].to_vec()));
+        while let Some(offset) = find(subject, delimiter, from) {
+            occurrences += 1;
+            if occurrences == steps {
+                return Ok(output(scope, subject[..offset].to_vec()));
             }
-            from = at + delimiter.len();
+            from = offset + delimiter.len();
         }
     } else {
-        let mut end = all.len();
-        while let Some(at) = memchr::memmem::rfind(&all[..end], delimiter) {
-            found += 1;
-            if found == steps {
-                return Ok(output(scope, all[at + delimiter.len()..].to_vec()));
+        let mut end = subject.len();
+        while let Some(offset) = memchr::memmem::rfind(&subject[..end], delimiter) {
+            occurrences += 1;
+            if occurrences == steps {
+                return Ok(output(scope, subject[offset + delimiter.len()..].to_vec()));
             }
-            end = at;
+            end = offset;
         }
     }
-    Ok(output(scope, all.to_vec()))
+    Ok(output(scope, subject.to_vec()))
 }
 
 fn trim_bytes<'a>(mut value: &'a [u8], pattern: &[u8], leading: bool, trailing: bool) -> &'a [u8] {
@@ -403,24 +403,24 @@ fn rpad(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (all, from, to) = (bytes(&args[0]), bytes(&args[1]), bytes(&args[2]));
+    let (subject, from, to) = (bytes(&args[0]), bytes(&args[1]), bytes(&args[2]));
     if from.is_empty() {
-        return Ok(output(scope, all.to_vec()));
+        return Ok(output(scope, subject.to_vec()));
     }
-    let hits = memchr::memmem::find_iter(all, from).count();
+    let hits = memchr::memmem::find_iter(subject, from).count();
     if hits == 0 {
-        return Ok(output(scope, all.to_vec()));
+        return Ok(output(scope, subject.to_vec()));
     }
-    let len = (all.len() - hits * from.len()).saturating_add(hits.saturating_mul(to.len()));
+    let len = (subject.len() - hits * from.len()).saturating_add(hits.saturating_mul(to.len()));
     output_within_limit(scope, "replace", len, || {
         let mut out = Vec::with_capacity(len);
-        let mut at = 0;
-        while let Some(hit) = find(all, from, at) {
-            out.extend_from_slice(&all[at..hit]);
+        let mut offset = 0;
+        while let Some(hit) = find(subject, from, offset) {
+            out.extend_from_slice(&subject[offset..hit]);
             out.extend_from_slice(to);
-            at = hit + from.len();
+            offset = hit + from.len();
         }
-        out.extend_from_slice(&all[at..]);
+        out.extend_from_slice(&subject[offset..]);
         out
     })
 }
@@ -432,9 +432,9 @@ fn insert(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     }
     let from = position as usize - 1;
     let len = usize::try_from(len).unwrap_or(usize::MAX).min(total - from);
-    let pieces =
+    let parts =
         [char_slice(&args[0], 0, from), bytes(&args[3]), char_slice(&args[0], from + len, usize::MAX)];
-    joined(scope, "insert", &pieces, b"")
+    join_within_limit(scope, "insert", &parts, b"")
 }
 
 /// Returns the 1-based character position of `needle` at or after the 0-based position `from`, or 0 if it is
@@ -450,12 +450,12 @@ fn position(collation: Collation, needle: &Datum, haystack: &Datum, from: usize)
     }
     if collation.is_bin() || collation == Collation::Binary {
         let start = char_slice(haystack, 0, from).len();
-        let Some(at) = find(bytes(haystack), bytes(needle), start) else { return 0 };
-        let before = &bytes(haystack)[..at];
+        let Some(offset) = find(bytes(haystack), bytes(needle), start) else { return 0 };
+        let before = &bytes(haystack)[..offset];
         let chars = if haystack.as_str().is_some() && matches!(haystack, Datum::String(_)) {
             String::from_utf8_lossy(before).chars().count()
         } else {
-            at
+            offset
         };
         return chars as i64 + 1;
     }
@@ -500,8 +500,8 @@ fn find_in_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if list.is_empty() {
         return Ok(Datum::Int(0));
     }
-    let at = list.split(|b| *b == b',').position(|item| scope.collation().equal(item, needle));
-    Ok(Datum::Int(at.map_or(0, |i| i as i64 + 1)))
+    let index = list.split(|b| *b == b',').position(|item| scope.collation().equal(item, needle));
+    Ok(Datum::Int(index.map_or(0, |i| i as i64 + 1)))
 }
 
 fn resolve_field(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
@@ -523,8 +523,8 @@ fn field(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         (Some(a), Some(b)) => scope.collation().equal(a, b),
         _ => needle == other,
     };
-    let at = args[1..].iter().position(same);
-    Ok(Datum::Int(at.map_or(0, |i| i as i64 + 1)))
+    let index = args[1..].iter().position(same);
+    Ok(Datum::Int(index.map_or(0, |i| i as i64 + 1)))
 }
 
 fn elt(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -549,5 +549,5 @@ fn export_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let requested = args.get(4).map_or(64, int);
     let bit_count = if (0..=64).contains(&requested) { requested as usize } else { 64 };
     let parts: Vec<&[u8]> = (0..bit_count).map(|i| if bits >> i & 1 == 1 { on } else { off }).collect();
-    joined(scope, "export_set", &parts, separator)
+    join_within_limit(scope, "export_set", &parts, separator)
 }

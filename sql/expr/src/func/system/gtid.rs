@@ -58,27 +58,27 @@ impl<'a> GtidParser<'a> {
     }
 
     fn eat(&mut self, byte: char) -> bool {
-        let found = self.rest().starts_with(byte);
-        self.pos += usize::from(found);
-        if found {
+        let is_match = self.rest().starts_with(byte);
+        self.pos += usize::from(is_match);
+        if is_match {
             self.skip_whitespace();
         }
-        found
+        is_match
     }
 
-    fn syntax_error<T>(&self, what: &str) -> Result<T> {
+    fn syntax_error<T>(&self, reason: &str) -> Result<T> {
         let (before, after) = self.text.split_at(self.pos);
         let after = match after.char_indices().nth(CONTEXT_CHARS_AFTER) {
             Some((end, _)) => format!("{}...", &after[..end]),
             None => after.to_owned(),
         };
         let message = match before.char_indices().rev().nth(CONTEXT_CHARS_BEFORE - 1) {
-            _ if before.is_empty() => format!("{what} at the beginning of the string: \"{after}\""),
+            _ if before.is_empty() => format!("{reason} at the beginning of the string: \"{after}\""),
             context_start => {
                 let start = context_start.map_or(0, |(start, _)| start);
                 let ellipsis = if start > 0 { "..." } else { "" };
-                let shown = format!("{ellipsis}{}[HERE]{after}", &before[start..]);
-                format!("{what} after {} characters, marked by [HERE] in: \"{shown}\"", self.pos)
+                let excerpt = format!("{ellipsis}{}[HERE]{after}", &before[start..]);
+                format!("{reason} after {} characters, marked by [HERE] in: \"{excerpt}\"", self.pos)
             }
         };
         malformed(&format!("{message}."))
@@ -137,9 +137,9 @@ impl<'a> GtidParser<'a> {
     fn intervals(&mut self, source: &str, set: &mut GtidSet) -> Result<()> {
         let mut tag = String::new();
         while self.eat(':') {
-            if let Some(found) = self.tag() {
+            if let Some(new_tag) = self.tag() {
                 self.skip_whitespace();
-                tag = found;
+                tag = new_tag;
                 continue;
             }
             let start = self.pos;
@@ -166,8 +166,8 @@ impl<'a> GtidParser<'a> {
     }
 }
 
-fn malformed<T>(what: &str) -> Result<T> {
-    Err(Error::function(1772, format!("Malformed GTID set specification '{what}'.")))
+fn malformed<T>(detail: &str) -> Result<T> {
+    Err(Error::function(1772, format!("Malformed GTID set specification '{detail}'.")))
 }
 
 fn parse(text: &str) -> Result<GtidSet> {
@@ -190,7 +190,7 @@ fn parse(text: &str) -> Result<GtidSet> {
         let mut merged: Vec<(i64, i64)> = Vec::with_capacity(intervals.len());
         for (first, last) in intervals.drain(..) {
             match merged.last_mut() {
-                Some(before) if first <= before.1 + 1 => before.1 = before.1.max(last),
+                Some(previous) if first <= previous.1 + 1 => previous.1 = previous.1.max(last),
                 _ => merged.push((first, last)),
             }
         }
@@ -234,8 +234,8 @@ fn to_text(set: &GtidSet) -> String {
 }
 
 fn subset(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (candidate, all) = (parse(text(&args[0]))?, parse(text(&args[1]))?);
-    Ok(Datum::bool(difference(candidate, &all).is_empty()))
+    let (candidate, superset) = (parse(text(&args[0]))?, parse(text(&args[1]))?);
+    Ok(Datum::bool(difference(candidate, &superset).is_empty()))
 }
 
 fn subtract(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

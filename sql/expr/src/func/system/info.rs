@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::eval::{EvalInput, EvalValue, type_of};
+use crate::expr::eval::{EvalInput, EvalValue, infer_type};
 use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
 use crate::func::registry::{Arg, FunctionEntry, TypeContext, ret};
 use crate::func::string::{int, text};
@@ -106,9 +106,9 @@ fn query_attribute_type(_: &TypeContext<'_>) -> FieldType {
 /// Returns the value of the named query attribute.
 fn query_attribute(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let name = text(&args[0]).to_lowercase();
-    let found = scope.ctx.query_attributes.iter().find(|(attribute, _)| attribute.to_lowercase() == name);
-    let value = found.map(|(_, value)| value).filter(|value| !value.is_null());
-    Ok(value.map_or(Datum::Null, |value| Datum::String(format::to_text(value, &type_of(value)))))
+    let entry = scope.ctx.query_attributes.iter().find(|(attribute, _)| attribute.to_lowercase() == name);
+    let value = entry.map(|(_, value)| value).filter(|value| !value.is_null());
+    Ok(value.map_or(Datum::Null, |value| Datum::String(format::to_text(value, &infer_type(value)))))
 }
 
 fn found_rows(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {

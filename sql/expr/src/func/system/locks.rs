@@ -49,7 +49,7 @@ fn get(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let wait = u64::try_from(seconds).ok().map(Duration::from_secs);
     let _stage = scope.ctx.stage.enter("User lock");
     let acquired = locks(scope)?.acquire(&name, wait, &scope.ctx.killed)?;
-    Ok(acquired.map_or(Datum::Null, |got| Datum::Int(got.into())))
+    Ok(acquired.map_or(Datum::Null, |is_acquired| Datum::Int(is_acquired.into())))
 }
 
 fn release(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

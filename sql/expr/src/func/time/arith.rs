@@ -1,7 +1,7 @@
 //! Date and time arithmetic, time zone conversion and Unix timestamps.
 
 use super::unit::{Interval, Unit};
-use super::{as_duration, as_time, unit_of};
+use super::{as_duration, as_time, unit_arg};
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::{Error, Result};
@@ -11,7 +11,7 @@ use crate::func::registry::{Arg, FunctionEntry, TypeContext, ret};
 use crate::func::string::int;
 use crate::sql_mode::SqlMode;
 use crate::types::field_type::Family;
-use crate::types::time::parse::{DateRules, datetime_of_number, parse_datetime, parse_duration};
+use crate::types::time::parse::{DateRules, datetime_from_number, parse_datetime, parse_duration};
 use crate::types::time::zone::UNIX_SECONDS_MAX;
 use crate::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};
 
@@ -77,7 +77,7 @@ fn resolve_date_add(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: 
     }
     let [base, amount, unit] = <[Expr; 3]>::try_from(args)
         .map_err(|_| Error::WrongParamCount { function: entry.function.name.into() })?;
-    let kind = unit_of(&unit)?;
+    let kind = unit_arg(&unit)?;
     let amount = if kind.fields().is_some() {
         registry::to_string(ctx, amount, None)
     } else if kind == Unit::Second {
@@ -114,16 +114,16 @@ fn resolve_date_add(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: 
     Ok(entry.call(vec![base, amount, unit], field_type, Collation::Binary))
 }
 
-fn interval_of(scope: &CallContext<'_>, amount: &Datum) -> Result<Interval> {
-    let unit = unit_of(&scope.call.args[2])?;
+fn interval_arg(scope: &CallContext<'_>, amount: &Datum) -> Result<Interval> {
+    let unit = unit_arg(&scope.call.args[2])?;
     let interval = match (unit.fields(), amount) {
         (Some(fields), text) => Interval::parse(text.as_str().unwrap_or_default(), fields),
         (None, Datum::Decimal(seconds)) => {
             let micros = seconds.rescale(6).unscaled_i128().unwrap_or(i128::MAX / 4);
             Interval { months: 0, micros }
         }
-        (None, Datum::UInt(n)) => Interval::of(i64::try_from(*n).unwrap_or(i64::MAX), unit),
-        (None, n) => Interval::of(int(n), unit),
+        (None, Datum::UInt(n)) => Interval::new(i64::try_from(*n).unwrap_or(i64::MAX), unit),
+        (None, n) => Interval::new(int(n), unit),
     };
     Ok(if scope.call.func.name == "date_sub" { interval.negate() } else { interval })
 }
@@ -134,7 +134,7 @@ fn overflow(scope: &CallContext<'_>) -> Result<Datum> {
 }
 
 fn date_add(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let interval = interval_of(scope, &args[1])?;
+    let interval = interval_arg(scope, &args[1])?;
     match &args[0] {
         Datum::Time(time) if time.has_zero_in_date() => Ok(Datum::Null),
         Datum::Time(time) => match interval.add_to(*time) {
@@ -156,7 +156,7 @@ fn date_add(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// unit has a time part.
 fn add_to_text(scope: &CallContext<'_>, base: &Datum, interval: Interval) -> Result<Datum> {
     let text = base.as_str().unwrap_or_default();
-    let number = || text.parse::<i64>().ok().and_then(|n| datetime_of_number(n, DateRules::fuzzy()));
+    let number = || text.parse::<i64>().ok().and_then(|n| datetime_from_number(n, DateRules::fuzzy()));
     let parsed = parse_datetime(text, DateRules::fuzzy()).or_else(number);
     convert::warn_deprecated_delimiter(scope.ctx, text, parsed.as_ref());
     let Some(parsed) = parsed.filter(|p| !p.parts.pack().has_zero_in_date()) else {
@@ -167,7 +167,7 @@ fn add_to_text(scope: &CallContext<'_>, base: &Datum, interval: Interval) -> Res
         scope.ctx.bad_value(Error::TruncatedWrong { kind: "datetime", value: text.to_string() })?;
     }
     let Some(sum) = interval.add_to(parsed.parts.pack()) else { return overflow(scope) };
-    let has_time = parsed.has_time || unit_of(&scope.call.args[2])?.has_time();
+    let has_time = parsed.has_time || unit_arg(&scope.call.args[2])?.has_time();
     let fsp = if sum.micros() == 0 { 0 } else { 6 };
     Ok(Datum::String(if has_time { sum.format_datetime(fsp) } else { sum.format_date() }))
 }
@@ -182,7 +182,7 @@ fn resolve_timestampadd(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<
 fn resolve_timestampdiff(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let [unit, a, b] = <[Expr; 3]>::try_from(args)
         .map_err(|_| Error::WrongParamCount { function: "timestampdiff".into() })?;
-    unit_of(&unit)?;
+    unit_arg(&unit)?;
     let to_datetime = |arg| registry::convert_arg(ctx, arg, Arg::CompleteTime, Collation::Binary);
     let args = vec![unit, to_datetime(a), to_datetime(b)];
     Ok(entry.call(args, FieldType::bigint(), Collation::Binary))
@@ -190,15 +190,15 @@ fn resolve_timestampdiff(ctx: &EvalContext, entry: &'static FunctionEntry, args:
 
 /// Returns the number of complete months from `a` to `b`.
 fn months_between(a: Time, b: Time) -> i64 {
-    let (early, late, sign) = if a <= b { (a, b, 1) } else { (b, a, -1) };
+    let (earlier, later, sign) = if a <= b { (a, b, 1) } else { (b, a, -1) };
     let index = |t: Time| i64::from(t.year()) * 12 + i64::from(t.month());
-    let day_and_clock = |t: Time| (t.day(), t.time_of_day());
-    let incomplete = i64::from(day_and_clock(late) < day_and_clock(early));
-    sign * (index(late) - index(early) - incomplete)
+    let day_and_time = |t: Time| (t.day(), t.time_of_day());
+    let incomplete = i64::from(day_and_time(later) < day_and_time(earlier));
+    sign * (index(later) - index(earlier) - incomplete)
 }
 
 fn timestampdiff(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let unit = unit_of(&scope.call.args[0])?;
+    let unit = unit_arg(&scope.call.args[0])?;
     let (a, b) = (as_time(&args[1]), as_time(&args[2]));
     if a.has_zero_in_date() || b.has_zero_in_date() {
         return Ok(Datum::Null);
@@ -247,7 +247,7 @@ fn temporal_arg(ctx: &EvalContext, arg: Expr) -> Expr {
 const TIME_NUMBER_MAX: i64 = 8_385_959;
 
 /// Returns an argument in microseconds, and whether it is a datetime (counted from day 0) rather than a TIME.
-fn micros_of(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<Option<(i64, bool)>> {
+fn micros_arg(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<Option<(i64, bool)>> {
     let (value, ty) = (&args[index], scope.arg_type(index));
     Ok(match value {
         Datum::Duration(d) => Some((d.0, false)),
@@ -283,7 +283,7 @@ fn clamp_duration(scope: &CallContext<'_>, micros: i64) -> Result<Datum> {
 }
 
 fn timediff(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (Some((a, a_date)), Some((b, b_date))) = (micros_of(scope, args, 0)?, micros_of(scope, args, 1)?)
+    let (Some((a, a_date)), Some((b, b_date))) = (micros_arg(scope, args, 0)?, micros_arg(scope, args, 1)?)
     else {
         return Ok(Datum::Null);
     };
@@ -317,7 +317,7 @@ fn is_incomplete(value: &Datum) -> bool {
 }
 
 fn addtime(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let Some((base, is_date)) = micros_of(scope, args, 0)? else { return Ok(Datum::Null) };
+    let Some((base, is_date)) = micros_arg(scope, args, 0)? else { return Ok(Datum::Null) };
     let amount = as_duration(&args[1]).0;
     let sum = if scope.call.func.name == "subtime" { base - amount } else { base + amount };
     let as_text = scope.return_type().is_string();
@@ -362,7 +362,7 @@ fn makedate(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         other => other,
     };
     let number = crate::types::time::day_number(year as u32, 1, 1) + day - 1;
-    let (y, m, d) = crate::types::time::date_of_day_number(number);
+    let (y, m, d) = crate::types::time::date_from_day_number(number);
     Ok(if m == 0 { Datum::Null } else { Time::date(y, m, d).into() })
 }
 

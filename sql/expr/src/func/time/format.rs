@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{WeekMode, as_duration, as_time, locale_of, week_of, weekday_of, with_locale};
+use super::{WeekMode, as_duration, as_time, locale_arg, week_of, weekday_of, with_locale};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
@@ -10,7 +10,7 @@ use crate::func::registry;
 use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::types::field_type::LENGTH_UNSPECIFIED;
 use crate::types::time::parse::DateRules;
-use crate::types::time::{Parts, date_of_day_number, day_number};
+use crate::types::time::{Parts, date_from_day_number, day_number};
 use crate::types::{Collation, Datum, Duration, FieldType, Locale, MysqlType, Time};
 
 /// Registry entries for the date formatting and parsing functions.
@@ -56,7 +56,7 @@ impl Fields {
     }
 
     fn week(&self, mode: i64, force_year: bool) -> (u32, u32) {
-        week_of(self.date, WeekMode { year: force_year, ..WeekMode::of(mode) })
+        week_of(self.date, WeekMode { year: force_year, ..WeekMode::new(mode) })
     }
 
     /// Writes one format specifier. Returns `None` if the date lacks the required part.
@@ -131,7 +131,7 @@ fn resolve_date_format(ctx: &EvalContext, entry: &'static FunctionEntry, args: V
 fn date_format(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let date = as_time(&args[0]);
     let Parts { hour, minute, second, micros, .. } = date.parts();
-    let fields = Fields { date, hour, minute, second, micros, locale: locale_of(args.get(2)) };
+    let fields = Fields { date, hour, minute, second, micros, locale: locale_arg(args.get(2)) };
     if text(&args[1]).is_empty() {
         return Ok(Datum::Null);
     }
@@ -155,7 +155,7 @@ fn time_format(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 fn get_format(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let kind = text(&args[0]).to_ascii_uppercase();
     let region = text(&args[1]).to_ascii_uppercase();
-    let found = match (kind.as_str(), region.as_str()) {
+    let pattern = match (kind.as_str(), region.as_str()) {
         ("DATE", "USA") => "%m.%d.%Y",
         ("DATE", "JIS" | "ISO") => "%Y-%m-%d",
         ("DATE", "EUR") => "%d.%m.%Y",
@@ -169,7 +169,7 @@ fn get_format(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         ("TIME", "INTERNAL") => "%H%i%s",
         _ => return Ok(Datum::Null),
     };
-    Ok(found.into())
+    Ok(pattern.into())
 }
 
 /// Infers the result type from the format: DATE, TIME or DATETIME, with fractional seconds if it contains
@@ -212,11 +212,11 @@ impl DateScanner<'_> {
 
     /// Consumes the name that the input starts with and returns its index.
     fn name(&mut self, names: &[&str]) -> Option<u32> {
-        let begins =
+        let is_prefix =
             |name: &&str| self.rest.get(..name.len()).is_some_and(|head| head.eq_ignore_ascii_case(name));
-        let found = names.iter().position(begins)?;
-        self.rest = &self.rest[names[found].len()..];
-        Some(found as u32)
+        let index = names.iter().position(is_prefix)?;
+        self.rest = &self.rest[names[index].len()..];
+        Some(index as u32)
     }
 
     fn skip_spaces(&mut self) {
@@ -329,12 +329,12 @@ fn parse(text: &str, pattern: &str) -> Option<(Parts, bool)> {
         return None;
     }
     if let Some(day) = c.day_of_year.filter(|_| c.parts.year > 0) {
-        let (_, month, date) = date_of_day_number(day_number(c.parts.year, 1, 1) + i64::from(day) - 1);
+        let (_, month, date) = date_from_day_number(day_number(c.parts.year, 1, 1) + i64::from(day) - 1);
         (c.parts.month, c.parts.day) = (month, date);
     }
     if let (Some((week, monday_first)), Some(weekday)) = (c.week, c.weekday) {
         let year = c.week_year.unwrap_or(c.parts.year);
-        let (y, month, day) = date_of_day_number(day_of_week(year, week, monday_first, weekday));
+        let (y, month, day) = date_from_day_number(day_of_week(year, week, monday_first, weekday));
         (c.parts.year, c.parts.month, c.parts.day) = (y, month, day);
     }
     Some((c.parts, !input.rest.trim_start().is_empty()))
@@ -343,12 +343,12 @@ fn parse(text: &str, pattern: &str) -> Option<(Parts, bool)> {
 /// Returns the day number of a weekday (0 is Monday) in the given week of a year.
 fn day_of_week(year: u32, week: u32, monday_first: bool, weekday: u32) -> i64 {
     let first = day_number(year, 1, 1);
-    let begin = weekday_of(first);
+    let first_weekday = weekday_of(first);
     let week = i64::from(week);
     if monday_first {
-        first + if begin <= 3 { 0 } else { 7 } - begin + (week - 1) * 7 + i64::from(weekday)
+        first + if first_weekday <= 3 { 0 } else { 7 } - first_weekday + (week - 1) * 7 + i64::from(weekday)
     } else {
-        let sunday_based = (begin + 1) % 7;
+        let sunday_based = (first_weekday + 1) % 7;
         let offset = i64::from((weekday + 1) % 7);
         first + if sunday_based == 0 { 0 } else { 7 } - sunday_based + (week - 1) * 7 + offset
     }

@@ -169,7 +169,7 @@ pub(super) fn check_fsp(name: &str, args: &[Expr]) -> Result<()> {
 }
 
 /// Returns the fractional seconds precision given by a literal argument.
-fn fsp_of(t: &TypeContext<'_>) -> u8 {
+fn fsp_arg(t: &TypeContext<'_>) -> u8 {
     match t.args.first() {
         Some(Expr::Literal { value, .. }) => int(value).clamp(0, 6) as u8,
         _ => 0,
@@ -177,11 +177,11 @@ fn fsp_of(t: &TypeContext<'_>) -> u8 {
 }
 
 fn fsp_datetime(t: &TypeContext<'_>) -> FieldType {
-    FieldType::datetime(fsp_of(t))
+    FieldType::datetime(fsp_arg(t))
 }
 
 fn fsp_time(t: &TypeContext<'_>) -> FieldType {
-    FieldType::time(fsp_of(t))
+    FieldType::time(fsp_arg(t))
 }
 
 fn time_in_zone(scope: &CallContext<'_>, zone: &TimeZone, micros: i64) -> Time {
@@ -251,7 +251,7 @@ fn extract_field_vector(value: &EvalValue, get: fn(Time) -> u32) -> Option<Resul
 }
 
 fn extract_vector(scope: &CallContext<'_>, args: &[EvalValue], _: usize) -> Option<Result<EvalValue>> {
-    match unit_of(&scope.call.args[0]).ok()? {
+    match unit_arg(&scope.call.args[0]).ok()? {
         Unit::Year => extract_field_vector(&args[1], Time::year),
         Unit::Month => extract_field_vector(&args[1], Time::month),
         Unit::Day => extract_field_vector(&args[1], Time::day),
@@ -305,7 +305,7 @@ pub struct WeekMode {
 impl WeekMode {
     /// Decodes a mode from 0 to 7.
     #[must_use]
-    pub fn of(mode: i64) -> WeekMode {
+    pub fn new(mode: i64) -> WeekMode {
         let monday_first = mode & 1 != 0;
         let first_weekday = (mode & 4 != 0) == monday_first;
         WeekMode { monday_first, year: mode & 2 != 0, first_weekday }
@@ -347,15 +347,15 @@ pub fn week_of(time: Time, mode: WeekMode) -> (u32, u32) {
 
 fn week(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mode = args.get(1).map_or(i64::from(scope.ctx.default_week_format), int);
-    Ok(complete_date(args).map(|t| i64::from(week_of(t, WeekMode::of(mode)).0)).into())
+    Ok(complete_date(args).map(|t| i64::from(week_of(t, WeekMode::new(mode)).0)).into())
 }
 
 fn weekofyear(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(complete_date(args).map(|t| i64::from(week_of(t, WeekMode::of(3)).0)).into())
+    Ok(complete_date(args).map(|t| i64::from(week_of(t, WeekMode::new(3)).0)).into())
 }
 
 fn yearweek(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let mode = WeekMode { year: true, ..WeekMode::of(args.get(1).map_or(0, int)) };
+    let mode = WeekMode { year: true, ..WeekMode::new(args.get(1).map_or(0, int)) };
     Ok(complete_date(args)
         .map(|t| {
             let (week, year) = week_of(t, mode);
@@ -383,8 +383,8 @@ fn from_days(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return Ok(Datum::Null);
     }
     // Year 0 is treated as having 365 days.
-    let (year, month, day) = crate::types::time::date_of_day_number(number.max(366));
-    let early = (number < 366).then(|| crate::types::time::date_of_day_number(number + 365));
+    let (year, month, day) = crate::types::time::date_from_day_number(number.max(366));
+    let early = (number < 366).then(|| crate::types::time::date_from_day_number(number + 365));
     let (year, month, day) = early.map_or((year, month, day), |(_, month, day)| (0, month, day));
     Ok(Time::date(year, month, day).into())
 }
@@ -408,7 +408,7 @@ pub(super) fn with_locale(ctx: &EvalContext, mut args: Vec<Expr>) -> Vec<Expr> {
 }
 
 /// Returns the locale appended by [`with_locale`], or English by default.
-pub(super) fn locale_of(arg: Option<&Datum>) -> &'static Locale {
+pub(super) fn locale_arg(arg: Option<&Datum>) -> &'static Locale {
     arg.and_then(Datum::as_str).and_then(Locale::find).unwrap_or(Locale::english())
 }
 
@@ -422,13 +422,13 @@ fn resolve_name(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr
 }
 
 fn dayname(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let days = locale_of(args.get(1)).days();
+    let days = locale_arg(args.get(1)).days();
     Ok(complete_date(args).map(|t| days[weekday_of(t.day_number()) as usize].to_string()).into())
 }
 
 fn monthname(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let month = as_time(&args[0]).month() as usize;
-    Ok(month.checked_sub(1).map(|m| locale_of(args.get(1)).months()[m].to_string()).into())
+    Ok(month.checked_sub(1).map(|m| locale_arg(args.get(1)).months()[m].to_string()).into())
 }
 
 /// DATE() is a cast.
@@ -446,7 +446,7 @@ fn time(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// Returns the time unit named by a literal argument.
-pub(super) fn unit_of(expr: &Expr) -> Result<Unit> {
+pub(super) fn unit_arg(expr: &Expr) -> Result<Unit> {
     let name = if let Expr::Literal { value, .. } = expr { value.as_str() } else { None };
     name.and_then(Unit::parse).ok_or_else(|| Error::WrongArguments { function: "INTERVAL".into() })
 }
@@ -454,7 +454,7 @@ pub(super) fn unit_of(expr: &Expr) -> Result<Unit> {
 fn resolve_extract(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let [unit, arg] =
         <[Expr; 2]>::try_from(args).map_err(|_| Error::WrongParamCount { function: "extract".into() })?;
-    let kind = unit_of(&unit)?;
+    let kind = unit_arg(&unit)?;
     let date_only = !kind.has_time();
     let arg = if date_only {
         registry::to_fuzzy_time(arg)
@@ -484,7 +484,7 @@ fn looks_like_datetime(arg: &Expr) -> bool {
 }
 
 fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let unit = unit_of(&scope.call.args[0])?;
+    let unit = unit_arg(&scope.call.args[0])?;
     let (sign, fields) = match &args[1] {
         Datum::Duration(d) => {
             let sign = if d.is_negative() { -1 } else { 1 };
@@ -493,8 +493,8 @@ fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         }
         other => {
             let p = as_time(other).parts();
-            let all = [p.year, p.month, p.day, p.hour, p.minute, p.second, p.micros];
-            (1, all.map(i64::from))
+            let values = [p.year, p.month, p.day, p.hour, p.minute, p.second, p.micros];
+            (1, values.map(i64::from))
         }
     };
     let value = match unit {
@@ -502,7 +502,7 @@ fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         Unit::Quarter => (fields[1] + 2) / 3,
         Unit::Month => fields[1],
         Unit::Week => match complete_date(&args[1..]) {
-            Some(t) => i64::from(week_of(t, WeekMode::of(i64::from(scope.ctx.default_week_format))).0),
+            Some(t) => i64::from(week_of(t, WeekMode::new(i64::from(scope.ctx.default_week_format))).0),
             None => return Ok(Datum::Null),
         },
         Unit::Day => fields[2],

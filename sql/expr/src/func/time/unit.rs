@@ -86,7 +86,7 @@ impl Unit {
 
     /// Returns true if the unit is measured in months.
     #[must_use]
-    pub fn is_months(self) -> bool {
+    pub fn is_month_based(self) -> bool {
         matches!(self, Unit::Month | Unit::Quarter | Unit::Year | Unit::YearMonth)
     }
 
@@ -120,7 +120,7 @@ pub struct Interval {
 impl Interval {
     /// Creates an interval of `n` simple units.
     #[must_use]
-    pub fn of(n: i64, unit: Unit) -> Interval {
+    pub fn new(n: i64, unit: Unit) -> Interval {
         match unit {
             Unit::Month => Interval { months: n, micros: 0 },
             Unit::Quarter => Interval { months: n.saturating_mul(3), micros: 0 },

@@ -102,18 +102,19 @@ impl WindowAggregate {
         let mut results = ColumnBuilder::new(field_type, spans.len());
         match self {
             WindowAggregate::Count => {
-                let one = |row: usize| i64::from(args[0].is_valid(row));
-                let fold = WindowFold { empty: 0, lift: one, combine: |a, b| a + b };
+                let row_state = |row: usize| i64::from(args[0].is_valid(row));
+                let fold = WindowFold { empty: 0, lift: row_state, combine: |a, b| a + b };
                 let sum =
                     fold.slide(carry.take().unwrap_or(0), spans, |count| results.push(&Datum::Int(count)))?;
                 carry.put(sum);
             }
             WindowAggregate::Sum { average, .. } if field_type.family() == Family::Double => {
                 let values = args[0].as_primitive::<Float64Type>();
-                let one = |row: usize| if values.is_valid(row) { (values.value(row), 1) } else { (0.0, 0) };
+                let row_state =
+                    |row: usize| if values.is_valid(row) { (values.value(row), 1) } else { (0.0, 0) };
                 let fold = WindowFold {
                     empty: (0.0, 0),
-                    lift: one,
+                    lift: row_state,
                     combine: |a: (f64, i64), b: (f64, i64)| (a.0 + b.0, a.1 + b.1),
                 };
                 let sums = fold.slide(carry.take().unwrap_or(fold.empty), spans, |(sum, count)| {
@@ -123,11 +124,12 @@ impl WindowAggregate {
                 carry.put(sums);
             }
             WindowAggregate::Sum { average, scale } => {
-                let value = exact(&args[0]);
-                let one = |row: usize| if args[0].is_valid(row) { (value(row), 1) } else { (I256::ZERO, 0) };
+                let value = exact_reader(&args[0]);
+                let row_state =
+                    |row: usize| if args[0].is_valid(row) { (value(row), 1) } else { (I256::ZERO, 0) };
                 let fold = WindowFold {
                     empty: (I256::ZERO, 0),
-                    lift: one,
+                    lift: row_state,
                     combine: |a: (I256, i64), b: (I256, i64)| (a.0 + b.0, a.1 + b.1),
                 };
                 let sums = fold.slide(carry.take().unwrap_or(fold.empty), spans, |(sum, count)| {
@@ -147,10 +149,10 @@ impl WindowAggregate {
                 carry.put(sums);
             }
             WindowAggregate::MinMax { max } => return min_max(*max, args, spans, carry),
-            WindowAggregate::Bits(join, empty) => {
-                let value = integers(&args[0]);
-                let one = |row: usize| if args[0].is_valid(row) { value(row) as u64 } else { *empty };
-                let fold = WindowFold { empty: *empty, lift: one, combine: join };
+            WindowAggregate::Bits(combine_bits, empty) => {
+                let value = integer_reader(&args[0]);
+                let row_state = |row: usize| if args[0].is_valid(row) { value(row) as u64 } else { *empty };
+                let fold = WindowFold { empty: *empty, lift: row_state, combine: combine_bits };
                 let bits = fold
                     .slide(carry.take().unwrap_or(*empty), spans, |bits| results.push(&Datum::UInt(bits)))?;
                 carry.put(bits);
@@ -167,7 +169,7 @@ impl WindowAggregate {
 }
 
 /// Returns a reader of exact numeric values. It must not be called for NULL rows.
-fn exact(array: &ArrayRef) -> Box<dyn Fn(usize) -> I256 + '_> {
+fn exact_reader(array: &ArrayRef) -> Box<dyn Fn(usize) -> I256 + '_> {
     let any = array.as_any();
     if let Some(values) = any.downcast_ref::<Decimal128Array>() {
         Box::new(|row| I256::new(values.value(row)))
@@ -176,13 +178,13 @@ fn exact(array: &ArrayRef) -> Box<dyn Fn(usize) -> I256 + '_> {
     } else if let Some(values) = any.downcast_ref::<UInt64Array>() {
         Box::new(|row| I256::from(values.value(row)))
     } else {
-        let value = integers(array);
+        let value = integer_reader(array);
         Box::new(move |row| I256::from(value(row)))
     }
 }
 
 /// Returns a reader of the raw 64 bits of integer values.
-fn integers(array: &ArrayRef) -> Box<dyn Fn(usize) -> i64 + '_> {
+fn integer_reader(array: &ArrayRef) -> Box<dyn Fn(usize) -> i64 + '_> {
     let any = array.as_any();
     if let Some(values) = any.downcast_ref::<Int64Array>() {
         Box::new(|row| values.value(row))
@@ -199,7 +201,7 @@ fn integers(array: &ArrayRef) -> Box<dyn Fn(usize) -> i64 + '_> {
 fn min_max(max: bool, args: &[ArrayRef], spans: &[FrameSpan], carry: &mut CarryState) -> Result<ArrayRef> {
     let carried_rows: Vec<ArrayRef> = carry.take().unwrap_or_default();
     let with_carried = |index: usize| match carried_rows.get(index) {
-        Some(before) => concat(&[&**before, &*args[index]]),
+        Some(carried) => concat(&[&**carried, &*args[index]]),
         None => Ok(Arc::clone(&args[index])),
     };
     let (values, keys) = (with_carried(0)?, with_carried(1)?);
@@ -216,7 +218,7 @@ fn min_max(max: bool, args: &[ArrayRef], spans: &[FrameSpan], carry: &mut CarryS
     };
     let mut indices = Vec::with_capacity(spans.len());
     let last = fold.slide((shift > 0).then_some(0), spans, |index| -> Result<()> {
-        indices.push(index.map(|place| place as u32));
+        indices.push(index.map(|position| position as u32));
         Ok(())
     })?;
     if let Some(last) = last {
@@ -240,7 +242,7 @@ fn deviation(
     carry: &mut CarryState,
 ) -> Result<()> {
     let values: &Float64Array = values.as_primitive();
-    let join = |a: Moments, b: Moments| {
+    let merge = |a: Moments, b: Moments| {
         let count = a.0 + b.0;
         if a.0 == 0.0 || b.0 == 0.0 {
             return if a.0 == 0.0 { b } else { a };
@@ -252,8 +254,9 @@ fn deviation(
             false => (count, mean, a.2 + b.2 + delta * delta * a.0 * b.0 / count),
         }
     };
-    let one = |row: usize| if values.is_valid(row) { (1.0, values.value(row), 0.0) } else { (0.0, 0.0, 0.0) };
-    let fold = WindowFold { empty: (0.0, 0.0, 0.0), lift: one, combine: join };
+    let row_state =
+        |row: usize| if values.is_valid(row) { (1.0, values.value(row), 0.0) } else { (0.0, 0.0, 0.0) };
+    let fold = WindowFold { empty: (0.0, 0.0, 0.0), lift: row_state, combine: merge };
     let moments = fold.slide(carry.take().unwrap_or(fold.empty), spans, |(count, _, squares)| {
         let count = if sample { count - 1.0 } else { count };
         let variance = squares / count;
@@ -276,8 +279,9 @@ fn eval_with_accumulator(
     field_type: &FieldType,
 ) -> Result<ArrayRef> {
     let fields: Vec<Field> =
-        types.iter().enumerate().map(|(at, ty)| ty.arrow_field(&at.to_string())).collect();
-    let columns = (0..types.len()).map(|at| Arc::new(Column::new(&at.to_string(), at)) as _).collect();
+        types.iter().enumerate().map(|(index, ty)| ty.arrow_field(&index.to_string())).collect();
+    let columns =
+        (0..types.len()).map(|index| Arc::new(Column::new(&index.to_string(), index)) as _).collect();
     let function = AggregateExprBuilder::new(Arc::clone(udaf), columns)
         .schema(Arc::new(Schema::new(fields)))
         .alias("window")
@@ -287,18 +291,18 @@ fn eval_with_accumulator(
     let mut accumulator: Option<(FrameSpan, Box<dyn Accumulator>)> = None;
     for span in spans {
         ctx.check_killed()?;
-        let (seen, mut state) = match accumulator.take() {
+        let (covered, mut state) = match accumulator.take() {
             Some((seen, state)) if seen.from == span.from && seen.to <= span.to => (seen, state),
             _ => (FrameSpan { from: span.from, to: span.from }, function.create_accumulator()?),
         };
         let result = match results.last() {
-            Some(last) if seen == *span && seen.from < seen.to => last.clone(),
+            Some(last) if covered == *span && covered.from < covered.to => last.clone(),
             _ => {
-                let new: Vec<ArrayRef> = args
+                let new_rows: Vec<ArrayRef> = args
                     .iter()
-                    .map(|arg| arg.slice(seen.to as usize, (span.to - seen.to) as usize))
+                    .map(|arg| arg.slice(covered.to as usize, (span.to - covered.to) as usize))
                     .collect();
-                state.update_batch(&new)?;
+                state.update_batch(&new_rows)?;
                 state.evaluate()?
             }
         };

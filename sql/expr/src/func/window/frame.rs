@@ -38,15 +38,15 @@ impl WindowRows {
     /// Returns `Internal` if Arrow cannot compare the keys.
     pub fn new(count: usize, partition_by: &[ArrayRef], order_by: &[ArrayRef]) -> Result<WindowRows> {
         let keys: Vec<ArrayRef> = partition_by.iter().chain(order_by).map(normalize_zero).collect();
-        let equal = |keys: &[ArrayRef]| -> Result<Vec<Range<usize>>> {
+        let equal_ranges = |keys: &[ArrayRef]| -> Result<Vec<Range<usize>>> {
             match keys {
                 [] if count == 0 => Ok(Vec::new()),
                 [] => Ok(std::iter::once(0..count).collect()),
                 keys => Ok(partition(keys)?.ranges()),
             }
         };
-        let partitions = equal(&keys[..partition_by.len()])?;
-        Ok(WindowRows { count, partitions, peers: equal(&keys)?, before: None })
+        let partitions = equal_ranges(&keys[..partition_by.len()])?;
+        Ok(WindowRows { count, partitions, peers: equal_ranges(&keys)?, before: None })
     }
 
     /// Returns the progress of the last partition after all these rows have been output.
@@ -128,8 +128,8 @@ pub struct FrameSpan {
 impl Frame {
     /// Returns the per-row expressions that the bounds depend on.
     pub(super) fn inputs(&self) -> Vec<&Expr> {
-        let by_row = |bound: &&WindowBound| matches!(bound, WindowBound::Range { .. });
-        [&self.start, &self.end].into_iter().filter(by_row).flat_map(WindowBound::exprs).collect()
+        let is_per_row = |bound: &&WindowBound| matches!(bound, WindowBound::Range { .. });
+        [&self.start, &self.end].into_iter().filter(is_per_row).flat_map(WindowBound::exprs).collect()
     }
 
     /// Computes the frame of each row. Within a partition, both bounds only move forward.
@@ -187,18 +187,18 @@ impl Frame {
                 let options = SortOptions { descending: *desc, nulls_first: !desc };
                 let compare = make_comparator(&inputs[0], &inputs[1], options)?;
                 for partition_rows in &rows.partitions {
-                    let mut at = partition_rows.start;
+                    let mut position = partition_rows.start;
                     for row in partition_rows.clone() {
-                        while at < partition_rows.end
-                            && match compare(at, row) {
+                        while position < partition_rows.end
+                            && match compare(position, row) {
                                 Ordering::Less => true,
                                 Ordering::Equal => end,
                                 Ordering::Greater => false,
                             }
                         {
-                            at += 1;
+                            position += 1;
                         }
-                        edges.push(at as u32);
+                        edges.push(position as u32);
                     }
                 }
             }

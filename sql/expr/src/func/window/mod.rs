@@ -104,8 +104,8 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: WindowCall) -> Result<WindowFunctio
     let WindowCall { name, args, frame } = call;
     let (kind, mut inputs, field_type) = match name.as_str() {
         "ntile" => {
-            let groups = args.into_iter().next().unwrap_or_else(Expr::null);
-            (WindowKind::Ntile(groups), Vec::new(), rank_type())
+            let buckets = args.into_iter().next().unwrap_or_else(Expr::null);
+            (WindowKind::Ntile(buckets), Vec::new(), rank_type())
         }
         "first_value" | "last_value" | "nth_value" | "lag" | "lead" => resolve_value(ctx, &name, args)?,
         _ => match ranks::Ranking::from_name(&name) {
@@ -187,7 +187,7 @@ impl WindowFunction {
         let (args, bounds) = inputs.split_at(inputs.len() - self.frame.inputs().len());
         match &self.kind {
             WindowKind::Rank(rank) => Ok(rank.eval(rows)),
-            WindowKind::Ntile(groups) => ranks::ntile(positive(ctx, groups, "ntile")?, rows),
+            WindowKind::Ntile(buckets) => ranks::ntile(eval_positive_arg(ctx, buckets, "ntile")?, rows),
             WindowKind::Value(value) => value.eval(ctx, args, rows, || self.frame.spans(ctx, bounds, rows)),
             WindowKind::Aggregate(kind) => {
                 let spans = self.frame.spans(ctx, bounds, rows)?;
@@ -198,7 +198,7 @@ impl WindowFunction {
 }
 
 /// Evaluates a constant argument that must be a positive integer.
-fn positive(ctx: &EvalContext, number: &Expr, function: &str) -> Result<usize> {
+fn eval_positive_arg(ctx: &EvalContext, number: &Expr, function: &str) -> Result<usize> {
     let value = number.eval_scalar(ctx)?.as_u64().and_then(|value| usize::try_from(value).ok());
     value.filter(|value| *value > 0).ok_or_else(|| Error::WrongArguments { function: function.to_owned() })
 }

@@ -96,12 +96,12 @@ fn by_peers<T: Clone>(rows: &WindowRows, value: impl Fn(&PeerGroup) -> T) -> Vec
 /// # Errors
 ///
 /// Currently never fails.
-pub fn ntile(groups: usize, rows: &WindowRows) -> Result<ArrayRef> {
+pub fn ntile(buckets: usize, rows: &WindowRows) -> Result<ArrayRef> {
     let mut values: Vec<u64> = Vec::with_capacity(rows.count);
     for partition in &rows.partitions {
-        let (size, larger) = (partition.len() / groups, partition.len() % groups);
-        for group in 0..groups.min(partition.len()) {
-            values.resize(values.len() + size + usize::from(group < larger), group as u64 + 1);
+        let (size, larger) = (partition.len() / buckets, partition.len() % buckets);
+        for bucket in 0..buckets.min(partition.len()) {
+            values.resize(values.len() + size + usize::from(bucket < larger), bucket as u64 + 1);
         }
     }
     Ok(Arc::new(UInt64Array::from(values)))

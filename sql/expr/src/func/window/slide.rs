@@ -7,13 +7,13 @@ use super::frame::FrameSpan;
 const RECOMPUTE_ROWS_MAX: u32 = 16;
 
 /// A monoid over rows: `lift` maps a row to a state, `combine` is associative, and `empty` is its identity.
-pub struct WindowFold<S, One, Join> {
+pub struct WindowFold<S, Lift, Combine> {
     pub empty: S,
-    pub lift: One,
-    pub combine: Join,
+    pub lift: Lift,
+    pub combine: Combine,
 }
 
-impl<S: Copy, One: Fn(usize) -> S, Join: Fn(S, S) -> S> WindowFold<S, One, Join> {
+impl<S: Copy, Lift: Fn(usize) -> S, Combine: Fn(S, S) -> S> WindowFold<S, Lift, Combine> {
     /// Emits the aggregate of each frame and returns the last one. `carried` is the aggregate of earlier rows
     /// that precede row 0 in the frames starting there.
     ///
@@ -97,22 +97,22 @@ mod tests {
         };
         let spans: Vec<FrameSpan> =
             spans.iter().map(|(from, to)| FrameSpan { from: *from, to: *to }).collect();
-        let mut found = Vec::new();
+        let mut results = Vec::new();
         fold.slide(None, &spans, |sum| -> Result<(), ()> {
-            found.push(sum.unwrap_or_default());
+            results.push(sum.unwrap_or_default());
             Ok(())
         })
         .unwrap();
-        (found, calls.get())
+        (results, calls.get())
     }
 
     #[test]
     fn running_frames_resume_from_carried_state() {
         let fold = WindowFold { empty: 0, lift: |row: usize| row as u64, combine: |a, b| a + b };
         let running = |rows: u32| (0..rows).map(|row| FrameSpan { from: 0, to: row + 1 }).collect::<Vec<_>>();
-        let sums = |before: u64, spans: &[FrameSpan]| {
+        let sums = |carried: u64, spans: &[FrameSpan]| {
             let mut sums = Vec::new();
-            let last = fold.slide(before, spans, |sum| -> Result<(), ()> {
+            let last = fold.slide(carried, spans, |sum| -> Result<(), ()> {
                 sums.push(sum);
                 Ok(())
             });
@@ -142,9 +142,9 @@ mod tests {
             (0..n).map(|row| ((row + 100).min(n), (row + 130).min(n))).collect(),
         ];
         for spans in frames {
-            let (found, calls) = sums(&spans);
+            let (actual, calls) = sums(&spans);
             let expected: Vec<_> = spans.iter().map(|s| if s.0 == s.1 { (0, 0) } else { *s }).collect();
-            assert_eq!(found, expected);
+            assert_eq!(actual, expected);
             assert!(calls < 20 * n as usize, "{calls}");
         }
     }

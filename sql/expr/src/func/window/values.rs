@@ -3,8 +3,8 @@
 use arrow::array::{Array, ArrayRef, UInt32Array, new_null_array};
 use arrow::compute::{interleave, take};
 
+use super::eval_positive_arg;
 use super::frame::{FrameSpan, WindowRows};
-use super::positive;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::Expr;
@@ -34,7 +34,7 @@ impl ValueFunction {
         rows: &WindowRows,
         spans: impl FnOnce() -> Result<Vec<FrameSpan>>,
     ) -> Result<ArrayRef> {
-        let of_frame = |pick: &dyn Fn(&FrameSpan) -> u32| -> Result<ArrayRef> {
+        let take_from_frame = |pick: &dyn Fn(&FrameSpan) -> u32| -> Result<ArrayRef> {
             let indices: UInt32Array = spans()?
                 .iter()
                 .map(|span| Some(pick(span)).filter(|at| (span.from..span.to).contains(at)))
@@ -42,32 +42,32 @@ impl ValueFunction {
             Ok(take(&args[0], &indices, None)?)
         };
         match self {
-            ValueFunction::First => of_frame(&|span| span.from),
-            ValueFunction::Last => of_frame(&|span| span.to.wrapping_sub(1)),
+            ValueFunction::First => take_from_frame(&|span| span.from),
+            ValueFunction::Last => take_from_frame(&|span| span.to.wrapping_sub(1)),
             // Only a parameter can be NULL here.
             ValueFunction::Nth(number) if number.eval_scalar(ctx)?.is_null() => {
                 Ok(new_null_array(args[0].data_type(), rows.count))
             }
             ValueFunction::Nth(number) => {
-                let number = u32::try_from(positive(ctx, number, "nth_value")?).unwrap_or(u32::MAX);
-                of_frame(&|span| span.from.saturating_add(number - 1))
+                let number = u32::try_from(eval_positive_arg(ctx, number, "nth_value")?).unwrap_or(u32::MAX);
+                take_from_frame(&|span| span.from.saturating_add(number - 1))
             }
             ValueFunction::Lag(offset) => {
-                let by = distance(ctx, offset, "lag")?;
-                shifted(args, rows, |row, start, _| row.checked_sub(by).filter(|at| *at >= start))
+                let steps = distance(ctx, offset, "lag")?;
+                shifted(args, rows, |row, start, _| row.checked_sub(steps).filter(|at| *at >= start))
             }
             ValueFunction::Lead(offset) => {
-                let by = distance(ctx, offset, "lead")?;
-                shifted(args, rows, |row, _, end| row.checked_add(by).filter(|at| *at < end))
+                let steps = distance(ctx, offset, "lead")?;
+                shifted(args, rows, |row, _, end| row.checked_add(steps).filter(|at| *at < end))
             }
         }
     }
 }
 
 fn distance(ctx: &EvalContext, offset: &Expr, function: &str) -> Result<usize> {
-    let by = offset.eval_scalar(ctx)?.as_u64();
-    let by = by.ok_or_else(|| Error::WrongArguments { function: function.to_owned() })?;
-    Ok(usize::try_from(by).unwrap_or(usize::MAX))
+    let steps = offset.eval_scalar(ctx)?.as_u64();
+    let steps = steps.ok_or_else(|| Error::WrongArguments { function: function.to_owned() })?;
+    Ok(usize::try_from(steps).unwrap_or(usize::MAX))
 }
 
 /// Returns the value of the row selected by `source_row`, or the current row's default.

@@ -48,7 +48,7 @@ const FOUR_BYTES: u32 = 1 << 24;
 
 /// Converts a byte sequence to a code. Up to three bytes are read as a big-endian number; a four-byte GB18030
 /// sequence is mapped to its linear index.
-fn number(bytes: &[u8]) -> u32 {
+fn bytes_to_code(bytes: &[u8]) -> u32 {
     match *bytes {
         [a, b, c, d] => {
             let offset = |byte: u8, first: u8| u32::from(byte.wrapping_sub(first));
@@ -60,7 +60,7 @@ fn number(bytes: &[u8]) -> u32 {
     }
 }
 
-fn bytes_of(number: u32) -> SmallVec<[u8; 4]> {
+fn code_to_bytes(number: u32) -> SmallVec<[u8; 4]> {
     let Some(index) = number.checked_sub(FOUR_BYTES) else {
         let bytes = number.to_be_bytes();
         return SmallVec::from_slice(&bytes[bytes.iter().position(|b| *b != 0).unwrap_or(3)..]);
@@ -73,13 +73,13 @@ fn bytes_of(number: u32) -> SmallVec<[u8; 4]> {
 
 /// Returns the linear index of a character among the four-byte GB18030 sequences, if it is one.
 pub fn gb18030_four_byte_index(c: char) -> Option<u32> {
-    for_charset(Charset::Gb18030).number_of(c)?.checked_sub(FOUR_BYTES)
+    for_charset(Charset::Gb18030).char_to_code(c)?.checked_sub(FOUR_BYTES)
 }
 
-fn runs(reader: &mut ArchiveReader) -> Vec<Run> {
+fn read_runs(reader: &mut ArchiveReader) -> Vec<Run> {
     let (mut bytes, mut char) = (0, 0);
     let count = reader.varint();
-    let one = |_| {
+    let read_run = |_| {
         let head = reader.varint();
         bytes += head >> 1;
         let distance = reader.varint();
@@ -90,21 +90,21 @@ fn runs(reader: &mut ArchiveReader) -> Vec<Run> {
         char += length;
         run
     };
-    (0..count).map(one).collect()
+    (0..count).map(read_run).collect()
 }
 
 impl Codec {
     fn read(charset: Charset) -> Codec {
         let mut reader = ArchiveReader::find(TABLES, charset.name());
-        let both = runs(&mut reader);
-        let mut decode_runs = [both.clone(), runs(&mut reader)].concat();
-        let mut encode_runs = [both, runs(&mut reader)].concat();
+        let round_trip = read_runs(&mut reader);
+        let mut decode_runs = [round_trip.clone(), read_runs(&mut reader)].concat();
+        let mut encode_runs = [round_trip, read_runs(&mut reader)].concat();
         decode_runs.sort_unstable_by_key(|run| run.bytes);
         encode_runs.sort_unstable_by_key(|run| run.char);
         Codec { decode_runs, encode_runs, char_bytes_max: charset.char_bytes_max() as usize }
     }
 
-    fn number_of(&self, c: char) -> Option<u32> {
+    fn char_to_code(&self, c: char) -> Option<u32> {
         let code = c as u32;
         let run = self.encode_runs[..self.encode_runs.partition_point(|run| run.char <= code)].last()?;
         (code - run.char < run.length).then(|| run.bytes + code - run.char)
@@ -112,11 +112,11 @@ impl Codec {
 
     /// Encodes one character.
     pub fn encode(&self, c: char) -> Option<SmallVec<[u8; 4]>> {
-        self.number_of(c).map(bytes_of)
+        self.char_to_code(c).map(code_to_bytes)
     }
 
-    fn char_of(&self, bytes: &[u8]) -> Option<char> {
-        let number = number(bytes);
+    fn decode_char(&self, bytes: &[u8]) -> Option<char> {
+        let number = bytes_to_code(bytes);
         let run = self.decode_runs[..self.decode_runs.partition_point(|run| run.bytes <= number)].last()?;
         if number - run.bytes >= run.length { None } else { char::from_u32(run.char + number - run.bytes) }
     }
@@ -127,9 +127,9 @@ impl Codec {
         let mut out = String::with_capacity(bytes.len() * 2);
         while !bytes.is_empty() {
             let mut lengths = 1..=self.char_bytes_max.min(bytes.len());
-            let found = lengths.find_map(|length| Some((self.char_of(&bytes[..length])?, length)));
-            let (char, length) = match (found, bytes) {
-                (Some(found), _) => found,
+            let decoded = lengths.find_map(|length| Some((self.decode_char(&bytes[..length])?, length)));
+            let (char, length) = match (decoded, bytes) {
+                (Some(decoded), _) => decoded,
                 _ if self.char_bytes_max == 1 => ('?', 1),
                 (None, [0x80..=0xFF, 0x40..=0xFF, ..]) => ('?', 2),
                 (None, _) => return None,
@@ -154,8 +154,8 @@ mod tests {
             &[0x81, 0x30, 0x81, 0x30],
             &[0xE3, 0x32, 0x9A, 0x35],
         ] {
-            assert_eq!(&bytes_of(number(bytes))[..], bytes);
+            assert_eq!(&code_to_bytes(bytes_to_code(bytes))[..], bytes);
         }
-        assert_eq!(number(&[0x81, 0x30, 0x82, 0x30]) - number(&[0x81, 0x30, 0x81, 0x39]), 1);
+        assert_eq!(bytes_to_code(&[0x81, 0x30, 0x82, 0x30]) - bytes_to_code(&[0x81, 0x30, 0x81, 0x39]), 1);
     }
 }

@@ -31,7 +31,7 @@ macro_rules! charsets {
     };
 }
 
-struct Info {
+struct CharsetInfo {
     name: &'static str,
     description: &'static str,
     char_bytes_max: u8,
@@ -84,7 +84,7 @@ charsets! {
 }
 
 impl Charset {
-    fn info(self) -> &'static Info {
+    fn info(self) -> &'static CharsetInfo {
         &INFO[self as usize]
     }
 
@@ -97,8 +97,8 @@ impl Charset {
         if name.eq_ignore_ascii_case("utf8") {
             return Ok(Charset::Utf8mb3);
         }
-        let found = Charset::ALL.iter().copied().find(|c| c.name().eq_ignore_ascii_case(name));
-        found.ok_or_else(|| Error::UnknownCharset { name: name.to_string() })
+        let charset = Charset::ALL.iter().copied().find(|c| c.name().eq_ignore_ascii_case(name));
+        charset.ok_or_else(|| Error::UnknownCharset { name: name.to_string() })
     }
 
     #[must_use]
@@ -250,15 +250,15 @@ impl Charset {
     /// Decodes a character set with 2- or 4-byte code units. Short input is left-padded with zeros.
     fn decode_wide(self, bytes: &[u8]) -> Option<String> {
         let missing = bytes.len().next_multiple_of(self.char_bytes_min()) - bytes.len();
-        let filled = if missing == 0 {
+        let padded = if missing == 0 {
             Cow::Borrowed(bytes)
         } else {
             Cow::Owned([&[0; 4][..missing], bytes].concat())
         };
-        let units = |read: fn([u8; 2]) -> u16| filled.chunks_exact(2).map(move |b| read([b[0], b[1]]));
+        let units = |read: fn([u8; 2]) -> u16| padded.chunks_exact(2).map(move |b| read([b[0], b[1]]));
         match self {
             Charset::Utf32 => {
-                let codes = filled.chunks_exact(4).map(|b| u32::from_be_bytes([b[0], b[1], b[2], b[3]]));
+                let codes = padded.chunks_exact(4).map(|b| u32::from_be_bytes([b[0], b[1], b[2], b[3]]));
                 codes.map(char::from_u32).collect()
             }
             Charset::Ucs2 => units(u16::from_be_bytes).map(|unit| char::from_u32(u32::from(unit))).collect(),

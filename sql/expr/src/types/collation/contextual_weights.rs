@@ -15,27 +15,27 @@ const MARKS: [u8; 6] = [0xEC, 0xE7, 0xE8, 0xE9, 0xEA, 0xEB];
 pub fn thai(text: &str) -> Vec<u16> {
     let mut bytes = Charset::Tis620.encode(text).into_owned();
     let last = bytes.len().saturating_sub(1);
-    let (mut at, mut remaining, mut position_weight) = (0, bytes.len(), 0xF8u8);
+    let (mut pos, mut remaining, mut position_weight) = (0, bytes.len(), 0xF8u8);
     while remaining > 0 {
-        let byte = bytes[at];
+        let byte = bytes[pos];
         if CONSONANTS.contains(&byte) || byte.is_ascii() {
             position_weight = position_weight.wrapping_sub(8);
         }
         if let Some(sign) = MARKS.iter().position(|sign| *sign == byte) {
-            bytes.copy_within(at + 1..at + remaining, at);
+            bytes.copy_within(pos + 1..pos + remaining, pos);
             bytes[last] = position_weight.wrapping_add(sign as u8 + 1);
             remaining -= 1;
             continue;
         }
-        if remaining > 1 && LEADING_VOWELS.contains(&byte) && CONSONANTS.contains(&bytes[at + 1]) {
-            bytes.swap(at, at + 1);
-            (at, remaining) = (at + 2, remaining - 2);
+        if remaining > 1 && LEADING_VOWELS.contains(&byte) && CONSONANTS.contains(&bytes[pos + 1]) {
+            bytes.swap(pos, pos + 1);
+            (pos, remaining) = (pos + 2, remaining - 2);
             continue;
         }
         if byte.is_ascii() {
-            bytes[at] = if byte == 0 { b' ' } else { byte.to_ascii_lowercase() };
+            bytes[pos] = if byte == 0 { b' ' } else { byte.to_ascii_lowercase() };
         }
-        (at, remaining) = (at + 1, remaining - 1);
+        (pos, remaining) = (pos + 1, remaining - 1);
     }
     bytes.into_iter().map(|byte| u16::from(byte) << 8).collect()
 }

@@ -24,7 +24,7 @@ pub(crate) enum Pad {
 }
 
 /// Static properties of a collation.
-pub(crate) struct Info {
+pub(crate) struct CollationInfo {
     /// MySQL collation id, as used in the protocol.
     pub id: u16,
     pub name: &'static str,

@@ -15,12 +15,12 @@ use std::hash::Hasher;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::list::Collation;
-use self::list::{Algorithm, INFO, Info, Pad};
+use self::list::{Algorithm, CollationInfo, INFO, Pad};
 pub use super::charset::Charset;
 use crate::error::{Error, Result};
 
 impl Collation {
-    fn info(self) -> &'static Info {
+    fn info(self) -> &'static CollationInfo {
         &INFO[self as usize]
     }
 
@@ -70,8 +70,8 @@ impl Collation {
             Some(rest) => format!("utf8mb3_{rest}"),
             None => lower,
         };
-        let found = Collation::ALL.iter().copied().find(|c| c.name() == lower);
-        found.ok_or_else(|| Error::UnknownCollation { name: name.to_string() })
+        let collation = Collation::ALL.iter().copied().find(|c| c.name() == lower);
+        collation.ok_or_else(|| Error::UnknownCollation { name: name.to_string() })
     }
 
     /// Finds a collation by its MySQL id.

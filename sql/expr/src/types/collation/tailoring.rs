@@ -68,7 +68,7 @@ struct ReorderedRange {
 /// The concatenated weights of all levels, and the end offset of each level.
 #[derive(Debug)]
 pub struct Weights {
-    all: SmallVec<[u16; 4]>,
+    values: SmallVec<[u16; 4]>,
     ends: [u8; LEVELS],
 }
 
@@ -76,7 +76,7 @@ impl Weights {
     /// Returns the weights of one level.
     pub fn level(&self, level: usize) -> &[u16] {
         let start = if level == 0 { 0 } else { usize::from(self.ends[level - 1]) };
-        &self.all[start..usize::from(self.ends[level])]
+        &self.values[start..usize::from(self.ends[level])]
     }
 }
 
@@ -85,18 +85,18 @@ fn read_weights(reader: &mut ArchiveReader) -> Weights {
     let first = counts & 15;
     let second = first + (counts >> 4);
     let ends = [first, second, second + third];
-    Weights { all: (0..ends[2]).map(|_| reader.varint() as u16).collect(), ends }
+    Weights { values: (0..ends[2]).map(|_| reader.varint() as u16).collect(), ends }
 }
 
 fn read_reordered(reader: &mut ArchiveReader) -> Vec<ReorderedRange> {
     let count = reader.varint();
-    let one = |_| ReorderedRange {
+    let read_range = |_| ReorderedRange {
         first: reader.u16(),
         last: reader.u16(),
         to: reader.u16(),
         prefix: reader.u16(),
     };
-    (0..count).map(one).collect()
+    (0..count).map(read_range).collect()
 }
 
 fn read_overrides(reader: &mut ArchiveReader) -> Overrides {
@@ -110,8 +110,8 @@ fn read_overrides(reader: &mut ArchiveReader) -> Overrides {
         // unaccented lowercase letter.
         let is_plain = head & 1 == 1;
         let plain = |weight| match prefix {
-            0 => Weights { all: smallvec![weight, 0x20, 2], ends: [1, 2, 3] },
-            _ => Weights { all: smallvec![prefix, weight], ends: [2, 2, 2] },
+            0 => Weights { values: smallvec![weight, 0x20, 2], ends: [1, 2, 3] },
+            _ => Weights { values: smallvec![prefix, weight], ends: [2, 2, 2] },
         };
         chars.push((code, if is_plain { plain(reader.u16()) } else { read_weights(reader) }));
     }
@@ -135,12 +135,14 @@ impl Tailoring {
     /// Returns the fast-path weights of common characters, computing them on first use.
     pub fn common(&self) -> &CommonWeights {
         self.common.get_or_init(|| {
-            let begins = |code| self.overrides().contractions.iter().any(|(chars, _)| chars[0] == code);
-            let mut common = CommonWeights { weights: [0; COMMON_CODES], is_simple: !(0..128).any(begins) };
-            for code in (0..COMMON_CODES as u32).filter(|code| !begins(*code)) {
-                let mut found = SmallVec::<[u16; 4]>::new();
-                self.char_weights(code, 0, &mut |w| found.push(w));
-                match found[..] {
+            let starts_contraction =
+                |code| self.overrides().contractions.iter().any(|(chars, _)| chars[0] == code);
+            let mut common =
+                CommonWeights { weights: [0; COMMON_CODES], is_simple: !(0..128).any(starts_contraction) };
+            for code in (0..COMMON_CODES as u32).filter(|code| !starts_contraction(*code)) {
+                let mut weights = SmallVec::<[u16; 4]>::new();
+                self.char_weights(code, 0, &mut |w| weights.push(w));
+                match weights[..] {
                     [] => {}
                     [weight] => common.weights[code as usize] = weight,
                     _ => common.is_simple &= code >= 128,
@@ -153,8 +155,8 @@ impl Tailoring {
     /// Emits the weights of a character that is not part of a contraction.
     pub fn char_weights(&self, code: u32, level: usize, push: &mut dyn FnMut(u16)) {
         let overrides = self.overrides();
-        if let Ok(at) = overrides.chars.binary_search_by_key(&code, |(c, _)| *c) {
-            return overrides.chars[at].1.level(level).iter().for_each(|w| push(*w));
+        if let Ok(index) = overrides.chars.binary_search_by_key(&code, |(c, _)| *c) {
+            return overrides.chars[index].1.level(level).iter().for_each(|w| push(*w));
         }
         let reordered = &overrides.reordered[level];
         if reordered.is_empty() {
@@ -181,21 +183,21 @@ impl Tailoring {
 
     /// Returns the longest contraction at the start of `text` and its length in bytes.
     pub fn contraction(&self, text: &[u8]) -> Option<(&Weights, usize)> {
-        let all = &self.overrides().contractions;
-        if all.is_empty() {
+        let contractions = &self.overrides().contractions;
+        if contractions.is_empty() {
             return None;
         }
         let (head, _) = next_char(text);
-        let start = all.partition_point(|(chars, _)| chars[0] < head);
-        let candidates = all[start..].iter().take_while(|(chars, _)| chars[0] == head);
+        let start = contractions.partition_point(|(chars, _)| chars[0] < head);
+        let candidates = contractions[start..].iter().take_while(|(chars, _)| chars[0] == head);
         let matching = candidates.filter_map(|(chars, weights)| {
-            let mut at = 0;
+            let mut pos = 0;
             let equal = chars.iter().all(|c| {
-                let (code, length) = if at < text.len() { next_char(&text[at..]) } else { (u32::MAX, 0) };
-                at += length;
+                let (code, length) = if pos < text.len() { next_char(&text[pos..]) } else { (u32::MAX, 0) };
+                pos += length;
                 code == *c
             });
-            equal.then_some((weights, at))
+            equal.then_some((weights, pos))
         });
         matching.max_by_key(|(_, length)| *length)
     }

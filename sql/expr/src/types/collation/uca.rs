@@ -45,7 +45,7 @@ pub enum WeightTable {
     /// Thai: vowels and tone marks sort after their consonants.
     Thai,
     /// latin2_czech_cs: letters, then accents, then case, then punctuation and spaces.
-    CzechOfLatin2(&'static Tailoring),
+    Latin2Czech(&'static Tailoring),
     /// A tailoring, primary level only.
     PrimaryOf(&'static Tailoring),
     /// A tailoring with all its levels.
@@ -85,11 +85,11 @@ struct LoadedTable {
     common: [u16; COMMON_CODES],
 }
 
-pub(crate) fn varint(data: &[u8], at: &mut usize) -> u32 {
+pub(crate) fn varint(data: &[u8], pos: &mut usize) -> u32 {
     let (mut value, mut shift) = (0, 0);
     loop {
-        let byte = data[*at];
-        *at += 1;
+        let byte = data[*pos];
+        *pos += 1;
         value |= u32::from(byte & 0x7F) << shift;
         shift += 7;
         if byte < 0x80 {
@@ -100,14 +100,14 @@ pub(crate) fn varint(data: &[u8], at: &mut usize) -> u32 {
 
 fn load(data: &[u8]) -> LoadedTable {
     let mut loaded = LoadedTable { entries: Vec::new(), weights: Vec::new(), common: [0; COMMON_CODES] };
-    let (mut at, mut code) = (0, 0usize);
-    while at < data.len() {
-        code += varint(data, &mut at) as usize;
-        let counts = [data[at] & 15, data[at] >> 4, data[at + 1]];
-        at += 2;
+    let (mut pos, mut code) = (0, 0usize);
+    while pos < data.len() {
+        code += varint(data, &mut pos) as usize;
+        let counts = [data[pos] & 15, data[pos] >> 4, data[pos + 1]];
+        pos += 2;
         let offset = loaded.weights.len() as u32;
         for _ in 0..counts.iter().sum::<u8>() {
-            let weight = varint(data, &mut at) as u16;
+            let weight = varint(data, &mut pos) as u16;
             loaded.weights.push(weight);
         }
         loaded.entries.resize(code, NO_ENTRY);
@@ -164,16 +164,20 @@ fn first_common_weight(common: &[u16; COMMON_CODES], text: &[u8]) -> Option<(u16
 /// character.
 #[inline]
 pub(crate) fn next_char(text: &[u8]) -> (u32, usize) {
-    let continued = |at: usize| text.get(at).map_or(0, |b| u32::from(b & 0x3F));
+    let continuation_bits = |at: usize| text.get(at).map_or(0, |b| u32::from(b & 0x3F));
     match text[0] {
         b @ 0..=0x7F => (u32::from(b), 1),
-        b @ 0xC0..=0xDF if text.len() > 1 => (u32::from(b & 0x1F) << 6 | continued(1), 2),
+        b @ 0xC0..=0xDF if text.len() > 1 => (u32::from(b & 0x1F) << 6 | continuation_bits(1), 2),
         b @ 0xE0..=0xEF if text.len() > 2 => {
-            (u32::from(b & 0x0F) << 12 | continued(1) << 6 | continued(2), 3)
+            (u32::from(b & 0x0F) << 12 | continuation_bits(1) << 6 | continuation_bits(2), 3)
         }
-        b @ 0xF0..=0xF7 if text.len() > 3 => {
-            (u32::from(b & 7) << 18 | continued(1) << 12 | continued(2) << 6 | continued(3), 4)
-        }
+        b @ 0xF0..=0xF7 if text.len() > 3 => (
+            u32::from(b & 7) << 18
+                | continuation_bits(1) << 12
+                | continuation_bits(2) << 6
+                | continuation_bits(3),
+            4,
+        ),
         b => (u32::from(b), 1),
     }
 }
@@ -254,7 +258,7 @@ impl WeightTable {
         match self {
             WeightTable::Uca900AsCi => 2,
             WeightTable::Uca900AsCs => 3,
-            WeightTable::Tailored(tailoring) | WeightTable::CzechOfLatin2(tailoring) => tailoring.levels,
+            WeightTable::Tailored(tailoring) | WeightTable::Latin2Czech(tailoring) => tailoring.levels,
             WeightTable::KanaSensitive(tailoring) => tailoring.levels + 1,
             _ => 1,
         }
@@ -304,7 +308,7 @@ impl WeightTable {
     fn tailoring(self, level: usize) -> Option<&'static Tailoring> {
         match self {
             WeightTable::PrimaryOf(tailoring) | WeightTable::Tailored(tailoring) => Some(tailoring),
-            WeightTable::CzechOfLatin2(tailoring) => Some(tailoring).filter(|_| level < 3),
+            WeightTable::Latin2Czech(tailoring) => Some(tailoring).filter(|_| level < 3),
             WeightTable::KanaSensitive(tailoring) => Some(tailoring).filter(|t| level < t.levels),
             _ => None,
         }
@@ -326,7 +330,7 @@ impl WeightTable {
             return tailoring.char_weights(code, level, push);
         }
         match self {
-            WeightTable::PrimaryOf(_) | WeightTable::Tailored(_) | WeightTable::CzechOfLatin2(_) => {}
+            WeightTable::PrimaryOf(_) | WeightTable::Tailored(_) | WeightTable::Latin2Czech(_) => {}
             WeightTable::Encoded(charset) => encoded(charset, code, push),
             WeightTable::Gb18030Ordered => {
                 match char::from_u32(code).and_then(codec::gb18030_four_byte_index) {
@@ -388,7 +392,7 @@ impl WeightTable {
     /// Returns true if a PAD SPACE collation pads the shorter string with spaces, rather than stripping
     /// trailing spaces.
     pub(crate) fn pads(self) -> bool {
-        !matches!(self, WeightTable::CzechOfLatin2(_))
+        !matches!(self, WeightTable::Latin2Czech(_))
     }
 
     /// Compares two strings.
@@ -458,8 +462,8 @@ impl WeightTable {
 
     /// Appends the weights of one level.
     pub fn level_key_into(self, text: &[u8], level: usize, out: &mut Vec<u8>) {
-        let contracts = self.tailoring(level).is_some_and(|t| !t.common().is_simple);
-        match self.common().filter(|_| level == 0 && !contracts) {
+        let has_contractions = self.tailoring(level).is_some_and(|t| !t.common().is_simple);
+        match self.common().filter(|_| level == 0 && !has_contractions) {
             Some(common) if text.is_ascii() => {
                 let start = out.len();
                 out.resize(start + 2 * text.len(), 0);
@@ -487,7 +491,7 @@ struct WeightIter<'a> {
     level: usize,
     text: &'a [u8],
     pending: smallvec::SmallVec<[u16; 8]>,
-    at: usize,
+    pos: usize,
 }
 
 impl<'a> WeightIter<'a> {
@@ -498,12 +502,12 @@ impl<'a> WeightIter<'a> {
             level,
             text: &[],
             pending: pending.into(),
-            at: 0,
+            pos: 0,
         };
         let utf8 = || std::str::from_utf8(text).unwrap_or_default();
         match table {
             WeightTable::Thai => return precomputed(contextual_weights::thai(utf8())),
-            WeightTable::CzechOfLatin2(tailoring) => {
+            WeightTable::Latin2Czech(tailoring) => {
                 return precomputed(contextual_weights::czech(tailoring, utf8(), level));
             }
             _ => {}
@@ -514,7 +518,7 @@ impl<'a> WeightIter<'a> {
             level,
             text,
             pending: smallvec::SmallVec::new(),
-            at: 0,
+            pos: 0,
         }
     }
 }
@@ -523,12 +527,12 @@ impl Iterator for WeightIter<'_> {
     type Item = u16;
 
     fn next(&mut self) -> Option<u16> {
-        while self.at >= self.pending.len() {
+        while self.pos >= self.pending.len() {
             if self.text.is_empty() {
                 return None;
             }
             self.pending.clear();
-            self.at = 0;
+            self.pos = 0;
             if let Some(tailoring) = self.tailoring
                 && let Some((weights, len)) = tailoring.contraction(self.text)
             {
@@ -541,8 +545,8 @@ impl Iterator for WeightIter<'_> {
             let pending = &mut self.pending;
             self.table.char_weights(code, self.level, &mut |w| pending.push(w));
         }
-        self.at += 1;
-        Some(self.pending[self.at - 1])
+        self.pos += 1;
+        Some(self.pending[self.pos - 1])
     }
 }
 
@@ -551,9 +555,9 @@ impl Iterator for WeightIter<'_> {
 pub fn char_weights_equal(table: WeightTable, a: char, b: char) -> bool {
     (0..table.levels()).all(|level| {
         let weights = |c: char| {
-            let mut found = smallvec::SmallVec::<[u16; 8]>::new();
-            table.char_weights(c as u32, level, &mut |w| found.push(w));
-            found
+            let mut collected = smallvec::SmallVec::<[u16; 8]>::new();
+            table.char_weights(c as u32, level, &mut |w| collected.push(w));
+            collected
         };
         weights(a) == weights(b)
     })

@@ -40,7 +40,7 @@ impl WeightTable {
             let mut key = Vec::new();
             self.level_key_into(text, level, &mut key);
             match self {
-                WeightTable::CzechOfLatin2(_) => {
+                WeightTable::Latin2Czech(_) => {
                     out.extend(key.chunks(2).map(|weight| weight[1]));
                     out.push(u8::from(level < 3));
                 }

@@ -43,8 +43,8 @@ fn push_u32(out: &mut Vec<u8>, value: usize) {
     out.extend_from_slice(&(value as u32).to_le_bytes());
 }
 
-fn set_u32(out: &mut [u8], at: usize, value: usize) {
-    out[at..at + 4].copy_from_slice(&(value as u32).to_le_bytes());
+fn set_u32(out: &mut [u8], offset: usize, value: usize) {
+    out[offset..offset + 4].copy_from_slice(&(value as u32).to_le_bytes());
 }
 
 fn push_text(out: &mut Vec<u8>, tag: u8, text: &[u8]) {
@@ -77,16 +77,16 @@ pub fn encode(value: &Json, out: &mut Vec<u8>) {
             out.extend_from_slice(bytes);
         }
         Json::Array(elements) => {
-            let start = begin(out, ARRAY, elements.len(), ELEMENT_ENTRY_BYTES);
+            let start = begin_container(out, ARRAY, elements.len(), ELEMENT_ENTRY_BYTES);
             for (index, element) in elements.iter().enumerate() {
                 let offset = out.len() - start;
                 set_u32(out, start + HEADER_BYTES + index * ELEMENT_ENTRY_BYTES, offset);
                 encode(element, out);
             }
-            end(out, start);
+            end_container(out, start);
         }
         Json::Object(members) => {
-            let start = begin(out, OBJECT, members.len(), MEMBER_ENTRY_BYTES);
+            let start = begin_container(out, OBJECT, members.len(), MEMBER_ENTRY_BYTES);
             let entry = |index: usize| start + HEADER_BYTES + index * MEMBER_ENTRY_BYTES;
             for (index, (name, _)) in members.iter().enumerate() {
                 let offset = out.len() - start;
@@ -99,21 +99,21 @@ pub fn encode(value: &Json, out: &mut Vec<u8>) {
                 set_u32(out, entry(index) + 4, offset);
                 encode(value, out);
             }
-            end(out, start);
+            end_container(out, start);
         }
     }
 }
 
-fn begin(out: &mut Vec<u8>, tag: u8, count: usize, entry: usize) -> usize {
+fn begin_container(out: &mut Vec<u8>, tag: u8, count: usize, entry_bytes: usize) -> usize {
     let start = out.len();
     out.push(tag);
     push_u32(out, 0);
     push_u32(out, count);
-    out.resize(out.len() + count * entry, 0);
+    out.resize(out.len() + count * entry_bytes, 0);
     start
 }
 
-fn end(out: &mut [u8], start: usize) {
+fn end_container(out: &mut [u8], start: usize) {
     let size = out.len() - start;
     set_u32(out, start + 1, size);
 }
@@ -133,8 +133,8 @@ impl<'a> JsonView<'a> {
         self.0.first().copied().unwrap_or(NULL)
     }
 
-    fn u32_at(self, at: usize) -> usize {
-        let bytes = self.0.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
+    fn u32_at(self, offset: usize) -> usize {
+        let bytes = self.0.get(offset..offset + 4).and_then(|bytes| bytes.try_into().ok());
         bytes.map_or(0, u32::from_le_bytes) as usize
     }
 
@@ -205,8 +205,8 @@ impl<'a> JsonView<'a> {
         let (mut low, mut high) = (0, self.count());
         while low < high {
             let middle = low + (high - low) / 2;
-            let (found, value) = self.member_at(middle);
-            match name_order(found, name) {
+            let (member_name, value) = self.member_at(middle);
+            match name_order(member_name, name) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Greater => high = middle,
                 Ordering::Equal => return Some(value),

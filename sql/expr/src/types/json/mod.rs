@@ -72,13 +72,13 @@ impl Json {
             Datum::UInt(_) if matches!(ty.tp, MysqlType::Enum | MysqlType::Set) => {
                 Json::String(to_text(value, ty))
             }
-            Datum::UInt(v) if ty.tp == MysqlType::Bit => Json::Opaque(type_number(ty.tp), bit_bytes(ty, *v)),
+            Datum::UInt(v) if ty.tp == MysqlType::Bit => Json::Opaque(type_code(ty.tp), bit_bytes(ty, *v)),
             Datum::UInt(v) => Json::UInt(*v),
             Datum::Double(v) => Json::Double(*v),
             Datum::Decimal(v) => Json::Decimal(*v),
             Datum::String(v) => Json::String(v.clone()),
             Datum::Bytes(v) if ty.tp == MysqlType::Json => JsonView::new(v).to_tree(),
-            Datum::Bytes(v) => Json::Opaque(type_number(ty.tp), v.clone()),
+            Datum::Bytes(v) => Json::Opaque(type_code(ty.tp), v.clone()),
             Datum::Time(v) if ty.tp == MysqlType::Date => Json::Date(*v),
             Datum::Time(v) => Json::DateTime(*v),
             Datum::Duration(v) => Json::Time(*v),
@@ -165,7 +165,7 @@ pub fn invalid_path_error(position: usize) -> Error {
 pub fn cast(value: &Datum, from: &FieldType) -> Result<Datum> {
     let document = match value {
         Datum::String(text) if from.is_string() => {
-            parse(text).map_err(|bad| invalid_json_error(bad, 1, "cast_as_json"))?
+            parse(text).map_err(|error| invalid_json_error(error, 1, "cast_as_json"))?
         }
         other => Json::from_datum(other, from),
     };
@@ -179,7 +179,7 @@ pub fn to_string(stored: &[u8]) -> String {
 }
 
 /// Returns the MySQL type code for an opaque value.
-fn type_number(tp: MysqlType) -> u8 {
+fn type_code(tp: MysqlType) -> u8 {
     match tp {
         MysqlType::Bit => 16,
         MysqlType::TinyBlob => 249,

@@ -61,9 +61,9 @@ impl JsonParser<'_> {
     }
 
     fn eat(&mut self, byte: u8) -> bool {
-        let found = self.peek() == Some(byte);
-        self.pos += usize::from(found);
-        found
+        let is_match = self.peek() == Some(byte);
+        self.pos += usize::from(is_match);
+        is_match
     }
 
     fn skip_whitespace(&mut self) {

@@ -55,9 +55,9 @@ impl PathParser<'_> {
     }
 
     fn eat(&mut self, word: &str) -> bool {
-        let found = self.rest().starts_with(word);
-        self.pos += if found { word.len() } else { 0 };
-        found
+        let is_match = self.rest().starts_with(word);
+        self.pos += if is_match { word.len() } else { 0 };
+        is_match
     }
 
     fn name(&mut self) -> Option<String> {
@@ -168,14 +168,14 @@ impl JsonPath {
     /// Returns the values matched in `document`, without duplicates.
     #[must_use]
     pub fn find<'a>(&self, document: JsonView<'a>) -> Vec<JsonView<'a>> {
-        let mut found: Vec<JsonView<'a>> = Vec::new();
-        let repeats = self.0.contains(&Leg::Ellipsis);
+        let mut matches: Vec<JsonView<'a>> = Vec::new();
+        let may_repeat = self.0.contains(&Leg::Ellipsis);
         follow(&self.0, document, &mut |value| {
-            if !repeats || found.iter().all(|earlier| earlier.as_ptr() != value.as_ptr()) {
-                found.push(value);
+            if !may_repeat || matches.iter().all(|earlier| earlier.as_ptr() != value.as_ptr()) {
+                matches.push(value);
             }
         });
-        found
+        matches
     }
 }
 
@@ -238,17 +238,17 @@ mod tests {
     #[test]
     fn path_matches_agree_with_mysql() {
         let stored = parse(r#"[1,[2,3],{"a":4,"b":[5]}]"#).unwrap().to_bytes();
-        let found = |path: &str| {
-            let found = JsonPath::parse(path).unwrap().find(JsonView::new(&stored));
-            found.into_iter().map(|value| value.to_tree().to_string()).collect::<Vec<_>>().join(" ")
+        let find = |path: &str| {
+            let matches = JsonPath::parse(path).unwrap().find(JsonView::new(&stored));
+            matches.into_iter().map(|value| value.to_tree().to_string()).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(found("$[1 to 2]"), r#"[2, 3] {"a": 4, "b": [5]}"#);
-        assert_eq!(found("$[last-1][last]"), "3");
-        assert_eq!(found("$**[0]"), r#"1 2 3 {"a": 4, "b": [5]} 4 5"#);
-        assert_eq!(found("$**.b"), "[5]");
-        assert_eq!(found(" $ [2] . * "), "4 [5]");
-        assert_eq!(found("$[2][0].a[0]"), "4");
-        assert_eq!(found("$[5]"), "");
+        assert_eq!(find("$[1 to 2]"), r#"[2, 3] {"a": 4, "b": [5]}"#);
+        assert_eq!(find("$[last-1][last]"), "3");
+        assert_eq!(find("$**[0]"), r#"1 2 3 {"a": 4, "b": [5]} 4 5"#);
+        assert_eq!(find("$**.b"), "[5]");
+        assert_eq!(find(" $ [2] . * "), "4 [5]");
+        assert_eq!(find("$[2][0].a[0]"), "4");
+        assert_eq!(find("$[5]"), "");
     }
 
     #[test]

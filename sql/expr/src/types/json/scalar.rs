@@ -7,7 +7,7 @@ use crate::types::{Datum, Decimal, Time};
 /// Converts to `Datum::Int` if the value fits, and to `Datum::UInt` otherwise.
 #[must_use]
 pub fn to_integer(value: &Json) -> Option<Datum> {
-    let of_decimal = |value: Decimal| match (value.to_i64(), value.to_u64()) {
+    let from_decimal = |value: Decimal| match (value.to_i64(), value.to_u64()) {
         ((number, true), _) => Some(Datum::Int(number)),
         (_, (number, true)) => Some(Datum::UInt(number)),
         _ => None,
@@ -16,13 +16,13 @@ pub fn to_integer(value: &Json) -> Option<Datum> {
         Json::Int(value) => Some(Datum::Int(*value)),
         Json::UInt(value) => Some(i64::try_from(*value).map_or(Datum::UInt(*value), Datum::Int)),
         Json::Bool(value) => Some(Datum::Int(i64::from(*value))),
-        Json::Decimal(value) => of_decimal(value.rescale(0)),
-        Json::Double(value) => of_decimal(Decimal::from_f64(number::round_half_even(*value))?),
+        Json::Decimal(value) => from_decimal(value.rescale(0)),
+        Json::Double(value) => from_decimal(Decimal::from_f64(number::round_half_even(*value))?),
         Json::String(text) => {
             let digits = text.trim_start();
             let plain = digits.trim_start_matches(['+', '-']).bytes().all(|byte| byte.is_ascii_digit());
-            let (number, used) = number::parse_decimal(digits);
-            (plain && used == Consumed::All).then(|| of_decimal(number)).flatten()
+            let (number, consumed) = number::parse_decimal(digits);
+            (plain && consumed == Consumed::All).then(|| from_decimal(number)).flatten()
         }
         _ => None,
     }

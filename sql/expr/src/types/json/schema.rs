@@ -168,12 +168,13 @@ impl JsonSchema {
                 }
             }
             Json::Object(members) => {
-                let listed = object(members, "patternProperties").iter().map(|(pattern, _)| pattern);
-                let own = match get(members, "pattern") {
+                let property_patterns =
+                    object(members, "patternProperties").iter().map(|(pattern, _)| pattern);
+                let string_pattern = match get(members, "pattern") {
                     Some(Json::String(pattern)) => Some(pattern),
                     _ => None,
                 };
-                for pattern in listed.chain(own) {
+                for pattern in property_patterns.chain(string_pattern) {
                     if let Ok(regex) = Regex::new(pattern) {
                         patterns.insert(pattern.clone(), regex);
                     }
@@ -261,8 +262,8 @@ impl JsonSchema {
             }
             Json::Array(elements) => {
                 self.check_elements(schema, schema_path, elements, document_path)?;
-                let outside = |size: u64| bounds(schema, "minItems", "maxItems", size);
-                outside(elements.len() as u64)
+                let size_violation = |size: u64| bounds_violation(schema, "minItems", "maxItems", size);
+                size_violation(elements.len() as u64)
             }
             Json::Null | Json::Bool(_) => None,
             Json::Int(_) | Json::UInt(_) | Json::Double(_) | Json::Decimal(_) => {
@@ -271,8 +272,9 @@ impl JsonSchema {
             // All remaining types are represented as JSON strings.
             other => {
                 let text = other.to_unquoted();
-                let outside = bounds(schema, "minLength", "maxLength", text.chars().count() as u64);
-                outside.or_else(|| match get(schema, "pattern") {
+                let length_violation =
+                    bounds_violation(schema, "minLength", "maxLength", text.chars().count() as u64);
+                length_violation.or_else(|| match get(schema, "pattern") {
                     Some(Json::String(pattern)) if !self.matches(pattern, &text).unwrap_or(true) => {
                         Some("pattern")
                     }
@@ -305,14 +307,15 @@ impl JsonSchema {
             return Some("enum");
         }
         let accepts = |part: &Json| self.validate_against(part, schema_path, value, document_path).is_ok();
-        let (all, any, one) = (array(schema, "allOf"), array(schema, "anyOf"), array(schema, "oneOf"));
-        if !all.iter().all(accepts) {
+        let (all_of, any_of, one_of) =
+            (array(schema, "allOf"), array(schema, "anyOf"), array(schema, "oneOf"));
+        if !all_of.iter().all(accepts) {
             return Some("allOf");
         }
-        if !any.is_empty() && !any.iter().any(accepts) {
+        if !any_of.is_empty() && !any_of.iter().any(accepts) {
             return Some("anyOf");
         }
-        if !one.is_empty() && one.iter().filter(|part| accepts(part)).count() != 1 {
+        if !one_of.is_empty() && one_of.iter().filter(|part| accepts(part)).count() != 1 {
             return Some("oneOf");
         }
         get(schema, "not").filter(|part| matches!(part, Json::Object(_)) && accepts(part)).map(|_| "not")
@@ -326,44 +329,46 @@ impl JsonSchema {
         document_path: Location<'_>,
     ) -> Result<(), SchemaViolation> {
         let (properties, patterns) = (object(schema, "properties"), object(schema, "patternProperties"));
-        let is_known = |name: &String| {
+        let is_mentioned = |name: &String| {
             array(schema, "required").iter().any(|required| *required == Json::String(name.clone()))
                 || get(object(schema, "dependencies"), name).is_some()
         };
-        let properties_at = Location::Member(&schema_path, "properties");
+        let properties_path = Location::Member(&schema_path, "properties");
         for (name, value) in members {
-            let at = Location::Member(&document_path, name);
+            let member_path = Location::Member(&document_path, name);
             let mut by_pattern =
                 patterns.iter().filter(|(pattern, _)| self.matches(pattern, name) == Some(true)).peekable();
-            let named = get(properties, name).map(|part| (part, Location::Member(&properties_at, name)));
-            let is_named = named.is_some() || is_known(name);
+            let named = get(properties, name).map(|part| (part, Location::Member(&properties_path, name)));
+            let is_named = named.is_some() || is_mentioned(name);
             let other = match get(schema, "additionalProperties") {
                 _ if is_named => named,
                 Some(part @ Json::Object(_)) => {
                     Some((part, Location::Member(&schema_path, "additionalProperties")))
                 }
                 Some(Json::Bool(false)) if by_pattern.peek().is_none() => {
-                    let (schema, document) = (schema_path.to_string(), at.to_string());
+                    let (schema, document) = (schema_path.to_string(), member_path.to_string());
                     return Err(SchemaViolation { keyword: "additionalProperties", schema, document });
                 }
                 _ => None,
             };
             if by_pattern.peek().is_none() {
-                if let Some((part, by)) = other {
-                    self.validate_against(part, by, value, at)?;
+                if let Some((part, subschema_path)) = other {
+                    self.validate_against(part, subschema_path, value, member_path)?;
                 }
                 continue;
             }
-            let by_pattern =
-                by_pattern.all(|(_, part)| self.validate_against(part, Location::Root, value, at).is_ok());
-            let by_other = other.map(|(part, by)| self.validate_against(part, by, value, at).is_ok());
+            let by_pattern = by_pattern
+                .all(|(_, part)| self.validate_against(part, Location::Root, value, member_path).is_ok());
+            let by_other = other.map(|(part, subschema_path)| {
+                self.validate_against(part, subschema_path, value, member_path).is_ok()
+            });
             // Matching `additionalProperties` is an alternative to matching the patterns.
             let is_valid = match by_other {
                 Some(by_other) if !is_named => by_pattern || by_other,
                 by_other => by_pattern && by_other.unwrap_or(true),
             };
             if !is_valid {
-                let (schema, document) = (Location::Root.to_string(), at.to_string());
+                let (schema, document) = (Location::Root.to_string(), member_path.to_string());
                 return Err(SchemaViolation { keyword: "patternProperties", schema, document });
             }
         }
@@ -391,7 +396,7 @@ impl JsonSchema {
         if !array(schema, "required").iter().all(|name| has(name) || has_default(name)) {
             return Some("required");
         }
-        let size = bounds(schema, "minProperties", "maxProperties", members.len() as u64);
+        let size = bounds_violation(schema, "minProperties", "maxProperties", members.len() as u64);
         size.or_else(|| {
             let met = |(name, dependency): &(String, Json)| match dependency {
                 _ if get(members, name).is_none() => true,
@@ -409,27 +414,38 @@ impl JsonSchema {
         elements: &[Json],
         document_path: Location<'_>,
     ) -> Result<(), SchemaViolation> {
-        let (items_at, additional_at) =
+        let (items_path, additional_path) =
             (Location::Member(&schema_path, "items"), Location::Member(&schema_path, "additionalItems"));
         let mut seen = is_true(schema, "uniqueItems").then(HashSet::new);
         for (index, value) in elements.iter().enumerate() {
-            let at = Location::Element(&document_path, index);
+            let element_path = Location::Element(&document_path, index);
             let fail = |keyword| {
-                Err(SchemaViolation { keyword, schema: schema_path.to_string(), document: at.to_string() })
+                Err(SchemaViolation {
+                    keyword,
+                    schema: schema_path.to_string(),
+                    document: element_path.to_string(),
+                })
             };
             match get(schema, "items") {
-                Some(part @ Json::Object(_)) => self.validate_against(part, items_at, value, at)?,
+                Some(part @ Json::Object(_)) => {
+                    self.validate_against(part, items_path, value, element_path)?
+                }
                 Some(Json::Array(parts)) => match (parts.get(index), get(schema, "additionalItems")) {
-                    (Some(part), _) => {
-                        self.validate_against(part, Location::Element(&items_at, index), value, at)?
-                    }
+                    (Some(part), _) => self.validate_against(
+                        part,
+                        Location::Element(&items_path, index),
+                        value,
+                        element_path,
+                    )?,
                     (None, Some(Json::Bool(false))) => return fail("additionalItems"),
-                    (None, Some(part)) => self.validate_against(part, additional_at, value, at)?,
+                    (None, Some(part)) => {
+                        self.validate_against(part, additional_path, value, element_path)?
+                    }
                     (None, None) => {}
                 },
                 _ => {}
             }
-            if seen.as_mut().is_some_and(|known| !known.insert(key(value))) {
+            if seen.as_mut().is_some_and(|keys| !keys.insert(key(value))) {
                 return fail("uniqueItems");
             }
         }
@@ -447,20 +463,26 @@ fn has_type(schema: &Members, value: &Json) -> bool {
         Json::Object(_) => &["object"],
         _ => &["string"],
     };
-    let is = |name: &Json| matches!(name, Json::String(name) if type_names.contains(&name.as_str()));
+    let matches_type =
+        |name: &Json| matches!(name, Json::String(name) if type_names.contains(&name.as_str()));
     match get(schema, "type") {
         None => true,
-        Some(Json::Array(names)) => names.iter().any(is),
-        Some(name) => is(name),
+        Some(Json::Array(names)) => names.iter().any(matches_type),
+        Some(name) => matches_type(name),
     }
 }
 
 /// Returns the keyword whose bound `size` violates, if any.
-fn bounds(schema: &Members, min: &'static str, max: &'static str, size: u64) -> Option<&'static str> {
+fn bounds_violation(
+    schema: &Members,
+    min: &'static str,
+    max: &'static str,
+    size: u64,
+) -> Option<&'static str> {
     if count(schema, min).is_some_and(|min| size < min) {
         return Some(min);
     }
-    count(schema, max).filter(|most| size > *most).map(|_| max)
+    count(schema, max).filter(|limit| size > *limit).map(|_| max)
 }
 
 fn as_integer(value: &Json) -> Option<i128> {
@@ -558,16 +580,19 @@ mod tests {
 
     #[test]
     fn recursive_and_remote_references_are_rejected() {
-        let bad = |schema| JsonSchema::new(parse_preserving_order(schema).unwrap()).err();
-        assert_eq!(bad(r##"{"properties": {"a": {"$ref": "#"}}}"##), Some(JsonSchemaError::TooDeep));
+        let compile_error = |schema| JsonSchema::new(parse_preserving_order(schema).unwrap()).err();
         assert_eq!(
-            bad(r##"{"a": {"$ref": "#/b"}, "b": {"not": {"$ref": "#/a"}}}"##),
+            compile_error(r##"{"properties": {"a": {"$ref": "#"}}}"##),
             Some(JsonSchemaError::TooDeep)
         );
         assert_eq!(
-            bad(r##"{"x": {"$ref": "http://example.org/"}}"##),
+            compile_error(r##"{"a": {"$ref": "#/b"}, "b": {"not": {"$ref": "#/a"}}}"##),
+            Some(JsonSchemaError::TooDeep)
+        );
+        assert_eq!(
+            compile_error(r##"{"x": {"$ref": "http://example.org/"}}"##),
             Some(JsonSchemaError::RemoteReference)
         );
-        assert_eq!(bad(r##"{"a": {"$ref": "#/b"}, "b": {}, "c": {"$ref": "#/b"}}"##), None);
+        assert_eq!(compile_error(r##"{"a": {"$ref": "#/b"}, "b": {}, "c": {"$ref": "#/b"}}"##), None);
     }
 }

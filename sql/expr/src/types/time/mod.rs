@@ -99,7 +99,7 @@ pub fn day_number(year: u32, month: u32, day: u32) -> i64 {
 
 /// Converts a day number to a date. Returns 0000-00-00 outside the range 0000-01-01 to 9999-12-31.
 #[must_use]
-pub fn date_of_day_number(number: i64) -> (u32, u32, u32) {
+pub fn date_from_day_number(number: i64) -> (u32, u32, u32) {
     if !(1..=3_652_424).contains(&number) {
         return (0, 0, 0);
     }
@@ -241,7 +241,7 @@ impl Time {
     #[must_use]
     pub fn from_micros(micros: i64) -> Option<Time> {
         let (day, rest) = (micros.div_euclid(86_400_000_000), micros.rem_euclid(86_400_000_000));
-        let (year, month, date) = date_of_day_number(day);
+        let (year, month, date) = date_from_day_number(day);
         if month == 0 {
             return None;
         }

@@ -149,52 +149,53 @@ fn scan_fields(bytes: &[u8], internal: bool, year_length: usize) -> Option<Scann
         deprecated_delimiter: None,
     };
     let mut width = year_length;
-    let mut at = 0;
-    while f.count < 7 && digit(bytes.get(at)).is_some() {
+    let mut pos = 0;
+    while f.count < 7 && digit(bytes.get(pos)).is_some() {
         let field = f.count;
-        let start = at;
+        let start = pos;
         let mut value = 0u32;
         let unbounded = !internal && field != MICROS;
-        while let Some(d) = digit(bytes.get(at)).filter(|_| unbounded || at - start < width) {
+        while let Some(d) = digit(bytes.get(pos)).filter(|_| unbounded || pos - start < width) {
             value = value * 10 + d;
-            at += 1;
+            pos += 1;
             if value > 999_999 {
                 return None;
             }
         }
         f.values[field] = value;
-        f.lengths[field] = at - start;
+        f.lengths[field] = pos - start;
         f.count += 1;
         width = 2;
-        f.end = at;
-        if at == bytes.len() {
+        f.end = pos;
+        if pos == bytes.len() {
             break;
         }
-        if field == DAY && bytes[at] == b'T' {
-            at += 1;
-            f.end = at;
+        if field == DAY && bytes[pos] == b'T' {
+            pos += 1;
+            f.end = pos;
             continue;
         }
         if field >= SECOND {
-            if let Some(offset) = parse_offset(&bytes[at..]) {
+            if let Some(offset) = parse_offset(&bytes[pos..]) {
                 f.offset = Some(offset);
                 f.end = bytes.len();
                 break;
             }
-            if field == SECOND && bytes[at] == b'.' {
-                at += 1;
-                f.end = at;
+            if field == SECOND && bytes[pos] == b'.' {
+                pos += 1;
+                f.end = pos;
                 width = 6;
                 continue;
             }
             break;
         }
-        let delimiters = at;
-        while at < bytes.len() && (bytes[at].is_ascii_punctuation() || (is_space(bytes[at]) && field == DAY))
+        let delimiters = pos;
+        while pos < bytes.len()
+            && (bytes[pos].is_ascii_punctuation() || (is_space(bytes[pos]) && field == DAY))
         {
-            at += 1;
+            pos += 1;
         }
-        if at == delimiters && !internal {
+        if pos == delimiters && !internal {
             break;
         }
         let standard = match field {
@@ -202,16 +203,17 @@ fn scan_fields(bytes: &[u8], internal: bool, year_length: usize) -> Option<Scann
             DAY => ' ',
             _ => ':',
         };
-        let nonstandard = bytes[delimiters..at]
+        let nonstandard = bytes[delimiters..pos]
             .iter()
             .enumerate()
             .find(|(index, sign)| *index > 0 || char::from(**sign) != standard);
-        if let (None, Some((index, sign)), false) = (f.deprecated_delimiter, nonstandard, at == bytes.len()) {
+        if let (None, Some((index, sign)), false) = (f.deprecated_delimiter, nonstandard, pos == bytes.len())
+        {
             let standard = (index == 0).then_some(standard);
             f.deprecated_delimiter =
                 Some(DeprecatedDelimiter { sign: char::from(*sign), position: delimiters + index, standard });
         }
-        f.end = at;
+        f.end = pos;
     }
     Some(f)
 }
@@ -253,7 +255,7 @@ pub fn parse_datetime(text: &str, rules: DateRules) -> Option<ParsedTime> {
     let blank = |position| DeprecatedDelimiter { sign: ' ', position, standard: None };
     let deprecated_delimiter = match f.deprecated_delimiter {
         _ if skipped > 0 => Some(blank(0)),
-        Some(odd) => Some(odd),
+        Some(delimiter) => Some(delimiter),
         None => (!truncated && offset.is_none() && end < bytes.len()).then(|| blank(end)),
     };
     Some(ParsedTime {
@@ -269,7 +271,7 @@ pub fn parse_datetime(text: &str, rules: DateRules) -> Option<ParsedTime> {
 
 /// Parses a date given as a number: YYMMDD, YYYYMMDD, YYMMDDhhmmss or YYYYMMDDhhmmss.
 #[must_use]
-pub fn datetime_of_number(number: i64, rules: DateRules) -> Option<ParsedTime> {
+pub fn datetime_from_number(number: i64, rules: DateRules) -> Option<ParsedTime> {
     const DAY_END: i64 = 1_231_235_959;
     let has_time = number > 99_991_231;
     let full = match number {
@@ -332,11 +334,11 @@ impl ParsedDuration {
     }
 }
 
-fn number_at(bytes: &[u8], at: &mut usize) -> u64 {
+fn read_number(bytes: &[u8], pos: &mut usize) -> u64 {
     let mut value = 0u64;
-    while let Some(d) = digit(bytes.get(*at)) {
+    while let Some(d) = digit(bytes.get(*pos)) {
         value = value.saturating_mul(10).saturating_add(u64::from(d));
-        *at += 1;
+        *pos += 1;
     }
     value
 }
@@ -361,26 +363,26 @@ pub fn parse_duration(text: &str) -> Option<ParsedDuration> {
         let ParsedTime { seventh_digit, fsp, truncated, .. } = full;
         return Some(ParsedDuration { value, seventh_digit, fsp, truncated, out_of_range: false });
     }
-    let mut at = 0;
-    let [days, hours, minutes, seconds] = clock_fields(bytes, &mut at);
+    let mut pos = 0;
+    let [days, hours, minutes, seconds] = clock_fields(bytes, &mut pos);
     let (mut micros, mut fsp, mut seventh_digit) = (0, 0, 0);
-    if bytes.get(at) == Some(&b'.') {
-        at += 1;
-        while let Some(d) = digit(bytes.get(at)) {
+    if bytes.get(pos) == Some(&b'.') {
+        pos += 1;
+        while let Some(d) = digit(bytes.get(pos)) {
             match fsp {
                 0..=5 => micros = micros * 10 + d,
                 6 => seventh_digit = d,
                 _ => {}
             }
             fsp += 1;
-            at += 1;
+            pos += 1;
         }
         micros *= 10u32.pow(6 - fsp.min(6));
     }
     if minutes > 59 || seconds > 59 {
         return None;
     }
-    let truncated = bytes[at..].iter().any(|b| !is_space(*b));
+    let truncated = bytes[pos..].iter().any(|b| !is_space(*b));
     let hours = days.saturating_mul(24).saturating_add(hours);
     let in_range = Duration::from_parts(negative, hours, minutes as u32, seconds as u32, micros);
     let limit = Duration(if negative { -DURATION_MICROS_MAX } else { DURATION_MICROS_MAX });
@@ -390,29 +392,29 @@ pub fn parse_duration(text: &str) -> Option<ParsedDuration> {
 }
 
 /// Parses the days, hours, minutes and seconds at the start of a TIME string.
-fn clock_fields(bytes: &[u8], at: &mut usize) -> [u64; 4] {
-    let first = number_at(bytes, at);
-    let after_first = *at;
-    while bytes.get(*at).is_some_and(|b| is_space(*b)) {
-        *at += 1;
+fn clock_fields(bytes: &[u8], pos: &mut usize) -> [u64; 4] {
+    let first = read_number(bytes, pos);
+    let after_first = *pos;
+    while bytes.get(*pos).is_some_and(|b| is_space(*b)) {
+        *pos += 1;
     }
     let colon = |at: usize| bytes.get(at) == Some(&b':') && digit(bytes.get(at + 1)).is_some();
     let mut fields = [0u64; 4];
     let mut state;
-    if *at > after_first && digit(bytes.get(*at)).is_some() {
+    if *pos > after_first && digit(bytes.get(*pos)).is_some() {
         fields[0] = first;
-        fields[1] = number_at(bytes, at);
+        fields[1] = read_number(bytes, pos);
         state = 2;
-    } else if *at == after_first && colon(*at) {
+    } else if *pos == after_first && colon(*pos) {
         fields[1] = first;
         state = 2;
     } else {
-        *at = after_first;
+        *pos = after_first;
         return [0, first / 10_000, first / 100 % 100, first % 100];
     }
-    while state < 4 && colon(*at) {
-        *at += 1;
-        fields[state] = number_at(bytes, at);
+    while state < 4 && colon(*pos) {
+        *pos += 1;
+        fields[state] = read_number(bytes, pos);
         state += 1;
     }
     fields
@@ -420,11 +422,11 @@ fn clock_fields(bytes: &[u8], at: &mut usize) -> [u64; 4] {
 
 /// Parses a TIME given as the number hhmmss. Returns `None` if the minutes or seconds exceed 59.
 #[must_use]
-pub fn duration_of_number(number: i64) -> Option<ParsedDuration> {
+pub fn duration_from_number(number: i64) -> Option<ParsedDuration> {
     let magnitude = number.unsigned_abs();
     let negative = number < 0;
     if magnitude > 8_385_959 && !negative && magnitude >= 10_000_000_000 {
-        let full = datetime_of_number(number, DateRules::fuzzy())?;
+        let full = datetime_from_number(number, DateRules::fuzzy())?;
         let value = full.parts.pack().time_of_day();
         return Some(ParsedDuration {
             value,

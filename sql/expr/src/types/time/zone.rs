@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use chrono::{NaiveDate, NaiveDateTime, Offset, TimeZone as _};
 
-use super::{Time, date_of_day_number, day_number};
+use super::{Time, date_from_day_number, day_number};
 use crate::error::{Error, Result};
 
 /// Day number of 1970-01-01.
@@ -152,7 +152,7 @@ fn local_to_utc<Z: chrono::TimeZone>(zone: &Z, local_micros: i64) -> i64 {
     let Some(local) = chrono::DateTime::from_timestamp_micros(local_micros).map(|t| t.naive_utc()) else {
         return local_micros;
     };
-    let offset_of = |at: &NaiveDateTime| match zone.offset_from_local_datetime(at) {
+    let local_offset = |datetime: &NaiveDateTime| match zone.offset_from_local_datetime(datetime) {
         chrono::LocalResult::Single(o) => Some(o.fix().local_minus_utc()),
         // The earlier instant is the one with the larger offset.
         chrono::LocalResult::Ambiguous(a, b) => {
@@ -160,7 +160,7 @@ fn local_to_utc<Z: chrono::TimeZone>(zone: &Z, local_micros: i64) -> i64 {
         }
         chrono::LocalResult::None => None,
     };
-    if let Some(offset) = offset_of(&local) {
+    if let Some(offset) = local_offset(&local) {
         return local_micros - i64::from(offset) * 1_000_000;
     }
     // The time is in a DST gap. Find the transition instant by binary search.
@@ -183,7 +183,7 @@ fn local_to_utc<Z: chrono::TimeZone>(zone: &Z, local_micros: i64) -> i64 {
 /// Converts a day number to a `chrono` date.
 #[must_use]
 pub fn naive_date(day: i64) -> Option<NaiveDate> {
-    let (y, m, d) = date_of_day_number(day);
+    let (y, m, d) = date_from_day_number(day);
     debug_assert!(m == 0 || day_number(y, m, d) == day);
     NaiveDate::from_ymd_opt(y as i32, m, d)
 }

@@ -96,8 +96,8 @@ impl Printer<'_> {
     }
 
     /// Prints an `ON EMPTY` or `ON ERROR` clause; the default, NULL, prints nothing.
-    pub(super) fn json_fallback(&self, otherwise: &JsonFallback, on: &str) -> Option<String> {
-        Some(match otherwise {
+    pub(super) fn json_fallback(&self, fallback: &JsonFallback, on: &str) -> Option<String> {
+        Some(match fallback {
             JsonFallback::Null => String::new(),
             JsonFallback::Error => format!(" error on {on}"),
             JsonFallback::Default(value) => format!(" default {} on {on}", self.expr(value)?),
@@ -152,26 +152,26 @@ impl Printer<'_> {
             _ => Some(0),
         };
         let digits = digits.map(|digits| if digits == 0 { String::new() } else { format!("({digits})") });
-        let one = |text: &str| {
+        let fill_template = |text: &str| {
             let arg = self.expr(args.first()?)?;
             Some(text.replace("{}", &arg))
         };
         Some(match (name, args) {
             ("mod", [a, b]) => self.binary(BinaryOp::Mod, a, b),
-            ("isnull", [_]) => one("({} is null)"),
+            ("isnull", [_]) => fill_template("({} is null)"),
             ("weight_string", [text, length]) => {
                 let parts = (self.expr(text), self.expr(length));
                 parts.0.zip(parts.1).map(|(text, length)| format!("weight_string({text} as char({length}))"))
             }
-            ("date", [_]) => one("cast({} as date)"),
-            ("time", [_]) => one(&format!("cast({{}} as time{})", digits?)),
-            ("timestamp", [_]) => one(&format!("cast({{}} as datetime{})", digits?)),
-            ("weekofyear", [_]) => one("week({},3)"),
-            ("week", [_]) => one("week({},0)"),
-            ("yearweek", [_]) => one("yearweek({},0)"),
-            ("round", [_]) => one("round({},0)"),
-            ("bin", [_]) => one("conv({},10,2)"),
-            ("oct", [_]) => one("conv({},10,8)"),
+            ("date", [_]) => fill_template("cast({} as date)"),
+            ("time", [_]) => fill_template(&format!("cast({{}} as time{})", digits?)),
+            ("timestamp", [_]) => fill_template(&format!("cast({{}} as datetime{})", digits?)),
+            ("weekofyear", [_]) => fill_template("week({},3)"),
+            ("week", [_]) => fill_template("week({},0)"),
+            ("yearweek", [_]) => fill_template("yearweek({},0)"),
+            ("round", [_]) => fill_template("round({},0)"),
+            ("bin", [_]) => fill_template("conv({},10,2)"),
+            ("oct", [_]) => fill_template("conv({},10,8)"),
             ("datediff", [a, b]) => {
                 self.expr(a).and_then(|a| Some(format!("(to_days({a}) - to_days({}))", self.expr(b)?)))
             }
@@ -203,9 +203,9 @@ impl Printer<'_> {
     /// Appends the ORDER BY and SEPARATOR clauses of GROUP_CONCAT.
     fn group_concat_clauses(&self, function: &Function, text: &mut String) -> Option<()> {
         for (position, key) in function.order_by.iter().enumerate() {
-            let before = if position == 0 { " order by " } else { "," };
+            let prefix = if position == 0 { " order by " } else { "," };
             let order = if key.desc { "DESC" } else { "ASC" };
-            let _ = write!(text, "{before}{} {order}", self.expr(&key.expr)?);
+            let _ = write!(text, "{prefix}{} {order}", self.expr(&key.expr)?);
         }
         let separator = function.separator.as_deref().unwrap_or(b",");
         let _ = write!(text, " separator {}", quoted(&String::from_utf8_lossy(separator)));

@@ -232,7 +232,7 @@ impl Printer<'_> {
         let Expr::Binary { op, .. } = expr else { return None };
         let is_and = (*op == BinaryOp::And) != negated;
         let mut parts = Vec::new();
-        operands(expr, is_and, negated, &mut parts);
+        collect_operands(expr, is_and, negated, &mut parts);
         let part = |(part, negated): (&Expr, bool)| {
             if negated { self.negated_condition(part) } else { self.condition(part) }
         };
@@ -242,9 +242,9 @@ impl Printer<'_> {
 
     fn in_list(&self, expr: &Expr, list: &[Expr], negated: bool) -> Option<String> {
         match list {
-            [one] if !matches!(expr, Expr::Row(_)) => {
+            [single] if !matches!(expr, Expr::Row(_)) => {
                 let symbol = if negated { "<>" } else { "=" };
-                Some(format!("({} {symbol} {})", self.expr(expr)?, self.expr(one)?))
+                Some(format!("({} {symbol} {})", self.expr(expr)?, self.expr(single)?))
             }
             _ => Some(format!("({} {}in ({}))", self.expr(expr)?, not(negated), self.list(list)?)),
         }
@@ -356,16 +356,16 @@ impl Printer<'_> {
 }
 
 /// Collects the operands of a chain of AND (or OR), each with a flag that says whether it is negated.
-fn operands<'e>(expr: &'e Expr, is_and: bool, negated: bool, found: &mut Vec<(&'e Expr, bool)>) {
+fn collect_operands<'e>(expr: &'e Expr, is_and: bool, negated: bool, out: &mut Vec<(&'e Expr, bool)>) {
     match expr {
-        Expr::Unary { op: UnaryOp::Not, expr } => operands(expr, is_and, !negated, found),
+        Expr::Unary { op: UnaryOp::Not, expr } => collect_operands(expr, is_and, !negated, out),
         Expr::Binary { op: op @ (BinaryOp::And | BinaryOp::Or), left, right }
             if ((*op == BinaryOp::And) != negated) == is_and =>
         {
-            operands(left, is_and, negated, found);
-            operands(right, is_and, negated, found);
+            collect_operands(left, is_and, negated, out);
+            collect_operands(right, is_and, negated, out);
         }
-        expr => found.push((expr, negated)),
+        expr => out.push((expr, negated)),
     }
 }
 

@@ -103,8 +103,8 @@ impl Printer<'_> {
                 };
                 let side = |side: &SetExpr, list| {
                     let text = self.set_expr(side, list)?;
-                    let other = matches!(side, SetExpr::SetOp { op: inner, .. } if inner != op);
-                    Some(if other { format!("({text})") } else { text })
+                    let needs_parens = matches!(side, SetExpr::SetOp { op: inner, .. } if inner != op);
+                    Some(if needs_parens { format!("({text})") } else { text })
                 };
                 let all = if *all { " all" } else { "" };
                 let right_list = if let ListStyle::Titled(_) = list { ListStyle::Titled(None) } else { list };
@@ -173,8 +173,8 @@ impl Printer<'_> {
             let _ = write!(text, " where {}", self.condition(condition)?);
         }
         for (position, key) in select.group_by.iter().enumerate() {
-            let before = if position == 0 { " group by " } else { "," };
-            let _ = write!(text, "{before}{}", self.key(&key.expr, items)?);
+            let prefix = if position == 0 { " group by " } else { "," };
+            let _ = write!(text, "{prefix}{}", self.key(&key.expr, items)?);
         }
         if select.with_rollup {
             text.push_str(" with rollup");
@@ -183,8 +183,8 @@ impl Printer<'_> {
             let _ = write!(text, " having {}", self.condition(condition)?);
         }
         for (position, (name, window)) in select.windows.iter().enumerate() {
-            let before = if position == 0 { " window " } else { "," };
-            let _ = write!(text, "{before}{} AS {} ", quoted_name(name), self.window(window)?);
+            let prefix = if position == 0 { " window " } else { "," };
+            let _ = write!(text, "{prefix}{} AS {} ", quoted_name(name), self.window(window)?);
         }
         Some(text)
     }
@@ -261,7 +261,7 @@ impl Printer<'_> {
             TableRef::JsonTable(table) => self.json_table(table)?,
             TableRef::Join(join) => self.join(join)?,
             TableRef::List(refs) => match &refs[..] {
-                [one] => self.table_ref(one)?,
+                [single] => self.table_ref(single)?,
                 refs => {
                     let refs = refs.iter().map(|table| self.table_ref(table)).collect::<Option<Vec<_>>>()?;
                     format!("({})", refs.join(" join "))
@@ -328,8 +328,8 @@ impl Printer<'_> {
                 let equal: Vec<String> = equal.collect();
                 match &equal[..] {
                     [] => None,
-                    [one] => Some(one.clone()),
-                    all => Some(format!("({})", all.join(" and "))),
+                    [single] => Some(single.clone()),
+                    conjuncts => Some(format!("({})", conjuncts.join(" and "))),
                 }
             }
             _ => return None,
@@ -385,8 +385,8 @@ fn names_in_parens(names: &[Ident]) -> String {
 fn order_by_clause(keys: &[(String, bool)]) -> String {
     let mut text = String::new();
     for (position, (key, desc)) in keys.iter().enumerate() {
-        let before = if position == 0 { " order by " } else { "," };
-        let _ = write!(text, "{before}{key}{}", if *desc { " desc" } else { "" });
+        let prefix = if position == 0 { " order by " } else { "," };
+        let _ = write!(text, "{prefix}{key}{}", if *desc { " desc" } else { "" });
     }
     text
 }

@@ -22,7 +22,7 @@ impl Parser<'_> {
                 options,
             })));
         }
-        let of = match self.eat_any(&["DATABASE", "SCHEMA", "TABLE"]) {
+        let objects = match self.eat_any(&["DATABASE", "SCHEMA", "TABLE"]) {
             Some("TABLE") => BackupObjects::Tables(self.object_names()?),
             Some(_) if self.eat(Tok::Star) => BackupObjects::AllDatabases,
             Some(_) => BackupObjects::Databases(self.comma_list(Self::ident)?),
@@ -31,10 +31,10 @@ impl Parser<'_> {
         let renamed = if is_restore && self.eat_kw("AS") { Some(self.object_name()?) } else { None };
         self.expect_kw(if is_restore { "FROM" } else { "TO" })?;
         let (url, mut kind, mut as_of) = (self.string()?, BackupKind::Full, None);
-        let verb_options: &[_] =
+        let action_options: &[_] =
             if is_restore { &["AS", "WITHOUT"] } else { &["INCREMENTAL", "CONTINUOUS", "KEEP_VERSIONS"] };
         while let Some(option) = self
-            .eat_any(verb_options)
+            .eat_any(action_options)
             .or_else(|| self.eat_any(&["RATE_LIMIT", "CONCURRENCY", "ENCRYPTION_PASSWORD"]))
         {
             self.eat(Tok::Eq);
@@ -63,8 +63,8 @@ impl Parser<'_> {
                 }
             }
         }
-        let verb =
+        let action =
             if is_restore { BackupAction::Restore { renamed, as_of } } else { BackupAction::Create(kind) };
-        Ok(Statement::Backup(Box::new(Backup { action: verb, objects: of, url, options })))
+        Ok(Statement::Backup(Box::new(Backup { action, objects, url, options })))
     }
 }

@@ -45,13 +45,13 @@ impl Parser<'_> {
     /// # Errors
     ///
     /// Returns a syntax error if the input does not match this rule.
-    pub fn binding_target(&mut self, global: bool, verb: BindingAction) -> Result<Statement> {
+    pub fn binding_target(&mut self, global: bool, action: BindingAction) -> Result<Statement> {
         self.expect_kw("FOR")?;
         if self.eat_kws(&["SQL", "DIGEST"]) {
             let digest = Some(self.string()?);
             return Ok(Statement::Bind(BindingStatement {
                 global,
-                action: verb,
+                action,
                 original: None,
                 hinted: None,
                 digest,
@@ -61,18 +61,18 @@ impl Parser<'_> {
         if self.eat_kw("USING") {
             self.statement_text()?;
         }
-        Ok(Statement::Bind(BindingStatement { global, action: verb, original, hinted: None, digest: None }))
+        Ok(Statement::Bind(BindingStatement { global, action, original, hinted: None, digest: None }))
     }
 
     /// Parses an explainable statement and returns its text.
     fn statement_text(&mut self) -> Result<String> {
-        let begin = self.tok.start;
+        let start = self.tok.start;
         let explainable = self.at_query() || self.is_any(&["INSERT", "REPLACE", "UPDATE", "DELETE"]);
         if !explainable {
             return Err(self.error());
         }
         self.nested(Self::statement)?;
-        let text = self.src[begin..self.tok.start].trim_ascii();
+        let text = self.src[start..self.tok.start].trim_ascii();
         Ok(String::from_utf8_lossy(text).into_owned())
     }
 }

@@ -52,12 +52,12 @@ impl Parser<'_> {
             self.expect_kw("TABLE")?;
             return Ok(Statement::Admin(Admin::Check { tables: self.object_names()?, index: None }));
         }
-        let Some(verb) = self.eat_any(&["CANCEL", "PAUSE", "RESUME", "ALTER"]) else {
+        let Some(keyword) = self.eat_any(&["CANCEL", "PAUSE", "RESUME", "ALTER"]) else {
             return Err(self.error());
         };
         self.expect_kws(&["DDL", "JOBS"])?;
         let ids = self.comma_list(|parser| parser.unsigned())?;
-        let verb = match verb {
+        let action = match keyword {
             "CANCEL" => JobAction::Cancel,
             "PAUSE" => JobAction::Pause,
             "RESUME" => JobAction::Resume,
@@ -67,6 +67,6 @@ impl Parser<'_> {
                 JobAction::Limit(self.unsigned()?)
             }
         };
-        Ok(Statement::Admin(Admin::Jobs { action: verb, ids }))
+        Ok(Statement::Admin(Admin::Jobs { action, ids }))
     }
 }

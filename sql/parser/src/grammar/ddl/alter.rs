@@ -300,8 +300,8 @@ impl Parser<'_> {
             let name = if self.eat_kw("PRIMARY") { "PRIMARY".into() } else { self.ident()? };
             self.expect_kw("ON")?;
             let table = self.object_name()?;
-            let online = self.algorithm_and_lock()?;
-            return Ok(Statement::DropIndex(DropIndex { table, name, online }));
+            let algorithm_and_lock = self.algorithm_and_lock()?;
+            return Ok(Statement::DropIndex(DropIndex { table, name, online: algorithm_and_lock }));
         }
         if self.eat_kw("PREPARE") {
             return Ok(Statement::Deallocate { name: self.ident()? });

@@ -83,10 +83,10 @@ impl Parser<'_> {
         } else {
             None
         };
-        let at = self.tok.start;
+        let offset = self.tok.start;
         let options = self.database_options()?;
         if options == DatabaseOptions::default() {
-            return Err(self.error_at(at));
+            return Err(self.error_at(offset));
         }
         Ok(Statement::AlterDatabase(AlterDatabase { name, options }))
     }
@@ -547,11 +547,11 @@ impl Parser<'_> {
         let table = self.object_name()?;
         let columns = self.paren_list(Self::index_column)?;
         self.index_options(&mut options)?;
-        let online = self.algorithm_and_lock()?;
+        let algorithm_and_lock = self.algorithm_and_lock()?;
         Ok(Statement::CreateIndex(CreateIndex {
             table,
             index: IndexDef { kind, name: Some(name), columns, options },
-            online,
+            online: algorithm_and_lock,
         }))
     }
 

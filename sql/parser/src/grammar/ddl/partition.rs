@@ -9,10 +9,12 @@ use crate::ast::{
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
-const MISMATCH: &str = "Wrong number of partitions defined, mismatch with previous setting";
-const SUB_MISMATCH: &str = "Wrong number of subpartitions defined, mismatch with previous setting";
-const COLUMN_LISTS: &str = "Inconsistency in usage of column lists for partitioning";
-const ROWS: &str = "Row expressions in VALUES IN only allowed for multi-field column partitioning";
+const PARTITION_COUNT_MISMATCH: &str = "Wrong number of partitions defined, mismatch with previous setting";
+const SUBPARTITION_COUNT_MISMATCH: &str =
+    "Wrong number of subpartitions defined, mismatch with previous setting";
+const INCONSISTENT_COLUMN_LISTS: &str = "Inconsistency in usage of column lists for partitioning";
+const ROW_EXPRESSIONS_NOT_ALLOWED: &str =
+    "Row expressions in VALUES IN only allowed for multi-field column partitioning";
 
 /// The constraints that the partitioning function places on the partition definitions.
 #[derive(Clone, Copy)]
@@ -24,8 +26,8 @@ struct PartitionShape {
 }
 
 impl Parser<'_> {
-    fn error_with_reason(&self, reason: &str, at: usize) -> Error {
-        match self.error_at(at) {
+    fn error_with_reason(&self, reason: &str, offset: usize) -> Error {
+        match self.error_at(offset) {
             Error::Parse { near, line } => Error::ParseReason { reason: reason.to_owned(), near, line },
             error => error,
         }
@@ -56,7 +58,7 @@ impl Parser<'_> {
         let start = self.tok.start;
         let partitions = if self.is(Tok::LParen) { self.partition_defs(shape)? } else { Vec::new() };
         if count.is_some_and(|count| !partitions.is_empty() && count != partitions.len() as u64) {
-            return Err(self.error_with_reason(MISMATCH, start));
+            return Err(self.error_with_reason(PARTITION_COUNT_MISMATCH, start));
         }
         self.check_values(function.method, &partitions, start)?;
         Ok(PartitionClause { function, count, sub, sub_count, partitions })
@@ -86,7 +88,7 @@ impl Parser<'_> {
         self.unsigned()
     }
 
-    fn partition_function(&mut self, top: bool) -> Result<PartitionFunctionDef> {
+    fn partition_function(&mut self, is_top_level: bool) -> Result<PartitionFunctionDef> {
         let linear = self.eat_kw("LINEAR");
         let method = match self.eat_any(&["HASH", "KEY"]) {
             Some("HASH") => PartitionMethod::Hash { linear },
@@ -94,13 +96,13 @@ impl Parser<'_> {
                 let mut algorithm = 2;
                 if self.eat_kw("ALGORITHM") {
                     self.expect(Tok::Eq)?;
-                    let at = self.tok.start;
+                    let offset = self.tok.start;
                     algorithm = match self.unsigned()? {
                         number @ (1 | 2) => number as u8,
-                        _ => return Err(self.error_at(at)),
+                        _ => return Err(self.error_at(offset)),
                     };
                 }
-                let columns = match self.next_is_end_of_list() {
+                let columns = match self.at_empty_list() {
                     true => {
                         self.bump();
                         self.bump();
@@ -111,7 +113,7 @@ impl Parser<'_> {
                 let method = PartitionMethod::Key { linear, algorithm };
                 return Ok(PartitionFunctionDef { method, by: PartitionKeyDef::Columns(columns) });
             }
-            None if linear || !top => return Err(self.error()),
+            None if linear || !is_top_level => return Err(self.error()),
             None => match self.eat_any(&["RANGE", "LIST"]) {
                 Some("RANGE") => PartitionMethod::Range,
                 Some(_) => PartitionMethod::List,
@@ -134,7 +136,7 @@ impl Parser<'_> {
         Ok(PartitionFunctionDef { method, by: PartitionKeyDef::Expr(expr, text) })
     }
 
-    fn next_is_end_of_list(&self) -> bool {
+    fn at_empty_list(&self) -> bool {
         self.is(Tok::LParen) && self.peek().kind == Tok::RParen
     }
 
@@ -164,8 +166,8 @@ impl Parser<'_> {
         // All partitions must define the same number of subpartitions.
         match *subpartition_count {
             Some(count) if count != subpartitions.len() => {
-                let at = if subpartitions.is_empty() { self.tok.start } else { start };
-                return Err(self.error_with_reason(SUB_MISMATCH, at));
+                let offset = if subpartitions.is_empty() { self.tok.start } else { start };
+                return Err(self.error_with_reason(SUBPARTITION_COUNT_MISMATCH, offset));
             }
             _ => *subpartition_count = Some(subpartitions.len()),
         }
@@ -184,30 +186,30 @@ impl Parser<'_> {
         if !self.eat_kw("VALUES") {
             return Ok(PartitionValuesDef::None);
         }
-        let only = |name: &str, values: &str| {
+        let wrong_values_error = |name: &str, values: &str| {
             Err(Error::PartitionWrongValues { method: name.to_owned(), values: values.to_owned() })
         };
         if self.eat_kws(&["LESS", "THAN"]) {
             if shape.method.is_some_and(|method| method != PartitionMethod::Range) {
-                return only("RANGE", "LESS THAN");
+                return wrong_values_error("RANGE", "LESS THAN");
             }
             if self.eat_kw("MAXVALUE") {
                 if shape.columns.is_some_and(|columns| columns > 1) {
-                    return Err(self.error_with_reason(COLUMN_LISTS, start));
+                    return Err(self.error_with_reason(INCONSISTENT_COLUMN_LISTS, start));
                 }
                 return Ok(PartitionValuesDef::LessThan(vec![PartitionValueDef::MaxValue]));
             }
             self.expect(Tok::LParen)?;
             let values = self.comma_list(Self::partition_value)?;
             if values.len() < shape.columns.unwrap_or(1) {
-                return Err(self.error_with_reason(COLUMN_LISTS, self.tok.start));
+                return Err(self.error_with_reason(INCONSISTENT_COLUMN_LISTS, self.tok.start));
             }
             self.expect(Tok::RParen)?;
             return Ok(PartitionValuesDef::LessThan(values));
         }
         self.expect_kw("IN")?;
         if shape.method.is_some_and(|method| method != PartitionMethod::List) {
-            return only("LIST", "IN");
+            return wrong_values_error("LIST", "IN");
         }
         let start = self.tok.start;
         self.expect(Tok::LParen)?;
@@ -217,10 +219,10 @@ impl Parser<'_> {
                 p.bump();
                 let row = p.comma_list(Self::value_in_list)?;
                 if shape.method.is_some() && shape.columns.is_none_or(|columns| columns == 1) {
-                    return Err(p.error_with_reason(ROWS, p.tok.start));
+                    return Err(p.error_with_reason(ROW_EXPRESSIONS_NOT_ALLOWED, p.tok.start));
                 }
                 if shape.columns.is_some_and(|columns| columns != row.len()) {
-                    return Err(p.error_with_reason(COLUMN_LISTS, p.tok.start));
+                    return Err(p.error_with_reason(INCONSISTENT_COLUMN_LISTS, p.tok.start));
                 }
                 p.expect(Tok::RParen)?;
                 Ok(row)
@@ -229,7 +231,7 @@ impl Parser<'_> {
         })?;
         self.expect(Tok::RParen)?;
         if shape.columns.is_some_and(|columns| columns > 1) && !rows {
-            return Err(self.error_with_reason(COLUMN_LISTS, start));
+            return Err(self.error_with_reason(INCONSISTENT_COLUMN_LISTS, start));
         }
         Ok(PartitionValuesDef::In(list))
     }
@@ -270,7 +272,7 @@ impl Parser<'_> {
     }
 
     /// Parses partition definitions for an existing table, whose partitioning function is not known here.
-    fn more_partitions(&mut self) -> Result<Vec<PartitionDef>> {
+    fn added_partition_defs(&mut self) -> Result<Vec<PartitionDef>> {
         self.partition_defs(PartitionShape { method: None, columns: None, has_sub: false })
     }
 
@@ -296,7 +298,7 @@ impl Parser<'_> {
             self.bump();
             return Ok(Some(A::Remove));
         }
-        let verbs = [
+        let keywords = [
             "ADD",
             "DROP",
             "TRUNCATE",
@@ -311,17 +313,17 @@ impl Parser<'_> {
             "ANALYZE",
             "CHECK",
         ];
-        if !self.is_any(&verbs) || !self.next_is("PARTITION") {
+        if !self.is_any(&keywords) || !self.next_is("PARTITION") {
             return Ok(None);
         }
-        let verb = self.eat_any(&verbs).ok_or_else(|| self.error())?;
+        let keyword = self.eat_any(&keywords).ok_or_else(|| self.error())?;
         self.expect_kw("PARTITION")?;
-        if !matches!(verb, "DROP" | "EXCHANGE" | "DISCARD" | "IMPORT") {
+        if !matches!(keyword, "DROP" | "EXCHANGE" | "DISCARD" | "IMPORT") {
             self.eat_any(&["NO_WRITE_TO_BINLOG", "LOCAL"]);
         }
-        Ok(Some(match verb {
+        Ok(Some(match keyword {
             "ADD" if self.eat_kw("PARTITIONS") => A::AddCount(self.partition_count()?),
-            "ADD" => A::Add(self.more_partitions()?),
+            "ADD" => A::Add(self.added_partition_defs()?),
             "DROP" => A::Drop(self.comma_list(Self::ident)?),
             "TRUNCATE" => A::Truncate(self.names_or_all()?),
             "COALESCE" => A::Coalesce(self.partition_count()?),
@@ -329,7 +331,7 @@ impl Parser<'_> {
                 true => {
                     let names = self.comma_list(Self::ident)?;
                     self.expect_kw("INTO")?;
-                    A::Reorganize(names, self.more_partitions()?)
+                    A::Reorganize(names, self.added_partition_defs()?)
                 }
                 false => A::Reorganize(Vec::new(), Vec::new()),
             },
@@ -350,7 +352,7 @@ impl Parser<'_> {
             "ANALYZE" => A::Analyze(self.names_or_all()?),
             "OPTIMIZE" => A::Maintain(MaintenanceOp::Optimize, self.names_or_all()?),
             "CHECK" | "REPAIR" => {
-                let kind = if verb == "CHECK" { MaintenanceOp::Check } else { MaintenanceOp::Repair };
+                let kind = if keyword == "CHECK" { MaintenanceOp::Check } else { MaintenanceOp::Repair };
                 let names = self.names_or_all()?;
                 let options = ["QUICK", "FAST", "MEDIUM", "EXTENDED", "CHANGED", "USE_FRM"];
                 while self.eat_any(&options).is_some() || self.eat_kws(&["FOR", "UPGRADE"]) {}
@@ -359,7 +361,7 @@ impl Parser<'_> {
             _ => {
                 self.names_or_all()?;
                 self.expect_kw("TABLESPACE")?;
-                A::Tablespace(verb)
+                A::Tablespace(keyword)
             }
         }))
     }

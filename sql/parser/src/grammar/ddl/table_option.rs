@@ -113,10 +113,10 @@ impl Parser<'_> {
                 let value = match self.eat_kw("DEFAULT") {
                     true => "DEFAULT".to_owned(),
                     false => {
-                        let at = self.tok.start;
+                        let offset = self.tok.start;
                         let value = self.unsigned()?;
                         if value > 1 {
-                            return Err(self.error_at(at));
+                            return Err(self.error_at(offset));
                         }
                         value.to_string()
                     }

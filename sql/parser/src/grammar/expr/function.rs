@@ -96,7 +96,7 @@ const WINDOW_FUNCTIONS: &[&str] = &[
 
 impl Parser<'_> {
     /// Returns true if this word can be a function name when a parenthesis follows.
-    pub fn callable(&self, token: Token) -> bool {
+    pub fn is_callable(&self, token: Token) -> bool {
         let word = self.bytes(token);
         !is_reserved(word) || RESERVED_FUNCTIONS.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
     }
@@ -148,7 +148,7 @@ impl Parser<'_> {
         let expr = match expr {
             // The rules above leave the name empty; use its spelling from the source.
             Expr::Function(mut call) if call.name.is_empty() => {
-                call.name = self.ident_of(token)?;
+                call.name = self.decode_ident(token)?;
                 Expr::Function(call)
             }
             other => other,
@@ -521,10 +521,10 @@ impl Parser<'_> {
             let _ = self.eat_kw("INTEGER") || self.eat_kw("INT");
             return Ok(DataType::plain(if sign == "SIGNED" { TypeName::Signed } else { TypeName::Unsigned }));
         }
-        let at = self.tok.start;
+        let offset = self.tok.start;
         let ty = self.data_type()?;
         if ty.decimals.is_some() && matches!(ty.name, TypeName::Float | TypeName::Double) {
-            return Err(self.error_at(at));
+            return Err(self.error_at(offset));
         }
         use TypeName as T;
         let allowed = matches!(
@@ -541,6 +541,6 @@ impl Parser<'_> {
                 | T::Year
                 | T::Geometry(_)
         );
-        if allowed { Ok(ty) } else { Err(self.error_at(at)) }
+        if allowed { Ok(ty) } else { Err(self.error_at(offset)) }
     }
 }

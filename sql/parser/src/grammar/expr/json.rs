@@ -76,11 +76,11 @@ impl Parser<'_> {
             Some("NULL") => JsonFallback::Null,
             Some("ERROR") => JsonFallback::Error,
             Some(_) => {
-                let at = self.tok.start;
+                let offset = self.tok.start;
                 let negative = self.eat(Tok::Minus);
                 let literal = match self.primary()? {
                     Expr::Literal(literal) if literal != Literal::Null => check(literal)?,
-                    _ => return Err(self.error_at(at)),
+                    _ => return Err(self.error_at(offset)),
                 };
                 let literal = Expr::Literal(literal);
                 JsonFallback::Default(match negative {
@@ -100,10 +100,10 @@ impl Parser<'_> {
     pub fn json_value(&mut self) -> Result<Expr> {
         let document = self.expr()?;
         self.expect(Tok::Comma)?;
-        let at = self.tok.start;
+        let offset = self.tok.start;
         let path = match self.primary()? {
             Expr::Literal(Literal::Str { value, .. }) => String::from_utf8_lossy(&value).into_owned(),
-            _ => return Err(self.error_at(at)),
+            _ => return Err(self.error_at(offset)),
         };
         let returning = if self.eat_kw("RETURNING") { Some(self.cast_type()?) } else { None };
         let (mut on_empty, mut on_error) = (None, None);

@@ -150,9 +150,9 @@ impl<'a> Parser<'a> {
             }
             b'N' if is("NOT") => {
                 let next = self.peek();
-                let found =
+                let is_negatable =
                     ["IN", "LIKE", "BETWEEN", "REGEXP", "RLIKE"].iter().any(|word| self.token_is(next, word));
-                if !found {
+                if !is_negatable {
                     return None;
                 }
                 Infix::Predicate(prec::PREDICATE)
@@ -370,10 +370,10 @@ impl<'a> Parser<'a> {
             Tok::Float => Literal::Float(self.number_text()),
             Tok::Str | Tok::NationalStr => {
                 let token = self.bump();
-                let mut value = self.string_of(token);
+                let mut value = self.decode_string(token);
                 while self.is(Tok::Str) {
                     let token = self.bump();
-                    value.extend(self.string_of(token));
+                    value.extend(self.decode_string(token));
                 }
                 let charset = if kind == Tok::NationalStr {
                     self.warn_national_charset();
@@ -383,8 +383,8 @@ impl<'a> Parser<'a> {
                 };
                 return Ok(Literal::Str { value, charset });
             }
-            Tok::HexStr | Tok::HexNum => Literal::Hex { value: self.hex_of(self.tok), charset },
-            Tok::BitStr | Tok::BitNum => Literal::Bit { value: self.bits_of(self.tok), charset },
+            Tok::HexStr | Tok::HexNum => Literal::Hex { value: self.decode_hex(self.tok), charset },
+            Tok::BitStr | Tok::BitNum => Literal::Bit { value: self.decode_bits(self.tok), charset },
             _ => return Err(self.error()),
         };
         self.bump();
@@ -580,9 +580,9 @@ impl<'a> Parser<'a> {
     #[inline(never)]
     fn name_primary(&mut self) -> Result<Expr> {
         let token = self.tok;
-        if self.peek().kind == Tok::LParen && token.kind == Tok::Word && self.callable(token) {
+        if self.peek().kind == Tok::LParen && token.kind == Tok::Word && self.is_callable(token) {
             self.bump();
-            let name = self.ident_of(token)?;
+            let name = self.decode_ident(token)?;
             return self.call(None, name);
         }
         let name = self.ident()?;

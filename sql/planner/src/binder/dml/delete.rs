@@ -19,8 +19,8 @@ impl Binder<'_> {
         };
         let mut source = self.bind_source(&delete.from, delete.where_.as_ref())?;
         let mut targets = Vec::new();
-        if let ([], [ast::TableRef::Table(only)]) = (&delete.targets[..], &delete.from[..]) {
-            let table = only.alias.clone().unwrap_or_else(|| only.name.name.clone());
+        if let ([], [ast::TableRef::Table(factor)]) = (&delete.targets[..], &delete.from[..]) {
+            let table = factor.alias.clone().unwrap_or_else(|| factor.name.name.clone());
             let target = self.delete_target(&source.scans, &ast::ObjectName::bare(table.clone()))?;
             targets.push(target.ok_or(Error::NonUpdatableTable { table, statement: "DELETE" })?);
         }
@@ -41,7 +41,7 @@ impl Binder<'_> {
         }
         self.record_modified_views(TableAction::Delete, &source.scans, &targets);
         self.sort_and_limit(&mut source, &delete.order_by, delete.limit.as_ref())?;
-        let (reader, targets) = self.reader(source, &targets, &[]);
+        let (reader, targets) = self.build_reader(source, &targets, &[]);
         Ok(DeletePlan { reader, targets, ignore: delete.ignore })
     }
 }

@@ -55,20 +55,20 @@ impl Binder<'_> {
         if !insert.on_duplicate.is_empty() {
             required = required.or(Privileges::UPDATE);
         }
-        let listed = insert.has_columns.then_some(&insert.columns[..]);
-        let target = self.insert_target(&insert.table, listed, required, "INSERT")?;
+        let column_list = insert.has_columns.then_some(&insert.columns[..]);
+        let target = self.insert_target(&insert.table, column_list, required, "INSERT")?;
         let columns = insert_columns(insert, &target)?;
         let source = match &insert.source {
             ast::InsertSource::Values(rows) => {
                 InsertSource::Values(self.bind_values_rows(rows, insert, &columns, &target)?)
             }
             ast::InsertSource::Query(query) => {
-                let named = on_duplicate_source_columns(insert, query, &target);
-                let plan = match named.is_empty() {
+                let extra_columns = on_duplicate_source_columns(insert, query, &target);
+                let plan = match extra_columns.is_empty() {
                     true => self.bind_query(query, None)?,
-                    false => self.bind_query(&with_extra_columns(query, &named), None)?,
+                    false => self.bind_query(&with_extra_columns(query, &extra_columns), None)?,
                 };
-                if plan.schema().len() != columns.len() + named.len() {
+                if plan.schema().len() != columns.len() + extra_columns.len() {
                     return Err(Error::WrongValueCountOnRow { row: 1 });
                 }
                 columns.iter().try_for_each(|offset| reject_generated_value(&target.table, *offset))?;
@@ -98,7 +98,7 @@ impl Binder<'_> {
     pub(crate) fn insert_target(
         &mut self,
         name: &ast::ObjectName,
-        listed: Option<&[String]>,
+        column_list: Option<&[String]>,
         required: Privileges,
         statement: &'static str,
     ) -> Result<InsertTarget<LogicalPlan>> {
@@ -107,7 +107,7 @@ impl Binder<'_> {
         if table.kind == TableKind::System {
             return Err(access.denied_database(&db));
         }
-        if listed.is_none() {
+        if column_list.is_none() {
             // As for `*`, access to the table is denied if any of its columns is denied.
             let columns = table.public_columns().map(|(_, column)| column.name.as_str());
             if access.check_columns(Privileges::INSERT, &db, &table.name, columns).is_err() {
@@ -116,10 +116,10 @@ impl Binder<'_> {
         }
         if table.kind == TableKind::View {
             self.next_id = ROW_IDS_MAX;
-            return self.bind_insert_view(name, listed, statement);
+            return self.bind_insert_view(name, column_list, statement);
         }
         self.next_id = 2 * table.columns.len();
-        Ok(InsertTarget::of_table(db, table))
+        Ok(InsertTarget::for_table(db, table))
     }
 
     fn bind_values_rows(
@@ -135,7 +135,7 @@ impl Binder<'_> {
         let chain = Rc::new(ScopeChain::new(scope, None));
         let mut names = ExprScope::new(&chain, Clause::FieldList);
         names.single_row = true;
-        self.assigning = rows.iter().flatten().any(ast::Expr::has_assignment);
+        self.assigns_user_vars = rows.iter().flatten().any(ast::Expr::has_assignment);
         let ignored = self.ignored_columns(rows, columns, table);
         let mut bound = Vec::with_capacity(rows.len());
         for (i, row) in rows.iter().enumerate() {
@@ -176,14 +176,14 @@ impl Binder<'_> {
         if eval.sql_mode.is_strict() {
             return Vec::new();
         }
-        let is_given = |position: usize| {
+        let has_explicit_value = |position: usize| {
             rows.iter()
                 .any(|row| row.get(position).is_some_and(|value| !matches!(value, ast::Expr::Default(None))))
         };
         let mut ignored = Vec::new();
         for (position, offset) in columns.iter().enumerate() {
             if let Err(error) = reject_generated_value(table, *offset)
-                && is_given(position)
+                && has_explicit_value(position)
             {
                 eval.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
                 ignored.push(*offset);
@@ -228,17 +228,18 @@ impl Binder<'_> {
             scope.add_table(db, alias, new_row)?;
         }
         if let InsertSource::Query(plan) = source {
-            let (listed, named) = plan.schema().columns.split_at(columns.len());
-            let known = scope.columns.iter().map(|c| &c.column).chain(named);
-            let known: HashSet<String> = known.map(|column| column.name.to_lowercase()).collect();
-            let listed = listed.iter().filter(|c| !known.contains(&c.name.to_lowercase()));
-            let of_source = |column: &OutputColumn| ScopeColumn {
+            let (listed, extra_columns) = plan.schema().columns.split_at(columns.len());
+            let columns_in_scope = scope.columns.iter().map(|c| &c.column).chain(extra_columns);
+            let names_in_scope: HashSet<String> =
+                columns_in_scope.map(|column| column.name.to_lowercase()).collect();
+            let listed = listed.iter().filter(|c| !names_in_scope.contains(&c.name.to_lowercase()));
+            let to_scope_column = |column: &OutputColumn| ScopeColumn {
                 column: column.clone(),
                 visible: true,
                 coalesced: false,
                 position: 0,
             };
-            scope.columns.extend(listed.chain(named).map(of_source));
+            scope.columns.extend(listed.chain(extra_columns).map(to_scope_column));
         }
         let chain = Rc::new(ScopeChain::new(scope, None));
         let mut names = ExprScope::new(&chain, Clause::FieldList);
@@ -246,10 +247,10 @@ impl Binder<'_> {
         let mut assignments = Vec::with_capacity(insert.on_duplicate.len());
         for assignment in &insert.on_duplicate {
             let name = &assignment.column;
-            let of_table = name.table.as_ref().is_none_or(|alias| names_equal(alias, &target.name));
+            let is_target_column = name.table.as_ref().is_none_or(|alias| names_equal(alias, &target.name));
             let column = target
                 .offset(&name.name)
-                .filter(|_| of_table)
+                .filter(|_| is_target_column)
                 .ok_or_else(|| Error::bad_field(name.to_string(), Clause::FieldList.name()))?;
             if !matches!(assignment.value, ast::Expr::Default(None)) {
                 reject_generated_value(table, column)?;
@@ -327,23 +328,26 @@ fn on_duplicate_source_columns(
             .iter()
             .any(|item| matches!(item, ast::SelectItem::Expr { title, .. } if names_equal(title, name)))
     };
-    let of_source = |name: &&ast::ColumnName| match &name.table {
+    let is_source_column = |name: &&ast::ColumnName| match &name.table {
         Some(alias) => !names_equal(alias, &target.name),
         None => target.offset(&name.name).is_none() && !is_title(&name.name),
     };
-    let mut named: Vec<ast::ColumnName> = Vec::new();
-    for name in
-        insert.on_duplicate.iter().flat_map(|assignment| assignment.value.column_names()).filter(of_source)
+    let mut columns: Vec<ast::ColumnName> = Vec::new();
+    for name in insert
+        .on_duplicate
+        .iter()
+        .flat_map(|assignment| assignment.value.column_names())
+        .filter(is_source_column)
     {
-        if !named.contains(name) {
-            named.push(name.clone());
+        if !columns.contains(name) {
+            columns.push(name.clone());
         }
     }
-    named
+    columns
 }
 
 /// Returns `query` with `extra_columns` appended to its select list.
-fn with_extra_columns(query: &ast::Query, named: &[ast::ColumnName]) -> ast::Query {
+fn with_extra_columns(query: &ast::Query, extra_columns: &[ast::ColumnName]) -> ast::Query {
     let mut query = query.clone();
     if let ast::SetExpr::Select(select) = &mut query.body {
         let item = |name: &ast::ColumnName| ast::SelectItem::Expr {
@@ -351,7 +355,7 @@ fn with_extra_columns(query: &ast::Query, named: &[ast::ColumnName]) -> ast::Que
             alias: None,
             title: name.name.clone(),
         };
-        select.items.extend(named.iter().map(item));
+        select.items.extend(extra_columns.iter().map(item));
     }
     query
 }

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::binder::query::from::BoundFrom;
-use crate::binder::query::limited;
 use crate::binder::query::locking::for_each_scan;
+use crate::binder::query::with_limit;
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr};
 use crate::plan::TableAction;
@@ -50,7 +50,8 @@ impl Binder<'_> {
         let mut assignments = Vec::with_capacity(update.assignments.len());
         let chain = Rc::clone(&source.chain);
         let mut names = ExprScope::new(&chain, Clause::FieldList);
-        self.assigning = update.assignments.iter().any(|assignment| assignment.value.has_assignment());
+        self.assigns_user_vars =
+            update.assignments.iter().any(|assignment| assignment.value.has_assignment());
         for assignment in &update.assignments {
             let column = chain.scope.find(&assignment.column, Clause::FieldList)?;
             let column = column
@@ -92,7 +93,7 @@ impl Binder<'_> {
             }
         }
         used.extend(checks.iter().flat_map(|check| check.check.columns()));
-        let (reader, targets) = self.reader(source, &targets, &used);
+        let (reader, targets) = self.build_reader(source, &targets, &used);
         Ok(UpdatePlan { reader, targets, assignments, checks, ignore: update.ignore })
     }
 
@@ -137,13 +138,13 @@ impl Binder<'_> {
         if !keys.is_empty() {
             plan = LogicalPlan::Sort { input: Box::new(plan), keys };
         }
-        source.plan = limited(plan, self.bind_limit(limit)?);
+        source.plan = with_limit(plan, self.bind_limit(limit)?);
         Ok(())
     }
 
     /// Builds the reader plan: the complete rows of the targets, followed by the other columns that the
     /// assignments use.
-    pub(crate) fn reader(
+    pub(crate) fn build_reader(
         &mut self,
         source: DmlSource,
         targets: &[usize],
@@ -159,11 +160,12 @@ impl Binder<'_> {
             let partitions = scan.partitions.as_ref().and_then(|read| read.named.clone());
             bound.push(DmlTarget { db, table, first_column, partitions, definer });
         }
-        let all = source.plan.schema();
+        let source_schema = source.plan.schema();
         for &id in used {
-            if let Some(position) = all.position(id).filter(|_| !columns.iter().any(|column| column.id == id))
+            if let Some(position) =
+                source_schema.position(id).filter(|_| !columns.iter().any(|column| column.id == id))
             {
-                columns.push(all.columns[position].clone());
+                columns.push(source_schema.columns[position].clone());
             }
         }
         let exprs = columns.iter().map(column_expr).collect();
@@ -176,7 +178,7 @@ impl Binder<'_> {
 /// Rejects changes to the primary key or partitioning columns of a table that is updated under two aliases,
 /// because one update would move the row that the other refers to.
 fn check_updated_twice(scans: &[LogicalScan], targets: &[usize], assignments: &[Assignment]) -> Result<()> {
-    let moves = |target: usize| {
+    let updates_key = |target: usize| {
         let table = &scans[targets[target]].table;
         let key = table.primary().into_iter().flat_map(|primary| &primary.columns);
         let partitions = scans[targets[target]].partitions.iter().flat_map(|read| read.router.offsets());
@@ -186,7 +188,7 @@ fn check_updated_twice(scans: &[LogicalScan], targets: &[usize], assignments: &[
     for second in 0..targets.len() {
         for first in 0..second {
             let (a, b) = (&scans[targets[first]], &scans[targets[second]]);
-            if a.table.id == b.table.id && (moves(first) || moves(second)) {
+            if a.table.id == b.table.id && (updates_key(first) || updates_key(second)) {
                 return Err(Error::MultiUpdateKeyConflict {
                     first: a.alias.clone(),
                     second: b.alias.clone(),

@@ -41,16 +41,17 @@ impl Binder<'_> {
         let views = std::mem::take(&mut self.view_targets.views);
         for view in &views {
             let is_base_table = |target: &usize| view.has_base_scan(&scans[*target]);
-            let own: Vec<usize> = (0..targets.len()).filter(|i| is_base_table(&targets[*i])).collect();
-            if own.len() > 1 {
+            let view_targets: Vec<usize> =
+                (0..targets.len()).filter(|i| is_base_table(&targets[*i])).collect();
+            if view_targets.len() > 1 {
                 return Err(Error::ViewMultiUpdate { view: view.name.clone() });
             }
-            if own.is_empty() {
+            if view_targets.is_empty() {
                 continue;
             }
             for condition in &view.checks {
                 let check = self.row_check(condition, scans)?;
-                checks.push(ViewCheck { view: view.name.clone(), check, targets: own.clone() });
+                checks.push(ViewCheck { view: view.name.clone(), check, targets: view_targets.clone() });
             }
         }
         self.view_targets.views = views;
@@ -59,7 +60,7 @@ impl Binder<'_> {
 
     /// Builds a check over the inserted row. A condition that references another table of a join view
     /// evaluates to NULL.
-    pub(crate) fn check_of_new_row(
+    pub(crate) fn inserted_row_check(
         &mut self,
         condition: &ViewCondition,
         scan: &LogicalScan,
@@ -97,8 +98,8 @@ impl Binder<'_> {
             subqueries.push(RowSubquery { plan, kind: *kind, slot, bindings });
         }
         let check = RowCheck { condition: expr, subqueries };
-        let is_known = |id: &ColumnId| scans.iter().any(|scan| scan.schema.contains(*id));
-        match check.columns().iter().all(is_known) {
+        let is_scan_column = |id: &ColumnId| scans.iter().any(|scan| scan.schema.contains(*id));
+        match check.columns().iter().all(is_scan_column) {
             true => Ok(check),
             false => Err(Error::not_supported("such a subquery in a view WITH CHECK OPTION")),
         }

@@ -121,10 +121,10 @@ impl Binder<'_> {
                 let value = self.bind_expr(expr, names)?;
                 self.call("extract", vec![unit_expr(*unit), value])
             }
-            E::Trim { side, remove: what, from } => {
+            E::Trim { side, remove: remove_expr, from } => {
                 let value = self.bind_expr(from, names)?;
-                let remove = match what {
-                    Some(what) => self.bind_expr(what, names)?,
+                let remove = match remove_expr {
+                    Some(remove_expr) => self.bind_expr(remove_expr, names)?,
                     None => Expr::string(" ", self.ctx.statement.eval.connection_collation),
                 };
                 let side = match side {
@@ -146,9 +146,9 @@ impl Binder<'_> {
                 }
             }
             E::Unit(unit) => Ok(unit_expr(*unit)),
-            E::Default(Some(name)) => self.bind_default_of(name, names),
+            E::Default(Some(name)) => self.bind_default_function(name, names),
             E::Default(None) => Err(Error::not_supported("DEFAULT here")),
-            E::Values(name) => self.bind_values_of(name, names),
+            E::Values(name) => self.bind_values_function(name, names),
             E::Match { .. } => Err(Error::not_supported("MATCH ... AGAINST")),
             other => Err(Error::internal(format!("cannot bind expression {other:?}"))),
         }
@@ -185,7 +185,7 @@ impl Binder<'_> {
                 Ok(values)
             }
             ast::Expr::Subquery(query) => self.bind_row_subquery(query, names),
-            one => Ok(vec![self.bind_expr(one, names)?]),
+            scalar => Ok(vec![self.bind_expr(scalar, names)?]),
         }
     }
 
@@ -256,13 +256,13 @@ impl Binder<'_> {
         let (l, r) = pairs.next().ok_or(Error::OperandColumns { columns: 1 })?;
         match op {
             BinaryOp::Eq | BinaryOp::NullSafeEq | BinaryOp::Ne => {
-                let each = if op == BinaryOp::NullSafeEq { "<=>" } else { "=" };
-                let mut all = self.call(each, vec![l, r])?;
+                let equality_op = if op == BinaryOp::NullSafeEq { "<=>" } else { "=" };
+                let mut conjunction = self.call(equality_op, vec![l, r])?;
                 for (l, r) in pairs {
-                    let one = self.call(each, vec![l, r])?;
-                    all = self.call("and", vec![one, all])?;
+                    let equality = self.call(equality_op, vec![l, r])?;
+                    conjunction = self.call("and", vec![equality, conjunction])?;
                 }
-                self.negate_if(op == BinaryOp::Ne, all)
+                self.negate_if(op == BinaryOp::Ne, conjunction)
             }
             _ => {
                 // Lexicographic order: the last column uses the operator itself, and earlier ones its strict
@@ -271,10 +271,10 @@ impl Binder<'_> {
                 let mut result = self.call(name, vec![l, r])?;
                 let strict = name.trim_end_matches('=');
                 for (l, r) in pairs {
-                    let decided = self.call(strict, vec![l.clone(), r.clone()])?;
+                    let strict_comparison = self.call(strict, vec![l.clone(), r.clone()])?;
                     let equal = self.call("=", vec![l, r])?;
                     let rest = self.call("and", vec![equal, result])?;
-                    result = self.call("or", vec![decided, rest])?;
+                    result = self.call("or", vec![strict_comparison, rest])?;
                 }
                 Ok(result)
             }
@@ -304,17 +304,17 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         if matches!(expr, ast::Expr::Row(_)) || matches!(list, [ast::Expr::Row(_), ..]) {
             let left = self.bind_row(expr, names)?;
-            let mut any: Option<Expr> = None;
+            let mut disjunction: Option<Expr> = None;
             for item in list {
                 let right = self.bind_row(item, names)?;
-                let one = self.compare_rows(BinaryOp::Eq, left.clone(), right)?;
-                any = Some(match any {
-                    None => one,
-                    Some(before) => self.call("or", vec![before, one])?,
+                let equality = self.compare_rows(BinaryOp::Eq, left.clone(), right)?;
+                disjunction = Some(match disjunction {
+                    None => equality,
+                    Some(previous) => self.call("or", vec![previous, equality])?,
                 });
             }
-            let any = any.ok_or_else(|| Error::internal("IN without values"))?;
-            return self.negate_if(negated, any);
+            let disjunction = disjunction.ok_or_else(|| Error::internal("IN without values"))?;
+            return self.negate_if(negated, disjunction);
         }
         let mut args = vec![self.bind_expr(expr, names)?];
         for item in list {
@@ -429,7 +429,7 @@ impl Binder<'_> {
         }
     }
 
-    fn bind_default_of(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
+    fn bind_default_function(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
         self.record_column(name, names);
         let column = names.chain.resolve(name, names.clause)?;
         if let Some(info) = self.definition_columns.get(column.id) {
@@ -444,7 +444,7 @@ impl Binder<'_> {
     }
 
     /// Binds `VALUES(c)`, a column of the row that would have been inserted.
-    fn bind_values_of(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
+    fn bind_values_function(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
         let column = names.chain.resolve(name, names.clause)?;
         Ok(match names.values_row {
             Some(first) if column.id < first => {

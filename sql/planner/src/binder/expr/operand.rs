@@ -85,7 +85,7 @@ impl Binder<'_> {
         }
         self.cacheable = false;
         let mut args = vec![Expr::string(name, Collation::DEFAULT)];
-        if !self.assigning {
+        if !self.assigns_user_vars {
             return self.call("getvar", args);
         }
         if let Some(ty) = self.assigned_types.get(&name.to_lowercase()) {
@@ -111,7 +111,7 @@ impl Binder<'_> {
 
     pub(super) fn bind_column(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
         self.record_column(name, names);
-        match self.bind_own_column(name, names) {
+        match self.bind_scope_column(name, names) {
             Err(error @ Error::BadField { .. }) if name.table.is_none() => {
                 let item = names.chain.outer_item(&name.name)?.ok_or(error)?;
                 // A window result that comes through a derived table is an ordinary column.
@@ -126,7 +126,7 @@ impl Binder<'_> {
         }
     }
 
-    fn bind_own_column(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
+    fn bind_scope_column(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
         if names.clause == Clause::Having && !names.in_aggregate {
             return bind_having_column(name, names);
         }
@@ -165,17 +165,18 @@ fn bind_having_column(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Resu
     if name.table.is_none()
         && let Some(item) = find_item_by_title(names.items, name, Clause::Having)?
     {
-        let computes = |id: &ColumnId| names.aggregates.as_ref().is_some_and(|a| a.windows.computes(*id));
-        if item.expr.columns().iter().any(computes) {
+        let is_window_result =
+            |id: &ColumnId| names.aggregates.as_ref().is_some_and(|a| a.windows.computes(*id));
+        if item.expr.columns().iter().any(is_window_result) {
             return Err(Error::MisplacedWindowAlias { name: name.name.clone() });
         }
         return Ok(item.expr.clone());
     }
     match local {
         Some(column) => {
-            let listed =
+            let is_selected =
                 names.items.iter().any(|item| item.column.as_ref().is_some_and(|c| c.id == column.id));
-            if listed {
+            if is_selected {
                 Ok(column_expr(column))
             } else {
                 Err(Error::bad_field(name.to_string(), Clause::Having.name()))

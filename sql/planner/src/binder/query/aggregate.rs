@@ -62,7 +62,7 @@ pub(crate) fn is_aggregate(name: &str) -> bool {
         "variance",
         "approx_count_distinct",
     ];
-    NAMES.iter().any(|known| name.eq_ignore_ascii_case(known))
+    NAMES.iter().any(|candidate| name.eq_ignore_ascii_case(candidate))
 }
 
 impl Binder<'_> {
@@ -80,11 +80,11 @@ impl Binder<'_> {
         let bound = self.bind_call(function, names);
         names.in_aggregate = false;
         let call = bound?;
-        let inside: Vec<ColumnId> =
+        let argument_subqueries: Vec<ColumnId> =
             names.applies[applies_before..].iter().map(|apply| apply.output.id).collect();
         let keys = call.order_by.iter().map(|key| &key.expr);
         let columns: Vec<ColumnId> = call.args.iter().chain(keys).flat_map(Expr::columns).collect();
-        if inside.is_empty()
+        if argument_subqueries.is_empty()
             && let Some(outer) = names.chain.aggregation_scope(&columns, names.aggregates.is_some())
             && let Some(calls) = &mut *outer.aggregates.borrow_mut()
         {
@@ -93,9 +93,9 @@ impl Binder<'_> {
             return Ok(expr);
         }
         let Some(aggregates) = &mut names.aggregates else { return Err(Error::InvalidGroupFunction) };
-        aggregates.argument_subqueries.extend(inside);
-        if let Some(same) = aggregates.calls.iter().find(|other| is_same_call(other, &call)) {
-            return Ok(crate::binder::column_expr(&same.output));
+        aggregates.argument_subqueries.extend(argument_subqueries);
+        if let Some(existing) = aggregates.calls.iter().find(|other| is_same_call(other, &call)) {
+            return Ok(crate::binder::column_expr(&existing.output));
         }
         let expr = crate::binder::column_expr(&call.output);
         aggregates.calls.push(call);
@@ -138,11 +138,11 @@ impl Binder<'_> {
 
     /// Collects functional dependencies `column = f(sources)` from equalities that hold for every row of the
     /// plan and from computed columns of derived tables.
-    fn collect_equalities(&self, plan: &LogicalPlan, found: &mut Vec<(ColumnId, Vec<ColumnId>)>) {
+    fn collect_equalities(&self, plan: &LogicalPlan, dependencies: &mut Vec<(ColumnId, Vec<ColumnId>)>) {
         match plan {
             LogicalPlan::Filter { input, predicates } => {
-                predicates.iter().for_each(|predicate| equality(predicate, found));
-                self.collect_equalities(input, found);
+                predicates.iter().for_each(|predicate| collect_equality(predicate, dependencies));
+                self.collect_equalities(input, dependencies);
             }
             LogicalPlan::Join(join) => {
                 let (preserved, nullable) = match join.kind {
@@ -150,13 +150,15 @@ impl Binder<'_> {
                     JoinKind::Left => (&join.left, Some(&join.right)),
                     _ => (&join.left, None),
                 };
-                self.collect_equalities(preserved, found);
+                self.collect_equalities(preserved, dependencies);
                 match nullable {
-                    Some(nullable) => self.collect_nullable_side(preserved, nullable, &join.filter, found),
+                    Some(nullable) => {
+                        self.collect_nullable_side(preserved, nullable, &join.filter, dependencies)
+                    }
                     None if matches!(join.kind, JoinKind::Inner | JoinKind::Semi) => {
-                        join.filter.iter().for_each(|predicate| equality(predicate, found));
+                        join.filter.iter().for_each(|predicate| collect_equality(predicate, dependencies));
                         if join.kind == JoinKind::Inner {
-                            self.collect_equalities(&join.right, found);
+                            self.collect_equalities(&join.right, dependencies);
                         }
                     }
                     None => {}
@@ -165,33 +167,33 @@ impl Binder<'_> {
             LogicalPlan::Project { input, exprs, schema } => {
                 for (expr, column) in exprs.iter().zip(&schema.columns) {
                     if expr.volatility() < rutile_expr::Volatility::Volatile {
-                        found.push((column.id, expr.columns()));
+                        dependencies.push((column.id, expr.columns()));
                     }
                 }
-                self.collect_equalities(input, found);
+                self.collect_equalities(input, dependencies);
             }
             LogicalPlan::Aggregate(aggregate) => {
                 let group: Vec<ColumnId> = aggregate.schema.ids().take(aggregate.group.len()).collect();
-                found.extend(aggregate.schema.ids().skip(group.len()).map(|id| (id, group.clone())));
-                self.collect_equalities(&aggregate.input, found);
+                dependencies.extend(aggregate.schema.ids().skip(group.len()).map(|id| (id, group.clone())));
+                self.collect_equalities(&aggregate.input, dependencies);
             }
             LogicalPlan::Distinct { input }
             | LogicalPlan::Sort { input, .. }
             | LogicalPlan::Limit { input, .. }
             | LogicalPlan::Lock { input, .. } => {
-                self.collect_equalities(input, found);
+                self.collect_equalities(input, dependencies);
             }
-            LogicalPlan::Apply(apply) => self.collect_equalities(&apply.outer, found),
+            LogicalPlan::Apply(apply) => self.collect_equalities(&apply.outer, dependencies),
             // The first reference uses the column ids of the CTE's own plan.
             LogicalPlan::CteRead(read) => {
                 let CteRows::All(cte) = read.source else { return };
-                let inside = &self.bound_ctes[cte].plan;
-                if read.schema.ids().eq(inside.schema().ids()) {
-                    self.collect_equalities(inside, found);
+                let cte_plan = &self.bound_ctes[cte].plan;
+                if read.schema.ids().eq(cte_plan.schema().ids()) {
+                    self.collect_equalities(cte_plan, dependencies);
                 }
             }
-            LogicalPlan::JsonTable(table) => self.collect_equalities(&table.input, found),
-            LogicalPlan::Window(window) => self.collect_equalities(&window.input, found),
+            LogicalPlan::JsonTable(table) => self.collect_equalities(&table.input, dependencies),
+            LogicalPlan::Window(window) => self.collect_equalities(&window.input, dependencies),
             LogicalPlan::Scan(_)
             | LogicalPlan::Values { .. }
             | LogicalPlan::Union { .. }
@@ -206,19 +208,19 @@ impl Binder<'_> {
         preserved: &LogicalPlan,
         nullable: &LogicalPlan,
         filter: &[Expr],
-        found: &mut Vec<(ColumnId, Vec<ColumnId>)>,
+        dependencies: &mut Vec<(ColumnId, Vec<ColumnId>)>,
     ) {
         if filter.iter().any(|part| part.volatility() == rutile_expr::Volatility::Volatile) {
             return;
         }
-        let mut inside = Vec::new();
-        self.collect_equalities(nullable, &mut inside);
-        filter.iter().for_each(|predicate| equality(predicate, &mut inside));
-        inside.retain(|(column, _)| nullable.schema().contains(*column));
+        let mut nullable_dependencies = Vec::new();
+        self.collect_equalities(nullable, &mut nullable_dependencies);
+        filter.iter().for_each(|predicate| collect_equality(predicate, &mut nullable_dependencies));
+        nullable_dependencies.retain(|(column, _)| nullable.schema().contains(*column));
         let join_columns: Vec<ColumnId> = filter.iter().flat_map(Expr::columns).collect();
-        for (column, mut sources) in inside {
+        for (column, mut sources) in nullable_dependencies {
             sources.extend(join_columns.iter().filter(|id| preserved.schema().contains(**id)));
-            found.push((column, sources));
+            dependencies.push((column, sources));
         }
     }
 
@@ -268,9 +270,9 @@ fn is_same_call(a: &BoundAggregateCall, b: &BoundAggregateCall) -> bool {
         && a.order_by.iter().zip(&b.order_by).all(|(x, y)| x.desc == y.desc && same_expr(&x.expr, &y.expr))
 }
 
-fn equality(predicate: &Expr, found: &mut Vec<(ColumnId, Vec<ColumnId>)>) {
+fn collect_equality(predicate: &Expr, dependencies: &mut Vec<(ColumnId, Vec<ColumnId>)>) {
     if predicate.function_name() == Some("and") {
-        predicate.args().iter().for_each(|part| equality(part, found));
+        predicate.args().iter().for_each(|part| collect_equality(part, dependencies));
     }
     let (Some("="), [left, right]) = (predicate.function_name(), predicate.args()) else { return };
     for (column, other) in [(left, right), (right, left)] {
@@ -278,7 +280,7 @@ fn equality(predicate: &Expr, found: &mut Vec<(ColumnId, Vec<ColumnId>)>) {
             && !other.columns().contains(index)
             && other.volatility() < rutile_expr::Volatility::Volatile
         {
-            found.push((*index, other.columns()));
+            dependencies.push((*index, other.columns()));
         }
     }
 }

@@ -35,7 +35,7 @@ impl Binder<'_> {
         let is_hidden = |id: &usize| !is_selected(id);
         if strict && sources(rewritten.columns(), plan).iter().any(is_hidden) {
             let hidden = sources(key.expr.columns(), plan).into_iter().find(is_hidden);
-            return Err(Error::DistinctOrderBy { number, column: name_of(hidden, plan) });
+            return Err(Error::DistinctOrderBy { number, column: qualified_column_name(hidden, plan) });
         }
         Ok(false)
     }
@@ -45,9 +45,9 @@ impl Binder<'_> {
 pub(crate) fn distinct_on(
     plan: LogicalPlan,
     selected: &[OutputColumn],
-    others: &[OutputColumn],
+    extra: &[OutputColumn],
 ) -> LogicalPlan {
-    let mut columns: Vec<OutputColumn> = Vec::with_capacity(selected.len() + others.len());
+    let mut columns: Vec<OutputColumn> = Vec::with_capacity(selected.len() + extra.len());
     for column in selected {
         if columns.iter().all(|existing| existing.id != column.id) {
             columns.push(column.clone());
@@ -57,8 +57,8 @@ pub(crate) fn distinct_on(
     let first = |column: &OutputColumn| {
         BoundAggregateCall::new("first_row", vec![column_expr(column)], column.clone())
     };
-    let calls = others.iter().map(first).collect();
-    columns.extend(others.iter().cloned());
+    let calls = extra.iter().map(first).collect();
+    columns.extend(extra.iter().cloned());
     LogicalPlan::Aggregate(LogicalAggregate {
         input: Box::new(plan),
         group,
@@ -97,7 +97,7 @@ fn sources(mut columns: Vec<usize>, plan: &LogicalPlan) -> Vec<usize> {
     }
 }
 
-fn name_of(column: Option<usize>, plan: &LogicalPlan) -> String {
+fn qualified_column_name(column: Option<usize>, plan: &LogicalPlan) -> String {
     let schema = plan.schema();
     let column = column.and_then(|id| schema.position(id)).map(|position| &schema.columns[position]);
     column.map_or_else(String::new, |c| match (c.db.as_str(), c.table.as_str()) {

@@ -47,14 +47,14 @@ impl Binder<'_> {
         &mut self,
         refs: &[ast::TableRef],
         outer: Option<&Rc<ScopeChain>>,
-        before: &Scope,
+        left_scope: &Scope,
     ) -> Result<BoundFrom> {
         let mut joined: Option<BoundFrom> = None;
         for table_ref in refs {
             joined = Some(match joined {
-                None => self.bind_table_ref(table_ref, outer, before)?,
+                None => self.bind_table_ref(table_ref, outer, left_scope)?,
                 Some(left) => {
-                    let right = self.bind_right(&left, table_ref, outer, before)?;
+                    let right = self.bind_right(&left, table_ref, outer, left_scope)?;
                     join(left, right, JoinKind::Inner, Vec::new(), false)?
                 }
             });
@@ -66,12 +66,12 @@ impl Binder<'_> {
         &mut self,
         table_ref: &ast::TableRef,
         outer: Option<&Rc<ScopeChain>>,
-        before: &Scope,
+        left_scope: &Scope,
     ) -> Result<BoundFrom> {
         match table_ref {
             ast::TableRef::Table(factor) => self.bind_table(factor),
             ast::TableRef::Derived { query, alias, columns, lateral } => {
-                let lateral_scope = || Rc::new(ScopeChain::new(before.clone(), outer.cloned()));
+                let lateral_scope = || Rc::new(ScopeChain::new(left_scope.clone(), outer.cloned()));
                 // Without LATERAL, a derived table sees the enclosing queries but not the tables in the same
                 // FROM clause.
                 let chain = if *lateral { Some(lateral_scope()) } else { outer.cloned() };
@@ -79,12 +79,12 @@ impl Binder<'_> {
                 derived(plan, alias, columns)
             }
             ast::TableRef::JsonTable(table) => {
-                let lateral_scope = Rc::new(ScopeChain::new(before.clone(), outer.cloned()));
+                let lateral_scope = Rc::new(ScopeChain::new(left_scope.clone(), outer.cloned()));
                 let plan = self.bind_json_table(table, &lateral_scope)?;
                 derived(plan, &table.alias, &[])
             }
-            ast::TableRef::Join(join) => self.bind_join(join, outer, before),
-            ast::TableRef::List(refs) => self.bind_list(refs, outer, before),
+            ast::TableRef::Join(join) => self.bind_join(join, outer, left_scope),
+            ast::TableRef::List(refs) => self.bind_list(refs, outer, left_scope),
         }
     }
 
@@ -94,12 +94,12 @@ impl Binder<'_> {
         left: &BoundFrom,
         right: &ast::TableRef,
         outer: Option<&Rc<ScopeChain>>,
-        before: &Scope,
+        left_scope: &Scope,
     ) -> Result<BoundFrom> {
         if !has_lateral(right) {
             return self.bind_table_ref(right, outer, &Scope::default());
         }
-        self.bind_table_ref(right, outer, &before.clone().concat(left.scope.clone())?)
+        self.bind_table_ref(right, outer, &left_scope.clone().concat(left.scope.clone())?)
     }
 
     fn bind_table(&mut self, factor: &ast::TableFactor) -> Result<BoundFrom> {
@@ -141,11 +141,11 @@ impl Binder<'_> {
         self.record_unique_keys(&scan);
         scan.hints = index_hints(factor, &table)?;
         let mut scope = Scope::default();
-        let named = scan.schema.columns.iter().zip(&scan.offsets).filter_map(|(column, offset)| {
+        let scope_columns = scan.schema.columns.iter().zip(&scan.offsets).filter_map(|(column, offset)| {
             let info = table.columns.get(*offset).filter(|info| info.state.is_public() && !info.hidden)?;
             Some((column.clone(), !info.invisible))
         });
-        scope.add_table(&db, alias, named)?;
+        scope.add_table(&db, alias, scope_columns)?;
         Ok(BoundFrom { plan: LogicalPlan::Scan(scan), scope })
     }
 
@@ -200,7 +200,7 @@ impl Binder<'_> {
             hints: Vec::new(),
             limit: None,
             join_method: None,
-            stats: self.ctx.statement.statistics_of(table),
+            stats: self.ctx.statement.table_statistics(table),
             definer: self.definer.clone(),
         }
     }
@@ -284,13 +284,13 @@ impl Binder<'_> {
         &mut self,
         node: &ast::Join,
         outer: Option<&Rc<ScopeChain>>,
-        before: &Scope,
+        left_scope: &Scope,
     ) -> Result<BoundFrom> {
-        let left = self.bind_table_ref(&node.left, outer, before)?;
+        let left = self.bind_table_ref(&node.left, outer, left_scope)?;
         let right = match node.kind {
             // The preserved side of a right join cannot depend on the nullable side.
-            ast::JoinKind::Right => self.bind_table_ref(&node.right, outer, before)?,
-            _ => self.bind_right(&left, &node.right, outer, before)?,
+            ast::JoinKind::Right => self.bind_table_ref(&node.right, outer, left_scope)?,
+            _ => self.bind_right(&left, &node.right, outer, left_scope)?,
         };
         let (kind, straight) = match node.kind {
             ast::JoinKind::Inner => (JoinKind::Inner, false),
@@ -317,10 +317,10 @@ impl Binder<'_> {
                 let mut columns = Vec::new();
                 for column in left.scope.columns.iter().filter(|c| c.visible && !c.coalesced) {
                     let name = &column.column.name;
-                    let other = |c: &&crate::binder::scope::ScopeColumn| {
+                    let is_common = |c: &&crate::binder::scope::ScopeColumn| {
                         c.visible && !c.coalesced && names_equal(&c.column.name, name)
                     };
-                    if right.scope.columns.iter().any(|c| other(&c)) {
+                    if right.scope.columns.iter().any(|c| is_common(&c)) {
                         columns.push(name.clone());
                     }
                 }
@@ -362,7 +362,7 @@ impl Binder<'_> {
         for apply in above {
             joined.plan = self.apply(joined.plan, apply)?;
         }
-        joined.plan = crate::binder::filtered(joined.plan, after);
+        joined.plan = crate::binder::with_filter(joined.plan, after);
         Ok(joined)
     }
 
@@ -481,16 +481,16 @@ fn join(
     scope.columns[scope_part].iter_mut().for_each(|column| column.column.ty.not_null = false);
     let schema = Schema::new(columns);
     let (left, right) = (left.plan, right.plan);
-    let needs = |plan: &LogicalPlan, other: &LogicalPlan| {
+    let references = |plan: &LogicalPlan, other: &LogicalPlan| {
         free_columns(plan).iter().flat_map(Expr::columns).any(|id| other.schema().contains(id))
     };
-    let depends = match kind {
-        JoinKind::Right => needs(&left, &right),
-        _ => needs(&right, &left),
+    let is_lateral = match kind {
+        JoinKind::Right => references(&left, &right),
+        _ => references(&right, &left),
     };
-    if depends {
+    if is_lateral {
         let (outer, inner) = if kind == JoinKind::Right { (right, left) } else { (left, right) };
-        let (outer, inner) = (Box::new(outer), Box::new(crate::binder::filtered(inner, filter)));
+        let (outer, inner) = (Box::new(outer), Box::new(crate::binder::with_filter(inner, filter)));
         let kind = ApplyKind::Rows { optional: kind != JoinKind::Inner };
         let plan = LogicalPlan::Apply(LogicalApply { outer, inner, kind, bindings: Vec::new(), schema });
         return Ok(BoundFrom { plan, scope });

@@ -1,7 +1,7 @@
 //! `FOR UPDATE` and `FOR SHARE`: selects the tables whose rows are locked and places the Lock node in the
 //! plan.
 
-use super::limited;
+use super::with_limit;
 use crate::binder::scope::names_equal;
 use crate::plan::exprs::children_mut;
 use crate::plan::logical::{LimitClause, LockClause, LockWaitPolicy, LockedTable, LogicalPlan, LogicalScan};
@@ -27,16 +27,17 @@ pub(crate) fn lock_scans(
             ast::LockWaitOption::SkipLocked => LockWaitPolicy::SkipLocked,
         },
     };
-    let mut found = vec![false; locking.of.len()];
+    let mut resolved = vec![false; locking.of.len()];
     let mut locked_twice = None;
-    let change = Privileges::UPDATE.or(Privileges::DELETE).or(Privileges::LOCK_TABLES);
-    let may_lock =
-        |scan: &LogicalScan| scan.definer.is_some() || access.has_some(change, &scan.db, &scan.table.name);
+    let lock_privileges = Privileges::UPDATE.or(Privileges::DELETE).or(Privileges::LOCK_TABLES);
+    let may_lock = |scan: &LogicalScan| {
+        scan.definer.is_some() || access.has_any_on_table(lock_privileges, &scan.db, &scan.table.name)
+    };
     let mut denied = None;
     for_each_scan(plan, keys, &mut |scan, key| {
         let named = locking.of.iter().position(|name| names_equal(&name.name, &scan.alias));
         if let Some(named) = named {
-            found[named] = true;
+            resolved[named] = true;
         }
         if locking.of.is_empty() || named.is_some() {
             if clause.exclusive && denied.is_none() && !may_lock(scan) {
@@ -56,7 +57,7 @@ pub(crate) fn lock_scans(
     if let Some(denied) = denied {
         return Err(denied);
     }
-    match found.iter().position(|found| !found) {
+    match resolved.iter().position(|found| !found) {
         Some(missing) => Err(Error::UnresolvedTableLock { table: locking.of[missing].name.clone() }),
         None => Ok(()),
     }
@@ -79,11 +80,11 @@ pub(crate) fn for_each_scan(
 /// rows do not count.
 pub(crate) fn limit_and_lock(plan: LogicalPlan, limit: LimitClause, tables: Vec<LockedTable>) -> LogicalPlan {
     if tables.is_empty() {
-        return limited(plan, limit);
+        return with_limit(plan, limit);
     }
     let lock = |input, tables| LogicalPlan::Lock { input: Box::new(input), tables };
     match tables.iter().any(|table| table.clause.wait == LockWaitPolicy::SkipLocked) {
-        true => limited(lock(plan, tables), limit),
-        false => lock(limited(plan, limit), tables),
+        true => with_limit(lock(plan, tables), limit),
+        false => lock(with_limit(plan, limit), tables),
     }
 }

@@ -131,25 +131,18 @@ impl Binder<'_> {
                 (self.bound_ctes.len() - 1, schema)
             }
         };
-        let outward = free_columns(&self.bound_ctes[number].plan);
-        let places = (0..schema.len()).collect();
-        let rows_of = CteRows::All(number);
-        Ok(LogicalCteRead {
-            source: rows_of,
-            name: cte.name.clone(),
-            positions: places,
-            schema,
-            outer_columns: outward,
-            rows: 1.0,
-        })
+        let outer_columns = free_columns(&self.bound_ctes[number].plan);
+        let positions = (0..schema.len()).collect();
+        let source = CteRows::All(number);
+        Ok(LogicalCteRead { source, name: cte.name.clone(), positions, schema, outer_columns, rows: 1.0 })
     }
 
     /// Returns the columns of a CTE under new ids, for a further reference, and records its keys under those
     /// ids.
     fn clone_cte_columns(&mut self, number: usize) -> SchemaRef {
-        let before = self.bound_ctes[number].plan.schema().clone();
+        let original = self.bound_ctes[number].plan.schema().clone();
         let mut ids: HashMap<ColumnId, ColumnId> = HashMap::new();
-        for id in before.ids() {
+        for id in original.ids() {
             ids.entry(id).or_insert_with(|| self.new_id());
         }
         let new = |id: &ColumnId| ids.get(id).copied();
@@ -160,7 +153,7 @@ impl Binder<'_> {
         let cloned_keys: Vec<TableKeys> = cloned_keys.filter(|table| !table.keys.is_empty()).collect();
         self.keys.extend(cloned_keys);
         let renamed = |column: &OutputColumn| OutputColumn { id: ids[&column.id], ..column.clone() };
-        Schema::new(before.columns.iter().map(renamed).collect())
+        Schema::new(original.columns.iter().map(renamed).collect())
     }
 
     pub(super) fn bind_body(
@@ -179,7 +172,7 @@ impl Binder<'_> {
             body if query.locking.is_empty() => self.bind_set_expr(body, outer)?,
             body => {
                 let mut body = body.clone();
-                lock_last(&mut body, &query.locking);
+                lock_last_select(&mut body, &query.locking);
                 self.bind_set_expr(&body, outer)?
             }
         };
@@ -292,14 +285,14 @@ impl Binder<'_> {
             .columns
             .iter()
             .zip(columns)
-            .all(|(have, want)| super::types::same_representation(&have.ty, &want.ty));
+            .all(|(actual, expected)| super::types::same_representation(&actual.ty, &expected.ty));
         if same_types {
             return Ok(plan);
         }
         let (mut exprs, mut outputs) = (Vec::new(), Vec::new());
-        for (have, want) in schema.columns.iter().zip(columns) {
-            let cast = self.cast(column_expr(have), &want.ty)?;
-            outputs.push(OutputColumn::computed(self.new_id(), want.name.clone(), want.ty.clone()));
+        for (actual, expected) in schema.columns.iter().zip(columns) {
+            let cast = self.cast(column_expr(actual), &expected.ty)?;
+            outputs.push(OutputColumn::computed(self.new_id(), expected.name.clone(), expected.ty.clone()));
             exprs.push(cast);
         }
         Ok(LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) })
@@ -327,7 +320,7 @@ impl Binder<'_> {
         let mut columns = Vec::new();
         for i in 0..bound[0].len() {
             let ty = match bound.as_slice() {
-                [one] => one[i].field_type().clone(),
+                [row] => row[i].field_type().clone(),
                 rows => self.unify(&rows.iter().map(|row| &row[i]).collect::<Vec<_>>())?,
             };
             columns.push(self.output(&format!("column_{i}"), ty));
@@ -387,14 +380,14 @@ impl Binder<'_> {
             for apply in applies {
                 plan = self.apply(plan, apply)?;
             }
-            plan = limited(LogicalPlan::Sort { input: Box::new(plan), keys }, limit);
+            plan = with_limit(LogicalPlan::Sort { input: Box::new(plan), keys }, limit);
             if is_extended {
                 let exprs = schema.columns.iter().map(column_expr).collect();
                 plan = LogicalPlan::Project { input: Box::new(plan), exprs, schema };
             }
             return Ok(plan);
         }
-        Ok(limited(plan, limit))
+        Ok(with_limit(plan, limit))
     }
 
     pub(super) fn bind_limit(&mut self, limit: Option<&ast::Limit>) -> Result<LimitClause> {
@@ -419,9 +412,9 @@ fn select_star(name: &ast::ObjectName) -> ast::Select {
 }
 
 /// Moves a locking clause that follows a set operation to its last SELECT.
-fn lock_last(body: &mut ast::SetExpr, clauses: &[ast::Locking]) {
+fn lock_last_select(body: &mut ast::SetExpr, clauses: &[ast::Locking]) {
     match body {
-        ast::SetExpr::SetOp { right, .. } => lock_last(right, clauses),
+        ast::SetExpr::SetOp { right, .. } => lock_last_select(right, clauses),
         ast::SetExpr::Query(query) => query.locking.extend_from_slice(clauses),
         ast::SetExpr::Values(_) => {}
         ast::SetExpr::Select(_) | ast::SetExpr::Table(_) => {
@@ -443,8 +436,8 @@ fn column_source(plan: &LogicalPlan, position: usize) -> Expr {
         | LogicalPlan::Sort { input, .. }
         | LogicalPlan::Limit { input, .. } => column_source(input, position),
         LogicalPlan::Union { inputs, schema } => {
-            let mut all = inputs.iter().map(|input| column_source(input, position));
-            let constant = all.all(|expr| expr.is_constant());
+            let mut sources = inputs.iter().map(|input| column_source(input, position));
+            let constant = sources.all(|expr| expr.is_constant());
             let column = &schema.columns[position];
             // A NULL literal would not carry the character set.
             let placeholder = if column.ty.has_charset() { Datum::String("".into()) } else { Datum::Null };
@@ -475,7 +468,7 @@ pub(super) fn clear_calc_found_rows(body: &mut ast::SetExpr) {
 }
 
 /// Adds a Limit node on top of `plan`, unless `limit` is empty.
-pub(super) fn limited(plan: LogicalPlan, limit: LimitClause) -> LogicalPlan {
+pub(super) fn with_limit(plan: LogicalPlan, limit: LimitClause) -> LogicalPlan {
     if limit.count.is_none() && limit.offset.is_none() {
         return plan;
     }

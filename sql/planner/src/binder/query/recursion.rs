@@ -8,7 +8,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::{CteScope, limited};
+use super::{CteScope, with_limit};
 use crate::binder::Binder;
 use crate::binder::scope::ScopeChain;
 use crate::plan::exprs::children;
@@ -103,7 +103,7 @@ impl Binder<'_> {
             } else {
                 seed = Some(match seed {
                     None => plan,
-                    Some(before) => self.build_union(!joined_distinct, before, plan)?,
+                    Some(previous) => self.build_union(!joined_distinct, previous, plan)?,
                 });
             }
         }
@@ -118,14 +118,14 @@ impl Binder<'_> {
         if steps.iter().any(|step| step.schema().len() != seed.schema().len()) {
             return Err(Error::WrongNumberOfColumns);
         }
-        let schema = self.columns_of(cte, seed.schema());
+        let schema = self.recursive_cte_schema(cte, seed.schema());
         let (number, seed) = (state.borrow().number, Box::new(seed));
         let recursion = LogicalRecursion { number, seed, steps, distinct, limit: limit.clone(), schema };
-        Ok(limited(LogicalPlan::Recursion(recursion), limit))
+        Ok(with_limit(LogicalPlan::Recursion(recursion), limit))
     }
 
     /// Returns the CTE's columns as stored. All are nullable, because recursive blocks may produce NULL.
-    fn columns_of(&mut self, cte: &CteScope, seed: &SchemaRef) -> SchemaRef {
+    fn recursive_cte_schema(&mut self, cte: &CteScope, seed: &SchemaRef) -> SchemaRef {
         let columns = seed.columns.iter().enumerate().map(|(position, column)| {
             let name = cte.columns.get(position).unwrap_or(&column.name);
             let mut ty = column.ty.clone().with_not_null(false);
@@ -152,13 +152,13 @@ impl Binder<'_> {
             return Err(Error::CteRecursiveRequiresSingleReference { name });
         }
         state.is_read = true;
-        let schema = self.columns_of(cte, &columns);
-        let places = (0..schema.len()).collect();
-        let rows_of = CteRows::New(state.number);
+        let schema = self.recursive_cte_schema(cte, &columns);
+        let positions = (0..schema.len()).collect();
+        let source = CteRows::New(state.number);
         Ok(LogicalCteRead {
-            source: rows_of,
+            source,
             name,
-            positions: places,
+            positions,
             schema,
             outer_columns: Vec::new(),
             rows: NEW_ROWS_ESTIMATE,
@@ -201,13 +201,13 @@ fn is_union_all(body: &ast::SetExpr) -> bool {
 
 /// Rejects recursive blocks that cannot process new rows one at a time.
 fn check_step(name: &str, number: usize, body: &ast::SetExpr, plan: &LogicalPlan) -> Result<()> {
-    let sorts = match body {
+    let has_blocking_clause = match body {
         ast::SetExpr::Query(query) => !query.order_by.is_empty() || query.limit.is_some(),
         ast::SetExpr::Select(select) => select.distinct,
         ast::SetExpr::SetOp { .. } => return Err(Error::RecursionInSetOperation),
         _ => false,
     };
-    if sorts {
+    if has_blocking_clause {
         return Err(Error::not_supported(
             "ORDER BY / LIMIT / SELECT DISTINCT in recursive query block of Common Table Expression",
         ));

@@ -35,7 +35,7 @@ impl Binder<'_> {
         let flags: Vec<OutputColumn> = (0..levels).map(|_| self.output("", flag_type.clone())).collect();
         let mut inputs = Vec::with_capacity(levels + 1);
         for prefix_len in (0..=levels).rev() {
-            inputs.push(self.level(&aggregate, &columns, levels, prefix_len)?);
+            inputs.push(self.build_rollup_level(&aggregate, &columns, levels, prefix_len)?);
         }
         let mut keys = Vec::with_capacity(levels * 2);
         for (column, flag) in columns.iter().zip(&flags) {
@@ -85,7 +85,7 @@ impl Binder<'_> {
     }
 
     /// Builds one rollup level: groups by the first `prefix_len` columns and outputs NULL for the others.
-    fn level(
+    fn build_rollup_level(
         &mut self,
         full: &LogicalAggregate,
         columns: &[OutputColumn],

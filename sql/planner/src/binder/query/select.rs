@@ -9,9 +9,9 @@ use rutile_expr::result_metadata::result_metadata_type;
 use super::aggregate::Aggregates;
 use super::locking;
 use super::window::Windows;
-use super::{at_ordinal, limited, ordinal};
+use super::{at_ordinal, ordinal, with_limit};
 use crate::binder::scope::{Clause, ScopeChain, names_equal};
-use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, filtered};
+use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, with_filter};
 use crate::plan::exprs::same_expr;
 use crate::plan::logical::{BoundAggregateCall, LimitClause, LockedTable, LogicalPlan, SortKey};
 use crate::plan::schema::{OutputColumn, Schema};
@@ -58,9 +58,9 @@ impl Binder<'_> {
         let locks_reads = locking.is_empty() && self.ctx.statement.txn.locks_reads();
         let locking = if locks_reads { &shared[..] } else { locking };
         let assigns = assigns_variables(select, order_by);
-        let saved = std::mem::replace(&mut self.assigning, assigns);
+        let saved = std::mem::replace(&mut self.assigns_user_vars, assigns);
         let bound = self.bind_select_block(select, order_by, limit, locking, outer);
-        self.assigning = saved;
+        self.assigns_user_vars = saved;
         bound
     }
 
@@ -91,7 +91,8 @@ impl Binder<'_> {
         }
         let block = self.bind_block(select, order_by, &chain)?;
         let windowed = !block.aggregates.windows.used.is_empty();
-        if !locks.is_empty() && (block.aggregates.is_grouped || windowed || select.distinct || self.assigning)
+        if !locks.is_empty()
+            && (block.aggregates.is_grouped || windowed || select.distinct || self.assigns_user_vars)
         {
             // The output rows no longer correspond to table rows, so lock before computing them.
             plan = LogicalPlan::Lock { input: Box::new(plan), tables: std::mem::take(&mut locks) };
@@ -116,11 +117,11 @@ impl Binder<'_> {
         let (plain, on_applies): (Vec<_>, Vec<_>) = predicates.into_iter().partition(|predicate| {
             predicate.columns().iter().all(|id| applies.iter().all(|a| a.output.id != *id))
         });
-        let mut plan = filtered(plan, plain);
+        let mut plan = with_filter(plan, plain);
         for apply in applies {
             plan = self.apply(plan, apply)?;
         }
-        Ok(filtered(plan, on_applies))
+        Ok(with_filter(plan, on_applies))
     }
 
     fn bind_block(
@@ -132,11 +133,11 @@ impl Binder<'_> {
         let mut aggregates = Aggregates { windows: Windows::new(&select.windows)?, ..Aggregates::default() };
         let mut applies = Vec::new();
         let mut items = Vec::with_capacity(select.items.len());
-        let listed = select.items.iter().filter_map(|item| match item {
+        let titles = select.items.iter().filter_map(|item| match item {
             ast::SelectItem::Expr { title, .. } => Some((title.clone(), None)),
             ast::SelectItem::Wildcard | ast::SelectItem::TableWildcard(_) => None,
         });
-        chain.items.replace(listed.collect());
+        chain.items.replace(titles.collect());
         {
             let mut names = ExprScope::new(chain, Clause::FieldList).with_aggregates(&mut aggregates);
             for item in &select.items {
@@ -164,10 +165,10 @@ impl Binder<'_> {
             let mut names =
                 ExprScope::new(chain, Clause::OrderBy).with_aggregates(&mut aggregates).with_items(&items);
             let expr = self.bind_order_key(&key.expr, &mut names, &items)?;
-            let needed = std::mem::take(&mut names.applies);
+            let key_applies = std::mem::take(&mut names.applies);
             // A single row needs no sorting, but the keys must still be valid.
             if !is_one_row {
-                applies.extend(needed);
+                applies.extend(key_applies);
                 order.push(SortKey { expr, desc: key.desc });
             }
             if !grouped && !is_one_row && !aggregates.calls.is_empty() {
@@ -210,16 +211,16 @@ impl Binder<'_> {
                 if !scope.has_table(table.schema.as_deref(), &table.name) {
                     return Err(Error::BadTable { table: table.to_string() });
                 }
-                let of_table = scope.columns.iter().filter(|c| {
+                let table_columns = scope.columns.iter().filter(|c| {
                     c.visible
                         && names_equal(&c.column.table, &table.name)
                         && table.schema.as_ref().is_none_or(|db| names_equal(&c.column.db, db))
                 });
-                let mut of_table: Vec<_> = of_table.collect();
-                of_table.sort_by_key(|c| c.position);
-                self.check_wildcard_access(of_table.iter().map(|c| &c.column))?;
-                self.record_wildcard(item, of_table.iter().map(|c| &c.column));
-                items.extend(of_table.into_iter().map(|c| column_item(&c.column)));
+                let mut table_columns: Vec<_> = table_columns.collect();
+                table_columns.sort_by_key(|c| c.position);
+                self.check_wildcard_access(table_columns.iter().map(|c| &c.column))?;
+                self.record_wildcard(item, table_columns.iter().map(|c| &c.column));
+                items.extend(table_columns.into_iter().map(|c| column_item(&c.column)));
             }
             ast::SelectItem::Expr { expr, alias, title } => {
                 let bound = self.bind_expr(expr, names)?;
@@ -233,10 +234,10 @@ impl Binder<'_> {
                 let view =
                     column.as_ref().filter(|c| alias.is_none() && names_equal(&c.db, "information_schema"));
                 let title = view.map_or(title, |column| &column.name).clone();
-                if let Some(listed) =
+                if let Some(entry) =
                     names.chain.items.borrow_mut().iter_mut().find(|(_, bound)| bound.is_none())
                 {
-                    listed.1 = Some(bound.clone());
+                    entry.1 = Some(bound.clone());
                 }
                 items.push(BoundItem { title, aliased: alias.is_some(), expr: bound, column });
             }
@@ -349,11 +350,11 @@ impl Binder<'_> {
         let is_selected = |key: &Expr| items.iter().any(|item| same_expr(&item.expr, key));
         let distinct = distinct && (rollup || group.is_empty() || !group.iter().all(is_selected));
         if aggregates.is_grouped {
-            let inside = aggregates.argument_subqueries.clone();
-            let by: Vec<usize> = group.iter().flat_map(Expr::columns).collect();
-            let (before, after): (Vec<_>, Vec<_>) = applies
-                .into_iter()
-                .partition(|apply| inside.contains(&apply.output.id) || by.contains(&apply.output.id));
+            let argument_subqueries = aggregates.argument_subqueries.clone();
+            let group_columns: Vec<usize> = group.iter().flat_map(Expr::columns).collect();
+            let (before, after): (Vec<_>, Vec<_>) = applies.into_iter().partition(|apply| {
+                argument_subqueries.contains(&apply.output.id) || group_columns.contains(&apply.output.id)
+            });
             applies = after;
             for apply in before {
                 plan = self.apply(plan, apply)?;
@@ -397,7 +398,7 @@ impl Binder<'_> {
         for apply in before {
             plan = self.apply(plan, apply)?;
         }
-        plan = self.add_windows(filtered(plan, having), windows.used);
+        plan = self.add_windows(with_filter(plan, having), windows.used);
         for apply in after {
             plan = self.apply(plan, apply)?;
         }
@@ -414,9 +415,9 @@ impl Binder<'_> {
         locks: Vec<LockedTable>,
     ) -> Result<LogicalPlan> {
         let plain_order = order.iter().all(|key| key.expr.volatility() < rutile_expr::Volatility::Volatile);
-        let (plan, order, limit) = match self.assigning && !distinct && plain_order {
+        let (plan, order, limit) = match self.assigns_user_vars && !distinct && plain_order {
             // Variables are assigned once per returned row, in output order.
-            true => (sorted(plan, order, limit), Vec::new(), LimitClause::default()),
+            true => (with_sort_and_limit(plan, order, limit), Vec::new(), LimitClause::default()),
             false => (plan, order, limit),
         };
         let mut exprs = Vec::with_capacity(items.len());
@@ -473,8 +474,10 @@ impl Binder<'_> {
             };
             keys.push(SortKey { expr: column_expr(&outputs[position]), desc: key.desc });
         }
-        let below = plan.schema();
-        for column in locks.iter().filter_map(|lock| Some(&below.columns[below.position(lock.key)?])) {
+        let child_schema = plan.schema();
+        for column in
+            locks.iter().filter_map(|lock| Some(&child_schema.columns[child_schema.position(lock.key)?]))
+        {
             exprs.push(column_expr(column));
             outputs.push(column.clone());
         }
@@ -483,7 +486,7 @@ impl Binder<'_> {
         if distinct {
             plan = match outputs.split_at(selected_count) {
                 (_, []) => LogicalPlan::Distinct { input: Box::new(plan) },
-                (selected, others) => super::distinct::distinct_on(plan, selected, others),
+                (selected, extra) => super::distinct::distinct_on(plan, selected, extra),
             };
         }
         if !keys.is_empty() {
@@ -546,7 +549,7 @@ impl Binder<'_> {
                     // Report the column under its name in the FROM clause.
                     let named = aggregates.scope.columns.iter().find(|named| named.column.id == id);
                     let column = named.map_or(column, |named| &named.column);
-                    return Err(not_grouped(column, number, list, aggregates.has_group_by));
+                    return Err(not_grouped_error(column, number, list, aggregates.has_group_by));
                 }
                 let args = vec![column_expr(column)];
                 calls.push(BoundAggregateCall::new("first_row", args, column.clone()));
@@ -640,7 +643,7 @@ fn plain_column(expr: &Expr) -> Option<usize> {
     }
 }
 
-fn not_grouped(column: &OutputColumn, number: usize, list: &str, has_group_by: bool) -> Error {
+fn not_grouped_error(column: &OutputColumn, number: usize, list: &str, has_group_by: bool) -> Error {
     let mut name = column.name.clone();
     for prefix in [&column.table, &column.db] {
         if !prefix.is_empty() {
@@ -667,11 +670,11 @@ fn assigns_variables(select: &ast::Select, order_by: &[ast::OrderItem]) -> bool 
 }
 
 /// Adds Sort and Limit nodes on top of `plan`, as needed.
-fn sorted(plan: LogicalPlan, mut keys: Vec<SortKey>, limit: LimitClause) -> LogicalPlan {
+fn with_sort_and_limit(plan: LogicalPlan, mut keys: Vec<SortKey>, limit: LimitClause) -> LogicalPlan {
     keys.retain(|key| !key.expr.is_constant());
     let plan = match keys.is_empty() {
         true => plan,
         false => LogicalPlan::Sort { input: Box::new(plan), keys },
     };
-    limited(plan, limit)
+    with_limit(plan, limit)
 }

@@ -9,7 +9,7 @@
 
 use rutile_expr::{Expr, Volatility};
 
-use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, filtered};
+use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, with_filter};
 use crate::plan::exprs::{count_nodes, free_columns, is_volatile};
 use crate::plan::logical::{LogicalAggregate, LogicalApply, LogicalPlan, LogicalSubquery};
 use crate::plan::schema::{OutputColumn, Schema};
@@ -58,12 +58,12 @@ impl Binder<'_> {
         let mut values = Vec::with_capacity(columns.len());
         for column in columns {
             let exprs = vec![column_expr(&column)];
-            let one = LogicalPlan::Project {
+            let projection = LogicalPlan::Project {
                 input: Box::new(plan.clone()),
                 exprs,
                 schema: Schema::new(vec![column]),
             };
-            values.push(self.subquery_value(one, SubqueryKind::Scalar, names));
+            values.push(self.subquery_value(projection, SubqueryKind::Scalar, names));
         }
         Ok(values)
     }
@@ -119,8 +119,8 @@ impl Binder<'_> {
             let pairs = left.into_iter().zip(right);
             pairs.map(|(l, r)| self.call("=", vec![l, r])).collect::<Result<_>>()?
         };
-        let found = self.subquery_value(filtered(plan, conditions), SubqueryKind::Exists, names);
-        if negated { self.call("not", vec![found]) } else { Ok(found) }
+        let exists = self.subquery_value(with_filter(plan, conditions), SubqueryKind::Exists, names);
+        if negated { self.call("not", vec![exists]) } else { Ok(exists) }
     }
 
     /// `left op ANY|ALL (SELECT …)` as a value; `IN` is `= ANY`, `NOT IN` is `<> ALL`.
@@ -160,10 +160,10 @@ impl Binder<'_> {
             return self.call(op, vec![left.clone(), value]);
         }
         let volatile = is_volatile(&plan) || left.iter().any(|l| l.volatility() == Volatility::Volatile);
-        let copied = !volatile && count_nodes(&plan) <= COPIED_NODES_MAX;
+        let can_duplicate = !volatile && count_nodes(&plan) <= COPIED_NODES_MAX;
         match (left.as_slice(), right.as_slice()) {
-            ([left], [right]) if copied && by_equality => self.in_value(left, right, plan, all, names),
-            ([left], [right]) if copied && have_same_ordering(left, right) => {
+            ([left], [right]) if can_duplicate && by_equality => self.in_value(left, right, plan, all, names),
+            ([left], [right]) if can_duplicate && have_same_ordering(left, right) => {
                 self.compare_with_min_max(left, right, plan, op, all, names)
             }
             _ => {
@@ -179,10 +179,10 @@ impl Binder<'_> {
         let mut matches: Option<Expr> = None;
         for (l, r) in left.iter().zip(right) {
             let pair = vec![l.clone(), r.clone()];
-            let one = self.call(if op == "<>" { "=" } else { op }, pair)?;
+            let comparison = self.call(if op == "<>" { "=" } else { op }, pair)?;
             matches = Some(match matches {
-                None => one,
-                Some(before) => self.call("and", vec![before, one])?,
+                None => comparison,
+                Some(previous) => self.call("and", vec![previous, comparison])?,
             });
         }
         let outcome = matches.ok_or_else(|| Error::internal("a subquery without columns"))?;
@@ -200,18 +200,19 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let equal = self.call("=", vec![left.clone(), right.clone()])?;
-        let found = self.subquery_value(filtered(plan.clone(), vec![equal]), SubqueryKind::Exists, names);
-        let mut whens = vec![(found, Expr::bool(!negated))];
+        let has_match =
+            self.subquery_value(with_filter(plan.clone(), vec![equal]), SubqueryKind::Exists, names);
+        let mut whens = vec![(has_match, Expr::bool(!negated))];
         if !right.field_type().not_null {
             let is_null = self.call("is_null", vec![right.clone()])?;
             let unknown =
-                self.subquery_value(filtered(plan.clone(), vec![is_null]), SubqueryKind::Exists, names);
+                self.subquery_value(with_filter(plan.clone(), vec![is_null]), SubqueryKind::Exists, names);
             whens.push((unknown, Expr::null()));
         }
         if !left.field_type().not_null {
-            let any = self.subquery_value(plan, SubqueryKind::Exists, names);
+            let has_rows = self.subquery_value(plan, SubqueryKind::Exists, names);
             let is_null = self.call("is_null", vec![left.clone()])?;
-            whens.push((self.call("and", vec![is_null, any])?, Expr::null()));
+            whens.push((self.call("and", vec![is_null, has_rows])?, Expr::null()));
         }
         self.boolean_case(whens, Some(Expr::bool(negated)))
     }
@@ -241,18 +242,18 @@ impl Binder<'_> {
             let aggregate =
                 LogicalPlan::Aggregate(LogicalAggregate { input, group, calls: vec![call], schema });
             min_or_max = self.subquery_value(aggregate, SubqueryKind::Scalar, names);
-            let one = self.call(op, vec![left.clone(), min_or_max.clone()])?;
+            let comparison = self.call(op, vec![left.clone(), min_or_max.clone()])?;
             outcome = Some(match outcome {
-                None => one,
-                Some(before) => self.call(if all { "and" } else { "or" }, vec![before, one])?,
+                None => comparison,
+                Some(previous) => self.call(if all { "and" } else { "or" }, vec![previous, comparison])?,
             });
         }
         let outcome = outcome.ok_or_else(|| Error::internal("quantified comparison has no MIN or MAX"))?;
-        let decides = self.call(if all { "is_false" } else { "is_true" }, vec![outcome.clone()])?;
-        let mut whens = vec![(decides, Expr::bool(!all))];
+        let is_decisive = self.call(if all { "is_false" } else { "is_true" }, vec![outcome.clone()])?;
+        let mut whens = vec![(is_decisive, Expr::bool(!all))];
         if !right.field_type().not_null {
             let is_null = self.call("is_null", vec![right.clone()])?;
-            let unknown = self.subquery_value(filtered(plan, vec![is_null]), SubqueryKind::Exists, names);
+            let unknown = self.subquery_value(with_filter(plan, vec![is_null]), SubqueryKind::Exists, names);
             whens.push((unknown, Expr::null()));
         }
         // The subquery is empty.
@@ -273,20 +274,21 @@ impl Binder<'_> {
     /// is NULL if it depends on unknown outcomes.
     fn count_outcomes(&mut self, plan: LogicalPlan, outcome: Expr, all: bool) -> Result<LogicalPlan> {
         let truth = if all { self.call("not", vec![outcome])? } else { outcome };
-        let known = self.simple_aggregate("count", vec![truth.clone()])?;
+        let non_null = self.simple_aggregate("count", vec![truth.clone()])?;
         let decisive = self.simple_aggregate("max", vec![truth])?;
         let total = self.simple_aggregate("count", Vec::new())?;
-        let (known_column, decisive_column, total_column) =
-            (column_expr(&known.output), column_expr(&decisive.output), column_expr(&total.output));
-        let schema = Schema::new(vec![known.output.clone(), decisive.output.clone(), total.output.clone()]);
+        let (non_null_column, decisive_column, total_column) =
+            (column_expr(&non_null.output), column_expr(&decisive.output), column_expr(&total.output));
+        let schema =
+            Schema::new(vec![non_null.output.clone(), decisive.output.clone(), total.output.clone()]);
         let counted = LogicalPlan::Aggregate(LogicalAggregate {
             input: Box::new(plan),
             group: Vec::new(),
-            calls: vec![known, decisive, total],
+            calls: vec![non_null, decisive, total],
             schema,
         });
         let decided = self.call("=", vec![decisive_column, Expr::int(1)])?;
-        let unknown = self.call("<", vec![known_column, total_column])?;
+        let unknown = self.call("<", vec![non_null_column, total_column])?;
         let value = self.boolean_case(
             vec![(decided, Expr::bool(!all)), (unknown, Expr::null())],
             Some(Expr::bool(all)),
@@ -302,11 +304,11 @@ impl Binder<'_> {
     fn bind_inner(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<LogicalPlan> {
         let purpose = std::mem::replace(&mut self.purpose, ScanPurpose::Read);
         let collects = names.aggregates.is_some() && !names.in_aggregate;
-        let outside = names.chain.aggregates.replace(collects.then(Vec::new));
+        let saved = names.chain.aggregates.replace(collects.then(Vec::new));
         let plan = self.bind_query(query, Some(names.chain));
-        let found = names.chain.aggregates.replace(outside);
+        let outer_aggregates = names.chain.aggregates.replace(saved);
         if let Some(aggregates) = &mut names.aggregates {
-            aggregates.calls.extend(found.into_iter().flatten());
+            aggregates.calls.extend(outer_aggregates.into_iter().flatten());
         }
         self.purpose = purpose;
         plan

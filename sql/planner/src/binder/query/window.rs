@@ -77,8 +77,8 @@ impl Windows {
 
     fn spec<'a>(&'a self, name: &str, window: &'a ast::Window, depth: usize) -> Result<WindowSpec<'a>> {
         let ast::Window { base, partition_by, order_by, frame } = window;
-        let own = WindowSpec { partition_by, order_by, frame: frame.as_ref() };
-        let Some(base) = base else { return Ok(own) };
+        let declared = WindowSpec { partition_by, order_by, frame: frame.as_ref() };
+        let Some(base) = base else { return Ok(declared) };
         if depth > self.named.len() {
             return Err(Error::CircularWindows);
         }
@@ -90,9 +90,11 @@ impl Windows {
             return Err(Error::WindowHasFrame { window: base.clone() });
         }
         match (order_by.is_empty(), inherited.order_by.is_empty()) {
-            (true, _) => Ok(WindowSpec { frame: own.frame, ..inherited }),
-            (false, true) => Ok(WindowSpec { partition_by: inherited.partition_by, ..own }),
-            (false, false) => Err(Error::WindowNoRedefineOrderBy { window: name.to_owned(), base: base.clone() }),
+            (true, _) => Ok(WindowSpec { frame: declared.frame, ..inherited }),
+            (false, true) => Ok(WindowSpec { partition_by: inherited.partition_by, ..declared }),
+            (false, false) => {
+                Err(Error::WindowNoRedefineOrderBy { window: name.to_owned(), base: base.clone() })
+            }
         }
     }
 
@@ -156,8 +158,8 @@ impl Binder<'_> {
         let (mut window, frame) = self.bind_over(over, names)?;
         let call = FunctionCall { name, args, frame };
         let used = names.aggregates.iter().flat_map(|aggregates| &aggregates.windows.used);
-        let same = used.filter(|other| is_same_window(other, &window)).flat_map(|other| &other.calls);
-        if let Some(existing) = same.into_iter().find(|other| is_same_call(&other.function, &call)) {
+        let window_calls = used.filter(|other| is_same_window(other, &window)).flat_map(|other| &other.calls);
+        if let Some(existing) = window_calls.into_iter().find(|other| is_same_call(&other.function, &call)) {
             return Ok(column_expr(&existing.output));
         }
         let ty = window::resolve(&self.ctx.statement.eval, call.clone())?.field_type;
@@ -237,14 +239,14 @@ impl Binder<'_> {
             if ordinal(expr).is_some() {
                 return Err(Error::WindowByPosition { window: name.to_owned() });
             }
-            let mut within = ExprScope::new(chain, clause).with_aggregates(aggregates);
-            let bound = self.bind_expr(expr, &mut within).map_err(|error| match error {
+            let mut key_scope = ExprScope::new(chain, clause).with_aggregates(aggregates);
+            let bound = self.bind_expr(expr, &mut key_scope).map_err(|error| match error {
                 Error::MisplacedWindowFunction { .. } => {
                     Error::NestedWindowFunction { window: name.to_owned() }
                 }
                 other => other,
             })?;
-            applies.append(&mut within.applies);
+            applies.append(&mut key_scope.applies);
             reject_outer_reference(&bound, chain)?;
             Ok(bound)
         };
@@ -301,11 +303,11 @@ impl Binder<'_> {
         let mut bound = |bound: &ast::FrameBound| match bound {
             FrameBound::UnboundedPreceding | FrameBound::UnboundedFollowing => Ok(WindowBound::Unbounded),
             FrameBound::CurrentRow => Ok(WindowBound::CurrentRow),
-            FrameBound::Preceding(by) | FrameBound::Following(by) => {
+            FrameBound::Preceding(offset) | FrameBound::Following(offset) => {
                 let following = matches!(bound, FrameBound::Following(_));
                 match unit {
-                    FrameUnit::Rows => self.rows_bound(name, by, following, names),
-                    FrameUnit::Range => self.range_bound(name, by, following, order_by, names),
+                    FrameUnit::Rows => self.rows_bound(name, offset, following, names),
+                    FrameUnit::Range => self.range_bound(name, offset, following, order_by, names),
                 }
             }
         };
@@ -316,14 +318,14 @@ impl Binder<'_> {
     fn rows_bound(
         &mut self,
         name: &str,
-        by: &ast::Expr,
+        offset: &ast::Expr,
         following: bool,
         names: &mut ExprScope<'_>,
     ) -> Result<WindowBound> {
-        if matches!(by, ast::Expr::Interval { .. }) {
+        if matches!(offset, ast::Expr::Interval { .. }) {
             return Err(Error::IntervalInRows { window: name.to_owned() });
         }
-        let count = self.bind_expr(by, names)?;
+        let count = self.bind_expr(offset, names)?;
         if matches!(&count, Expr::Literal { value, .. } if value.as_u64().is_none()) {
             return Err(Error::IllegalFrame { window: name.to_owned() });
         }
@@ -334,7 +336,7 @@ impl Binder<'_> {
     fn range_bound(
         &mut self,
         name: &str,
-        by: &ast::Expr,
+        offset: &ast::Expr,
         following: bool,
         order_by: &[SortKey],
         names: &mut ExprScope<'_>,
@@ -347,23 +349,23 @@ impl Binder<'_> {
         if !(ty.is_numeric() || ty.is_temporal()) {
             return Err(Error::RangeFrameOrder { window: window() });
         }
-        let grows = following != *desc;
-        let limit = match (by, ty.is_temporal()) {
+        let adds_offset = following != *desc;
+        let limit = match (offset, ty.is_temporal()) {
             (ast::Expr::Interval { value, unit }, true) => {
                 let amount = self.bind_expr(value, names)?.fold(&self.ctx.statement.eval, false);
                 if matches!(&amount, Expr::Literal { value, .. } if is_negative(value)) {
                     return Err(Error::IllegalFrame { window: window() });
                 }
                 let unit = crate::binder::expr::unit_expr(*unit);
-                self.call(if grows { "date_add" } else { "date_sub" }, vec![key.clone(), amount, unit])?
+                self.call(if adds_offset { "date_add" } else { "date_sub" }, vec![key.clone(), amount, unit])?
             }
             (_, true) => return Err(Error::WindowRangeFrameTemporalType { window: window() }),
             (ast::Expr::Interval { .. }, false) => {
                 return Err(Error::WindowRangeFrameNumericType { window: window() });
             }
-            (by, false) => {
-                let by = self.bind_expr(by, names)?;
-                self.call(if grows { "+" } else { "-" }, vec![key.clone(), by])?
+            (offset, false) => {
+                let offset = self.bind_expr(offset, names)?;
+                self.call(if adds_offset { "+" } else { "-" }, vec![key.clone(), offset])?
             }
         };
         let common = self.unify(&[key, &limit])?;
@@ -428,12 +430,12 @@ fn check_count_argument(name: &str, args: &[Expr]) -> Result<()> {
         "nth_value" => args.get(1),
         _ => None,
     };
-    let legal = match number {
+    let is_valid = match number {
         Some(Expr::Literal { value, .. }) => value.as_u64().is_some_and(|number| number > 0),
         Some(number) => number.is_constant(),
         None => true,
     };
-    if legal { Ok(()) } else { Err(Error::WrongArguments { to: name.to_owned() }) }
+    if is_valid { Ok(()) } else { Err(Error::WrongArguments { to: name.to_owned() }) }
 }
 
 fn is_negative(amount: &Datum) -> bool {
@@ -451,8 +453,8 @@ fn reject_outer_reference(expr: &Expr, chain: &ScopeChain) -> Result<()> {
     let mut level = chain.outer.as_deref();
     while let Some(outer) = level {
         let columns = expr.columns();
-        if let Some(found) = outer.scope.columns.iter().find(|c| columns.contains(&c.column.id)) {
-            let OutputColumn { db, table, name, .. } = &found.column;
+        if let Some(outer_column) = outer.scope.columns.iter().find(|c| columns.contains(&c.column.id)) {
+            let OutputColumn { db, table, name, .. } = &outer_column.column;
             let parts = [db, table, name].into_iter().filter(|part| !part.is_empty()).cloned();
             return Err(Error::OuterReferenceInWindow { column: parts.collect::<Vec<_>>().join(".") });
         }

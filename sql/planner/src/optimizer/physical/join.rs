@@ -49,9 +49,9 @@ fn pick_join<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<Phy
         false => (forwards, left, right),
     };
     // An index join needs a hashable key to match the fetched rows with the outer rows.
-    let hashed =
+    let has_hash_key =
         filter.iter().any(|part| matches!(hash_key(part, outer.schema(), inner.schema()), Some((false, _))));
-    if let Some(choice) = best.filter(|choice| hashed && (choice.hinted || choice.saved > 0.0)) {
+    if let Some(choice) = best.filter(|choice| has_hash_key && (choice.hinted || choice.saved > 0.0)) {
         let (inner, outer) =
             (plan_lookup_side(inner, choice.lookup.path, estimates)?, plan_unordered(outer, estimates)?);
         return index_join(*kind, outer, inner, &choice.lookup.keys, filter);
@@ -83,8 +83,9 @@ pub(super) fn index_join(
             _ => rest.push(condition),
         }
     }
-    let both = Schema::new(outer.schema.columns.iter().chain(&inner.schema.columns).cloned().collect());
-    let filter = resolve_all(rest, &both)?;
+    let joined_schema =
+        Schema::new(outer.schema.columns.iter().chain(&inner.schema.columns).cloned().collect());
+    let filter = resolve_all(rest, &joined_schema)?;
     let keys = resolve_all(keys, &outer.schema)?;
     let schema = output_schema(kind, &outer.schema, &inner.schema);
     // A placeholder; `join_node` sets the real estimate.
@@ -122,10 +123,11 @@ fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<
     }
     // A hash join uses either `=` or `<=>` for all keys; the other kind becomes a filter.
     let null_equal = on.is_empty() && !null_on.is_empty();
-    let (pairs, others) = if null_equal { (null_on, on) } else { (on, null_on) };
-    rest.extend(others.into_iter().map(|(_, condition)| condition));
-    let both = Schema::new(left.schema.columns.iter().chain(&right.schema.columns).cloned().collect());
-    let filter = resolve_all(rest, &both)?;
+    let (pairs, residual) = if null_equal { (null_on, on) } else { (on, null_on) };
+    rest.extend(residual.into_iter().map(|(_, condition)| condition));
+    let joined_schema =
+        Schema::new(left.schema.columns.iter().chain(&right.schema.columns).cloned().collect());
+    let filter = resolve_all(rest, &joined_schema)?;
     let keys: Vec<(Expr, Expr)> = pairs.into_iter().map(|(pair, _)| pair).collect();
     let schema = output_schema(kind, &left.schema, &right.schema);
     // A placeholder; `join_node` sets the real estimate.
@@ -205,13 +207,13 @@ fn hash_key(condition: &Expr, left: &Schema, right: &Schema) -> Option<(bool, (E
         _ => return None,
     };
     let [a, b] = call.args.as_slice() else { return None };
-    let inside = |expr: &Expr, schema: &Schema| {
+    let references_only = |expr: &Expr, schema: &Schema| {
         let columns = expr.columns();
         !columns.is_empty() && columns.iter().all(|id| schema.contains(*id))
     };
     let (l, r) = match () {
-        () if inside(a, left) && inside(b, right) => (a, b),
-        () if inside(b, left) && inside(a, right) => (b, a),
+        () if references_only(a, left) && references_only(b, right) => (a, b),
+        () if references_only(b, left) && references_only(a, right) => (b, a),
         () => return None,
     };
     let (l, r) = crate::optimizer::join_key::hash_keys(l.clone(), r.clone(), call.collation)?;

@@ -65,18 +65,20 @@ fn node<'p>(
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
     let plan = match logical {
-        LogicalPlan::Scan(scan) => return read(scan, required),
+        LogicalPlan::Scan(scan) => return plan_scan(scan, required),
         LogicalPlan::Filter { input, predicates } => {
-            let below = RequiredProperties { limit: None, ..required.clone() };
-            let (input, ordered) = node(input, &below, estimates)?;
+            let child_required = RequiredProperties { limit: None, ..required.clone() };
+            let (input, ordered) = node(input, &child_required, estimates)?;
             return Ok((filter(input, predicates)?, ordered));
         }
         LogicalPlan::Project { input, exprs, schema } => {
             let (input, ordered) = node(input, required, estimates)?;
             return Ok((project(input, exprs, schema.clone())?, ordered));
         }
-        LogicalPlan::Limit { input, limit } => return limited(input, limit, required, estimates),
-        LogicalPlan::Sort { input, keys } => sorted(input, keys, None, required.expects_few_rows, estimates)?,
+        LogicalPlan::Limit { input, limit } => return plan_limit(input, limit, required, estimates),
+        LogicalPlan::Sort { input, keys } => {
+            plan_sort(input, keys, None, required.expects_few_rows, estimates)?
+        }
         LogicalPlan::Values { rows, schema } => {
             let (count, rows) = (rows.len() as f64, rows.clone());
             PhysicalPlan { node: PhysicalNode::Values { rows }, schema: schema.clone(), rows: count }
@@ -121,15 +123,8 @@ fn node<'p>(
             let (node, rows) = (PhysicalNode::Recursion(Arc::new(recursion)), estimates.rows(logical));
             PhysicalPlan { node, schema: schema.clone(), rows }
         }
-        LogicalPlan::CteRead(LogicalCteRead {
-            source: rows_of,
-            name,
-            positions: places,
-            schema,
-            rows,
-            ..
-        }) => {
-            let read = PhysicalCteRead { source: *rows_of, name: name.clone(), positions: places.clone() };
+        LogicalPlan::CteRead(LogicalCteRead { source, name, positions, schema, rows, .. }) => {
+            let read = PhysicalCteRead { source: *source, name: name.clone(), positions: positions.clone() };
             PhysicalPlan { node: PhysicalNode::CteRead(read), schema: schema.clone(), rows: *rows }
         }
     };
@@ -161,25 +156,25 @@ fn filter(input: PhysicalPlan, predicates: &[Expr]) -> Result<PhysicalPlan> {
 /// that no operator tree is needed.
 fn project(mut input: PhysicalPlan, exprs: &[Expr], schema: SchemaRef) -> Result<PhysicalPlan> {
     let exprs = resolve_all(exprs, &input.schema)?;
-    let same = exprs.len() == input.schema.len()
+    let is_identity = exprs.len() == input.schema.len()
         && exprs
             .iter()
             .enumerate()
             .all(|(i, expr)| matches!(expr, Expr::Column { index, .. } if *index == i));
-    if same {
+    if is_identity {
         input.schema = schema;
         return Ok(input);
     }
     if let PhysicalNode::PointGet(get) = &mut input.node {
         let computed = match get.project.take() {
             None => Some(exprs.clone()),
-            Some(below) => {
+            Some(existing) => {
                 let chosen = exprs.iter().map(|expr| match expr {
-                    Expr::Column { index, .. } => below.get(*index).cloned(),
+                    Expr::Column { index, .. } => existing.get(*index).cloned(),
                     _ => None,
                 });
                 let chosen = chosen.collect();
-                get.project = Some(below);
+                get.project = Some(existing);
                 chosen
             }
         };
@@ -193,33 +188,33 @@ fn project(mut input: PhysicalPlan, exprs: &[Expr], schema: SchemaRef) -> Result
     Ok(PhysicalPlan { node: PhysicalNode::Project { input: Box::new(input), exprs }, schema, rows })
 }
 
-fn limited<'p>(
+fn plan_limit<'p>(
     input: &'p LogicalPlan,
     limit: &LimitClause,
     required: &RequiredProperties,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
     if let LogicalPlan::Sort { input, keys } = input {
-        return Ok((sorted(input, keys, Some(limit), false, estimates)?, false));
+        return Ok((plan_sort(input, keys, Some(limit), false, estimates)?, false));
     }
     if let LogicalPlan::Lock { input, tables } = input {
         // Rows locked by other transactions are skipped, so the number of rows to read is known only while
         // locking.
-        let below = RequiredProperties {
+        let child_required = RequiredProperties {
             order: required.order.clone(),
             expects_few_rows: true,
             ..RequiredProperties::default()
         };
-        let (input, ordered) = node(input, &below, estimates)?;
+        let (input, ordered) = node(input, &child_required, estimates)?;
         return Ok((limit_node(lock_node(input, tables, Some(limit.clone()))?, limit.clone()), ordered));
     }
-    let below = RequiredProperties {
+    let child_required = RequiredProperties {
         order: required.order.clone(),
         limit: Some(limit.clone()),
         ..RequiredProperties::default()
     };
-    let (input, ordered) = node(input, &below, estimates)?;
-    if matches!(input.node, PhysicalNode::PointGet(_)) && limit.offset.is_none() && keeps_first(limit) {
+    let (input, ordered) = node(input, &child_required, estimates)?;
+    if matches!(input.node, PhysicalNode::PointGet(_)) && limit.offset.is_none() && keeps_first_row(limit) {
         return Ok((input, true));
     }
     Ok((limit_node(input, limit.clone()), ordered))
@@ -231,7 +226,7 @@ fn lock_node(
     tables: &[LockedTable],
     limit: Option<LimitClause>,
 ) -> Result<PhysicalPlan> {
-    if input.locks_first() {
+    if input.locks_before_read() {
         return Ok(input);
     }
     let mut tables = tables.to_vec();
@@ -246,7 +241,7 @@ fn lock_node(
 }
 
 /// Returns whether a limit is known to let at least one row through.
-fn keeps_first(limit: &LimitClause) -> bool {
+fn keeps_first_row(limit: &LimitClause) -> bool {
     matches!(&limit.count, Some(Expr::Literal { value, .. }) if value.as_u64().is_some_and(|n| n > 0))
 }
 
@@ -261,7 +256,7 @@ fn limit_node(input: PhysicalPlan, limit: LimitClause) -> PhysicalPlan {
 }
 
 /// Adds a Sort node, unless the input can be read in the required order.
-fn sorted<'p>(
+fn plan_sort<'p>(
     input: &'p LogicalPlan,
     keys: &[SortKey],
     limit: Option<&LimitClause>,
@@ -271,11 +266,11 @@ fn sorted<'p>(
     let order = resolve_order(input, keys);
     let limit = limit.cloned();
     // If the order cannot be passed down, all input rows are needed.
-    let below = match order.is_empty() {
+    let child_required = match order.is_empty() {
         true => RequiredProperties::default(),
         false => RequiredProperties { order, limit: limit.clone(), expects_few_rows, path: None },
     };
-    let (input, ordered) = node(input, &below, estimates)?;
+    let (input, ordered) = node(input, &child_required, estimates)?;
     if ordered {
         return Ok(match limit {
             Some(limit) => limit_node(input, limit),
@@ -303,7 +298,7 @@ fn window_node<'p>(
         && required.order.iter().zip(&order).all(|(a, b)| a.desc == b.desc && same_expr(&a.expr, &b.expr));
     let input = match order.is_empty() {
         true => plan_unordered(&window.input, estimates)?,
-        false => sorted(&window.input, &order, None, false, estimates)?,
+        false => plan_sort(&window.input, &order, None, false, estimates)?,
     };
     let mut calls = window.calls.clone();
     for expr in calls.iter_mut().flat_map(|call| call.function.exprs_mut()) {
@@ -324,15 +319,17 @@ fn resolve_order(plan: &LogicalPlan, keys: &[SortKey]) -> Vec<SortKey> {
     let LogicalPlan::Project { exprs, schema, .. } = plan else {
         return if bare { keys.to_vec() } else { Vec::new() };
     };
-    let mut below = Vec::with_capacity(keys.len());
+    let mut input_keys = Vec::with_capacity(keys.len());
     for key in keys {
         let Expr::Column { index, .. } = &key.expr else { return Vec::new() };
         match schema.position(*index).map(|position| &exprs[position]) {
-            Some(expr @ Expr::Column { .. }) => below.push(SortKey { expr: expr.clone(), desc: key.desc }),
+            Some(expr @ Expr::Column { .. }) => {
+                input_keys.push(SortKey { expr: expr.clone(), desc: key.desc })
+            }
             _ => return Vec::new(),
         }
     }
-    below
+    input_keys
 }
 
 fn distinct(input: PhysicalPlan) -> PhysicalPlan {
@@ -395,10 +392,10 @@ fn apply_node<'p>(apply: &'p LogicalApply, rows: f64, estimates: &Estimates<'p>)
     Ok(PhysicalPlan { node, schema: Schema::new(columns), rows })
 }
 
-fn read(scan: &LogicalScan, required: &RequiredProperties) -> Result<(PhysicalPlan, bool)> {
+fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(PhysicalPlan, bool)> {
     let access = table_access(scan);
     if let Some(path) = &required.path {
-        return reader(scan, access, path.clone(), required);
+        return plan_reader(scan, access, path.clone(), required);
     }
     let schema = scan.schema.clone();
     if scan.is_virtual {
@@ -426,7 +423,7 @@ fn read(scan: &LogicalScan, required: &RequiredProperties) -> Result<(PhysicalPl
     }
     let limited = required.limit.is_some() || required.expects_few_rows || scan.limit.is_some();
     let path = access_path::choose(scan, &required.order, limited);
-    reader(scan, access, path, required)
+    plan_reader(scan, access, path, required)
 }
 
 fn table_access(scan: &LogicalScan) -> TableAccess {
@@ -452,7 +449,7 @@ fn residual_filters<'e>(filters: &'e [Expr], exact: &[usize]) -> Vec<&'e Expr> {
     filters.iter().enumerate().filter(|(i, _)| !exact.contains(i)).map(|(_, filter)| filter).collect()
 }
 
-fn reader(
+fn plan_reader(
     scan: &LogicalScan,
     access: TableAccess,
     path: AccessPath,

@@ -41,22 +41,20 @@ pub fn inline_ctes(bound: &mut BoundStatement) -> Result<()> {
     let mut references = vec![0; ctes.len()];
     ctes.iter().for_each(|cte| count_references(&cte.plan, &mut references));
     bound.subqueries.iter().for_each(|subquery| count_references(&subquery.plan, &mut references));
-    for plan in plans_of(&mut bound.statement) {
+    for plan in statement_plans(&mut bound.statement) {
         count_references(plan, &mut references);
     }
     let mut inliner = CteInliner { strategies: Vec::with_capacity(ctes.len()), next_id: bound.next_id };
-    for (LogicalCte { name, mut plan }, reference_counts) in ctes.into_iter().zip(references) {
+    for (LogicalCte { name, mut plan }, reference_count) in ctes.into_iter().zip(references) {
         inliner.rewrite_references(&mut plan);
         let is_correlated = !free_columns(&plan).is_empty();
-        if is_correlated
-            && reference_counts > 1
-            && reference_counts * count_nodes(&plan) > CORRELATED_NODES_MAX
+        if is_correlated && reference_count > 1 && reference_count * count_nodes(&plan) > CORRELATED_NODES_MAX
         {
             return Err(Error::not_supported(
                 "a common table expression of this size that depends on an outer row",
             ));
         }
-        inliner.strategies.push(if is_correlated || reference_counts == 1 || is_cheap_to_inline(&plan) {
+        inliner.strategies.push(if is_correlated || reference_count == 1 || is_cheap_to_inline(&plan) {
             CteStrategy::Inline(plan)
         } else {
             bound.ctes.push(LogicalCte { name, plan });
@@ -64,7 +62,7 @@ pub fn inline_ctes(bound: &mut BoundStatement) -> Result<()> {
         });
     }
     bound.subqueries.iter_mut().for_each(|subquery| inliner.rewrite_references(&mut subquery.plan));
-    for plan in plans_of(&mut bound.statement) {
+    for plan in statement_plans(&mut bound.statement) {
         inliner.rewrite_references(plan);
     }
     bound.next_id = inliner.next_id;
@@ -72,7 +70,7 @@ pub fn inline_ctes(bound: &mut BoundStatement) -> Result<()> {
 }
 
 /// Returns the plans of a statement's body.
-fn plans_of(statement: &mut LogicalStatement) -> Vec<&mut LogicalPlan> {
+fn statement_plans(statement: &mut LogicalStatement) -> Vec<&mut LogicalPlan> {
     match statement {
         LogicalStatement::Query(plan) => vec![plan],
         LogicalStatement::Insert(insert) => match &mut insert.source {
@@ -131,10 +129,10 @@ impl CteInliner {
 
     /// Rewrites a copy of the CTE's plan to output the column ids of this reference.
     fn instantiate(&mut self, mut plan: LogicalPlan, read: &LogicalCteRead) -> LogicalPlan {
-        let inside: Vec<ColumnId> = plan.schema().ids().collect();
-        let pairs = read.positions.iter().map(|position| inside[*position]).zip(read.schema.ids());
+        let cte_ids: Vec<ColumnId> = plan.schema().ids().collect();
+        let pairs = read.positions.iter().map(|position| cte_ids[*position]).zip(read.schema.ids());
         let mut ids: HashMap<ColumnId, ColumnId> = pairs.collect();
-        if ids.iter().any(|(inside, outside)| inside != outside) {
+        if ids.iter().any(|(cte_id, reference_id)| cte_id != reference_id) {
             self.allocate_ids(&plan, &mut ids);
             renumber(&mut plan, &ids);
         }

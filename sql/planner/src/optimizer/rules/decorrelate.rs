@@ -17,7 +17,7 @@ use rutile_expr::{EvalContext, Expr, registry};
 
 use super::pull_up::{groupable_key, hashable_key, pull_up};
 use super::push_down::{apply_schema, join_schema, push_down};
-use crate::optimizer::cardinality::{Estimates, equated};
+use crate::optimizer::cardinality::{Estimates, equated_columns};
 use crate::optimizer::physical;
 use crate::plan::exprs::{
     bind_outer, children, children_mut, for_each_expr, free_columns, is_volatile, replace,
@@ -147,12 +147,12 @@ impl Decorrelate<'_> {
         let ScalarAggregate { value, having, aggregate } = match_scalar_aggregate(inner)?;
         let (input, conditions) = pull_up(*aggregate.input, true);
         let is_local = |expr: &Expr| expr.columns().iter().all(|id| input.schema().contains(*id));
-        let inside = |call: &crate::plan::logical::BoundAggregateCall| {
+        let is_local_call = |call: &crate::plan::logical::BoundAggregateCall| {
             call.args.iter().all(is_local) && call.order_by.iter().all(|key| is_local(&key.expr))
         };
         if conditions.is_empty()
             || !is_uncorrelated(&input, outer.schema())
-            || !aggregate.calls.iter().all(inside)
+            || !aggregate.calls.iter().all(is_local_call)
         {
             return None;
         }
@@ -167,15 +167,15 @@ impl Decorrelate<'_> {
             columns.push(column);
         }
         let mut value = with_empty_defaults(value, &aggregate.calls, self.eval)?;
-        let mut all: Option<Expr> = None;
+        let mut conjunction: Option<Expr> = None;
         for condition in having {
             let condition = with_empty_defaults(condition, &aggregate.calls, self.eval)?;
-            all = Some(match all {
+            conjunction = Some(match conjunction {
                 None => condition,
-                Some(before) => registry::resolve(self.eval, "and", vec![before, condition]).ok()?,
+                Some(previous) => registry::resolve(self.eval, "and", vec![previous, condition]).ok()?,
             });
         }
-        if let Some(condition) = all {
+        if let Some(condition) = conjunction {
             value = registry::case(self.eval, None, vec![(condition, value)], Some(Expr::null())).ok()?;
         }
         if value.field_type().arrow() != output.ty.arrow() {
@@ -218,7 +218,7 @@ impl Decorrelate<'_> {
             // An index join batches the lookups.
             return false;
         }
-        let full_scan_cost = all_rows(&apply.inner);
+        let full_scan_cost = total_table_rows(&apply.inner);
         let inner = push_down(self.parameterized(&apply.inner), self.eval);
         let Ok(inner) = physical::plan(&inner) else { return false };
         Estimates::default().rows(&outer) * run_cost(&inner, full_scan_cost)
@@ -252,10 +252,10 @@ fn reads_one_table(plan: &LogicalPlan) -> bool {
 }
 
 /// Returns the total row count of all tables in a plan.
-fn all_rows(plan: &LogicalPlan) -> f64 {
+fn total_table_rows(plan: &LogicalPlan) -> f64 {
     match plan {
         LogicalPlan::Scan(_) => Estimates::default().base_rows(plan),
-        other => children(other).into_iter().map(all_rows).sum(),
+        other => children(other).into_iter().map(total_table_rows).sum(),
     }
 }
 
@@ -306,10 +306,12 @@ fn semi_or_anti_join(outer: &LogicalPlan, inner: LogicalPlan, negated: bool) -> 
     let (inner, filter) = split_correlation(outer, inner)?;
     let (kind, filter) = match filter.as_slice() {
         _ if !negated => (JoinKind::Semi, filter),
-        [only] => match null_aware_equality(only).filter(|equal| hashable_key(equal, &inner).is_some()) {
-            Some(equal) => (JoinKind::NullAwareAnti, vec![equal.clone()]),
-            None => (JoinKind::Anti, filter),
-        },
+        [condition] => {
+            match null_aware_equality(condition).filter(|equal| hashable_key(equal, &inner).is_some()) {
+                Some(equal) => (JoinKind::NullAwareAnti, vec![equal.clone()]),
+                None => (JoinKind::Anti, filter),
+            }
+        }
         _ => (JoinKind::Anti, filter),
     };
     let schema = outer.schema().clone();
@@ -393,7 +395,7 @@ fn match_scalar_aggregate(mut plan: LogicalPlan) -> Option<ScalarAggregate> {
     loop {
         plan = match plan {
             LogicalPlan::Project { input, exprs, schema } => {
-                let computed = |expr: &mut Expr| {
+                let inline_projection = |expr: &mut Expr| {
                     let original = std::mem::replace(expr, Expr::null());
                     *expr = original.transform(&mut |part| match &part {
                         Expr::Column { index, .. } => match schema.position(*index) {
@@ -403,8 +405,8 @@ fn match_scalar_aggregate(mut plan: LogicalPlan) -> Option<ScalarAggregate> {
                         _ => part,
                     });
                 };
-                computed(&mut value);
-                having.iter_mut().for_each(&computed);
+                inline_projection(&mut value);
+                having.iter_mut().for_each(&inline_projection);
                 *input
             }
             LogicalPlan::Filter { input, predicates } => {
@@ -451,7 +453,7 @@ fn with_empty_defaults(
 fn unique_key_join(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option<LogicalPlan> {
     let first = inner.schema().columns.first()?.clone();
     let (inner, filter) = pull_up(inner, true);
-    let fixed = equated(&filter, inner.schema());
+    let fixed = equated_columns(&filter, inner.schema());
     let covered = |key: &Vec<ColumnId>| key.iter().all(|id| fixed.contains(id));
     let is_unique = Estimates::default().unique_keys(&inner).iter().any(covered);
     if !is_unique || !is_uncorrelated(&inner, outer.schema()) || !inner.schema().contains(first.id) {
@@ -471,8 +473,8 @@ fn left_join_value(
     let mut columns = outer.schema().columns.clone();
     let mut exprs: Vec<Expr> =
         columns.iter().map(|column| Expr::column(column.id, &column.name, column.ty.clone())).collect();
-    let mut both = columns.clone();
-    both.extend(right.schema().columns.iter().cloned().map(|mut column| {
+    let mut join_columns = columns.clone();
+    join_columns.extend(right.schema().columns.iter().cloned().map(|mut column| {
         column.ty.not_null = false;
         column
     }));
@@ -481,7 +483,7 @@ fn left_join_value(
         left: Box::new(outer.clone()),
         right: Box::new(right),
         filter,
-        schema: Schema::new(both),
+        schema: Schema::new(join_columns),
         straight: false,
     });
     exprs.push(value);

@@ -69,23 +69,24 @@ fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext,
     }
     let mut alternatives: Vec<Vec<Expr>> = Vec::new();
     split_or(condition.clone(), &mut |part| {
-        let mut all = Vec::new();
-        split_and(part, &mut |conjunct| all.push(conjunct));
-        alternatives.push(all);
+        let mut conjuncts = Vec::new();
+        split_and(part, &mut |conjunct| conjuncts.push(conjunct));
+        alternatives.push(conjuncts);
     });
-    let (first, others) = alternatives.split_at(1);
-    let in_all = |part: &&Expr| others.iter().all(|all| all.iter().any(|other| same_expr(other, part)));
-    let common: Vec<Expr> = first[0].iter().filter(in_all).cloned().collect();
+    let (first, remaining) = alternatives.split_at(1);
+    let in_every_disjunct =
+        |part: &&Expr| remaining.iter().all(|conjuncts| conjuncts.iter().any(|other| same_expr(other, part)));
+    let common: Vec<Expr> = first[0].iter().filter(in_every_disjunct).cloned().collect();
     let is_common = |part: &Expr| common.iter().any(|candidate| same_expr(candidate, part));
-    let rests: Vec<Vec<Expr>> = alternatives
+    let residuals: Vec<Vec<Expr>> = alternatives
         .iter()
-        .map(|all| all.iter().filter(|part| !is_common(part)).cloned().collect())
+        .map(|conjuncts| conjuncts.iter().filter(|part| !is_common(part)).cloned().collect())
         .collect();
     let rest = match common.is_empty() {
         true => Some(condition.clone()),
         // If a disjunct consists only of the common conjuncts, the rest of the disjunction is always true.
-        false if rests.iter().any(Vec::is_empty) => None,
-        false => match any_of(&rests, eval) {
+        false if residuals.iter().any(Vec::is_empty) => None,
+        false => match build_disjunction(&residuals, eval) {
             Some(rest) => Some(rest),
             None => return out.push(condition),
         },
@@ -93,7 +94,7 @@ fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext,
     let Some(rest) = rest else { return out.extend(common) };
     out.extend(common);
     if tables.len() > 1 {
-        derive(&rest, &rests, tables, eval, out);
+        derive(&rest, &residuals, tables, eval, out);
     }
     out.push(rest);
 }
@@ -107,17 +108,19 @@ fn derive(
     out: &mut Vec<Expr>,
 ) {
     for table in tables {
-        let of_table = |expr: &&Expr| {
+        let is_table_local = |expr: &&Expr| {
             let columns = expr.columns();
             !columns.is_empty() && columns.iter().all(|id| table.contains(id))
         };
-        if of_table(&disjunction) {
+        if is_table_local(&disjunction) {
             return;
         }
-        let own: Vec<Vec<Expr>> =
-            alternatives.iter().map(|all| all.iter().filter(of_table).cloned().collect()).collect();
-        if own.iter().all(|all| !all.is_empty())
-            && let Some(derived) = any_of(&own, eval)
+        let table_conjuncts: Vec<Vec<Expr>> = alternatives
+            .iter()
+            .map(|conjuncts| conjuncts.iter().filter(is_table_local).cloned().collect())
+            .collect();
+        if table_conjuncts.iter().all(|conjuncts| !conjuncts.is_empty())
+            && let Some(derived) = build_disjunction(&table_conjuncts, eval)
         {
             out.push(derived);
         }
@@ -125,23 +128,23 @@ fn derive(
 }
 
 /// Calls `visit` on every disjunct of a disjunction.
-pub fn split_or(expr: Expr, each: &mut dyn FnMut(Expr)) {
+pub fn split_or(expr: Expr, visit: &mut dyn FnMut(Expr)) {
     match expr {
         Expr::Call(call) if call.func.name == "or" => {
-            call.args.into_iter().for_each(|arg| split_or(arg, each));
+            call.args.into_iter().for_each(|arg| split_or(arg, visit));
         }
-        part => each(part),
+        part => visit(part),
     }
 }
 
 /// `(a AND b) OR (c AND d) …`
-fn any_of(alternatives: &[Vec<Expr>], eval: &EvalContext) -> Option<Expr> {
+fn build_disjunction(alternatives: &[Vec<Expr>], eval: &EvalContext) -> Option<Expr> {
     let mut disjunction: Option<Expr> = None;
-    for all in alternatives {
-        let all = fold(all.iter().cloned(), "and", eval)?;
+    for conjuncts in alternatives {
+        let conjunction = fold(conjuncts.iter().cloned(), "and", eval)?;
         disjunction = Some(match disjunction {
-            None => all,
-            Some(before) => registry::resolve(eval, "or", vec![before, all]).ok()?,
+            None => conjunction,
+            Some(previous) => registry::resolve(eval, "or", vec![previous, conjunction]).ok()?,
         });
     }
     disjunction

@@ -35,8 +35,8 @@ fn visit(plan: &mut LogicalPlan) -> Vec<IndexedGeneratedColumn> {
         LogicalPlan::Scan(scan) => {
             let computed = scan.computed.iter().filter_map(|(id, from)| {
                 let column = scan.schema.columns[scan.schema.position(*id)?].clone();
-                let elements = scan.table.columns[scan.offset_of(*id)?].elements.is_some();
-                Some(IndexedGeneratedColumn { column, expr: from.clone(), is_multi_valued: elements })
+                let is_multi_valued = scan.table.columns[scan.offset_of(*id)?].elements.is_some();
+                Some(IndexedGeneratedColumn { column, expr: from.clone(), is_multi_valued })
             });
             computed.collect()
         }
@@ -54,15 +54,19 @@ fn visit(plan: &mut LogicalPlan) -> Vec<IndexedGeneratedColumn> {
     // In a row that an outer join pads with NULLs, the column is NULL but the expression may not be.
     let mut hidden = Vec::new();
     for (side, child) in children_mut(plan).into_iter().enumerate() {
-        let below = visit(child);
-        if nullable_side == Some(side) { hidden.extend(below) } else { available.extend(below) }
+        let child_columns = visit(child);
+        if nullable_side == Some(side) {
+            hidden.extend(child_columns)
+        } else {
+            available.extend(child_columns)
+        }
     }
     let is_condition =
         matches!(plan, LogicalPlan::Scan(_) | LogicalPlan::Filter { .. } | LogicalPlan::Join(_));
     if let LogicalPlan::Join(_) = plan {
         // The join's own conditions see the rows before NULL padding.
-        let both: Vec<&IndexedGeneratedColumn> = available.iter().chain(&hidden).collect();
-        for_each_expr_mut(plan, &mut |expr| replace(expr, &both, is_condition));
+        let candidates: Vec<&IndexedGeneratedColumn> = available.iter().chain(&hidden).collect();
+        for_each_expr_mut(plan, &mut |expr| replace(expr, &candidates, is_condition));
     } else if !available.is_empty() {
         let indexed: Vec<&IndexedGeneratedColumn> = available.iter().collect();
         for_each_expr_mut(plan, &mut |expr| replace(expr, &indexed, is_condition));
@@ -77,29 +81,29 @@ fn replace(expr: &mut Expr, available: &[&IndexedGeneratedColumn], is_condition:
     let is_multi_valued_call = is_condition && MULTI_VALUED_FUNCTIONS.contains(&call.func.name);
     let is_match = |generated: &&&IndexedGeneratedColumn| {
         !generated.is_multi_valued
-            && fits(&generated.column.ty, &call.field_type, is_condition)
-            && is_same(&generated.expr, expr)
+            && is_type_compatible(&generated.column.ty, &call.field_type, is_condition)
+            && is_equivalent(&generated.expr, expr)
     };
-    if let Some(found) = available.iter().find(is_match) {
-        *expr = column_of(found);
+    if let Some(generated) = available.iter().find(is_match) {
+        *expr = column_ref(generated);
         return;
     }
     let Expr::Call(call) = expr else { return };
     for arg in &mut call.args {
         match available.iter().find(|generated| {
-            is_multi_valued_call && generated.is_multi_valued && is_same(&generated.expr, arg)
+            is_multi_valued_call && generated.is_multi_valued && is_equivalent(&generated.expr, arg)
         }) {
-            Some(found) => *arg = column_of(found),
+            Some(generated) => *arg = column_ref(generated),
             None => replace(arg, available, is_condition),
         }
     }
 }
 
-fn column_of(generated: &IndexedGeneratedColumn) -> Expr {
+fn column_ref(generated: &IndexedGeneratedColumn) -> Expr {
     Expr::column(generated.column.id, &generated.column.name, generated.column.ty.clone())
 }
 
-fn fits(column: &FieldType, expr: &FieldType, is_condition: bool) -> bool {
+fn is_type_compatible(column: &FieldType, expr: &FieldType, is_condition: bool) -> bool {
     let same_kind =
         column.family() == expr.family() && (!column.is_string() || column.collation == expr.collation);
     let same_type = column.tp == expr.tp
@@ -111,7 +115,7 @@ fn fits(column: &FieldType, expr: &FieldType, is_condition: bool) -> bool {
 
 /// Returns whether two expressions compute the same value. Literals are compared by value only, as their
 /// types depend on the session that wrote them.
-fn is_same(a: &Expr, b: &Expr) -> bool {
+fn is_equivalent(a: &Expr, b: &Expr) -> bool {
     match (a, b) {
         (Expr::Column { index: a, .. }, Expr::Column { index: b, .. }) => a == b,
         (Expr::Literal { value: a, .. }, Expr::Literal { value: b, .. }) => a == b && *a != Datum::Null,
@@ -121,7 +125,7 @@ fn is_same(a: &Expr, b: &Expr) -> bool {
                 && a.field_type.flen == b.field_type.flen
                 && a.field_type.decimals == b.field_type.decimals
                 && a.args.len() == b.args.len()
-                && a.args.iter().zip(&b.args).all(|(a, b)| is_same(a, b))
+                && a.args.iter().zip(&b.args).all(|(a, b)| is_equivalent(a, b))
         }
         _ => false,
     }

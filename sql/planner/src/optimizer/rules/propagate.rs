@@ -15,22 +15,22 @@ pub fn propagate(mut plan: LogicalPlan) -> LogicalPlan {
         *child = propagate(input);
     }
     if let LogicalPlan::Filter { input, predicates } = &mut plan {
-        let mut all = predicates.clone();
-        inner_conditions(input, &mut all);
-        let new = derive_conditions(&all);
+        let mut conditions = predicates.clone();
+        inner_conditions(input, &mut conditions);
+        let new = derive_conditions(&conditions);
         predicates.extend(new);
     }
     plan
 }
 
 /// Collects the conditions of the inner joins below, which every output row satisfies.
-fn inner_conditions(plan: &LogicalPlan, found: &mut Vec<Expr>) {
+fn inner_conditions(plan: &LogicalPlan, conditions: &mut Vec<Expr>) {
     if let LogicalPlan::Join(join) = plan
         && join.kind == JoinKind::Inner
     {
-        found.extend(join.filter.iter().cloned());
-        inner_conditions(&join.left, found);
-        inner_conditions(&join.right, found);
+        conditions.extend(join.filter.iter().cloned());
+        inner_conditions(&join.left, conditions);
+        inner_conditions(&join.right, conditions);
     }
 }
 

@@ -14,30 +14,30 @@ pub fn prune(plan: LogicalPlan) -> LogicalPlan {
     prune_node(plan, &needed)
 }
 
-type Needed = HashSet<ColumnId>;
+type ColumnSet = HashSet<ColumnId>;
 
-fn with<'e>(needed: &Needed, exprs: impl IntoIterator<Item = &'e Expr>) -> Needed {
-    let mut all = needed.clone();
-    exprs.into_iter().for_each(|expr| all.extend(expr.columns()));
-    all
+fn with_columns<'e>(needed: &ColumnSet, exprs: impl IntoIterator<Item = &'e Expr>) -> ColumnSet {
+    let mut columns = needed.clone();
+    exprs.into_iter().for_each(|expr| columns.extend(expr.columns()));
+    columns
 }
 
-fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
+fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
     match plan {
         LogicalPlan::Scan(scan) => LogicalPlan::Scan(prune_scan(scan, needed)),
         LogicalPlan::Values { rows, schema } => LogicalPlan::Values { rows, schema },
         LogicalPlan::CteRead(mut read) => {
             let columns = read.schema.columns.iter().zip(&read.positions);
-            let (columns, places) = columns
+            let (columns, positions) = columns
                 .filter(|(column, _)| needed.contains(&column.id))
                 .map(|(c, position)| (c.clone(), *position))
                 .unzip();
-            (read.schema, read.positions) = (Schema::new(columns), places);
+            (read.schema, read.positions) = (Schema::new(columns), positions);
             LogicalPlan::CteRead(read)
         }
         LogicalPlan::Filter { input, predicates } => {
-            let below = with(needed, &predicates);
-            LogicalPlan::Filter { input: Box::new(prune_node(*input, &below)), predicates }
+            let child_needed = with_columns(needed, &predicates);
+            LogicalPlan::Filter { input: Box::new(prune_node(*input, &child_needed)), predicates }
         }
         LogicalPlan::Project { input, exprs, schema } => {
             // An expression that assigns a user variable is evaluated even if its value is unused.
@@ -45,8 +45,8 @@ fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
             let retained =
                 columns.filter(|(column, expr)| needed.contains(&column.id) || has_assignment(expr));
             let (columns, exprs): (Vec<_>, Vec<_>) = retained.unzip();
-            let below = with(&Needed::new(), &exprs);
-            let input = Box::new(prune_node(*input, &below));
+            let child_needed = with_columns(&ColumnSet::new(), &exprs);
+            let input = Box::new(prune_node(*input, &child_needed));
             LogicalPlan::Project { input, exprs, schema: Schema::new(columns) }
         }
         LogicalPlan::Join(mut join) => {
@@ -56,43 +56,44 @@ fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
             {
                 return prune_node(*join.left, needed);
             }
-            let below = with(needed, &join.filter);
-            join.left = Box::new(prune_node(*join.left, &below));
-            join.right = Box::new(prune_node(*join.right, &below));
+            let child_needed = with_columns(needed, &join.filter);
+            join.left = Box::new(prune_node(*join.left, &child_needed));
+            join.right = Box::new(prune_node(*join.right, &child_needed));
             join.schema = join_schema(&join);
             LogicalPlan::Join(join)
         }
         LogicalPlan::JsonTable(mut table) => {
-            let below = with(needed, [&table.document]);
+            let child_needed = with_columns(needed, [&table.document]);
             let input = std::mem::replace(&mut *table.input, LogicalPlan::dual());
-            LogicalPlan::JsonTable(table.with_input(prune_node(input, &below)))
+            LogicalPlan::JsonTable(table.with_input(prune_node(input, &child_needed)))
         }
         LogicalPlan::Window(mut window) => {
             window.calls.retain(|call| needed.contains(&call.output.id));
-            let below = with(needed, window.calls.iter().flat_map(|call| call.function.exprs()));
+            let child_needed =
+                with_columns(needed, window.calls.iter().flat_map(|call| call.function.exprs()));
             let input = std::mem::replace(&mut *window.input, LogicalPlan::dual());
             if window.calls.is_empty() {
-                return prune_node(input, &below);
+                return prune_node(input, &child_needed);
             }
-            let below = with(&below, window.order().iter().map(|key| &key.expr));
-            LogicalPlan::Window(window.with_input(prune_node(input, &below)))
+            let child_needed = with_columns(&child_needed, window.order().iter().map(|key| &key.expr));
+            LogicalPlan::Window(window.with_input(prune_node(input, &child_needed)))
         }
         LogicalPlan::Aggregate(aggregate) => prune_aggregate(aggregate, needed),
         LogicalPlan::Distinct { input } => {
-            let all = input.schema().ids().collect();
-            LogicalPlan::Distinct { input: Box::new(prune_node(*input, &all)) }
+            let child_needed = input.schema().ids().collect();
+            LogicalPlan::Distinct { input: Box::new(prune_node(*input, &child_needed)) }
         }
         LogicalPlan::Sort { input, keys } => {
-            let below = with(needed, keys.iter().map(|key| &key.expr));
-            LogicalPlan::Sort { input: Box::new(prune_node(*input, &below)), keys }
+            let child_needed = with_columns(needed, keys.iter().map(|key| &key.expr));
+            LogicalPlan::Sort { input: Box::new(prune_node(*input, &child_needed)), keys }
         }
         LogicalPlan::Limit { input, limit } => {
             LogicalPlan::Limit { input: Box::new(prune_node(*input, needed)), limit }
         }
         LogicalPlan::Lock { input, tables } => {
-            let mut below = needed.clone();
-            below.extend(tables.iter().map(|table| table.key));
-            LogicalPlan::Lock { input: Box::new(prune_node(*input, &below)), tables }
+            let mut child_needed = needed.clone();
+            child_needed.extend(tables.iter().map(|table| table.key));
+            LogicalPlan::Lock { input: Box::new(prune_node(*input, &child_needed)), tables }
         }
         LogicalPlan::Union { inputs, schema } => {
             LogicalPlan::Union { inputs: inputs.into_iter().map(prune).collect(), schema }
@@ -103,10 +104,10 @@ fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
             LogicalPlan::Recursion(recursion)
         }
         LogicalPlan::Apply(mut apply) => {
-            let mut below = needed.clone();
-            below.extend(apply.bindings.iter().map(|(id, _)| *id));
+            let mut child_needed = needed.clone();
+            child_needed.extend(apply.bindings.iter().map(|(id, _)| *id));
             let output = apply.schema.columns.last().cloned();
-            apply.outer = Box::new(prune_node(*apply.outer, &below));
+            apply.outer = Box::new(prune_node(*apply.outer, &child_needed));
             apply.inner = Box::new(prune(*apply.inner));
             apply.schema = apply_schema(&apply, output);
             LogicalPlan::Apply(apply)
@@ -123,8 +124,8 @@ fn has_assignment(expr: &Expr) -> bool {
     found
 }
 
-fn prune_scan(mut scan: LogicalScan, needed: &Needed) -> LogicalScan {
-    let needed = with(needed, &scan.filters);
+fn prune_scan(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalScan {
+    let needed = with_columns(needed, &scan.filters);
     let (mut offsets, mut columns) = (Vec::new(), Vec::new());
     for (offset, column) in scan.offsets.iter().zip(&scan.schema.columns) {
         if needed.contains(&column.id) {
@@ -137,16 +138,16 @@ fn prune_scan(mut scan: LogicalScan, needed: &Needed) -> LogicalScan {
     scan
 }
 
-fn prune_aggregate(aggregate: LogicalAggregate, needed: &Needed) -> LogicalPlan {
+fn prune_aggregate(aggregate: LogicalAggregate, needed: &ColumnSet) -> LogicalPlan {
     let LogicalAggregate { input, group, calls, schema } = aggregate;
     let calls: Vec<_> = calls.into_iter().filter(|call| needed.contains(&call.output.id)).collect();
-    let mut below = with(&Needed::new(), &group);
+    let mut child_needed = with_columns(&ColumnSet::new(), &group);
     for call in &calls {
-        below = with(&below, &call.args);
-        below = with(&below, call.order_by.iter().map(|key| &key.expr));
+        child_needed = with_columns(&child_needed, &call.args);
+        child_needed = with_columns(&child_needed, call.order_by.iter().map(|key| &key.expr));
     }
     let mut columns: Vec<_> = schema.columns.iter().take(group.len()).cloned().collect();
     columns.extend(calls.iter().map(|call| call.output.clone()));
-    let input = Box::new(prune_node(*input, &below));
+    let input = Box::new(prune_node(*input, &child_needed));
     LogicalPlan::Aggregate(LogicalAggregate { input, group, calls, schema: Schema::new(columns) })
 }

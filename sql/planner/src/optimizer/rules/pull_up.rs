@@ -25,14 +25,14 @@ pub fn pull_up(plan: LogicalPlan, preserve_distinct: bool) -> (LogicalPlan, Vec<
         LogicalPlan::Filter { input, predicates } => {
             let (input, mut pulled) = pull_up(*input, preserve_distinct);
             let produced: HashSet<ColumnId> = input.schema().ids().collect();
-            let (own, outer): (Vec<_>, Vec<_>) = predicates
+            let (local, outer): (Vec<_>, Vec<_>) = predicates
                 .into_iter()
                 .partition(|predicate| predicate.columns().iter().all(|id| produced.contains(id)));
             pulled.extend(outer);
-            if own.is_empty() {
+            if local.is_empty() {
                 return (input, pulled);
             }
-            (LogicalPlan::Filter { input: Box::new(input), predicates: own }, pulled)
+            (LogicalPlan::Filter { input: Box::new(input), predicates: local }, pulled)
         }
         LogicalPlan::Sort { input, .. } => pull_up(*input, preserve_distinct),
         LogicalPlan::Distinct { input } if !preserve_distinct => pull_up(*input, preserve_distinct),
@@ -40,15 +40,15 @@ pub fn pull_up(plan: LogicalPlan, preserve_distinct: bool) -> (LogicalPlan, Vec<
             let (left, mut pulled) = pull_up(*join.left, preserve_distinct);
             join.left = Box::new(left);
             if join.kind == JoinKind::Inner {
-                let (right, more) = pull_up(*join.right, preserve_distinct);
-                pulled.extend(more);
+                let (right, right_pulled) = pull_up(*join.right, preserve_distinct);
+                pulled.extend(right_pulled);
                 join.right = Box::new(right);
                 let produced: HashSet<ColumnId> =
                     join.left.schema().ids().chain(join.right.schema().ids()).collect();
-                let (own, outer): (Vec<_>, Vec<_>) = std::mem::take(&mut join.filter)
+                let (local, outer): (Vec<_>, Vec<_>) = std::mem::take(&mut join.filter)
                     .into_iter()
                     .partition(|condition| condition.columns().iter().all(|id| produced.contains(id)));
-                join.filter = own;
+                join.filter = local;
                 pulled.extend(outer);
             }
             join.schema = join_schema(&join);
@@ -109,9 +109,9 @@ fn pull_up_through_aggregate(aggregate: LogicalAggregate) -> (LogicalPlan, Vec<E
 /// Returns the inner side of a correlated equality, if at most one distinct inner value can equal an outer
 /// value.
 pub fn groupable_key(condition: &Expr, inner: &LogicalPlan) -> Option<Expr> {
-    let own = hashable_key(condition, inner)?;
-    let (Expr::Call(call), ty) = (condition, own.field_type()) else { return None };
-    (!ty.is_string() || ty.collation == call.collation).then(|| own.clone())
+    let inner_key = hashable_key(condition, inner)?;
+    let (Expr::Call(call), ty) = (condition, inner_key.field_type()) else { return None };
+    (!ty.is_string() || ty.collation == call.collation).then(|| inner_key.clone())
 }
 
 /// Returns the inner side of a correlated equality, if a hash join can use it as a key.
@@ -123,14 +123,14 @@ pub fn hashable_key<'e>(condition: &'e Expr, inner: &LogicalPlan) -> Option<&'e 
     }
     let side = |expr: &Expr| {
         let columns = expr.columns();
-        let inside = columns.iter().filter(|id| inner.schema().contains(**id)).count();
-        (inside == columns.len() && inside > 0, inside == 0)
+        let inner_count = columns.iter().filter(|id| inner.schema().contains(**id)).count();
+        (inner_count == columns.len() && inner_count > 0, inner_count == 0)
     };
-    let (own, other) = match (side(a), side(b)) {
+    let (inner_key, outer_key) = match (side(a), side(b)) {
         ((true, _), (_, true)) => (a, b),
         ((_, true), (true, _)) => (b, a),
         _ => return None,
     };
-    join_key::hash_keys(own.clone(), other.clone(), call.collation)?;
-    Some(own)
+    join_key::hash_keys(inner_key.clone(), outer_key.clone(), call.collation)?;
+    Some(inner_key)
 }

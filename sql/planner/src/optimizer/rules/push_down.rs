@@ -20,17 +20,17 @@ pub fn push_down(plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
 /// Returns `plan` with `predicates` applied to its output.
 fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
     match plan {
-        LogicalPlan::Filter { input, predicates: own } => {
-            let mut all = predicates;
+        LogicalPlan::Filter { input, predicates: filter_predicates } => {
+            let mut pushed = predicates;
             let mut always_false = false;
-            for predicate in own {
-                split_and(predicate.fold(eval, false), &mut |part| match truth(&part) {
+            for predicate in filter_predicates {
+                split_and(predicate.fold(eval, false), &mut |part| match constant_truth(&part) {
                     Some(true) => {}
                     Some(false) => always_false = true,
-                    None => all.push(part),
+                    None => pushed.push(part),
                 });
             }
-            if always_false { empty_plan(input.schema()) } else { push(*input, all, eval) }
+            if always_false { empty_plan(input.schema()) } else { push(*input, pushed, eval) }
         }
         LogicalPlan::Scan(mut scan) => {
             scan.filters.extend(predicates);
@@ -49,20 +49,21 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
         }
         LogicalPlan::Limit { input, limit } => {
             let input = Box::new(push(*input, Vec::new(), eval));
-            filtered(LogicalPlan::Limit { input, limit }, predicates)
+            with_filter(LogicalPlan::Limit { input, limit }, predicates)
         }
         LogicalPlan::Lock { input, tables } => {
             let input = Box::new(push(*input, Vec::new(), eval));
-            filtered(LogicalPlan::Lock { input, tables }, predicates)
+            with_filter(LogicalPlan::Lock { input, tables }, predicates)
         }
         LogicalPlan::Union { inputs, schema } => push_union(inputs, schema, predicates, eval),
         LogicalPlan::Apply(apply) => push_apply(apply, predicates, eval),
         LogicalPlan::JsonTable(mut table) => {
             let ids: HashSet<ColumnId> = table.input.schema().ids().collect();
-            let movable = |part: &Expr| within(part, &ids) && part.volatility() < Volatility::Volatile;
+            let movable =
+                |part: &Expr| references_only(part, &ids) && part.volatility() < Volatility::Volatile;
             let (below, above) = predicates.into_iter().partition(movable);
             table.input = Box::new(push(*table.input, below, eval));
-            filtered(LogicalPlan::JsonTable(table), above)
+            with_filter(LogicalPlan::JsonTable(table), above)
         }
         // The steps must see all rows of the recursion, so predicates stay above it.
         LogicalPlan::Recursion(mut recursion) => {
@@ -70,23 +71,23 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
                 let input = std::mem::replace(child, LogicalPlan::dual());
                 *child = push(input, Vec::new(), eval);
             }
-            filtered(LogicalPlan::Recursion(recursion), predicates)
+            with_filter(LogicalPlan::Recursion(recursion), predicates)
         }
         LogicalPlan::Window(window) => {
             // Only predicates that remove whole partitions can move below a window.
             let ids: HashSet<ColumnId> = window.partition_by.iter().flat_map(Expr::columns).collect();
             let movable = |part: &Expr| {
-                !ids.is_empty() && within(part, &ids) && part.volatility() < Volatility::Volatile
+                !ids.is_empty() && references_only(part, &ids) && part.volatility() < Volatility::Volatile
             };
             let (below, above) = predicates.into_iter().partition(movable);
             let input = push(*window.input, below, eval);
-            filtered(LogicalPlan::Window(LogicalWindow { input: Box::new(input), ..window }), above)
+            with_filter(LogicalPlan::Window(LogicalWindow { input: Box::new(input), ..window }), above)
         }
-        leaf @ (LogicalPlan::Values { .. } | LogicalPlan::CteRead(_)) => filtered(leaf, predicates),
+        leaf @ (LogicalPlan::Values { .. } | LogicalPlan::CteRead(_)) => with_filter(leaf, predicates),
     }
 }
 
-fn filtered(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
+fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
     if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
 }
 
@@ -96,17 +97,17 @@ fn empty_plan(schema: &SchemaRef) -> LogicalPlan {
 }
 
 /// Calls `visit` on every conjunct of a conjunction.
-pub fn split_and(expr: Expr, each: &mut dyn FnMut(Expr)) {
+pub fn split_and(expr: Expr, visit: &mut dyn FnMut(Expr)) {
     match expr {
         Expr::Call(call) if call.func.name == "and" => {
-            call.args.into_iter().for_each(|arg| split_and(arg, each))
+            call.args.into_iter().for_each(|arg| split_and(arg, visit))
         }
-        part => each(part),
+        part => visit(part),
     }
 }
 
 /// Returns the truth value of a constant condition.
-fn truth(expr: &Expr) -> Option<bool> {
+fn constant_truth(expr: &Expr) -> Option<bool> {
     match expr {
         Expr::Literal { value: Datum::Null, .. } => Some(false),
         Expr::Literal { value: Datum::Int(value), .. } => Some(*value != 0),
@@ -115,7 +116,7 @@ fn truth(expr: &Expr) -> Option<bool> {
     }
 }
 
-fn within(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
+fn references_only(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
     expr.columns().iter().all(|id| ids.contains(id))
 }
 
@@ -145,14 +146,14 @@ fn push_project(
         if movable { below.push(moved) } else { above.push(predicate) }
     }
     let input = Box::new(push(input, below, eval));
-    filtered(LogicalPlan::Project { input, exprs, schema }, above)
+    with_filter(LogicalPlan::Project { input, exprs, schema }, above)
 }
 
 fn push_aggregate(aggregate: LogicalAggregate, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
     let LogicalAggregate { input, group, calls, schema } = aggregate;
     let ids: HashSet<ColumnId> = schema.ids().take(group.len()).collect();
     let movable = |predicate: &Expr| {
-        !group.is_empty() && within(predicate, &ids) && predicate.volatility() < Volatility::Volatile
+        !group.is_empty() && references_only(predicate, &ids) && predicate.volatility() < Volatility::Volatile
     };
     let (below, above): (Vec<_>, Vec<_>) = predicates.into_iter().partition(movable);
     let below = below.into_iter().map(|predicate| {
@@ -165,7 +166,7 @@ fn push_aggregate(aggregate: LogicalAggregate, predicates: Vec<Expr>, eval: &Eva
         })
     });
     let input = Box::new(push(*input, below.collect(), eval));
-    filtered(LogicalPlan::Aggregate(LogicalAggregate { input, group, calls, schema }), above)
+    with_filter(LogicalPlan::Aggregate(LogicalAggregate { input, group, calls, schema }), above)
 }
 
 fn push_union(
@@ -197,10 +198,10 @@ fn push_union(
 fn push_apply(apply: LogicalApply, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
     let ids: HashSet<ColumnId> = apply.outer.schema().ids().collect();
     let (below, above): (Vec<_>, Vec<_>) =
-        predicates.into_iter().partition(|predicate| within(predicate, &ids));
+        predicates.into_iter().partition(|predicate| references_only(predicate, &ids));
     let outer = Box::new(push(*apply.outer, below, eval));
     let inner = Box::new(push(*apply.inner, Vec::new(), eval));
-    filtered(LogicalPlan::Apply(LogicalApply { outer, inner, ..apply }), above)
+    with_filter(LogicalPlan::Apply(LogicalApply { outer, inner, ..apply }), above)
 }
 
 fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
@@ -210,7 +211,7 @@ fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -
     let mut on = Vec::new();
     for condition in std::mem::take(&mut join.filter) {
         split_and(condition.fold(eval, false), &mut |part| {
-            if truth(&part) != Some(true) {
+            if constant_truth(&part) != Some(true) {
                 on.push(part);
             }
         });
@@ -221,12 +222,12 @@ fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -
         let volatile = predicate.volatility() == Volatility::Volatile;
         match join.kind {
             _ if volatile => above.push(predicate),
-            JoinKind::Inner if within(&predicate, &left_ids) => left.push(predicate),
-            JoinKind::Inner if within(&predicate, &right_ids) => right.push(predicate),
+            JoinKind::Inner if references_only(&predicate, &left_ids) => left.push(predicate),
+            JoinKind::Inner if references_only(&predicate, &right_ids) => right.push(predicate),
             JoinKind::Inner => on.push(predicate),
-            JoinKind::Right if within(&predicate, &right_ids) => right.push(predicate),
+            JoinKind::Right if references_only(&predicate, &right_ids) => right.push(predicate),
             JoinKind::Right => above.push(predicate),
-            _ if within(&predicate, &left_ids) => left.push(predicate),
+            _ if references_only(&predicate, &left_ids) => left.push(predicate),
             _ => above.push(predicate),
         }
     }
@@ -234,9 +235,9 @@ fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -
     for condition in on {
         let to_left = matches!(join.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi);
         let to_right = !matches!(join.kind, JoinKind::Right | JoinKind::NullAwareAnti);
-        if to_left && within(&condition, &left_ids) {
+        if to_left && references_only(&condition, &left_ids) {
             left.push(condition);
-        } else if to_right && within(&condition, &right_ids) {
+        } else if to_right && references_only(&condition, &right_ids) {
             right.push(condition);
         } else {
             join.filter.push(condition);
@@ -244,7 +245,7 @@ fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -
     }
     join.left = Box::new(push(*join.left, left, eval));
     join.right = Box::new(push(*join.right, right, eval));
-    filtered(LogicalPlan::Join(join), above)
+    with_filter(LogicalPlan::Join(join), above)
 }
 
 /// Converts an outer join to an inner join if a predicate above it rejects the NULL-padded rows.
@@ -268,7 +269,7 @@ fn simplify(
 
 /// Returns whether a condition is null-rejecting: never true when all `ids` are NULL.
 fn rejects_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
-    let null = |arg: &Expr| is_null_for_null(arg, ids);
+    let null = |arg: &Expr| propagates_null(arg, ids);
     match (expr.function_name(), expr.args()) {
         (Some("and"), args) => args.iter().any(|arg| rejects_null(arg, ids)),
         (Some("or"), args) => args.iter().all(|arg| rejects_null(arg, ids)),
@@ -285,11 +286,11 @@ fn rejects_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
 }
 
 /// Returns whether an expression is always NULL when all `ids` are NULL.
-fn is_null_for_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
+fn propagates_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
     match expr {
         Expr::Column { index, .. } => ids.contains(index),
         Expr::Call(call) => {
-            call.func.null_in_null_out && call.args.iter().any(|arg| is_null_for_null(arg, ids))
+            call.func.null_in_null_out && call.args.iter().any(|arg| propagates_null(arg, ids))
         }
         _ => false,
     }

@@ -41,8 +41,8 @@ fn rows_needed(limit: &LimitClause) -> Option<i64> {
 fn push_into(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
     match plan {
         LogicalPlan::Project { input, exprs, schema } => {
-            let below = keys.map(|keys| map_keys(keys, schema, exprs));
-            match below {
+            let input_keys = keys.map(|keys| map_keys(keys, schema, exprs));
+            match input_keys {
                 None => push_into(input, None, rows),
                 Some(Some(keys)) => push_into(input, Some(&keys), rows),
                 Some(None) => {}
@@ -76,12 +76,12 @@ fn push_into(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
 
 /// Rewrites sort keys through `exprs`. Returns `None` unless every key is a bare column before and after.
 fn map_keys(keys: &[SortKey], schema: &SchemaRef, exprs: &[Expr]) -> Option<Vec<SortKey>> {
-    let below = |key: &SortKey| {
+    let map_key = |key: &SortKey| {
         let Expr::Column { index, .. } = &key.expr else { return None };
         let expr = exprs.get(schema.position(*index)?)?;
         matches!(expr, Expr::Column { .. }).then(|| SortKey { expr: expr.clone(), desc: key.desc })
     };
-    keys.iter().map(below).collect()
+    keys.iter().map(map_key).collect()
 }
 
 /// Adds a sort and a limit on top of a plan, unless it already has a limit.

@@ -70,10 +70,10 @@ impl PrivilegeList {
             resolved.only_dynamic = false;
             let privilege = match (name.as_str(), scope) {
                 ("USAGE", _) => Privileges::NONE,
-                ("ALL", GrantScope::Server) => Privileges::OF_SERVER,
-                ("ALL", GrantScope::Database(_)) => Privileges::OF_DATABASE,
-                ("ALL", GrantScope::Table { .. }) => Privileges::OF_TABLE,
-                _ => match Privileges::named(name) {
+                ("ALL", GrantScope::Server) => Privileges::GLOBAL_LEVEL,
+                ("ALL", GrantScope::Database(_)) => Privileges::DATABASE_LEVEL,
+                ("ALL", GrantScope::Table { .. }) => Privileges::TABLE_LEVEL,
+                _ => match Privileges::from_name(name) {
                     Some(privilege) => privilege,
                     None => {
                         resolved.unknown.push(name.clone());
@@ -92,10 +92,10 @@ impl PrivilegeList {
         }
         let exceeds = |allowed: Privileges| !allowed.or(Privileges::GRANT).has(resolved.privileges);
         match scope {
-            GrantScope::Database(_) if exceeds(Privileges::OF_DATABASE) => {
+            GrantScope::Database(_) if exceeds(Privileges::DATABASE_LEVEL) => {
                 Err(Error::WrongUsage { left: "DB GRANT".into(), right: "GLOBAL PRIVILEGES".into() })
             }
-            GrantScope::Table { .. } if exceeds(Privileges::OF_TABLE) => Err(Error::IllegalGrantForTable),
+            GrantScope::Table { .. } if exceeds(Privileges::TABLE_LEVEL) => Err(Error::IllegalGrantForTable),
             GrantScope::Server | GrantScope::Database(_) if !resolved.columns.is_empty() => {
                 Err(Error::IllegalGrantForTable)
             }
@@ -105,7 +105,7 @@ impl PrivilegeList {
 
     /// Returns the union of the table-level and column-level privileges.
     fn total(&self) -> Privileges {
-        self.columns.values().fold(self.privileges, |all, column| all.or(*column))
+        self.columns.values().fold(self.privileges, |union, column| union.or(*column))
     }
 
     /// Adds the privileges to `grants`.
@@ -117,10 +117,10 @@ impl PrivilegeList {
                     grants.global = grants.global.or(privileges);
                 }
                 // GRANT ALL includes only the dynamic privileges that the grantor may grant.
-                let all = DYNAMIC
+                let grantable = DYNAMIC
                     .iter()
                     .filter(|name| self.all && grantor.grants.dynamic.get(**name) == Some(&true));
-                for name in self.dynamic.iter().chain(all) {
+                for name in self.dynamic.iter().chain(grantable) {
                     *grants.dynamic.entry((*name).to_owned()).or_default() |= option;
                 }
             }
@@ -262,12 +262,12 @@ impl Session {
             return Err(Error::UnsupportedUseOfGrantAs);
         }
         let snapshot = self.instance.catalog.snapshot();
-        let known = snapshot.accounts().get(&self.resolve_account(user));
+        let account = snapshot.accounts().get(&self.resolve_account(user));
         let named = match roles {
             Some(SetRole::Roles(roles) | SetRole::AllExcept(roles)) => self.resolve_accounts(roles),
             _ => Vec::new(),
         };
-        match known.is_some_and(|account| named.iter().all(|role| account.roles.contains_key(role))) {
+        match account.is_some_and(|account| named.iter().all(|role| account.roles.contains_key(role))) {
             true => Ok(()),
             false => Err(Error::UnknownAuthIdOrAccessDeniedForGrantAs),
         }
@@ -278,21 +278,21 @@ impl Session {
         let mut warnings = Vec::new();
         let target = match &revoke.level {
             None => {
-                self.state.access().check_server("CREATE USER")?;
+                self.state.access().check_global("CREATE USER")?;
                 None
             }
             Some(level) => {
                 let scope = self.scope(level)?;
-                let named = PrivilegeList::new(&revoke.privileges, &scope)?;
-                for name in &named.unknown {
+                let privileges = PrivilegeList::new(&revoke.privileges, &scope)?;
+                for name in &privileges.unknown {
                     let error = Error::DynamicPrivilegeNotRegistered { privilege: name.clone() };
                     match revoke.if_exists {
                         true => self.push_warning(WarningLevel::Warning, error.code(), error.to_string()),
                         false => return Err(error),
                     }
                 }
-                self.check_grantor(&named, &scope)?;
-                Some((named, scope))
+                self.check_grantor(&privileges, &scope)?;
+                Some((privileges, scope))
             }
         };
         let from = self.resolve_accounts(&revoke.from);
@@ -306,12 +306,12 @@ impl Session {
                     warnings.push(unknown_user_warning(name));
                     continue;
                 };
-                let Some((named, scope)) = &target else {
+                let Some((privileges, scope)) = &target else {
                     account.grants = Grants::default();
                     continue;
                 };
                 let mut grants = account.grants.clone();
-                if named.revoke_from(&mut grants, scope).is_some() {
+                if privileges.revoke_from(&mut grants, scope).is_some() {
                     account.grants = grants;
                 } else {
                     let error = no_such_grant(name, scope);
@@ -335,7 +335,7 @@ impl Session {
 /// Returns the error of REVOKE for an account that does not exist.
 fn revoke_unknown_user_error(name: &AccountName, target: Option<&(PrivilegeList, GrantScope)>) -> Error {
     match target {
-        Some((named, scope)) if !(named.all && matches!(scope, GrantScope::Server)) => {
+        Some((privileges, scope)) if !(privileges.all && matches!(scope, GrantScope::Server)) => {
             no_such_grant(name, scope)
         }
         _ => Error::RevokeGrants,
@@ -344,15 +344,15 @@ fn revoke_unknown_user_error(name: &AccountName, target: Option<&(PrivilegeList,
 
 /// Resolves the table to its stored spelling. A grant on a missing table is allowed only if it includes
 /// CREATE.
-fn resolve_table(scope: GrantScope, named: &PrivilegeList, schema: &InfoSchema) -> Result<GrantScope> {
+fn resolve_table(scope: GrantScope, privileges: &PrivilegeList, schema: &InfoSchema) -> Result<GrantScope> {
     let GrantScope::Table { database, table } = scope else { return Ok(scope) };
     let Some(info) = schema.table(&database, &table) else {
-        return match named.privileges.has(Privileges::CREATE) {
+        return match privileges.privileges.has(Privileges::CREATE) {
             true => Ok(GrantScope::Table { database, table }),
             false => Err(Error::NoSuchTable { db: database, table }),
         };
     };
-    let missing = named.columns.keys().find(|column| info.column_offset(column).is_none());
+    let missing = privileges.columns.keys().find(|column| info.column_offset(column).is_none());
     match missing {
         Some(column) => Err(Error::bad_field(column, &info.name)),
         None => {

@@ -45,13 +45,14 @@ impl GrantTableRow {
 
     /// Returns the privileges whose columns are `Y`.
     fn privileges(&self) -> Privileges {
-        let given = Privileges::columns().filter(|(_, column)| self.is_yes(&column.to_lowercase()));
-        given.fold(Privileges::NONE, |all, (privilege, _)| all.or(privilege))
+        let granted = Privileges::columns().filter(|(_, column)| self.is_yes(&column.to_lowercase()));
+        granted.fold(Privileges::NONE, |union, (privilege, _)| union.or(privilege))
     }
 
     /// Returns the privileges listed in a SET column.
     fn privilege_list(&self, column: &str) -> Privileges {
-        let names = self.text(column).split(',').filter_map(|name| Privileges::named(&name.to_uppercase()));
+        let names =
+            self.text(column).split(',').filter_map(|name| Privileges::from_name(&name.to_uppercase()));
         names.fold(Privileges::NONE, Privileges::or)
     }
 }
@@ -63,13 +64,13 @@ impl Session {
             return Ok(());
         }
         let access = self.state.access();
-        access.check_server("SUPER")?;
-        access.check_server("CREATE USER")?;
-        let mut found: BTreeMap<AccountName, Account> = BTreeMap::new();
+        access.check_global("SUPER")?;
+        access.check_global("CREATE USER")?;
+        let mut imported: BTreeMap<AccountName, Account> = BTreeMap::new();
         for row in self.shadow_rows("user").await? {
-            match account(&row) {
+            match account_from_row(&row) {
                 Ok(account) => {
-                    found.insert(account.name.clone(), account);
+                    imported.insert(account.name.clone(), account);
                 }
                 Err(Some(reason)) => {
                     let warning = Error::AccountSkipped {
@@ -81,52 +82,52 @@ impl Session {
                 Err(None) => {}
             }
         }
-        self.add_grants(&mut found).await?;
+        self.add_grants(&mut imported).await?;
         let change = |accounts: &mut AccountSet| {
-            found.values().for_each(|account| accounts.put(account.clone()));
+            imported.values().for_each(|account| accounts.put(account.clone()));
             Ok(())
         };
         self.instance.catalog.change_accounts(change).await
     }
 
     /// Adds the grants and roles from the grant tables other than `user`.
-    async fn add_grants(&mut self, found: &mut BTreeMap<AccountName, Account>) -> Result<()> {
+    async fn add_grants(&mut self, imported: &mut BTreeMap<AccountName, Account>) -> Result<()> {
         for row in self.shadow_rows("db").await? {
-            if let Some(account) = found.get_mut(&row.account()) {
+            if let Some(account) = imported.get_mut(&row.account()) {
                 *account.grants.database_mut(row.text("db")) = row.privileges();
             }
         }
         for row in self.shadow_rows("tables_priv").await? {
-            if let Some(account) = found.get_mut(&row.account()) {
+            if let Some(account) = imported.get_mut(&row.account()) {
                 let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
                 grant.privileges = row.privilege_list("table_priv");
                 grant.grantor = row.text("grantor").to_owned();
             }
         }
         for row in self.shadow_rows("columns_priv").await? {
-            if let Some(account) = found.get_mut(&row.account()) {
+            if let Some(account) = imported.get_mut(&row.account()) {
                 let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
                 *grant.column_mut(row.text("column_name")) = row.privilege_list("column_priv");
             }
         }
         for row in self.shadow_rows("global_grants").await? {
-            let known = rutile_catalog::privilege::dynamic(row.text("priv"));
-            if let (Some(account), Some(name)) = (found.get_mut(&row.account()), known) {
+            let privilege = rutile_catalog::privilege::dynamic(row.text("priv"));
+            if let (Some(account), Some(name)) = (imported.get_mut(&row.account()), privilege) {
                 account.grants.dynamic.insert(name.to_owned(), row.is_yes("with_grant_option"));
             }
         }
         for row in self.shadow_rows("role_edges").await? {
             let role = AccountName::new(row.text("from_user"), row.text("from_host"));
             let to = AccountName::new(row.text("to_user"), row.text("to_host"));
-            if found.contains_key(&role)
-                && let Some(account) = found.get_mut(&to)
+            if imported.contains_key(&role)
+                && let Some(account) = imported.get_mut(&to)
             {
                 account.roles.insert(role, row.is_yes("with_admin_option"));
             }
         }
         for row in self.shadow_rows("default_roles").await? {
             let role = AccountName::new(row.text("default_role_user"), row.text("default_role_host"));
-            if let Some(account) = found.get_mut(&row.account())
+            if let Some(account) = imported.get_mut(&row.account())
                 && account.roles.contains_key(&role)
             {
                 account.default_roles.insert(role);
@@ -166,7 +167,7 @@ impl Session {
 
 /// Converts a row of `mysql.user` to an account. The error is the reason for skipping it, or `None` for
 /// MySQL's built-in accounts, which are skipped silently.
-fn account(row: &GrantTableRow) -> Result<Account, Option<String>> {
+fn account_from_row(row: &GrantTableRow) -> Result<Account, Option<String>> {
     let name = row.account();
     if name.user.starts_with("mysql.") {
         return Err(None);

@@ -62,7 +62,7 @@ impl Session {
 
     /// Runs `KILL [QUERY | CONNECTION] id`.
     pub(crate) fn kill(&mut self, kill: &Kill, ctx: &StatementContext) -> Result<()> {
-        let (datum, _) = self.constant(&kill.id, ctx)?;
+        let (datum, _) = self.eval_constant(&kill.id, ctx)?;
         let id = datum.as_u64().or_else(|| datum.as_i64().and_then(|id| u64::try_from(id).ok()));
         let id = id.ok_or(Error::NoSuchThread { id: 0 })?;
         self.kill_connection(id, kill.query)
@@ -77,7 +77,7 @@ impl Session {
     pub fn kill_connection(&mut self, id: u64, query_only: bool) -> Result<()> {
         let target = self.instance.connection(id).ok_or(Error::NoSuchThread { id })?;
         let access = self.state.access();
-        if target.user() != access.account.user && access.check_server("SUPER or CONNECTION_ADMIN").is_err() {
+        if target.user() != access.account.user && access.check_global("SUPER or CONNECTION_ADMIN").is_err() {
             return Err(Error::KillDenied { id });
         }
         if target.id == self.connection.id {

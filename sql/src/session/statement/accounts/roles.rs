@@ -30,7 +30,7 @@ fn not_granted(role: &AccountName, to: &AccountName) -> Error {
 impl Session {
     /// `CREATE ROLE`
     pub(super) async fn create_roles(&self, if_not_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        self.state.access().check_server("CREATE USER, CREATE ROLE")?;
+        self.state.access().check_global("CREATE USER, CREATE ROLE")?;
         let names = self.resolve_accounts(roles);
         super::users::check_lengths(&names)?;
         let mut existing = Vec::new();
@@ -57,7 +57,7 @@ impl Session {
 
     /// `DROP ROLE`
     pub(super) async fn drop_roles(&self, if_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        self.state.access().check_server("CREATE USER, DROP ROLE")?;
+        self.state.access().check_global("CREATE USER, DROP ROLE")?;
         self.drop_accounts("DROP ROLE", if_exists, self.resolve_accounts(roles)).await
     }
 
@@ -66,10 +66,11 @@ impl Session {
     fn check_role_admin(&self, roles: &[AccountName]) -> Result<()> {
         let snapshot = self.instance.catalog.snapshot();
         let account = snapshot.accounts().get(&self.state.account.read());
-        let has = |role: &AccountName| account.is_some_and(|account| account.roles.get(role) == Some(&true));
-        match roles.iter().all(has) {
+        let has_admin_option =
+            |role: &AccountName| account.is_some_and(|account| account.roles.get(role) == Some(&true));
+        match roles.iter().all(has_admin_option) {
             true => Ok(()),
-            false => self.state.access().check_server("WITH ADMIN, ROLE_ADMIN, SUPER"),
+            false => self.state.access().check_global("WITH ADMIN, ROLE_ADMIN, SUPER"),
         }
     }
 
@@ -195,7 +196,7 @@ impl Session {
     pub(super) async fn change_default_roles(&self, roles: &SetRole, users: Vec<AccountName>) -> Result<()> {
         let current_user = self.state.account.read().clone();
         if users.iter().any(|user| *user != current_user) {
-            self.state.access().check_server("CREATE USER")?;
+            self.state.access().check_global("CREATE USER")?;
         }
         let change = |accounts: &mut AccountSet| {
             for name in &users {

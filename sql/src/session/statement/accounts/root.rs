@@ -15,14 +15,18 @@ impl Instance {
     /// # Errors
     ///
     /// Fails if the account change cannot be committed.
-    pub async fn secure_root(&self, given: Option<String>, generate: bool) -> Result<Option<String>> {
+    pub async fn secure_root(
+        &self,
+        initial_password: Option<String>,
+        generate: bool,
+    ) -> Result<Option<String>> {
         let name = Account::root().name;
         let is_passwordless =
             |accounts: &AccountSet| accounts.get(&name).is_some_and(|root| root.auth.is_empty());
         let schema = self.catalog.snapshot();
-        let generated = (generate && given.is_none() && schema.accounts().is_untouched())
+        let generated = (generate && initial_password.is_none() && schema.accounts().is_untouched())
             .then(|| random_password(PASSWORD_LENGTH));
-        let Some(password) = given.or_else(|| generated.clone()) else { return Ok(None) };
+        let Some(password) = initial_password.or_else(|| generated.clone()) else { return Ok(None) };
         if !is_passwordless(schema.accounts()) {
             return Ok(None);
         }

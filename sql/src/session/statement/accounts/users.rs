@@ -63,7 +63,7 @@ struct GeneratedPassword {
 impl Session {
     /// `CREATE USER`
     pub(super) async fn create_users(&mut self, create: &CreateUser) -> Result<QueryResult> {
-        self.state.access().check_server("CREATE USER")?;
+        self.state.access().check_global("CREATE USER")?;
         let names: Vec<_> = create.users.iter().map(|(account, _)| self.resolve_account(account)).collect();
         check_lengths(&names)?;
         let options = apply_account_options(AccountOptions::default(), create)?;
@@ -117,13 +117,14 @@ impl Session {
             return Ok(QueryResult::Ok(self.ok()));
         }
         let current_user = self.state.account.read().clone();
-        let only_password = *alter == CreateUser { users: alter.users.clone(), ..only_users(alter) };
+        let only_password =
+            *alter == CreateUser { users: alter.users.clone(), ..without_account_options(alter) };
         let sets_auth = |(_, option): &(ast::AccountRef, AuthOption)| *option != AuthOption::default();
         if !only_password
             || names.iter().any(|name| *name != current_user)
             || !alter.users.iter().all(sets_auth)
         {
-            self.state.access().check_server("CREATE USER")?;
+            self.state.access().check_global("CREATE USER")?;
         }
         let (mut missing, mut generated) = (Vec::new(), Vec::new());
         let policy = self.password_policy();
@@ -158,7 +159,7 @@ impl Session {
 
     /// `DROP USER`
     pub(super) async fn drop_users(&mut self, if_exists: bool, users: &[ast::AccountRef]) -> Result<()> {
-        self.state.access().check_server("CREATE USER")?;
+        self.state.access().check_global("CREATE USER")?;
         self.drop_accounts("DROP USER", if_exists, self.resolve_accounts(users)).await
     }
 
@@ -210,7 +211,7 @@ impl Session {
             schema.all_tables().filter_map(|(_, table)| table.view.as_ref().map(|view| &view.definer));
         let definers: Vec<_> = definers.map(|(user, host)| AccountName::new(user, host)).collect();
         for name in names.iter().filter(|name| definers.contains(name)) {
-            if self.state.access().check_server("ALLOW_NONEXISTENT_DEFINER").is_err() {
+            if self.state.access().check_global("ALLOW_NONEXISTENT_DEFINER").is_err() {
                 return Err(Error::CannotUserReferencedAsDefiner { operation, user: name.to_string() });
             }
             let warning = Error::UserReferencedAsDefiner { user: name.to_string() };
@@ -221,7 +222,7 @@ impl Session {
 
     /// `RENAME USER`
     pub(super) async fn rename_users(&mut self, pairs: &[(ast::AccountRef, ast::AccountRef)]) -> Result<()> {
-        self.state.access().check_server("CREATE USER")?;
+        self.state.access().check_global("CREATE USER")?;
         let pairs: Vec<_> =
             pairs.iter().map(|(from, to)| (self.resolve_account(from), self.resolve_account(to))).collect();
         check_lengths(&pairs.iter().map(|(_, to)| to.clone()).collect::<Vec<_>>())?;
@@ -249,8 +250,8 @@ impl Session {
         let access = self.state.access();
         let name =
             set.user.as_ref().map_or_else(|| access.account.clone(), |user| self.resolve_account(user));
-        let is_own = name == access.account;
-        if !is_own && access.check_server("CREATE USER").is_err() {
+        let is_current_user = name == access.account;
+        if !is_current_user && access.check_global("CREATE USER").is_err() {
             return Err(access.denied_database("mysql"));
         }
         let option = AuthOption {
@@ -264,12 +265,12 @@ impl Session {
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
             let account = accounts.get_mut(&name).ok_or(Error::PasswordNoMatch)?;
-            check_current_password(account, &option, is_own, policy)?;
+            check_current_password(account, &option, is_current_user, policy)?;
             generated = apply_auth(account, &option, false, policy)?;
             Ok(())
         };
         self.instance.catalog.change_accounts(change).await?;
-        self.password_expired &= !is_own;
+        self.password_expired &= !is_current_user;
         self.generated_passwords_result(generated.into_iter().collect())
     }
 
@@ -317,7 +318,7 @@ impl Session {
 }
 
 /// Returns the ALTER USER statement with all account options cleared.
-fn only_users(alter: &CreateUser) -> CreateUser {
+fn without_account_options(alter: &CreateUser) -> CreateUser {
     CreateUser {
         if_clause: alter.if_clause,
         users: Vec::new(),
@@ -340,14 +341,17 @@ fn unknown_id(name: &str) -> Error {
 fn check_current_password(
     account: &Account,
     option: &AuthOption,
-    is_own: bool,
+    is_current_user: bool,
     policy: PasswordPolicy,
 ) -> Result<()> {
-    let changes = option.password.is_some() || option.random_password;
+    let changes_password = option.password.is_some() || option.random_password;
     match &option.replace {
-        Some(_) if !is_own => Err(Error::CurrentPasswordNotRequired),
+        Some(_) if !is_current_user => Err(Error::CurrentPasswordNotRequired),
         Some(current) if !verify(&account.auth, current.as_bytes()) => Err(Error::IncorrectCurrentPassword),
-        None if changes && is_own && account.options.require_current.unwrap_or(policy.require_current) => {
+        None if changes_password
+            && is_current_user
+            && account.options.require_current.unwrap_or(policy.require_current) =>
+        {
             Err(Error::MissingCurrentPassword)
         }
         _ => Ok(()),
@@ -440,7 +444,7 @@ fn apply_account_options(mut options: AccountOptions, statement: &CreateUser) ->
             UserLimit::Connections => options.connections_max = *value,
         }
     }
-    let wrong =
+    let incorrect_value =
         |kind: &str, value: u64| Error::IncorrectValue { kind: kind.to_owned(), value: value.to_string() };
     for option in &statement.password_options {
         match *option {
@@ -450,11 +454,11 @@ fn apply_account_options(mut options: AccountOptions, statement: &CreateUser) ->
             PasswordOption::ReuseDays(days) => options.reuse_days = days,
             PasswordOption::RequireCurrent(required) => options.require_current = required,
             PasswordOption::FailedLogins(count) if count > 32_767 => {
-                return Err(wrong("FAILED_LOGIN_ATTEMPTS", count));
+                return Err(incorrect_value("FAILED_LOGIN_ATTEMPTS", count));
             }
             PasswordOption::FailedLogins(count) => options.failed_logins = count,
             PasswordOption::LockDays(Some(days)) if days > 32_767 => {
-                return Err(wrong("PASSWORD_LOCK_TIME", days));
+                return Err(incorrect_value("PASSWORD_LOCK_TIME", days));
             }
             PasswordOption::LockDays(days) => options.lock_days = days.map_or(-1, |days| days as i64),
         }

@@ -67,13 +67,13 @@ impl Inserts {
         let notes: Vec<String> =
             query_with_retry(clients, "SELECT note FROM inserts FORCE INDEX (note) WHERE note > ''").await;
         let by_note = notes.iter().filter_map(|note| note.strip_prefix("row ")?.parse().ok());
-        for (index, found) in
+        for (index, index_rows) in
             [("w", by_number.into_iter().collect::<Vec<i64>>()), ("note", by_note.collect())]
         {
-            let set: BTreeSet<i64> = found.iter().copied().collect();
-            if set != rows || found.len() != stored.len() {
+            let set: BTreeSet<i64> = index_rows.iter().copied().collect();
+            if set != rows || index_rows.len() != stored.len() {
                 let differ: Vec<i64> = set.symmetric_difference(&rows).copied().collect();
-                let (entries, rows) = (found.len(), stored.len());
+                let (entries, rows) = (index_rows.len(), stored.len());
                 violations.push(format!(
                     "index {index} has {entries} entries for {rows} rows; they differ in {differ:?}"
                 ));

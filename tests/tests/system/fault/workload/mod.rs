@@ -139,7 +139,7 @@ impl Workloads {
             workloads.tasks.push(tokio::spawn(workloads.inserts.clone().insert(clients.clone(), i)));
             workloads.tasks.push(tokio::spawn(workloads.queue.clone().work(clients.clone(), i, i == 1)));
         }
-        for (i, access) in [
+        for (i, api) in [
             RegisterApi::Sql,
             RegisterApi::Sql,
             RegisterApi::Raw,
@@ -153,7 +153,7 @@ impl Workloads {
             workloads.tasks.push(tokio::spawn(workloads.registers.clone().operate(
                 workloads.clients.clone(),
                 i,
-                access,
+                api,
             )));
         }
         workloads.tasks.push(tokio::spawn(workloads.queue.clone().alter(workloads.clients.clone(), 0)));
@@ -170,8 +170,9 @@ impl Workloads {
     /// Waits until every kind of client has completed several more operations.
     pub async fn wait_for_progress(&self) {
         let before = self.progress();
-        let all = || async { self.progress().iter().zip(before).all(|(now, before)| *now > before + 3) };
-        if !holds_within(TIMEOUT, all).await {
+        let has_progressed =
+            || async { self.progress().iter().zip(before).all(|(now, before)| *now > before + 3) };
+        if !holds_within(TIMEOUT, has_progressed).await {
             panic!(
                 "clients make no progress: {before:?} before, {:?} now\n{}",
                 self.progress(),

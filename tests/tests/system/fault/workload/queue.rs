@@ -75,15 +75,16 @@ impl Queue {
 
     pub async fn check(&self, clients: &WorkloadContext) -> Vec<String> {
         let mut violations = vec![];
-        let mut times: BTreeMap<i64, u32> = BTreeMap::new();
+        let mut run_counts: BTreeMap<i64, u32> = BTreeMap::new();
         for job in query_with_retry::<i64>(clients, "SELECT job FROM results IGNORE INDEX (job)").await {
-            *times.entry(job).or_default() += 1;
+            *run_counts.entry(job).or_default() += 1;
         }
-        let twice: Vec<i64> = times.iter().filter(|(_, times)| **times > 1).map(|(job, _)| *job).collect();
+        let twice: Vec<i64> =
+            run_counts.iter().filter(|(_, times)| **times > 1).map(|(job, _)| *job).collect();
         if !twice.is_empty() {
             violations.push(format!("jobs were done more than once: {twice:?}"));
         }
-        let done: BTreeSet<i64> = times.into_keys().collect();
+        let done: BTreeSet<i64> = run_counts.into_keys().collect();
         let lost: Vec<i64> = self.acknowledged.lock().difference(&done).copied().collect();
         if !lost.is_empty() {
             violations.push(format!("acknowledged jobs are lost: {lost:?}"));

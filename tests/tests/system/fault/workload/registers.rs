@@ -111,11 +111,10 @@ impl Registers {
         while clients.is_running() {
             let id = self.choose(api, rng.random_range(0..WINDOW));
             value += 16;
-            let op =
-                choose_op(api, id, task, value, rng.random_range(0..10), || self.latest((api, id)));
+            let op = choose_op(api, id, task, value, rng.random_range(0..10), || self.latest((api, id)));
             let start = clients.now();
-            let done = tokio::time::timeout(OPERATION_TIMEOUT, connection.run(id, op)).await;
-            match (done.unwrap_or_else(|_| Err(StatementFailure::Unknown("timed out".into()))), op) {
+            let result = tokio::time::timeout(OPERATION_TIMEOUT, connection.run(id, op)).await;
+            match (result.unwrap_or_else(|_| Err(StatementFailure::Unknown("timed out".into()))), op) {
                 (Ok(kind), _) => {
                     self.record((api, id), kind, start, clients.now());
                     self.count.record_success();
@@ -148,18 +147,14 @@ impl Registers {
             let start = clients.now();
             match connection.read(id, false).await {
                 Ok(value) => self.record((api, id), OpKind::Read(value), start, clients.now()),
-                Err(failure) => {
-                    violations.push(format!("register {id} ({api:?}) cannot be read: {failure}"))
-                }
+                Err(failure) => violations.push(format!("register {id} ({api:?}) cannot be read: {failure}")),
             }
         }
         for ((api, id), history) in self.histories.lock().iter() {
             assert!(history.ops.len() <= OPS_MAX);
             if !is_linearizable(&history.ops) {
-                violations.push(format!(
-                    "non-linearizable history of register {id} ({api:?}): {:?}",
-                    history.ops
-                ));
+                violations
+                    .push(format!("non-linearizable history of register {id} ({api:?}): {:?}", history.ops));
             }
         }
         violations

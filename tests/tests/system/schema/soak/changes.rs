@@ -99,12 +99,12 @@ pub async fn change(mut client: SoakClient, table: usize, mut rng: StdRng) {
     while soak.should_run_ddl() {
         let changing = soak.ddl_lock.read().await;
         let name = TABLES[table];
-        let Some(shown) = definition(&mut client, name).await else { continue };
-        let clauses = choose(&shown, table, &mut rng);
+        let Some(create_table) = definition(&mut client, name).await else { continue };
+        let clauses = choose(&create_table, table, &mut rng);
         if clauses == EXCHANGE {
-            exchange(&mut client, name, &shown).await;
+            exchange(&mut client, name, &create_table).await;
         } else if !clauses.is_empty() {
-            alter(&mut client, name, &shown, &clauses).await;
+            alter(&mut client, name, &create_table, &clauses).await;
         }
         drop(changing);
         if rng.random_bool(0.1) {
@@ -116,18 +116,20 @@ pub async fn change(mut client: SoakClient, table: usize, mut rng: StdRng) {
 
 /// Returns the table's SHOW CREATE TABLE output.
 pub async fn definition(client: &mut SoakClient, table: &str) -> Option<String> {
-    let shown = client.query::<(String, String)>(&format!("SHOW CREATE TABLE {table}")).await;
-    shown.ok().and_then(|(rows, _)| Some(rows.into_iter().next()?.1))
+    let result = client.query::<(String, String)>(&format!("SHOW CREATE TABLE {table}")).await;
+    result.ok().and_then(|(rows, _)| Some(rows.into_iter().next()?.1))
 }
 
 /// Chooses one or two clauses for an ALTER TABLE.
-fn choose(shown: &str, table: usize, rng: &mut StdRng) -> String {
-    let clause =
-        |feature: &SchemaFeature| match (shown.contains(feature.requires), shown.contains(feature.marker)) {
-            (false, _) => "",
-            (true, false) => feature.add,
-            (true, true) => feature.drop,
-        };
+fn choose(create_table: &str, table: usize, rng: &mut StdRng) -> String {
+    let clause = |feature: &SchemaFeature| match (
+        create_table.contains(feature.requires),
+        create_table.contains(feature.marker),
+    ) {
+        (false, _) => "",
+        (true, false) => feature.add,
+        (true, true) => feature.drop,
+    };
     if table != PARENTS && table != CHILDREN && rng.random_bool(0.5) {
         return clause(PARTITIONS.choose(rng).expect("PARTITIONS is not empty")).to_owned();
     }
@@ -148,13 +150,13 @@ fn choose(shown: &str, table: usize, rng: &mut StdRng) -> String {
 }
 
 /// Alters a table whose most recently read definition is `create_table`. Returns whether the ALTER succeeded.
-async fn alter(client: &mut SoakClient, table: &str, shown: &str, clauses: &str) -> bool {
+async fn alter(client: &mut SoakClient, table: &str, create_table: &str, clauses: &str) -> bool {
     let soak = client.soak.clone();
     let start = std::time::Instant::now();
-    let done = client.run(&format!("ALTER TABLE {table} {clauses}")).await;
+    let result = client.run(&format!("ALTER TABLE {table} {clauses}")).await;
     let elapsed = start.elapsed().as_secs_f64();
     let verb = clauses.split([' ', '(']).take(2).collect::<Vec<_>>().join(" ");
-    match &done {
+    match &result {
         Ok(_) => {
             soak.count(&format!("change done: {verb}"));
             soak.log(&format!("{table}: {clauses}: {elapsed:.2} s"));
@@ -177,7 +179,7 @@ async fn alter(client: &mut SoakClient, table: &str, shown: &str, clauses: &str)
                 1060 | 1061 | 1068 | 1091 | 1505..=1520 | 1826 | 3821 | 3822 => true,
                 // Also expected if the partitioning has changed since the clauses were chosen.
                 1480 | 1492 | 1493 | 1735 | 1736 => {
-                    definition(client, table).await.is_none_or(|now| now != shown)
+                    definition(client, table).await.is_none_or(|now| now != create_table)
                 }
                 _ => false,
             };
@@ -190,13 +192,13 @@ async fn alter(client: &mut SoakClient, table: &str, shown: &str, clauses: &str)
             soak.log(&format!("{table}: {clauses}: {elapsed:.2} s: {failure}"));
         }
     }
-    done.is_ok()
+    result.is_ok()
 }
 
 /// Exchanges a partition with another table whose rows belong to no writer.
-async fn exchange(client: &mut SoakClient, table: &str, shown: &str) {
+async fn exchange(client: &mut SoakClient, table: &str, create_table: &str) {
     const ROWS: i64 = 5;
-    if !alter(client, table, shown, "TRUNCATE PARTITION extra").await {
+    if !alter(client, table, create_table, "TRUNCATE PARTITION extra").await {
         return;
     }
     let values: Vec<String> = (0..ROWS).map(|id| format!("({0}, -1, {0}, 1, 's')", 1_500_000 + id)).collect();
@@ -214,15 +216,15 @@ async fn exchange(client: &mut SoakClient, table: &str, shown: &str) {
             Err(_) => return,
         }
     }
-    if !alter(client, table, shown, EXCHANGE).await {
+    if !alter(client, table, create_table, EXCHANGE).await {
         return;
     }
     for (table, rows) in [(table, ROWS), ("aside", 0)] {
         let query = format!("SELECT COUNT(*) FROM {table} WHERE w = -1");
-        if let Ok((found, _)) = client.query::<i64>(&query).await
-            && found != [rows]
+        if let Ok((counts, _)) = client.query::<i64>(&query).await
+            && counts != [rows]
         {
-            client.soak.report_violation(format!("{query}: {found:?} and not {rows}"));
+            client.soak.report_violation(format!("{query}: {counts:?} and not {rows}"));
         }
     }
 }
@@ -232,21 +234,21 @@ pub async fn interfere(mut client: SoakClient, mut rng: StdRng) {
     let soak = client.soak.clone();
     while soak.should_run_ddl() {
         tokio::time::sleep(Duration::from_millis(rng.random_range(0..5000))).await;
-        let jobs = running(&mut client, "%").await;
+        let jobs = unfinished_jobs(&mut client, "%").await;
         let Some(id) = jobs.choose(&mut rng) else { continue };
         if rng.random_bool(0.2) {
             control_job(&mut client, "CANCEL", *id).await;
         } else if control_job(&mut client, "PAUSE", *id).await {
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..3000))).await;
             while !control_job(&mut client, "RESUME", *id).await
-                && running(&mut client, "%").await.contains(id)
+                && unfinished_jobs(&mut client, "%").await.contains(id)
             {}
         }
     }
 }
 
 /// Returns the ids of unfinished jobs on tables whose name matches the LIKE pattern `table`.
-pub async fn running(client: &mut SoakClient, table: &str) -> Vec<u64> {
+pub async fn unfinished_jobs(client: &mut SoakClient, table: &str) -> Vec<u64> {
     let query = format!("ADMIN SHOW DDL JOBS WHERE TABLE_NAME LIKE '{table}'");
     let rows = client.query_with_retry::<mysql_async::Row>(&query).await;
     let is_finished = |state: &str| matches!(state, "synced" | "cancelled" | "rollback done");

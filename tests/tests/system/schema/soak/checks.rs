@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::changes::{definition, running};
+use super::changes::{definition, unfinished_jobs};
 use super::client::SoakClient;
 use super::model::{CHILDREN, PARENTS, TABLES};
 
@@ -15,7 +15,7 @@ pub async fn check(client: &mut SoakClient) {
     let _ddl_guard = soak.ddl_lock.write().await;
     let start = Instant::now();
     loop {
-        let jobs = running(client, "%").await;
+        let jobs = unfinished_jobs(client, "%").await;
         if jobs.is_empty() || soak.has_failed() {
             break;
         }
@@ -25,10 +25,10 @@ pub async fn check(client: &mut SoakClient) {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let waited = start.elapsed().as_secs_f64();
-    for (at, table) in TABLES.iter().enumerate() {
+    for (table_index, table) in TABLES.iter().enumerate() {
         client.query_with_retry::<mysql_async::Row>(&format!("ADMIN CHECK TABLE {table}")).await;
-        let Some(shown) = definition(client, table).await else { continue };
-        for (mark, query) in [
+        let Some(create_table) = definition(client, table).await else { continue };
+        for (marker, query) in [
             ("", "SELECT u, COUNT(*) FROM {} GROUP BY u HAVING COUNT(*) > 1"),
             ("", "SELECT id, COUNT(*) FROM {} GROUP BY id HAVING COUNT(*) > 1"),
             ("KEY `ud`", "SELECT d, COUNT(*) FROM {} WHERE d + 0 > 0 GROUP BY d HAVING COUNT(*) > 1"),
@@ -37,24 +37,24 @@ pub async fn check(client: &mut SoakClient) {
             ("`g` bigint", "SELECT id, g FROM {} WHERE COALESCE(g, -1) - n <> w"),
             ("`h` bigint", "SELECT id, h FROM {} WHERE COALESCE(h, -1) - n <> n * 2"),
         ] {
-            if !shown.contains(mark) {
+            if !create_table.contains(marker) {
                 continue;
             }
             let query = query.replace("{}", table);
-            let found = client.query_with_retry::<(i64, i64)>(&query).await;
-            if !found.is_empty() {
-                soak.report_violation(format!("{query}: {found:?}\n{shown}"));
+            let bad_rows = client.query_with_retry::<(i64, i64)>(&query).await;
+            if !bad_rows.is_empty() {
+                soak.report_violation(format!("{query}: {bad_rows:?}\n{create_table}"));
             }
         }
-        if at == CHILDREN && shown.contains("CONSTRAINT `f`") {
+        if table_index == CHILDREN && create_table.contains("CONSTRAINT `f`") {
             let parents = TABLES[PARENTS];
             let query = format!(
                 "SELECT c.id, c.parent FROM {table} c LEFT JOIN {parents} p ON c.parent = p.id \
                  WHERE c.parent IS NOT NULL AND p.id IS NULL"
             );
-            let found = client.query_with_retry::<(i64, i64)>(&query).await;
-            if !found.is_empty() {
-                soak.report_violation(format!("children without parents: {found:?}"));
+            let orphans = client.query_with_retry::<(i64, i64)>(&query).await;
+            if !orphans.is_empty() {
+                soak.report_violation(format!("children without parents: {orphans:?}"));
             }
         }
     }

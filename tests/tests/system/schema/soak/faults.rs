@@ -16,7 +16,7 @@ use super::Soak;
 const TICK: Duration = Duration::from_millis(100);
 /// Maximum startup time. A server listens before it has loaded the catalog, which may have to wait for its
 /// previous incarnation's locks and for elections.
-const STARTING_MAX: Duration = Duration::from_secs(60);
+const STARTUP_TIME_MAX: Duration = Duration::from_secs(60);
 const READY: &str = "the SQL server is ready";
 
 /// The most recent fault on each SQL server.
@@ -117,8 +117,8 @@ impl SoakNemesis {
             Victim::Sql(_) if !is_killed && self.rng.random_bool(0.5) => self.rng.random_range(7000..15_000),
             _ => self.rng.random_range(100..6000),
         };
-        if let Victim::Sql(at) = victim {
-            self.soak.fault_log.set(at, FaultStatus::Active);
+        if let Victim::Sql(server) = victim {
+            self.soak.fault_log.set(server, FaultStatus::Active);
         }
         let process = self.process(victim);
         let name = process.name.clone();
@@ -126,30 +126,31 @@ impl SoakNemesis {
             true => process.kill(),
             false => process.signal(Signal::SIGSTOP)?,
         }
-        let how = if is_killed { "killed" } else { "paused" };
-        self.soak.log(&format!("{name} {how} for {ms} ms"));
-        self.soak.count(&format!("fault: {} {how}", name.trim_end_matches(|c: char| c.is_ascii_digit())));
+        let action = if is_killed { "killed" } else { "paused" };
+        self.soak.log(&format!("{name} {action} for {ms} ms"));
+        self.soak.count(&format!("fault: {} {action}", name.trim_end_matches(|c: char| c.is_ascii_digit())));
         self.faults.push(ActiveFault { victim, is_killed, end: Instant::now() + Duration::from_millis(ms) });
         Ok(())
     }
 
     /// Recovers from the faults that end by `until`.
     fn heal(&mut self, until: Instant) -> Result<()> {
-        let (over, left) =
+        let (expired, active) =
             std::mem::take(&mut self.faults).into_iter().partition(|fault: &ActiveFault| fault.end <= until);
-        self.faults = left;
-        for fault in over {
-            if let (Victim::Sql(at), true) = (fault.victim, fault.is_killed) {
-                self.starting.insert(at, self.cluster.sql[at].log().len());
+        self.faults = active;
+        for fault in expired {
+            if let (Victim::Sql(server), true) = (fault.victim, fault.is_killed) {
+                self.starting.insert(server, self.cluster.sql[server].log().len());
             }
             let process = self.process(fault.victim);
             match fault.is_killed {
                 true => process.restart()?,
                 false => process.signal(Signal::SIGCONT)?,
             }
-            if let Victim::Sql(at) = fault.victim {
-                let starting = if self.starting.contains_key(&at) { STARTING_MAX } else { Duration::ZERO };
-                self.soak.fault_log.set(at, FaultStatus::EndedAt(Some(Instant::now() + starting)));
+            if let Victim::Sql(server) = fault.victim {
+                let starting =
+                    if self.starting.contains_key(&server) { STARTUP_TIME_MAX } else { Duration::ZERO };
+                self.soak.fault_log.set(server, FaultStatus::EndedAt(Some(Instant::now() + starting)));
             }
         }
         Ok(())
@@ -157,13 +158,13 @@ impl SoakNemesis {
 
     /// Ends the fault window of the servers that have become ready.
     fn poll_readiness(&mut self) {
-        self.starting.retain(|&at, before| {
-            let is_faulted = self.faults.iter().any(|fault| fault.victim == Victim::Sql(at));
+        self.starting.retain(|&server, log_offset| {
+            let is_faulted = self.faults.iter().any(|fault| fault.victim == Victim::Sql(server));
             let is_ready = !is_faulted
-                && self.cluster.sql[at].log().get(*before..).is_some_and(|new| new.contains(READY));
+                && self.cluster.sql[server].log().get(*log_offset..).is_some_and(|new| new.contains(READY));
             if is_ready {
-                self.soak.log(&format!("{} is ready", self.cluster.sql[at].name));
-                self.soak.fault_log.set(at, FaultStatus::EndedAt(Some(Instant::now())));
+                self.soak.log(&format!("{} is ready", self.cluster.sql[server].name));
+                self.soak.fault_log.set(server, FaultStatus::EndedAt(Some(Instant::now())));
             }
             !is_ready
         });

@@ -65,9 +65,9 @@ pub struct Soak {
 
 impl Soak {
     /// Records an invariant violation.
-    pub fn report_violation(&self, what: String) {
-        println!("{:7.2} VIOLATION: {what}", self.seconds());
-        self.violations.lock().unwrap().push(what);
+    pub fn report_violation(&self, description: String) {
+        println!("{:7.2} VIOLATION: {description}", self.seconds());
+        self.violations.lock().unwrap().push(description);
     }
 
     /// Returns whether there are enough violations to stop. Further ones may only be consequences.
@@ -79,12 +79,12 @@ impl Soak {
         self.start.elapsed().as_secs_f64()
     }
 
-    pub fn log(&self, what: &str) {
-        println!("{:7.2} {what}", self.seconds());
+    pub fn log(&self, message: &str) {
+        println!("{:7.2} {message}", self.seconds());
     }
 
-    pub fn count(&self, what: &str) {
-        *self.counts.lock().unwrap().entry(what.to_owned()).or_default() += 1;
+    pub fn count(&self, event: &str) {
+        *self.counts.lock().unwrap().entry(event.to_owned()).or_default() += 1;
     }
 
     pub fn should_run_ddl(&self) -> bool {
@@ -102,7 +102,7 @@ impl Soak {
 }
 
 /// Runs all tasks until the time is up or the test has failed.
-async fn run(soak: &Arc<Soak>, cluster: Cluster, length: Duration) -> Result<Cluster> {
+async fn run(soak: &Arc<Soak>, cluster: Cluster, duration: Duration) -> Result<Cluster> {
     let writers: Vec<_> = (0..WRITERS)
         .map(|number| {
             tokio::spawn(writer::write(SoakClient::new(soak, number), number, soak.random(number as u64)))
@@ -121,8 +121,8 @@ async fn run(soak: &Arc<Soak>, cluster: Cluster, length: Duration) -> Result<Clu
     let nemesis = SoakNemesis::new(cluster, Arc::clone(soak), soak.random(300));
     let nemesis = tokio::task::spawn_blocking(move || nemesis.run());
     let mut checker = SoakClient::new(soak, 2);
-    while soak.start.elapsed() < length && !soak.has_failed() {
-        tokio::time::sleep(CHECK_INTERVAL.min(length.saturating_sub(soak.start.elapsed()))).await;
+    while soak.start.elapsed() < duration && !soak.has_failed() {
+        tokio::time::sleep(CHECK_INTERVAL.min(duration.saturating_sub(soak.start.elapsed()))).await;
         checks::check(&mut checker).await;
     }
     soak.stop_ddl.store(true, Ordering::Relaxed);

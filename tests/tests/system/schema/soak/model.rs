@@ -50,18 +50,18 @@ impl Model {
         let keys: Vec<RowKey> = self.0.keys().chain(other.0.keys()).copied().collect();
         for key in keys {
             let mut states = self.states(key).to_vec();
-            let others = other.states(key).iter().filter(|state| !states.contains(state));
-            let others: Vec<_> = others.cloned().collect();
-            states.extend(others);
+            let new_states = other.states(key).iter().filter(|state| !states.contains(state));
+            let new_states: Vec<_> = new_states.cloned().collect();
+            states.extend(new_states);
             self.0.insert(key, states);
         }
     }
 
     /// Returns a row whose actual state the model rules out, with a description of the mismatch.
-    pub fn contradiction(&self, table: usize, found: &BTreeMap<i64, ModelRow>) -> Option<(i64, String)> {
-        let known = self.0.range((table, i64::MIN)..=(table, i64::MAX)).map(|(key, _)| key.1);
-        known.chain(found.keys().copied()).find_map(|id| {
-            let (row, states) = (found.get(&id).cloned(), self.states((table, id)));
+    pub fn contradiction(&self, table: usize, actual: &BTreeMap<i64, ModelRow>) -> Option<(i64, String)> {
+        let model_ids = self.0.range((table, i64::MIN)..=(table, i64::MAX)).map(|(key, _)| key.1);
+        model_ids.chain(actual.keys().copied()).find_map(|id| {
+            let (row, states) = (actual.get(&id).cloned(), self.states((table, id)));
             (!states.contains(&row)).then(|| (id, format!("row {id} is {row:?} and not {states:?}")))
         })
     }

@@ -31,7 +31,7 @@ struct Writer {
     rng: StdRng,
     model: Model,
     /// Number of values of `u` generated so far.
-    last: i64,
+    u_counter: i64,
     /// Id of a parent row of any writer that existed a moment ago.
     parent: Option<i64>,
     /// Recently executed statements, for diagnosing a mismatch.
@@ -53,7 +53,7 @@ pub async fn write(client: SoakClient, number: usize, rng: StdRng) {
         client,
         rng,
         model: Model::default(),
-        last: 0,
+        u_counter: 0,
         parent: None,
         recent: VecDeque::new(),
     };
@@ -79,10 +79,10 @@ pub async fn write(client: SoakClient, number: usize, rng: StdRng) {
 impl Writer {
     /// Picks a parent row, which another writer may delete at any time.
     async fn find_parent(&mut self) {
-        let least = self.rng.random_range(0..ROWS_MAX[PARENTS] * WRITERS as i64);
-        let query = format!("SELECT id FROM parents WHERE id >= {least} ORDER BY id LIMIT 1");
+        let min_id = self.rng.random_range(0..ROWS_MAX[PARENTS] * WRITERS as i64);
+        let query = format!("SELECT id FROM parents WHERE id >= {min_id} ORDER BY id LIMIT 1");
         self.parent = match self.client.query::<i64>(&query).await {
-            Ok((found, _)) => found.first().copied(),
+            Ok((ids, _)) => ids.first().copied(),
             Err(failure) => {
                 self.check_failure(&query, PARENTS, &failure);
                 None
@@ -93,10 +93,10 @@ impl Writer {
     /// Inserts the initial rows. Large tables are altered with different algorithms than small ones.
     async fn fill(&mut self) {
         const ROWS: i64 = 100;
-        for (table, most) in ROWS_MAX.into_iter().enumerate() {
-            for first in (0..most).step_by(ROWS as usize) {
+        for (table, rows_max) in ROWS_MAX.into_iter().enumerate() {
+            for first in (0..rows_max).step_by(ROWS as usize) {
                 let id = |at: i64, writer| at * WRITERS as i64 + writer;
-                let end = most.min(first + ROWS);
+                let end = rows_max.min(first + ROWS);
                 let rows = (first..end).map(|at| (id(at, self.number), self.new_row(table))).collect();
                 let change = Self::insert("INSERT", table, rows, "", self.number);
                 self.run_autocommit(&change).await;
@@ -106,12 +106,12 @@ impl Writer {
 
     /// Runs an autocommit statement and updates the model.
     async fn run_autocommit(&mut self, change: &RowWrite) {
-        let done = self.execute(change).await;
+        let result = self.execute(change).await;
         let mut after = self.model.clone();
         for (id, row) in &change.rows {
             after.set((change.table, *id), row.clone());
         }
-        match done {
+        match result {
             Ok(()) => self.model = after,
             Err(StatementFailure::Unknown(_)) => self.model.union_with(&after),
             Err(_) => {}
@@ -143,16 +143,16 @@ impl Writer {
         }
         let end = if self.rng.random_bool(0.1) { "ROLLBACK" } else { "COMMIT" };
         let (server, start) = (self.client.server(), self.client.soak.seconds());
-        let ended = self.client.run(end).await;
+        let result = self.client.run(end).await;
         for change in &changes {
             self.record(
                 start,
                 server,
-                &format!("{end}: {}", if ended.is_ok() { "done" } else { "failed" }),
+                &format!("{end}: {}", if result.is_ok() { "done" } else { "failed" }),
                 change,
             );
         }
-        match (ended, end) {
+        match (result, end) {
             (_, "ROLLBACK") => {}
             (Ok(_), _) => self.model = after,
             (Err(StatementFailure::Unknown(_)), _) => self.model.union_with(&after),
@@ -182,8 +182,8 @@ impl Writer {
         }
     }
 
-    fn record(&mut self, start: f64, server: usize, what: &str, change: &RowWrite) {
-        let text = format!("{what:.200} (began {start:.2})");
+    fn record(&mut self, start: f64, server: usize, statement: &str, change: &RowWrite) {
+        let text = format!("{statement:.200} (began {start:.2})");
         let ids = change.rows.iter().map(|(id, _)| *id).collect();
         let seconds = self.client.soak.seconds();
         self.recent.push_back(HistoryEntry { seconds, server, text, table: change.table, ids });
@@ -194,8 +194,10 @@ impl Writer {
 
     /// Returns the recent statements that touched a row.
     fn history(&self, table: usize, id: i64) -> String {
-        let done = self.recent.iter().filter(|entry| entry.table == table && entry.ids.contains(&id));
-        done.map(|entry| format!("\n  {:.2} server {}: {}", entry.seconds, entry.server, entry.text)).collect()
+        let entries = self.recent.iter().filter(|entry| entry.table == table && entry.ids.contains(&id));
+        entries
+            .map(|entry| format!("\n  {:.2} server {}: {}", entry.seconds, entry.server, entry.text))
+            .collect()
     }
 
     /// Counts a failure, and reports a violation if it is unexpected.
@@ -226,11 +228,11 @@ impl Writer {
     }
 
     fn new_row(&mut self, table: usize) -> ModelRow {
-        self.last += 1;
+        self.u_counter += 1;
         let length = self.rng.random_range(0..200);
         let letter = ['a', 'b', 'c', 'é', 'ß'][self.rng.random_range(0..5)];
         ModelRow {
-            u: self.last * WRITERS as i64 + self.number,
+            u: self.u_counter * WRITERS as i64 + self.number,
             d: self.rng.random_bool(0.8).then(|| self.rng.random_range(0..4_000_000)),
             n: self.rng.random_range(0..1000),
             s: std::iter::repeat_n(letter, length).collect(),
@@ -300,10 +302,13 @@ impl Writer {
                 let new = self.new_row(table);
                 let d = new.d.map_or("NULL".to_owned(), |d| d.to_string());
                 let row = ModelRow { u: new.u, d: new.d, s: new.s, ..old.clone() };
-                let by = [format!("id = {id}"), format!("u = {}", old.u)];
-                let by = &by[self.rng.random_range(0..2)];
+                let conditions = [format!("id = {id}"), format!("u = {}", old.u)];
+                let condition = &conditions[self.rng.random_range(0..2)];
                 RowWrite {
-                    text: format!("UPDATE {name} SET u = {}, d = {d}, s = '{}' WHERE {by}", row.u, row.s),
+                    text: format!(
+                        "UPDATE {name} SET u = {}, d = {d}, s = '{}' WHERE {condition}",
+                        row.u, row.s
+                    ),
                     table,
                     rows: vec![(id, Some(row))],
                     affected: Some(1),
@@ -312,7 +317,7 @@ impl Writer {
         }
     }
 
-    fn insert(verb: &str, table: usize, rows: Vec<(i64, ModelRow)>, end: &str, writer: i64) -> RowWrite {
+    fn insert(verb: &str, table: usize, rows: Vec<(i64, ModelRow)>, suffix: &str, writer: i64) -> RowWrite {
         let number = |value: Option<i64>| value.map_or("NULL".to_owned(), |value| value.to_string());
         let values: Vec<String> = rows
             .iter()
@@ -322,9 +327,13 @@ impl Writer {
             })
             .collect();
         RowWrite {
-            text: format!("{verb} INTO {} ({COLUMNS}, w) VALUES {} {end}", TABLES[table], values.join(", ")),
+            text: format!(
+                "{verb} INTO {} ({COLUMNS}, w) VALUES {} {suffix}",
+                TABLES[table],
+                values.join(", ")
+            ),
             table,
-            affected: (verb == "INSERT" && end.is_empty()).then_some(rows.len() as u64),
+            affected: (verb == "INSERT" && suffix.is_empty()).then_some(rows.len() as u64),
             rows: rows.into_iter().map(|(id, row)| (id, Some(row))).collect(),
         }
     }
@@ -333,30 +342,31 @@ impl Writer {
     async fn verify(&mut self) {
         for (table, name) in TABLES.iter().enumerate() {
             let query = format!("SELECT {COLUMNS} FROM {name} WHERE w = {}", self.number);
-            type Found = (i64, i64, Option<i64>, i64, String, Option<i64>);
-            let rows: Vec<Found> = match self.client.query(&query).await {
+            type RawRow = (i64, i64, Option<i64>, i64, String, Option<i64>);
+            let rows: Vec<RawRow> = match self.client.query(&query).await {
                 Ok((rows, _)) => rows,
                 Err(failure) => {
                     self.check_failure(&query, table, &failure);
                     continue;
                 }
             };
-            let found: BTreeMap<i64, ModelRow> = rows
+            let actual: BTreeMap<i64, ModelRow> = rows
                 .into_iter()
                 .map(|(id, u, d, n, s, parent)| (id, ModelRow { u, d, n, s, parent }))
                 .collect();
-            if let Some((id, what)) = self.model.contradiction(table, &found) {
+            if let Some((id, mismatch)) = self.model.contradiction(table, &actual) {
                 let history = self.history(table, id);
-                self.client
-                    .soak
-                    .report_violation(format!("server {}: {name}: {what}{history}", self.client.server()));
+                self.client.soak.report_violation(format!(
+                    "server {}: {name}: {mismatch}{history}",
+                    self.client.server()
+                ));
             }
-            self.detach_orphans(table, &found).await;
+            self.detach_orphans(table, &actual).await;
         }
     }
 
     /// Clears the parent of children whose parent was deleted while there was no foreign key.
-    async fn detach_orphans(&mut self, table: usize, found: &BTreeMap<i64, ModelRow>) {
+    async fn detach_orphans(&mut self, table: usize, actual: &BTreeMap<i64, ModelRow>) {
         if table != CHILDREN {
             return;
         }
@@ -367,7 +377,7 @@ impl Writer {
         );
         let Ok((orphans, _)) = self.client.query::<i64>(&query).await else { return };
         for id in orphans {
-            let (Some(row), [Some(_)]) = (found.get(&id), self.model.states((table, id))) else { continue };
+            let (Some(row), [Some(_)]) = (actual.get(&id), self.model.states((table, id))) else { continue };
             let row = Some(ModelRow { parent: None, ..row.clone() });
             let text = format!("UPDATE children SET parent = NULL WHERE id = {id}");
             self.run_autocommit(&RowWrite { text, table, rows: vec![(id, row)], affected: Some(1) }).await;

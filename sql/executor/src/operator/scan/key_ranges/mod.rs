@@ -17,7 +17,7 @@ use rutile_expr::{EvalContext, Expr};
 use rutile_proto::codec;
 
 pub use self::position::point_value;
-use self::position::{ValuePosition, position_of};
+use self::position::{ValuePosition, locate_value};
 use super::partitions;
 use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use rutile_catalog::table::index::{encode_value, index_prefix, key_part};
@@ -32,7 +32,7 @@ use rutile_planner::plan::range::{AccessConditions, RangeExpr, RangeOp};
 /// # Errors
 ///
 /// Fails if a condition's value cannot be evaluated or encoded.
-pub fn of_table(
+pub fn for_table(
     access: &TableAccess,
     conditions: &AccessConditions,
     eval: &EvalContext,
@@ -58,7 +58,7 @@ pub fn of_table(
 /// # Errors
 ///
 /// Fails if a condition's value cannot be evaluated or encoded.
-pub fn of_index(
+pub fn for_index(
     access: &TableAccess,
     index: &IndexInfo,
     conditions: &AccessConditions,
@@ -85,30 +85,35 @@ fn in_partitions(
     (first, prefix_len): (Option<(usize, RangeColumn<'_>)>, usize),
     eval: &EvalContext,
 ) -> Result<VecDeque<KeyRange>> {
-    let Some(read) = &access.partitions else { return Ok(ranges) };
-    let indexes = partitions::prune(read, &access.table, eval)?;
+    let Some(pruning) = &access.partitions else { return Ok(ranges) };
+    let indexes = partitions::prune(pruning, &access.table, eval)?;
     let mut candidates = Vec::new();
     if let Some((offset, part)) = first.filter(|_| indexes.len() > 1 && ranges.len() > 1) {
         for range in &ranges {
             let value = part.only_value(range, prefix_len);
             candidates.push(
                 value
-                    .map(|value| partitions::candidates_for(read, &access.table, offset, value))
+                    .map(|value| partitions::candidates_for(pruning, &access.table, offset, value))
                     .transpose()?,
             );
         }
     }
-    let mut all = VecDeque::with_capacity(ranges.len());
+    let mut partition_ranges = VecDeque::with_capacity(ranges.len());
     for index in indexes {
-        let id = access.table.partitioning.as_ref().map_or(access.table.id, |all| all.at(index).id);
+        let id = access
+            .table
+            .partitioning
+            .as_ref()
+            .map_or(access.table.id, |partitioning| partitioning.at(index).id);
         for (number, range) in ranges.iter().enumerate() {
             let candidate = candidates.get(number).and_then(Option::as_ref);
             if candidate.is_none_or(|candidate| candidate.contains(index)) {
-                all.push_back(KeyRange::new(with_table_id(id, &range.start), with_table_id(id, &range.end)));
+                partition_ranges
+                    .push_back(KeyRange::new(with_table_id(id, &range.start), with_table_id(id, &range.end)));
             }
         }
     }
-    Ok(all)
+    Ok(partition_ranges)
 }
 
 /// Returns the ranges, without a key prefix, that conditions on the leading columns of `types` select. An
@@ -117,7 +122,7 @@ fn in_partitions(
 /// # Errors
 ///
 /// Fails if a condition's value cannot be evaluated or encoded.
-pub fn of_types(
+pub fn for_types(
     types: &[FieldType],
     mut conditions: Vec<Vec<RangeExpr>>,
     eval: &EvalContext,
@@ -146,7 +151,7 @@ pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> R
     let part = RangeColumn { ty, info: Some(&PLAIN_KEY_PART) };
     let mut listed: Option<Vec<Datum>> = None;
     for condition in conditions {
-        if let Some(values) = values_of(condition, ty, eval)?
+        if let Some(values) = listed_values(condition, ty, eval)?
             && listed.as_ref().is_none_or(|listed| values.len() < listed.len())
         {
             listed = Some(values);
@@ -155,7 +160,7 @@ pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> R
     if listed.is_none() && (conditions.is_empty() || ty.family() != Family::Int) {
         return Ok(None);
     }
-    let allowed = part.all_of(conditions, eval)?;
+    let allowed = part.intersect_conditions(conditions, eval)?;
     let Some(mut values) = listed else { return Ok(enumerate_integers(&allowed, ty)) };
     let mut matching = Vec::with_capacity(values.len());
     for value in values.drain(..) {
@@ -167,10 +172,11 @@ pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> R
 }
 
 /// Returns the values that one condition allows, if it lists them.
-fn values_of(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Result<Option<Vec<Datum>>> {
-    let point_of = |value: &Expr| -> Result<Option<Datum>> { Ok(point_value(value.eval_scalar(eval)?, ty)) };
+fn listed_values(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Result<Option<Vec<Datum>>> {
+    let eval_point =
+        |value: &Expr| -> Result<Option<Datum>> { Ok(point_value(value.eval_scalar(eval)?, ty)) };
     Ok(match condition {
-        RangeExpr::Cmp { op: RangeOp::Eq, value } => Some(point_of(value)?.into_iter().collect()),
+        RangeExpr::Cmp { op: RangeOp::Eq, value } => Some(eval_point(value)?.into_iter().collect()),
         RangeExpr::Cmp { op: RangeOp::NullEq, value } => match value.eval_scalar(eval)? {
             Datum::Null => Some(vec![Datum::Null]),
             value => Some(point_value(value, ty).into_iter().collect()),
@@ -178,20 +184,20 @@ fn values_of(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Resul
         RangeExpr::In(list) => {
             let mut values = Vec::with_capacity(list.len());
             for value in list {
-                values.extend(point_of(value)?);
+                values.extend(eval_point(value)?);
             }
             Some(values)
         }
         RangeExpr::IsNull => Some(vec![Datum::Null]),
         RangeExpr::Or(alternatives) => {
-            let mut any = Vec::new();
+            let mut union = Vec::new();
             for alternative in alternatives {
                 match points(ty, alternative, eval)? {
-                    Some(values) => any.extend(values),
+                    Some(values) => union.extend(values),
                     None => return Ok(None),
                 }
             }
-            Some(any)
+            Some(union)
         }
         RangeExpr::Cmp { .. } | RangeExpr::IsNotNull | RangeExpr::Like { .. } => None,
     })
@@ -299,10 +305,10 @@ fn ranges(
         return prefix_ranges(&prefix, parts, keys);
     }
     let mut prefixes = vec![prefix];
-    let mut found: Vec<(Edge, Edge)> = Vec::new();
+    let mut bounds: Vec<(Edge, Edge)> = Vec::new();
     let last = conditions.columns.len().min(parts.len());
     for (position, part) in parts.iter().enumerate().take(last) {
-        let mut intervals = part.all_of(&conditions.columns[position], eval)?;
+        let mut intervals = part.intersect_conditions(&conditions.columns[position], eval)?;
         if part.info.is_some_and(|info| info.desc) {
             let invert = |interval: Interval| Interval {
                 low: interval.high.inverted(),
@@ -324,10 +330,10 @@ fn ranges(
         for prefix in &prefixes {
             let prefixed =
                 |edge: &Edge| Edge { bytes: [prefix.as_slice(), &edge.bytes].concat(), after: edge.after };
-            found
+            bounds
                 .extend(intervals.iter().map(|interval| (prefixed(&interval.low), prefixed(&interval.high))));
         }
-        return Ok(found.into_iter().map(|(low, high)| KeyRange::new(key(low), key(high))).collect());
+        return Ok(bounds.into_iter().map(|(low, high)| KeyRange::new(key(low), key(high))).collect());
     }
     Ok(prefixes.iter().map(|prefix| KeyRange::prefix(prefix)).collect())
 }
@@ -338,7 +344,7 @@ fn prefix_ranges(
     parts: &[RangeColumn<'_>],
     keys: &[Vec<Datum>],
 ) -> Result<VecDeque<KeyRange>> {
-    let mut found = Vec::with_capacity(keys.len());
+    let mut prefixes = Vec::with_capacity(keys.len());
     'keys: for key in keys {
         let mut bytes = prefix.to_vec();
         for (part, value) in parts.iter().zip(key) {
@@ -349,11 +355,11 @@ fn prefix_ranges(
                 _ => bytes.extend(encoded),
             }
         }
-        found.push(bytes);
+        prefixes.push(bytes);
     }
-    found.sort_unstable();
-    found.dedup();
-    Ok(found.iter().map(|bytes| KeyRange::prefix(bytes)).collect())
+    prefixes.sort_unstable();
+    prefixes.dedup();
+    Ok(prefixes.iter().map(|bytes| KeyRange::prefix(bytes)).collect())
 }
 
 fn key(edge: Edge) -> bytes::Bytes {
@@ -404,7 +410,7 @@ impl RangeColumn<'_> {
     }
 
     /// Returns the sorted, disjoint intervals that satisfy all conditions.
-    fn all_of(&self, conditions: &[RangeExpr], eval: &EvalContext) -> Result<Vec<Interval>> {
+    fn intersect_conditions(&self, conditions: &[RangeExpr], eval: &EvalContext) -> Result<Vec<Interval>> {
         let mut result = vec![Interval { low: Edge::START, high: Edge::END }];
         for condition in conditions {
             result = intersect(&result, &self.intervals(condition, eval)?);
@@ -416,21 +422,21 @@ impl RangeColumn<'_> {
         match condition {
             RangeExpr::Cmp { op, value } => self.comparison(*op, value, eval),
             RangeExpr::In(list) => {
-                let mut all = Vec::with_capacity(list.len());
+                let mut intervals = Vec::with_capacity(list.len());
                 for value in list {
-                    all.extend(self.comparison(RangeOp::Eq, value, eval)?);
+                    intervals.extend(self.comparison(RangeOp::Eq, value, eval)?);
                 }
-                Ok(merge_intervals(all))
+                Ok(merge_intervals(intervals))
             }
             RangeExpr::IsNull => self.null(),
             RangeExpr::IsNotNull => Ok(vec![Interval { low: self.not_null()?, high: Edge::END }]),
             RangeExpr::Like { pattern, escape } => self.like(pattern, *escape, eval),
             RangeExpr::Or(alternatives) => {
-                let mut all = Vec::new();
+                let mut intervals = Vec::new();
                 for alternative in alternatives {
-                    all.extend(self.all_of(alternative, eval)?);
+                    intervals.extend(self.intersect_conditions(alternative, eval)?);
                 }
-                Ok(merge_intervals(all))
+                Ok(merge_intervals(intervals))
             }
         }
     }
@@ -443,7 +449,7 @@ impl RangeColumn<'_> {
     }
 
     fn comparison(&self, op: RangeOp, value: &Expr, eval: &EvalContext) -> Result<Vec<Interval>> {
-        let position = position_of(value.eval_scalar(eval)?, self.ty);
+        let position = locate_value(value.eval_scalar(eval)?, self.ty);
         let is_prefix = self.info.is_some_and(|info| info.prefix.is_some());
         let interval = match (position, op) {
             (ValuePosition::Null, RangeOp::NullEq) => return self.null(),
@@ -478,14 +484,14 @@ impl RangeColumn<'_> {
     /// Returns the interval of values that start with the pattern's literal prefix.
     fn like(&self, pattern: &Expr, escape: Option<char>, eval: &EvalContext) -> Result<Vec<Interval>> {
         let pattern = pattern.eval_scalar(eval)?;
-        let all = Interval { low: self.not_null()?, high: Edge::END };
+        let not_null = Interval { low: self.not_null()?, high: Edge::END };
         let Some(text) = pattern.as_bytes() else {
-            return Ok(if pattern.is_null() { Vec::new() } else { vec![all] });
+            return Ok(if pattern.is_null() { Vec::new() } else { vec![not_null] });
         };
         let chars_max = self.info.and_then(|info| info.prefix).map_or(usize::MAX, |chars| chars as usize);
         let sort_key = Pattern::new(text, escape, self.ty.collation).sort_key_prefix(chars_max);
         if sort_key.is_empty() {
-            return Ok(vec![all]);
+            return Ok(vec![not_null]);
         }
         let mut bytes = self.not_null_flag()?;
         bytes.extend(encode_prefix(&sort_key));
@@ -520,13 +526,13 @@ fn encode_prefix(key: &[u8]) -> Vec<u8> {
 /// Intersects two sorted, disjoint sets of intervals.
 fn intersect(left: &[Interval], right: &[Interval]) -> Vec<Interval> {
     let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
-    let mut both = Vec::new();
+    let mut intersection = Vec::new();
     while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
         let low = if a.low.compare(&b.low).is_ge() { &a.low } else { &b.low };
         let first = a.high.compare(&b.high).is_le();
         let high = if first { &a.high } else { &b.high };
         if low.compare(high).is_lt() {
-            both.push(Interval { low: low.clone(), high: high.clone() });
+            intersection.push(Interval { low: low.clone(), high: high.clone() });
         }
         if first {
             left.next()
@@ -534,7 +540,7 @@ fn intersect(left: &[Interval], right: &[Interval]) -> Vec<Interval> {
             right.next()
         };
     }
-    both
+    intersection
 }
 
 /// Sorts intervals, merges overlapping ones and drops empty ones.
@@ -571,7 +577,7 @@ mod tests {
             let value = (u64::from_be_bytes(bytes) ^ (1 << 63)) as i64;
             Some(if edge.after { value + 1 } else { value })
         };
-        let intervals = int_part(&ty).all_of(conditions, &eval).expect("integers");
+        let intervals = int_part(&ty).intersect_conditions(conditions, &eval).expect("integers");
         intervals.iter().map(|interval| (value(&interval.low), value(&interval.high))).collect()
     }
 

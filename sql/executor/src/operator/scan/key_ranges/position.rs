@@ -14,7 +14,7 @@ pub(super) enum ValuePosition {
 }
 
 /// Locates a value among those of type `ty`. The optimizer passes only comparable type families.
-pub(super) fn position_of(value: Datum, ty: &FieldType) -> ValuePosition {
+pub(super) fn locate_value(value: Datum, ty: &FieldType) -> ValuePosition {
     match (ty.family(), value) {
         (_, Datum::Null) => ValuePosition::Null,
         (Family::Int, value) => int_position(value, ty),
@@ -79,7 +79,7 @@ fn decimal_position(value: Decimal, ty: &FieldType) -> ValuePosition {
 
 /// Converts a value for an exact match on a key column, or returns `None` if no row can have it.
 pub fn point_value(value: Datum, ty: &FieldType) -> Option<Datum> {
-    match position_of(value, ty) {
+    match locate_value(value, ty) {
         ValuePosition::Exact(value) => Some(value),
         _ => None,
     }

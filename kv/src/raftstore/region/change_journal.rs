@@ -26,16 +26,16 @@ static BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Maps each recently committed encoded key to its latest commit timestamp.
 #[derive(Debug, Default)]
-pub struct ChangeJournal(Mutex<State>);
+pub struct ChangeJournal(Mutex<JournalState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct JournalState {
     complete_after: Option<Timestamp>,
     is_invalidated: bool,
     keys: BTreeMap<Vec<u8>, Timestamp>,
 }
 
-impl State {
+impl JournalState {
     fn trim(&mut self, until: Timestamp) {
         let removed = self.keys.extract_if(.., |_, ts| *ts <= until);
         BYTES.fetch_sub(removed.map(|(key, _)| key.len() + ENTRY_OVERHEAD_BYTES).sum(), Ordering::Relaxed);
@@ -48,7 +48,7 @@ impl State {
     }
 }
 
-impl Drop for State {
+impl Drop for JournalState {
     fn drop(&mut self) {
         self.invalidate();
     }
@@ -61,8 +61,8 @@ impl ChangeJournal {
     }
 
     /// Opens the journal with a timestamp that was allocated after the journal was created.
-    pub fn open(&self, fresh: Timestamp) {
-        self.0.lock().complete_after.get_or_insert(fresh);
+    pub fn open(&self, fresh_ts: Timestamp) {
+        self.0.lock().complete_after.get_or_insert(fresh_ts);
     }
 
     pub(in crate::raftstore) fn is_invalidated(&self) -> bool {
@@ -100,9 +100,9 @@ impl ChangeJournal {
     ) -> Option<Vec<Vec<u8>>> {
         let mut state = self.0.lock();
         let complete_after = state.complete_after.filter(|ts| *ts <= since)?;
-        let old = Timestamp::compose(since.physical_ms().saturating_sub(RETENTION_MS), 0);
-        if old > complete_after {
-            state.trim(old);
+        let retained_from = Timestamp::compose(since.physical_ms().saturating_sub(RETENTION_MS), 0);
+        if retained_from > complete_after {
+            state.trim(retained_from);
         }
         let keys = state.keys.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
         Some(keys.filter(|(_, ts)| **ts > since).map(|(key, _)| key.clone()).take(limit).collect())

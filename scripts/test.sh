@@ -1,0 +1,22 @@
+#!/usr/bin/env bash
+# Runs tests in the test build. The arguments are those of `cargo test`:
+#
+#   scripts/test.sh -p rutile-executor --lib key_ranges
+#   scripts/test.sh -p rutile-tests transactions::locking
+#
+# The test build optimizes the workspace's crates lightly (.cargo/test.toml), which compiles much faster than
+# the release build, and shares the release build's dependencies. Its executables are in test/release of the
+# target directory, so release/rutile is always the fully optimized one. If RUTILE_BIN is set, the system tests
+# and the SQL cases run against that executable instead.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+export CARGO_BUILD_BUILD_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}
+export CARGO_TARGET_DIR=$CARGO_BUILD_BUILD_DIR/test
+options=(--release --locked --config .cargo/test.toml)
+
+# Unit tests and the crates' own integration tests do not start the executable.
+if [ -z "${RUTILE_BIN:-}" ] && [[ ! " $* " =~ " "(--lib|--doc|--test\ integration)" " ]]; then
+  cargo build "${options[@]}" --workspace --bin rutile
+  export RUTILE_BIN=$CARGO_TARGET_DIR/release/rutile
+fi
+exec cargo test "${options[@]}" "$@"
