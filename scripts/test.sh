@@ -4,7 +4,7 @@
 #   scripts/test.sh -p rutile-executor --lib key_ranges
 #   scripts/test.sh -p rutile-tests transactions::locking
 #
-# The test build optimizes the workspace's crates lightly (.cargo/test.toml), which compiles much faster than
+# The test build optimizes the workspace's crates lightly (test-rustc.sh), which compiles much faster than
 # the release build, and shares the release build's dependencies. Its executables are in test/release of the
 # target directory, so release/rutile is always the fully optimized one. If RUTILE_BIN is set, the system tests
 # and the SQL cases run against that executable instead.
@@ -12,7 +12,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_BUILD_BUILD_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}
 export CARGO_TARGET_DIR=$CARGO_BUILD_BUILD_DIR/test
-options=(--release --locked --config .cargo/test.toml)
+export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/test-rustc.sh
+options=(--release --locked)
 
 # Unit tests and the crates' own integration tests do not start the executable.
 if [ -z "${RUTILE_BIN:-}" ] && [[ ! " $* " =~ " "(--lib|--doc|--test\ integration)" " ]]; then

@@ -21,10 +21,13 @@ async fn run_shard(db: &Playground, files: &[PathBuf], first: usize, step: usize
 
 /// The files are split over three playgrounds, because they change server-wide state such as accounts. The
 /// split is fixed rather than a work queue, so that a file always runs after the same files and a failure can
-/// be reproduced.
+/// be reproduced. `SLT_FILTER` selects the files whose path contains it.
 #[tokio::test]
 async fn cases_against_one_store() -> Result<()> {
-    let files = files(&cases_dir())?;
+    let mut files = files(&cases_dir())?;
+    if let Ok(filter) = std::env::var("SLT_FILTER") {
+        files.retain(|file| file.to_string_lossy().contains(&filter));
+    }
     ensure!(!files.is_empty(), "no cases found");
     let start = || Playground::start_configured("[sql]\nsecure_file_priv = \"\"\n");
     let mut dbs = [start()?, start()?, start()?];
