@@ -311,7 +311,7 @@ async fn bad_requests_are_rejected_with_a_reason() {
     });
     assert!(error_for(&|r| r.data = unknown.clone()).await.contains("unknown function no_such_function"));
     let missing_argument = changed(&|plan| filter(plan, &|expr| drop(expr.nodes.remove(0))));
-    assert!(error_for(&|r| r.data = missing_argument.clone()).await.contains("lacks arguments"));
+    assert!(error_for(&|r| r.data = missing_argument.clone()).await.contains("too few arguments"));
     let outside = changed(&|plan| {
         filter(plan, &|expr| {
             let Some(copr::node::Node::Column(column)) = &mut expr.nodes[0].node else { panic!("a column") };

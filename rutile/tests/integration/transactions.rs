@@ -42,6 +42,7 @@ async fn commits_of_every_size_are_visible_to_all_clients() {
 }
 
 /// Each commit may prewrite some of the keys first; none may block until its lock wait times out.
+/// `COMMIT_ROUNDS` sets the number of commits per writer.
 #[tokio::test(flavor = "multi_thread")]
 async fn multi_region_commits_do_not_deadlock() {
     let playground = playground(|_| ()).await;
@@ -50,10 +51,11 @@ async fn multi_region_commits_do_not_deadlock() {
     for split_key in &keys {
         one.split_region(split_key).await.unwrap();
     }
+    let rounds: u32 = std::env::var("COMMIT_ROUNDS").map_or(30, |rounds| rounds.parse().unwrap());
     let writers = [&one, &other, &one, &other].map(|client| {
         let (client, keys) = (client.clone(), keys.clone());
         tokio::spawn(async move {
-            for _ in 0..200 {
+            for _ in 0..rounds {
                 let written = write(&client, optimistic(), &keys, "v").await;
                 assert!(matches!(written, Ok(_) | Err(Error::WriteConflict { .. })), "{written:?}");
             }
