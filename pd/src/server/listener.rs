@@ -19,7 +19,7 @@ pub struct Listener {
 impl Listener {
     /// Serves the client port, used by clients, stores and administrators.
     pub fn for_clients(listener: TcpListener, router: Router, service: Arc<PdService>) -> Self {
-        let policy = AccessPolicy { client_auth: ClientAuth::Optional, required_role: required_role };
+        let policy = AccessPolicy { client_auth: ClientAuth::Optional, required_role };
         Listener::spawn(listener, router, policy, move |count| service.metrics.connections.set(count as i64))
     }
 
