@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
 export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench rocksdb build run lint fmt test-build test slt slt-peer fuzz-sql bench bench-tpch soak dist
+.PHONY: setup setup-bench rocksdb build run lint doc fmt test-build test slt slt-peer fuzz-sql bench bench-tpch soak dist
 
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
@@ -24,10 +24,12 @@ run: ## Build and start a database, and print how to connect.
 	@exec $(CARGO_TARGET_DIR)/release/rutile playground $(RUN_ARGS)
 
 # Clippy and rustdoc link nothing. Any value of ROCKSDB_LIB_DIR keeps them from compiling the bundled RocksDB.
-lint: export ROCKSDB_LIB_DIR ?= $(or $(shell sed -n 's/^ROCKSDB_LIB_DIR = "\(.*\)"/\1/p' .cargo/rocksdb.toml 2>/dev/null),/usr/lib)
-lint: ## Check formatting, Clippy's lints and the API documentation.
+lint doc: export ROCKSDB_LIB_DIR ?= $(or $(shell sed -n 's/^ROCKSDB_LIB_DIR = "\(.*\)"/\1/p' .cargo/rocksdb.toml 2>/dev/null),/usr/lib)
+lint: ## Check formatting and Clippy's lints.
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
+
+doc: ## Build the API documentation and fail on warnings.
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps --lib
 
 fmt:
