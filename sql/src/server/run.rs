@@ -2,13 +2,15 @@
 //! files and serves cursors. A client disconnect cancels the running statement.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
-use tokio::sync::mpsc;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
 use super::codec::{PayloadReader, put_lenenc_int};
 use super::connection::{Conn, ConnectionError, Cursor};
@@ -16,15 +18,13 @@ use super::packet::PacketIo;
 use super::response::{write_column, write_end, write_eof, write_error, write_ok};
 use super::resultset::{BatchWriter, RowFormat, normalize};
 use crate::session::{QueryResult, ResultSet, StatementRequest};
+use crate::variables::SessionSettings;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Statement;
 use rutile_planner::context::{LocalFileRequest, LocalFiles, ResultRows, StatementContext};
 use rutile_planner::plan::{Schema, SchemaRef};
 
 type ConnResult<T> = std::result::Result<T, ConnectionError>;
-
-/// Maximum number of LOAD DATA LOCAL file chunks buffered for the statement.
-const FILE_CHUNKS_MAX: usize = 8;
 
 impl Conn {
     /// Runs one statement and appends its response. `more` signals to the client that another result follows.
@@ -72,6 +72,7 @@ impl Conn {
         Err(client_disconnected())
     }
 
+    /// Runs LOAD DATA LOCAL while receiving its file.
     async fn load_local(
         &mut self,
         statement: Arc<Statement>,
@@ -80,35 +81,34 @@ impl Conn {
         if !self.capabilities.contains(CapabilityFlags::CLIENT_LOCAL_FILES) {
             return Ok(Err(Error::LocalInfileDisabled));
         }
-        let (files, mut requests) = LocalFiles::channel();
+        let (files, requested) = LocalFiles::channel();
         request.local_files = Some(files);
         let connection = Arc::clone(self.session.connection());
-        let execution = self.session.execute(statement, request);
-        tokio::pin!(execution);
-        let file_request = tokio::select! {
-            biased;
-            result = &mut execution => return Ok(result),
-            pending_request = requests.recv() => pending_request,
+        let settings = self.session.settings();
+        let finished = CancellationToken::new();
+        let execution = async {
+            let result = self.session.execute(statement, request).await;
+            finished.cancel();
+            result
         };
-        let Some(file_request) = file_request else { return Ok(execution.await) };
-        let (result, sent) = {
-            let receive = receive_file(&mut self.io, file_request);
-            tokio::pin!(receive);
-            tokio::select! {
+        let transfer = async {
+            let received = tokio::select! {
                 biased;
-                sent = &mut receive => match sent {
-                    Ok(()) => (execution.await, Ok(())),
-                    Err(error) => {
-                        connection.kill_query();
-                        (execution.await, Err(error))
-                    }
+                () = connection.ended.cancelled() => Err(client_disconnected()),
+                received = receive_file(&mut self.io, requested, &finished, &settings) => received,
+            };
+            let outcome = match received {
+                Ok(()) => tokio::select! {
+                    biased;
+                    () = finished.cancelled() => Ok(()),
+                    () = self.io.closed() => Err(client_disconnected()),
                 },
-                // The client sends the whole file even if the statement has already finished or failed.
-                result = &mut execution => (result, receive.await),
-            }
+                failure => failure,
+            };
+            outcome.inspect_err(|_| connection.mark_disconnected())
         };
-        sent?;
-        Ok(result)
+        let (result, transferred) = tokio::join!(execution, transfer);
+        transferred.map(|()| result)
     }
 
     /// Sends a result set.
@@ -357,23 +357,27 @@ impl RowSender {
     }
 }
 
-/// Requests a file from the client and forwards its chunks until the terminating empty packet.
-async fn receive_file(io: &mut PacketIo, request: LocalFileRequest) -> ConnResult<()> {
+/// Waits for the statement to request its file, asks the client for it and forwards the chunks up to the
+/// terminating empty packet. The client cannot be stopped, so chunks are discarded once the statement has
+/// `finished`.
+async fn receive_file(
+    io: &mut PacketIo,
+    requested: oneshot::Receiver<LocalFileRequest>,
+    finished: &CancellationToken,
+    settings: &SessionSettings,
+) -> ConnResult<()> {
+    let Some(Ok(request)) = finished.run_until_cancelled(requested).await else { return Ok(()) };
     let out = io.begin_packet();
     out.push(0xfb);
-    out.extend_from_slice(request.path.as_bytes());
+    out.extend_from_slice(&settings.client_charset.encode(&request.path));
     io.end_packet();
     io.flush().await?;
-    let (chunks, receiver) = mpsc::channel(FILE_CHUNKS_MAX);
-    let mut is_receiving = request.reply.send(receiver).is_ok();
     loop {
-        let chunk = io.read().await?;
-        if chunk.is_empty() {
+        let chunk = io.read_within(Duration::from_secs(settings.wait_timeout_s)).await?;
+        let is_last = chunk.is_empty();
+        let _ = finished.run_until_cancelled(request.chunks.send(chunk)).await;
+        if is_last {
             return Ok(());
-        }
-        // A failed statement stops receiving, but the rest of the file must still be drained.
-        if is_receiving && chunks.send(chunk).await.is_err() {
-            is_receiving = false;
         }
     }
 }

@@ -7,7 +7,6 @@ use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::{Datum, MysqlType};
 use rutile_expr::{Charset, Collation, EvalContext, Expr, FieldType, OnBadValue};
 use tokio::io::AsyncReadExt;
-use tokio::sync::mpsc;
 
 use super::candidates::CHUNK_ROWS;
 use super::insert::{Inserter, NewRow};
@@ -21,7 +20,7 @@ use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::ColumnSlot;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{LoadConflict, LoadData, LoadTarget};
-use rutile_planner::context::StatementContext;
+use rutile_planner::context::{LocalFileReader, StatementContext};
 use rutile_planner::plan::{InsertPlan, InsertSource, InsertTarget};
 
 const READ_SIZE_BYTES: usize = 256 << 10;
@@ -83,7 +82,7 @@ pub fn execute<'a>(
         let mut pending = Vec::with_capacity(CHUNK_ROWS);
         loop {
             ctx.check_cancelled()?;
-            let chunk = source.next().await?;
+            let chunk = source.next(ctx).await?;
             let at_end = chunk.is_none();
             lines.push(chunk.as_deref().unwrap_or_default());
             while skip_left > 0 && lines.skip_line(at_end) {
@@ -328,7 +327,7 @@ fn valid_prefix(bytes: &[u8]) -> String {
 
 /// The input file, read in chunks.
 enum FileSource {
-    Client(mpsc::Receiver<Bytes>),
+    Client(LocalFileReader),
     Server(tokio::fs::File),
 }
 
@@ -353,9 +352,11 @@ impl FileSource {
     }
 
     /// Returns the next chunk, or `None` at the end of the file.
-    async fn next(&mut self) -> Result<Option<Bytes>> {
+    async fn next(&mut self, ctx: &StatementContext) -> Result<Option<Bytes>> {
         match self {
-            FileSource::Client(chunks) => Ok(chunks.recv().await),
+            FileSource::Client(file) => {
+                ctx.cancel.run_until_cancelled(file.read()).await.unwrap_or(Err(Error::QueryInterrupted))
+            }
             FileSource::Server(file) => {
                 let mut chunk = vec![0; READ_SIZE_BYTES];
                 let read = file.read(&mut chunk).await;

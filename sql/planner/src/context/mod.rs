@@ -5,6 +5,7 @@
 //! counters are in [`Effects`], warnings in the `EvalContext`, and writes in the transaction.
 
 mod effects;
+mod local_file;
 mod txn;
 
 use std::borrow::Cow;
@@ -19,10 +20,10 @@ use rutile_client::Client;
 use rutile_expr::context::Warning;
 use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
 use rutile_expr::{EvalContext, Expr, MemoryTracker, Reservation, SqlMode};
-use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 pub use self::effects::Effects;
+pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::txn::{IsolationLevel, StatementTxn};
 use crate::plan::{Plan, SchemaRef};
 use rutile_catalog::Catalog;
@@ -291,41 +292,6 @@ pub trait Environment: Send + Sync {
     /// The server's slow-query log.
     fn slow_log(&self) -> Arc<SlowLog> {
         Arc::default()
-    }
-}
-
-/// Channel used by LOAD DATA LOCAL to request a file from the client.
-#[derive(Clone)]
-pub struct LocalFiles {
-    requests: mpsc::Sender<LocalFileRequest>,
-}
-
-/// The connection's side of [`LocalFiles::open`].
-pub struct LocalFileRequest {
-    /// Path of the file requested from the client.
-    pub path: String,
-    /// Receives the stream of file contents once the request has been sent to the client.
-    pub reply: oneshot::Sender<mpsc::Receiver<Bytes>>,
-}
-
-impl LocalFiles {
-    /// Creates the statement's end and the connection's end of the channel.
-    pub fn channel() -> (LocalFiles, mpsc::Receiver<LocalFileRequest>) {
-        let (requests, receiver) = mpsc::channel(1);
-        (LocalFiles { requests }, receiver)
-    }
-
-    /// Requests a file from the client. The contents arrive in chunks until the channel closes. Dropping the
-    /// receiver early discards the rest.
-    ///
-    /// # Errors
-    ///
-    /// Returns `LocalInfileDisabled` if the connection does not serve the request.
-    pub async fn open(&self, path: &str) -> Result<mpsc::Receiver<Bytes>> {
-        let (reply, response) = oneshot::channel();
-        let request = LocalFileRequest { path: path.to_owned(), reply };
-        self.requests.send(request).await.map_err(|_| Error::LocalInfileDisabled)?;
-        response.await.map_err(|_| Error::LocalInfileDisabled)
     }
 }
 
