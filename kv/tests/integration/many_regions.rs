@@ -75,6 +75,7 @@ async fn measure_idle_regions() {
     let (mut last, mut idle, mut bytes_per_region) = (cpu_time(), f64::MAX, usize::MAX);
     for _ in 0..60 {
         let sampled_at = Instant::now();
+        // CPU usage is measured over this interval.
         tokio::time::sleep(Duration::from_secs(1)).await;
         idle = (cpu_time() - last).as_secs_f64() / sampled_at.elapsed().as_secs_f64() * 100.0;
         last = cpu_time();

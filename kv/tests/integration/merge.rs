@@ -129,6 +129,7 @@ async fn splits_and_merges_under_load_and_faults_lose_nothing() {
             if rng.random_bool(0.3) {
                 let victim = rng.random_range(0..3);
                 cluster.net.isolate(&[cluster.id(victim)]);
+                // The duration of the partition.
                 tokio::time::sleep(Duration::from_millis(rng.random_range(50..400))).await;
                 cluster.net.heal();
             }

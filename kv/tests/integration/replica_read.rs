@@ -226,6 +226,7 @@ async fn stale_reads_under_load_match_leader_reads() {
             nodes.split(key).await;
         }
         nodes.transfer_leader(key, leader).await;
+        // The load runs for a while under each placement.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     stop.store(true, Ordering::SeqCst);

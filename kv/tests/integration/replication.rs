@@ -147,6 +147,7 @@ async fn one_way_partition_does_not_depose_leader() {
     });
     for i in 0..20 {
         cluster.put(format!("k{i}").as_bytes(), b"v").await;
+        // The writes together span several election timeouts of the follower.
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     cluster.net.heal();

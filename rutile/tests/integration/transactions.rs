@@ -247,6 +247,7 @@ async fn a_long_commit_is_not_rolled_back() {
         let (client, a) = (client.clone(), a.clone());
         async move {
             for _ in 0..50 {
+                // The attempts together outlast the TTL of the lock.
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 let no_wait = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
                 let txn = client.begin(pessimistic()).await.unwrap();
@@ -401,6 +402,7 @@ async fn commit_yields_to_older_waiting_transaction() {
         let (client, keys) = (client.clone(), keys.clone());
         async move { write(&client, optimistic(), &keys, "younger").await }
     });
+    // Give the prewrite a head start. Probing for its lock would take the lock or wait for it.
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     older.lock_keys(vec![keys[0].clone()], LockOptions::default()).await.unwrap();
     let result = younger.await.unwrap();

@@ -46,6 +46,7 @@ mod tests {
         clock.observe(at(5_000));
         assert!(clock.has_reached(at(10_900), second));
         assert!(!clock.has_reached(at(60_000_000), second));
+        // The estimate advances with real time.
         std::thread::sleep(Duration::from_millis(20));
         assert!(clock.has_reached(at(10_020), Duration::ZERO));
     }

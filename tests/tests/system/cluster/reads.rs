@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use rutile_client::Client;
 use rutile_tests::cluster::Cluster;
-use rutile_tests::wait::wait_until;
+use rutile_tests::wait::{until_async, wait_until};
 
 /// Creates tables `d.a` and `d.b` with rows 1 to 3, whose region leaders are on different stores.
 async fn two_tables(cluster: &Cluster, conn: &mut Conn) -> Result<()> {
@@ -112,7 +113,11 @@ async fn follower_reads_and_stale_reads() -> Result<()> {
 
     // Stale reads with AS OF TIMESTAMP.
     let then: String = writer.query_first("SELECT CAST(NOW(6) AS CHAR)").await?.context("no time")?;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    let then_ms = format!("SELECT CAST(UNIX_TIMESTAMP('{then}') * 1000 AS UNSIGNED)");
+    let then_ms: u64 = writer.query_first(then_ms).await?.context("no time")?;
+    let client = Client::connect(&cluster.pd_endpoints()).await?;
+    until_async("the TSO has passed that time", async || Ok(client.timestamp().await?.physical_ms() > then_ms))
+        .await?;
     writer.query_drop("UPDATE d.a SET v = 77").await?;
     let begin = format!("START TRANSACTION READ ONLY AS OF TIMESTAMP '{then}'");
     for _ in 0..3 {

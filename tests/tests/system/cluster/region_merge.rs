@@ -9,7 +9,8 @@ use rutile_tests::cluster::Cluster;
 use rutile_tests::process::ServerProcess;
 use rutile_tests::wait::wait_until;
 
-/// Long enough for several heartbeats of each region and many PD scheduling rounds.
+/// Time during which no merge may happen. It is long enough for several heartbeats of each region and
+/// many PD scheduling rounds.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
 const NAMES: [&str; 4] = ["ka", "kb", "kc", "kd"];
 
@@ -55,6 +56,7 @@ async fn fill(client: &Client) -> Result<()> {
 
 /// Allows small regions to merge immediately, and checks that none does.
 async fn assert_no_merges(cluster: &Cluster) -> Result<()> {
+    // PD learns the sizes from periodic heartbeats.
     tokio::time::sleep(OBSERVATION_PERIOD).await;
     cluster.ctl(&["config", "set", "max-merge-region-size-bytes", "200000"])?;
     cluster.ctl(&["config", "set", "split-merge-interval-s", "1"])?;

@@ -49,6 +49,7 @@ async fn clients_see_no_fault() {
     while fault < faults || start.elapsed() < duration_min {
         fault += 1;
         nemesis.inject_and_heal(&cluster).await;
+        // The workload runs without faults for a moment.
         tokio::time::sleep(Duration::from_millis(300)).await;
         // In long runs, check periodically that the cluster recovers.
         if fault % 8 == 0 {

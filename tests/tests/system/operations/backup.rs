@@ -201,6 +201,7 @@ fn point_in_time_restore_is_consistent_under_faults() -> Result<()> {
                     // Wait long enough for the stores to serve changes from their change journals.
                     _ => std::thread::sleep(Duration::from_secs(5)),
                 }
+                // Space the restore points randomly over the transfers.
                 std::thread::sleep(Duration::from_millis(rand::random_range(1000..2000)));
                 restore_points.push(restore_point(&bank)?);
             }

@@ -2,7 +2,6 @@
 
 use rutile_tests::cluster::Cluster;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::wait::until_async;
 
 use super::jobs::{jobs, wait_for_running_job};
 use super::*;
@@ -44,6 +43,7 @@ async fn all_servers_share_index_backfill() -> Result<()> {
     while !change.is_finished() && jobs(&mut conn, "SCHEMA_STATE = 'write reorganization'").await?.is_empty()
     {
     }
+    // The delay places the kill inside the backfill. The ALTER must succeed wherever it lands.
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.sql[1].kill();
     change.await??;

@@ -16,6 +16,7 @@ use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, SqlServer};
+use rutile_tests::wait::until_async;
 use tikv_client::TransactionClient;
 
 /// Waits until the first cell of a query's result equals `expected`.
@@ -304,7 +305,12 @@ async fn a_new_column_keeps_its_values_on_every_server() -> Result<()> {
     for round in 0..8 {
         conn.query_drop("ALTER TABLE s.t ADD COLUMN c INT NOT NULL DEFAULT 7 FIRST").await?;
         conn.query_drop("UPDATE s.t SET c = 1000 + id").await?;
-        tokio::time::sleep(Duration::from_millis(30)).await;
+        let updates = "SELECT CAST(SUM(k) AS SIGNED) FROM s.t";
+        let before: i64 = conn.query_first(updates).await?.context("no sum")?;
+        until_async("the other server has rewritten every row", async || {
+            Ok(writing.is_finished() || conn.query_first(updates).await? >= Some(before + 50))
+        })
+        .await?;
         let lost: Vec<(i64, i64)> = conn.query("SELECT id, c FROM s.t WHERE c <> 1000 + id").await?;
         ensure!(lost.is_empty(), "round {round}: {lost:?}");
         conn.query_drop("ALTER TABLE s.t DROP COLUMN c").await?;

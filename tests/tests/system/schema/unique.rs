@@ -3,7 +3,6 @@
 use tokio::task::JoinHandle;
 
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::wait::until_async;
 
 use super::jobs::jobs;
 use super::*;
@@ -29,10 +28,14 @@ pub async fn begin(db: &Playground, statement: &str) -> Result<Conn> {
 }
 
 async fn wait_for_job(conn: &mut Conn, filter: &str) -> Result<()> {
-    until_async(&format!("a job has {filter}"), async || Ok(!jobs(conn, filter).await?.is_empty())).await?;
-    // The job record is written shortly before its server loads the new schema.
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    Ok(())
+    until_async(&format!("a job has {filter}"), async || Ok(!jobs(conn, filter).await?.is_empty())).await
+}
+
+/// Waits until the job waits for the transaction of `holder`. The job's server has then loaded the schema of
+/// the current stage, which the job record alone does not imply.
+async fn wait_until_blocked_by(conn: &mut Conn, holder: &Conn) -> Result<()> {
+    let blocked = format!("state LIKE '%the transaction of connection {}%'", holder.id());
+    wait_until(conn, &format!("SELECT COUNT(*) FROM information_schema.processlist WHERE {blocked}"), 1).await
 }
 
 /// Starts adding the index. Returns a transaction that ran `statement` while the index was writable but still
@@ -46,6 +49,7 @@ async fn open_during_backfill(
     let change = tokio::spawn(async move { changer.query_drop(ADD).await });
     for (state, statement) in [("delete only", USE), ("write%", statement)] {
         wait_for_job(&mut watcher, &format!("SCHEMA_STATE LIKE '{state}'")).await?;
+        wait_until_blocked_by(&mut watcher, &open).await?;
         let next = begin(db, statement).await?;
         std::mem::replace(&mut open, next).query_drop("COMMIT").await?;
     }
@@ -63,6 +67,7 @@ async fn duplicate_committed_after_ingest_is_detected() -> Result<()> {
     let mut conn = create_numbered_table(&db, 3000).await?;
     let (mut writer, change) = open_during_backfill(&db, "UPDATE s.t SET u = 900 WHERE id = 1").await?;
     wait_for_job(&mut conn, "ROW_COUNT >= 3000").await?;
+    wait_until_blocked_by(&mut conn, &writer).await?;
     writer.query_drop("COMMIT").await?;
     let added = change.await?;
     ensure!(is_duplicate(&added), "{added:?}");
@@ -96,9 +101,11 @@ async fn changing_letter_case_is_not_a_duplicate() -> Result<()> {
     let (mut before, mut changer) = (begin(&db, USE).await?, db.connect("").await?);
     let change = tokio::spawn(async move { changer.query_drop(ADD).await });
     wait_for_job(&mut conn, "SCHEMA_STATE = 'delete only'").await?;
+    wait_until_blocked_by(&mut conn, &before).await?;
     let mut lagging = begin(&db, USE).await?;
     before.query_drop("COMMIT").await?;
     wait_for_job(&mut conn, "SCHEMA_STATE LIKE 'write%'").await?;
+    wait_until_blocked_by(&mut conn, &lagging).await?;
     conn.query_drop("INSERT INTO s.t VALUES (1, 'a')").await?;
     lagging.query_drop("UPDATE s.t SET u = 'A' WHERE id = 1").await?;
     lagging.query_drop("COMMIT").await?;
@@ -131,6 +138,7 @@ async fn unique_backfill_detects_concurrent_duplicates() -> Result<()> {
                         result => result?,
                     }
                 }
+                // Pace the writers, so that some ALTERs see no duplicate.
                 tokio::time::sleep(Duration::from_millis(i * 31 % 150)).await;
             }
             Ok::<_, mysql_async::Error>(())

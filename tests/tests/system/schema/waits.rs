@@ -56,6 +56,7 @@ async fn job_finishes_when_cancelled_too_late() -> Result<()> {
     let job = wait_for_running_job(&mut conn).await?;
     let mut later = begin(&db, USE).await?;
     before.query_drop(format!("ADMIN CANCEL DDL JOBS {}; COMMIT", job.id)).await?;
+    // Keep the job blocked while its owner polls for requests. An ignored request has no visible effect.
     tokio::time::sleep(Duration::from_secs(1)).await;
     later.query_drop("COMMIT").await?;
     match tokio::time::timeout(TIMEOUT, change).await.context("the job did not finish")?? {

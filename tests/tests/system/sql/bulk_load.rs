@@ -49,6 +49,7 @@ async fn bulk_load_is_atomic_when_server_is_killed() -> Result<()> {
         .await?;
         let insert = format!("INSERT INTO t{kill} SELECT * FROM source");
         let loading = tokio::spawn(async move { conn.query_drop(insert).await.is_ok() });
+        // Each round kills the server at a later point of the load.
         tokio::time::sleep(KILL_STEP * kill).await;
         db.kill()?;
         let acknowledged = loading.await?;
@@ -79,7 +80,7 @@ async fn bulk_load_preserves_concurrent_writes() -> Result<()> {
         let ended = Arc::new(AtomicBool::new(false));
         let stop = Arc::clone(&ended);
         let writing = tokio::spawn(async move {
-            // The table is empty when the load begins.
+            // Each round starts writing at a later point of the load, which begins on an empty table.
             tokio::time::sleep(Duration::from_millis(400 * round)).await;
             let mut written = 0;
             while !stop.load(Ordering::Relaxed) {

@@ -143,6 +143,7 @@ async fn pushdown_matches_local_execution() -> Result<()> {
         async move {
             for step in 1..40 {
                 client.split_region(&split_key(&prefix, step * 500)).await?;
+                // Spread the splits over many queries.
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             splitting.store(false, Ordering::Relaxed);

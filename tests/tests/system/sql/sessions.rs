@@ -105,7 +105,7 @@ async fn locked_tables_are_locked_on_every_server() -> Result<()> {
     owner.query_drop("LOCK TABLES l.t WRITE").await?;
     let waiting = tokio::spawn(async move { other.query_drop("INSERT INTO t VALUES (2)").await });
     owner.query_drop("INSERT INTO l.t VALUES (1)").await?;
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    wait_for_state(&mut connect(second.port, "").await?, "Waiting for table metadata lock", 1).await?;
     ensure!(!waiting.is_finished(), "the INSERT did not wait for the lock");
     owner.query_drop("UNLOCK TABLES").await?;
     waiting.await??;

@@ -135,6 +135,7 @@ async fn run_and_kill(db: &mut Playground, next: &mut BTreeMap<u32, u32>, round:
         let seed = u64::from(round) * TRANSFERRERS + t;
         transferrers.push(tokio::spawn(transfer_until_broken(db.connect("bank").await?, seed)));
     }
+    // Each round crashes after a different duration of load.
     tokio::time::sleep(Duration::from_millis(200 + u64::from(round % 7) * 37)).await;
     db.kill()?;
     stop.store(true, Ordering::Relaxed);

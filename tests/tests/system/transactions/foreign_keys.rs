@@ -83,6 +83,7 @@ async fn concurrent_dml_leaves_no_orphans() -> Result<()> {
         let surviving: Vec<_> = (0..3).map(|seed| worker(db.ports.sql, seed)).collect();
         let doomed: Vec<_> = (3..6).map(|seed| worker(second.port, seed)).collect();
         for round in 0..8 {
+            // The workers run for two seconds, with a check at regular intervals.
             tokio::time::sleep(Duration::from_millis(250)).await;
             let orphans: Option<i64> = conn.query_first(ORPHANS).await?;
             ensure!(orphans == Some(0), "{action}, round {round}: {orphans:?} children without a parent");

@@ -67,8 +67,11 @@ async fn dropped_table_data_remains_until_safe_point_passes() -> Result<()> {
         writer.query_drop(format!("CREATE TABLE g.{table} (id INT PRIMARY KEY)")).await?;
         writer.query_drop(format!("INSERT INTO g.{table} VALUES {}", rows.join(","))).await?;
     }
+    let before = kv.current_timestamp().await?;
     reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
     writer.query_drop("DROP TABLE g.a, g.b").await?;
+    wait_for_safe_point(&kv, &before).await?;
+    // GC is running. Let the life time of the dropped tables expire several times over.
     tokio::time::sleep(Duration::from_secs(3)).await;
     ensure!(stored_keys(&kv).await? >= 1500, "the data was deleted while an open transaction could read it");
     reader.query_drop("COMMIT").await?;
@@ -105,8 +108,11 @@ async fn dropped_table_is_recoverable_until_gc() -> Result<()> {
     reader.query_drop("COMMIT").await?;
     writer.query_drop("CREATE TABLE g.gone (id INT PRIMARY KEY)").await?;
     writer.query_drop("DROP TABLE g.gone").await?;
-    wait_for_safe_point(&kv, &kv.current_timestamp().await?).await?;
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    // A GC round deletes dropped tables after it advances the safe point. It has ended once the next round
+    // advances the safe point again.
+    for _ in 0..2 {
+        wait_for_safe_point(&kv, &kv.current_timestamp().await?).await?;
+    }
     let result = writer.query_drop("RECOVER TABLE g.gone").await;
     ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 1105), "{result:?}");
     // The recovered table is no longer subject to deletion by GC.

@@ -321,11 +321,11 @@ async fn deadlock_victim_is_fully_rolled_back() -> Result<()> {
     a.query_drop("BEGIN; UPDATE t SET v = 10 WHERE id = 1").await?;
     b.query_drop("BEGIN; UPDATE t SET v = 20 WHERE id = 2").await?;
     let crossing = async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        b.query_drop("UPDATE t SET v = 21 WHERE id = 1").await
+        wait_for_update(&db).await?;
+        anyhow::Ok(b.query_drop("UPDATE t SET v = 21 WHERE id = 1").await)
     };
     let (first, second) = tokio::join!(a.query_drop("UPDATE t SET v = 11 WHERE id = 2"), crossing);
-    let codes = (error_code(&first), error_code(&second));
+    let codes = (error_code(&first), error_code(&second?));
     a.query_drop("COMMIT").await?;
     b.query_drop("COMMIT").await?;
     let values: Vec<i64> = a.query("SELECT v FROM t ORDER BY id").await?;

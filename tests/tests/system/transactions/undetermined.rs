@@ -4,12 +4,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_tests::cluster::Cluster;
+use rutile_tests::wait::until_async;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -109,12 +110,10 @@ async fn start_behind_proxy() -> Result<(Cluster, Arc<ProxyFaults>, Conn)> {
 
 /// Waits until the request with the needle has been forwarded and a response has been dropped.
 async fn wait_for_dropped_response(faults: &ProxyFaults) -> Result<()> {
-    let start = Instant::now();
-    while faults.seen.load(Ordering::SeqCst) == 0 || faults.dropped.load(Ordering::SeqCst) == 0 {
-        ensure!(start.elapsed() < Duration::from_secs(60), "the commit was not sent");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    Ok(())
+    until_async("the commit is sent", async || {
+        Ok(faults.seen.load(Ordering::SeqCst) > 0 && faults.dropped.load(Ordering::SeqCst) > 0)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,6 +184,7 @@ async fn commit_returns_true_result_after_network_recovers() -> Result<()> {
         });
         wait_for_dropped_response(&faults).await?;
         faults.down.store(true, Ordering::SeqCst);
+        // The length of the outage, which must be shorter than the retry budget of a commit.
         tokio::time::sleep(Duration::from_millis(300)).await;
         faults.reset();
         let (result, mut other) = task.await?;

@@ -89,6 +89,7 @@ async fn jobs_resume_after_pauses_of_any_length() -> Result<()> {
             let Some(id) = job.and_then(|job| job.get::<u64, _>("JOB_ID")) else { continue };
             // This fails if the job has finished or can no longer be paused.
             conn.query_drop(format!("ADMIN PAUSE DDL JOBS {id}")).await.ok();
+            // Each round pauses and runs the job for different durations.
             tokio::time::sleep(Duration::from_millis(100 + 70 * round)).await;
             conn.query_drop(format!("ADMIN RESUME DDL JOBS {id}")).await.ok();
             tokio::time::sleep(Duration::from_millis(60 * round)).await;
