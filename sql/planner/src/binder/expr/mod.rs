@@ -417,15 +417,15 @@ impl Binder<'_> {
             "adddate" | "subdate" if args.len() == 2 => args.push(unit_expr(ast::IntervalUnit::Day)),
             _ => {}
         }
-        match self.call(&name, args) {
-            Err(Error::Mysql { code: 1305, .. }) => {
+        match registry::resolve(&self.ctx.statement.eval, &name, args) {
+            Err(rutile_expr::Error::FunctionDoesNotExist { .. }) => {
                 let db = self.ctx.statement.database.as_deref().unwrap_or_default();
                 Err(Error::DoesNotExist { kind: "FUNCTION", name: format!("{db}.{}", function.name) })
             }
-            Err(Error::Mysql { code: 1582, .. }) => {
+            Err(rutile_expr::Error::WrongParamCount { .. }) => {
                 Err(Error::WrongParameterCount { function: function.name.clone() })
             }
-            other => other,
+            other => Ok(other?),
         }
     }
 
