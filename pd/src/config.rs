@@ -27,7 +27,7 @@ pub struct Config {
     pub replace: bool,
     /// Raft election timeout. The actual timeout is randomized between this value and twice this value.
     pub election_timeout_ms: u64,
-    /// How far ahead of the clock the timestamp window is persisted.
+    /// Distance between the clock and the persisted end of the timestamp window.
     pub tso_window_ms: u64,
     /// Number of replicas per region.
     pub replicas_max: u32,

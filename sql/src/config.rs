@@ -20,7 +20,7 @@ pub struct Config {
     pub memory_quota_query_bytes: usize,
     /// Memory quota of all statements together. 0 means half of the machine's or container's memory.
     pub memory_quota_total_bytes: usize,
-    /// How long a graceful shutdown waits for running transactions, in seconds.
+    /// Maximum time that a graceful shutdown waits for running transactions, in seconds.
     pub graceful_shutdown_seconds: u64,
     /// Minimum retention of old row versions in seconds. Running transactions extend it.
     pub gc_life_time_seconds: u64,

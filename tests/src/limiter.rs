@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::sync::{Condvar, LazyLock, Mutex};
 use std::thread::ThreadId;
 
-/// How many slots a test takes.
+/// The load of a test, which determines the number of slots that it takes.
 #[derive(Clone, Copy, Debug)]
 pub enum Weight {
     /// A playground that mostly waits.

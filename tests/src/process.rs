@@ -27,7 +27,7 @@ pub struct ServerProcess {
     pub address: SocketAddr,
     /// The port of [`ServerProcess::address`].
     pub port: u16,
-    /// Its host number in a [`Network`](crate::network::Network).
+    /// The host number in a [`Network`](crate::network::Network).
     pub host: u8,
     /// The arguments of its next start.
     pub args: Vec<String>,

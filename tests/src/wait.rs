@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-/// How long a condition may take to become true.
+/// Time limit for a condition to become true.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Poll interval of the fault tests, whose conditions query the whole cluster.

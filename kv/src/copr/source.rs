@@ -92,7 +92,7 @@ pub struct ScanProgress {
     pub spilled_keys: u64,
     /// Number of cached keys skipped because no row of their block could pass the filter.
     pub skipped_keys: u64,
-    /// Where the scan stopped early: the first unread key, or the end of the unread part in a descending
+    /// Position of an early stop: the first unread key, or the end of the unread part in a descending
     /// scan.
     pub stopped_at: Option<Bytes>,
     /// Whether a scanned key had a version newer than the snapshot.

@@ -194,7 +194,7 @@ pub enum Dialect {
 /// Options of `rutile import`.
 #[derive(Debug, Clone, Args)]
 pub struct ImportArgs {
-    /// Dumps (.sql), table files (.csv, .tsv, .parquet), optionally compressed (.gz, .zst), or directories of
+    /// Dumps (.sql), data files (.csv, .tsv, .parquet), optionally compressed (.gz, .zst), or directories of
     /// them, such as mydumper output.
     #[arg(required_unless_present = "follow", value_name = "PATH")]
     pub sources: Vec<PathBuf>,

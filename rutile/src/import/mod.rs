@@ -1,6 +1,6 @@
-//! `rutile import`: loads dumps and table files into a server over the MySQL protocol.
+//! `rutile import`: loads dumps and data files into a server over the MySQL protocol.
 //!
-//! DDL statements run unchanged. Rows, whether from INSERT statements or from table files, become one LOAD
+//! DDL statements run unchanged. Rows, whether from INSERT statements or from data files, become one LOAD
 //! DATA LOCAL statement per table, which the server runs as a bulk load if the table is empty. Several tables
 //! are imported concurrently. Each is imported atomically and then recorded in the checkpoint.
 

@@ -25,7 +25,7 @@ pub struct DumpRunner {
     pending: PendingLoads,
 }
 
-/// How the import treats a statement.
+/// The class of a statement, which determines how the import treats it.
 enum StatementKind {
     /// Creates or drops a table.
     Table(Vec<String>),

@@ -174,7 +174,7 @@ pub trait ServerContext: Send + Sync + std::fmt::Debug {
     fn roles_graph(&self) -> String;
 }
 
-/// How to handle a value that cannot be converted without loss.
+/// Policy for a value that cannot be converted without loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnBadValue {
     /// Raise a warning and use the nearest value (SELECT, INSERT without strict mode, IGNORE).

@@ -1,8 +1,8 @@
 //! The SQL lexer, which produces one token at a time.
 //!
-//! Its only mutable state is a position and whether it is inside `/*! … */`, so the parser can look ahead and
-//! backtrack by copying it. It operates on bytes, which supports any ASCII-compatible character set and
-//! arbitrary bytes inside string literals.
+//! The lexer's only mutable state is a position and whether it is inside `/*! … */`, so the parser can look
+//! ahead and backtrack by copying it. It operates on bytes, which supports any ASCII-compatible character
+//! set and arbitrary bytes inside string literals.
 
 /// Highest MySQL version whose `/*!NNNNN … */` comments are executed.
 const VERSION_NUMBER: u64 = 80_400;

@@ -37,7 +37,7 @@ pub struct LogBackup {
     key: Option<[u8; 32]>,
     scope: BackupScope,
     last: Segment,
-    /// How long versions are retained while the backup storage is unavailable, in seconds.
+    /// Retention time of versions while the backup storage is unavailable, in seconds.
     keep_s: u64,
 }
 

@@ -24,7 +24,7 @@ pub use self::export::back_up;
 pub use self::restore::restore;
 use rutile_error::{Error, Result};
 
-/// How long MVCC versions are retained so that an interrupted backup or restore can resume.
+/// Retention time of MVCC versions, so that an interrupted backup or restore can resume.
 const RESUME_TTL_S: u64 = 3600;
 
 /// The result of a backup or restore.

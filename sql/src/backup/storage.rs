@@ -30,7 +30,7 @@ const INVALID_LOCATION: &str =
     "the location must be file:///directory, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
 const FORMAT: u32 = 1;
 const PASSWORD_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("nonzero");
-/// How long requests are retried once the storage has responded successfully.
+/// Time limit for retrying requests once the storage has responded successfully.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of failures of one request while the bucket serves other requests.
 const FAILURES_MAX: u32 = 15;

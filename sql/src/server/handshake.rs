@@ -153,7 +153,7 @@ fn read_attributes(reader: &mut PayloadReader<'_>) -> Result<Vec<(String, String
 /// COM_CHANGE_USER's payload after its command byte.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ChangeUser {
-    /// The same fields as in a handshake response.
+    /// The fields that COM_CHANGE_USER shares with a handshake response.
     pub response: HandshakeResponse,
 }
 

@@ -63,7 +63,7 @@ pub struct PacketIo {
     out: Vec<u8>,
     sequence: u8,
     payload_bytes_max: usize,
-    /// Where the packet being written starts in `out`.
+    /// Offset in `out` of the packet being written.
     packet_start: usize,
     /// The sequence number of the response's first packet, until part of the response has been sent.
     response_sequence: Option<u8>,

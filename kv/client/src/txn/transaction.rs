@@ -76,7 +76,7 @@ pub struct LockOptions {
     pub return_values: bool,
     /// Whether to report whether each key exists. Implied by `return_values`.
     pub check_existence: bool,
-    /// What to do if a key was committed after `for_update_ts`. If set, `for_update_ts` is refreshed and the
+    /// Handling of a key committed after `for_update_ts`. If set, `for_update_ts` is refreshed and the
     /// lock retried, so that the result is current. Otherwise the call fails with `WriteConflict`, and the
     /// caller retries its statement.
     pub refresh_on_conflict: bool,

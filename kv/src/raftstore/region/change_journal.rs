@@ -17,7 +17,7 @@ use rutile_proto::ids::Timestamp;
 const BYTES_MAX: usize = 256 << 20;
 /// Approximate memory overhead per key.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
-/// How long keys are retained after being read, for readers that lag behind.
+/// Retention time of keys that have been read, for readers that lag behind.
 const RETENTION_MS: u64 = 30_000;
 /// A journal whose oldest changes have gone unread for this long is invalidated.
 const IDLE_TIMEOUT_MS: u64 = 600_000;

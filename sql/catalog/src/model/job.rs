@@ -207,7 +207,7 @@ pub struct JobSettings {
     pub default_week_format: u8,
     pub time_names: String,
     pub foreign_key_checks: bool,
-    /// How long each step waits for metadata locks on the old definition.
+    /// Timeout of each step's wait for metadata locks on the old definition.
     pub wait_ms: u64,
     pub memory_quota_bytes: usize,
 }

@@ -124,7 +124,7 @@ impl TableKind {
     }
 }
 
-/// How the rows of a table are identified.
+/// The kind of key that identifies the rows of a table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HandleKind {
     /// The integer primary key column at this offset is the handle.

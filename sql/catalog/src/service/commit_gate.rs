@@ -16,7 +16,7 @@ use super::Catalog;
 use crate::metadata_lock::TouchedTables;
 use rutile_error::{Error, Result};
 
-/// How long a commit waits for the schema lease to be renewed.
+/// Maximum time that a commit waits for the schema lease to be renewed.
 const LEASE_WAIT: Duration = Duration::from_secs(50);
 
 /// The schema validator of one transaction.

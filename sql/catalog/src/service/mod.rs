@@ -41,7 +41,7 @@ use rutile_error::{Error, Result};
 
 /// Interval at which a server polls the schema version.
 const REFRESH_MS: u64 = 100;
-/// How long a schema change is retried after write conflicts.
+/// Time limit for retrying a schema change after write conflicts.
 const CONFLICT_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum number of attempts regardless of the timeout, which may have elapsed while this server or the
 /// stores were stalled.
@@ -50,11 +50,11 @@ const ATTEMPTS_MIN: u32 = 20;
 const CONFLICT_BACKOFF_MS_MAX: u64 = 8;
 /// Polling interval during and shortly after a schema change. Schema changes tend to come in bursts.
 const REFRESH_CHANGING_MS: u64 = 10;
-/// How long fast polling continues after a schema change.
+/// Duration of fast polling after a schema change.
 const FAST_REFRESH_PERIOD: Duration = Duration::from_secs(3);
 /// Interval between checks for schema changes and table locks abandoned by dead servers.
 const RECOVER_MS: u64 = 2_000;
-/// How long a statement waits for an expired schema lease to be renewed.
+/// Maximum time that a statement waits for an expired schema lease to be renewed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for deregistering the server at shutdown.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -90,7 +90,7 @@ pub struct LoadData {
     pub assignments: Vec<Assignment>,
 }
 
-/// How LOAD DATA handles duplicate keys.
+/// The duplicate key handling of LOAD DATA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoadConflict {
     /// The default: a duplicate key is an error (with LOCAL, it is ignored).

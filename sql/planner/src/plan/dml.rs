@@ -165,7 +165,7 @@ pub struct InsertPlan<P = PhysicalPlan> {
 #[derive(Debug, Clone)]
 pub enum InsertSource<P = PhysicalPlan> {
     Values(Vec<Vec<InsertValue>>),
-    /// Its output columns match `InsertPlan::columns` one to one.
+    /// A query whose output columns match `InsertPlan::columns` one to one.
     Query(Box<P>),
 }
 

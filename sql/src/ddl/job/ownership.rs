@@ -11,7 +11,7 @@ use rutile_catalog::meta::Meta;
 use rutile_catalog::model::job::{DdlJob, JobId};
 use rutile_error::{Error, Result};
 
-/// How long the job's service safe point outlives its server.
+/// Time by which the job's service safe point outlives its server.
 const SAFE_POINT_TTL: Duration = Duration::from_secs(600);
 
 /// A server's ownership of a job.

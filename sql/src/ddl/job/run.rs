@@ -38,7 +38,7 @@ pub struct JobOutcome {
     pub warnings: Vec<Warning>,
 }
 
-/// How the stored job record compares with the runner's copy.
+/// The result of comparing the stored job record with the runner's copy.
 enum RecordState {
     /// The record matches.
     Unchanged,

@@ -51,7 +51,7 @@ const ROUNDS_MAX: usize = 12;
 
 /// An online rebuild: a copy that is consistent with the old table as of a timestamp.
 ///
-/// Its state is also checkpointed in the job's progress, so that another server resumes at the same
+/// The state is also checkpointed in the job's progress, so that another server resumes at the same
 /// timestamps.
 pub struct OnlineRebuild {
     copy: Copier,

@@ -116,8 +116,10 @@ async fn follower_reads_and_stale_reads() -> Result<()> {
     let then_ms = format!("SELECT CAST(UNIX_TIMESTAMP('{then}') * 1000 AS UNSIGNED)");
     let then_ms: u64 = writer.query_first(then_ms).await?.context("no time")?;
     let client = Client::connect(&cluster.pd_endpoints()).await?;
-    until_async("the TSO has passed that time", async || Ok(client.timestamp().await?.physical_ms() > then_ms))
-        .await?;
+    until_async("the TSO has passed that time", async || {
+        Ok(client.timestamp().await?.physical_ms() > then_ms)
+    })
+    .await?;
     writer.query_drop("UPDATE d.a SET v = 77").await?;
     let begin = format!("START TRANSACTION READ ONLY AS OF TIMESTAMP '{then}'");
     for _ in 0..3 {

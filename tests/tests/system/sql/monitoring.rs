@@ -63,7 +63,7 @@ async fn slow_log_matches_mysql_format() -> Result<()> {
     ensure!(!wait_for_log(&path, "rotated").await?.contains("the end"));
 
     // An invalid path changes nothing and produces a helpful warning.
-    let rejected = conn.query_drop("SET GLOBAL slow_query_log_file = '/no/such/folder/slow.log'").await;
+    let rejected = conn.query_drop("SET GLOBAL slow_query_log_file = '/no/such/directory/slow.log'").await;
     ensure!(rejected.is_err_and(|error| error.to_string().contains("1231")));
     let warnings: Vec<(String, u16, String)> = conn.query("SHOW WARNINGS").await?;
     ensure!(warnings[0].2.contains("No such file or directory"), "{warnings:?}");

@@ -61,7 +61,7 @@ struct WindowState {
     exprs: Vec<Expr>,
     partition_keys: usize,
     order_keys: usize,
-    /// How far ahead the functions look. `group_keys` is the number of leading keys that delimit the rows
+    /// Returns the functions' lookahead. `group_keys` is the number of leading keys that delimit the rows
     /// that must be evaluated together.
     lookahead: Lookahead,
     group_keys: usize,

@@ -121,7 +121,7 @@ fn to_decimal_keeping_scale(ctx: &EvalContext, expr: Expr) -> Expr {
     }
 }
 
-/// How to handle a string constant that is compared with a date but is not a valid date.
+/// Policy for a string constant that is compared with a date but is not a valid date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OnInvalidDate {
     /// Fail with error 1525. Used for plain comparisons.
