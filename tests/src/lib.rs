@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod limiter;
 pub mod network;
 pub mod ports;
+pub mod privilege_matrix;
 pub mod process;
 pub mod session;
 pub mod slow_disk;

@@ -1,10 +1,11 @@
 //! `rutile-slt check|update [FILE …]`: runs the cases against the server in `MYSQL_PEER=host:port` (root, no
-//! password).
+//! password). A file with the extension `.matrix` is run as a privilege matrix.
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use rutile_slt::{Mode, cases_dir, files, run_file};
+use rutile_tests::privilege_matrix;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
@@ -23,11 +24,17 @@ async fn main() -> Result<()> {
     }
     let mut failed = 0;
     for file in &chosen {
-        match run_file(host, port, file, mode).await {
+        let is_matrix = file.extension().is_some_and(|extension| extension == "matrix");
+        let result = match mode {
+            Mode::Check if is_matrix => privilege_matrix::check(host, port, file).await,
+            Mode::Update if is_matrix => privilege_matrix::record(host, port, file).await,
+            _ => run_file(host, port, file, mode).await,
+        };
+        match result {
             Ok(()) => println!("ok    {}", file.display()),
             Err(e) => {
                 failed += 1;
-                println!("FAIL  {}\n{e}", file.display());
+                println!("FAIL  {}\n{e:#}", file.display());
             }
         }
     }

@@ -7,5 +7,6 @@ mod coprocessor;
 mod limits;
 mod monitoring;
 mod plan_cache;
+mod privileges;
 mod sessions;
 mod statistics;
