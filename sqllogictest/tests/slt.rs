@@ -1,9 +1,10 @@
 //! Runs every `.slt` case and the fuzzers against a playground with one store.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rutile_slt::fuzz::{FuzzTarget, fuzz_mutations, partition};
+use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, fuzz_mutations, partition};
 use rutile_slt::{Mode, cases_dir, files, run_file};
 use rutile_tests::process::Playground;
 
@@ -55,16 +56,26 @@ async fn ternary_logic_partitions_cover_the_table() -> Result<()> {
     db.stop()
 }
 
-/// The server responds to any malformed statement and keeps running.
+/// Variants of the statements in a few files neither harm the server nor depend on how they are executed. The
+/// files are fixed, so that a new case does not change the statements. Delays are left to `make fuzz-sql`, because
+/// other tests share the CPUs.
 #[tokio::test]
 async fn server_survives_mutated_statements() -> Result<()> {
-    let mut db = Playground::start_configured("[sql]\nmemory_quota_total_bytes = 268435456\n")?;
-    let server = FuzzTarget::new("127.0.0.1", db.ports.sql);
-    let mut failed = vec![];
-    for seed in 1..=40 {
-        failed.extend(fuzz_mutations(&server, seed).await?);
+    let files = [
+        "aggregation/window_contexts.slt",
+        "dml/update_delete.slt",
+        "indexes/descending_indexes.slt",
+        "queries/joins.slt",
+        "subqueries/subqueries.slt",
+    ];
+    let corpus = Corpus::load(&files.map(|file| cases_dir().join(file)))?;
+    let limits = Limits { latency: Duration::from_secs(60), scale: 100, ..Limits::default() };
+    let mut db = Playground::start()?;
+    let mut findings = vec![];
+    for seed in 0..files.len() as u64 {
+        let report = fuzz_mutations(&mut db, &corpus, limits, seed).await?;
+        findings.extend(report.findings.iter().map(|finding| format!("seed {seed}: {finding}")));
     }
-    ensure!(failed.is_empty(), "{} statements:\n{}", failed.len(), failed.join("\n"));
-    ensure!(!db.log().contains("panic"), "{}", db.log());
+    ensure!(findings.is_empty(), "{}", findings.join("\n"));
     db.stop()
 }

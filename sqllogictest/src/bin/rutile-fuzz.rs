@@ -1,14 +1,21 @@
-//! `rutile-fuzz`: runs random statements against its own playground, and compares the results with the MySQL
-//! server in `MYSQL_PEER=host:port` if that is set.
+//! `rutile-fuzz [FILE…]`: runs random statements, and variants of those in the `.slt` files (default: all),
+//! against its own playground. Compares results with the MySQL server in `MYSQL_PEER=host:port` if that is set.
 //!
-//! `FUZZ_SEED` defaults to the current time and `FUZZ_SECONDS` to 60. Differences are saved as cases in the
-//! directory `FUZZ_CASES` (default `fuzz-cases`).
+//! | Variable | Meaning | Default |
+//! |---|---|---|
+//! | `FUZZ_SEED` | Seed of the first round | The current time |
+//! | `FUZZ_SECONDS`, `FUZZ_ROUNDS` | No round starts after this time or number of rounds | 60, unlimited |
+//! | `FUZZ_SCALE` | Maximum length of scaled lists and depth of scaled nesting | 20000 |
+//! | `FUZZ_LATENCY_MS` | Limit for KILL, and for the response to another connection | 1000 |
+//! | `FUZZ_CASES` | Directory for the scripts that reproduce the findings | `fuzz-cases` |
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
-use rutile_slt::fuzz::{FuzzTarget, compare, fuzz_mutations, partition};
+use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, compare, fuzz_mutations, partition};
+use rutile_slt::{cases_dir, files};
 use rutile_tests::process::Playground;
 
 fn setting(name: &str, default: u64) -> Result<u64> {
@@ -19,11 +26,26 @@ fn setting(name: &str, default: u64) -> Result<u64> {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+async fn main() -> Result<ExitCode> {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let (first, seconds) = (setting("FUZZ_SEED", clock)?, setting("FUZZ_SECONDS", 60)?);
-    let cases_dir = std::env::var_os("FUZZ_CASES").map_or_else(|| PathBuf::from("fuzz-cases"), PathBuf::from);
-    let playground = Playground::start()?;
+    let output_dir =
+        std::env::var_os("FUZZ_CASES").map_or_else(|| PathBuf::from("fuzz-cases"), PathBuf::from);
+    let save = |name: String, script: &str| -> Result<PathBuf> {
+        std::fs::create_dir_all(&output_dir)?;
+        let file = output_dir.join(name);
+        std::fs::write(&file, script)?;
+        Ok(file)
+    };
+    let mut paths: Vec<PathBuf> = std::env::args_os().skip(1).map(PathBuf::from).collect();
+    if paths.is_empty() {
+        paths = files(&cases_dir())?;
+    }
+    let corpus = Corpus::load(&paths)?;
+    let mut limits = Limits::default();
+    limits.scale = setting("FUZZ_SCALE", limits.scale as u64)? as usize;
+    limits.latency = Duration::from_millis(setting("FUZZ_LATENCY_MS", limits.latency.as_millis() as u64)?);
+    let mut playground = Playground::start()?;
     let subject = FuzzTarget::new("127.0.0.1", playground.ports.sql);
     let peer = match std::env::var("MYSQL_PEER") {
         Ok(peer) => {
@@ -36,29 +58,32 @@ async fn main() -> Result<()> {
         }
     };
     let start = Instant::now();
-    let (mut rounds, mut differences) = (0, 0);
-    for seed in first.. {
+    let (mut rounds, mut statements, mut findings) = (0, 0, 0);
+    for seed in first..first.saturating_add(setting("FUZZ_ROUNDS", u64::MAX)?) {
         if start.elapsed() > Duration::from_secs(seconds) {
             break;
         }
         rounds += 1;
         if let Some(mismatch) = partition(&subject, seed).await? {
-            differences += 1;
+            findings += 1;
             println!("{mismatch}\n");
         }
-        for failed in fuzz_mutations(&subject, seed).await? {
-            differences += 1;
-            println!("seed {seed}: {failed}\n");
+        let report = fuzz_mutations(&mut playground, &corpus, limits, seed).await;
+        let report = report.with_context(|| format!("seed {seed}"))?;
+        statements += report.statements;
+        for (number, finding) in report.findings.iter().enumerate() {
+            findings += 1;
+            let file = save(format!("seed_{seed}_{number}.sql"), &finding.script())?;
+            println!("{}: {finding}\n", file.display());
         }
         let Some(peer) = &peer else { continue };
         if let Some(case) = compare(&subject, peer, seed).await? {
-            differences += 1;
-            std::fs::create_dir_all(&cases_dir)?;
-            let file = cases_dir.join(format!("seed_{seed}.slt"));
-            std::fs::write(&file, &case)?;
-            println!("{}:\n{case}", file.display());
+            findings += 1;
+            println!("{}:\n{case}", save(format!("seed_{seed}.slt"), &case)?.display());
         }
     }
-    println!("{rounds} rounds from seed {first}, {differences} differences");
-    std::process::exit(i32::from(differences > 0));
+    println!(
+        "{rounds} rounds from seed {first}, {statements} statements in mutation rounds, {findings} findings"
+    );
+    Ok(ExitCode::from(u8::from(findings > 0)))
 }

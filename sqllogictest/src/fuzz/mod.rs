@@ -4,13 +4,14 @@
 //!   script on which they differ is minimized and saved as an `.slt` case with the peer's results.
 //! - Ternary logic partitioning (TLP). The rows for which a condition is true, false and NULL must add up to
 //!   the whole table, whichever index is used.
-//! - Mutation. A server must respond to any garbled statement.
+//! - Mutation. No variant of a statement from the `.slt` cases may harm the server or other connections, and its
+//!   result must not depend on how the server executes it.
 
 mod expr;
-mod mutate;
+mod mutation;
 mod script;
 
-pub use self::mutate::fuzz_mutations;
+pub use self::mutation::{Corpus, Finding, Limits, Report, fuzz_mutations};
 
 use anyhow::Result;
 use rand::SeedableRng;
