@@ -24,6 +24,8 @@ pub enum Feature {
     KeySamples,
     /// Membership changes in PD's Raft log.
     MemberChanges,
+    /// Coprocessor functions that convert between TIMESTAMP values and local time.
+    TimestampConversions,
 }
 
 impl Release {
@@ -73,6 +75,7 @@ impl Release {
         self >= match feature {
             Feature::Plans | Feature::Files | Feature::SharedLocks => Release::FIRST,
             Feature::Export | Feature::KeySamples | Feature::MemberChanges => Release(0, 2, 0),
+            Feature::TimestampConversions => Release(0, 3, 0),
         }
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder, MutableArrayData, make_array};
 use bytes::Bytes;
-use rutile_expr::EvalContext;
 use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::scan::{ScanDecoder, ScanSpec};
 use rutile_proto::codec;
@@ -155,11 +154,9 @@ impl ColumnBlock {
         changed: &[Vec<u8>],
         snapshot: &RegionSnapshot,
         options: &ReadOptions,
-        ctx: &Arc<EvalContext>,
     ) -> Result<PatchedBlock, Error> {
         let selected = (0..self.spec.columns.len()).collect();
-        let mut decoder =
-            ScanDecoder::with_columns(Arc::clone(&self.spec), selected, Arc::clone(ctx), changed.len());
+        let mut decoder = ScanDecoder::with_columns(Arc::clone(&self.spec), selected, changed.len());
         let options = ReadOptions { key_only: !decoder.needs_value(), ..options.clone() };
         let bounds = [&part.start, &part.end].map(|key| codec::encoded_bytes(key));
         let mut scanner = MvccScanner::new(snapshot, &bounds[0], &bounds[1], false, options.clone());
@@ -188,7 +185,7 @@ impl ColumnBlock {
             }
         }
         splice.push(0, old_row, self.rows);
-        let columns = self.columns.iter().zip(decoder.finish_stored());
+        let columns = self.columns.iter().zip(decoder.finish());
         let columns = columns
             .map(|(old, new)| Ok(CachedColumn::new(splice.apply(&dictionary::decode(&old.read()?)?, &new)?)));
         let stable_since = scanner.take_stable_since();

@@ -161,7 +161,7 @@ impl BatchSource {
         let first = input.ranges.front().filter(|_| can_use_cache).cloned();
         let cache_reader = first.as_ref().and_then(|first| input.cache.open(&input.scan(first)));
         let is_lookup = input.ranges.len() > SCANNED_RANGES_MAX;
-        let decoder = ScanDecoder::new(Arc::clone(&input.spec), Arc::clone(&input.ctx), BATCH_ROWS_MIN);
+        let decoder = ScanDecoder::new(Arc::clone(&input.spec), BATCH_ROWS_MIN);
         input.options.key_only = !decoder.needs_value();
         BatchSource {
             zone_filters: input
@@ -284,7 +284,7 @@ impl BatchSource {
         let ScanInput { snapshot, options, ctx, ranges, .. } = &self.input;
         let part =
             Range { start: ranges[0].start.clone(), end: (&block.range.end).min(&ranges[0].end).clone() };
-        let PatchedBlock { block, cacheable } = block.patched(&part, keys, snapshot, options, ctx)?;
+        let PatchedBlock { block, cacheable } = block.patched(&part, keys, snapshot, options)?;
         let block = Arc::new(block);
         self.progress.newer_seen |= !cacheable;
         if let Some(reader) = self.cache_reader.as_ref().filter(|_| cacheable && part == block.range) {
@@ -342,8 +342,12 @@ impl BatchSource {
         zone_results: &[Option<bool>],
     ) -> Result<Option<RecordBatch>, Error> {
         let ScanInput { spec, ctx, filter, projection, .. } = &self.input;
+        // A 0.2 server expects TIMESTAMP columns in local time. Later ones scan them as DATETIME.
         let arrays =
-            spec.columns.iter().zip(arrays).map(|(column, array)| column.to_session_values(array, ctx));
+            spec.columns.iter().zip(arrays).map(|(column, array)| match column.field_type.is_timestamp() {
+                true => rutile_expr::timestamp::local_array(&ctx.time_zone, &array),
+                false => array,
+            });
         let batch = dictionary::batch_from_columns(arrays.collect(), rows)?;
         let undecided =
             filter.iter().enumerate().filter(|(i, _)| zone_results.get(*i).is_none_or(Option::is_none));
@@ -409,7 +413,7 @@ impl BatchSource {
             && rows > 0
         {
             let columns: Vec<CachedColumn> =
-                self.decoder.finish_stored().into_iter().map(CachedColumn::new).collect();
+                self.decoder.finish().into_iter().map(CachedColumn::new).collect();
             let arrays = columns.iter().map(CachedColumn::read).collect::<Result<_, _>>()?;
             reader.insert_rows(covered, &keys.finish(), ts, columns);
             self.decoded_bytes = 0;
@@ -456,7 +460,7 @@ impl BatchSource {
 
     /// Drains the decoder and returns the rows that pass the filter.
     fn flush_decoder(&mut self) -> Result<Option<RecordBatch>, Error> {
-        let (rows, arrays) = (self.decoder.rows(), self.decoder.finish_stored());
+        let (rows, arrays) = (self.decoder.rows(), self.decoder.finish());
         self.decoded_bytes = 0;
         self.filtered(arrays, rows, &[])
     }

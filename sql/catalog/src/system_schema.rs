@@ -131,6 +131,8 @@ pub fn column(word: &str, id: ColumnId) -> ColumnInfo {
         ty: ty.with_not_null(not_null),
         default: if not_null { ColumnDefault::None } else { ColumnDefault::Null },
         origin_default: ColumnDefault::Null,
+        utc_default: None,
+        utc_origin_default: None,
         auto_increment: false,
         on_update_now: false,
         generated: None,

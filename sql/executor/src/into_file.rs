@@ -97,6 +97,7 @@ async fn write_rows(
             count += 1;
             let cells = batch.columns().iter().zip(types).map(|(column, ty)| {
                 let value = array::datum_at(column, ty, row);
+                let (value, _) = rutile_expr::timestamp::local_value(&ctx.eval.time_zone, value, ty);
                 let charset = format.and_then(|format| format.charset).filter(|_| !is_bytes(ty));
                 (!value.is_null()).then(|| match charset {
                     Some(charset) => charset.encode(&format::to_text(&value, ty)).into_owned(),

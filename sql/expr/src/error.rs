@@ -125,6 +125,9 @@ pub enum Error {
     /// GROUP_CONCAT reached group_concat_max_len.
     #[error("Row {row} was cut by GROUP_CONCAT()")]
     CutByGroupConcat { row: u64 },
+    /// A local time that the session time zone skips, assigned to a TIMESTAMP column.
+    #[error("Invalid TIMESTAMP value in column '{column}' at row {row}")]
+    InvalidTimestamp { column: String, row: u64 },
     /// A time zone that is neither an offset nor a known name.
     #[error("Unknown or incorrect time zone: '{name}'")]
     UnknownTimeZone { name: String },
@@ -244,6 +247,7 @@ impl Error {
             E::ResultTooLarge { .. } => (1301, "HY000"),
             E::CutByGroupConcat { .. } => (1260, "HY000"),
             E::UnknownTimeZone { .. } => (1298, "HY000"),
+            E::InvalidTimestamp { .. } => (1299, "HY000"),
             E::PrecisionBelowScale { .. } => (1427, "42000"),
             E::TooBigPrecision { .. } => (1426, "42000"),
             E::TooBigScale { .. } => (1425, "42000"),

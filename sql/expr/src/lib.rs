@@ -44,6 +44,7 @@ pub use self::sql_mode::SqlMode;
 pub use context::{ConnectionInfo, EvalContext, OnBadValue, UserVars, Warnings};
 pub use error::{Error, Result};
 pub use expr::{Call, Coercibility, Expr, ScalarFunction, Volatility};
+pub use func::time::timestamp;
 pub use func::{agg, registry, window};
 pub use memory::{MemoryBudget, MemoryTracker, Reservation};
 pub use stage::{ExecutionStage, StageGuard};

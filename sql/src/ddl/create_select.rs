@@ -155,6 +155,8 @@ fn column_from_output(column: &OutputColumn, ctx: &StatementContext) -> ColumnIn
         ty: source.map_or_else(|| stored_type(&column.ty), |source| source.ty.clone()),
         default: ColumnDefault::None,
         origin_default: ColumnDefault::Null,
+        utc_default: None,
+        utc_origin_default: None,
         auto_increment: false,
         on_update_now: source.is_some_and(|source| source.on_update_now),
         generated: None,
@@ -172,6 +174,7 @@ fn column_from_output(column: &OutputColumn, ctx: &StatementContext) -> ColumnIn
                 && source.generated.is_none()
                 && source.ty.not_null == column.ty.not_null =>
         {
+            info.utc_default = source.utc_default.filter(|_| info.ty.is_timestamp());
             source.default.clone()
         }
         // As in MySQL, the column is nullable but has no default.

@@ -27,7 +27,11 @@ fn show_create_table_matches_mysql() {
     for block in include_str!("testdata/create_table.txt").split("\n\n") {
         let (sql, expected) = block.trim_end().split_once('\n').expect("a statement and its expected output");
         let table = build(sql).unwrap_or_else(|error| panic!("{sql}\n{error}"));
-        assert_eq!(show_create::table("d", &table, table.auto_increment), expected, "{sql}");
+        assert_eq!(
+            show_create::table("d", &table, table.auto_increment, &rutile_expr::TimeZone::utc()),
+            expected,
+            "{sql}"
+        );
     }
 }
 

@@ -228,6 +228,8 @@ fn column_info(position: usize, name: &str, column: &OutputColumn, schema: &Info
         },
         default,
         origin_default: ColumnDefault::Null,
+        utc_default: source.and_then(|source| source.utc_default),
+        utc_origin_default: None,
         auto_increment: false,
         on_update_now: source.is_some_and(|source| source.on_update_now),
         generated: None,

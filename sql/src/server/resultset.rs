@@ -9,7 +9,7 @@ use arrow::array::{
 use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Float64Type, Int64Type, UInt64Type, i256};
 use arrow::record_batch::RecordBatch;
 use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
-use rutile_expr::types::{Charset, Duration, FieldType, MysqlType, Time, number};
+use rutile_expr::types::{Charset, Duration, FieldType, MysqlType, Time, TimeZone, number};
 
 use super::codec::{put_lenenc_bytes, put_lenenc_int};
 use rutile_error::{Error, Result};
@@ -76,21 +76,30 @@ pub struct BatchWriter<'a> {
 }
 
 /// Casts arrays that an operator produced in another representation (views, large offsets, dictionaries) to
-/// the canonical one for their type. Returns `None` if no cast is needed.
+/// the canonical one for their type, and converts TIMESTAMP values to `zone`. Returns `None` if no array
+/// changes.
 ///
 /// # Errors
 ///
 /// Fails if a cast fails.
-pub fn normalize(batch: &RecordBatch, columns: &[OutputColumn]) -> Result<Option<Vec<ArrayRef>>> {
+pub fn normalize(
+    batch: &RecordBatch,
+    columns: &[OutputColumn],
+    zone: &TimeZone,
+) -> Result<Option<Vec<ArrayRef>>> {
     let expected = |column: &OutputColumn| column.ty.arrow();
     let fits =
         |array: &ArrayRef, column: &OutputColumn| is_compatible_type(array.data_type(), &expected(column));
-    if batch.columns().iter().zip(columns).all(|(array, column)| fits(array, column)) {
+    let is_final = |(array, column): (&ArrayRef, &OutputColumn)| {
+        fits(array, column) && (zone.is_utc() || !column.ty.is_timestamp())
+    };
+    if batch.columns().iter().zip(columns).all(is_final) {
         return Ok(None);
     }
-    let convert = |(array, column): (&ArrayRef, &OutputColumn)| match fits(array, column) {
-        true => Ok(array.clone()),
-        false => Ok(arrow::compute::cast(array, &expected(column))?),
+    let convert = |(array, column): (&ArrayRef, &OutputColumn)| {
+        let array =
+            if fits(array, column) { array.clone() } else { arrow::compute::cast(array, &expected(column))? };
+        Ok(if column.ty.is_timestamp() { rutile_expr::timestamp::local_array(zone, &array) } else { array })
     };
     batch.columns().iter().zip(columns).map(convert).collect::<Result<Vec<_>>>().map(Some)
 }

@@ -209,6 +209,7 @@ impl Conn {
             return Ok(());
         }
         let charset = self.session.settings().results;
+        let zone = self.session.settings().time_zone.clone();
         let capabilities = self.capabilities;
         let open_cursor = self.statements.get_mut(&id).and_then(|state| state.cursor.take());
         let Some(mut cursor) = open_cursor else {
@@ -222,7 +223,7 @@ impl Conn {
             let (batch, row) = cursor.position;
             let batch = &cursor.batches[batch];
             let end = batch.num_rows().min(row + remaining);
-            if let Err(error) = sender.send(&mut self.io, batch, row..end).await? {
+            if let Err(error) = sender.send(&mut self.io, batch, row..end, &zone).await? {
                 self.error(&error);
                 return Ok(());
             }
@@ -294,7 +295,9 @@ impl RowSender {
                 reservation.force_resize(batches.iter().map(RecordBatch::get_array_memory_size).sum());
                 self.begin(io, status);
                 for batch in &batches {
-                    if let Err(error) = self.send(io, batch, 0..batch.num_rows()).await? {
+                    if let Err(error) =
+                        self.send(io, batch, 0..batch.num_rows(), &context.eval.time_zone).await?
+                    {
                         return Ok(Err(error));
                     }
                 }
@@ -312,7 +315,9 @@ impl RowSender {
                         Err(error) => return Ok(Err(error)),
                     };
                     reservation.force_resize(batch.get_array_memory_size());
-                    if let Err(error) = self.send(io, &batch, 0..batch.num_rows()).await? {
+                    if let Err(error) =
+                        self.send(io, &batch, 0..batch.num_rows(), &context.eval.time_zone).await?
+                    {
                         return Ok(Err(error));
                     }
                     next = next_batch(io, &mut stream).await?;
@@ -335,9 +340,10 @@ impl RowSender {
         io: &mut PacketIo,
         batch: &RecordBatch,
         rows: std::ops::Range<usize>,
+        zone: &rutile_expr::TimeZone,
     ) -> std::io::Result<Result<()>> {
         let schema: &Schema = &self.schema;
-        let normalized = match normalize(batch, &schema.columns) {
+        let normalized = match normalize(batch, &schema.columns, zone) {
             Ok(normal) => normal,
             Err(error) => return Ok(Err(error)),
         };

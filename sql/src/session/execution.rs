@@ -513,7 +513,8 @@ impl Session {
         };
         for ((name, column), array) in names.iter().zip(&schema.columns).zip(first.columns()) {
             let datum = rutile_expr::array::datum_at(array, &column.ty, 0);
-            self.user_vars.set(name, datum, FieldType { not_null: false, ..column.ty.clone() });
+            let (datum, ty) = rutile_expr::timestamp::local_value(&ctx.eval.time_zone, datum, &column.ty);
+            self.user_vars.set(name, datum, FieldType { not_null: false, ..ty });
         }
         if count > 1 {
             return Err(Error::TooManyRows);

@@ -36,7 +36,7 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
         row.extend([
             string(if ty.not_null { "NO" } else { "YES" }),
             string(describe::key(table, offset)),
-            opt_string(describe::display_default(column)),
+            opt_string(describe::display_default(column, &ctx.eval.time_zone)),
             string(describe::extra(column)),
         ]);
         if full {

@@ -100,6 +100,8 @@ impl ShowResult {
             ty: ty.clone(),
             default: ColumnDefault::Null,
             origin_default: ColumnDefault::Null,
+            utc_default: None,
+            utc_origin_default: None,
             auto_increment: false,
             on_update_now: false,
             generated: None,

@@ -142,7 +142,10 @@ pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<S
         Some(_) => system_tables::next_auto_id(table, ctx).await?,
         None => 0,
     };
-    let row = vec![string(&table.name), string(show_create::table(&database.info.name, table, next_auto_id))];
+    let row = vec![
+        string(&table.name),
+        string(show_create::table(&database.info.name, table, next_auto_id, &ctx.eval.time_zone)),
+    ];
     Ok(ShowResult::empty("Table:64 Create~Table").with_rows(vec![row]))
 }
 

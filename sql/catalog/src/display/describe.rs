@@ -1,6 +1,7 @@
 //! Formats columns and table options as MySQL does, for SHOW COLUMNS, SHOW CREATE TABLE and
 //! `information_schema`.
 
+use rutile_expr::TimeZone;
 use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
 use rutile_expr::types::{Collation, FieldType, MysqlType};
 
@@ -117,8 +118,8 @@ fn bit_literal(bytes: &[u8]) -> String {
 }
 
 /// Returns the `Default` column of SHOW COLUMNS. `None` means NULL.
-pub fn display_default(column: &ColumnInfo) -> Option<String> {
-    match &column.default {
+pub fn display_default(column: &ColumnInfo, zone: &TimeZone) -> Option<String> {
+    match &column.default_in(zone) {
         ColumnDefault::None | ColumnDefault::Null => None,
         ColumnDefault::CurrentTimestamp => Some(current_timestamp(column)),
         ColumnDefault::Expr(text) => Some(escape_expression(text)),
@@ -235,8 +236,8 @@ pub fn key_part<'a>(table: &'a TableInfo, part: &IndexColumnInfo) -> (Option<&'a
 }
 
 /// Returns the DEFAULT clause of SHOW CREATE TABLE, if the column has one.
-pub fn default_clause(column: &ColumnInfo) -> Option<String> {
-    match &column.default {
+pub fn default_clause(column: &ColumnInfo, zone: &TimeZone) -> Option<String> {
+    match &column.default_in(zone) {
         ColumnDefault::None => None,
         ColumnDefault::Null if column.ty.is_blob() || column.ty.not_null => None,
         ColumnDefault::Null => Some("DEFAULT NULL".into()),

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use rutile_expr::TimeZone;
 use rutile_expr::types::{Charset, Collation, MysqlType};
 
 use super::describe::{column_type, default_clause, on_update_clause, quote, quote_name, table_options};
@@ -12,10 +13,10 @@ use rutile_error::Result;
 use rutile_parser::ast::Statement;
 
 /// Returns the CREATE TABLE statement of a table. `next_auto_id` is the next AUTO_INCREMENT value, or 0 or 1
-/// if none has been allocated.
-pub fn table(database: &str, table: &TableInfo, next_auto_id: u64) -> String {
+/// if none has been allocated. TIMESTAMP defaults are shown in `zone`.
+pub fn table(database: &str, table: &TableInfo, next_auto_id: u64, zone: &TimeZone) -> String {
     let mut lines: Vec<String> =
-        table.public_columns().map(|(_, column)| column_line(table, column)).collect();
+        table.public_columns().map(|(_, column)| column_line(table, column, zone)).collect();
     lines.extend(
         table.indexes.iter().filter(|index| index.state.is_public()).map(|index| index_line(table, index)),
     );
@@ -79,7 +80,7 @@ pub fn view(database: &str, table: &TableInfo, view: &ViewInfo, current: Option<
     Ok(sql)
 }
 
-fn column_line(table: &TableInfo, column: &ColumnInfo) -> String {
+fn column_line(table: &TableInfo, column: &ColumnInfo, zone: &TimeZone) -> String {
     let ty = &column.ty;
     let mut line = format!("  {} {}", quote_name(&column.name), column_type(ty));
     if ty.has_charset() && !ty.is_binary_string() {
@@ -103,7 +104,7 @@ fn column_line(table: &TableInfo, column: &ColumnInfo) -> String {
     } else if ty.tp == MysqlType::Timestamp {
         line.push_str(" NULL");
     }
-    if let Some(default) = default_clause(column) {
+    if let Some(default) = default_clause(column, zone) {
         let _ = write!(line, " {default}");
     }
     if let Some(on_update) = on_update_clause(column, "ON UPDATE") {

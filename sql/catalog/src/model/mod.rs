@@ -9,13 +9,12 @@ pub mod job;
 pub mod partition;
 pub mod references;
 mod schema;
-pub mod timestamp;
 pub(crate) mod view;
 
 use std::sync::Arc;
 
 use rutile_expr::convert::assignment::implicit_default;
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, format};
+use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, TimeZone, format};
 use serde::{Deserialize, Serialize};
 
 pub use self::partition::{PartitionInfo, Partitioning};
@@ -337,6 +336,13 @@ pub struct ColumnInfo {
     pub default: ColumnDefault,
     /// The value of rows written before the column existed: `Null` or `Value`.
     pub origin_default: ColumnDefault,
+    /// The instant of a constant TIMESTAMP `default`, as a packed UTC time. Without it, as in columns created
+    /// by release 0.2, the constant is local time in each session that uses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub utc_default: Option<u64>,
+    /// The instant of a TIMESTAMP `origin_default`, in the form of `utc_default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub utc_origin_default: Option<u64>,
     pub auto_increment: bool,
     /// `ON UPDATE CURRENT_TIMESTAMP`
     pub on_update_now: bool,
@@ -362,6 +368,25 @@ impl ColumnInfo {
         match &self.generated {
             Some(generated) if self.hidden => &generated.expr,
             _ => &self.name,
+        }
+    }
+
+    /// Returns a value of the column's type as a constant default, and its instant if it is one. The constant
+    /// is in local time, as older releases expect.
+    pub fn constant_default(&self, value: Datum, zone: &TimeZone) -> (ColumnDefault, Option<u64>) {
+        let instant = match &value {
+            Datum::Time(utc) if self.ty.is_timestamp() && !utc.is_zero_date() => Some(utc.0),
+            _ => None,
+        };
+        let (local, _) = rutile_expr::timestamp::local_value(zone, value, &self.ty);
+        (ColumnDefault::constant(&local, &self.ty), instant)
+    }
+
+    /// Returns the default as a session in `zone` sees it.
+    pub fn default_in(&self, zone: &TimeZone) -> ColumnDefault {
+        match (&self.default, self.utc_default) {
+            (ColumnDefault::Value(_), Some(utc)) => self.constant_default(Datum::Time(Time(utc)), zone).0,
+            (default, _) => default.clone(),
         }
     }
 

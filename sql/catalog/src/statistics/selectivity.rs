@@ -228,7 +228,8 @@ impl ColumnConditions {
 
 impl Estimator<'_> {
     fn offset(&self, expr: &Expr) -> Option<usize> {
-        match expr {
+        // An estimate can ignore the offset between local time and UTC.
+        match rutile_expr::timestamp::instant_of(expr).unwrap_or(expr) {
             Expr::Column { index, .. } => {
                 (self.offset_of)(*index).filter(|offset| *offset < self.table.columns.len())
             }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
-use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_expr::types::{Datum, FieldType, MysqlType, Time, TimeZone};
 use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue};
 
 use super::multi_valued;
@@ -107,7 +107,10 @@ pub fn check_null(
 pub fn default_value(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     match &column.default {
         ColumnDefault::Null => Ok(Datum::Null),
-        ColumnDefault::Value(bytes) => constant(eval, bytes, column),
+        ColumnDefault::Value(bytes) => match column.utc_default {
+            Some(utc) => Ok(Datum::Time(Time(utc))),
+            None => constant(eval, bytes, column),
+        },
         ColumnDefault::CurrentTimestamp => now(eval, &column.ty),
         ColumnDefault::Expr(_) => Err(Error::not_supported("DEFAULT (expression)")),
         ColumnDefault::None => missing_default(eval, column),
@@ -120,8 +123,13 @@ pub fn default_value(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
 ///
 /// Fails if the stored default cannot be converted to the column's type.
 pub fn origin_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
-    match &column.origin_default {
-        ColumnDefault::Value(bytes) => constant(eval, bytes, column),
+    match (&column.origin_default, column.utc_origin_default) {
+        (ColumnDefault::Value(_), Some(utc)) => Ok(Datum::Time(Time(utc))),
+        // The local time may not exist in this session's time zone, but the row must remain readable.
+        (ColumnDefault::Value(bytes), None) if column.ty.is_timestamp() => {
+            constant(&EvalContext { on_bad_value: OnBadValue::Warn, ..eval.for_folding() }, bytes, column)
+        }
+        (ColumnDefault::Value(bytes), None) => constant(eval, bytes, column),
         _ => Ok(Datum::Null),
     }
 }
@@ -156,14 +164,16 @@ fn constant(eval: &EvalContext, bytes: &[u8], column: &ColumnInfo) -> Result<Dat
     Ok(assignment::assign(eval, value, &from, &target)?)
 }
 
-/// Returns `CURRENT_TIMESTAMP` in the session time zone, truncated to the column's fractional-second
-/// precision.
+/// Returns `CURRENT_TIMESTAMP` as a value of a DATETIME or TIMESTAMP column.
 ///
 /// # Errors
 ///
 /// Fails if the current time is outside the supported range.
 pub fn now(eval: &EvalContext, ty: &FieldType) -> Result<Datum> {
-    let now = eval.time_zone.from_unix_micros(eval.now_micros);
+    let now = match ty.is_timestamp() {
+        true => TimeZone::utc().from_unix_micros(eval.now_micros),
+        false => eval.time_zone.from_unix_micros(eval.now_micros),
+    };
     let now = now.ok_or_else(|| Error::internal("the clock is out of range"))?;
     Ok(Datum::Time(now.truncate(ty.fsp())))
 }

@@ -17,7 +17,6 @@ use rutile_expr::{EvalContext, OnBadValue};
 
 use super::index::{encode_value, handle_of_values, index_prefix, unique_key};
 use super::row::{row_key, row_prefix};
-use crate::model::timestamp::to_storage;
 use crate::model::{
     ColumnId, ForeignKeyInfo, HandleKind, IndexInfo, InfoSchema, ReferentialAction, Referrer, TableInfo,
 };
@@ -74,7 +73,7 @@ impl<'a> ParentKey<'a> {
             let Some(value) = convert_lossless(eval, &row[*offset], child_type, parent_type) else {
                 return Ok(Parent::Missing);
             };
-            values.push(to_storage(eval, &value, parent_type));
+            values.push(value);
         }
         let key = match parent.is_clustered(index) {
             true => handle_of_values(parent, &values)?.map(|handle| row_key(parent.id, &handle)),
@@ -150,7 +149,7 @@ impl<'a> ChildKey<'a> {
             let (from, to) = (&self.parent.columns[*parent_offset].ty, &child.columns[*child_offset].ty);
             match convert_lossless(eval, &parent[*parent_offset], from, to) {
                 None | Some(Datum::Null) => return Ok(None),
-                Some(value) => values.push(to_storage(eval, &value, to)),
+                Some(value) => values.push(value),
             }
         }
         self.range_of_values(&values).map(Some)
@@ -177,12 +176,9 @@ impl<'a> ChildKey<'a> {
     /// # Errors
     ///
     /// Fails if the row's foreign key values cannot be encoded.
-    pub fn refers(&self, eval: &EvalContext, row: &[Datum], range: &KeyRange) -> Result<bool> {
-        let child = &self.referrer.table;
-        let stored = |(_, child_offset): &(usize, usize)| {
-            to_storage(eval, &row[*child_offset], &child.columns[*child_offset].ty)
-        };
-        let values: Vec<Datum> = self.offsets.iter().map(stored).collect();
+    pub fn refers(&self, row: &[Datum], range: &KeyRange) -> Result<bool> {
+        let values: Vec<Datum> =
+            self.offsets.iter().map(|(_, child_offset)| row[*child_offset].clone()).collect();
         Ok(!values.iter().any(Datum::is_null) && self.range_of_values(&values)? == *range)
     }
 

@@ -19,7 +19,6 @@ use rutile_expr::types::{Datum, FieldType};
 use rutile_proto::codec;
 
 use super::row::{self, Handle, PREFIX_LEN};
-use crate::model::timestamp::to_storage;
 use crate::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use rutile_error::{Error, Result};
 
@@ -46,7 +45,7 @@ pub fn index_range(table: &TableInfo, index: &IndexInfo) -> KeyRange {
     KeyRange::prefix(&index_prefix(table, index))
 }
 
-/// Appends one column value to an index key. `value` must be in stored form (TIMESTAMP in UTC).
+/// Appends one column value to an index key.
 ///
 /// # Errors
 ///
@@ -60,7 +59,7 @@ pub fn key_part<'a>(ty: &'a FieldType, part: &IndexColumnInfo) -> KeyPart<'a> {
     KeyPart { field_type: ty, prefix_len: part.prefix, descending: part.desc }
 }
 
-/// Returns the key of the distinct entry with these stored column values, or `None` if any value is NULL.
+/// Returns the key of the distinct entry with these column values, or `None` if any value is NULL.
 ///
 /// # Errors
 ///
@@ -76,7 +75,7 @@ pub fn unique_key(table: &TableInfo, index: &IndexInfo, values: &[Datum]) -> Res
     Ok(Some(key.into()))
 }
 
-/// Returns the handle for these stored primary key values, or `None` if any value is NULL.
+/// Returns the handle for these primary key values, or `None` if any value is NULL.
 ///
 /// # Errors
 ///
@@ -105,23 +104,17 @@ pub fn handle_of_values(table: &TableInfo, values: &[Datum]) -> Result<Option<Ha
 /// # Errors
 ///
 /// Fails if a value cannot be encoded or a clustered table has no primary key.
-pub fn handle_of_row(eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Result<Option<Handle>> {
+pub fn handle_of_row(table: &TableInfo, row: &[Datum]) -> Result<Option<Handle>> {
     match &table.handle {
         HandleKind::Int { offset } => Ok(Handle::from_datum(&row[*offset])),
         HandleKind::Hidden => Ok(None),
         HandleKind::Common => {
             let primary =
                 table.primary().ok_or_else(|| Error::internal("a clustered table has no primary key"))?;
-            handle_of_values(table, &stored_values(eval, table, primary, row))
+            let values: Vec<Datum> = primary.columns.iter().map(|part| row[part.offset].clone()).collect();
+            handle_of_values(table, &values)
         }
     }
-}
-
-/// Returns a row's values for the index columns, in stored form.
-pub fn stored_values(eval: &EvalContext, table: &TableInfo, index: &IndexInfo, row: &[Datum]) -> Vec<Datum> {
-    let stored =
-        |part: &IndexColumnInfo| to_storage(eval, &row[part.offset], table.columns[part.offset].key_type());
-    index.columns.iter().map(stored).collect()
 }
 
 /// Returns the key of a row's index entry and whether the entry is distinct.
@@ -130,14 +123,13 @@ pub fn stored_values(eval: &EvalContext, table: &TableInfo, index: &IndexInfo, r
 ///
 /// Fails if a column value cannot be encoded.
 pub fn entry_key(
-    eval: &EvalContext,
     table: &TableInfo,
     index: &IndexInfo,
     row: &[Datum],
     handle: &Handle,
 ) -> Result<(Bytes, bool)> {
     let mut key = index_prefix(table, index);
-    let distinct = write_key(&mut key, eval, table, index, row, handle)?;
+    let distinct = write_key(&mut key, table, index, row, handle)?;
     Ok((key.into(), distinct))
 }
 
@@ -149,7 +141,6 @@ pub fn entry_key(
 /// Fails if a column value cannot be encoded.
 pub fn write_key(
     key: &mut Vec<u8>,
-    eval: &EvalContext,
     table: &TableInfo,
     index: &IndexInfo,
     row: &[Datum],
@@ -158,9 +149,9 @@ pub fn write_key(
     let mut has_null = false;
     for part in &index.columns {
         let ty = table.columns[part.offset].key_type();
-        let value = to_storage(eval, &row[part.offset], ty);
+        let value = &row[part.offset];
         has_null |= value.is_null();
-        encode_value(key, &value, ty, part)?;
+        encode_value(key, value, ty, part)?;
     }
     let distinct = index.unique && !has_null;
     if !distinct {
@@ -174,14 +165,8 @@ pub fn write_key(
 /// # Errors
 ///
 /// Fails if a column value cannot be encoded or the handle is too long.
-pub fn entry(
-    eval: &EvalContext,
-    table: &TableInfo,
-    index: &IndexInfo,
-    row: &[Datum],
-    handle: &Handle,
-) -> Result<IndexEntry> {
-    let (key, distinct) = entry_key(eval, table, index, row, handle)?;
+pub fn entry(table: &TableInfo, index: &IndexInfo, row: &[Datum], handle: &Handle) -> Result<IndexEntry> {
+    let (key, distinct) = entry_key(table, index, row, handle)?;
     let mut value = Vec::new();
     write_value(&mut value, table, index, row, distinct.then_some(handle))?;
     Ok(IndexEntry { key, value: value.into(), distinct })
@@ -237,7 +222,7 @@ pub fn handle_of_entry(table: &TableInfo, index: &IndexInfo, key: &[u8], value: 
     Handle::decode(&table.handle, rest)
 }
 
-/// Decodes the column values of an index entry, in index order and stored form. Prefix columns cannot be
+/// Decodes the column values of an index entry, in index order. Prefix columns cannot be
 /// recovered and are returned as NULL.
 ///
 /// # Errors
@@ -258,14 +243,22 @@ pub fn values_of_entry(table: &TableInfo, index: &IndexInfo, key: &[u8], value: 
     Ok(values)
 }
 
-/// Builds the error `Duplicate entry '1-a' for key 't.u'` from row values in the session time zone.
-pub fn duplicate_entry_error(table: &TableInfo, index: &IndexInfo, row: &[Datum]) -> Error {
+/// Builds the error `Duplicate entry '1-a' for key 't.u'` from row values.
+pub fn duplicate_entry_error(
+    eval: &EvalContext,
+    table: &TableInfo,
+    index: &IndexInfo,
+    row: &[Datum],
+) -> Error {
     let text = |part: &IndexColumnInfo| {
         let value = &row[part.offset];
         let mut text = match value {
             Datum::Null => "NULL".to_owned(),
             value @ Datum::Bytes(_) if part.multi => to_text(value, &table.columns[part.offset].ty),
-            value => to_text(value, table.columns[part.offset].key_type()),
+            value => {
+                let ty = table.columns[part.offset].key_type();
+                to_text(&rutile_expr::timestamp::local_value(&eval.time_zone, value.clone(), ty).0, ty)
+            }
         };
         if let Some(length) = part.prefix
             && let Some((end, _)) = text.char_indices().nth(length as usize)

@@ -9,11 +9,10 @@ use rutile_client::KeyRange;
 use rutile_expr::EvalContext;
 use rutile_expr::row::{Cell, RowView};
 pub use rutile_expr::store_plan::scan::{PREFIX_LEN, RECORD_PREFIX_SEP};
-use rutile_expr::types::{Datum, MysqlType};
+use rutile_expr::types::Datum;
 use rutile_proto::codec;
 
 use super::constraint::origin_default;
-use crate::model::timestamp::{from_storage, to_storage};
 use crate::model::{HandleKind, TableId, TableInfo};
 use rutile_error::{Error, Result};
 
@@ -152,33 +151,27 @@ pub fn handle_of_row_key(table: &TableInfo, key: &[u8]) -> Result<Handle> {
 }
 
 /// Encodes a row value with every writable column except the integer handle. `row` has one datum per table
-/// column, in the session time zone.
+/// column.
 ///
 /// # Errors
 ///
 /// Currently never fails.
-pub fn encode_row(eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Result<Bytes> {
+pub fn encode_row(table: &TableInfo, row: &[Datum]) -> Result<Bytes> {
     let handle = int_handle(table);
-    let mut utc = Vec::new();
     let mut columns: Vec<(i64, &Datum)> = Vec::with_capacity(row.len());
     for (offset, column) in table.columns.iter().enumerate() {
         if !column.state.is_writable() || handle == Some(offset) {
             continue;
         }
-        if column.ty.tp == MysqlType::Timestamp {
-            utc.push((column.id.0, to_storage(eval, &row[offset], &column.ty)));
-        } else {
-            columns.push((column.id.0, &row[offset]));
-        }
+        columns.push((column.id.0, &row[offset]));
     }
-    columns.extend(utc.iter().map(|(id, datum)| (*id, datum)));
     let mut value = Vec::with_capacity(64);
     rutile_expr::row::encode(&columns, &mut value);
     Ok(value.into())
 }
 
-/// Decodes a row into one datum per table column, in the session time zone. Columns added after the row was
-/// written get their original default.
+/// Decodes a row into one datum per table column. Columns added after the row was written get
+/// their original default.
 ///
 /// # Errors
 ///
@@ -200,9 +193,7 @@ pub fn decode_row(
         row.push(match stored.cell(column.id.0)? {
             Cell::Missing => origin_default(eval, column)?,
             Cell::Null => Datum::Null,
-            Cell::Value(_) => {
-                from_storage(eval, stored.datum(column.id.0, &column.ty, &Datum::Null)?, &column.ty)
-            }
+            Cell::Value(_) => stored.datum(column.id.0, &column.ty, &Datum::Null)?,
         });
     }
     Ok(row)
@@ -216,7 +207,7 @@ fn int_handle(table: &TableInfo) -> Option<usize> {
     }
 }
 
-/// A row of a table: one datum per column, in the session's time zone.
+/// A row of a table: one datum per column.
 pub type Row = Vec<Datum>;
 
 #[cfg(test)]

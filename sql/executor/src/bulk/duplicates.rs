@@ -95,7 +95,7 @@ pub fn errors(
         let row = row::decode_row(eval, table, &handle, &pair.value)?;
         let index = duplicate.index.as_ref().or_else(|| table.primary());
         let index = index.ok_or_else(|| Error::internal("a clustered table has no primary key"))?;
-        errors.insert(number, index::duplicate_entry_error(table, index, &row));
+        errors.insert(number, index::duplicate_entry_error(eval, table, index, &row));
     }
     Ok(errors.into_values().collect())
 }

@@ -412,17 +412,17 @@ impl Encoder {
     fn encode(&self, rows: &[NumberedRow]) -> Result<Vec<Chunk>> {
         let mut chunks = self.builders();
         let router = self.ctx.row_rules(self.table.id).and_then(|rules| rules.router.as_deref());
-        let (eval, target) = (&*self.eval, &*self.target);
+        let target = &*self.target;
         for (number, row, handle) in rows {
             let table = match router {
-                Some(router) => router.physical_table(eval, target, row)?,
+                Some(router) => router.physical_table(target, row)?,
                 None => target,
             };
-            let value = row::encode_row(eval, target, row)?;
+            let value = row::encode_row(target, row)?;
             chunks[0].push(&row::row_key(table.id, handle), &with_row_number(&value, *number))?;
             for (chunk, index) in chunks[1..].iter_mut().zip(self.entry_indexes()) {
                 for index_row in IndexRows::new(table, index, row).rows() {
-                    let entry = index::entry(eval, table, index, index_row, handle)?;
+                    let entry = index::entry(table, index, index_row, handle)?;
                     chunk.push(&entry.key, &with_row_number(&entry.value, *number))?;
                 }
             }

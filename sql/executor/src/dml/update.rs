@@ -139,7 +139,7 @@ fn build_change(
     dml::fill_automatic_columns(ctx, eval, &target.table, &mut new, assigned, row_ctx)?;
     let new_handle = match target.table.handle {
         HandleKind::Hidden => old_handle.clone(),
-        HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(eval, &target.table, &new)?
+        HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(&target.table, &new)?
             .ok_or_else(|| Error::internal("a row has no primary key"))?,
     };
     Ok(Some(RowChange { old: old.to_vec(), old_handle, new, new_handle }))

@@ -155,12 +155,12 @@ fn yes_no(yes: bool) -> Datum {
 
 /// Converts Unix milliseconds to a datetime in the session time zone, truncated to seconds.
 pub fn datetime_from_ms(ms: i64, ctx: &StatementContext) -> Datum {
-    datetime_from_micros(ms / 1000 * 1_000_000, ctx)
+    ctx.eval.time_zone.from_unix_micros(ms / 1000 * 1_000_000).into()
 }
 
-/// Converts Unix microseconds to a datetime in the session time zone.
-fn datetime_from_micros(micros: i64, ctx: &StatementContext) -> Datum {
-    ctx.eval.time_zone.from_unix_micros(micros).map_or(Datum::Null, Datum::Time)
+/// Converts Unix microseconds to a TIMESTAMP.
+fn timestamp_from_micros(micros: i64) -> Datum {
+    rutile_expr::TimeZone::utc().from_unix_micros(micros).into()
 }
 
 /// Truncates a system table that accumulates rows. Returns `false` for any other table.

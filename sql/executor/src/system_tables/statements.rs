@@ -2,7 +2,7 @@
 
 use rutile_expr::types::{Datum, Duration};
 
-use super::{Row, datetime_from_micros, opt_string, string, uint};
+use super::{Row, opt_string, string, timestamp_from_micros, uint};
 use rutile_monitor::slow_log::SlowLogEntry;
 use rutile_monitor::statements::{BUCKET_ENDS, Summary, Totals, unix_micros};
 use rutile_planner::context::StatementContext;
@@ -40,12 +40,12 @@ pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
         // CPU time, memory and secondary engine counters.
         row.extend(std::iter::repeat_n(zero, 5));
         row.extend(
-            [totals.first_seen, totals.last_seen].map(|seen| datetime_from_micros(unix_micros(seen), ctx)),
+            [totals.first_seen, totals.last_seen].map(|seen| timestamp_from_micros(unix_micros(seen))),
         );
         row.extend([0.95, 0.99, 0.999].map(|part| uint(totals.quantile(part))));
         let sample = totals.sample.as_ref();
         row.push(opt_string(sample.map(|sample| String::from_utf8_lossy(&sample.text).into_owned())));
-        row.push(sample.map_or(Datum::Null, |sample| datetime_from_micros(unix_micros(sample.seen), ctx)));
+        row.push(sample.map_or(Datum::Null, |sample| timestamp_from_micros(unix_micros(sample.seen))));
         row.push(uint(sample.map_or(0, |sample| sample.time)));
         row
     };
@@ -74,7 +74,7 @@ pub fn slow_log(ctx: &StatementContext) -> Vec<Row> {
     let row = |entry: SlowLogEntry| {
         let seconds = Duration(entry.execution.elapsed.as_micros() as i64);
         vec![
-            datetime_from_micros(entry.started, ctx),
+            timestamp_from_micros(entry.started),
             string(entry.user_host),
             Datum::Duration(seconds),
             Datum::Duration(Duration(0)),

@@ -106,7 +106,7 @@ pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {
                 string(&table.name),
                 string(&column.name),
                 uint(position as u64 + 1),
-                opt_string(describe::display_default(column)),
+                opt_string(describe::display_default(column, &request.ctx.eval.time_zone)),
                 yes_no(!ty.not_null),
                 string(describe::data_type(ty)),
                 opt_int(chars),

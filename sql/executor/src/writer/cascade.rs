@@ -280,7 +280,7 @@ impl TableWriter<'_> {
         for handle in handles {
             // Tables with foreign keys are never partitioned.
             if let Some(row) = self.get_row(&handle, &[]).await?
-                && key.refers(self.eval, &row, range)?
+                && key.refers(&row, range)?
             {
                 children.push((row, handle));
             }
@@ -330,7 +330,7 @@ impl TableWriter<'_> {
     pub fn updated_handle(&self, row: &[Datum], old: &Handle) -> Result<Handle> {
         match self.table.handle {
             HandleKind::Hidden => Ok(old.clone()),
-            HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(self.eval, self.table, row)?
+            HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(self.table, row)?
                 .ok_or_else(|| Error::internal("a row has no primary key")),
         }
     }

@@ -105,7 +105,7 @@ impl<'a> TableWriter<'a> {
         let (Some(router), Some(partitioning)) = (self.router, &self.table.partitioning) else {
             return Ok(self.table);
         };
-        let position = router.locate(self.eval, self.table, row)?;
+        let position = router.locate(row)?;
         if self.named_partitions.is_some_and(|named| !named.contains(&position)) {
             return Err(Error::RowOutsidePartitions);
         }
@@ -174,7 +174,7 @@ impl<'a> TableWriter<'a> {
         let (table, mut keys) = (self.physical(row)?, Vec::new());
         for index in self.entry_indexes().filter(|i| i.unique && i.state.is_writable()) {
             for row in IndexRows::new(table, index, row).rows() {
-                let (key, distinct) = index::entry_key(self.eval, table, index, row, handle)?;
+                let (key, distinct) = index::entry_key(table, index, row, handle)?;
                 if distinct {
                     keys.push(key);
                 }
@@ -297,7 +297,7 @@ impl<'a> TableWriter<'a> {
         let table = self.physical(row)?;
         for index in self.entry_indexes().filter(|i| i.unique && i.state.is_writable()) {
             for row in IndexRows::new(table, index, row).rows() {
-                let (key, distinct) = index::entry_key(self.eval, table, index, row, handle)?;
+                let (key, distinct) = index::entry_key(table, index, row, handle)?;
                 let Some(value) = self.current(&key).filter(|_| distinct) else { continue };
                 let owner = index::handle_of_entry(self.table, index, &key, &value)?;
                 if owner != *handle {
@@ -353,11 +353,11 @@ impl<'a> TableWriter<'a> {
         self.check_conditions(row)?;
         let table = self.physical(row)?;
         let key = row::row_key(table.id, handle);
-        let value = row::encode_row(self.eval, self.table, row)?;
+        let value = row::encode_row(self.table, row)?;
         if self.has_clustered_key() {
             let primary = self.table.primary();
             self.put_unique(key, value, || match primary {
-                Some(index) => index::duplicate_entry_error(self.table, index, row),
+                Some(index) => index::duplicate_entry_error(self.eval, self.table, index, row),
                 None => Error::internal("a clustered table has no primary key"),
             })?;
         } else {
@@ -365,7 +365,7 @@ impl<'a> TableWriter<'a> {
         }
         for index in self.entry_indexes().filter(|i| i.state.is_writable()) {
             for index_row in IndexRows::new(table, index, row).rows() {
-                let entry = index::entry(self.eval, table, index, index_row, handle)?;
+                let entry = index::entry(table, index, index_row, handle)?;
                 self.put_entry(index, entry, row)?;
             }
         }
@@ -375,8 +375,9 @@ impl<'a> TableWriter<'a> {
 
     fn put_entry(&self, index: &IndexInfo, entry: IndexEntry, row: &[Datum]) -> Result<()> {
         match entry.distinct {
-            true => self
-                .put_unique(entry.key, entry.value, || index::duplicate_entry_error(self.table, index, row)),
+            true => self.put_unique(entry.key, entry.value, || {
+                index::duplicate_entry_error(self.eval, self.table, index, row)
+            }),
             false => Ok(self.txn.put(entry.key, entry.value)?),
         }
     }
@@ -410,7 +411,7 @@ impl<'a> TableWriter<'a> {
         let table = self.physical(row)?;
         for index in self.entry_indexes() {
             for row in IndexRows::new(table, index, row).rows() {
-                let (key, _) = index::entry_key(self.eval, table, index, row, handle)?;
+                let (key, _) = index::entry_key(table, index, row, handle)?;
                 self.txn.delete(key)?;
             }
         }
@@ -451,8 +452,8 @@ impl<'a> TableWriter<'a> {
                 self.update_multi_valued(index, old, new, handle)?;
                 continue;
             }
-            let (old_key, _) = index::entry_key(self.eval, table, index, old, handle)?;
-            let entry = index::entry(self.eval, table, index, new, handle)?;
+            let (old_key, _) = index::entry_key(table, index, old, handle)?;
+            let entry = index::entry(table, index, new, handle)?;
             let moved = old_key != entry.key;
             let is_outdated = moved || self.restore_data_changed(index, old, new);
             // Delete an entry that cannot be updated; otherwise the backfill would mistake it for another
@@ -465,14 +466,14 @@ impl<'a> TableWriter<'a> {
             }
             if moved && entry.distinct {
                 self.put_unique(entry.key, entry.value, || {
-                    index::duplicate_entry_error(self.table, index, new)
+                    index::duplicate_entry_error(self.eval, self.table, index, new)
                 })?;
             } else if is_outdated || !index.state.is_public() {
                 self.txn.put(entry.key, entry.value)?;
             }
         }
         self.effects.record_row_change(self.table.id, 0);
-        Ok(self.txn.put(row::row_key(table.id, handle), row::encode_row(self.eval, self.table, new)?)?)
+        Ok(self.txn.put(row::row_key(table.id, handle), row::encode_row(self.table, new)?)?)
     }
 
     /// Updates a row's entries in a multi-valued index, which has one entry per array element.
@@ -485,11 +486,11 @@ impl<'a> TableWriter<'a> {
     ) -> Result<()> {
         let (table, mut stale) = (self.physical(new)?, Vec::new());
         for row in IndexRows::new(table, index, old).rows() {
-            stale.push(index::entry_key(self.eval, table, index, row, handle)?.0);
+            stale.push(index::entry_key(table, index, row, handle)?.0);
         }
         let mut added = Vec::new();
         for row in IndexRows::new(table, index, new).rows() {
-            let entry = index::entry(self.eval, table, index, row, handle)?;
+            let entry = index::entry(table, index, row, handle)?;
             match stale.iter().position(|key| *key == entry.key) {
                 Some(position) => drop(stale.swap_remove(position)),
                 None => added.push(entry),
@@ -606,16 +607,15 @@ async fn decode_duplicate_error(
             let handle = index::handle_of_entry(table, index, key, &value)?;
             if let Some(value) = buffered_value(&row::row_key(table.id, &handle)) {
                 let row = row::decode_row(eval, table, &handle, &value)?;
-                return Ok(Some(index::duplicate_entry_error(table, index, &row)));
+                return Ok(Some(index::duplicate_entry_error(eval, table, index, &row)));
             }
         }
         let mut row = vec![Datum::Null; table.columns.len()];
         let values = index::values_of_entry(table, index, key, &value)?;
         for (part, value) in index.columns.iter().zip(values) {
-            row[part.offset] =
-                rutile_catalog::model::timestamp::from_storage(eval, value, &table.columns[part.offset].ty);
+            row[part.offset] = value;
         }
         (Some(index), row)
     };
-    Ok(index.map(|index| index::duplicate_entry_error(table, index, &row)))
+    Ok(index.map(|index| index::duplicate_entry_error(eval, table, index, &row)))
 }

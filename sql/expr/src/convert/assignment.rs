@@ -20,6 +20,7 @@ use crate::types::time::Time;
 use crate::types::time::duration::{DURATION_MICROS_MAX, Duration};
 use crate::types::time::parse;
 use crate::types::time::parse::DateRules;
+use crate::types::time::zone::TimeZone;
 
 /// The column being assigned, and the 1-based row number within the statement.
 #[derive(Debug, Clone, Copy)]
@@ -65,9 +66,9 @@ impl AssignTarget<'_> {
 /// Converts a value to a column's type. A value that does not fit becomes the nearest valid value with a
 /// warning, unless the statement is strict (`EvalContext::on_bad_value`).
 ///
-/// NULL is passed through: the caller applies defaults and then checks NOT NULL with [`check_not_null`]. A
-/// TIMESTAMP stays in the session time zone; the table layer converts it with `local_to_utc` on write and
-/// `utc_to_local` on read.
+/// NULL is passed through: the caller applies defaults and then checks NOT NULL with [`check_not_null`].
+///
+/// A value is converted between UTC and the session time zone if only one of the two types is TIMESTAMP.
 ///
 /// # Errors
 ///
@@ -77,6 +78,10 @@ pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Assign
     let to = target.field_type;
     match (&value, to.family()) {
         (Datum::Null, _) => Ok(Datum::Null),
+        (Datum::Time(utc), _) if from.is_timestamp() && !to.is_timestamp() => {
+            let local = Datum::Time(ctx.time_zone.utc_to_local(*utc));
+            assign(ctx, local, &FieldType::datetime(from.fsp()), target)
+        }
         (_, Family::Int) if to.tp == MysqlType::Year => assign_year(ctx, &value, from, target),
         (_, Family::Int) if to.tp == MysqlType::Bit => assign_bit(ctx, &value, from, target),
         (_, Family::Int) => assign_int(ctx, &value, from, target),
@@ -347,6 +352,8 @@ fn assign_time(
         target.report(ctx, incorrect(), lenient)?;
         Ok(Datum::Time(Time::ZERO))
     };
+    // Whether the value identifies an instant, and so must not pass through the session time zone.
+    let mut is_instant = from.is_timestamp();
     match value {
         Datum::Time(v) if !rules.accept(&v.parts()) => return reject(target.truncated()),
         text if is_text(text, from) => match parse::parse_datetime(&as_text(text, from), rules) {
@@ -354,6 +361,7 @@ fn assign_time(
             None if has_date_syntax(&to_text(text, from)) => return reject(target.out_of_range()),
             None => return reject(target.truncated()),
             Some(parsed) => {
+                is_instant = parsed.offset.is_some() && to.is_timestamp();
                 if let Some(delimiter) = parsed.deprecated_delimiter {
                     let (code, message) = delimiter.warning(&to_text(value, from), target.row);
                     ctx.warn(&Error::function(code, message));
@@ -372,7 +380,10 @@ fn assign_time(
         _ => {}
     }
     // Problems have been reported above, so convert without raising more warnings.
-    let lenient_ctx = EvalContext { on_bad_value: OnBadValue::Warn, ..ctx.for_folding() };
+    let mut lenient_ctx = EvalContext { on_bad_value: OnBadValue::Warn, ..ctx.for_folding() };
+    if is_instant {
+        lenient_ctx.time_zone = TimeZone::utc();
+    }
     let fsp = if to.tp == MysqlType::Date { 6 } else { to.fsp() };
     let Some(time) = convert::to_time(&lenient_ctx, value, from, fsp, rules)? else {
         return reject(target.truncated());
@@ -383,22 +394,27 @@ fn assign_time(
         }
         return Ok(Datum::Time(time.to_date()));
     }
-    if to.tp == MysqlType::Timestamp && !time.is_zero_date() && !timestamp_in_range(ctx, time) {
+    if !to.is_timestamp() || time.is_zero_date() {
+        return Ok(Datum::Time(time));
+    }
+    let zone = &lenient_ctx.time_zone;
+    let utc = zone.local_to_utc(time);
+    let range = Time::datetime(1970, 1, 1, 0, 0, 1, 0)..Time::datetime(2038, 1, 19, 3, 14, 8, 0);
+    if !range.contains(&utc) || utc.has_zero_in_date() {
         return reject(target.out_of_range());
     }
-    Ok(Datum::Time(time))
+    if utc != time && zone.utc_to_local(utc) != time {
+        // The local time is skipped at the start of daylight saving time.
+        let skipped = Error::InvalidTimestamp { column: target.column.to_string(), row: target.row };
+        target.report(ctx, incorrect(), skipped)?;
+    }
+    Ok(Datum::Time(utc))
 }
 
 /// Returns true if the string parses as a date when the day of the month is not validated.
 fn has_date_syntax(text: &str) -> bool {
     let lax = DateRules { no_zero_date: false, no_zero_in_date: false, allow_invalid: true };
     parse::parse_datetime(text, lax).is_some()
-}
-
-/// Returns true if `time` is in the TIMESTAMP range, 1970-01-01 00:00:01 to 2038-01-19 03:14:07 UTC.
-fn timestamp_in_range(ctx: &EvalContext, time: Time) -> bool {
-    let seconds = ctx.time_zone.to_unix_micros(time).div_euclid(1_000_000);
-    (1..=i64::from(i32::MAX)).contains(&seconds) && !time.has_zero_in_date()
 }
 
 fn assign_duration(

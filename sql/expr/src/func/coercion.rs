@@ -285,6 +285,8 @@ pub fn common_type(ctx: &EvalContext, exprs: &[&Expr], operation: &str) -> Resul
         common_number(&non_null)
     } else if all(&|t| t.family() == Family::Duration) {
         FieldType::time(max_by(&|t| u32::from(t.decimals)) as u8)
+    } else if all(&FieldType::is_timestamp) {
+        FieldType::timestamp(max_by(&|t| u32::from(t.decimals)) as u8)
     } else if all(&FieldType::is_temporal) {
         FieldType::datetime(max_by(&|t| u32::from(t.decimals)) as u8)
     } else {

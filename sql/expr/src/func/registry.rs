@@ -17,6 +17,7 @@ use std::collections::HashMap;
 use std::sync::OnceLock;
 
 use super::coercion;
+use super::time::timestamp;
 pub(super) use super::vector::check_args as check_vector_args;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
@@ -218,6 +219,10 @@ pub fn function(name: &str) -> Option<&'static ScalarFunction> {
         &CONVERT,
         &FUZZY_TIME,
         &COLLATE,
+        &timestamp::TO_LOCAL,
+        &timestamp::EARLIEST,
+        &timestamp::LATEST,
+        &timestamp::SECONDS,
     ];
     let listed = || index().get(name).map(|entry| &entry.function).filter(|f| f.name == name);
     unlisted.into_iter().find(|f| f.name == name).or_else(listed)
@@ -241,6 +246,7 @@ pub fn resolve(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<Expr> {
     }
     check_vector_args(entry.function.name, &args)?;
     super::time::check_fsp(entry.function.name, &args)?;
+    let args = timestamp::convert_args(entry.function.name, args);
     match entry.resolver {
         Resolver::Custom(resolve) => resolve(ctx, entry, args),
         Resolver::Fixed(kinds, ret) => resolve_fixed(ctx, entry, kinds, ret, args),
@@ -296,6 +302,7 @@ pub fn convert_arg(ctx: &EvalContext, arg: Expr, kind: Arg, collation: Collation
 /// Builds an implicit cast, omitting it if it would have no effect.
 #[must_use]
 pub fn cast(expr: Expr, to: FieldType) -> Expr {
+    let expr = if to.is_timestamp() { expr } else { timestamp::local(expr) };
     let from = expr.field_type();
     let same = match (from.family(), to.family()) {
         (Family::Null, Family::Null) => true,
@@ -322,6 +329,10 @@ pub fn explicit_cast(expr: Expr, to: FieldType) -> Expr {
 }
 
 pub(super) fn conversion(func: &'static ScalarFunction, expr: Expr, to: FieldType) -> Expr {
+    if to.is_timestamp() && !expr.field_type().is_timestamp() {
+        return timestamp::earliest(conversion(func, expr, FieldType::datetime(to.fsp())));
+    }
+    let expr = if to.is_timestamp() { expr } else { timestamp::local(expr) };
     let to = to.with_not_null(false);
     let collation = to.collation;
     Expr::Call(Box::new(Call { func, args: vec![expr], field_type: to, collation }))
@@ -410,7 +421,7 @@ pub fn to_fuzzy_time(expr: Expr) -> Expr {
 
 fn to_datetime_with(expr: Expr, func: &'static ScalarFunction) -> Expr {
     if expr.field_type().family() == Family::Time {
-        return expr;
+        return timestamp::local(expr);
     }
     let fsp = fsp_of(&expr);
     let field_type = FieldType::datetime(fsp);
@@ -423,6 +434,7 @@ fn to_datetime_with(expr: Expr, func: &'static ScalarFunction) -> Expr {
 ///
 /// Returns `CollationCharsetMismatch` if the collation belongs to a different character set.
 pub fn collate(expr: Expr, collation: Collation) -> Result<Expr> {
+    let expr = timestamp::local(expr);
     let from = expr.field_type();
     if from.has_charset() && from.collation.charset() != collation.charset() {
         return Err(Error::CollationCharsetMismatch {

@@ -11,17 +11,16 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, UInt64Array};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};
+use arrow::array::ArrayRef;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
 use smallvec::SmallVec;
 
 use crate::array::ColumnBuilder;
-use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::index_key::{self, KeyPart};
 use crate::row::{Cell, RowView, push_bytes};
-use crate::types::{Datum, FieldType, MysqlType, Time};
+use crate::types::{Datum, FieldType};
 
 /// Length of the key prefix: `t`, the table id, and `_r` or `_i`.
 pub const PREFIX_LEN: usize = 1 + 8 + 2;
@@ -71,17 +70,6 @@ impl ScanIndexPart {
 pub struct ScanColumn {
     pub field_type: FieldType,
     pub from: ScanColumnSource,
-}
-
-impl ScanColumn {
-    /// Converts stored values to their session representation: TIMESTAMPs move to the session time zone.
-    #[must_use]
-    pub fn to_session_values(&self, array: ArrayRef, ctx: &EvalContext) -> ArrayRef {
-        match self.field_type.tp {
-            MysqlType::Timestamp => to_session_zone(&array, ctx),
-            _ => array,
-        }
-    }
 }
 
 /// The source of a scan column's values.
@@ -136,7 +124,6 @@ impl ScanSpec {
 /// Decodes selected columns of a scan's key-value pairs.
 pub struct ScanDecoder {
     spec: Arc<ScanSpec>,
-    ctx: Arc<EvalContext>,
     /// Indexes into `spec.columns` of the columns to decode.
     selected: Vec<usize>,
     builders: Vec<ColumnBuilder>,
@@ -159,19 +146,14 @@ pub struct ScanDecoder {
 impl ScanDecoder {
     /// Creates a decoder for all columns, sized for about `capacity` rows per batch.
     #[must_use]
-    pub fn new(spec: Arc<ScanSpec>, ctx: Arc<EvalContext>, capacity: usize) -> ScanDecoder {
+    pub fn new(spec: Arc<ScanSpec>, capacity: usize) -> ScanDecoder {
         let selected = (0..spec.columns.len()).collect();
-        ScanDecoder::with_columns(spec, selected, ctx, capacity)
+        ScanDecoder::with_columns(spec, selected, capacity)
     }
 
     /// Creates a decoder for the `selected` columns.
     #[must_use]
-    pub fn with_columns(
-        spec: Arc<ScanSpec>,
-        selected: Vec<usize>,
-        ctx: Arc<EvalContext>,
-        capacity: usize,
-    ) -> ScanDecoder {
+    pub fn with_columns(spec: Arc<ScanSpec>, selected: Vec<usize>, capacity: usize) -> ScanDecoder {
         let builder = |index: &usize| ColumnBuilder::new(&spec.columns[*index].field_type, capacity);
         let builders = selected.iter().map(builder).collect();
         let hints = vec![0; selected.len()];
@@ -200,7 +182,6 @@ impl ScanDecoder {
             parts_read,
             handles,
             spec,
-            ctx,
             selected,
             rows: 0,
             capacity,
@@ -325,8 +306,8 @@ impl ScanDecoder {
         self.rows
     }
 
-    /// Returns the selected columns in their stored representation and resets the decoder.
-    pub fn finish_stored(&mut self) -> Vec<ArrayRef> {
+    /// Returns the selected columns and resets the decoder.
+    pub fn finish(&mut self) -> Vec<ArrayRef> {
         self.capacity = self.capacity.max(self.rows);
         self.rows = 0;
         self.needs_alloc = true;
@@ -334,13 +315,6 @@ impl ScanDecoder {
             *bytes = builder.value_bytes();
         }
         self.builders.iter_mut().map(ColumnBuilder::finish).collect()
-    }
-
-    /// Returns the selected columns, with TIMESTAMPs in the session time zone, and resets the decoder.
-    pub fn finish(&mut self) -> Vec<ArrayRef> {
-        let arrays = self.finish_stored();
-        let columns = self.selected.iter().map(|at| &self.spec.columns[*at]);
-        columns.zip(arrays).map(|(column, array)| column.to_session_values(array, &self.ctx)).collect()
     }
 }
 
@@ -377,15 +351,4 @@ fn push_handle(builder: &mut ColumnBuilder, bytes: &[u8]) -> Result<()> {
         other => other.push(&Datum::Int((bits ^ SIGN) as i64))?,
     }
     Ok(())
-}
-
-/// Converts TIMESTAMPs from UTC to the session time zone.
-fn to_session_zone(array: &ArrayRef, ctx: &EvalContext) -> ArrayRef {
-    if let Some(dict) = array.as_any_dictionary_opt() {
-        return dict.with_values(to_session_zone(dict.values(), ctx));
-    }
-    let Some(stored) = array.as_primitive_opt::<UInt64Type>() else { return Arc::clone(array) };
-    let local = |value: u64| if value == 0 { 0 } else { ctx.time_zone.utc_to_local(Time(value)).0 };
-    let values: UInt64Array = stored.unary(local);
-    Arc::new(values)
 }

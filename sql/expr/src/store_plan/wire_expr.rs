@@ -54,11 +54,22 @@ const TYPES: [MysqlType; 26] = [
     MysqlType::Vector,
 ];
 
-/// Serializes a field type.
+/// Replaces TIMESTAMP by DATETIME. Plans contain their time zone conversions as function calls, so a store
+/// must not add any. Only a scan column of a 0.2 server has type TIMESTAMP; it asks for local time.
+fn without_time_zone(tp: MysqlType) -> MysqlType {
+    if tp == MysqlType::Timestamp { MysqlType::DateTime } else { tp }
+}
+
+/// Deserializes the type of an expression node.
+fn decode_node_type(ty: Option<copr::FieldType>) -> Result<FieldType> {
+    decode_type(ty).map(|ty| FieldType { tp: without_time_zone(ty.tp), ..ty })
+}
+
+/// Serializes a field type. TIMESTAMP is sent as DATETIME, which every store leaves unconverted.
 pub fn encode_type(ty: &FieldType) -> copr::FieldType {
     let flag = |on: bool, bit: u32| if on { bit } else { 0 };
     copr::FieldType {
-        tp: TYPES.iter().position(|tp| *tp == ty.tp).unwrap_or(0) as u32,
+        tp: TYPES.iter().position(|tp| *tp == without_time_zone(ty.tp)).unwrap_or(0) as u32,
         flags: flag(ty.unsigned, UNSIGNED)
             | flag(ty.not_null, NOT_NULL)
             | flag(ty.zerofill, ZEROFILL)
@@ -211,7 +222,7 @@ pub fn decode_expr(expr: copr::Expr, input: &[FieldType]) -> Result<Expr> {
 fn decode_call(call: copr::Call, args: Vec<Expr>) -> Result<Expr> {
     let func = registry::function(&call.function);
     let func = func.ok_or_else(|| malformed(format!("unknown function {}", call.function)))?;
-    let (field_type, collation) = (decode_type(call.r#type)?, decode_collation(call.collation)?);
+    let (field_type, collation) = (decode_node_type(call.r#type)?, decode_collation(call.collation)?);
     Ok(Expr::Call(Box::new(Call { func, args, field_type, collation })))
 }
 
@@ -219,7 +230,7 @@ fn decode_leaf(leaf: Node, input: &[FieldType]) -> Result<Expr> {
     match leaf {
         Node::Column(column) => {
             let index = column.index as usize;
-            let field_type = decode_type(column.r#type)?;
+            let field_type = decode_node_type(column.r#type)?;
             let input_type =
                 input.get(index).ok_or_else(|| malformed(format!("there is no column {index}")))?;
             if input_type.arrow() != field_type.arrow() {
@@ -228,13 +239,13 @@ fn decode_leaf(leaf: Node, input: &[FieldType]) -> Result<Expr> {
             Ok(Expr::Column { index, name: Arc::from(column.name), field_type })
         }
         Node::Literal(literal) => {
-            let (value, field_type) = (decode_datum(literal.value)?, decode_type(literal.r#type)?);
+            let (value, field_type) = (decode_datum(literal.value)?, decode_node_type(literal.r#type)?);
             // Check that the value matches the type.
             crate::array::repeat(&field_type, &value, 1)?;
             Ok(Expr::Literal { value, field_type })
         }
         Node::Param(param) => {
-            Ok(Expr::Param { index: param.index as usize, field_type: decode_type(param.r#type)? })
+            Ok(Expr::Param { index: param.index as usize, field_type: decode_node_type(param.r#type)? })
         }
         Node::Call(_) => Err(malformed("expected a leaf, found a call")),
     }

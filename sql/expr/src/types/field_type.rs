@@ -329,6 +329,12 @@ impl FieldType {
         matches!(self.family(), Family::Time | Family::Duration)
     }
 
+    /// Returns true for TIMESTAMP, the only type whose values are in UTC.
+    #[must_use]
+    pub fn is_timestamp(&self) -> bool {
+        self.tp == MysqlType::Timestamp
+    }
+
     /// Returns true for DATE, DATETIME and TIMESTAMP.
     #[must_use]
     pub fn is_temporal_with_date(&self) -> bool {

@@ -142,7 +142,7 @@ fn rows_round_trip() {
             from: ScanColumnSource::Stored { id: id(i), missing: Datum::Null },
         });
         let spec = ScanSpec { source: ScanSource::Rows, columns: read.collect() };
-        let mut decoder = ScanDecoder::new(Arc::new(spec), Arc::default(), 1);
+        let mut decoder = ScanDecoder::new(Arc::new(spec), 1);
         decoder.push(b"", &encoded).unwrap();
         let arrays = decoder.finish();
         for (i, field_type) in types.iter().enumerate() {

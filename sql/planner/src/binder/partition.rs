@@ -38,7 +38,7 @@ fn build_router(table: &TableInfo, partitioning: &Partitioning, ctx: BindContext
         .as_ref()
         .map(|function| build_level(function, &[], subpartition_count))
         .transpose()?;
-    Ok(Router::new(table, top, sub, subpartition_count))
+    Ok(Router::new(top, sub, subpartition_count))
 }
 
 /// Binds the expression or columns that a partitioning function is applied to.

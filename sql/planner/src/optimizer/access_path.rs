@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use rutile_expr::Expr;
-use rutile_expr::types::{FieldType, MysqlType};
 
 use super::ranges::{KeyColumn, KeyMatch, lookup_value, match_key};
 use super::rules::factor_or::split_or;
@@ -135,11 +134,6 @@ pub fn key_columns(scan: &LogicalScan, index: &IndexInfo) -> Vec<KeyColumn> {
 /// Returns the range conditions that the scan's filters put on one column.
 pub fn conditions_on(scan: &LogicalScan, offset: usize) -> Vec<RangeExpr> {
     let ty = scan.table.columns[offset].ty.clone();
-    let ty = match ty.tp {
-        // Conditions are in the session's time zone, as for DATETIME.
-        MysqlType::Timestamp => FieldType { tp: MysqlType::DateTime, ..ty },
-        _ => ty,
-    };
     let column = KeyColumn { id: column_id(scan, offset), ty, prefix: false, desc: false, multi: false };
     match_key(&[column], &scan.filters).conditions.columns.pop().unwrap_or_default()
 }

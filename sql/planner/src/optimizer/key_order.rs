@@ -1,7 +1,7 @@
 //! Uses the key order of scans for stream aggregation and merge joins, which need no hash table.
 
+use rutile_expr::Expr;
 use rutile_expr::types::field_type::Family;
-use rutile_expr::{Expr, MysqlType};
 
 use crate::plan::logical::JoinKind;
 use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan, TableAccess};
@@ -77,9 +77,8 @@ fn ascending(index: &IndexInfo) -> impl Iterator<Item = usize> {
 fn output_positions(access: &TableAccess, offsets: impl Iterator<Item = usize>) -> Vec<usize> {
     let position_of = |offset: usize| {
         let ty = &access.table.columns[offset].ty;
-        // Local TIMESTAMP values can go backwards (daylight saving time), and floating-point zeros are
-        // signed.
-        let is_in_order = ty.tp != MysqlType::Timestamp && ty.family() != Family::Double;
+        // Floating-point zeros are signed.
+        let is_in_order = ty.family() != Family::Double;
         access.offsets.iter().position(|read| *read == offset).filter(|_| is_in_order)
     };
     // A partitioned table has no global order without merging its partitions.

@@ -5,6 +5,7 @@
 //! execution's parameters. A filter that the ranges express exactly is not evaluated again; the others remain
 //! as filters.
 
+use rutile_expr::timestamp;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::json;
 use rutile_expr::types::json::Json;
@@ -124,6 +125,11 @@ fn condition_on(filter: &Expr, id: ColumnId, column: &KeyColumn) -> Option<(Vec<
     if column.multi && call.func.name != "or" {
         return elements_condition(call, is_column, column).map(|condition| (vec![condition], false));
     }
+    if column.ty.is_timestamp()
+        && call.args.iter().any(|arg| timestamp::instant_of(arg).is_some_and(is_column))
+    {
+        return local_time_condition(call, is_column).map(|condition| (vec![condition], false));
+    }
     match (call.func.name, call.args.as_slice()) {
         (name, [left, right]) if compare_op(name).is_some() => {
             let op = compare_op(name)?;
@@ -183,6 +189,35 @@ fn condition_on(filter: &Expr, id: ColumnId, column: &KeyColumn) -> Option<(Vec<
         }
         _ => None,
     }
+}
+
+/// Derives a condition on a TIMESTAMP column from a comparison of its local time with constants. A local time
+/// can occur twice, so the condition covers both instants, and the comparison must remain as a filter.
+fn local_time_condition(call: &Call, is_column: impl Fn(&Expr) -> bool) -> Option<RangeExpr> {
+    let is_local = |expr: &Expr| timestamp::instant_of(expr).is_some_and(&is_column);
+    let (op, values) = match (call.func.name, call.args.as_slice()) {
+        ("in", [left, list @ ..]) if is_local(left) => (RangeOp::Eq, list),
+        (name, [left, right]) if is_local(left) => (compare_op(name)?, std::slice::from_ref(right)),
+        (name, [left, right]) if is_local(right) => (flip(compare_op(name)?), std::slice::from_ref(left)),
+        _ => return None,
+    };
+    let is_bound = |value: &Expr| {
+        value.is_constant() && matches!(value.field_type().family(), Family::Time | Family::Null)
+    };
+    if !values.iter().all(is_bound) {
+        return None;
+    }
+    let instants = |value: &Expr| [timestamp::earliest(value.clone()), timestamp::latest(value.clone())];
+    let [earliest, latest] = instants(values.first()?);
+    Some(match op {
+        RangeOp::Eq => RangeExpr::In(values.iter().flat_map(instants).collect()),
+        RangeOp::NullEq => {
+            RangeExpr::Or([earliest, latest].map(|value| vec![RangeExpr::Cmp { op, value }]).into())
+        }
+        RangeOp::Lt | RangeOp::Le => RangeExpr::Cmp { op, value: latest },
+        // The first instant after a skipped local time is greater than it.
+        RangeOp::Gt | RangeOp::Ge => RangeExpr::Cmp { op: RangeOp::Ge, value: earliest },
+    })
 }
 
 /// Derives a condition for a multi-valued index: the array must contain one element, or at least one of
@@ -283,9 +318,8 @@ pub fn lookup_value<'e>(condition: &'e Expr, column: &KeyColumn) -> Option<&'e E
 
 /// Returns whether `value` is compared with the column in the column's key order.
 fn is_comparable(value: &Expr, call: &Call, column: &KeyColumn) -> bool {
-    // TIMESTAMP is stored in UTC while values are in the session's time zone. YEAR and BIT have their own
-    // conversions.
-    if matches!(column.ty.tp, MysqlType::Timestamp | MysqlType::Year | MysqlType::Bit) {
+    // YEAR and BIT have their own conversions.
+    if matches!(column.ty.tp, MysqlType::Year | MysqlType::Bit) {
         return false;
     }
     match (column.ty.family(), value.field_type().family()) {

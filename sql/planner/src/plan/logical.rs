@@ -173,6 +173,8 @@ pub struct LogicalScan {
     pub schema: SchemaRef,
     /// Indexed generated columns, each with its expression.
     pub computed: Vec<(ColumnId, Expr)>,
+    /// Virtual columns whose value depends on the time zone, so that the stored value cannot be used.
+    pub zoned_columns: Vec<ZonedColumn>,
     /// Conditions pushed down to the table, ANDed.
     pub filters: Vec<Expr>,
     /// The lock that a [`LogicalPlan::Lock`] or the DML statement takes on the rows.
@@ -193,6 +195,16 @@ pub struct LogicalScan {
     pub stats: Arc<TableStats>,
     /// The view definer whose privileges apply; see `TableUse::definer`.
     pub definer: Option<super::Definer>,
+}
+
+/// A virtual column that is computed when it is read, in the time zone of the reading session.
+#[derive(Debug, Clone)]
+pub struct ZonedColumn {
+    pub id: ColumnId,
+    /// The column's value, over the other columns of the scan.
+    pub expr: Expr,
+    /// Whether an index holds the column's stored value.
+    pub indexed: bool,
 }
 
 impl LogicalScan {

@@ -38,7 +38,8 @@ pub fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementCo
             if info.generated.is_some() {
                 return Err(Error::WrongUsage { left: "DEFAULT".into(), right: "generated column".into() });
             }
-            info.default = column::build_default(info, expr, text, *parenthesized, &ctx.eval)?;
+            (info.default, info.utc_default) =
+                column::build_default(info, expr, text, *parenthesized, &ctx.eval)?;
             Ok(())
         }
         A::DropDefault(name) => {
@@ -135,15 +136,17 @@ fn add(
         Some(_) => Some(DdlAlgorithm::Instant),
         None => info.auto_increment.then_some(DdlAlgorithm::Inplace),
     };
+    info.utc_origin_default = info.utc_default;
     info.origin_default = match &info.default {
         ColumnDefault::Value(value) => ColumnDefault::Value(value.clone()),
         ColumnDefault::Null => ColumnDefault::Null,
         ColumnDefault::None if !info.ty.not_null => ColumnDefault::Null,
         ColumnDefault::None => ColumnDefault::implicit(&info.ty),
         ColumnDefault::CurrentTimestamp => {
-            let now = ctx.eval.time_zone.from_unix_micros(ctx.eval.now_micros);
-            let now = now.ok_or_else(|| Error::internal("the clock is outside the range of DATETIME"))?;
-            ColumnDefault::Value(now.format_datetime(info.ty.decimals).into_bytes())
+            let now = rutile_catalog::table::constraint::now(&ctx.eval, &info.ty)?;
+            let (constant, instant) = info.constant_default(now, &ctx.eval.time_zone);
+            info.utc_origin_default = instant;
+            constant
         }
         ColumnDefault::Expr(_) => {
             computed = Some(DdlAlgorithm::Copy);
@@ -317,6 +320,7 @@ fn change(
         }
     }
     built.info.origin_default = before.origin_default.clone();
+    built.info.utc_origin_default = before.utc_origin_default.filter(|_| built.info.ty.is_timestamp());
     let indexed = table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == offset));
     let effect = DataEffect::classify(&before, &built.info, indexed)?;
     table.columns[offset] = built.info.clone();

@@ -442,7 +442,7 @@ async fn check_rows(
         for pair in page {
             let handle = row::handle_of_row_key(other, &pair.key)?;
             let values = row::decode_row(&ctx.eval, other, &handle, &pair.value)?;
-            if router.locate(&ctx.eval, table, &values).ok() != position {
+            if router.locate(&values).ok() != position {
                 return Err(Error::RowDoesNotMatchPartition);
             }
         }

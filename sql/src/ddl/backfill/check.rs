@@ -133,11 +133,11 @@ impl UniqueChecker<'_> {
             let Some(stored) = row_values.get(row_key) else { continue };
             let values = row::decode_row(self.eval, table, handle, stored)?;
             for index_row in IndexRows::new(table, index, &values).rows() {
-                let entry = index::entry(self.eval, table, index, index_row, handle)?;
+                let entry = index::entry(table, index, index_row, handle)?;
                 if entry.key == *key
                     && expected.replace(entry.value.clone()).is_some_and(|other| other != entry.value)
                 {
-                    return Err(index::duplicate_entry_error(table, index, &values));
+                    return Err(index::duplicate_entry_error(self.eval, table, index, &values));
                 }
             }
         }

@@ -224,7 +224,7 @@ impl<'a> IngestBackfill<'a> {
         let stored = self.snapshot.get(&row::row_key(self.table.id, &handle)).await?;
         let stored = stored.ok_or_else(|| Error::internal("index entry has no row"))?;
         let row = row::decode_row(&self.ctx.eval, self.table, &handle, &stored)?;
-        Ok(index::duplicate_entry_error(self.table, index, &row))
+        Ok(index::duplicate_entry_error(&self.ctx.eval, self.table, index, &row))
     }
 }
 

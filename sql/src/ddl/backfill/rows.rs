@@ -131,7 +131,7 @@ impl<'a> TxnBackfill<'a> {
                 existing.get(&entry.key).cloned().or_else(|| txn.buffered_write(&entry.key).flatten());
             match other {
                 Some(value) if entry.distinct && value != entry.value => {
-                    return Err(index::duplicate_entry_error(self.table, index, &row));
+                    return Err(index::duplicate_entry_error(&self.ctx.eval, self.table, index, &row));
                 }
                 Some(_) if entry.distinct => {}
                 _ => txn.put(entry.key, entry.value)?,
@@ -150,7 +150,7 @@ impl<'a> TxnBackfill<'a> {
             let row = Arc::new(row::decode_row(eval, table, &handle, &pair.value)?);
             for &index in &self.indexes {
                 for index_row in IndexRows::new(table, index, &row).rows() {
-                    let entry = index::entry(eval, table, index, index_row, &handle)?;
+                    let entry = index::entry(table, index, index_row, &handle)?;
                     expected.push(ExpectedEntry {
                         index,
                         entry,

@@ -11,10 +11,9 @@ use rutile_expr::EvalContext;
 use rutile_expr::array::DatumReader;
 use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanColumn, ScanColumnSource, ScanSource, ScanSpec};
 use rutile_expr::store_plan::{StorePlan, wire};
-use rutile_expr::types::{Datum, FieldType, TimeZone};
+use rutile_expr::types::{Datum, FieldType};
 use rutile_proto::copr;
 
-use rutile_catalog::model::timestamp::to_storage;
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_catalog::table::constraint::origin_default;
 use rutile_catalog::table::multi_valued::IndexRows;
@@ -32,7 +31,6 @@ pub struct EntryEncoder {
     indexes: Vec<Arc<IndexInfo>>,
     /// Offsets of the indexed columns. In scan results the handle follows them.
     offsets: Vec<usize>,
-    /// Uses UTC, the time zone of stored TIMESTAMP values.
     eval: Arc<EvalContext>,
 }
 
@@ -43,7 +41,7 @@ impl EntryEncoder {
             indexes.iter().flat_map(|index| index.columns.iter().map(|part| part.offset)).collect();
         offsets.sort_unstable();
         offsets.dedup();
-        let eval = Arc::new(EvalContext { time_zone: TimeZone::utc(), ..eval.for_folding() });
+        let eval = Arc::new(eval.for_folding());
         EntryEncoder { table: Arc::clone(table), indexes, offsets, eval }
     }
 
@@ -59,7 +57,7 @@ impl EntryEncoder {
             let from = if self.table.handle == (HandleKind::Int { offset }) {
                 ScanColumnSource::Handle
             } else {
-                let missing = to_storage(&self.eval, &origin_default(&self.eval, column)?, &column.ty);
+                let missing = origin_default(&self.eval, column)?;
                 ScanColumnSource::Stored { id: column.id.0, missing }
             };
             columns.push(ScanColumn { field_type: column.ty.clone(), from });
@@ -136,7 +134,7 @@ impl EntryEncoder {
                 for index_row in IndexRows::new(&self.table, index, &row).rows() {
                     key.truncate(INDEX_PREFIX_LEN);
                     value.clear();
-                    let distinct = index::write_key(key, &self.eval, &self.table, index, index_row, &handle)?;
+                    let distinct = index::write_key(key, &self.table, index, index_row, &handle)?;
                     index::write_value(
                         &mut value,
                         &self.table,

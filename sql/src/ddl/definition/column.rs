@@ -53,6 +53,8 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
             ty,
             default: ColumnDefault::None,
             origin_default: ColumnDefault::Null,
+            utc_default: None,
+            utc_origin_default: None,
             auto_increment: def.ty.name == TypeName::Serial,
             on_update_now: false,
             generated: generated::from_column_def(def, ctx)?,
@@ -79,9 +81,9 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
         ColumnOption::Default { expr, text, parenthesized } => Some((expr, text, *parenthesized)),
         _ => None,
     });
-    info.default = match default {
-        None if info.ty.not_null || column.primary || info.generated.is_some() => ColumnDefault::None,
-        None => ColumnDefault::Null,
+    (info.default, info.utc_default) = match default {
+        None if info.ty.not_null || column.primary || info.generated.is_some() => (ColumnDefault::None, None),
+        None => (ColumnDefault::Null, None),
         Some(_) if info.auto_increment => return Err(Error::InvalidDefault { column: info.name.clone() }),
         Some((expr, text, parenthesized)) => build_default(info, expr, text, parenthesized, ctx)?,
     };
@@ -195,7 +197,7 @@ fn is_now(call: &Function) -> bool {
         .any(|name| call.name.eq_ignore_ascii_case(name))
 }
 
-/// Converts a DEFAULT clause to its stored form.
+/// Converts a DEFAULT clause to its stored form: a column's `default` and `utc_default`.
 ///
 /// # Errors
 ///
@@ -206,30 +208,33 @@ pub fn build_default(
     text: &str,
     parenthesized: bool,
     ctx: &EvalContext,
-) -> Result<ColumnDefault> {
+) -> Result<(ColumnDefault, Option<u64>)> {
     let invalid = || Error::InvalidDefault { column: info.name.clone() };
     if parenthesized {
-        return Ok(ColumnDefault::Expr(expression::stored(ExprOwner::Default(&info.name), expr, text, ctx)?));
+        return Ok((
+            ColumnDefault::Expr(expression::stored(ExprOwner::Default(&info.name), expr, text, ctx)?),
+            None,
+        ));
     }
     if let Expr::Function(call) = expr
         && is_now(call)
     {
         return if is_matching_now(info, expr) {
-            Ok(ColumnDefault::CurrentTimestamp)
+            Ok((ColumnDefault::CurrentTimestamp, None))
         } else {
             Err(invalid())
         };
     }
     let (value, ty) = literal_datum(expr).ok_or_else(invalid)?;
     if value.is_null() {
-        return if info.ty.not_null { Err(invalid()) } else { Ok(ColumnDefault::Null) };
+        return if info.ty.not_null { Err(invalid()) } else { Ok((ColumnDefault::Null, None)) };
     }
     let lenient = !ctx.sql_mode.is_strict();
     if info.ty.is_blob() || matches!(info.ty.tp, MysqlType::Json | MysqlType::Geometry | MysqlType::Vector) {
         let error = Error::BlobCantHaveDefault { column: info.name.clone() };
         if lenient && info.ty.is_blob() && value.as_bytes().is_some_and(<[u8]>::is_empty) {
             ctx.warn(&rutile_expr::Error::function(error.code(), error.to_string()));
-            return Ok(if info.ty.not_null { ColumnDefault::None } else { ColumnDefault::Null });
+            return Ok((if info.ty.not_null { ColumnDefault::None } else { ColumnDefault::Null }, None));
         }
         return Err(error);
     }
@@ -239,7 +244,7 @@ pub fn build_default(
         strict.sql_mode = strict.sql_mode.without(SqlMode::NO_ZERO_DATE).without(SqlMode::NO_ZERO_IN_DATE);
     }
     let stored = assignment::assign(&strict, value, &ty, &target).map_err(|_| invalid())?;
-    Ok(ColumnDefault::constant(&stored, &info.ty))
+    Ok(info.constant_default(stored, &ctx.time_zone))
 }
 
 /// Returns the value and type of an optionally signed literal.

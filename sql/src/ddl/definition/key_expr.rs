@@ -147,6 +147,8 @@ fn hidden(id: ColumnId, name: String, values: KeyPartExpr) -> ColumnInfo {
         ty,
         default: ColumnDefault::None,
         origin_default: ColumnDefault::Null,
+        utc_default: None,
+        utc_origin_default: None,
         auto_increment: false,
         on_update_now: false,
         generated: Some(GeneratedColumn { expr, stored: false }),

@@ -25,7 +25,7 @@ pub const PARTITIONS_MAX: u64 = 8192;
 const COLUMNS_MAX: usize = 16;
 
 /// Canonical names of the functions allowed in a partitioning expression.
-const ALLOWED_FUNCTIONS: [&str; 33] = [
+const ALLOWED_FUNCTIONS: [&str; 32] = [
     // Implicit conversions.
     "cast",
     "fuzzy_date",
@@ -55,7 +55,6 @@ const ALLOWED_FUNCTIONS: [&str; 33] = [
     "time_to_sec",
     "to_days",
     "to_seconds",
-    "unix_timestamp",
     "weekday",
     "year",
     "yearweek",
@@ -248,13 +247,10 @@ fn check_expr(table: &TableInfo, expr: &Expr) -> Result<()> {
     if expr.columns().is_empty() {
         return nondeterministic();
     }
-    check_calls(expr, &mut |call, args| match call {
+    check_calls(expr, &mut |call| match call {
+        "timestamp_seconds" => Ok(()),
+        "timestamp_to_local" | "unix_timestamp" => nondeterministic(),
         _ if !ALLOWED_FUNCTIONS.contains(&call) => Err(not_allowed_function()),
-        "unix_timestamp" if args.iter().any(|arg| arg.field_type().tp != MysqlType::Timestamp) => {
-            nondeterministic()
-        }
-        "unix_timestamp" => Ok(()),
-        _ if args.iter().any(|arg| arg.field_type().tp == MysqlType::Timestamp) => nondeterministic(),
         _ => Ok(()),
     })?;
     match expr.field_type().family() {
@@ -263,9 +259,9 @@ fn check_expr(table: &TableInfo, expr: &Expr) -> Result<()> {
     }
 }
 
-fn check_calls(expr: &Expr, check: &mut dyn FnMut(&str, &[Expr]) -> Result<()>) -> Result<()> {
+fn check_calls(expr: &Expr, check: &mut dyn FnMut(&str) -> Result<()>) -> Result<()> {
     if let Some(name) = expr.function_name() {
-        check(name, expr.args())?;
+        check(name)?;
         expr.args().iter().try_for_each(|arg| check_calls(arg, check))?;
     }
     Ok(())

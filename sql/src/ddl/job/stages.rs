@@ -143,7 +143,10 @@ fn target_with_dropped(work: &JobWork, state: SchemaState) -> TableInfo {
         if column.ty.not_null && column.origin_default == ColumnDefault::Null {
             // Rows inserted from now on need a value for readers that still see the column.
             column.origin_default = match &column.default {
-                ColumnDefault::Value(value) => ColumnDefault::Value(value.clone()),
+                ColumnDefault::Value(value) => {
+                    column.utc_origin_default = column.utc_default;
+                    ColumnDefault::Value(value.clone())
+                }
                 _ => ColumnDefault::implicit(&column.ty),
             };
         }

@@ -171,7 +171,7 @@ impl Copier {
         let row = self.convert_row(&stored)?;
         let handle = match self.new.handle {
             HandleKind::Hidden => old,
-            HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(&self.eval, &self.new, &row)?
+            HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(&self.new, &row)?
                 .ok_or_else(|| Error::internal("a row has no primary key"))?,
         };
         Ok((row, handle))
@@ -213,7 +213,12 @@ impl Copier {
             if let Some((index, row)) = unique
                 && existing.insert(key.clone(), Bytes::new()).is_some()
             {
-                return Err(index::duplicate_entry_error(&self.new, &self.new.indexes[index], &row));
+                return Err(index::duplicate_entry_error(
+                    &self.eval,
+                    &self.new,
+                    &self.new.indexes[index],
+                    &row,
+                ));
             }
             txn.put(key, value)?;
         }
@@ -227,7 +232,7 @@ impl Copier {
     /// Returns `NoPartitionForValue` if no partition matches.
     pub fn table_of(&self, row: &Row) -> Result<&TableInfo> {
         match &self.rules.router {
-            Some(router) => router.physical_table(&self.eval, &self.new, row),
+            Some(router) => router.physical_table(&self.new, row),
             None => Ok(&self.new),
         }
     }
@@ -240,14 +245,14 @@ impl Copier {
     pub fn write(&self, row: Row, handle: &Handle, pairs: &mut Vec<EncodedPair>) -> Result<()> {
         let row = Arc::new(row);
         let table = self.table_of(&row)?;
-        let value = row::encode_row(&self.eval, &self.new, &row)?;
+        let value = row::encode_row(&self.new, &row)?;
         let clustered = self.new.indexes.iter().position(|index| self.new.is_clustered(index));
         let unique = clustered.map(|index| (index, Arc::clone(&row)));
         pairs.push(EncodedPair { key: row::row_key(table.id, handle), value, unique });
         for (position, index) in self.new.indexes.iter().enumerate() {
             if Some(position) != clustered {
                 for index_row in IndexRows::new(&self.new, index, &row).rows() {
-                    let entry = index::entry(&self.eval, table, index, index_row, handle)?;
+                    let entry = index::entry(table, index, index_row, handle)?;
                     let unique = entry.distinct.then(|| (position, Arc::clone(&row)));
                     pairs.push(EncodedPair { key: entry.key, value: entry.value, unique });
                 }

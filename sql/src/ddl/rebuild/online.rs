@@ -282,7 +282,7 @@ impl OnlineRebuild {
         let row = row::decode_row(&self.copy.eval, new, &handle, &pair.value)?;
         let clustered = new.indexes.iter().find(|index| new.is_clustered(index));
         Err(clustered.map_or(Error::internal("two rows have the same handle"), |index| {
-            index::duplicate_entry_error(new, index, &row)
+            index::duplicate_entry_error(&self.copy.eval, new, index, &row)
         }))
     }
 
@@ -428,7 +428,7 @@ fn convert(mut copy: Copier, page: Vec<KvPair>) -> Result<ConvertedPage> {
         copy.eval.check_killed()?;
         let (row, handle) = copy.row(&pair.key, &pair.value)?;
         let id = copy.table_of(&row)?.id;
-        chunk.push(&row::row_key(id, &handle), &row::encode_row(&copy.eval, &copy.new, &row)?)?;
+        chunk.push(&row::row_key(id, &handle), &row::encode_row(&copy.new, &row)?)?;
     }
     let is_order_independent = !copy.generated_auto_id && copy.eval.warnings.count() == before;
     Ok(ConvertedPage {

@@ -267,7 +267,7 @@ impl Session {
         let (batches, _reservation) = rows.collect(&ctx.memory).await?;
         let row = batches.iter().find(|batch| batch.num_rows() > 0);
         let datum = row.map_or(Datum::Null, |row| rutile_expr::array::datum_at(row.column(0), &ty, 0));
-        Ok((datum, ty))
+        Ok(rutile_expr::timestamp::local_value(&ctx.eval.time_zone, datum, &ty))
     }
 
     /// Evaluates an expression that references no table.

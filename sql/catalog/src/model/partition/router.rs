@@ -8,13 +8,12 @@ use std::collections::HashMap;
 
 use rutile_expr::convert::assignment;
 use rutile_expr::index_key::{self, KeyPart};
-use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr};
 
 use super::key_hash::KeyHash;
 use crate::model::TableInfo;
 use crate::model::partition::{PartitionMethod, PartitionValue, PartitionValues};
-use crate::model::timestamp::to_storage;
 use rutile_error::{Error, Result};
 
 /// A byte that sorts after every key with the same prefix.
@@ -48,8 +47,7 @@ pub enum PartitionMapping {
     },
 }
 
-/// Routes rows to partitions. Routing is independent of the session because it uses stored values (TIMESTAMP
-/// in UTC).
+/// Routes rows to partitions. Routing is independent of the session.
 #[derive(Debug)]
 pub struct Router {
     pub top: PartitionLevel,
@@ -59,8 +57,6 @@ pub struct Router {
     /// Context for evaluating partition expressions. Invalid dates silently evaluate to NULL; the writer has
     /// already received a warning.
     pub eval: EvalContext,
-    /// Offsets of the TIMESTAMP partitioning columns.
-    timestamp_offsets: Vec<usize>,
 }
 
 impl PartitionKey {
@@ -246,17 +242,9 @@ pub fn to_datum(value: &PartitionValue, ty: &FieldType, eval: &EvalContext) -> R
 }
 
 impl Router {
-    /// Creates the router for `table`.
-    pub fn new(
-        table: &TableInfo,
-        top: PartitionLevel,
-        sub: Option<PartitionLevel>,
-        subpartition_count: usize,
-    ) -> Router {
-        let offsets = top.key.offsets().into_iter().chain(sub.iter().flat_map(|sub| sub.key.offsets()));
-        let timestamp_offsets =
-            offsets.filter(|offset| table.columns[*offset].ty.tp == MysqlType::Timestamp).collect();
-        Router { top, sub, subpartition_count, eval: EvalContext::default(), timestamp_offsets }
+    /// Creates a router from its levels.
+    pub fn new(top: PartitionLevel, sub: Option<PartitionLevel>, subpartition_count: usize) -> Router {
+        Router { top, sub, subpartition_count, eval: EvalContext::default() }
     }
 
     /// Returns the offsets of the partitioning columns, without duplicates.
@@ -268,46 +256,24 @@ impl Router {
         offsets
     }
 
-    /// Returns the position of the row's physical partition. The row's values are in the time zone of `eval`.
-    ///
-    /// # Errors
-    ///
-    /// Returns `NoPartitionForValue` if no partition matches.
-    pub fn locate(&self, eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Result<usize> {
-        if self.timestamp_offsets.is_empty() {
-            return self.locate_stored(row);
-        }
-        let mut stored = row.to_vec();
-        for offset in &self.timestamp_offsets {
-            stored[*offset] = to_storage(eval, &row[*offset], &table.columns[*offset].ty);
-        }
-        self.locate_stored(&stored)
-    }
-
     /// Returns the physical table of the row's partition.
     ///
     /// # Errors
     ///
     /// Returns `NoPartitionForValue` if no partition matches, or an internal error if the table is not
     /// partitioned.
-    pub fn physical_table<'t>(
-        &self,
-        eval: &EvalContext,
-        table: &'t TableInfo,
-        row: &[Datum],
-    ) -> Result<&'t TableInfo> {
-        let position = self.locate(eval, table, row)?;
+    pub fn physical_table<'t>(&self, table: &'t TableInfo, row: &[Datum]) -> Result<&'t TableInfo> {
+        let position = self.locate(row)?;
         let partitioning = table.partitioning.as_ref().ok_or_else(|| Error::internal("no partitioning"))?;
         Ok(table.physical(partitioning.at(position)))
     }
 
-    /// Returns the position of the physical partition for a row in stored form. Only the partitioning columns
-    /// are read.
+    /// Returns the position of the physical partition for a row. Only the partitioning columns are read.
     ///
     /// # Errors
     ///
     /// Returns `NoPartitionForValue` if no partition matches.
-    pub fn locate_stored(&self, row: &[Datum]) -> Result<usize> {
+    pub fn locate(&self, row: &[Datum]) -> Result<usize> {
         let Some(top) = self.top.locate(&self.eval, row)? else { return Err(self.no_partition_error(row)) };
         let sub = match &self.sub {
             Some(sub) => sub.locate(&self.eval, row)?.unwrap_or_default(),

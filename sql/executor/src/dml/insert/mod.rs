@@ -355,7 +355,7 @@ impl<'a> Inserter<'a> {
         constraint::generate(self.eval, table, self.ctx.generated_columns(table.id), &mut row, row_ctx)?;
         let handle = match table.handle {
             HandleKind::Hidden => Handle::from_i64(auto_id::next_row_id(&self.ctx.client, table.id).await?),
-            HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(self.eval, table, &row)?
+            HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(table, &row)?
                 .ok_or_else(|| Error::internal("a row has no primary key"))?,
         };
         Ok(NewRow { row, handle, generated, explicit, source })
@@ -412,7 +412,8 @@ impl<'a> Inserter<'a> {
             } else if self.plan.ignore
                 && let Some(conflict) = self.writer.conflict(&new.row, &new.handle)?
             {
-                let duplicate = index::duplicate_entry_error(self.table(), conflict.index, &new.row);
+                let duplicate =
+                    index::duplicate_entry_error(self.eval, self.table(), conflict.index, &new.row);
                 dml::ignore_violation(self.eval, Err(duplicate))?;
             } else if self.plan.ignore {
                 self.insert_or_skip(&new).await?;
@@ -563,7 +564,12 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
             .is_some_and(|(offset, _)| new.generated.is_some() && conflict.index.columns[0].offset == offset);
         if generated {
             // An exhausted AUTO_INCREMENT counter must not replace an existing row.
-            return Err(index::duplicate_entry_error(inserter.table(), conflict.index, &new.row));
+            return Err(index::duplicate_entry_error(
+                inserter.eval,
+                inserter.table(),
+                conflict.index,
+                &new.row,
+            ));
         }
         let old = inserter.writer.get_row(&conflict.handle, &new.row).await?;
         let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;

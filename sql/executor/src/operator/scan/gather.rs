@@ -106,6 +106,15 @@ pub(crate) fn should_use_coprocessor(ranges: &VecDeque<KeyRange>, ctx: &ExecCont
     ctx.statement.uses_coprocessor() && ranges.len() > LOCAL_RANGES_MAX
 }
 
+/// Returns whether all stores, some of which may run an older release, can evaluate these expressions.
+pub(crate) fn stores_support<'e>(
+    exprs: impl IntoIterator<Item = &'e rutile_expr::Expr>,
+    ctx: &ExecContext,
+) -> bool {
+    ctx.statement.client.supports(rutile_client::Feature::TimestampConversions)
+        || !exprs.into_iter().any(rutile_expr::timestamp::has_conversion)
+}
+
 pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     if runs_locally(gather, ctx)? {
         return operator::open(&gather.input, ctx);
@@ -116,6 +125,9 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
     };
     let mut steps = Vec::new();
     let ChainScan { spec, ranges, desc, fetch_limit } = chain(&gather.input, &mut steps, ctx)?;
+    if !stores_support(steps.iter().flat_map(StoreStep::exprs), ctx) {
+        return operator::open(&gather.input, ctx);
+    }
     let mut request = build_request(&StorePlan { scan: spec, desc, steps }, gather.keep_order, ctx);
     if fetch_limit.is_some() {
         request.first_page_rows = FIRST_PAGE_ROWS;

@@ -64,7 +64,10 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
     // As in MySQL, the rows of a single range are returned in index order even if no order was requested.
     let push_down = sources.iter().all(|source| matches!(source.entries, Entries::PendingRequest(_)))
         || (in_any_order && reader.feeds_aggregate);
-    let push_down = push_down && ctx.statement.uses_coprocessor() && reader.filter.iter().all(can_push_down);
+    let push_down = push_down
+        && ctx.statement.uses_coprocessor()
+        && reader.filter.iter().all(can_push_down)
+        && gather::stores_support(&reader.filter, ctx);
     let state = IndexLookupState {
         reader: reader.clone(),
         decoder,

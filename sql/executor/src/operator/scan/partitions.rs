@@ -14,7 +14,6 @@ use rutile_expr::{EvalContext, Expr};
 
 use super::key_ranges;
 use rutile_catalog::model::partition::router::{PartitionKey, PartitionLevel, PartitionMapping};
-use rutile_catalog::model::timestamp::to_storage;
 use rutile_catalog::model::{TableId, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::physical::{PartitionPruning, TableAccess};
@@ -79,8 +78,8 @@ pub fn prune(pruning: &PartitionPruning, table: &TableInfo, eval: &EvalContext) 
 }
 
 /// Returns the physical table that holds the row with these key values, or `None` if no partition accepts
-/// them or the statement excludes that partition. `columns` are the offsets of `values`, which are in storage
-/// form and must include all partitioning columns.
+/// them or the statement excludes that partition. `columns` are the offsets of `values`, which
+/// must include all partitioning columns.
 ///
 /// # Errors
 ///
@@ -96,7 +95,7 @@ pub fn physical_table<'a>(
     };
     let mut row = vec![Datum::Null; table.columns.len()];
     columns.zip(values).for_each(|(offset, value)| row[offset] = value.clone());
-    match pruning.router.locate_stored(&row) {
+    match pruning.router.locate(&row) {
         Ok(index) if pruning.named.as_ref().is_none_or(|named| named.contains(&index)) => {
             Ok(Some(table.physical(partitioning.at(index))))
         }
@@ -122,7 +121,7 @@ impl PartitionCandidates {
     }
 }
 
-/// Returns the partitions that can hold rows with `value`, in storage form, in the column at `offset`.
+/// Returns the partitions that can hold rows with `value` in the column at `offset`.
 ///
 /// # Errors
 ///
@@ -168,9 +167,9 @@ impl Pruner<'_> {
 
     /// Returns whether the conditions may select invalid dates, such as day 0 of a month.
     fn may_select_invalid_dates(&self, offset: usize, conditions: &[RangeExpr]) -> Result<bool> {
-        let ty = compared_type(&self.table.columns[offset].ty);
-        let ranges = key_ranges::for_types(std::slice::from_ref(&ty), vec![conditions.to_vec()], self.eval)?;
-        let month = |key: &[u8]| match index_key::decode(&mut &*key, &KeyPart::new(&ty)) {
+        let ty = &self.table.columns[offset].ty;
+        let ranges = key_ranges::for_types(std::slice::from_ref(ty), vec![conditions.to_vec()], self.eval)?;
+        let month = |key: &[u8]| match index_key::decode(&mut &*key, &KeyPart::new(ty)) {
             Ok(Some(Datum::Time(time))) => Some((time.year(), time.month(), time.day() > 0)),
             _ => None,
         };
@@ -189,14 +188,14 @@ impl Pruner<'_> {
         offsets.dedup();
         for offset in offsets {
             let ty = &self.table.columns[offset].ty;
-            let values = key_ranges::points(&compared_type(ty), self.conditions(offset), self.eval)?;
+            let values = key_ranges::points(ty, self.conditions(offset), self.eval)?;
             let Some(values) = values.filter(|values| values.len() * rows.len() <= ENUMERATED_ROWS_MAX)
             else {
                 return Ok(None);
             };
             let row_with_value = |row: &Vec<Datum>, value: &Datum| {
                 let mut row = row.clone();
-                row[offset] = to_storage(self.eval, value, ty);
+                row[offset] = value.clone();
                 row
             };
             rows =
@@ -263,15 +262,6 @@ impl Pruner<'_> {
 /// The key encoding of NULL.
 const NULL_KEY: [u8; 1] = [0];
 
-/// Returns the type in which a column's values are compared: a TIMESTAMP in the session's time zone is a
-/// DATETIME.
-pub fn compared_type(ty: &FieldType) -> FieldType {
-    match ty.tp {
-        MysqlType::Timestamp => FieldType { tp: MysqlType::DateTime, ..ty.clone() },
-        _ => ty.clone(),
-    }
-}
-
 /// A monotonically non-decreasing function of one temporal column.
 struct MonotonicFunction<'a> {
     expr: &'a Expr,
@@ -292,7 +282,7 @@ impl<'a> MonotonicFunction<'a> {
             _ => argument,
         };
         let Expr::Column { index, .. } = argument else { return None };
-        if !matches!(name, "year" | "to_days" | "to_seconds" | "unix_timestamp") {
+        if !matches!(name, "year" | "to_days" | "to_seconds" | "timestamp_seconds") {
             return None;
         }
         let by_day = table.columns[*index].ty.tp == MysqlType::Date;
@@ -349,11 +339,11 @@ impl<'a> MonotonicFunction<'a> {
         }
     }
 
-    /// Evaluates the function for a time in the session's time zone.
+    /// Evaluates the function for a value of its column.
     fn value(&self, time: &Datum, pruner: &Pruner<'_>) -> Result<Option<Expr>> {
         let columns = &pruner.table.columns;
         let mut row = vec![Datum::Null; columns.len()];
-        row[self.offset] = to_storage(pruner.eval, time, &columns[self.offset].ty);
+        row[self.offset] = time.clone();
         let ty = FieldType { unsigned: self.expr.field_type().unsigned, ..FieldType::bigint() };
         Ok(match self.expr.eval_row(&pruner.pruning.router.eval, &row)? {
             Datum::Null => None,

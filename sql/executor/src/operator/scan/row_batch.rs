@@ -11,7 +11,6 @@ use rutile_expr::store_plan::scan::{
 use rutile_expr::{EvalContext, ExecutionStage, Reservation};
 
 use crate::operator::filter;
-use rutile_catalog::model::timestamp::to_storage;
 use rutile_catalog::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use rutile_catalog::table::constraint::origin_default;
 use rutile_error::Result;
@@ -35,7 +34,7 @@ pub fn rows_spec(access: &TableAccess, eval: &EvalContext) -> Result<Arc<ScanSpe
         let from = if table.handle == (HandleKind::Int { offset }) {
             ScanColumnSource::Handle
         } else {
-            let missing = to_storage(eval, &origin_default(eval, column)?, &column.ty);
+            let missing = origin_default(eval, column)?;
             ScanColumnSource::Stored { id: column.id.0, missing }
         };
         columns.push(ScanColumn { field_type: column.ty.clone(), from });
@@ -93,7 +92,7 @@ impl BatchDecoder {
         eval: &Arc<EvalContext>,
         capacity: usize,
     ) -> Result<Self> {
-        let decoder = ScanDecoder::new(rows_spec(access, eval)?, Arc::clone(eval), capacity);
+        let decoder = ScanDecoder::new(rows_spec(access, eval)?, capacity);
         Ok(BatchDecoder {
             decoder,
             schema,
@@ -109,7 +108,7 @@ impl BatchDecoder {
         schema: SchemaRef,
         eval: &Arc<EvalContext>,
     ) -> Self {
-        let decoder = ScanDecoder::new(entries_spec(access, index), Arc::clone(eval), 64);
+        let decoder = ScanDecoder::new(entries_spec(access, index), 64);
         BatchDecoder { decoder, schema, reservation: eval.memory.reserve(), stage: Arc::clone(&eval.stage) }
     }
 

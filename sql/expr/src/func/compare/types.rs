@@ -13,6 +13,7 @@ use crate::expr::Expr;
 use crate::func::coercion;
 use crate::func::registry;
 use crate::func::registry::FunctionEntry;
+use crate::func::time::timestamp;
 use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED};
 use crate::types::time::parse::{DateRules, parse_datetime, parse_duration};
 use crate::types::{Collation, Datum, Decimal, FieldType, MysqlType, Time};
@@ -384,6 +385,9 @@ fn compare(
     };
     let a = date_constant(ctx, a, b.field_type(), on_invalid)?;
     let b = date_constant(ctx, b, a.field_type(), on_invalid)?;
+    // Two TIMESTAMP values are compared as instants, and a TIMESTAMP and another type in local time.
+    let are_instants = a.field_type().is_timestamp() && b.field_type().is_timestamp();
+    let (a, b) = if are_instants { (a, b) } else { (timestamp::local(a), timestamp::local(b)) };
     let kind = compare_as(ctx, &a, &b, name)?;
     let decimal = if kind == CompareAs::Decimal { decimal_type(&[&a, &b]) } else { FieldType::null() };
     let collation = if let CompareAs::String(collation) = kind { collation } else { Collation::Binary };
@@ -399,6 +403,9 @@ fn compare(
 
 /// Converts all operands of a list to one comparison type.
 fn unify(ctx: &EvalContext, args: Vec<Expr>, name: &str) -> Result<(Vec<Expr>, Collation)> {
+    let are_instants =
+        args.iter().all(|arg| matches!(arg.field_type().tp, MysqlType::Timestamp | MysqlType::Null));
+    let args: Vec<Expr> = if are_instants { args } else { args.into_iter().map(timestamp::local).collect() };
     let first = args[0].clone();
     if args.len() > 2 && args.iter().all(|arg| arg.field_type().has_charset()) {
         coercion::aggregate_to_compare(ctx, &args.iter().collect::<Vec<_>>(), name)?;
@@ -498,7 +505,9 @@ pub(crate) fn resolve_greatest_least(
         args.iter().map(|arg| if is_number(arg) { 0 } else { registry::fsp_of(arg) }).max().unwrap_or(0);
     let is_numeric_family =
         |family: &Family| matches!(family, Family::Int | Family::Decimal | Family::Double);
-    let field_type = if families.contains(&Family::Time) {
+    let field_type = if args.iter().all(|arg| arg.field_type().is_timestamp()) {
+        FieldType::timestamp(fsp)
+    } else if families.contains(&Family::Time) {
         let has_time_part = args.iter().any(|arg| {
             let tp = arg.field_type().tp;
             matches!(tp, MysqlType::DateTime | MysqlType::Timestamp | MysqlType::Time)

@@ -461,16 +461,24 @@ fn resolve_unix_timestamp(_: &EvalContext, entry: &'static FunctionEntry, args: 
     };
     let field_type =
         if fsp == 0 { FieldType::bigint() } else { FieldType::decimal(12 + u32::from(fsp), fsp) };
+    if arg.field_type().is_timestamp() {
+        return Ok(super::timestamp::call(&super::timestamp::SECONDS, arg, field_type));
+    }
     Ok(entry.call(vec![arg], field_type, Collation::Binary))
 }
 
 fn unix_timestamp(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    unix_timestamp_in(scope, args, &scope.ctx.time_zone)
+}
+
+/// Evaluates UNIX_TIMESTAMP for an argument in the given time zone.
+pub(super) fn unix_timestamp_in(scope: &CallContext<'_>, args: &[Datum], zone: &TimeZone) -> Result<Datum> {
     let micros = match args.first() {
         None => scope.ctx.now_micros,
         Some(Datum::Null) => return Ok(Datum::Null),
         // An invalid date yields 0, not NULL.
         Some(value) => match convert::to_time(scope.ctx, value, scope.arg_type(0), 6, DateRules::fuzzy())? {
-            Some(time) if !time.has_zero_in_date() => scope.ctx.time_zone.to_unix_micros(time),
+            Some(time) if !time.has_zero_in_date() => zone.to_unix_micros(time),
             _ => 0,
         },
     };

@@ -2,6 +2,7 @@
 
 pub mod arith;
 pub mod format;
+pub mod timestamp;
 pub mod unit;
 
 use std::sync::Arc;

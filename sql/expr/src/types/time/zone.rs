@@ -98,6 +98,12 @@ impl TimeZone {
         }
     }
 
+    /// Returns true for the offset '+00:00'.
+    #[must_use]
+    pub fn is_utc(&self) -> bool {
+        matches!(self.kind, ZoneKind::Fixed(0))
+    }
+
     /// Returns the UTC offset in seconds at a Unix time.
     #[must_use]
     pub fn offset_at(&self, unix_seconds: i64) -> i32 {
@@ -131,20 +137,33 @@ impl TimeZone {
     /// Converts UTC to local time. Dates with zero parts are unchanged.
     #[must_use]
     pub fn utc_to_local(&self, utc: Time) -> Time {
-        if utc.has_zero_in_date() || matches!(self.kind, ZoneKind::Fixed(0)) {
+        if utc.has_zero_in_date() || self.is_utc() {
             return utc;
         }
-        let micros = utc.to_micros() - EPOCH_DAY * 86_400_000_000;
-        self.from_unix_micros(micros).unwrap_or(utc)
+        let micros = utc.to_micros();
+        match self.offset_at(micros.div_euclid(1_000_000) - EPOCH_DAY * 86_400) {
+            0 => utc,
+            offset => Time::from_micros(micros + i64::from(offset) * 1_000_000).unwrap_or(utc),
+        }
     }
 
     /// Converts local time to UTC. Dates with zero parts are unchanged.
     #[must_use]
     pub fn local_to_utc(&self, local: Time) -> Time {
-        if local.has_zero_in_date() || matches!(self.kind, ZoneKind::Fixed(0)) {
+        if local.has_zero_in_date() || self.is_utc() {
             return local;
         }
         Time::from_micros(self.to_unix_micros(local) + EPOCH_DAY * 86_400_000_000).unwrap_or(local)
+    }
+
+    /// Like [`TimeZone::local_to_utc`], but a time that occurs twice maps to the later instant.
+    #[must_use]
+    pub fn local_to_latest_utc(&self, local: Time) -> Time {
+        let earliest = self.local_to_utc(local);
+        // If the time occurs again, it does so with the offset that is in effect a day later.
+        let offset = self.offset_at(earliest.to_micros().div_euclid(1_000_000) - (EPOCH_DAY - 1) * 86_400);
+        let again = local.add_micros(-i64::from(offset) * 1_000_000);
+        again.filter(|utc| self.utc_to_local(*utc) == local).unwrap_or(earliest)
     }
 }
 

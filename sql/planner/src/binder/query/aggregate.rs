@@ -122,6 +122,7 @@ impl Binder<'_> {
             };
             order_by.push(SortKey { expr, desc: item.desc });
         }
+        let args = rutile_expr::timestamp::convert_args(&name, args);
         let separator = function.separator.as_ref().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
         // DISTINCT does not affect the result of MIN, MAX, BIT_AND and BIT_OR.
         let distinct = function.distinct && !matches!(name.as_str(), "min" | "max" | "bit_and" | "bit_or");
@@ -276,7 +277,7 @@ fn collect_equality(predicate: &Expr, dependencies: &mut Vec<(ColumnId, Vec<Colu
     }
     let (Some("="), [left, right]) = (predicate.function_name(), predicate.args()) else { return };
     for (column, other) in [(left, right), (right, left)] {
-        if let Expr::Column { index, .. } = column
+        if let Expr::Column { index, .. } = rutile_expr::timestamp::instant_of(column).unwrap_or(column)
             && !other.columns().contains(index)
             && other.volatility() < rutile_expr::Volatility::Volatile
         {

@@ -12,7 +12,7 @@ use crate::plan::ApplyKind;
 use crate::plan::exprs::free_columns;
 use crate::plan::logical::{
     IndexHint, IndexHintKind, JoinKind, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, ROW_KEY_OFFSET,
-    row_key_type,
+    ZonedColumn, row_key_type,
 };
 use crate::plan::physical::PartitionPruning;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
@@ -187,6 +187,7 @@ impl Binder<'_> {
             offsets.iter().map(|&offset| self.table_column(db, table, alias, offset)).collect();
         LogicalScan {
             computed: self.indexed_generated_columns(table, &offsets, &columns),
+            zoned_columns: self.zoned_columns(table, &offsets, &columns),
             db: db.to_owned(),
             alias: alias.to_owned(),
             table: Arc::clone(table),
@@ -227,6 +228,38 @@ impl Binder<'_> {
             }
         }
         computed
+    }
+
+    /// Binds the virtual columns that depend on the time zone over the columns of a scan.
+    fn zoned_columns(
+        &mut self,
+        table: &TableInfo,
+        offsets: &[usize],
+        columns: &[OutputColumn],
+    ) -> Vec<ZonedColumn> {
+        let mut zoned: Vec<ZonedColumn> = Vec::new();
+        for (offset, column) in offsets.iter().zip(columns) {
+            let info = &table.columns[*offset];
+            let Some(generated) = info.generated.as_ref().filter(|_| info.is_virtual() && !info.hidden)
+            else {
+                continue;
+            };
+            let indexed =
+                table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == *offset));
+            // A write needs the stored value to find the row's index entries.
+            if indexed && self.purpose == ScanPurpose::Modify {
+                continue;
+            }
+            let Ok(mut expr) = self.bind_default(&generated.expr, columns.iter().cloned()) else { continue };
+            for earlier in &zoned {
+                crate::plan::exprs::substitute_column(&mut expr, earlier.id, &earlier.expr);
+            }
+            let expr = rutile_expr::registry::cast(expr, info.ty.clone());
+            if rutile_expr::timestamp::depends_on_time_zone(&expr) {
+                zoned.push(ZonedColumn { id: column.id, expr, indexed });
+            }
+        }
+        zoned
     }
 
     /// Adds the row key to a scan. For UPDATE and DELETE, also adds the non-public columns, so that the scan

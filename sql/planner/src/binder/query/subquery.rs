@@ -361,8 +361,9 @@ fn have_same_ordering(left: &Expr, right: &Expr) -> bool {
         (Family::Int | Family::Decimal, Family::Int | Family::Decimal) => true,
         (Family::Double, Family::Int | Family::Decimal | Family::Double)
         | (Family::Int | Family::Decimal, Family::Double)
-        | (Family::Time, Family::Time)
         | (Family::Duration, Family::Duration) => true,
+        // A TIMESTAMP is compared with other types in local time, which can go backwards.
+        (Family::Time, Family::Time) => l.is_timestamp() == r.is_timestamp(),
         (Family::String, Family::String) => l.collation == r.collation,
         _ => false,
     }

@@ -153,9 +153,15 @@ impl Binder<'_> {
         names.in_window = true;
         let args = function.args.iter().map(|arg| self.bind_expr(arg, names)).collect::<Result<Vec<_>>>();
         names.in_window = false;
-        let args = args?;
+        let args = rutile_expr::timestamp::convert_args(&name, args?);
         check_count_argument(&name, &args)?;
         let (mut window, frame) = self.bind_over(over, names)?;
+        if [&frame.start, &frame.end].iter().any(|bound| matches!(bound, WindowBound::Range { .. })) {
+            // The frame's limits are computed in local time, so the rows must be in that order.
+            for key in &mut window.order_by {
+                key.expr = rutile_expr::timestamp::local(key.expr.clone());
+            }
+        }
         let call = FunctionCall { name, args, frame };
         let used = names.aggregates.iter().flat_map(|aggregates| &aggregates.windows.used);
         let window_calls = used.filter(|other| is_same_window(other, &window)).flat_map(|other| &other.calls);

@@ -162,7 +162,12 @@ fn renumber(plan: &mut LogicalPlan, ids: &HashMap<ColumnId, ColumnId>) {
         Schema::new(columns)
     };
     match plan {
-        LogicalPlan::Scan(scan) => scan.schema = renumbered(&scan.schema),
+        LogicalPlan::Scan(scan) => {
+            scan.schema = renumbered(&scan.schema);
+            for column in &mut scan.zoned_columns {
+                (column.id, column.expr) = (new(column.id), column.expr.clone().map_columns(&new));
+            }
+        }
         LogicalPlan::CteRead(read) => read.schema = renumbered(&read.schema),
         LogicalPlan::Recursion(recursion) => recursion.schema = renumbered(&recursion.schema),
         LogicalPlan::Values { schema, .. }

@@ -3,7 +3,8 @@
 //!
 //! In conditions, the column only needs the same type family and collation as the expression, as in MySQL.
 //! Elsewhere it must have the expression's exact type, so that a value converted to fit the column is never
-//! visible.
+//! visible. An expression that depends on the time zone is replaced only in conditions, because the column was
+//! computed in the time zone of the session that wrote the row.
 
 use rutile_expr::types::FieldType;
 use rutile_expr::{Datum, Expr};
@@ -81,6 +82,7 @@ fn replace(expr: &mut Expr, available: &[&IndexedGeneratedColumn], is_condition:
     let is_multi_valued_call = is_condition && MULTI_VALUED_FUNCTIONS.contains(&call.func.name);
     let is_match = |generated: &&&IndexedGeneratedColumn| {
         !generated.is_multi_valued
+            && (is_condition || !rutile_expr::timestamp::depends_on_time_zone(&generated.expr))
             && is_type_compatible(&generated.column.ty, &call.field_type, is_condition)
             && is_equivalent(&generated.expr, expr)
     };
@@ -104,8 +106,9 @@ fn column_ref(generated: &IndexedGeneratedColumn) -> Expr {
 }
 
 fn is_type_compatible(column: &FieldType, expr: &FieldType, is_condition: bool) -> bool {
-    let same_kind =
-        column.family() == expr.family() && (!column.is_string() || column.collation == expr.collation);
+    let same_kind = column.family() == expr.family()
+        && column.is_timestamp() == expr.is_timestamp()
+        && (!column.is_string() || column.collation == expr.collation);
     let same_type = column.tp == expr.tp
         && column.unsigned == expr.unsigned
         && column.decimals == expr.decimals

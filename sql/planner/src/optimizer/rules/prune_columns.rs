@@ -1,10 +1,12 @@
-//! Column pruning: removes columns that no operator reads.
+//! Column pruning: removes columns that no operator reads. Virtual columns that depend on the time zone are
+//! replaced by their expressions here, where it is known whether they are read.
 
 use std::collections::HashSet;
 
 use rutile_expr::Expr;
 
 use crate::optimizer::rules::push_down::{apply_schema, join_schema};
+use crate::plan::exprs::substitute_column;
 use crate::plan::logical::{JoinKind, LogicalAggregate, LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, Schema};
 
@@ -24,6 +26,7 @@ fn with_columns<'e>(needed: &ColumnSet, exprs: impl IntoIterator<Item = &'e Expr
 
 fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
     match plan {
+        LogicalPlan::Scan(scan) if !scan.zoned_columns.is_empty() => compute_zoned_columns(scan, needed),
         LogicalPlan::Scan(scan) => LogicalPlan::Scan(prune_scan(scan, needed)),
         LogicalPlan::Values { rows, schema } => LogicalPlan::Values { rows, schema },
         LogicalPlan::CteRead(mut read) => {
@@ -136,6 +139,28 @@ fn prune_scan(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalScan {
     scan.offsets = offsets;
     scan.schema = Schema::new(columns);
     scan
+}
+
+/// Prunes a scan, and computes its needed virtual columns that depend on the time zone in a projection above
+/// it. An indexed column that a filter tests keeps its stored value, so that the index can be used.
+fn compute_zoned_columns(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalPlan {
+    let filtered = with_columns(&ColumnSet::new(), &scan.filters);
+    let mut zoned = std::mem::take(&mut scan.zoned_columns);
+    zoned.retain(|column| !(column.indexed && filtered.contains(&column.id)));
+    let columns: Vec<_> =
+        scan.schema.columns.iter().filter(|column| needed.contains(&column.id)).cloned().collect();
+    let mut exprs: Vec<Expr> =
+        columns.iter().map(|column| Expr::column(column.id, &column.name, column.ty.clone())).collect();
+    for column in &zoned {
+        for expr in scan.filters.iter_mut().chain(&mut exprs) {
+            substitute_column(expr, column.id, &column.expr);
+        }
+    }
+    let input = LogicalPlan::Scan(prune_scan(scan, &with_columns(&ColumnSet::new(), &exprs)));
+    match zoned.iter().any(|column| needed.contains(&column.id)) {
+        true => LogicalPlan::Project { input: Box::new(input), exprs, schema: Schema::new(columns) },
+        false => input,
+    }
 }
 
 fn prune_aggregate(aggregate: LogicalAggregate, needed: &ColumnSet) -> LogicalPlan {
