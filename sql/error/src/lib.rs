@@ -73,6 +73,9 @@ errors! {
     ColumnAccessDenied { privilege: String, user: String, host: String, column: String, table: String } => 1143u16, "42000", "{privilege} command denied to user '{user}'@'{host}' for column '{column}' in table '{table}'";
     PacketTooLarge => 1153u16, "08S01", "Got a packet bigger than 'max_allowed_packet' bytes";
     PacketsOutOfOrder => 1156u16, "08S01", "Got packets out of order";
+    UncompressFailed => 1157u16, "08S01", "Couldn't uncompress communication packet";
+    WrongCompressionAlgorithm { algorithm: &'static str } => 3922u16, "08S01", "Invalid compression algorithm '{algorithm}'.";
+    WrongCompressionLevel => 3923u16, "08S01", "Invalid zstd compression level for algorithm 'zstd'.";
     MalformedPacket => 1835u16, "HY000", "Malformed communication packet.";
     SpecificAccessDenied { privilege: String } => 1227u16, "42000", "Access denied; you need (at least one of) the {privilege} privilege(s) for this operation";
     OptionPreventsStatement { option: String } => 1290u16, "HY000", "The MySQL server is running with the {option} option so it cannot execute this statement";

@@ -1,6 +1,7 @@
 //! The state of a connection that other connections can see and change: SHOW PROCESSLIST and KILL.
 
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::sync::Weak;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
@@ -31,6 +32,8 @@ pub struct ConnectionHandle {
     pub killed: Arc<AtomicBool>,
     /// Execution stage of the running statement, shown in the process list.
     pub stage: Arc<ExecutionStage>,
+    /// Name and level of the protocol compression algorithm, if the connection uses one.
+    pub(crate) compression: OnceLock<(&'static str, u8)>,
     /// The client disconnected or the server is shutting down.
     pub(crate) disconnected: AtomicBool,
     pub(crate) activity: Mutex<ConnectionActivity>,

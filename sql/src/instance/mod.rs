@@ -7,7 +7,7 @@ pub(crate) mod gc;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use dashmap::DashMap;
@@ -203,6 +203,7 @@ impl Instance {
             ended,
             killed: Arc::new(AtomicBool::new(false)),
             stage: Arc::default(),
+            compression: OnceLock::new(),
             disconnected: AtomicBool::new(false),
             activity: Mutex::new(activity),
         });

@@ -14,6 +14,7 @@ use rutile_expr::Reservation;
 use tokio::net::TcpStream;
 
 use super::Shared;
+use super::compression::Algorithm;
 use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, log_in, reject};
 use super::packet::{PacketError, PacketIo};
 use super::params::BoundTypes;
@@ -111,7 +112,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
         Ok(()) => {
             let ok = conn.session.command_ok();
             write_ok(&mut conn.io, capabilities, 0, &ok);
-            if conn.io.flush().await.is_ok() {
+            if conn.finish_login(logged_in.compression).await.is_ok() {
                 conn.run().await;
             }
         }
@@ -122,6 +123,14 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
 }
 
 impl Conn {
+    /// Sends the response to the login, which is the last uncompressed packet.
+    async fn finish_login(&mut self, compression: Option<Algorithm>) -> std::io::Result<()> {
+        self.io.flush().await?;
+        let Some(algorithm) = compression else { return Ok(()) };
+        self.session.connection().compression.get_or_init(|| (algorithm.name(), algorithm.level()));
+        self.io.start_compression(algorithm)
+    }
+
     async fn run(&mut self) {
         let ended = self.session.connection().ended.clone();
         let shutdown = self.shared.instance.shutdown.clone();
@@ -171,6 +180,9 @@ impl Conn {
             }
             ConnectionError::Packet(PacketError::OutOfOrder { .. }) => {
                 self.send_final_error(&Error::PacketsOutOfOrder).await
+            }
+            ConnectionError::Packet(PacketError::CorruptFrame) => {
+                self.send_final_error(&Error::UncompressFailed).await
             }
             ConnectionError::Packet(PacketError::TimedOut) => {
                 self.send_final_error(&Error::IdleTimeout).await

@@ -6,7 +6,7 @@ use super::auth::NONCE_BYTES;
 use super::codec::PayloadReader;
 use rutile_error::{Error, Result};
 
-/// The server's capabilities, apart from TLS.
+/// The server's capabilities, apart from TLS and compression.
 pub const SERVER_CAPABILITIES: CapabilityFlags = CapabilityFlags::from_bits_truncate(
     CapabilityFlags::CLIENT_LONG_PASSWORD.bits()
         | CapabilityFlags::CLIENT_FOUND_ROWS.bits()
@@ -84,6 +84,8 @@ pub struct HandshakeResponse {
     pub plugin: Option<String>,
     /// Connection attributes: `_client_name`, `program_name` …
     pub attributes: Vec<(String, String)>,
+    /// The requested zstd compression level, or 0 if there is none.
+    pub zstd_level: u8,
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -125,6 +127,9 @@ impl HandshakeResponse {
         }
         if capabilities.contains(CapabilityFlags::CLIENT_CONNECT_ATTRS) && !reader.is_empty() {
             response.attributes = read_attributes(&mut reader)?;
+        }
+        if capabilities.contains(CapabilityFlags::CLIENT_ZSTD_COMPRESSION_ALGORITHM) && !reader.is_empty() {
+            response.zstd_level = reader.u8()?;
         }
         Ok(response)
     }

@@ -8,6 +8,7 @@ use mysql_common::constants::CapabilityFlags;
 
 use super::Shared;
 use super::auth::{NONCE_BYTES, native_verify, random_nonce};
+use super::compression::Algorithm;
 use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
 use super::packet::{PacketError, PacketIo};
 use super::response::write_error;
@@ -48,6 +49,7 @@ impl From<PacketError> for LoginError {
         match error {
             PacketError::TooLarge { .. } => LoginError::Rejected(Error::PacketTooLarge),
             PacketError::OutOfOrder { .. } => LoginError::Rejected(Error::PacketsOutOfOrder),
+            PacketError::CorruptFrame => LoginError::Rejected(Error::UncompressFailed),
             PacketError::Io(_) | PacketError::TimedOut => LoginError::Disconnected,
         }
     }
@@ -67,6 +69,8 @@ pub struct LoggedIn {
     pub login: Login,
     /// The initial database.
     pub database: Option<String>,
+    /// The compression that starts after the response to a new connection's login.
+    pub compression: Option<Algorithm>,
 }
 
 /// Performs the handshake and authentication within `connect_timeout`.
@@ -87,7 +91,9 @@ async fn log_in_untimed(
     host: &str,
 ) -> Result<LoggedIn, LoginError> {
     let nonce = random_nonce();
-    let mut offered = SERVER_CAPABILITIES;
+    let algorithms = shared.instance.globals().get("protocol_compression_algorithms").map(|value| value.show());
+    let algorithms = algorithms.as_deref().unwrap_or("uncompressed");
+    let mut offered = SERVER_CAPABILITIES | Algorithm::capabilities(algorithms);
     offered.set(CapabilityFlags::CLIENT_SSL, shared.tls.is_some());
     io.write(&greeting(VERSION, id, &nonce, DEFAULT_PLUGIN, offered));
     io.flush().await?;
@@ -106,8 +112,9 @@ async fn log_in_untimed(
         return Err(Error::SecureTransportRequired.into());
     }
     let capabilities = response.capabilities & offered;
+    let compression = Algorithm::negotiate(algorithms, response.capabilities, response.zstd_level)?;
     let authenticated = authenticate(shared, io, &response, host, Some(nonce)).await?;
-    Ok(logged_in(io, response, authenticated, capabilities, host))
+    Ok(LoggedIn { compression, ..logged_in(io, response, authenticated, capabilities, host) })
 }
 
 fn logged_in(
@@ -129,7 +136,7 @@ fn logged_in(
         interactive: capabilities.contains(CapabilityFlags::CLIENT_INTERACTIVE),
         tls: io.tls_details(),
     };
-    LoggedIn { capabilities, login, database: response.database }
+    LoggedIn { capabilities, login, database: response.database, compression: None }
 }
 
 /// Authenticates COM_CHANGE_USER. The client's response is for the original challenge, which is not retained,

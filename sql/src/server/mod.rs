@@ -7,6 +7,7 @@
 mod auth;
 mod codec;
 mod command;
+mod compression;
 mod connection;
 mod handshake;
 mod login;

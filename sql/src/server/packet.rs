@@ -2,7 +2,8 @@
 //! bytes continues in the next packet.
 //!
 //! Each connection has one input and one output buffer. Nothing is written before [`PacketIo::flush`], unless
-//! the output buffer exceeds [`OUT_BYTES_MAX`].
+//! the output buffer exceeds [`OUT_BYTES_MAX`]. With compression, the packets travel inside the frames of
+//! [`super::compression`].
 
 use std::io;
 use std::time::Duration;
@@ -12,6 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+
+use super::compression::{Algorithm, FRAME_DATA_BYTES_MAX, FRAME_HEADER_BYTES, FrameCodec, FrameHeader};
 
 /// The longest payload one packet carries; a packet of exactly this length is continued by the next.
 pub const PACKET_PAYLOAD_BYTES_MAX: usize = 0xff_ffff;
@@ -44,6 +47,9 @@ pub enum PacketError {
         /// The received sequence number.
         got: u8,
     },
+    /// A frame cannot be decompressed. Report the error, then close the connection.
+    #[error("corrupt compressed frame")]
+    CorruptFrame,
     /// No packet arrived within the timeout.
     #[error("no packet within the time limit")]
     TimedOut,
@@ -56,9 +62,89 @@ enum Stream {
     Upgrading,
 }
 
+impl Stream {
+    async fn read_buf(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
+        match self {
+            Stream::Plain(stream) => stream.read_buf(buffer).await,
+            Stream::Tls(stream) => stream.read_buf(buffer).await,
+            Stream::Upgrading => Ok(0),
+        }
+    }
+
+    /// Reads until `buffer` holds `bytes`.
+    async fn fill(&mut self, buffer: &mut BytesMut, bytes: usize) -> io::Result<()> {
+        while buffer.len() < bytes {
+            let missing = bytes - buffer.len();
+            // Do not trust the announced length: grow the buffer by doubling as data arrives.
+            buffer.reserve(missing.min(buffer.len().max(READ_BYTES)));
+            if self.read_buf(buffer).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Stream::Plain(stream) => stream.write_all(bytes).await,
+            Stream::Tls(stream) => {
+                stream.write_all(bytes).await?;
+                stream.flush().await
+            }
+            Stream::Upgrading => Err(io::ErrorKind::NotConnected.into()),
+        }
+    }
+}
+
+/// The state of a compressed connection.
+struct Frames {
+    codec: FrameCodec,
+    /// Received bytes that have not been decompressed yet.
+    input: BytesMut,
+    /// The sequence number of the next frame, in either direction.
+    sequence: u8,
+}
+
+impl Frames {
+    /// Reads frames until `data` holds `bytes`.
+    async fn fill(&mut self, stream: &mut Stream, data: &mut BytesMut, bytes: usize) -> Result<(), PacketError> {
+        while data.len() < bytes {
+            stream.fill(&mut self.input, FRAME_HEADER_BYTES).await?;
+            let header = FrameHeader::decode(&self.input);
+            if header.sequence != self.sequence {
+                return Err(PacketError::OutOfOrder { expected: self.sequence, got: header.sequence });
+            }
+            stream.fill(&mut self.input, FRAME_HEADER_BYTES + header.body_bytes).await?;
+            self.sequence = self.sequence.wrapping_add(1);
+            let frame = self.input.split_to(FRAME_HEADER_BYTES + header.body_bytes);
+            if !self.codec.decode(&header, &frame[FRAME_HEADER_BYTES..], data) {
+                return Err(PacketError::CorruptFrame);
+            }
+            if header.data_bytes > FRAME_DATA_BYTES_MAX {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_all(&mut self, stream: &mut Stream, data: &[u8]) -> io::Result<()> {
+        for part in data.chunks(FRAME_DATA_BYTES_MAX) {
+            let frame = self.codec.encode(part, self.sequence);
+            self.sequence = self.sequence.wrapping_add(1);
+            stream.write_all(&frame).await?;
+            if part.len() >= OUT_BYTES_MAX {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+}
+
 /// A connection's stream with its input and output buffers.
 pub struct PacketIo {
     stream: Stream,
+    /// Present once compression has started.
+    frames: Option<Box<Frames>>,
     input: BytesMut,
     out: Vec<u8>,
     sequence: u8,
@@ -74,6 +160,7 @@ impl PacketIo {
     pub fn new(stream: TcpStream, payload_bytes_max: usize) -> PacketIo {
         PacketIo {
             stream: Stream::Plain(stream),
+            frames: None,
             input: BytesMut::new(),
             out: Vec::new(),
             sequence: 0,
@@ -88,6 +175,17 @@ impl PacketIo {
         self.payload_bytes_max = bytes;
     }
 
+    /// Compresses all further traffic. The output buffer must be empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the compression contexts cannot be created.
+    pub fn start_compression(&mut self, algorithm: Algorithm) -> io::Result<()> {
+        let codec = FrameCodec::new(algorithm)?;
+        self.frames = Some(Box::new(Frames { codec, input: std::mem::take(&mut self.input), sequence: 0 }));
+        Ok(())
+    }
+
     /// Starts a new command: resets the sequence number and frees oversized buffers.
     pub fn begin_command(&mut self) {
         self.sequence = 0;
@@ -96,6 +194,12 @@ impl PacketIo {
         }
         if self.input.is_empty() && self.input.capacity() > IDLE_BUFFER_BYTES_MAX {
             self.input = BytesMut::new();
+        }
+        if let Some(frames) = &mut self.frames {
+            frames.sequence = 0;
+            if frames.input.is_empty() {
+                frames.input = BytesMut::new();
+            }
         }
     }
 
@@ -115,7 +219,7 @@ impl PacketIo {
     ///
     /// # Errors
     ///
-    /// Fails on an I/O error, an oversized payload or a wrong sequence number.
+    /// Fails on an I/O error, an oversized payload, a wrong sequence number or a corrupt frame.
     pub async fn read(&mut self) -> Result<Bytes, PacketError> {
         let (first, mut more) = self.read_one(0).await?;
         if !more {
@@ -136,7 +240,8 @@ impl PacketIo {
         let length =
             usize::from(self.input[0]) | usize::from(self.input[1]) << 8 | usize::from(self.input[2]) << 16;
         let got = self.input[3];
-        if got != self.sequence {
+        // Clients disagree on the numbering of packets inside frames, so only the frames are checked.
+        if got != self.sequence && self.frames.is_none() {
             return Err(PacketError::OutOfOrder { expected: self.sequence, got });
         }
         self.sequence = self.sequence.wrapping_add(1);
@@ -151,20 +256,13 @@ impl PacketIo {
 
     /// Reads until `input` holds `bytes`.
     async fn fill(&mut self, bytes: usize) -> Result<(), PacketError> {
-        while self.input.len() < bytes {
-            let missing = bytes - self.input.len();
-            // Do not trust the announced length: grow the buffer by doubling as data arrives.
-            self.input.reserve(missing.min(self.input.len().max(READ_BYTES)));
-            let read = match &mut self.stream {
-                Stream::Plain(stream) => stream.read_buf(&mut self.input).await?,
-                Stream::Tls(stream) => stream.read_buf(&mut self.input).await?,
-                Stream::Upgrading => 0,
-            };
-            if read == 0 {
-                return Err(PacketError::Io(io::ErrorKind::UnexpectedEof.into()));
-            }
-        }
-        Ok(())
+        let Some(frames) = &mut self.frames else {
+            return Ok(self.stream.fill(&mut self.input, bytes).await?);
+        };
+        let filled = Box::pin(frames.fill(&mut self.stream, &mut self.input, bytes)).await;
+        // As in MySQL, the packets of a response are numbered from the number of its first frame.
+        self.sequence = frames.sequence;
+        filled
     }
 
     /// Starts a packet; the caller appends its payload to the returned buffer and calls [`PacketIo::end_packet`].
@@ -239,13 +337,9 @@ impl PacketIo {
         if !self.out.is_empty() {
             self.response_sequence = None;
         }
-        match &mut self.stream {
-            Stream::Plain(stream) => stream.write_all(&self.out).await?,
-            Stream::Tls(stream) => {
-                stream.write_all(&self.out).await?;
-                stream.flush().await?;
-            }
-            Stream::Upgrading => return Err(io::ErrorKind::NotConnected.into()),
+        match &mut self.frames {
+            None => self.stream.write_all(&self.out).await?,
+            Some(frames) => Box::pin(frames.write_all(&mut self.stream, &self.out)).await?,
         }
         self.out.clear();
         Ok(())
@@ -310,12 +404,7 @@ impl PacketIo {
             while remaining > 0 {
                 self.input.clear();
                 self.input.reserve(READ_BYTES);
-                let read = match &mut self.stream {
-                    Stream::Plain(stream) => stream.read_buf(&mut self.input).await,
-                    Stream::Tls(stream) => stream.read_buf(&mut self.input).await,
-                    Stream::Upgrading => return,
-                };
-                match read {
+                match self.stream.read_buf(&mut self.input).await {
                     Ok(read) if read > 0 => remaining = remaining.saturating_sub(read),
                     _ => return,
                 }
@@ -366,6 +455,23 @@ mod tests {
             written.unwrap();
             assert!(read.unwrap() == payload, "payload of {length} bytes differs");
             assert_eq!(writer.sequence, if length < PACKET_PAYLOAD_BYTES_MAX { 1 } else { 2 });
+        }
+    }
+
+    #[tokio::test]
+    async fn packets_span_compressed_frames() {
+        for algorithm in [Algorithm::Zlib, Algorithm::Zstd { level: 1 }] {
+            let (mut writer, client) = pair().await;
+            let mut reader = PacketIo::new(client, 64 << 20);
+            writer.start_compression(algorithm).unwrap();
+            reader.start_compression(algorithm).unwrap();
+            let long: Vec<u8> = (0..2 * FRAME_DATA_BYTES_MAX).map(|i| (i % 251) as u8).collect();
+            writer.write(b"a");
+            writer.write(&long);
+            writer.flush().await.unwrap();
+            assert_eq!(&reader.read().await.unwrap()[..], b"a");
+            assert!(reader.read().await.unwrap() == long);
+            assert_eq!(reader.sequence, 3);
         }
     }
 

@@ -193,11 +193,18 @@ impl Environment for SessionState {
         }
     }
 
-    fn status(&self, _scope: VariableScope) -> Vec<(String, String)> {
+    fn status(&self, scope: VariableScope) -> Vec<(String, String)> {
         let mut status = self.instance.status();
         let (version, cipher) = self.tls.clone().unwrap_or_default();
         status.push(("Ssl_cipher".to_owned(), cipher));
         status.push(("Ssl_version".to_owned(), version));
+        if !matches!(scope, VariableScope::Global) {
+            let compression = self.connection.compression.get().copied();
+            let (algorithm, level) = compression.unwrap_or_default();
+            status.push(("Compression".to_owned(), if compression.is_some() { "ON" } else { "OFF" }.to_owned()));
+            status.push(("Compression_algorithm".to_owned(), algorithm.to_owned()));
+            status.push(("Compression_level".to_owned(), level.to_string()));
+        }
         status.sort();
         status
     }

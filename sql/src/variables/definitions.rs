@@ -199,7 +199,7 @@ pub const VARIABLES: &[Variable] = &[
     fixed("gtid_owned", Text, ""),
     // The value set by a dump is stored but has no effect.
     global("gtid_purged", Text, ""),
-    fixed("have_compress", Text, "NO"),
+    fixed("have_compress", Text, "YES"),
     fixed("have_dynamic_loading", Text, "NO"),
     fixed("have_geometry", Text, "NO"),
     fixed("have_openssl", Text, "YES"),
@@ -328,6 +328,7 @@ pub const VARIABLES: &[Variable] = &[
     both("print_identified_with_as_hex", Bool, "OFF"),
     both("profiling", FixedBool, "OFF"),
     both("profiling_history_size", UInt(0, 100), "15"),
+    global("protocol_compression_algorithms", Set(&["zlib", "zstd", "uncompressed"]), "zlib,zstd,uncompressed"),
     fixed("protocol_version", ANY, "10"),
     session("proxy_user", Text, ""),
     session("pseudo_replica_mode", Bool, "OFF"),
