@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
-use rutile_expr::types::{Collation, Datum, FieldType};
+use rutile_expr::types::Datum;
 
 use super::codec::PayloadReader;
 use super::connection::{AfterCommand, ClientStatement, Conn, ConnectionError};
 use super::handshake::ChangeUser;
 use super::login::{LoginError, change_user};
-use super::params::{decode_attributes, decode_execute, decode_long_data};
+use super::params::{Signature, decode_attributes, decode_execute, decode_long_data};
 use super::response::{write_column, write_end, write_eof, write_error, write_field_list_column, write_ok};
 use super::resultset::RowFormat;
 use crate::session::planning::non_prepared::PlanCacheHit;
@@ -19,7 +19,7 @@ use crate::session::{OkInfo, StatementRequest};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_first;
-use rutile_planner::plan::OutputColumn;
+use rutile_planner::plan::{DerivedParam, OutputColumn};
 
 const COM_QUIT: u8 = 1;
 const COM_INIT_DB: u8 = 2;
@@ -228,7 +228,7 @@ impl Conn {
             Ok(id) => id,
             Err(error) => return self.error(&error),
         };
-        let Ok(prepared) = self.session.prepared.get(id, "mysqld_stmt_prepare") else { return };
+        let Some(prepared) = self.session.prepared.peek(id) else { return };
         let (params, columns) = (prepared.params, Arc::clone(&prepared.columns));
         let long_data = (0..params).map(|_| None).collect();
         self.statements.insert(id, ClientStatement { long_data, ..ClientStatement::default() });
@@ -243,8 +243,11 @@ impl Conn {
         let eof = !self.capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF);
         let status = self.session.status();
         if params > 0 {
-            let placeholder = OutputColumn::computed(0, "?", FieldType::varchar(0, Collation::Binary));
-            (0..params).for_each(|_| write_column(&mut self.io, &placeholder, settings.results));
+            for index in 0..params {
+                let derived = prepared.derived_params.get(index).and_then(Option::as_ref);
+                let ty = derived.map_or_else(DerivedParam::default_type, |derived| derived.ty.clone());
+                write_column(&mut self.io, &OutputColumn::computed(0, "?", ty), settings.results);
+            }
             if eof {
                 write_eof(&mut self.io, status, 0);
             }
@@ -283,8 +286,9 @@ impl Conn {
         }
         let with_attributes = self.capabilities.contains(CapabilityFlags::CLIENT_QUERY_ATTRIBUTES);
         let (types, long_data) = (&mut state.types, &mut state.long_data);
-        let execute =
-            decode_execute(&body[4..], prepared.params, types, long_data, charset, with_attributes)?;
+        let signature = Signature { count: prepared.params, derived: &prepared.derived_params };
+        let execute = decode_execute(&body[4..], signature, types, long_data, charset, with_attributes)
+            .inspect_err(|_| long_data.fill(None))?;
         let request = StatementRequest {
             text: prepared.text.clone(),
             params: execute.params,

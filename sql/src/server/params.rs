@@ -3,10 +3,12 @@
 
 use bytes::Bytes;
 use mysql_common::constants::ColumnType;
-use rutile_expr::types::{Charset, Datum, Duration, Time};
+use rutile_expr::types::field_type::Family;
+use rutile_expr::types::{Charset, Datum, Decimal, Duration, MysqlType, Time};
 
 use super::codec::PayloadReader;
 use rutile_error::{Error, Result};
+use rutile_planner::plan::DerivedParam;
 
 /// A parameter's type as the client bound it.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -21,6 +23,15 @@ pub struct BoundTypes {
     types: Vec<ParamType>,
     /// Attribute names. Parameters have empty names.
     names: Vec<String>,
+}
+
+/// The parameters that a statement takes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Signature<'a> {
+    /// The number of `?` placeholders.
+    pub count: usize,
+    /// The types derived at prepare time, if any.
+    pub derived: &'a [Option<DerivedParam>],
 }
 
 /// Query attributes: named values that the client attaches to a statement.
@@ -46,11 +57,11 @@ pub struct Execute {
 ///
 /// # Errors
 ///
-/// Returns `MalformedPacket` for a truncated or invalid payload, or `WrongArguments` for missing types or
-/// invalid values.
+/// Returns `MalformedPacket` for a truncated or invalid payload, `WrongArguments` for a missing or unknown
+/// type, or `ValueOutOfRange` for an invalid date or time.
 pub fn decode_execute(
     payload: &[u8],
-    count: usize,
+    signature: Signature<'_>,
     bound: &mut BoundTypes,
     long_data: &mut [Option<Vec<u8>>],
     charset: Charset,
@@ -60,14 +71,15 @@ pub fn decode_execute(
     let flags = reader.u8()?;
     let _iterations = reader.u32()?;
     let cursor = flags & 1 != 0;
+    let count = signature.count;
     let total = match with_attributes && (count > 0 || flags & PARAMETER_COUNT_AVAILABLE != 0) {
         true => usize::try_from(reader.lenenc_int()?).map_err(|_| Error::MalformedPacket)?,
         false => count,
     };
     if total < count {
-        return Err(Error::WrongArguments { to: "mysqld_stmt_execute".to_owned() });
+        return Err(wrong_arguments());
     }
-    let mut params = read_values(&mut reader, total, bound, long_data, charset, with_attributes)?;
+    let mut params = read_values(&mut reader, total, signature, bound, long_data, charset, with_attributes)?;
     let attributes = bound.names.iter().skip(count).cloned().zip(params.drain(count..)).collect();
     Ok(Execute { cursor, params, attributes })
 }
@@ -82,15 +94,25 @@ pub fn decode_attributes(payload: &mut Bytes, charset: Charset) -> Result<Attrib
     let count = usize::try_from(reader.lenenc_int()?).map_err(|_| Error::MalformedPacket)?;
     let _sets = reader.lenenc_int()?;
     let mut bound = BoundTypes::default();
-    let values = read_values(&mut reader, count, &mut bound, &mut [], charset, true)?;
+    let values = read_values(&mut reader, count, Signature::default(), &mut bound, &mut [], charset, true)?;
     let text_offset = payload.len() - reader.rest().len();
     *payload = payload.slice(text_offset..);
     Ok(bound.names.into_iter().zip(values).collect())
 }
 
+fn wrong_arguments() -> Error {
+    Error::WrongArguments { to: "mysqld_stmt_execute".to_owned() }
+}
+
+fn out_of_range(kind: &str) -> Error {
+    Error::ValueOutOfRange { kind: kind.to_owned(), expression: "set_parameter_value".to_owned() }
+}
+
+/// Reads `count` values: the parameters of `signature`, then the attributes.
 fn read_values(
     reader: &mut PayloadReader<'_>,
     count: usize,
+    signature: Signature<'_>,
     bound: &mut BoundTypes,
     long_data: &mut [Option<Vec<u8>>],
     charset: Charset,
@@ -104,7 +126,7 @@ fn read_values(
         *bound = BoundTypes::default();
         for _ in 0..count {
             let [tp, flag] = reader.array()?;
-            let tp = ColumnType::try_from(tp).map_err(|_| Error::MalformedPacket)?;
+            let tp = ColumnType::try_from(tp).map_err(|_| wrong_arguments())?;
             bound.types.push(ParamType { tp, unsigned: flag & 0x80 != 0 });
             if named {
                 let name = reader.lenenc_bytes()?;
@@ -112,32 +134,43 @@ fn read_values(
             }
         }
     }
-    if bound.types.len() != count {
-        return Err(Error::WrongArguments { to: "mysqld_stmt_execute".to_owned() });
+    // A NULL parameter needs no type. Connector/J sends no types as long as all values have been NULL.
+    if count > bound.types.len().max(signature.count) {
+        return Err(wrong_arguments());
     }
-    let value =
-        |(index, param_type): (usize, &ParamType)| match long_data.get_mut(index).and_then(Option::take) {
-            Some(bytes) => Ok(text_or_bytes(*param_type, &bytes, charset)),
+    let value = |index: usize| {
+        let param_type = bound.types.get(index).copied().ok_or_else(wrong_arguments);
+        match long_data.get_mut(index).and_then(Option::take) {
+            Some(bytes) => Ok(text_or_bytes(param_type?, &bytes, charset)),
             None if nulls[index / 8] & (1 << (index % 8)) != 0 => Ok(Datum::Null),
-            None => read_value(reader, *param_type, charset),
-        };
-    bound.types.iter().enumerate().map(value).collect()
+            None => {
+                read_value(reader, param_type?, signature.derived.get(index).and_then(Option::as_ref), charset)
+            }
+        }
+    };
+    (0..count).map(value).collect()
 }
 
 fn text_or_bytes(param_type: ParamType, bytes: &[u8], charset: Charset) -> Datum {
     use ColumnType as C;
     let blob = matches!(
         param_type.tp,
-        C::MYSQL_TYPE_TINY_BLOB | C::MYSQL_TYPE_MEDIUM_BLOB | C::MYSQL_TYPE_LONG_BLOB | C::MYSQL_TYPE_BLOB
+        C::MYSQL_TYPE_TINY_BLOB | C::MYSQL_TYPE_MEDIUM_BLOB | C::MYSQL_TYPE_LONG_BLOB | C::MYSQL_TYPE_BLOB | C::MYSQL_TYPE_VECTOR
     );
-    match charset.decode(bytes) {
-        Some(text) if !blob => Datum::String(text.into_owned()),
-        _ => Datum::Bytes(bytes.to_vec()),
+    match if blob { None } else { charset.decode(bytes) } {
+        Some(text) => Datum::String(text.into_owned()),
+        None => Datum::Bytes(bytes.to_vec()),
     }
 }
 
-fn read_value(reader: &mut PayloadReader<'_>, param_type: ParamType, charset: Charset) -> Result<Datum> {
+fn read_value(
+    reader: &mut PayloadReader<'_>,
+    param_type: ParamType,
+    derived: Option<&DerivedParam>,
+    charset: Charset,
+) -> Result<Datum> {
     use ColumnType as C;
+    let assigned_to = derived.filter(|derived| derived.is_assigned).map(|derived| derived.ty.family());
     let unsigned = param_type.unsigned;
     let int = |signed: i64, bits: u64| if unsigned { Datum::UInt(bits) } else { Datum::Int(signed) };
     Ok(match param_type.tp {
@@ -158,20 +191,35 @@ fn read_value(reader: &mut PayloadReader<'_>, param_type: ParamType, charset: Ch
             let value = reader.u64()?;
             int(value as i64, value)
         }
-        C::MYSQL_TYPE_FLOAT => {
-            // Convert through the shortest decimal text, which is the value that the client meant, rather
-            // than widening the binary value.
-            let value = f32::from_le_bytes(reader.array()?);
-            Datum::Double(ryu::Buffer::new().format(value).parse().unwrap_or(f64::from(value)))
-        }
+        C::MYSQL_TYPE_FLOAT => Datum::Double(f64::from(f32::from_le_bytes(reader.array()?))),
         C::MYSQL_TYPE_DOUBLE => Datum::Double(f64::from_le_bytes(reader.array()?)),
-        C::MYSQL_TYPE_DATE | C::MYSQL_TYPE_DATETIME | C::MYSQL_TYPE_TIMESTAMP => {
-            Datum::Time(read_datetime(reader)?)
+        C::MYSQL_TYPE_DATE => date_value(read_datetime(reader, "DATE")?.0.to_date(), derived),
+        // The value of a parameter has six fractional digits, but a whole second is stored in a string without
+        // them.
+        C::MYSQL_TYPE_DATETIME | C::MYSQL_TYPE_TIMESTAMP => match read_datetime(reader, "DATETIME")? {
+            (time, Some(offset_minutes)) => Datum::String(format_with_offset(time, offset_minutes)),
+            (time, None) if assigned_to == Some(Family::String) && time.micros() == 0 => {
+                Datum::String(time.format_datetime(0))
+            }
+            (time, None) => Datum::Time(time),
+        },
+        C::MYSQL_TYPE_TIME => match read_time(reader)? {
+            time if assigned_to == Some(Family::String) && time.micros() == 0 => Datum::String(time.format(0)),
+            time => Datum::Duration(time),
+        },
+        C::MYSQL_TYPE_DECIMAL | C::MYSQL_TYPE_NEWDECIMAL => {
+            let text = String::from_utf8_lossy(reader.lenenc_bytes()?);
+            match assigned_to {
+                // A plan is built for one precision and scale, but takes any text, and these columns store the
+                // same value from both.
+                Some(Family::Decimal | Family::Double) => Datum::String(text.into_owned()),
+                _ => {
+                    let prefix = Decimal::parse_prefix(text.trim_start());
+                    Datum::Decimal(prefix.map_or(Decimal::from_i128(0, 0), |(value, _)| value))
+                }
+            }
         }
-        C::MYSQL_TYPE_TIME => Datum::Duration(read_time(reader)?),
-        C::MYSQL_TYPE_DECIMAL
-        | C::MYSQL_TYPE_NEWDECIMAL
-        | C::MYSQL_TYPE_VARCHAR
+        C::MYSQL_TYPE_VARCHAR
         | C::MYSQL_TYPE_BIT
         | C::MYSQL_TYPE_ENUM
         | C::MYSQL_TYPE_SET
@@ -182,40 +230,53 @@ fn read_value(reader: &mut PayloadReader<'_>, param_type: ParamType, charset: Ch
         | C::MYSQL_TYPE_VAR_STRING
         | C::MYSQL_TYPE_STRING
         | C::MYSQL_TYPE_GEOMETRY
+        | C::MYSQL_TYPE_VECTOR
         | C::MYSQL_TYPE_JSON => text_or_bytes(param_type, reader.lenenc_bytes()?, charset),
-        _ => return Err(Error::MalformedPacket),
+        _ => return Err(wrong_arguments()),
     })
 }
 
-fn read_datetime(reader: &mut PayloadReader<'_>) -> Result<Time> {
+/// Converts a DATE parameter to the form that its context needs. A `Datum::Time` parameter is a DATETIME, so
+/// it would gain a time of day as a string or a number.
+fn date_value(date: Time, derived: Option<&DerivedParam>) -> Datum {
+    match derived.map(|derived| &derived.ty) {
+        Some(ty) if ty.is_temporal() || ty.tp == MysqlType::Year => Datum::Time(date),
+        Some(ty) if ty.is_numeric() => Datum::Int(date.date_number()),
+        _ => Datum::String(date.format_date()),
+    }
+}
+
+/// Formats a DATETIME with a time zone offset, which conversions to a temporal type apply.
+fn format_with_offset(time: Time, offset_minutes: i16) -> String {
+    let (sign, minutes) = (if offset_minutes < 0 { '-' } else { '+' }, offset_minutes.unsigned_abs());
+    let text = time.format_datetime(if time.micros() == 0 { 0 } else { 6 });
+    format!("{text}{sign}{:02}:{:02}", minutes / 60, minutes % 60)
+}
+
+/// Reads a DATE or DATETIME, as named by `kind`, and its time zone offset in minutes if it has one.
+fn read_datetime(reader: &mut PayloadReader<'_>, kind: &str) -> Result<(Time, Option<i16>)> {
     let length = reader.u8()?;
-    if !matches!(length, 0 | 4 | 7 | 11) {
+    if !matches!(length, 0 | 4 | 7 | 11 | 13) {
         return Err(Error::MalformedPacket);
     }
     if length == 0 {
-        return Ok(Time(0));
+        return Ok((Time(0), None));
     }
     let (year, month, day) = (reader.u16()?, reader.u8()?, reader.u8()?);
     let (mut hour, mut minute, mut second, mut micros) = (0, 0, 0, 0);
     if length >= 7 {
         (hour, minute, second) = (reader.u8()?, reader.u8()?, reader.u8()?);
     }
-    if length == 11 {
+    if length >= 11 {
         micros = reader.u32()?;
     }
+    let offset_minutes = if length == 13 { Some(reader.u16()? as i16) } else { None };
     let in_range = year <= 9999 && month <= 12 && day <= 31 && hour < 24 && minute < 60 && second < 60;
     if !in_range || micros > 999_999 {
-        return Err(Error::WrongArguments { to: "mysqld_stmt_execute".to_owned() });
+        return Err(out_of_range(kind));
     }
-    Ok(Time::datetime(
-        u32::from(year),
-        u32::from(month),
-        u32::from(day),
-        u32::from(hour),
-        u32::from(minute),
-        u32::from(second),
-        micros,
-    ))
+    let time = Time::datetime(year.into(), month.into(), day.into(), hour.into(), minute.into(), second.into(), micros);
+    Ok((time, offset_minutes))
 }
 
 fn read_time(reader: &mut PayloadReader<'_>) -> Result<Duration> {
@@ -232,7 +293,7 @@ fn read_time(reader: &mut PayloadReader<'_>) -> Result<Duration> {
     let micros = if length == 12 { reader.u32()? } else { 0 };
     let hours = u64::from(days) * 24 + u64::from(hour);
     Duration::from_parts(negative, hours, u32::from(minute), u32::from(second), micros)
-        .ok_or_else(|| Error::WrongArguments { to: "mysqld_stmt_execute".to_owned() })
+        .ok_or_else(|| out_of_range("TIME"))
 }
 
 /// Decodes COM_STMT_SEND_LONG_DATA into the statement ID, the parameter index and a chunk of the value.
@@ -250,6 +311,11 @@ pub fn decode_long_data(payload: &Bytes) -> Result<(u32, usize, &[u8])> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rutile_expr::types::FieldType;
+
+    fn params(count: usize) -> Signature<'static> {
+        Signature { count, derived: &[] }
+    }
 
     /// `EXECUTE` with a BIGINT of 7, a NULL and a string `ab`, types bound or not.
     fn payload(bound: bool) -> Vec<u8> {
@@ -264,14 +330,40 @@ mod tests {
     #[test]
     fn omitted_types_are_reused() {
         let mut types = BoundTypes::default();
-        let unbound = decode_execute(&payload(false), 3, &mut types, &mut [], Charset::Utf8mb4, false);
+        let unbound = decode_execute(&payload(false), params(3), &mut types, &mut [], Charset::Utf8mb4, false);
         assert_eq!(unbound, Err(Error::WrongArguments { to: "mysqld_stmt_execute".to_owned() }));
         let expected = vec![Datum::Int(7), Datum::Null, Datum::String("ab".to_owned())];
         for bound in [true, false, false] {
             let execute =
-                decode_execute(&payload(bound), 3, &mut types, &mut [], Charset::Utf8mb4, false).unwrap();
+                decode_execute(&payload(bound), params(3), &mut types, &mut [], Charset::Utf8mb4, false).unwrap();
             assert_eq!(execute, Execute { cursor: false, params: expected.clone(), attributes: vec![] });
         }
+    }
+
+    #[test]
+    fn null_needs_no_type() {
+        let payload = [0, 1, 0, 0, 0, 0b11, 0];
+        let execute =
+            decode_execute(&payload, params(2), &mut BoundTypes::default(), &mut [], Charset::Utf8mb4, false);
+        assert_eq!(execute.unwrap().params, [Datum::Null, Datum::Null]);
+    }
+
+    #[test]
+    fn values_take_the_form_of_their_destination() {
+        use ColumnType as C;
+        let read = |tp, bytes: &[u8], to: Option<FieldType>| {
+            let derived = to.map(|ty| DerivedParam { ty, is_assigned: true });
+            let param_type = ParamType { tp, unsigned: false };
+            read_value(&mut PayloadReader::new(bytes), param_type, derived.as_ref(), Charset::Utf8mb4).unwrap()
+        };
+        let text = || Some(DerivedParam::default_type());
+        let date = [4, 0xe4, 7, 1, 2];
+        assert_eq!(read(C::MYSQL_TYPE_DATE, &date, text()), Datum::from("2020-01-02"));
+        assert_eq!(read(C::MYSQL_TYPE_DATE, &date, Some(FieldType::bigint())), Datum::Int(20_200_102));
+        assert_eq!(read(C::MYSQL_TYPE_DATETIME, &date, text()), Datum::from("2020-01-02 00:00:00"));
+        let with_offset = [13, 0xe4, 7, 1, 2, 3, 4, 5, 0, 0, 0, 0, 0xa6, 0xff];
+        assert_eq!(read(C::MYSQL_TYPE_DATETIME, &with_offset, None), Datum::from("2020-01-02 03:04:05-01:30"));
+        assert_eq!(read(C::MYSQL_TYPE_NEWDECIMAL, b"\x041.50", None), Datum::Decimal(Decimal::from_i128(150, 2)));
     }
 
     #[test]
@@ -280,7 +372,7 @@ mod tests {
         payload.push(200);
         let mut long = [Some(vec![1, 0xff]), None];
         let execute =
-            decode_execute(&payload, 2, &mut BoundTypes::default(), &mut long, Charset::Utf8mb4, false)
+            decode_execute(&payload, params(2), &mut BoundTypes::default(), &mut long, Charset::Utf8mb4, false)
                 .unwrap();
         assert_eq!(execute.params, [Datum::Bytes(vec![1, 0xff]), Datum::UInt(200)]);
         assert!(execute.cursor);
@@ -291,7 +383,7 @@ mod tests {
         let payload = payload(true);
         for length in 0..payload.len() {
             let mut bound = BoundTypes::default();
-            let execute = decode_execute(&payload[..length], 3, &mut bound, &mut [], Charset::Utf8mb4, false);
+            let execute = decode_execute(&payload[..length], params(3), &mut bound, &mut [], Charset::Utf8mb4, false);
             assert!(execute.is_err(), "{length}");
         }
     }
@@ -308,7 +400,7 @@ mod tests {
             assert!(decode_attributes(&mut Bytes::from_static(&text[..length]), Charset::Utf8mb4).is_err());
         }
         let payload = b"\x08\x01\0\0\0\x02\0\x01\x01\x00\0\x01\x00\x01a\x05\x06";
-        let execute = decode_execute(payload, 1, &mut BoundTypes::default(), &mut [], Charset::Utf8mb4, true);
+        let execute = decode_execute(payload, params(1), &mut BoundTypes::default(), &mut [], Charset::Utf8mb4, true);
         let execute = execute.unwrap();
         assert_eq!(execute.params, [Datum::Int(5)]);
         assert_eq!(execute.attributes, [("a".to_owned(), Datum::Int(6))]);
@@ -317,8 +409,8 @@ mod tests {
     #[test]
     fn dates_and_times_are_checked() {
         let mut reader = PayloadReader::new(&[4, 0xea, 7, 11, 23]);
-        assert_eq!(read_datetime(&mut reader).unwrap(), Time::datetime(2026, 11, 23, 0, 0, 0, 0));
-        assert!(read_datetime(&mut PayloadReader::new(&[4, 0xea, 7, 13, 23])).is_err());
+        assert_eq!(read_datetime(&mut reader, "DATE").unwrap().0, Time::datetime(2026, 11, 23, 0, 0, 0, 0));
+        assert!(read_datetime(&mut PayloadReader::new(&[4, 0xea, 7, 13, 23]), "DATE").is_err());
         assert_eq!(
             read_time(&mut PayloadReader::new(&[8, 1, 1, 0, 0, 0, 1, 1, 1])).unwrap().0,
             -(25 * 3600 + 61) * 1_000_000

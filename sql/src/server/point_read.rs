@@ -6,7 +6,7 @@ use rutile_expr::types::{Charset, FieldType};
 
 use super::codec::{PayloadReader, put_lenenc_bytes, put_lenenc_int};
 use super::connection::Conn;
-use super::params::decode_execute;
+use super::params::{Signature, decode_execute};
 use super::response::{write_column, write_end, write_eof};
 use super::resultset::{NULL_CELL, RowFormat, put_binary_int, put_text};
 use crate::session::planning::non_prepared::PlanCacheHit;
@@ -36,7 +36,8 @@ impl Conn {
         }
         let with_attributes = self.capabilities.contains(CapabilityFlags::CLIENT_QUERY_ATTRIBUTES);
         let (types, long_data) = (&mut state.types, &mut state.long_data);
-        let decoded = decode_execute(&body[4..], prepared.params, types, long_data, charset, with_attributes);
+        let signature = Signature { count: prepared.params, derived: &prepared.derived_params };
+        let decoded = decode_execute(&body[4..], signature, types, long_data, charset, with_attributes);
         let Ok(execute) = decoded else { return false };
         if execute.cursor {
             return false;

@@ -22,6 +22,7 @@ use rutile_parser::parse_first;
 use rutile_parser::stack::DEEP;
 use rutile_parser::stack::on_new_stack;
 use rutile_planner::context::StatementTxn;
+use rutile_planner::plan::DerivedParam;
 use rutile_planner::plan::Schema;
 use rutile_planner::plan::SchemaRef;
 
@@ -33,6 +34,8 @@ pub struct Prepared {
     pub text: Bytes,
     /// Number of `?` placeholders.
     pub params: usize,
+    /// The parameter types derived at prepare time; see `Plan::derived_params`.
+    pub derived_params: Vec<Option<DerivedParam>>,
     /// Depth of the syntax tree.
     pub depth: usize,
     /// Variables set by `SET_VAR` hints.
@@ -216,9 +219,9 @@ impl Session {
         if parsed.params > PARAMS_MAX {
             return Err(Error::TooManyPlaceholders);
         }
-        let columns = match parsed.depth > DEEP {
-            false => self.result_columns(&parsed.statement, parsed.params)?,
-            true => on_new_stack(|| self.result_columns(&parsed.statement, parsed.params))?,
+        let (columns, derived_params) = match parsed.depth > DEEP {
+            false => self.describe(&parsed.statement, parsed.params)?,
+            true => on_new_stack(|| self.describe(&parsed.statement, parsed.params))?,
         };
         for Warning { level, code, message } in parsed.warnings {
             self.warnings.push(level, code, message);
@@ -227,27 +230,24 @@ impl Session {
         let (params, depth, set_vars) = (parsed.params, parsed.depth, parsed.set_vars);
         let statements = &self.instance.statements;
         let summary = statements.summary(&text, self.settings().parse, self.database.as_deref());
-        Ok(Prepared { statement, text, params, depth, set_vars, columns, summary, plan: None })
+        Ok(Prepared { statement, text, params, derived_params, depth, set_vars, columns, summary, plan: None })
     }
 
-    /// Returns the result columns, as far as they are known without parameter values. As in MySQL, unresolved
-    /// names fail at prepare time.
-    fn result_columns(&self, statement: &Statement, params: usize) -> Result<SchemaRef> {
+    /// Returns the result columns, as far as they are known without parameter values, and the derived
+    /// parameter types. As in MySQL, unresolved names fail at prepare time.
+    fn describe(&self, statement: &Statement, params: usize) -> Result<(SchemaRef, Vec<Option<DerivedParam>>)> {
         let planned = matches!(
             statement,
             Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
         );
         if !planned {
-            return Ok(Schema::empty());
+            return Ok((Schema::empty(), Vec::new()));
         }
         let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
         let ctx = self.context(txn, &StatementRequest::default(), false, CancellationToken::new());
         let into = matches!(statement, Statement::Query(query) if query.into.is_some());
-        match super::planning::plan(statement, params, &ctx) {
-            Ok(_) if into => Ok(Schema::empty()),
-            Ok(plan) => Ok(plan.schema()),
-            Err(error) => Err(error),
-        }
+        let plan = super::planning::plan(statement, params, &ctx)?;
+        Ok((if into { Schema::empty() } else { plan.schema() }, plan.derived_params))
     }
 
     /// Runs `PREPARE name FROM 'text' | @var`.

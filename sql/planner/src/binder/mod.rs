@@ -14,6 +14,7 @@ pub mod dml;
 mod expr;
 pub mod hints;
 mod json;
+mod params;
 mod partition;
 mod query;
 mod resolved_names;
@@ -151,6 +152,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         found_rows_limit: None,
         subqueries: Vec::new(),
         params,
+        derived_params: Vec::new(),
         cacheable: false,
         from_binding: false,
         uses,
@@ -203,6 +205,7 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         next_id: binder.next_id,
         next_slot: binder.next_slot,
         params,
+        derived_params: binder.param_deriver.finish(),
         cacheable: binder.cacheable && !param_embedded,
         uses: Vec::new(),
     };
@@ -262,6 +265,7 @@ pub(crate) struct Binder<'a> {
     keys: Vec<aggregate::TableKeys>,
     /// Columns that window functions compute.
     window_columns: HashSet<ColumnId>,
+    param_deriver: params::ParamDeriver,
     cacheable: bool,
     /// Whether the block being bound assigns user variables. If so, they are read per row.
     assigns_user_vars: bool,
@@ -322,6 +326,7 @@ impl<'a> Binder<'a> {
             recursive_cte_count: 0,
             keys: Vec::new(),
             window_columns: HashSet::new(),
+            param_deriver: params::ParamDeriver::new(if ctx.param_types.is_empty() { params } else { 0 }),
             cacheable: true,
             assigns_user_vars: false,
             assigned_types: HashMap::new(),

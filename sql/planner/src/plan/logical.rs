@@ -461,6 +461,8 @@ pub struct BoundStatement {
     /// The first unused parameter slot.
     pub next_slot: usize,
     pub params: Vec<FieldType>,
+    /// See `Plan::derived_params`.
+    pub derived_params: Vec<Option<super::DerivedParam>>,
     /// See `Plan::cacheable`.
     pub cacheable: bool,
     pub uses: Vec<super::TableUse>,

@@ -40,6 +40,9 @@ pub struct Plan {
     pub subqueries: Vec<SubqueryPlan>,
     /// The parameter (`?`) types that the plan was built for. The slots of `subqueries` follow them.
     pub params: Vec<FieldType>,
+    /// The type of each parameter, if its context determines one. Empty unless the plan was built without
+    /// parameter values, to prepare the statement.
+    pub derived_params: Vec<Option<DerivedParam>>,
     /// False if the plan embeds a value of one execution, such as a folded `NOW()` or a user variable, and so
     /// must not be cached.
     pub cacheable: bool,
@@ -49,6 +52,21 @@ pub struct Plan {
     pub uses: Vec<TableUse>,
     /// Whether this is a query that locks rows after reading them.
     pub locks: bool,
+}
+
+/// The type that the context of a parameter (`?`) suggests.
+#[derive(Debug, Clone)]
+pub struct DerivedParam {
+    pub ty: FieldType,
+    /// Whether the value is stored as `ty` without taking part in an expression.
+    pub is_assigned: bool,
+}
+
+impl DerivedParam {
+    /// Returns the type that is reported for strings, and for parameters whose context suggests no type.
+    pub fn default_type() -> FieldType {
+        FieldType::varchar(16_383, rutile_expr::types::Collation::DEFAULT)
+    }
 }
 
 /// One access of a statement to a table. Used for privilege checks and to detect relevant schema changes.

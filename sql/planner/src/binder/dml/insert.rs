@@ -72,6 +72,8 @@ impl Binder<'_> {
                     return Err(Error::WrongValueCountOnRow { row: 1 });
                 }
                 columns.iter().try_for_each(|offset| reject_generated_value(&target.table, *offset))?;
+                let types = columns.iter().map(|offset| &target.table.columns[*offset].ty);
+                self.param_deriver.assign_selected(query, types);
                 InsertSource::Query(Box::new(plan))
             }
         };
@@ -153,6 +155,7 @@ impl Binder<'_> {
                 if !matches!(value, ast::Expr::Default(None)) {
                     reject_generated_value(table, *offset)?;
                 }
+                self.param_deriver.assign(value, &table.columns[*offset].ty);
                 values.push(match (value, &table.columns[*offset].default) {
                     (ast::Expr::Default(None), ColumnDefault::Expr(text)) => {
                         let row = self.row_columns(db, table, &table.name, 0);
@@ -255,6 +258,7 @@ impl Binder<'_> {
             if !matches!(assignment.value, ast::Expr::Default(None)) {
                 reject_generated_value(table, column)?;
             }
+            self.param_deriver.assign(&assignment.value, &table.columns[column].ty);
             let value = match (&assignment.value, &table.columns[column].default) {
                 (ast::Expr::Default(None), ColumnDefault::Expr(text)) => {
                     let row = self.row_columns(db, table, &table.name, 0);

@@ -66,6 +66,7 @@ impl Binder<'_> {
             if !matches!(assignment.value, ast::Expr::Default(None)) {
                 super::insert::reject_generated_value(&info.table, offset)?;
             }
+            self.param_deriver.assign(&assignment.value, &info.table.columns[offset].ty);
             let value = match (&assignment.value, &info.table.columns[offset].default) {
                 (ast::Expr::Default(None), ColumnDefault::Expr(text)) => {
                     let columns = info.schema.columns.iter();

@@ -191,6 +191,7 @@ impl Binder<'_> {
 
     /// Builds a call of the named function, with MySQL's type inference.
     pub(super) fn call(&self, name: &str, args: Vec<Expr>) -> Result<Expr> {
+        self.param_deriver.call(name, &args);
         Ok(registry::resolve(&self.ctx.statement.eval, name, args)?)
     }
 

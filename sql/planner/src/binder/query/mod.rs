@@ -394,6 +394,9 @@ impl Binder<'_> {
         let Some(limit) = limit else { return Ok(LimitClause::default()) };
         let chain = Rc::new(ScopeChain::default());
         let mut names = ExprScope::new(&chain, Clause::Values);
+        for number in std::iter::once(&limit.count).chain(&limit.offset) {
+            self.param_deriver.assign(number, &rutile_expr::FieldType::bigint_unsigned());
+        }
         let count = Some(self.bind_expr(&limit.count, &mut names)?);
         let offset = limit.offset.as_ref().map(|offset| self.bind_expr(offset, &mut names)).transpose()?;
         Ok(LimitClause { offset, count })
