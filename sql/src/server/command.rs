@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
-use rutile_expr::types::Datum;
+use rutile_expr::types::{Charset, Datum};
 
 use super::codec::PayloadReader;
 use super::connection::{AfterCommand, ClientStatement, Conn, ConnectionError};
-use super::handshake::ChangeUser;
+use super::handshake::{ChangeUser, decode_name};
 use super::login::{LoginError, change_user};
 use super::params::{Signature, decode_attributes, decode_execute, decode_long_data};
 use super::response::{write_column, write_end, write_eof, write_error, write_field_list_column, write_ok};
@@ -87,7 +87,10 @@ impl Conn {
     async fn simple(&mut self, command: u8, body: &Bytes) -> Result<()> {
         match command {
             COM_PING => Ok(()),
-            COM_INIT_DB => self.session.use_database(&String::from_utf8_lossy(body)).await,
+            COM_INIT_DB => {
+                let name = decode_name(body, self.session.settings().client_charset);
+                self.session.use_database(&name).await
+            }
             COM_RESET_CONNECTION => {
                 self.statements.clear();
                 self.session.reset().await
@@ -117,10 +120,7 @@ impl Conn {
             Err(error) => self.error(&error),
             Ok(()) if matches!(command, COM_SET_OPTION | COM_DEBUG | COM_FIELD_LIST) => {
                 let ok = self.session.command_ok();
-                match command {
-                    COM_FIELD_LIST => write_end(&mut self.io, self.capabilities, &ok),
-                    _ => write_eof(&mut self.io, ok.status, 0),
-                }
+                write_end(&mut self.io, self.capabilities, &ok);
             }
             Ok(()) => {
                 let ok = self.session.command_ok();
@@ -131,12 +131,19 @@ impl Conn {
 
     /// Appends an ERR packet.
     pub(super) fn error(&mut self, error: &Error) {
-        write_error(&mut self.io, self.capabilities, error);
+        let charset = self.session.settings().results.map_or(Charset::Utf8mb4, |(charset, _)| charset);
+        write_error(&mut self.io, error, charset);
     }
 
     /// Converts statement text to UTF-8. Text that is invalid in the client's character set is left
     /// unchanged.
-    fn client_text(&self, text: Bytes) -> Bytes {
+    fn client_text(&self, mut text: Bytes) -> Bytes {
+        // Some clients, such as mysqlslap, send the terminator of a C string, which MySQL ignores.
+        if let Some(last) = text.iter().rposition(|byte| !byte.is_ascii_whitespace() && *byte != b';')
+            && text[last] == 0
+        {
+            text.truncate(last);
+        }
         let charset = self.session.settings().client_charset;
         if charset.is_utf8() || text.is_ascii() {
             return text;
@@ -230,6 +237,7 @@ impl Conn {
         };
         let Some(prepared) = self.session.prepared.peek(id) else { return };
         let (params, columns) = (prepared.params, Arc::clone(&prepared.columns));
+        let warnings = self.session.warning_count();
         let long_data = (0..params).map(|_| None).collect();
         self.statements.insert(id, ClientStatement { long_data, ..ClientStatement::default() });
         let out = self.io.begin_packet();
@@ -237,7 +245,8 @@ impl Conn {
         out.extend_from_slice(&id.to_le_bytes());
         out.extend_from_slice(&(columns.len() as u16).to_le_bytes());
         out.extend_from_slice(&(params as u16).to_le_bytes());
-        out.extend_from_slice(&[0, 0, 0]);
+        out.push(0);
+        out.extend_from_slice(&warnings.to_le_bytes());
         self.io.end_packet();
         let settings = self.session.settings();
         let eof = !self.capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF);
@@ -249,13 +258,13 @@ impl Conn {
                 write_column(&mut self.io, &OutputColumn::computed(0, "?", ty), settings.results);
             }
             if eof {
-                write_eof(&mut self.io, status, 0);
+                write_eof(&mut self.io, status, warnings);
             }
         }
         if !columns.is_empty() {
             columns.columns.iter().for_each(|column| write_column(&mut self.io, column, settings.results));
             if eof {
-                write_eof(&mut self.io, status, 0);
+                write_eof(&mut self.io, status, warnings);
             }
         }
     }
@@ -382,7 +391,7 @@ impl Conn {
 
     /// Handles COM_FIELD_LIST, which clients use for name completion.
     fn field_list(&mut self, body: &Bytes) -> Result<()> {
-        let name = String::from_utf8_lossy(PayloadReader::new(body).nul_or_rest()).into_owned();
+        let name = decode_name(PayloadReader::new(body).nul_or_rest(), self.session.settings().client_charset);
         let database = self.session.database().ok_or(Error::NoDatabase)?.to_owned();
         let schema = self.session.instance().catalog.snapshot();
         let table = schema.table(&database, &name).cloned();

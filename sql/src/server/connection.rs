@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use mysql_common::constants::CapabilityFlags;
 use rutile_expr::Reservation;
+use rutile_expr::types::Charset;
 use tokio::net::TcpStream;
 
 use super::Shared;
@@ -18,7 +19,7 @@ use super::compression::Algorithm;
 use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, log_in, reject};
 use super::packet::{PacketError, PacketIo};
 use super::params::BoundTypes;
-use super::response::{write_error, write_ok};
+use super::response::write_ok;
 use crate::instance::Counters;
 use crate::session::Session;
 use rutile_error::Error;
@@ -91,16 +92,17 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
         Ok(connection) => connection,
         Err(error) => {
             Counters::increment(&counters.aborted_connects);
-            return reject(&mut io, &error).await;
+            return reject(&mut io, &error, Charset::Utf8mb4).await;
         }
     };
-    let logged_in = match log_in(&shared, &mut io, connection.id, &host).await {
+    let mut charset = Charset::Utf8mb4;
+    let logged_in = match log_in(&shared, &mut io, connection.id, &host, &mut charset).await {
         Ok(logged_in) => logged_in,
         Err(reason) => {
             Counters::increment(&counters.aborted_connects);
             shared.instance.disconnect(connection.id);
             if let LoginError::Rejected(error) = reason {
-                reject(&mut io, &error).await;
+                reject(&mut io, &error, charset).await;
             }
             return;
         }
@@ -116,7 +118,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
                 conn.run().await;
             }
         }
-        Err(error) => reject(&mut conn.io, &error).await,
+        Err(error) => reject(&mut conn.io, &error, charset).await,
     }
     conn.io.shutdown().await;
     conn.session.close().await;
@@ -197,7 +199,7 @@ impl Conn {
     }
 
     async fn send_final_error(&mut self, error: &Error) {
-        write_error(&mut self.io, self.capabilities, error);
+        self.error(error);
         let _ = self.io.flush().await;
     }
 }

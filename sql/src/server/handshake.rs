@@ -1,10 +1,13 @@
 //! Connection phase packets: the initial handshake, the SSL request and the handshake response.
 
+use std::borrow::Cow;
+
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
 
 use super::auth::NONCE_BYTES;
 use super::codec::PayloadReader;
 use rutile_error::{Error, Result};
+use rutile_expr::types::{Charset, Collation};
 
 /// The server's capabilities, apart from TLS and compression.
 pub const SERVER_CAPABILITIES: CapabilityFlags = CapabilityFlags::from_bits_truncate(
@@ -92,7 +95,18 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+/// Decodes a name that the client sent in `charset`. Invalid bytes become replacement characters.
+pub fn decode_name(bytes: &[u8], charset: Charset) -> String {
+    charset.decode(bytes).map_or_else(|| text(bytes), Cow::into_owned)
+}
+
 impl HandshakeResponse {
+    /// Returns the character set of the names in the response.
+    pub fn charset(&self) -> Charset {
+        let charset = Collation::from_id(self.collation_id).map(|collation| collation.charset());
+        charset.filter(|charset| charset.char_bytes_min() == 1).unwrap_or(Charset::Utf8mb4)
+    }
+
     /// Decodes a handshake response or an SSL request, which is its first 32 bytes.
     ///
     /// # Errors
@@ -117,10 +131,11 @@ impl HandshakeResponse {
             response.wants_tls = true;
             return Ok(response);
         }
-        response.user = text(reader.nul_bytes()?);
+        let charset = response.charset();
+        response.user = decode_name(reader.nul_bytes()?, charset);
         response.auth = read_auth(&mut reader, capabilities)?.to_vec();
         if capabilities.contains(CapabilityFlags::CLIENT_CONNECT_WITH_DB) && !reader.is_empty() {
-            response.database = Some(text(reader.nul_or_rest())).filter(|name| !name.is_empty());
+            response.database = Some(decode_name(reader.nul_or_rest(), charset)).filter(|name| !name.is_empty());
         }
         if capabilities.contains(CapabilityFlags::CLIENT_PLUGIN_AUTH) && !reader.is_empty() {
             response.plugin = Some(text(reader.nul_or_rest()));
@@ -171,13 +186,16 @@ impl ChangeUser {
     pub fn decode(payload: &[u8], capabilities: CapabilityFlags) -> Result<ChangeUser> {
         let mut reader = PayloadReader::new(payload);
         let mut response = HandshakeResponse { capabilities, ..HandshakeResponse::default() };
-        response.user = text(reader.nul_bytes()?);
+        let user = reader.nul_bytes()?;
         let length = usize::from(reader.u8()?);
         response.auth = reader.bytes(length)?.to_vec();
-        response.database = Some(text(reader.nul_or_rest())).filter(|name| !name.is_empty());
+        let database = reader.nul_or_rest();
         if !reader.is_empty() {
             response.collation_id = reader.u16()?;
         }
+        let charset = response.charset();
+        response.user = decode_name(user, charset);
+        response.database = Some(decode_name(database, charset)).filter(|name| !name.is_empty());
         if capabilities.contains(CapabilityFlags::CLIENT_PLUGIN_AUTH) && !reader.is_empty() {
             response.plugin = Some(text(reader.nul_or_rest()));
         }

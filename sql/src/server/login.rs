@@ -18,6 +18,7 @@ use crate::session::Login;
 use rutile_catalog::privilege::password::verify;
 use rutile_catalog::privilege::{Account, AccountName, AuthPlugin, Tls};
 use rutile_error::{Error, Result};
+use rutile_expr::types::Charset;
 use rutile_monitor::audit::Event;
 
 /// Maximum payload size before authentication.
@@ -73,14 +74,15 @@ pub struct LoggedIn {
     pub compression: Option<Algorithm>,
 }
 
-/// Performs the handshake and authentication within `connect_timeout`.
+/// Performs the handshake and authentication within `connect_timeout`. Sets `charset` to the client's as soon
+/// as it is known.
 ///
 /// # Errors
 ///
 /// Fails if the login is rejected, or the client disconnects or times out.
-pub async fn log_in(shared: &Shared, io: &mut PacketIo, id: u64, host: &str) -> Result<LoggedIn, LoginError> {
+pub async fn log_in(shared: &Shared, io: &mut PacketIo, id: u64, host: &str, charset: &mut Charset) -> Result<LoggedIn, LoginError> {
     let seconds = shared.instance.globals().get("connect_timeout").map_or(10, |value| value.as_u64());
-    let login = log_in_untimed(shared, io, id, host);
+    let login = log_in_untimed(shared, io, id, host, charset);
     tokio::time::timeout(Duration::from_secs(seconds), login).await.unwrap_or(Err(LoginError::Disconnected))
 }
 
@@ -89,6 +91,7 @@ async fn log_in_untimed(
     io: &mut PacketIo,
     id: u64,
     host: &str,
+    charset: &mut Charset,
 ) -> Result<LoggedIn, LoginError> {
     let nonce = random_nonce();
     let algorithms = shared.instance.globals().get("protocol_compression_algorithms").map(|value| value.show());
@@ -106,6 +109,7 @@ async fn log_in_untimed(
             return Err(Error::BadHandshake.into());
         }
     }
+    *charset = response.charset();
     let must_encrypt =
         shared.instance.globals().get("require_secure_transport").is_some_and(|value| value.is_on());
     if must_encrypt && !io.is_tls() {
@@ -380,9 +384,9 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()).into())
 }
 
-/// Sends a login error and closes the connection.
-pub async fn reject(io: &mut PacketIo, error: &Error) {
-    write_error(io, CapabilityFlags::CLIENT_PROTOCOL_41, error);
+/// Sends a login error in `charset` and closes the connection.
+pub async fn reject(io: &mut PacketIo, error: &Error, charset: Charset) {
+    write_error(io, error, charset);
     let _ = io.flush().await;
     io.shutdown().await;
 }

@@ -15,6 +15,8 @@ const BINARY_COLLATION_ID: u16 = 63;
 /// Computed strings that may exceed this size are reported as BLOB types.
 const VARCHAR_BYTES_MAX: u32 = 65_535;
 const MEDIUM_BYTES_MAX: u32 = 16_777_215;
+/// The length at which error messages are truncated.
+const MESSAGE_BYTES_MAX: usize = 511;
 /// The length of a computed JSON document.
 const JSON_BYTES: u32 = 4_294_967_292;
 
@@ -90,23 +92,33 @@ pub fn write_eof(io: &mut PacketIo, status: StatusFlags, warnings: u16) {
     io.end_packet();
 }
 
-/// Appends an ERR packet.
-pub fn write_error(io: &mut PacketIo, capabilities: CapabilityFlags, error: &Error) {
+/// Appends an ERR packet whose message is in `charset`.
+pub fn write_error(io: &mut PacketIo, error: &Error, charset: Charset) {
     let out = io.begin_packet();
     out.push(0xff);
     out.extend_from_slice(&error.code().to_le_bytes());
-    if capabilities.contains(CapabilityFlags::CLIENT_PROTOCOL_41) {
-        out.push(b'#');
-        out.extend_from_slice(error.sql_state().as_bytes());
-    }
-    // MySQL truncates messages to 512 bytes.
-    let message = error.to_string();
-    let mut end = message.len().min(511);
-    while !message.is_char_boundary(end) {
-        end -= 1;
-    }
-    out.extend_from_slice(&message.as_bytes()[..end]);
+    out.push(b'#');
+    out.extend_from_slice(error.sql_state().as_bytes());
+    put_message(out, &error.to_string(), charset);
     io.end_packet();
+}
+
+/// Appends an error message as MySQL does: truncated, and with an escape such as `\65E5` for each character
+/// that `charset` lacks.
+fn put_message(out: &mut Vec<u8>, message: &str, charset: Charset) {
+    // Clients read the message as a C string, which a wide character set would end early.
+    let charset = if charset.char_bytes_min() > 1 { Charset::Utf8mb4 } else { charset };
+    let end = out.len() + MESSAGE_BYTES_MAX;
+    for c in message.chars() {
+        let start = out.len();
+        match u16::try_from(u32::from(c)) {
+            Ok(code) if !charset.can_encode(c) => out.extend_from_slice(format!("\\{code:04X}").as_bytes()),
+            _ => charset.encode_char(c, out),
+        }
+        if out.len() > end {
+            return out.truncate(start);
+        }
+    }
 }
 
 /// Appends one column definition; `charset` is `character_set_results` with its collation's id.

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::codec::{PayloadReader, put_lenenc_int};
 use super::connection::{Conn, ConnectionError, Cursor};
 use super::packet::PacketIo;
-use super::response::{write_column, write_end, write_eof, write_error, write_ok};
+use super::response::{write_column, write_end, write_eof, write_ok};
 use super::resultset::{BatchWriter, RowFormat, normalize};
 use crate::session::{QueryResult, ResultSet, StatementRequest};
 use crate::variables::SessionSettings;
@@ -43,7 +43,7 @@ impl Conn {
             }
             Ok(QueryResult::Rows(result)) => self.send_rows(result, format, more).await,
             Err(error) => {
-                write_error(&mut self.io, self.capabilities, &error);
+                self.error(&error);
                 Ok(false)
             }
         }
@@ -117,7 +117,8 @@ impl Conn {
         let connection = Arc::clone(self.session.connection());
         let charset = self.session.settings().results;
         let mut sender = RowSender { schema, format, charset, sent: 0, capabilities: self.capabilities };
-        let status = self.session.status();
+        let mut status = self.session.status();
+        status.set(StatusFlags::SERVER_MORE_RESULTS_EXISTS, more);
         let streamed = {
             let streaming = sender.stream(&mut self.io, rows, status, &context);
             tokio::pin!(streaming);
@@ -144,7 +145,7 @@ impl Conn {
                 Ok(true)
             }
             Err(error) => {
-                write_error(&mut self.io, self.capabilities, &error);
+                self.error(&error);
                 Ok(false)
             }
         }
@@ -164,7 +165,7 @@ impl Conn {
                 return Ok(());
             }
             Err(error) => {
-                write_error(&mut self.io, self.capabilities, &error);
+                self.error(&error);
                 return Ok(());
             }
         };
@@ -182,7 +183,7 @@ impl Conn {
         let mut ok = match self.session.finish_rows(context, count, outcome).await {
             Ok(ok) => ok,
             Err(error) => {
-                write_error(&mut self.io, self.capabilities, &error);
+                self.error(&error);
                 return Ok(());
             }
         };

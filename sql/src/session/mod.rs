@@ -91,6 +91,8 @@ pub struct Session {
     named_locks: Arc<SessionLocks>,
     locked_tables: Option<table_locks::LockedTables>,
     warnings: Arc<Warnings>,
+    /// Number of `warnings` that a diagnostic statement kept from earlier statements.
+    inherited_warnings: u64,
     open_txn: Option<OpenTransaction>,
     /// Isolation level and READ ONLY mode for the next transaction only, from SET TRANSACTION without a
     /// scope.
@@ -188,6 +190,7 @@ impl Session {
             named_locks,
             locked_tables: None,
             warnings: Arc::default(),
+            inherited_warnings: 0,
             open_txn: None,
             next_transaction: (None, None),
             prepared: PreparedStatements::default(),
@@ -276,8 +279,10 @@ impl Session {
         OkInfo { warnings: 0, ..self.ok() }
     }
 
-    fn warning_count(&self) -> u16 {
-        u16::try_from(self.warnings.count()).unwrap_or(u16::MAX)
+    /// Returns the number of warnings that the current statement raised. Those that SHOW WARNINGS lists are not
+    /// its own: Connector/J would answer them with another SHOW WARNINGS, without end.
+    pub fn warning_count(&self) -> u16 {
+        u16::try_from(self.warnings.count().saturating_sub(self.inherited_warnings)).unwrap_or(u16::MAX)
     }
 
     /// Runs a statement.
@@ -299,6 +304,7 @@ impl Session {
         if diagnostic {
             // A diagnostic statement reads the previous statement's warnings and does not clear them.
             *self.state.previous_warnings.lock() = self.warnings.list();
+            self.inherited_warnings = self.warnings.count();
         } else {
             self.clear_warnings();
         }
@@ -398,6 +404,7 @@ impl Session {
     }
 
     fn clear_warnings(&mut self) {
+        self.inherited_warnings = 0;
         let mut previous = self.state.previous_warnings.lock();
         if !previous.is_empty() || self.warnings.count() > 0 {
             *previous = self.warnings.list();

@@ -213,7 +213,7 @@ impl Session {
 
     fn make_prepared(&self, text: Bytes) -> Result<Prepared> {
         let parsed = self.parse_one(&text)?;
-        if !is_preparable(&parsed.statement) {
+        if !is_preparable(&parsed.statement) || super::is_diagnostic(&parsed.statement) {
             return Err(Error::NotPreparable);
         }
         if parsed.params > PARAMS_MAX {
