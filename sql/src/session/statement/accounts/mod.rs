@@ -62,9 +62,8 @@ impl Session {
 
     /// Runs `KILL [QUERY | CONNECTION] id`.
     pub(crate) fn kill(&mut self, kill: &Kill, ctx: &StatementContext) -> Result<()> {
-        let (datum, _) = self.eval_constant(&kill.id, ctx)?;
-        let id = datum.as_u64().or_else(|| datum.as_i64().and_then(|id| u64::try_from(id).ok()));
-        let id = id.ok_or(Error::NoSuchThread { id: 0 })?;
+        let (datum, ty) = self.eval_constant(&kill.id, ctx)?;
+        let id = rutile_expr::convert::to_i64(&ctx.eval, &datum, &ty)? as u64;
         self.kill_connection(id, kill.query)
     }
 
