@@ -28,7 +28,7 @@ macro_rules! errors {
 
             /// The five-character SQLSTATE.
             #[allow(unused_variables)]
-            pub fn sql_state(&self) -> &'static str {
+            pub fn sql_state(&self) -> &str {
                 match self { $( Error::$name $( { $($field),* } )? => $state, )* }
             }
         }
@@ -561,6 +561,8 @@ errors! {
 
     /// An error with an explicit number, SQLSTATE and message, such as one from expression evaluation.
     Mysql { code: u16, state: &'static str, message: String } => code, state, "{message}";
+    /// The stored error of a DDL job that another server ran.
+    RemoteJob { code: u16, state: String, message: String } => code, state.as_str(), "{message}";
     /// A bug or unexpected input, described by `message`.
     Internal { message: String } => 1105u16, "HY000", "{message}";
 }

@@ -391,7 +391,8 @@ impl Conn {
 
     /// Handles COM_FIELD_LIST, which clients use for name completion.
     fn field_list(&mut self, body: &Bytes) -> Result<()> {
-        let name = decode_name(PayloadReader::new(body).nul_or_rest(), self.session.settings().client_charset);
+        let name =
+            decode_name(PayloadReader::new(body).nul_or_rest(), self.session.settings().client_charset);
         let database = self.session.database().ok_or(Error::NoDatabase)?.to_owned();
         let schema = self.session.instance().catalog.snapshot();
         let table = schema.table(&database, &name).cloned();

@@ -47,7 +47,11 @@ impl Algorithm {
     ///
     /// Fails if the zstd level is invalid, or if there is no common algorithm and uncompressed connections
     /// are not `permitted`.
-    pub fn negotiate(permitted: &str, requested: CapabilityFlags, zstd_level: u8) -> Result<Option<Algorithm>> {
+    pub fn negotiate(
+        permitted: &str,
+        requested: CapabilityFlags,
+        zstd_level: u8,
+    ) -> Result<Option<Algorithm>> {
         let first = |capabilities: CapabilityFlags| {
             if capabilities.contains(CapabilityFlags::CLIENT_COMPRESS) {
                 return Some(Algorithm::Zlib);
@@ -185,7 +189,8 @@ mod tests {
         let noise: Vec<u8> = (0..1000).map(|_| rand::random()).collect();
         for algorithm in ALGORITHMS {
             let mut codec = FrameCodec::new(algorithm).unwrap();
-            for (data, is_compressed) in [(&noise[..], false), (&[7; 1000][..], true), (&[7; 49][..], false)] {
+            for (data, is_compressed) in [(&noise[..], false), (&[7; 1000][..], true), (&[7; 49][..], false)]
+            {
                 let frame = codec.encode(data, 5);
                 let header = FrameHeader::decode(&frame);
                 assert_eq!((header.sequence, header.data_bytes != 0), (5, is_compressed));

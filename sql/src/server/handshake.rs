@@ -135,7 +135,8 @@ impl HandshakeResponse {
         response.user = decode_name(reader.nul_bytes()?, charset);
         response.auth = read_auth(&mut reader, capabilities)?.to_vec();
         if capabilities.contains(CapabilityFlags::CLIENT_CONNECT_WITH_DB) && !reader.is_empty() {
-            response.database = Some(decode_name(reader.nul_or_rest(), charset)).filter(|name| !name.is_empty());
+            response.database =
+                Some(decode_name(reader.nul_or_rest(), charset)).filter(|name| !name.is_empty());
         }
         if capabilities.contains(CapabilityFlags::CLIENT_PLUGIN_AUTH) && !reader.is_empty() {
             response.plugin = Some(text(reader.nul_or_rest()));

@@ -80,7 +80,13 @@ pub struct LoggedIn {
 /// # Errors
 ///
 /// Fails if the login is rejected, or the client disconnects or times out.
-pub async fn log_in(shared: &Shared, io: &mut PacketIo, id: u64, host: &str, charset: &mut Charset) -> Result<LoggedIn, LoginError> {
+pub async fn log_in(
+    shared: &Shared,
+    io: &mut PacketIo,
+    id: u64,
+    host: &str,
+    charset: &mut Charset,
+) -> Result<LoggedIn, LoginError> {
     let seconds = shared.instance.globals().get("connect_timeout").map_or(10, |value| value.as_u64());
     let login = log_in_untimed(shared, io, id, host, charset);
     tokio::time::timeout(Duration::from_secs(seconds), login).await.unwrap_or(Err(LoginError::Disconnected))
@@ -94,7 +100,8 @@ async fn log_in_untimed(
     charset: &mut Charset,
 ) -> Result<LoggedIn, LoginError> {
     let nonce = random_nonce();
-    let algorithms = shared.instance.globals().get("protocol_compression_algorithms").map(|value| value.show());
+    let algorithms =
+        shared.instance.globals().get("protocol_compression_algorithms").map(|value| value.show());
     let algorithms = algorithms.as_deref().unwrap_or("uncompressed");
     let mut offered = SERVER_CAPABILITIES | Algorithm::capabilities(algorithms);
     offered.set(CapabilityFlags::CLIENT_SSL, shared.tls.is_some());

@@ -107,7 +107,12 @@ struct Frames {
 
 impl Frames {
     /// Reads frames until `data` holds `bytes`.
-    async fn fill(&mut self, stream: &mut Stream, data: &mut BytesMut, bytes: usize) -> Result<(), PacketError> {
+    async fn fill(
+        &mut self,
+        stream: &mut Stream,
+        data: &mut BytesMut,
+        bytes: usize,
+    ) -> Result<(), PacketError> {
         while data.len() < bytes {
             stream.fill(&mut self.input, FRAME_HEADER_BYTES).await?;
             let header = FrameHeader::decode(&self.input);

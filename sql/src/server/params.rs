@@ -143,9 +143,12 @@ fn read_values(
         match long_data.get_mut(index).and_then(Option::take) {
             Some(bytes) => Ok(text_or_bytes(param_type?, &bytes, charset)),
             None if nulls[index / 8] & (1 << (index % 8)) != 0 => Ok(Datum::Null),
-            None => {
-                read_value(reader, param_type?, signature.derived.get(index).and_then(Option::as_ref), charset)
-            }
+            None => read_value(
+                reader,
+                param_type?,
+                signature.derived.get(index).and_then(Option::as_ref),
+                charset,
+            ),
         }
     };
     (0..count).map(value).collect()
@@ -155,7 +158,11 @@ fn text_or_bytes(param_type: ParamType, bytes: &[u8], charset: Charset) -> Datum
     use ColumnType as C;
     let blob = matches!(
         param_type.tp,
-        C::MYSQL_TYPE_TINY_BLOB | C::MYSQL_TYPE_MEDIUM_BLOB | C::MYSQL_TYPE_LONG_BLOB | C::MYSQL_TYPE_BLOB | C::MYSQL_TYPE_VECTOR
+        C::MYSQL_TYPE_TINY_BLOB
+            | C::MYSQL_TYPE_MEDIUM_BLOB
+            | C::MYSQL_TYPE_LONG_BLOB
+            | C::MYSQL_TYPE_BLOB
+            | C::MYSQL_TYPE_VECTOR
     );
     match if blob { None } else { charset.decode(bytes) } {
         Some(text) => Datum::String(text.into_owned()),
@@ -204,7 +211,9 @@ fn read_value(
             (time, None) => Datum::Time(time),
         },
         C::MYSQL_TYPE_TIME => match read_time(reader)? {
-            time if assigned_to == Some(Family::String) && time.micros() == 0 => Datum::String(time.format(0)),
+            time if assigned_to == Some(Family::String) && time.micros() == 0 => {
+                Datum::String(time.format(0))
+            }
             time => Datum::Duration(time),
         },
         C::MYSQL_TYPE_DECIMAL | C::MYSQL_TYPE_NEWDECIMAL => {
@@ -275,7 +284,15 @@ fn read_datetime(reader: &mut PayloadReader<'_>, kind: &str) -> Result<(Time, Op
     if !in_range || micros > 999_999 {
         return Err(out_of_range(kind));
     }
-    let time = Time::datetime(year.into(), month.into(), day.into(), hour.into(), minute.into(), second.into(), micros);
+    let time = Time::datetime(
+        year.into(),
+        month.into(),
+        day.into(),
+        hour.into(),
+        minute.into(),
+        second.into(),
+        micros,
+    );
     Ok((time, offset_minutes))
 }
 
@@ -330,12 +347,14 @@ mod tests {
     #[test]
     fn omitted_types_are_reused() {
         let mut types = BoundTypes::default();
-        let unbound = decode_execute(&payload(false), params(3), &mut types, &mut [], Charset::Utf8mb4, false);
+        let unbound =
+            decode_execute(&payload(false), params(3), &mut types, &mut [], Charset::Utf8mb4, false);
         assert_eq!(unbound, Err(Error::WrongArguments { to: "mysqld_stmt_execute".to_owned() }));
         let expected = vec![Datum::Int(7), Datum::Null, Datum::String("ab".to_owned())];
         for bound in [true, false, false] {
             let execute =
-                decode_execute(&payload(bound), params(3), &mut types, &mut [], Charset::Utf8mb4, false).unwrap();
+                decode_execute(&payload(bound), params(3), &mut types, &mut [], Charset::Utf8mb4, false)
+                    .unwrap();
             assert_eq!(execute, Execute { cursor: false, params: expected.clone(), attributes: vec![] });
         }
     }
@@ -354,7 +373,8 @@ mod tests {
         let read = |tp, bytes: &[u8], to: Option<FieldType>| {
             let derived = to.map(|ty| DerivedParam { ty, is_assigned: true });
             let param_type = ParamType { tp, unsigned: false };
-            read_value(&mut PayloadReader::new(bytes), param_type, derived.as_ref(), Charset::Utf8mb4).unwrap()
+            read_value(&mut PayloadReader::new(bytes), param_type, derived.as_ref(), Charset::Utf8mb4)
+                .unwrap()
         };
         let text = || Some(DerivedParam::default_type());
         let date = [4, 0xe4, 7, 1, 2];
@@ -362,8 +382,14 @@ mod tests {
         assert_eq!(read(C::MYSQL_TYPE_DATE, &date, Some(FieldType::bigint())), Datum::Int(20_200_102));
         assert_eq!(read(C::MYSQL_TYPE_DATETIME, &date, text()), Datum::from("2020-01-02 00:00:00"));
         let with_offset = [13, 0xe4, 7, 1, 2, 3, 4, 5, 0, 0, 0, 0, 0xa6, 0xff];
-        assert_eq!(read(C::MYSQL_TYPE_DATETIME, &with_offset, None), Datum::from("2020-01-02 03:04:05-01:30"));
-        assert_eq!(read(C::MYSQL_TYPE_NEWDECIMAL, b"\x041.50", None), Datum::Decimal(Decimal::from_i128(150, 2)));
+        assert_eq!(
+            read(C::MYSQL_TYPE_DATETIME, &with_offset, None),
+            Datum::from("2020-01-02 03:04:05-01:30")
+        );
+        assert_eq!(
+            read(C::MYSQL_TYPE_NEWDECIMAL, b"\x041.50", None),
+            Datum::Decimal(Decimal::from_i128(150, 2))
+        );
     }
 
     #[test]
@@ -371,9 +397,15 @@ mod tests {
         let mut payload = vec![1, 1, 0, 0, 0, 0, 1, 252, 0, 1, 0x80];
         payload.push(200);
         let mut long = [Some(vec![1, 0xff]), None];
-        let execute =
-            decode_execute(&payload, params(2), &mut BoundTypes::default(), &mut long, Charset::Utf8mb4, false)
-                .unwrap();
+        let execute = decode_execute(
+            &payload,
+            params(2),
+            &mut BoundTypes::default(),
+            &mut long,
+            Charset::Utf8mb4,
+            false,
+        )
+        .unwrap();
         assert_eq!(execute.params, [Datum::Bytes(vec![1, 0xff]), Datum::UInt(200)]);
         assert!(execute.cursor);
     }
@@ -383,7 +415,8 @@ mod tests {
         let payload = payload(true);
         for length in 0..payload.len() {
             let mut bound = BoundTypes::default();
-            let execute = decode_execute(&payload[..length], params(3), &mut bound, &mut [], Charset::Utf8mb4, false);
+            let execute =
+                decode_execute(&payload[..length], params(3), &mut bound, &mut [], Charset::Utf8mb4, false);
             assert!(execute.is_err(), "{length}");
         }
     }
@@ -400,7 +433,8 @@ mod tests {
             assert!(decode_attributes(&mut Bytes::from_static(&text[..length]), Charset::Utf8mb4).is_err());
         }
         let payload = b"\x08\x01\0\0\0\x02\0\x01\x01\x00\0\x01\x00\x01a\x05\x06";
-        let execute = decode_execute(payload, params(1), &mut BoundTypes::default(), &mut [], Charset::Utf8mb4, true);
+        let execute =
+            decode_execute(payload, params(1), &mut BoundTypes::default(), &mut [], Charset::Utf8mb4, true);
         let execute = execute.unwrap();
         assert_eq!(execute.params, [Datum::Int(5)]);
         assert_eq!(execute.attributes, [("a".to_owned(), Datum::Int(6))]);

@@ -230,12 +230,26 @@ impl Session {
         let (params, depth, set_vars) = (parsed.params, parsed.depth, parsed.set_vars);
         let statements = &self.instance.statements;
         let summary = statements.summary(&text, self.settings().parse, self.database.as_deref());
-        Ok(Prepared { statement, text, params, derived_params, depth, set_vars, columns, summary, plan: None })
+        Ok(Prepared {
+            statement,
+            text,
+            params,
+            derived_params,
+            depth,
+            set_vars,
+            columns,
+            summary,
+            plan: None,
+        })
     }
 
     /// Returns the result columns, as far as they are known without parameter values, and the derived
     /// parameter types. As in MySQL, unresolved names fail at prepare time.
-    fn describe(&self, statement: &Statement, params: usize) -> Result<(SchemaRef, Vec<Option<DerivedParam>>)> {
+    fn describe(
+        &self,
+        statement: &Statement,
+        params: usize,
+    ) -> Result<(SchemaRef, Vec<Option<DerivedParam>>)> {
         let planned = matches!(
             statement,
             Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)

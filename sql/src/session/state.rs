@@ -201,7 +201,10 @@ impl Environment for SessionState {
         if !matches!(scope, VariableScope::Global) {
             let compression = self.connection.compression.get().copied();
             let (algorithm, level) = compression.unwrap_or_default();
-            status.push(("Compression".to_owned(), if compression.is_some() { "ON" } else { "OFF" }.to_owned()));
+            status.push((
+                "Compression".to_owned(),
+                if compression.is_some() { "ON" } else { "OFF" }.to_owned(),
+            ));
             status.push(("Compression_algorithm".to_owned(), algorithm.to_owned()));
             status.push(("Compression_level".to_owned(), level.to_string()));
         }

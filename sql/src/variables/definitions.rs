@@ -328,7 +328,11 @@ pub const VARIABLES: &[Variable] = &[
     both("print_identified_with_as_hex", Bool, "OFF"),
     both("profiling", FixedBool, "OFF"),
     both("profiling_history_size", UInt(0, 100), "15"),
-    global("protocol_compression_algorithms", Set(&["zlib", "zstd", "uncompressed"]), "zlib,zstd,uncompressed"),
+    global(
+        "protocol_compression_algorithms",
+        Set(&["zlib", "zstd", "uncompressed"]),
+        "zlib,zstd,uncompressed",
+    ),
     fixed("protocol_version", ANY, "10"),
     session("proxy_user", Text, ""),
     session("pseudo_replica_mode", Bool, "OFF"),

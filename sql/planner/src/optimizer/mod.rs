@@ -81,7 +81,18 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
     };
     let locks = matches!(&body, PlanBody::Query(query) if query.locks_rows());
     let BoundStatement { found_rows_limit, params, derived_params, cacheable, uses, .. } = bound;
-    Ok(Plan { body, ctes, found_rows_limit, subqueries, params, derived_params, cacheable, from_binding: false, uses, locks })
+    Ok(Plan {
+        body,
+        ctes,
+        found_rows_limit,
+        subqueries,
+        params,
+        derived_params,
+        cacheable,
+        from_binding: false,
+        uses,
+        locks,
+    })
 }
 
 /// State shared by all plans of one statement during optimization.
