@@ -1,7 +1,7 @@
 //! Decodes KV keys into the table, index and row that they belong to.
 
 use rutile_catalog::model::{HandleKind, InfoSchema, TableId};
-use rutile_proto::codec;
+use rutile_proto::{codec, reserved};
 
 /// The object that a key belongs to. Variants are roughly in key order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,18 +24,11 @@ pub fn split(key: &[u8]) -> (KeyOwner, &[u8]) {
         rest = rest.strip_prefix(b"_i")?;
         Some((KeyOwner::Table(table, Some(codec::decode_i64(&mut rest).ok()?)), rest))
     };
-    let catalog_prefixes =
-        ["m/", "m_account", "mauto", "mbackup", "mconsole", "mlock", "mrestore", "mstat", "mtask"];
-    table_key().unwrap_or_else(|| {
-        (
-            if catalog_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
-                KeyOwner::Catalog
-            } else {
-                KeyOwner::External
-            },
-            key,
-        )
-    })
+    let owner = match reserved::TXN_KEYS.contains(key) && !key.starts_with(reserved::TABLES) {
+        true => KeyOwner::Catalog,
+        false => KeyOwner::External,
+    };
+    table_key().unwrap_or((owner, key))
 }
 
 /// Returns the owner's display name, such as `shop.item` or `shop.item, index price`.

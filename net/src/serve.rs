@@ -54,7 +54,8 @@ impl AccessPolicy {
 pub struct RemoteAddr(pub SocketAddr);
 
 /// Serves until `stop` completes. Dropping the future closes all connections immediately.
-/// `on_connection_count` is called with the number of open connections.
+/// `on_connection_count` is called with the number of open connections. Each request carries the caller's
+/// [`RemoteAddr`] and [`CertRole`] as extensions.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
@@ -125,6 +126,7 @@ async fn serve_connection(
     let service = service_fn(move |mut request: Request<Incoming>| {
         let (router, required) = (router.clone(), (policy.required_role)(request.uri().path()));
         request.extensions_mut().insert(RemoteAddr(from));
+        request.extensions_mut().insert(role);
         async move {
             if role >= required {
                 router.oneshot(request).await

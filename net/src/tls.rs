@@ -38,7 +38,7 @@ pub struct Error {
 pub enum CertRole {
     /// A caller without a certificate.
     Anonymous,
-    /// May read and write keys.
+    /// May read and write the keys that are not reserved for the SQL layer.
     Client,
     /// May inspect and administer the cluster.
     Admin,

@@ -36,3 +36,4 @@ pub mod export;
 pub mod ids;
 pub mod key;
 pub mod release;
+pub mod reserved;

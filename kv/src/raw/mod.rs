@@ -15,6 +15,7 @@ mod tests;
 
 pub use encoding::{RawApi, RawValue};
 pub use store::RawStore;
+pub(crate) use store::batch_scan_ranges;
 
 use rutile_proto::errorpb;
 

@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use rutile_proto::kvrpcpb::{self, Context, KvPair};
+use rutile_proto::reserved::RAW_KEYS;
 use rutile_proto::{errorpb, metapb};
 
 use super::encoding::{RawApi, RawValue};
@@ -16,9 +17,7 @@ use crate::txn::scheduler::detached::Detached;
 
 /// Scans of more pairs than this run on a blocking thread.
 const INLINE_SCAN_LIMIT: usize = 512;
-/// Key ranges of the SQL catalog and tables. Their long values share the `default` CF with API V1 raw keys.
-const SQL_RANGES: [(&[u8], &[u8]); 2] = [(b"m", b"n"), (b"t\x80", b"t\x81")];
-/// Number of raw keys deleted per batch within those ranges.
+/// Number of raw keys deleted per batch within the reserved ranges.
 const DELETE_BATCH_KEYS: usize = 4096;
 
 /// A clock that returns Unix seconds.
@@ -46,11 +45,22 @@ struct RangeScan {
     skip_cache: bool,
 }
 
-/// Returns whether a key is an encoded SQL key followed by a timestamp.
+/// Returns whether a key is an encoded SQL key followed by a timestamp. The long values of such keys share
+/// the `default` CF with API V1 raw keys.
 fn is_sql_key(mut key: &[u8]) -> bool {
-    SQL_RANGES.iter().any(|(prefix, _)| key.starts_with(prefix))
+    RAW_KEYS.contains(key)
         && rutile_proto::codec::decode_bytes(&mut key).is_ok()
         && key.len() == size_of::<u64>()
+}
+
+/// Returns the bounds of a batch scan's ranges. A range without an end stops where the next one starts.
+pub(crate) fn batch_scan_ranges(req: &kvrpcpb::RawBatchScanRequest) -> Vec<(Bytes, Bytes)> {
+    let next_starts = req.ranges.iter().skip(1).map(|r| r.start_key.clone()).chain([Bytes::new()]);
+    req.ranges
+        .iter()
+        .zip(next_starts)
+        .map(|(r, next)| (r.start_key.clone(), if r.end_key.is_empty() { next } else { r.end_key.clone() }))
+        .collect()
 }
 
 fn system_clock() -> u64 {
@@ -219,15 +229,9 @@ impl RawStore {
             (false, true) => upper,
             (false, false) => upper.min(region.end_key.clone()),
         };
-        let clamp = |bound| {
-            if upper.is_empty() {
-                Bytes::from_static(bound)
-            } else {
-                upper.clone().min(Bytes::from_static(bound))
-            }
-        };
+        let clamp = |bound: &Bytes| if upper.is_empty() || *bound < upper { bound.clone() } else { upper.clone() };
         let mut modifies = Vec::new();
-        for (start, end) in SQL_RANGES {
+        for (start, end) in RAW_KEYS.ranges() {
             let (start, end) = (clamp(start).max(lower.clone()), clamp(end));
             if cf == Cf::Default && start < end {
                 modifies
@@ -269,23 +273,14 @@ impl RawStore {
         self.scan_ranges(&ctx, &req.cf, &ranges, flags, req.limit as usize).await
     }
 
-    /// Returns up to `each_limit` pairs from each range in turn. A range without an end stops where the next
-    /// one starts.
+    /// Returns up to `each_limit` pairs from each range in turn.
     ///
     /// # Errors
     ///
     /// Fails on a region or engine error, or if the request or a stored pair is invalid for the API version.
     pub async fn batch_scan(&self, req: &kvrpcpb::RawBatchScanRequest) -> Result<Vec<KvPair>> {
         let ctx = req.context.clone().unwrap_or_default();
-        let next_starts = req.ranges.iter().skip(1).map(|r| r.start_key.clone()).chain([Bytes::new()]);
-        let ranges: Vec<_> = req
-            .ranges
-            .iter()
-            .zip(next_starts)
-            .map(|(r, next)| {
-                (r.start_key.clone(), if r.end_key.is_empty() { next } else { r.end_key.clone() })
-            })
-            .collect();
+        let ranges = batch_scan_ranges(req);
         let flags = (req.reverse, req.key_only);
         self.scan_ranges(&ctx, &req.cf, &ranges, flags, req.each_limit as usize).await
     }

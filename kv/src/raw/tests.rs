@@ -116,9 +116,9 @@ async fn scans_and_checksums() {
 #[tokio::test]
 async fn range_operations_skip_sql_values() {
     let ((raw, _), v1) = (store(), ctx(ApiVersion::V1));
-    let sql_keys = [&b"mtable"[..], b"t\x80row"]
+    let sql_keys = [&b"mstat/t"[..], b"t\x80row"]
         .map(|key| Bytes::from([rutile_proto::codec::encoded_bytes(key), vec![7; 8]].concat()));
-    let all_keys = ["a", "m", "mine", "n", "z"].map(b).into_iter().chain(sql_keys.clone());
+    let all_keys = ["a", "m", "mine", "mstat/raw", "n", "z"].map(b).into_iter().chain(sql_keys.clone());
     raw.put(&v1, "", all_keys.map(|key| (key, b("v"), 0)), false).await.unwrap();
     let full_scan = RawScanRequest { limit: 10, ..Default::default() };
     raw.delete_range(&v1, "", b"ma", b"mz").await.unwrap();

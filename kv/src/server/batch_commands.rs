@@ -16,6 +16,7 @@ use rutile_proto::tikvpb::{BatchCommandsEmptyResponse, BatchCommandsRequest, Bat
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Status, Streaming};
 
+use super::client_service::ClientService;
 use super::grpc::check_cluster;
 use super::service::Service;
 
@@ -26,13 +27,14 @@ const IN_PROGRESS_MAX: usize = 4096;
 
 type CompletedRequest = Result<(u64, Response), Status>;
 
-/// Serves the requests of one stream until it ends.
+/// Serves the requests of one stream until it ends. With `is_client`, they cannot reach reserved keys.
 pub fn serve(
     service: Service,
+    is_client: bool,
     requests: Streaming<BatchCommandsRequest>,
 ) -> impl Stream<Item = Result<BatchCommandsResponse, Status>> + Send {
     let (responses, mut finished) = mpsc::channel(1024);
-    tokio::spawn(read_requests(service, requests, responses));
+    tokio::spawn(read_requests(service, is_client, requests, responses));
     async_stream::stream! {
         let mut batch: Vec<CompletedRequest> = Vec::with_capacity(RESPONSES_PER_MESSAGE_MAX);
         while finished.recv_many(&mut batch, RESPONSES_PER_MESSAGE_MAX).await > 0 {
@@ -60,13 +62,14 @@ pub fn serve(
 
 async fn read_requests(
     service: Service,
+    is_client: bool,
     mut requests: Streaming<BatchCommandsRequest>,
     responses: mpsc::Sender<CompletedRequest>,
 ) {
     let in_progress = Arc::new(Semaphore::new(IN_PROGRESS_MAX));
     while let Ok(Some(batch)) = requests.message().await {
         for (id, request) in batch.request_ids.into_iter().zip(batch.requests) {
-            let mut work = match start(&service, request.cmd) {
+            let mut work = match start(&service, is_client, request.cmd) {
                 Ok(work) => work,
                 Err(status) => {
                     let _ = responses.send(Err(status)).await;
@@ -93,11 +96,17 @@ async fn read_requests(
 type ResponseFuture = BoxFuture<'static, Option<ResponseCmd>>;
 
 macro_rules! dispatch {
-    ($service:expr, $cmd:expr, { $($arm:ident => $method:ident,)* }) => {
+    ($service:expr, $is_client:expr, $cmd:expr, { $($arm:ident => $method:ident,)* }) => {
         match $cmd {
             $(Some(RequestCmd::$arm(request)) => {
                 check_cluster($service, request.context.as_ref())?;
                 let service = $service.clone();
+                if $is_client {
+                    return Ok(Box::pin(async move {
+                        let response = ClientService(&service).$method(*request).await;
+                        Some(ResponseCmd::$arm(Box::new(response)))
+                    }));
+                }
                 Box::pin(async move { Some(ResponseCmd::$arm(Box::new(service.$method(*request).await))) })
             })*
             Some(RequestCmd::Gc(_)) => {
@@ -116,8 +125,8 @@ macro_rules! dispatch {
     };
 }
 
-fn start(service: &Service, cmd: Option<RequestCmd>) -> Result<ResponseFuture, Status> {
-    let work: ResponseFuture = dispatch!(service, cmd, {
+fn start(service: &Service, is_client: bool, cmd: Option<RequestCmd>) -> Result<ResponseFuture, Status> {
+    let work: ResponseFuture = dispatch!(service, is_client, cmd, {
         Get => kv_get,
         Scan => kv_scan,
         Prewrite => kv_prewrite,

@@ -14,6 +14,7 @@ use rutile_proto::{coprocessor, kvrpcpb};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::batch_commands;
+use super::client_service::ClientService;
 use super::import::ImportService;
 use super::service::Service;
 
@@ -26,13 +27,10 @@ pub(super) const ACCESS_POLICY: AccessPolicy =
 
 fn role_for(path: &str) -> CertRole {
     match path.rsplit_once('/').unwrap_or_default() {
-        ("/grpc.health.v1.Health", _)
-        | ("/tikvpb.Tikv", "BatchCommands" | "Coprocessor" | "GetStoreSafeTS" | "GetHealthFeedback") => {
+        ("/grpc.health.v1.Health", _) | ("/tikvpb.Tikv", "BatchCommands" | "GetStoreSafeTS" | "KvGC") => {
             CertRole::Client
         }
-        ("/tikvpb.Tikv", method) if ["Kv", "KV", "Raw"].iter().any(|family| method.starts_with(family)) => {
-            CertRole::Client
-        }
+        ("/tikvpb.Tikv", method) if CLIENT_METHODS.contains(&method) => CertRole::Client,
         (
             "/tikvpb.Tikv",
             "SplitRegion" | "UnsafeDestroyRange" | "MvccGetByKey" | "GetLockWaitInfo" | "Export",
@@ -40,6 +38,11 @@ fn role_for(path: &str) -> CertRole {
         | ("/import_sstpb.ImportSST" | "", _) => CertRole::Admin,
         _ => CertRole::Node,
     }
+}
+
+/// Returns whether the caller is confined to [`ClientService`]. This includes a caller of unknown role.
+fn is_client<T>(request: &Request<T>) -> bool {
+    request.extensions().get::<CertRole>().is_none_or(|role| *role < CertRole::Admin)
 }
 
 /// Handler for Raft messages and snapshots from other stores.
@@ -100,9 +103,28 @@ pub(super) fn check_cluster(service: &Service, ctx: Option<&kvrpcpb::Context>) -
 }
 
 macro_rules! unary {
-    ($($name:ident($request:ty) -> $response:ty;)*) => {
+    (
+        for_clients { $($method:literal => $open:ident($open_request:ty) -> $open_response:ty;)* }
+        privileged { $($name:ident($request:ty) -> $response:ty;)* }
+    ) => {
+        /// The unary methods that [`ClientService`] serves for callers with a client certificate.
+        const CLIENT_METHODS: &[&str] = &[$($method),*];
+
         #[tonic::async_trait]
         impl Tikv for GrpcService {
+            $(async fn $open(
+                &self,
+                request: Request<$open_request>,
+            ) -> Result<Response<$open_response>, Status> {
+                let (is_client, request) = (is_client(&request), request.into_inner());
+                check_cluster(&self.service, request.context.as_ref())?;
+                let response = match is_client {
+                    true => Box::pin(ClientService(&self.service).$open(request)).await,
+                    false => self.service.$open(request).await,
+                };
+                Ok(Response::new(response))
+            })*
+
             $(async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
                 let request = request.into_inner();
                 check_cluster(&self.service, request.context.as_ref())?;
@@ -133,7 +155,8 @@ macro_rules! unary {
                 &self,
                 request: Request<Streaming<BatchCommandsRequest>>,
             ) -> Result<Response<Self::BatchCommandsStream>, Status> {
-                let responses = batch_commands::serve(self.service.clone(), request.into_inner());
+                let is_client = is_client(&request);
+                let responses = batch_commands::serve(self.service.clone(), is_client, request.into_inner());
                 Ok(Response::new(Box::pin(responses)))
             }
 
@@ -159,41 +182,47 @@ macro_rules! unary {
 }
 
 unary! {
-    kv_get(GetRequest) -> GetResponse;
-    kv_scan(ScanRequest) -> ScanResponse;
-    kv_prewrite(PrewriteRequest) -> PrewriteResponse;
-    kv_pessimistic_lock(PessimisticLockRequest) -> PessimisticLockResponse;
-    kv_pessimistic_rollback(PessimisticRollbackRequest) -> PessimisticRollbackResponse;
-    kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse;
-    kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse;
-    kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse;
-    kv_commit(CommitRequest) -> CommitResponse;
-    kv_cleanup(CleanupRequest) -> CleanupResponse;
-    kv_batch_get(BatchGetRequest) -> BatchGetResponse;
-    kv_batch_rollback(BatchRollbackRequest) -> BatchRollbackResponse;
-    kv_scan_lock(ScanLockRequest) -> ScanLockResponse;
-    kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse;
-    kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
-    raw_get(RawGetRequest) -> RawGetResponse;
-    raw_batch_get(RawBatchGetRequest) -> RawBatchGetResponse;
-    raw_put(RawPutRequest) -> RawPutResponse;
-    raw_batch_put(RawBatchPutRequest) -> RawBatchPutResponse;
-    raw_delete(RawDeleteRequest) -> RawDeleteResponse;
-    raw_batch_delete(RawBatchDeleteRequest) -> RawBatchDeleteResponse;
-    raw_scan(RawScanRequest) -> RawScanResponse;
-    raw_delete_range(RawDeleteRangeRequest) -> RawDeleteRangeResponse;
-    raw_batch_scan(RawBatchScanRequest) -> RawBatchScanResponse;
-    raw_get_key_ttl(RawGetKeyTtlRequest) -> RawGetKeyTtlResponse;
-    raw_compare_and_swap(RawCasRequest) -> RawCasResponse;
-    raw_checksum(RawChecksumRequest) -> RawChecksumResponse;
-    raw_coprocessor(RawCoprocessorRequest) -> RawCoprocessorResponse;
-    unsafe_destroy_range(UnsafeDestroyRangeRequest) -> UnsafeDestroyRangeResponse;
-    split_region(SplitRegionRequest) -> SplitRegionResponse;
-    mvcc_get_by_key(MvccGetByKeyRequest) -> MvccGetByKeyResponse;
-    export(ExportRequest) -> ExportResponse;
-    get_lock_wait_info(GetLockWaitInfoRequest) -> GetLockWaitInfoResponse;
-    take_key_samples(TakeKeySamplesRequest) -> TakeKeySamplesResponse;
-    read_index(ReadIndexRequest) -> ReadIndexResponse;
-    get_health_feedback(GetHealthFeedbackRequest) -> GetHealthFeedbackResponse;
-    coprocessor(coprocessor::Request) -> coprocessor::Response;
+    for_clients {
+        "KvGet" => kv_get(GetRequest) -> GetResponse;
+        "KvScan" => kv_scan(ScanRequest) -> ScanResponse;
+        "KvPrewrite" => kv_prewrite(PrewriteRequest) -> PrewriteResponse;
+        "KvPessimisticLock" => kv_pessimistic_lock(PessimisticLockRequest) -> PessimisticLockResponse;
+        "KVPessimisticRollback" => kv_pessimistic_rollback(PessimisticRollbackRequest)
+            -> PessimisticRollbackResponse;
+        "KvTxnHeartBeat" => kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse;
+        "KvCheckTxnStatus" => kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse;
+        "KvCheckSecondaryLocks" => kv_check_secondary_locks(CheckSecondaryLocksRequest)
+            -> CheckSecondaryLocksResponse;
+        "KvCommit" => kv_commit(CommitRequest) -> CommitResponse;
+        "KvCleanup" => kv_cleanup(CleanupRequest) -> CleanupResponse;
+        "KvBatchGet" => kv_batch_get(BatchGetRequest) -> BatchGetResponse;
+        "KvBatchRollback" => kv_batch_rollback(BatchRollbackRequest) -> BatchRollbackResponse;
+        "KvScanLock" => kv_scan_lock(ScanLockRequest) -> ScanLockResponse;
+        "KvResolveLock" => kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse;
+        "KvDeleteRange" => kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
+        "RawGet" => raw_get(RawGetRequest) -> RawGetResponse;
+        "RawBatchGet" => raw_batch_get(RawBatchGetRequest) -> RawBatchGetResponse;
+        "RawPut" => raw_put(RawPutRequest) -> RawPutResponse;
+        "RawBatchPut" => raw_batch_put(RawBatchPutRequest) -> RawBatchPutResponse;
+        "RawDelete" => raw_delete(RawDeleteRequest) -> RawDeleteResponse;
+        "RawBatchDelete" => raw_batch_delete(RawBatchDeleteRequest) -> RawBatchDeleteResponse;
+        "RawScan" => raw_scan(RawScanRequest) -> RawScanResponse;
+        "RawDeleteRange" => raw_delete_range(RawDeleteRangeRequest) -> RawDeleteRangeResponse;
+        "RawBatchScan" => raw_batch_scan(RawBatchScanRequest) -> RawBatchScanResponse;
+        "RawGetKeyTTL" => raw_get_key_ttl(RawGetKeyTtlRequest) -> RawGetKeyTtlResponse;
+        "RawCompareAndSwap" => raw_compare_and_swap(RawCasRequest) -> RawCasResponse;
+        "RawChecksum" => raw_checksum(RawChecksumRequest) -> RawChecksumResponse;
+        "RawCoprocessor" => raw_coprocessor(RawCoprocessorRequest) -> RawCoprocessorResponse;
+        "GetHealthFeedback" => get_health_feedback(GetHealthFeedbackRequest) -> GetHealthFeedbackResponse;
+        "Coprocessor" => coprocessor(coprocessor::Request) -> coprocessor::Response;
+    }
+    privileged {
+        unsafe_destroy_range(UnsafeDestroyRangeRequest) -> UnsafeDestroyRangeResponse;
+        split_region(SplitRegionRequest) -> SplitRegionResponse;
+        mvcc_get_by_key(MvccGetByKeyRequest) -> MvccGetByKeyResponse;
+        export(ExportRequest) -> ExportResponse;
+        get_lock_wait_info(GetLockWaitInfoRequest) -> GetLockWaitInfoResponse;
+        take_key_samples(TakeKeySamplesRequest) -> TakeKeySamplesResponse;
+        read_index(ReadIndexRequest) -> ReadIndexResponse;
+    }
 }

@@ -1,6 +1,7 @@
 //! The store server: gRPC services, listeners, and the startup and shutdown sequence.
 
 pub mod batch_commands;
+mod client_service;
 pub mod deadlock;
 pub mod grpc;
 pub mod health;
@@ -12,5 +13,7 @@ pub mod service;
 pub mod status;
 pub mod store_client;
 
+#[cfg(test)]
+mod client_service_tests;
 #[cfg(test)]
 mod tests;

@@ -49,6 +49,7 @@ async fn serve() -> (Channel, HealthService) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let server = Server::builder()
+        .layer(axum::Extension(rutile_net::CertRole::Node))
         .add_service(GrpcService::server(service, Arc::new(NoRaft)))
         .add_service(HealthServer::new(health.clone()))
         .serve_with_incoming(TcpListenerStream::new(listener));

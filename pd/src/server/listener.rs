@@ -54,14 +54,20 @@ impl Listener {
 }
 
 /// Returns the role required for a path. Unlisted paths require the admin role.
+///
+/// A client can change nothing, not even a GC safe point, which also applies to SQL tables. It may read the
+/// etcd key space, where TiKV clients look for the safe point; neither PD nor the SQL layer stores data there.
 fn required_role(path: &str) -> CertRole {
     match path.rsplit_once('/').unwrap_or_default() {
         ("", "status" | "health" | "metrics") => CertRole::Anonymous,
         ("/pdpb.PD", "Bootstrap" | "PutStore" | "StoreHeartbeat" | "RegionHeartbeat")
         | ("/pdpb.PD", "AskBatchSplit" | "ReportBatchSplit" | "ReportMinResolvedTS") => CertRole::Node,
-        ("/pdpb.PD", method) if method.starts_with("Get") => CertRole::Client,
-        ("/pdpb.PD", "Tso" | "ScanRegions" | "BatchScanRegions" | "IsBootstrapped")
-        | ("/keyspacepb.Keyspace" | "/grpc.health.v1.Health" | "/etcdserverpb.Watch", _)
+        ("/pdpb.PD", "Tso" | "GetMembers" | "GetClusterInfo" | "IsBootstrapped")
+        | ("/pdpb.PD", "GetStore" | "GetAllStores" | "GetOperator" | "GetGCSafePoint" | "GetGCState")
+        | ("/pdpb.PD", "GetRegion" | "GetPrevRegion" | "GetRegionByID" | "ScanRegions" | "BatchScanRegions")
+        | ("/keyspacepb.Keyspace", "LoadKeyspace")
+        | ("/grpc.health.v1.Health", "Check" | "Watch")
+        | ("/etcdserverpb.Watch", "Watch")
         | ("/etcdserverpb.KV", "Range")
         | ("/etcdserverpb.Cluster", "MemberList")
         | ("/meta_storagepb.MetaStorage", "Get" | "Watch")

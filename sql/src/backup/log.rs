@@ -22,7 +22,7 @@ use rutile_catalog::{Catalog, meta};
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
 
-const PREFIX: &[u8] = b"mbackup";
+const PREFIX: &[u8] = rutile_proto::reserved::LOG_BACKUPS;
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// A continuous backup task. Its credentials and encryption key are stored with the same protection as the

@@ -94,7 +94,7 @@ pub async fn restore(
         progress: &progress,
         ts,
         client,
-        key: [b"mrestore", subject.as_bytes()].concat(),
+        key: [rutile_proto::reserved::RESTORES, subject.as_bytes()].concat(),
     };
     let safe_point = ServiceSafePoint::new(client, "restore", &subject);
     let run = async {

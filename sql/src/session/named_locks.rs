@@ -21,7 +21,7 @@ use tokio::sync::Mutex;
 /// - `n` and the name: the key that is locked.
 /// - `c` and the name: the id of the connection that holds the lock.
 /// - `s` and the start timestamp: the primary key of a session's transaction.
-const PREFIX: &[u8] = b"mlock";
+const PREFIX: &[u8] = rutile_proto::reserved::NAMED_LOCKS;
 /// Lock wait timeout of one request to the stores. The kill flag is checked between requests.
 const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -3,12 +3,14 @@
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::ScanLockRequest;
+use rutile_proto::kvrpcpb::{LockInfo, ScanLockRequest};
+use rutile_proto::reserved;
 
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::sender::SendOutcome;
 use crate::txn::TxnCore;
+use crate::txn::resolver::{LockResolver, flatten_shared_locks};
 
 /// Maximum number of locks per `ScanLock` request.
 const LOCKS_MAX: u32 = 1024;
@@ -16,6 +18,10 @@ const LOCKS_MAX: u32 = 1024;
 /// Resolves the locks of all abandoned transactions that started at or before `safe_point`. Returns the
 /// highest usable safe point: `safe_point`, or a timestamp just below the oldest live transaction.
 pub(crate) async fn resolve_locks_for_gc(core: &TxnCore, safe_point: Timestamp) -> Result<Timestamp> {
+    // Any client can lock an unreserved key under the start timestamp of a SQL transaction. The status of
+    // such a lock must not be applied to reserved keys, so it goes into a separate cache, and the lock is
+    // resolved by key instead of with the rest of its region.
+    let unreserved_resolver = LockResolver::new(core.cluster.clone());
     let mut usable = safe_point;
     let mut pd_key = Bytes::new();
     loop {
@@ -38,9 +44,16 @@ pub(crate) async fn resolve_locks_for_gc(core: &TxnCore, safe_point: Timestamp) 
             }
             let last = response.locks.last().map(|lock| lock.key.clone());
             let full = response.locks.len() >= LOCKS_MAX as usize;
-            let resolution = core.resolver.resolve(response.locks, Timestamp::ZERO, &mut backoff).await?;
-            if let Some(oldest) = resolution.oldest_alive {
-                usable = usable.min(Timestamp(oldest.0 - 1));
+            let (sql_locks, other_locks): (Vec<_>, Vec<_>) = flatten_shared_locks(response.locks)
+                .into_iter()
+                .partition(|lock| reserved::TXN_KEYS.contains(&lock.key));
+            let other_locks: Vec<_> =
+                other_locks.into_iter().map(|lock| LockInfo { txn_size: 0, ..lock }).collect();
+            for (resolver, locks) in [(&*core.resolver, sql_locks), (&unreserved_resolver, other_locks)] {
+                let resolution = resolver.resolve(locks, Timestamp::ZERO, &mut backoff).await?;
+                if let Some(oldest) = resolution.oldest_alive {
+                    usable = usable.min(oldest.prev());
+                }
             }
             match last.filter(|_| full) {
                 Some(last) => start = [&last[..], &[0]].concat().into(),

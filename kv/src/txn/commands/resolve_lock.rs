@@ -24,6 +24,15 @@ impl Scheduler {
     ///
     /// Fails if a commit timestamp is invalid, or on a region or storage error.
     pub async fn resolve_lock(&self, req: &ResolveLockRequest) -> Result<ResolveLockResponse> {
+        self.resolve_lock_where(req, |_| true).await
+    }
+
+    /// Like `resolve_lock`, but a request for the whole region covers only the keys that pass `filter`.
+    pub(crate) async fn resolve_lock_where(
+        &self,
+        req: &ResolveLockRequest,
+        filter: fn(&[u8]) -> bool,
+    ) -> Result<ResolveLockResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let statuses: HashMap<Timestamp, Timestamp> = if req.start_version == 0 {
             req.txn_infos.iter().map(|t| (Timestamp(t.txn), Timestamp(t.status))).collect()
@@ -43,7 +52,7 @@ impl Scheduler {
         } else {
             let reader = self.unlatched_reader(&ctx).await?;
             let locks = reader.find_locks(b"", b"", 0, |l| statuses.contains_key(&l.start_ts))?;
-            locks.into_iter().map(|(key, found)| (key, found.lock.start_ts)).collect()
+            locks.into_iter().filter(|(key, _)| filter(key.raw())).map(|(key, found)| (key, found.lock.start_ts)).collect()
         };
         let mut batches = targets.chunks(BATCH_KEYS_MAX);
         loop {

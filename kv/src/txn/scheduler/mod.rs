@@ -121,6 +121,10 @@ fn write_context(ctx: &kvrpcpb::Context, term: u64) -> kvrpcpb::Context {
     }
 }
 
+fn future_timestamp(ts: Timestamp) -> Error {
+    Error::InvalidRequest(format!("timestamp {ts} is in the future"))
+}
+
 /// Builds the region error for a key outside the region.
 #[must_use]
 pub fn key_not_in_region(raw_key: &bytes::Bytes, region: &metapb::Region) -> errorpb::Error {
@@ -275,12 +279,32 @@ impl Scheduler {
             if !self.0.pd_clock.has_reached(ts, CLOCK_TOLERANCE) {
                 self.required_timestamp().await?;
                 if !self.0.pd_clock.has_reached(ts, CLOCK_TOLERANCE) {
-                    return Err(Error::InvalidRequest(format!("timestamp {ts} is in the future")));
+                    return Err(future_timestamp(ts));
                 }
             }
             self.0.concurrency.update_max_ts(ts);
         }
         Ok(())
+    }
+
+    /// Checks that PD's timestamps have reached that of an untrusted caller. Unlike [`Self::observe_ts`], this
+    /// trusts no estimate, so it asks PD unless the store has seen a later timestamp. It waits for a timestamp
+    /// that is only slightly ahead, as one derived from the caller's own clock may be.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `InvalidRequest` if `ts` is in the future, or with a region error if PD is unavailable.
+    pub async fn check_issued(&self, ts: Timestamp) -> Result<()> {
+        if ts == Timestamp::MAX || self.0.pd_clock.has_issued(ts) {
+            return Ok(());
+        }
+        let mut now = self.required_timestamp().await?;
+        let ahead = Duration::from_millis(ts.physical_ms().saturating_sub(now.physical_ms()) + 1);
+        if ts > now && ahead <= CLOCK_TOLERANCE {
+            tokio::time::sleep(ahead).await;
+            now = self.required_timestamp().await?;
+        }
+        if ts <= now { Ok(()) } else { Err(future_timestamp(ts)) }
     }
 
     /// Takes a leader snapshot, on the caller's thread if the lease is valid. Reads use `read_snapshot`

@@ -8,15 +8,21 @@ use rutile_proto::ids::Timestamp;
 
 /// A lower bound on PD's clock.
 #[derive(Debug, Default)]
-pub struct PdClock(Mutex<Option<(u64, Instant)>>);
+pub struct PdClock(Mutex<Option<(Timestamp, Instant)>>);
 
 impl PdClock {
     /// Updates the bound from a freshly allocated timestamp.
     pub fn observe(&self, ts: Timestamp) {
         let mut seen = self.0.lock();
-        if seen.is_none_or(|(ms, at)| estimate_ms(ms, at) <= ts.physical_ms()) {
-            *seen = Some((ts.physical_ms(), Instant::now()));
+        if seen.is_none_or(|(latest, _)| latest < ts) {
+            *seen = Some((ts, Instant::now()));
         }
+    }
+
+    /// Returns whether PD is known to have issued `ts` or a later timestamp.
+    #[must_use]
+    pub fn has_issued(&self, ts: Timestamp) -> bool {
+        self.0.lock().is_some_and(|(latest, _)| ts <= latest)
     }
 
     /// Returns whether PD's clock has reached `ts` or will within `tolerance`. False may only mean that the
@@ -24,7 +30,7 @@ impl PdClock {
     #[must_use]
     pub fn has_reached(&self, ts: Timestamp, tolerance: Duration) -> bool {
         let seen = *self.0.lock();
-        seen.is_some_and(|(ms, at)| ts.physical_ms() <= estimate_ms(ms, at) + tolerance.as_millis() as u64)
+        seen.is_some_and(|(latest, at)| ts.physical_ms() <= estimate_ms(latest.physical_ms(), at) + tolerance.as_millis() as u64)
     }
 }
 
@@ -44,6 +50,7 @@ mod tests {
         assert!(!clock.has_reached(at(0), second));
         clock.observe(at(10_000));
         clock.observe(at(5_000));
+        assert!(clock.has_issued(at(10_000)) && !clock.has_issued(at(10_000).next()));
         assert!(clock.has_reached(at(10_900), second));
         assert!(!clock.has_reached(at(60_000_000), second));
         // The estimate advances with real time.

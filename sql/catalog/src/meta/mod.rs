@@ -19,8 +19,8 @@
 //! m/g table_id              DroppedTable as JSON: data awaiting deletion
 //! ```
 //!
-//! Accounts are stored as JSON at `m_account/` user NUL host. Other modules have their own prefixes: `mauto`
-//! for AUTO_INCREMENT, `mtask`, `mbackup` and `mrestore` for running tasks, and `mconsole` for the console.
+//! Accounts are stored as JSON at `m_account/` user NUL host. [`rutile_proto::reserved`] lists the prefixes of
+//! the other modules.
 
 pub(crate) mod schema_diff;
 pub mod task;
@@ -59,7 +59,7 @@ const RATE_LIMIT_PREFIX: &[u8] = b"m/l";
 const SUBTASKS_PREFIX: &[u8] = b"m/h";
 const ACCOUNTS_VERSION_KEY: &[u8] = b"m/a";
 /// Key prefix of all accounts.
-pub const ACCOUNT_PREFIX: &[u8] = b"m_account/";
+pub const ACCOUNT_PREFIX: &[u8] = rutile_proto::reserved::ACCOUNTS;
 
 /// Key prefixes of the records included in a backup. Databases come before tables.
 pub const BACKUP_PREFIXES: [&[u8]; 4] = [BINDINGS_KEY, DATABASE_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::meta;
 use rutile_error::Result;
 
-const PREFIX: &[u8] = b"mtask";
+const PREFIX: &[u8] = rutile_proto::reserved::TASKS;
 const HISTORY_SIZE_MAX: usize = 100;
 /// A task that has not reported progress for this long counts as interrupted.
 const HEARTBEAT_TIMEOUT_MS: u64 = 30_000;

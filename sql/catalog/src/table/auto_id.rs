@@ -18,7 +18,7 @@ use crate::model::{TableId, TableInfo};
 use rutile_error::{Error, Result};
 
 /// Key prefix of all sequences.
-pub const KEY_PREFIX: &[u8] = b"mauto";
+pub const KEY_PREFIX: &[u8] = rutile_proto::reserved::AUTO_IDS;
 /// Size of the first range. Each further range is twice as large, up to `RANGE_MAX`.
 const RANGE_MIN: u64 = 16;
 const RANGE_MAX: u64 = 8192;

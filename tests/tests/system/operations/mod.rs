@@ -9,5 +9,6 @@ mod machines;
 mod maintenance;
 mod port_fuzz;
 mod releases;
+mod reserved_keys;
 mod security;
 mod tikv_compat;
