@@ -5,6 +5,8 @@
 //! - Timestamps strictly increase, even across restarts and backward clock jumps.
 //! - All timestamps of a batch share one millisecond.
 //! - No timestamp reaches the persisted `window_end_ms`, where the next process or leader starts.
+//! - Requests cannot push the timestamps more than about 50 ms ahead of the clock. A batch that does not fit
+//!   in the current millisecond *borrows* the next one, and borrowing is limited to half of real time.
 //!
 //! The window is extended on the Raft thread when half of it is left, and only on demand, so an idle cluster
 //! writes nothing. The fast path is one compare-and-swap. A leader allocates only while it holds the leader
@@ -12,8 +14,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use rutile_proto::ids::{LOGICAL_BITS, Timestamp};
 
 use crate::error::{Error, Result};
@@ -23,6 +26,23 @@ use crate::replicated::command::{ApplyResult, CommandOp, SystemBatch};
 pub(crate) const WINDOW_KEY: &[u8] = b"tso/window_end_ms";
 /// Maximum number of timestamps per request, so that a batch fits in one millisecond.
 pub const COUNT_MAX: u32 = (1 << LOGICAL_BITS) - 1;
+
+/// Real time that pays for one borrowed millisecond.
+const BORROW_COST: Duration = Duration::from_millis(2);
+/// Unpaid cost at which a batch waits before it borrows. A large batch waits at half of it, so that a flood of
+/// large batches does not delay ordinary ones.
+const DEBT_MAX: Duration = Duration::from_millis(100);
+/// Number of timestamps above which a batch is large.
+const SMALL_COUNT_MAX: u64 = 1024;
+
+/// The reason why timestamps cannot be allocated yet.
+#[derive(Debug)]
+pub enum Blocked {
+    /// The window must first be extended beyond this millisecond.
+    Window(u64),
+    /// The batch must wait this long before it may borrow a millisecond.
+    Borrowing(Duration),
+}
 
 /// Source of physical time.
 pub trait WallClock: Send + Sync {
@@ -52,6 +72,9 @@ pub struct Tso {
     /// Persisted exclusive upper bound on the physical time of allocated timestamps.
     window_end_ms: AtomicU64,
     extending: AtomicBool,
+    /// The time at which all borrowed milliseconds are paid for. It does not depend on `clock`, which may be
+    /// far behind the timestamps after a jump.
+    debt_paid_at: Mutex<Instant>,
 }
 
 impl Tso {
@@ -66,6 +89,7 @@ impl Tso {
             last: AtomicU64::new(0),
             window_end_ms: AtomicU64::new(0),
             extending: AtomicBool::new(false),
+            debt_paid_at: Mutex::new(Instant::now()),
         })
     }
 
@@ -116,18 +140,18 @@ impl Tso {
         loop {
             match self.try_allocate(count)? {
                 Ok(ts) => return Ok(ts),
-                Err(needed_ms) => self.extend(needed_ms).await?,
+                Err(Blocked::Window(needed_ms)) => self.extend(needed_ms).await?,
+                Err(Blocked::Borrowing(delay)) => tokio::time::sleep(delay).await,
             }
         }
     }
 
-    /// Allocates timestamps without waiting. The inner `Err(ms)` means that the window must first be extended
-    /// beyond that millisecond.
+    /// Allocates timestamps without waiting. The inner error says what to wait for.
     ///
     /// # Errors
     ///
     /// Returns `Error::Invalid` if `count` is out of range and `Error::NotLeader` without the leader lease.
-    pub fn try_allocate(self: &Arc<Self>, count: u32) -> Result<std::result::Result<Timestamp, u64>> {
+    pub fn try_allocate(self: &Arc<Self>, count: u32) -> Result<std::result::Result<Timestamp, Blocked>> {
         if count == 0 || count > COUNT_MAX {
             return Err(Error::Invalid(format!("tso count must be between 1 and {COUNT_MAX}, not {count}")));
         }
@@ -142,7 +166,12 @@ impl Tso {
             let next = next_after(Timestamp(last), now_ms, count);
             let window_end_ms = self.window_end_ms.load(Ordering::Acquire);
             if next.physical_ms() >= window_end_ms {
-                return Ok(Err(next.physical_ms()));
+                return Ok(Err(Blocked::Window(next.physical_ms())));
+            }
+            if next.physical_ms() > now_ms.max(Timestamp(last).physical_ms())
+                && let Err(delay) = self.borrow_millisecond(count)
+            {
+                return Ok(Err(Blocked::Borrowing(delay)));
             }
             match self.last.compare_exchange_weak(last, next.0, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => {
@@ -159,6 +188,18 @@ impl Tso {
                 Err(newer) => last = newer,
             }
         }
+    }
+
+    /// Charges for a borrowed millisecond, or returns how long a batch of `count` timestamps must wait.
+    fn borrow_millisecond(&self, count: u64) -> std::result::Result<(), Duration> {
+        let debt_max = if count <= SMALL_COUNT_MAX { DEBT_MAX } else { DEBT_MAX / 2 };
+        let (mut paid_at, now) = (self.debt_paid_at.lock(), Instant::now());
+        let debt = paid_at.saturating_duration_since(now) + BORROW_COST;
+        if debt > debt_max {
+            return Err(debt - debt_max);
+        }
+        *paid_at = now + debt;
+        Ok(())
     }
 
     /// Returns the largest timestamp allocated so far.
@@ -312,6 +353,27 @@ mod tests {
         }
         all.sort_unstable();
         assert!(all.windows(2).all(|w| w[0].1 < w[1].0), "two batches share a timestamp");
+    }
+
+    #[tokio::test]
+    async fn requests_cannot_outrun_real_time() {
+        for count in [COUNT_MAX, SMALL_COUNT_MAX as u32] {
+            let dir = tempfile::tempdir().unwrap();
+            let stopped_clock = Arc::new(FakeClock(AtomicU64::new(1_000_000)));
+            let tso = Tso::open(open_store(dir.path()), stopped_clock, 3000).await.unwrap();
+            let started_at = Instant::now();
+            while tso.allocate(count).await.unwrap().physical_ms() < 1_000_300 {}
+            assert!(started_at.elapsed() >= BORROW_COST * 300 - DEBT_MAX, "batches of {count}");
+        }
+    }
+
+    #[tokio::test]
+    async fn large_batches_do_not_delay_small_ones() {
+        let dir = tempfile::tempdir().unwrap();
+        let stopped_clock = Arc::new(FakeClock(AtomicU64::new(1_000_000)));
+        let tso = Tso::open(open_store(dir.path()), stopped_clock, 60_000).await.unwrap();
+        while tso.try_allocate(COUNT_MAX).unwrap().is_ok() {}
+        assert!(tso.try_allocate(1).unwrap().is_ok());
     }
 
     #[tokio::test]
