@@ -37,8 +37,7 @@ pub const PREFIXES: [&[u8]; 10] =
     [CATALOG, ACCOUNTS, AUTO_IDS, LOG_BACKUPS, CONSOLE, NAMED_LOCKS, RESTORES, STATISTICS, TASKS, TABLES];
 
 /// The reserved keys of transactional requests.
-pub static TXN_KEYS: LazyLock<KeySet> =
-    LazyLock::new(|| KeySet::from_prefixes(PREFIXES.map(<[u8]>::to_vec)));
+pub static TXN_KEYS: LazyLock<KeySet> = LazyLock::new(|| KeySet::from_prefixes(PREFIXES.map(<[u8]>::to_vec)));
 
 /// The reserved keys of raw API V1 requests. These requests address stored keys directly, so the set also
 /// covers the memcomparable encoding of every reserved key, with or without a timestamp.

@@ -144,6 +144,7 @@ impl Playground {
                 .clone()
                 .or_else(|| Some(data_dir.join("slow.log"))),
             audit_log_file: config.sql.audit_log_file.clone().or_else(|| Some(data_dir.join("audit.log"))),
+            backup_dir: config.sql.backup_dir.clone().or_else(|| Some("/".into())),
             ..config.sql.clone()
         };
         let (sql_port, status_port) = (ports.sql.listen()?, ports.status.listen()?);

@@ -27,6 +27,9 @@ pub struct Config {
     /// Directory that LOAD DATA INFILE (without LOCAL) may read. If unset, no path is allowed; if empty, any
     /// path is.
     pub secure_file_priv: Option<String>,
+    /// Directory that the `file://` locations of BACKUP and RESTORE must be in. If unset, a playground allows
+    /// any path and a SQL server allows none.
+    pub backup_dir: Option<PathBuf>,
     /// Whether the slow query log is enabled at startup, like `SET GLOBAL slow_query_log = ON`.
     pub slow_query_log: bool,
     /// Path of the slow query log. Defaults to `slow.log` in a playground's data directory, or else in the
@@ -73,6 +76,7 @@ impl Default for Config {
             graceful_shutdown_seconds: 10,
             gc_life_time_seconds: 600,
             secure_file_priv: None,
+            backup_dir: None,
             slow_query_log: false,
             slow_query_log_file: None,
             long_query_time_seconds: 10.0,
@@ -141,6 +145,9 @@ impl Config {
         }
         if self.gc_life_time_seconds == 0 {
             return Err("gc_life_time_seconds must be at least 1".to_owned());
+        }
+        if self.backup_dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
+            return Err("backup_dir must not be empty".to_owned());
         }
         if self.tls.cert.is_some() != self.tls.key.is_some() {
             return Err("tls.cert and tls.key must be set together".to_owned());

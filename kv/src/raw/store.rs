@@ -229,7 +229,8 @@ impl RawStore {
             (false, true) => upper,
             (false, false) => upper.min(region.end_key.clone()),
         };
-        let clamp = |bound: &Bytes| if upper.is_empty() || *bound < upper { bound.clone() } else { upper.clone() };
+        let clamp =
+            |bound: &Bytes| if upper.is_empty() || *bound < upper { bound.clone() } else { upper.clone() };
         let mut modifies = Vec::new();
         for (start, end) in RAW_KEYS.ranges() {
             let (start, end) = (clamp(start).max(lower.clone()), clamp(end));

@@ -64,7 +64,10 @@ fn required_role(path: &str) -> CertRole {
         | ("/pdpb.PD", "AskBatchSplit" | "ReportBatchSplit" | "ReportMinResolvedTS") => CertRole::Node,
         ("/pdpb.PD", "Tso" | "GetMembers" | "GetClusterInfo" | "IsBootstrapped")
         | ("/pdpb.PD", "GetStore" | "GetAllStores" | "GetOperator" | "GetGCSafePoint" | "GetGCState")
-        | ("/pdpb.PD", "GetRegion" | "GetPrevRegion" | "GetRegionByID" | "ScanRegions" | "BatchScanRegions")
+        | (
+            "/pdpb.PD",
+            "GetRegion" | "GetPrevRegion" | "GetRegionByID" | "ScanRegions" | "BatchScanRegions",
+        )
         | ("/keyspacepb.Keyspace", "LoadKeyspace")
         | ("/grpc.health.v1.Health", "Check" | "Watch")
         | ("/etcdserverpb.Watch", "Watch")

@@ -2,6 +2,7 @@
 //! their files, so the stores need neither credentials nor a shared directory.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
@@ -33,12 +34,17 @@ const KEEP_HOURS: u64 = 26;
 ///
 /// Fails if the scope does not exist, the location is unusable or holds another backup, or the statement is
 /// cancelled.
-pub async fn back_up(backup: &Backup, kind: BackupKind, ctx: &StatementContext) -> Result<BackupSummary> {
+pub async fn back_up(
+    backup: &Backup,
+    kind: BackupKind,
+    backup_dir: Option<&Path>,
+    ctx: &StatementContext,
+) -> Result<BackupSummary> {
     let (client, options, scope) =
         (&ctx.client, &backup.options, BackupScope::from_objects(&backup.objects, ctx)?);
     scope.check(&ctx.schema)?;
     check_stores(client).await?;
-    let storage = open_location(backup, &scope, client).await?;
+    let storage = open_location(backup, backup_dir, &scope, client).await?;
     let progress = BackupProgress::new(options);
     let tables: Vec<_> = ctx
         .schema
@@ -76,9 +82,17 @@ pub async fn back_up(backup: &Backup, kind: BackupKind, ctx: &StatementContext) 
 }
 
 /// Opens or initializes the location. A location holds one scope of one cluster.
-async fn open_location(backup: &Backup, scope: &BackupScope, client: &Client) -> Result<BackupStorage> {
-    let (mut storage, password, cluster_id) =
-        (BackupStorage::open(&backup.url)?, backup.options.password.as_deref(), client.cluster_id().get());
+async fn open_location(
+    backup: &Backup,
+    backup_dir: Option<&Path>,
+    scope: &BackupScope,
+    client: &Client,
+) -> Result<BackupStorage> {
+    let (mut storage, password, cluster_id) = (
+        BackupStorage::open(&backup.url, backup_dir)?,
+        backup.options.password.as_deref(),
+        client.cluster_id().get(),
+    );
     let metadata = match storage.unlock(password).await? {
         Some(manifest) => manifest,
         None => storage.create(cluster_id, scope.clone(), password).await?,

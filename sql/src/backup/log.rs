@@ -6,7 +6,7 @@
 //! act as leader, they write overlapping segments, which is harmless.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,19 +64,18 @@ impl LogBackup {
         format!("{} to {}", self.scope, self.location)
     }
 
-    async fn write_next_segment(&self, client: &Client, storage: &BackupStorage) -> Result<()> {
+    async fn write_next_segment(&self, client: &Client, storage: &Result<BackupStorage>) -> Result<()> {
         let segment = Segment { to: client.timestamp().await?.0, from: self.last.to, is_log: true };
-        let written = export::write(
-            client,
-            storage,
-            &self.scope,
-            segment,
-            Some(self.last),
-            &BackupProgress::new(&Default::default()),
-        )
-        .await;
-        let (last, error) =
-            written.map_or_else(|error| (self.last, Some(error.to_string())), |_| (segment, None));
+        let error = match storage {
+            Ok(storage) => {
+                let progress = BackupProgress::new(&Default::default());
+                let written =
+                    export::write(client, storage, &self.scope, segment, Some(self.last), &progress).await;
+                written.err().map(|error| error.to_string())
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        let last = if error.is_none() { segment } else { self.last };
         if let Some(error) = error.as_ref().filter(|_| self.error.is_none()) {
             tracing::warn!(error, "continuous backup is falling behind");
         }
@@ -150,28 +149,35 @@ pub async fn stop(client: &Client, url: &str) -> Result<bool> {
 }
 
 /// Runs the continuous backup loop until the future is dropped.
-pub async fn run(catalog: Arc<Catalog>) {
+pub async fn run(catalog: Arc<Catalog>, backup_dir: Option<PathBuf>) {
     let mut storages = HashMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if let Err(error) = catch_panic("continuous backups", tick(&catalog, &mut storages)).await {
+        if let Err(error) =
+            catch_panic("continuous backups", tick(&catalog, backup_dir.as_deref(), &mut storages)).await
+        {
             tracing::debug!(%error, "continuous backup iteration failed; will retry");
         }
     }
 }
 
-async fn tick(catalog: &Catalog, storages: &mut HashMap<String, BackupStorage>) -> Result<()> {
+/// Writes the next segment of every task. A task whose URL this server does not accept reports that as its
+/// error, and does not stop the others.
+async fn tick(
+    catalog: &Catalog,
+    backup_dir: Option<&Path>,
+    storages: &mut HashMap<String, Result<BackupStorage>>,
+) -> Result<()> {
     let logs = LogBackup::list(catalog.client()).await?;
-    storages.retain(|url, _| logs.iter().any(|log| log.url == *url));
+    storages.retain(|url, storage| storage.is_ok() && logs.iter().any(|log| log.url == *url));
     if logs.is_empty() || !catalog.is_leader().await? {
         return Ok(());
     }
     for log in &logs {
-        let storage = match storages.entry(log.url.clone()) {
-            Entry::Occupied(existing) => existing.into_mut(),
-            Entry::Vacant(new) => new.insert(BackupStorage::open(&log.url)?),
-        };
-        storage.key = log.key;
+        let open = || BackupStorage::open(&log.url, backup_dir);
+        if let Ok(storage) = storages.entry(log.url.clone()).or_insert_with(open) {
+            storage.key = log.key;
+        }
     }
     let writes: Vec<_> =
         logs.iter().map(|log| log.write_next_segment(catalog.client(), &storages[&log.url])).collect();

@@ -9,7 +9,9 @@
 //! non-transactional changes, because SST files are ingested only into spans that are not in use yet, and
 //! ranges are destroyed only in spans that are no longer in use.
 
+mod bucket;
 mod definitions;
+mod directory;
 mod export;
 pub mod log;
 mod progress;

@@ -6,6 +6,7 @@
 //! repeating the statement resumes an interrupted restore, and only one session can run it at a time.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -71,13 +72,14 @@ pub async fn restore(
     backup: &Backup,
     renamed: Option<&ObjectName>,
     as_of: Option<Timestamp>,
+    backup_dir: Option<&Path>,
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<BackupSummary> {
     let (client, scope) = (&ctx.client, BackupScope::from_objects(&backup.objects, ctx)?);
     let renaming = renamed.map(|name| renaming(&backup.objects, name, ctx)).transpose()?;
     check_stores(client).await?;
-    let mut storage = BackupStorage::open(&backup.url)?;
+    let mut storage = BackupStorage::open(&backup.url, backup_dir)?;
     storage
         .unlock(backup.options.password.as_deref())
         .await?

@@ -3,25 +3,23 @@
 
 use std::num::NonZeroU32;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::pbkdf2;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
-use super::backup_error;
 use super::definitions::BackupScope;
+use super::{backup_error, bucket, directory};
 use rutile_error::Result;
 use rutile_executor::bulk::Priority;
 
@@ -52,35 +50,12 @@ pub struct BackupMetadata {
 pub struct BackupStorage {
     store: Arc<dyn ObjectStore>,
     root: Path,
+    /// For a local location, the directory that its files must be in.
+    backup_dir: Option<PathBuf>,
     /// The URL without credentials.
     pub location: String,
     pub key: Option<[u8; 32]>,
     retry_timeout: Duration,
-}
-
-macro_rules! bucket {
-    ($builder:ty, $location:expr, $options:expr) => {{
-        let retry = RetryConfig { max_retries: 2, ..RetryConfig::default() };
-        let mut builder = <$builder>::from_env().with_url($location).with_retry(retry);
-        for (name, value) in $options {
-            builder = builder.with_config(name.parse().map_err(backup_error)?, value);
-        }
-        Arc::new(builder.build().map_err(backup_error)?)
-    }};
-}
-
-/// Converts the URL's query parameters to `object_store` options.
-fn options(url: &Url) -> Vec<(String, String)> {
-    let option = |name: &str, value: &str| match (url.scheme(), name) {
-        ("s3", "access-key") => ("access_key_id".to_owned(), value.to_owned()),
-        // URL decoding turns `+` into a space, but keys contain `+` and never spaces.
-        _ => (name.replace('-', "_"), value.replace(' ', "+")),
-    };
-    // `allow_http` has no effect unless the endpoint is an `http://` URL.
-    url.query_pairs()
-        .map(|(name, value)| option(&name, &value))
-        .chain([option("allow_http", "true")])
-        .collect()
 }
 
 impl BackupStorage {
@@ -100,22 +75,24 @@ impl BackupStorage {
         Ok((url, location))
     }
 
-    /// Opens a location without any I/O.
+    /// Opens a location without accessing it. A local location can be used only within `backup_dir`.
     ///
     /// # Errors
     ///
-    /// Fails if the URL, its scheme or its options are invalid.
-    pub fn open(url: &str) -> Result<BackupStorage> {
+    /// Fails if the URL, its scheme or its options are invalid or not allowed, or if the location is local and
+    /// there is no `backup_dir`.
+    pub fn open(url: &str, backup_dir: Option<&std::path::Path>) -> Result<BackupStorage> {
         let (url, location) = BackupStorage::parse_location(url)?;
-        let store: Arc<dyn ObjectStore> = match url.scheme() {
-            "file" if !url.has_host() => Arc::new(LocalFileSystem::new()),
-            "s3" => bucket!(AmazonS3Builder, &location, options(&url)),
-            "gs" => bucket!(GoogleCloudStorageBuilder, &location, options(&url)),
-            "az" | "azure" => bucket!(MicrosoftAzureBuilder, &location, options(&url)),
-            _ => return Err(backup_error(INVALID_LOCATION)),
+        let (store, backup_dir): (Arc<dyn ObjectStore>, _) = match url.scheme() {
+            "file" if !url.has_host() && url.query().is_none() => {
+                let not_set = || backup_error("file:// locations need the SQL server's backup_dir setting");
+                (Arc::new(LocalFileSystem::new()), Some(backup_dir.ok_or_else(not_set)?.to_owned()))
+            }
+            _ => (bucket::open(&url)?.ok_or_else(|| backup_error(INVALID_LOCATION))?, None),
         };
         Ok(BackupStorage {
             store,
+            backup_dir,
             root: Path::from_url_path(url.path()).map_err(backup_error)?,
             location,
             key: None,
@@ -223,12 +200,20 @@ impl BackupStorage {
         opened.ok_or_else(|| self.corrupt(name))
     }
 
-    fn path(&self, name: &str) -> Path {
-        self.root.parts().chain(Path::from(name).parts()).collect()
+    /// Returns the path of an object. Local paths are checked on every access, because any directory or file
+    /// of a location may be a symbolic link.
+    async fn path(&self, name: &str) -> Result<Path> {
+        let path = self.root.parts().chain(Path::from(name).parts()).collect();
+        if let Some(backup_dir) = &self.backup_dir
+            && !directory::contains(backup_dir, &local_file(&path)?).await
+        {
+            return Err(self.error("is outside the SQL server's backup_dir"));
+        }
+        Ok(path)
     }
 
     fn is_local(&self) -> bool {
-        self.location.starts_with("file:")
+        self.backup_dir.is_some()
     }
 
     async fn with_retries<T, F: Future<Output = object_store::Result<T>>>(
@@ -243,7 +228,7 @@ impl BackupStorage {
                         && started_at.elapsed() < self.retry_timeout
                         && failures < FAILURES_MAX =>
                 {
-                    failures += u32::from(self.store.head(&self.path(METADATA_FILE)).await.is_ok());
+                    failures += u32::from(self.store.head(&self.path(METADATA_FILE).await?).await.is_ok());
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
                 // The instance metadata service is the last place where `object_store` looks for credentials.
@@ -261,11 +246,11 @@ impl BackupStorage {
     ///
     /// Fails if the storage cannot be written.
     pub async fn put(&self, name: &str, data: Bytes) -> Result<()> {
-        let path = self.path(name);
+        let path = self.path(name).await?;
         if !self.is_local() {
             return self.with_retries(|| self.store.put(&path, data.clone().into())).await.map(drop);
         }
-        let file = LocalFileSystem::new().path_to_filesystem(&path).map_err(backup_error)?;
+        let file = local_file(&path)?;
         Priority::Foreground
             .run(move || {
                 write_synced(&file, &data)
@@ -275,7 +260,7 @@ impl BackupStorage {
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>> {
-        let path = &self.path(name);
+        let path = &self.path(name).await?;
         self.with_retries(|| async move {
             match self.store.get(path).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(None),
@@ -289,7 +274,7 @@ impl BackupStorage {
     ///
     /// Fails if the range cannot be read.
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
-        let path = self.path(name);
+        let path = self.path(name).await?;
         self.with_retries(|| self.store.get_range(&path, range.clone())).await
     }
 
@@ -299,14 +284,16 @@ impl BackupStorage {
     ///
     /// Fails if the storage cannot be listed.
     pub async fn list(&self, directory: &str) -> Result<Vec<String>> {
-        let path = self.path(directory);
+        let path = self.path(directory).await?;
         let objects: Vec<_> = self.with_retries(|| self.store.list(Some(&path)).try_collect()).await?;
         Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
     }
 
     /// Deletes an object, ignoring errors.
     pub async fn discard(&self, name: &str) {
-        let _ = self.store.delete(&self.path(name)).await;
+        if let Ok(path) = self.path(name).await {
+            let _ = self.store.delete(&path).await;
+        }
     }
 
     /// Writes a record as compressed, sealed JSON.
@@ -330,6 +317,10 @@ impl BackupStorage {
         let text = zstd::decode_all(&self.unseal(name, &sealed)?[..]).map_err(|_| self.corrupt(name))?;
         serde_json::from_slice(&text).map_err(|_| self.corrupt(name))
     }
+}
+
+fn local_file(path: &Path) -> Result<PathBuf> {
+    LocalFileSystem::new().path_to_filesystem(path).map_err(backup_error)
 }
 
 fn crc(name: &str, data: &[u8]) -> [u8; 4] {

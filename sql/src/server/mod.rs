@@ -114,7 +114,10 @@ impl Server {
             let tasks = vec![
                 tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone())),
                 tokio::spawn(poll_cluster_version(shared.instance.client.clone())),
-                tokio::spawn(crate::backup::log::run(Arc::clone(&shared.instance.catalog))),
+                tokio::spawn(crate::backup::log::run(
+                    Arc::clone(&shared.instance.catalog),
+                    shared.instance.config.backup_dir.clone(),
+                )),
             ];
             let instance = &shared.instance;
             let life_time = Duration::from_secs(instance.config.gc_life_time_seconds);

@@ -52,7 +52,11 @@ impl Scheduler {
         } else {
             let reader = self.unlatched_reader(&ctx).await?;
             let locks = reader.find_locks(b"", b"", 0, |l| statuses.contains_key(&l.start_ts))?;
-            locks.into_iter().filter(|(key, _)| filter(key.raw())).map(|(key, found)| (key, found.lock.start_ts)).collect()
+            locks
+                .into_iter()
+                .filter(|(key, _)| filter(key.raw()))
+                .map(|(key, found)| (key, found.lock.start_ts))
+                .collect()
         };
         let mut batches = targets.chunks(BATCH_KEYS_MAX);
         loop {

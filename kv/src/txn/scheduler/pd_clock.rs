@@ -30,7 +30,9 @@ impl PdClock {
     #[must_use]
     pub fn has_reached(&self, ts: Timestamp, tolerance: Duration) -> bool {
         let seen = *self.0.lock();
-        seen.is_some_and(|(latest, at)| ts.physical_ms() <= estimate_ms(latest.physical_ms(), at) + tolerance.as_millis() as u64)
+        seen.is_some_and(|(latest, at)| {
+            ts.physical_ms() <= estimate_ms(latest.physical_ms(), at) + tolerance.as_millis() as u64
+        })
     }
 }
 

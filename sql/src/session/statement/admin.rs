@@ -74,11 +74,13 @@ impl Session {
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
         let start = std::time::Instant::now();
+        let backup_dir = self.instance.config.backup_dir.as_deref();
         let summary = match &statement.action {
-            BackupAction::Create(kind) => backup::back_up(statement, *kind, ctx).await?,
+            BackupAction::Create(kind) => backup::back_up(statement, *kind, backup_dir, ctx).await?,
             BackupAction::Restore { renamed, as_of } => {
                 let as_of = as_of.as_ref().map(|time| self.timestamp_of(time, ctx)).transpose()?;
-                backup::restore(statement, renamed.as_ref(), as_of, ctx, &self.instance.catalog).await?
+                backup::restore(statement, renamed.as_ref(), as_of, backup_dir, ctx, &self.instance.catalog)
+                    .await?
             }
             BackupAction::Stop => {
                 ctx.effects.add_affected(backup::log::stop(&self.client, &statement.url).await?.into());

@@ -150,6 +150,38 @@ fn interrupted_backup_and_restore_resume() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn local_locations_are_confined_to_the_backup_directory() -> Result<()> {
+    let cluster = TlsCluster::start(1)?;
+    let (shell, port) = (&cluster.shell, cluster.sql[0].port);
+    sql(port, "CREATE DATABASE shop; CREATE TABLE shop.item (id INT PRIMARY KEY) SELECT 1 AS id")?;
+    let back_up = |path: &str| sql(port, &format!("BACKUP DATABASE shop TO 'file://{}'", shell.path(path)));
+    let restore =
+        |path: &str| sql(port, &format!("RESTORE DATABASE shop AS copy FROM 'file://{}'", shell.path(path)));
+    back_up("backups/good")?;
+    shell.run(
+        "cp -r backups/good outside; cp -r outside untouched; ln -s ../outside backups/link
+         ln -s ../missing backups/broken; ln -s good backups/alias
+         cp -r outside backups/inner; rm -r backups/inner/data; ln -s ../../outside/data backups/inner/data",
+    )?;
+    for path in [
+        "outside",
+        "backups2",
+        "backups/../outside",
+        "backups/%2e%2e/outside",
+        "backups/link",
+        "backups/broken/new",
+        "backups/inner",
+    ] {
+        expect_failure(restore(path), "outside the SQL server's backup_dir").context(path)?;
+        expect_failure(back_up(path), "outside the SQL server's backup_dir").context(path)?;
+    }
+    expect_failure(back_up("backups/..%2Foutside"), "8124")?;
+    shell.run("diff -r outside untouched; test ! -e missing; test ! -e backups2")?;
+    restore("backups/alias")?;
+    expect_contains(&shell.run("rutile backup verify file://$PWD/outside")?, "is good")
+}
+
 /// Summarizes the whole database in one snapshot.
 const SUMS: &str =
     "SELECT SUM(balance), SUM(balance * id) FROM account; SELECT COUNT(*), SUM(amount) FROM transfer";

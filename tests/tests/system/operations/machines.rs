@@ -127,14 +127,15 @@ pub struct TlsCluster {
 }
 
 impl TlsCluster {
-    /// Starts `count` machines with a GC life time of a few seconds.
+    /// Starts `count` machines with a GC life time of a few seconds. The backup directory is `backups`.
     pub fn start(count: usize) -> Result<TlsCluster> {
         let permit = Permit::acquire(Weight::Cluster);
         let shell = Shell::new()?;
         shell.run("rutile cert ca; rutile cert node node 127.0.0.1; rutile cert admin admin; rutile cert client client")?;
         let store = "[gc]\npoll-interval = '500ms'\n[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'";
         std::fs::write(shell.path("kv.toml"), store)?;
-        std::fs::write(shell.path("sql.toml"), "gc_life_time_seconds = 8")?;
+        let server = format!("gc_life_time_seconds = 8\nbackup_dir = '{}'", shell.path("backups"));
+        std::fs::write(shell.path("sql.toml"), server)?;
         let ports: Vec<[u16; 6]> = (0..count).map(|_| ports::free()).collect::<Result<_, _>>()?;
         let list = |each: &dyn Fn(usize) -> String| (0..count).map(each).collect::<Vec<_>>().join(",");
         let (pd_endpoints, members) = (

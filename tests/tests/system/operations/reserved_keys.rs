@@ -113,7 +113,8 @@ async fn tikv_client_sees_and_changes_only_its_own_keys() -> Result<()> {
         raw.delete_range("a".to_owned().."zz".to_owned()).await?;
     }
     ensure!(raw.get("mykey".to_owned()).await?.is_none());
-    let check = "ADMIN CHECK TABLE shop.item; CREATE TABLE shop.t (n INT); SELECT SUM(LENGTH(name)) FROM shop.item";
+    let check =
+        "ADMIN CHECK TABLE shop.item; CREATE TABLE shop.t (n INT); SELECT SUM(LENGTH(name)) FROM shop.item";
     ensure!(sql(port, check)? == "40000");
     Ok(())
 }
@@ -123,7 +124,8 @@ fn batch_commands_and_the_coprocessor_are_restricted() -> Result<()> {
     let cluster = TlsCluster::start(1)?;
     sql(cluster.sql[0].port, "CREATE USER clerk")?;
     let context = context(&cluster, b"m_account/")?;
-    let get = GetRequest { context: context.clone(), key: "m/v".into(), version: u64::MAX, ..Default::default() };
+    let get =
+        GetRequest { context: context.clone(), key: "m/v".into(), version: u64::MAX, ..Default::default() };
     let scan = ScanRequest {
         context: context.clone(),
         start_key: Bytes::from_static(b"m_"),
@@ -158,7 +160,8 @@ fn batch_commands_and_the_coprocessor_are_restricted() -> Result<()> {
 #[test]
 fn large_timestamp_requests_do_not_push_the_clock_ahead() -> Result<()> {
     let cluster = TlsCluster::start(1)?;
-    let request = pdpb::TsoRequest { header: pd_header(&cluster)?, count: (1 << 18) - 1, ..Default::default() };
+    let request =
+        pdpb::TsoRequest { header: pd_header(&cluster)?, count: (1 << 18) - 1, ..Default::default() };
     let responses: Vec<pdpb::TsoResponse> = call(&cluster, "client", "pdpb.PD/Tso", &vec![request; 3000])?;
     ensure!(responses.len() == 3000);
     let last_ms = responses[2999].timestamp.as_ref().context("no timestamp")?.physical as u64;
