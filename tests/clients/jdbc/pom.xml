@@ -12,7 +12,7 @@
     <dependency>
       <groupId>com.mysql</groupId>
       <artifactId>mysql-connector-j</artifactId>
-      <version>9.1.0</version>
+      <version>9.7.0</version>
     </dependency>
   </dependencies>
 </project>

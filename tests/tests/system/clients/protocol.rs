@@ -9,9 +9,10 @@ use mysql_async::prelude::Queryable;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_tests::process::Playground;
+use rutile_tests::wait::wait_until;
 
-/// CLIENT_PROTOCOL_41, SECURE_CONNECTION, PLUGIN_AUTH, TRANSACTIONS, MULTI_RESULTS.
-const CAPABILITIES: u32 = 0x0000_0200 | 0x0000_8000 | 0x0008_0000 | 0x0000_2000 | 0x0002_0000;
+/// CLIENT_PROTOCOL_41, SECURE_CONNECTION, PLUGIN_AUTH, TRANSACTIONS, MULTI_RESULTS, LOCAL_FILES.
+const CAPABILITIES: u32 = 0x0000_0200 | 0x0000_8000 | 0x0008_0000 | 0x0000_2000 | 0x0002_0000 | 0x80;
 
 struct RawConn {
     stream: TcpStream,
@@ -64,6 +65,26 @@ impl RawConn {
         let response = self.command(payload)?;
         ensure!(response[0] == 0xff, "no error but {response:?}");
         Ok(u16::from_le_bytes([response[1], response[2]]))
+    }
+
+    /// Runs a statement that must return OK.
+    fn run(&mut self, sql: &str) -> Result<()> {
+        let response = self.command(&[b"\x03", sql.as_bytes()].concat())?;
+        ensure!(response[0] == 0, "{sql} returned {}", String::from_utf8_lossy(&response));
+        Ok(())
+    }
+
+    /// Returns the only value of a text result. It must be shorter than 251 bytes.
+    fn value(&mut self, sql: &str) -> Result<String> {
+        let rows = self.rows(sql)?;
+        Ok(String::from_utf8_lossy(&rows.first().context("no row")?[1..]).into_owned())
+    }
+
+    /// Starts LOAD DATA LOCAL into the table `d.t` and sends `lines` as the file's first packet.
+    fn start_load(&mut self, lines: &str) -> Result<()> {
+        let request = self.command(b"\x03LOAD DATA LOCAL INFILE 'f' REPLACE INTO TABLE d.t")?;
+        ensure!(request == b"\xfbf", "no file request but {request:?}");
+        self.write(2, lines.as_bytes())
     }
 
     /// Returns the rows of a one-column text result.
@@ -132,6 +153,161 @@ fn bound_parameter_types_persist_across_executions() -> Result<()> {
         let rows = raw.read_result()?;
         ensure!(rows == [[&[0, 0][..], &42i64.to_le_bytes()].concat()], "{rows:?}");
     }
+    Ok(())
+}
+
+#[test]
+fn show_warnings_reports_no_warnings_of_its_own() -> Result<()> {
+    let playground = Playground::start()?;
+    let mut raw = RawConn::log_in(&playground)?;
+    let ok = raw.command(b"\x03DO 1 / 0")?;
+    ensure!(ok == [0, 0, 0, 2, 0, 1, 0], "{ok:?}");
+    for _ in 0..2 {
+        ensure!(raw.command(b"\x03SHOW WARNINGS")? == [3], "column count");
+        // Three columns, EOF, one row and EOF.
+        let packets = (0..6).map(|_| raw.read()).collect::<Result<Vec<_>>>()?;
+        ensure!(packets[4].ends_with(b"Division by 0"), "{packets:?}");
+        ensure!(packets[5] == [0xfe, 0, 0, 2, 0], "{packets:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn trailing_nul_is_ignored() -> Result<()> {
+    let playground = Playground::start()?;
+    let mut raw = RawConn::log_in(&playground)?;
+    ensure!(raw.value("SELECT 7\0")? == "7");
+    ensure!(raw.value("SELECT 'a\0'")? == "a\0");
+    ensure!(raw.error_code(b"\x03SELECT 7\0 + 1")? == 1064);
+    Ok(())
+}
+
+#[test]
+fn names_and_errors_are_in_the_character_set_of_the_client() -> Result<()> {
+    let playground = Playground::start()?;
+    let mut raw = RawConn::log_in(&playground)?;
+    raw.run("CREATE DATABASE é")?;
+    raw.run("SET character_set_results = latin1")?;
+    let error = raw.command("\x03SELECT `é日`".as_bytes())?;
+    ensure!(error.ends_with(b"Unknown column '\xe9\\65E5' in 'field list'"), "{error:?}");
+    raw.run("SET NAMES latin1")?;
+    ensure!(raw.command(b"\x02\xe9")?[0] == 0, "COM_INIT_DB");
+    ensure!(raw.command(b"\x03SELECT '\xe9'")? == [1], "column count");
+    let column = raw.read()?;
+    ensure!(column.starts_with(b"\x03def\0\0\0\x01\xe9"), "{column:?}");
+    Ok(())
+}
+
+#[test]
+fn parameters_are_described_by_their_context() -> Result<()> {
+    const UNSIGNED_FLAG: u8 = 0x20;
+    let (bigint, unsigned, date, varchar) = ((8, false), (8, true), (10, false), (253, false));
+    let playground = Playground::start()?;
+    let mut raw = RawConn::log_in(&playground)?;
+    raw.run("CREATE DATABASE d")?;
+    raw.run("CREATE TABLE d.t (u BIGINT UNSIGNED, i INT, day DATE, s CHAR(5))")?;
+    for (sql, expected) in [
+        ("INSERT INTO d.t VALUES (?, ?, ?, ?)", vec![unsigned, bigint, date, varchar]),
+        ("INSERT INTO d.t (u) SELECT ? ON DUPLICATE KEY UPDATE day = ?", vec![unsigned, date]),
+        (
+            "UPDATE d.t SET u = ?, i = i + ?, s = CONCAT(s, ?) LIMIT ?",
+            vec![unsigned, bigint, varchar, unsigned],
+        ),
+        ("DELETE FROM d.t WHERE ? < u AND day IN (?, ?)", vec![unsigned, date, date]),
+    ] {
+        let prepared = raw.command(&[b"\x16", sql.as_bytes()].concat())?;
+        ensure!(prepared[0] == 0, "{sql} returned {prepared:?}");
+        for (index, expected) in expected.into_iter().enumerate() {
+            let definition = raw.read()?;
+            let type_and_flags = &definition[definition.len() - 6..];
+            let described = (type_and_flags[0], type_and_flags[1] & UNSIGNED_FLAG != 0);
+            ensure!(described == expected, "parameter {index} of {sql} is {described:?}");
+        }
+        ensure!(raw.read()?[0] == 0xfe, "no EOF after the parameters");
+    }
+    Ok(())
+}
+
+#[test]
+fn interrupted_local_load_stores_nothing() -> Result<()> {
+    let playground = Playground::start()?;
+    let mut root = RawConn::log_in(&playground)?;
+    root.run("CREATE DATABASE d")?;
+    root.run("CREATE TABLE d.t (id INT PRIMARY KEY)")?;
+    let lines: String = (0..10_000).map(|id| format!("{id}\n")).collect();
+    let running = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'LOAD%'";
+    for kill in [None, Some("CONNECTION"), Some("QUERY")] {
+        let mut loader = RawConn::log_in(&playground)?;
+        let id = loader.value("SELECT CONNECTION_ID()")?;
+        loader.start_load(&lines)?;
+        match kill {
+            None => loader.stream.shutdown(std::net::Shutdown::Both)?,
+            Some(kind) => root.run(&format!("KILL {kind} '{id}'"))?,
+        }
+        wait_until("the load has ended", || Ok(root.value(running)? == "0"))?;
+        match kill {
+            // The server discards the rest of the file, and the connection remains usable.
+            Some("QUERY") => {
+                loader.write(3, b"10000\n")?;
+                loader.write(4, b"")?;
+                ensure!(loader.read()?[1..3] == 1317u16.to_le_bytes(), "no interruption");
+                ensure!(loader.value("SELECT 1")? == "1");
+            }
+            _ => ensure!(loader.read().is_err(), "the connection is open after {kill:?}"),
+        }
+        ensure!(root.value("SELECT COUNT(*) FROM d.t")? == "0", "rows remain after {kill:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn local_load_restarts_after_a_conflict() -> Result<()> {
+    let playground = Playground::start()?;
+    let mut root = RawConn::log_in(&playground)?;
+    root.run("CREATE DATABASE d")?;
+    root.run("CREATE TABLE d.t (id INT PRIMARY KEY, v INT)")?;
+    root.run("INSERT INTO d.t VALUES (0, 0)")?;
+    let lines: String = (0..10_000).map(|id| format!("{id}\t1\n")).collect();
+    for in_transaction in [false, true] {
+        root.run("BEGIN")?;
+        root.run("UPDATE d.t SET v = 9")?;
+        let mut loader = RawConn::log_in(&playground)?;
+        if in_transaction {
+            loader.run("BEGIN")?;
+        }
+        loader.start_load(&lines)?;
+        loader.write(3, b"")?;
+        // The load cannot finish while the rows are locked.
+        loader.stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+        ensure!(loader.read().is_err(), "the load did not wait");
+        loader.stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+        root.run("COMMIT")?;
+        let response = loader.read()?;
+        ensure!(response[0] == 0, "{}", String::from_utf8_lossy(&response));
+        loader.run("COMMIT")?;
+        ensure!(root.value("SELECT SUM(v) FROM d.t")? == "10000");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn compression_is_negotiated() -> Result<()> {
+    let playground = Playground::start()?;
+    let options = mysql_async::OptsBuilder::default()
+        .ip_or_hostname("127.0.0.1")
+        .tcp_port(playground.ports.sql)
+        .user(Some("root"))
+        .compression(mysql_async::Compression::default());
+    let status = "SHOW SESSION STATUS LIKE 'Compression_algorithm'";
+    let mut conn = mysql_async::Conn::new(options.clone()).await?;
+    let algorithm: Option<(String, String)> = conn.query_first(status).await?;
+    ensure!(algorithm.is_some_and(|(_, name)| name == "zlib"));
+    let text: String = (0..100_000).map(|number| number.to_string()).collect();
+    let echoed: Option<String> = conn.query_first(format!("SELECT '{text}' AS t")).await?;
+    ensure!(echoed == Some(text), "the text changed");
+    conn.query_drop("SET GLOBAL protocol_compression_algorithms = 'zstd'").await?;
+    let refused = mysql_async::Conn::new(options).await;
+    ensure!(matches!(refused, Err(mysql_async::Error::Server(error)) if error.code == 3922));
     Ok(())
 }
 

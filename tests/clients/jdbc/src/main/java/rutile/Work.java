@@ -1,6 +1,7 @@
 package rutile;
 
 import java.math.BigDecimal;
+import java.math.BigInteger;
 import java.sql.Connection;
 import java.sql.DatabaseMetaData;
 import java.sql.DriverManager;
@@ -38,6 +39,7 @@ public final class Work {
     }
     cursors(args[0]);
     largeValues(args[0]);
+    parameters(args[0]);
     System.out.println("ok jdbc");
   }
 
@@ -87,6 +89,43 @@ public final class Work {
           ResultSet r = p.executeQuery()) {
         check(r.next(), false, "an empty cursor");
       }
+    }
+  }
+
+  /** Parameter types and warnings of server-side prepared statements, over a compressed connection. */
+  private static void parameters(String port) throws SQLException {
+    String url = "jdbc:mysql://127.0.0.1:" + port
+        + "/c_jdbc?useServerPrepStmts=true&useCompression=true&allowPublicKeyRetrieval=true";
+    try (Connection conn = DriverManager.getConnection(url, "root", ""); Statement s = conn.createStatement()) {
+      s.execute("CREATE TABLE param (u BIGINT UNSIGNED, f FLOAT, day VARCHAR(30), amount JSON)");
+      BigInteger max = new BigInteger("18446744073709551615");
+      try (PreparedStatement p = conn.prepareStatement("INSERT INTO param VALUES (?, ?, ?, JSON_ARRAY(?))")) {
+        for (int i = 1; i <= 4; i++) {
+          p.setNull(i, Types.INTEGER);
+        }
+        check(p.executeUpdate(), 1, "only NULL parameters");
+        p.setObject(1, max);
+        p.setFloat(2, 1.1f);
+        p.setObject(3, LocalDate.of(2020, 1, 2));
+        p.setBigDecimal(4, new BigDecimal("1.5"));
+        check(p.executeUpdate(), 1, "typed parameters");
+      }
+      try (PreparedStatement p = conn.prepareStatement("SELECT day, amount FROM param WHERE u = ? AND f = ?")) {
+        p.setObject(1, max);
+        p.setFloat(2, 1.1f);
+        try (ResultSet r = p.executeQuery()) {
+          check(r.next(), true, "a row by BigInteger and float");
+          check(r.getString(1), "2020-01-02", "a date as text");
+          check(r.getString(2), "[1.5]", "a decimal in JSON");
+        }
+      }
+      s.execute("DO 1 / 0");
+      check(s.getWarnings().getErrorCode(), 1365, "warning");
+      try (ResultSet r = s.executeQuery("SHOW STATUS LIKE 'Compression'")) {
+        r.next();
+        check(r.getString(2), "ON", "compression");
+      }
+      s.execute("DROP TABLE param");
     }
   }
 
