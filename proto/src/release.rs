@@ -26,6 +26,8 @@ pub enum Feature {
     MemberChanges,
     /// Coprocessor functions that convert between TIMESTAMP values and local time.
     TimestampConversions,
+    /// AUTO_INCREMENT counters that are restarted under a new key.
+    AutoIncrementEpochs,
 }
 
 impl Release {
@@ -75,7 +77,7 @@ impl Release {
         self >= match feature {
             Feature::Plans | Feature::Files | Feature::SharedLocks => Release::FIRST,
             Feature::Export | Feature::KeySamples | Feature::MemberChanges => Release(0, 2, 0),
-            Feature::TimestampConversions => Release(0, 3, 0),
+            Feature::TimestampConversions | Feature::AutoIncrementEpochs => Release(0, 3, 0),
         }
     }
 }

@@ -77,6 +77,7 @@ fn empty_table(id: TableId, name: &str) -> TableInfo {
         collation: COLLATION,
         comment: String::new(),
         auto_increment: 0,
+        auto_increment_epoch: 0,
         checks: Vec::new(),
         foreign_keys: Vec::new(),
         options: Vec::new(),

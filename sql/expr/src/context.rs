@@ -202,6 +202,8 @@ pub struct EvalContext {
     pub client_charset: Charset,
     /// LAST_INSERT_ID() as set by the previous statement. LAST_INSERT_ID(expr) updates it.
     pub last_insert_id: Arc<AtomicU64>,
+    /// Set once this statement has evaluated LAST_INSERT_ID(expr).
+    pub last_insert_id_assigned: Arc<AtomicBool>,
     /// FOUND_ROWS() of the previous statement.
     pub found_rows: u64,
     /// ROW_COUNT() of the previous statement.
@@ -245,6 +247,7 @@ impl Default for EvalContext {
             connection_collation: Collation::DEFAULT,
             client_charset: Charset::Utf8mb4,
             last_insert_id: Arc::default(),
+            last_insert_id_assigned: Arc::default(),
             found_rows: 0,
             row_count: -1,
             div_precision_increment: 4,
@@ -303,6 +306,12 @@ impl EvalContext {
         Ok(())
     }
 
+    /// Returns the value that this statement has passed to LAST_INSERT_ID(expr), if any.
+    #[must_use]
+    pub fn assigned_insert_id(&self) -> Option<u64> {
+        self.last_insert_id_assigned.load(Ordering::Relaxed).then(|| self.last_insert_id.load(Ordering::Relaxed))
+    }
+
     /// Checks whether the statement has been killed.
     ///
     /// # Errors
@@ -329,6 +338,7 @@ impl EvalContext {
             connection_collation: self.connection_collation,
             client_charset: self.client_charset,
             last_insert_id: self.last_insert_id.clone(),
+            last_insert_id_assigned: self.last_insert_id_assigned.clone(),
             found_rows: self.found_rows,
             row_count: self.row_count,
             div_precision_increment: self.div_precision_increment,

@@ -199,9 +199,9 @@ fn new_ids(target: &RestoreTarget) -> HashMap<TableId, TableId> {
 
 /// Returns the writes that restore the AUTO_INCREMENT and row ID counters, so that values are not reused.
 fn sequences(target: &RestoreTarget, records: &Writes) -> Writes {
-    let keys = new_ids(target).into_iter().flat_map(|(old, new)| {
-        [Sequence::Increment, Sequence::RowId]
-            .map(|sequence| (auto_id::key(old, sequence), auto_id::key(new, sequence)))
+    let keys = target.tables.iter().flat_map(|table| {
+        [Sequence::increment(&table.old), Sequence::RowId]
+            .map(|sequence| (auto_id::key(table.old.id, sequence), auto_id::key(table.new.id, sequence)))
     });
     keys.filter_map(|(old, new)| Some((new.into(), records.get(&old[..])?.clone()))).collect()
 }

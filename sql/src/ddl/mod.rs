@@ -173,7 +173,7 @@ fn table_like(
     table.locks.clear();
     table.name = create.name.name.clone();
     check::regenerate_names(&mut table)?;
-    table.auto_increment = 0;
+    (table.auto_increment, table.auto_increment_epoch) = (0, 0);
     table.create_time_ms = rutile_catalog::service::now_ms();
     Ok(table)
 }

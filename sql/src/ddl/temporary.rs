@@ -10,7 +10,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{AlterAction, CreateTable, ObjectName, TableConstraint};
 use rutile_planner::context::StatementContext;
 
-use super::alter::algorithm;
+use super::alter::{algorithm, auto_increment};
 use super::alter::algorithm::DdlAlgorithm;
 use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{create_table, partition};
@@ -103,16 +103,22 @@ pub async fn alter(
     }
     // The rows are local, so always rebuilding is cheap.
     table.id = ctx.temporary.new_id();
+    let requested = auto_increment::requested(actions);
+    table.auto_increment = requested.unwrap_or(table.auto_increment);
     let mut table = Arc::new(table);
     let copied = async {
         let copy = Copier::new(old, &table, DdlAlgorithm::Copy, ctx)?;
-        rebuild::rows(copy, ctx, &ProgressTracker::default()).await
+        let copied = rebuild::rows(copy, ctx, &ProgressTracker::default()).await?;
+        let next_auto_id = match requested {
+            Some(_) => auto_increment::raised(&table, copied.next_auto_id),
+            None => auto_increment::after_rebuild(old, &table, copied.next_auto_id, &ctx.client).await?,
+        };
+        Ok::<_, Error>((copied.rows, next_auto_id))
     };
     match copied.await {
-        Ok(copied) => {
-            ctx.effects.add_affected(copied.rows);
-            let table = Arc::make_mut(&mut table);
-            table.auto_increment = table.auto_increment.max(copied.next_auto_id);
+        Ok((rows, next_auto_id)) => {
+            ctx.effects.add_affected(rows);
+            Arc::make_mut(&mut table).auto_increment = next_auto_id;
         }
         Err(error) => {
             ctx.temporary.delete_rows(table.id);

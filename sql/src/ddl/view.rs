@@ -176,6 +176,7 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
         collation: Collation::DEFAULT,
         comment: String::new(),
         auto_increment: 0,
+        auto_increment_epoch: 0,
         checks: Vec::new(),
         foreign_keys: Vec::new(),
         options: Vec::new(),

@@ -37,6 +37,7 @@ impl Session {
             connection_collation: settings.connection_collation,
             client_charset: settings.client_charset,
             last_insert_id: Arc::clone(&self.state.last_insert_id),
+            last_insert_id_assigned: Arc::default(),
             found_rows: self.found_rows,
             row_count: self.row_count,
             div_precision_increment: settings.div_precision_increment,

@@ -147,8 +147,11 @@ pub struct TableInfo {
     pub handle: HandleKind,
     pub collation: Collation,
     pub comment: String,
-    /// The value of the `AUTO_INCREMENT = n` option. The counter itself is in the KV store.
+    /// The minimum of generated AUTO_INCREMENT values. The counter itself is in the KV store.
     pub auto_increment: u64,
+    /// The number of times that the AUTO_INCREMENT counter was restarted. Each epoch has its own counter.
+    #[serde(default)]
+    pub auto_increment_epoch: u32,
     pub checks: Vec<CheckInfo>,
     pub foreign_keys: Vec<ForeignKeyInfo>,
     /// Options that have no effect but are shown by SHOW CREATE TABLE, such as `ROW_FORMAT`.

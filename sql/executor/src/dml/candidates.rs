@@ -28,7 +28,7 @@ use rutile_planner::plan::{DmlTarget, PhysicalPlan};
 /// Maximum number of rows in a chunk.
 pub const CHUNK_ROWS: usize = 1024;
 /// A chunk is cut short once its rows take this many bytes.
-const CHUNK_BYTES: usize = 16 << 20;
+pub const CHUNK_BYTES: usize = 16 << 20;
 /// Estimated overhead per key in a hash set.
 const KEY_OVERHEAD_BYTES: usize = 48;
 

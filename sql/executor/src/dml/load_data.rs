@@ -8,7 +8,6 @@ use rutile_expr::types::{Datum, MysqlType};
 use rutile_expr::{Charset, Collation, EvalContext, Expr, FieldType, OnBadValue};
 use tokio::io::AsyncReadExt;
 
-use super::candidates::CHUNK_ROWS;
 use super::insert::{Inserter, NewRow};
 use super::load_lines::{Field, FieldLayout, LineReader, ParsedLine};
 use crate::dml;
@@ -79,29 +78,27 @@ pub fn execute<'a>(
         let layout = field_layout(load, &loader.targets, &plan.table.columns)?;
         let mut lines = LineReader::new(&load.format, layout, loader.ty.collation.charset());
         let mut skip_left = load.skip_lines;
-        let mut pending = Vec::with_capacity(CHUNK_ROWS);
+        let mut unparsed = ctx.memory.reserve();
         loop {
             ctx.check_cancelled()?;
             let chunk = source.next(ctx).await?;
             let at_end = chunk.is_none();
             lines.push(chunk.as_deref().unwrap_or_default());
+            unparsed.resize(lines.buffered_bytes())?;
             while skip_left > 0 && lines.skip_line(at_end) {
                 skip_left -= 1;
             }
             while skip_left == 0
                 && let Some(line) = lines.next_line(at_end)
             {
-                pending.push(loader.row(line).await?);
-                if pending.len() == CHUNK_ROWS {
-                    loader.inserter.write(std::mem::take(&mut pending)).await?;
-                }
+                let new = loader.row(line).await?;
+                loader.inserter.add(new).await?;
             }
             if at_end {
                 break;
             }
         }
-        loader.inserter.write(pending).await?;
-        loader.inserter.finish_load().await?;
+        loader.inserter.end().await?;
         for (name, value) in target_variables(load).zip(&loader.variables).filter(|_| loader.row_number > 0) {
             ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone());
         }

@@ -137,6 +137,11 @@ impl<'a> LineReader<'a> {
         self.buffer.extend_from_slice(bytes);
     }
 
+    /// Returns the size of the buffer, which grows until a line is complete.
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// Returns the next line, or `None` if more input is needed or the file has ended.
     pub fn next_line(&mut self, at_end: bool) -> Option<ParsedLine> {
         self.step(at_end, |reader, cursor| reader.line(cursor))

@@ -32,6 +32,11 @@ pub fn eval_row_expr(eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<D
     Ok(value.get(expr.field_type(), 0))
 }
 
+/// Returns the approximate memory usage of a row.
+pub fn row_bytes(row: &[Datum]) -> usize {
+    size_of_val(row) + row.iter().filter_map(Datum::as_bytes).map(<[u8]>::len).sum::<usize>()
+}
+
 /// Returns a target's columns within a reader row.
 pub fn target_row<'r>(target: &DmlTarget, row: &'r [Datum]) -> &'r [Datum] {
     &row[target.first_column..target.first_column + target.table.columns.len()]

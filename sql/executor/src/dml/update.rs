@@ -70,6 +70,7 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     } else {
         changed_rows
     });
+    ctx.statement.effects.set_insert_id(eval.assigned_insert_id().unwrap_or(0));
     let warnings = eval.warnings.count();
     ctx.statement
         .effects

@@ -16,7 +16,7 @@ use rutile_catalog::table::foreign_key::{
     ChildKey, Parent, ParentChange, ParentKey, database_name, missing_parent_error, referenced_parent_error,
 };
 use rutile_catalog::table::row::Row;
-use rutile_catalog::table::{Handle, index, row};
+use rutile_catalog::table::{Handle, auto_id, index, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
@@ -335,7 +335,8 @@ impl TableWriter<'_> {
         }
     }
 
-    /// Takes the locks and does the reads that detect duplicate keys and missing parents among updated rows.
+    /// Takes the locks and does the reads that detect duplicate keys and missing parents among updated rows. Also
+    /// moves the AUTO_INCREMENT counter past their new values.
     ///
     /// # Errors
     ///
@@ -358,6 +359,18 @@ impl TableWriter<'_> {
         };
         let with_new_parents: Vec<&Row> = changes.iter().filter(has_new_parents).map(|c| &c.new).collect();
         self.lock_parents(with_new_parents).await?;
-        self.lock_released_keys(released_keys).await
+        self.lock_released_keys(released_keys).await?;
+        if let Some((offset, _)) = self.table.auto_column() {
+            let mut largest = 0;
+            for change in changes {
+                if change.old[offset] != change.new[offset] {
+                    largest = largest.max(auto_id::to_counter(&change.new[offset]));
+                }
+            }
+            if largest > 0 {
+                auto_id::rebase(&self.ctx.client, self.table, largest).await?;
+            }
+        }
+        Ok(())
     }
 }

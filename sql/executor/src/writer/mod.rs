@@ -17,7 +17,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use rutile_client::{Client, LockOptions, LockWait, Transaction, TxnMode};
-use rutile_expr::EvalContext;
+use rutile_expr::{EvalContext, Reservation};
 use rutile_expr::types::Datum;
 use rutile_proto::codec;
 
@@ -66,6 +66,8 @@ pub struct UniqueConflict<'a> {
 #[derive(Default)]
 struct KeyCache {
     values: HashMap<Bytes, Option<Bytes>>,
+    /// Memory reserved for values that were read. Locked values are charged with the transaction.
+    reservation: Option<Reservation>,
 }
 
 impl<'a> TableWriter<'a> {
@@ -256,11 +258,20 @@ impl<'a> TableWriter<'a> {
             return Ok(());
         }
         let mut stored = self.txn.batch_get(keys.clone()).await?;
+        let bytes: usize = stored.values().map(Bytes::len).sum();
+        if bytes > 0 {
+            self.key_cache.reservation.get_or_insert_with(|| self.ctx.memory.reserve()).grow(bytes)?;
+        }
         self.key_cache.values.extend(keys.into_iter().map(|key| {
             let value = stored.remove(&key);
             (key, value)
         }));
         Ok(())
+    }
+
+    /// Discards the values that were fetched for earlier rows. The next rows must be prepared again.
+    pub(crate) fn clear_key_cache(&mut self) {
+        self.key_cache = KeyCache::default();
     }
 
     /// Returns the current value of a key: the transaction's own write if there is one, otherwise the cached

@@ -15,8 +15,7 @@ pub struct Effects {
     found_rows: AtomicI64,
     /// First generated AUTO_INCREMENT value, which becomes `LAST_INSERT_ID()`. 0 means none.
     generated_id: AtomicU64,
-    /// Last value stored in an AUTO_INCREMENT column. The OK packet reports it if no value was generated.
-    stored_id: AtomicU64,
+    insert_id: AtomicU64,
     info: Mutex<String>,
     changes: Mutex<Vec<TableDelta>>,
 }
@@ -57,17 +56,14 @@ impl Effects {
         self.generated_id.load(Ordering::Relaxed)
     }
 
-    /// Records an explicit value for the AUTO_INCREMENT column. The last value is retained.
-    pub fn set_stored_id(&self, id: u64) {
-        self.stored_id.store(id, Ordering::Relaxed);
+    /// Sets the insert ID of the OK packet.
+    pub fn set_insert_id(&self, id: u64) {
+        self.insert_id.store(id, Ordering::Relaxed);
     }
 
-    /// Returns the insert ID of the OK packet.
+    /// Returns the insert ID of the OK packet, or 0 if there is none.
     pub fn insert_id(&self) -> u64 {
-        match self.generated_id() {
-            0 => self.stored_id.load(Ordering::Relaxed),
-            id => id,
-        }
+        self.insert_id.load(Ordering::Relaxed)
     }
 
     /// Sets the info string of the OK packet, such as `Records: 3  Duplicates: 0  Warnings: 0`.
@@ -120,7 +116,7 @@ impl Effects {
         self.affected_rows.store(0, Ordering::Relaxed);
         self.found_rows.store(0, Ordering::Relaxed);
         self.generated_id.store(0, Ordering::Relaxed);
-        self.stored_id.store(0, Ordering::Relaxed);
+        self.insert_id.store(0, Ordering::Relaxed);
         self.info.lock().clear();
         self.changes.lock().clear();
     }

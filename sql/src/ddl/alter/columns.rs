@@ -349,7 +349,9 @@ impl DataEffect {
         if old.is_virtual() != new.is_virtual() {
             return Err(Error::UnsupportedActionOnGeneratedColumn { what: "Changing the STORED status" });
         }
-        let is_compatible = keeps_stored_form(old, new, indexed);
+        // A column that becomes AUTO_INCREMENT gets values in place of NULL and 0, and a counter above the rest.
+        let gains_counter = new.auto_increment && !old.auto_increment;
+        let is_compatible = !gains_counter && keeps_stored_form(old, new, indexed);
         Ok(match (&old.generated, &new.generated) {
             (Some(before), Some(after)) if is_compatible && before == after => DataEffect::Unchanged,
             (Some(_), Some(_)) => DataEffect::Recomputed,

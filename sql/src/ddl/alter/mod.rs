@@ -5,6 +5,7 @@
 //! a table rebuild.
 
 pub(crate) mod algorithm;
+pub(crate) mod auto_increment;
 pub(crate) mod columns;
 pub(crate) mod indexes;
 pub(crate) mod partitions;
@@ -169,6 +170,11 @@ async fn run(
     let touches_rows = planned.needs_rebuild || planned.adds_indexes();
     let rows =
         if touches_rows { TableSize::classify(catalog.client(), &table).await? } else { TableSize::Small };
+    if let Some(requested) = auto_increment::requested(actions)
+        && auto_increment::keeps_counter(&table, &planned.table)
+    {
+        auto_increment::lower(&database, &table, requested, ctx, catalog).await?;
+    }
     let started_job = Mutex::new(None);
     let queue = queue::QueueEntry::new(ctx, catalog);
     let start_job = retry_while_busy_unless(
@@ -257,6 +263,8 @@ pub fn alter_table(
     for action in actions {
         apply(&mut altered, action, ctx)?;
     }
+    let minimum = if auto_increment::keeps_counter(table, &altered.table) { table.auto_increment } else { 0 };
+    altered.table.auto_increment = minimum.max(auto_increment::requested(actions).unwrap_or(0));
     columns::apply_positions(&mut altered)?;
     columns::check_names(&altered.table)?;
     check_index_names(&altered.table)?;
@@ -403,9 +411,6 @@ fn set_option(altered: &mut AlteredTable, option: &TableOption) -> Result<()> {
     let table = &mut altered.table;
     if let Some(comment) = &options.comment {
         table.comment.clone_from(comment);
-    }
-    if let Some(value) = options.auto_increment {
-        table.auto_increment = value;
     }
     if options.charset.is_some() || options.collate.is_some() {
         let (charset, collate) = (options.charset.as_deref(), options.collate.as_deref());

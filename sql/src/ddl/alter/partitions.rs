@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rutile_client::{Client, ScanOptions};
 
@@ -20,7 +21,7 @@ use rutile_planner::binder::{BindContext, bind_router};
 use rutile_planner::context::StatementContext;
 
 use super::algorithm::DdlAlgorithm;
-use super::{AlteredTable, base_table};
+use super::{AlteredTable, auto_increment, base_table};
 use crate::ddl::definition::partition;
 use crate::ddl::exclusive::{ResolvedTable, exclusively, exclusively_after};
 use crate::ddl::{database_name, find_table, job};
@@ -233,6 +234,9 @@ pub async fn execute(
         let (database, table) = lookup_table(schema, &database, &name.name)?;
         let (mut table, dropped) = edit(&table, action, Some(ids), ctx)?;
         table.change = None;
+        if matches!(action, PartitionAction::Truncate(PartitionNames::All)) {
+            auto_increment::restart(&mut table, 0, catalog.client());
+        }
         let mut changes = vec![CatalogChange::PutTable(database, Arc::new(table))];
         changes.extend(dropped.into_iter().map(CatalogChange::DropData));
         let names = (names.0.as_str(), names.1);
@@ -241,7 +245,7 @@ pub async fn execute(
     .await
 }
 
-fn lookup_table(schema: &InfoSchema, database: &str, name: &str) -> Result<ResolvedTable> {
+pub(super) fn lookup_table(schema: &InfoSchema, database: &str, name: &str) -> Result<ResolvedTable> {
     let table = base_table(schema, database, name)?;
     let entry = schema.database(database).ok_or_else(|| Error::BadDb { db: database.to_owned() })?;
     Ok((entry.info.id, table))
@@ -338,6 +342,7 @@ async fn exchange(
     let mut ids = (TableId(0), TableId(0));
     let guard = catalog.new_change(TableAccess::None);
     let mut last_row_id = 0;
+    let next_auto_id = AtomicU64::new(0);
     let validate = async {
         let schema = catalog.snapshot();
         let tables = find(&schema)?;
@@ -345,6 +350,9 @@ async fn exchange(
         check_rows(table, partition, other, ctx, client).await?;
         last_row_id = auto_id::last_row_id(client, table.id).await?;
         last_row_id = last_row_id.max(auto_id::last_row_id(client, other.id).await?);
+        for side in [table, other] {
+            next_auto_id.fetch_max(auto_id::next_unused(client, side).await?, Ordering::Relaxed);
+        }
         Ok(())
     };
     exclusively_after(*guard, ctx, catalog, find, validate, |schema, allocator| {
@@ -362,6 +370,9 @@ async fn exchange(
         // Use new IDs, for which no server has cached row IDs.
         table.id = TableId(allocator.next_id());
         ids = (table.id, other.id);
+        for side in [&mut table, &mut other] {
+            side.auto_increment = auto_increment::raised(side, next_auto_id.load(Ordering::Relaxed));
+        }
         let puts = [(*database, table), (*other_database, other)];
         let changes =
             changes.into_iter().chain(puts.map(|(id, table)| CatalogChange::PutTable(id, Arc::new(table))));

@@ -100,6 +100,7 @@ pub fn build_with(
         collation,
         comment: options.comment.clone().unwrap_or_default(),
         auto_increment: options.auto_increment.unwrap_or(0),
+        auto_increment_epoch: 0,
         checks: Vec::new(),
         foreign_keys: Vec::new(),
         options: Vec::new(),

@@ -12,6 +12,7 @@ use super::ownership::JobOwnership;
 use super::progress::{ProgressTracker, StopReason};
 use super::stages::{self, has_work};
 use super::{report, step, validate};
+use crate::ddl::alter::auto_increment;
 use crate::ddl::backfill;
 use crate::ddl::definition::foreign_key;
 use crate::ddl::rebuild;
@@ -273,10 +274,9 @@ impl Runner {
                         rebuild::rows(copy, &ctx, &self.progress).await?
                     }
                 };
-                self.edit(|work| {
-                    let target = Arc::make_mut(&mut work.target);
-                    target.auto_increment = target.auto_increment.max(copied.next_auto_id);
-                });
+                let (old, target) = (&work.old, &work.target);
+                let next = auto_increment::after_rebuild(old, target, copied.next_auto_id, catalog.client()).await?;
+                self.edit(|work| Arc::make_mut(&mut work.target).auto_increment = next);
                 if work.algorithm == DdlAlgorithm::Copy {
                     self.outcome.affected_rows = copied.rows;
                 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, Transaction, TxnOptions};
 use rutile_expr::convert::assignment;
 use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, Volatility};
+use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, Volatility};
 
 use rutile_catalog::model::{ColumnInfo, HandleKind, TableInfo};
 use rutile_catalog::table::constraint;
@@ -55,7 +55,7 @@ pub async fn rows(
         }
     }
     let next_auto_id =
-        copy.new.auto_column().filter(|_| copy.last_auto_id > 0).map_or(0, |_| copy.last_auto_id + 1);
+        copy.new.auto_column().filter(|_| copy.last_auto_id > 0).map_or(0, |_| copy.last_auto_id.saturating_add(1));
     Ok(CopyResult { rows: copy.row as u64, next_auto_id })
 }
 
@@ -311,21 +311,20 @@ impl Copier {
         }
     }
 
-    /// Tracks the AUTO_INCREMENT value of a row, generating the next one if it is NULL or 0.
+    /// Tracks the AUTO_INCREMENT value of a row, generating the next one if it is NULL or 0. A stored 0 is kept
+    /// if the column already was AUTO_INCREMENT, or with `NO_AUTO_VALUE_ON_ZERO`.
     fn assign_auto_id(&mut self, value: Datum, column: &ColumnInfo) -> Result<Datum> {
-        let number = match value {
-            Datum::Int(number) => u64::try_from(number).unwrap_or(1),
-            Datum::UInt(number) => number,
-            _ => 0,
+        let keeps_zero = |old: &ColumnInfo| {
+            old.id == column.id
+                && (old.auto_increment || self.eval.sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO))
         };
-        self.last_auto_id = self.last_auto_id.max(number);
-        if number > 0 {
+        if auto_id::to_number(&value).is_some_and(|number| number != 0 || self.old.columns.iter().any(keeps_zero)) {
+            self.last_auto_id = self.last_auto_id.max(auto_id::to_counter(&value));
             return Ok(value);
         }
         self.generated_auto_id = true;
-        self.last_auto_id += 1;
-        let next = self.last_auto_id;
-        Ok(if column.ty.unsigned { Datum::UInt(next) } else { Datum::Int(next as i64) })
+        self.last_auto_id = self.last_auto_id.saturating_add(1).max(self.new.auto_increment);
+        auto_id::to_datum(self.last_auto_id, &column.ty)
     }
 }
 

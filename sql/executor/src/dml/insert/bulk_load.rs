@@ -56,6 +56,7 @@ impl Inserter<'_> {
             {
                 continue;
             }
+            self.track_row_id(&new.row);
             self.count_inserted(&new);
             if let BulkLoadState::Active(load) = &mut self.load {
                 load.push(self.counts.records, new.row, new.handle).await?;
@@ -73,7 +74,7 @@ impl Inserter<'_> {
     }
 
     /// Finishes the bulk load, if any, and makes its rows visible.
-    pub(crate) async fn finish_load(&mut self) -> Result<()> {
+    pub(super) async fn finish_load(&mut self) -> Result<()> {
         let BulkLoadState::Active(load) = std::mem::replace(&mut self.load, BulkLoadState::Disabled) else {
             return Ok(());
         };
@@ -96,7 +97,7 @@ impl Inserter<'_> {
                 break;
             }
             let to_new_row =
-                |(row, handle)| NewRow { row, handle, generated: None, explicit: None, source: Vec::new() };
+                |(row, handle)| NewRow { row, handle, generated: None, source: Vec::new() };
             let new_rows = rows.into_iter().map(to_new_row).collect();
             self.write_in_transaction(new_rows).await?;
         }

@@ -1,14 +1,16 @@
 //! INSERT, including IGNORE and ON DUPLICATE KEY UPDATE. REPLACE and LOAD DATA share its row construction.
 
+mod auto_increment;
 mod bulk_load;
 
+use self::auto_increment::IdGenerator;
 use self::bulk_load::BulkLoadState;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr, FieldType, OnBadValue, SqlMode};
+use rutile_expr::{EvalContext, Expr, FieldType, OnBadValue};
 
-use super::candidates::{CHUNK_ROWS, RowChunks};
+use super::candidates::{CHUNK_BYTES, CHUNK_ROWS, RowChunks};
 use super::insert;
 use crate::dml;
 use crate::operator::ExecContext;
@@ -34,14 +36,11 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
     let mut inserter = Inserter::new(plan, ctx, &eval).await?;
     match &plan.source {
         InsertSource::Values(rows) => {
-            for chunk in rows.chunks(CHUNK_ROWS) {
-                let mut new_rows = Vec::with_capacity(chunk.len());
-                for values in chunk {
-                    new_rows.push(inserter.row_from_values(values, rows.len() == 1).await?);
-                }
-                inserter.write(new_rows).await?;
+            for values in rows {
+                let new = inserter.row_from_values(values, rows.len() == 1).await?;
+                inserter.add(new).await?;
             }
-            inserter.finish_load().await?;
+            inserter.end().await?;
             if rows.len() > 1 {
                 inserter.set_info();
             }
@@ -50,17 +49,16 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
             let types: Vec<FieldType> = query.schema.columns.iter().map(|c| c.ty.clone()).collect();
             let mut chunks = RowChunks::open(query, ctx)?;
             while !chunks.is_exhausted() {
-                let rows = chunks.next().await?;
-                let mut new_rows = Vec::with_capacity(rows.len());
-                for source in rows {
-                    new_rows.push(inserter.row_from_source(source, &types).await?);
+                for source in chunks.next().await? {
+                    let new = inserter.row_from_source(source, &types).await?;
+                    inserter.add(new).await?;
                 }
-                inserter.write(new_rows).await?;
             }
-            inserter.finish_load().await?;
+            inserter.end().await?;
             inserter.set_info();
         }
     }
+    ctx.statement.effects.set_insert_id(inserter.insert_id());
     Ok(())
 }
 
@@ -70,8 +68,6 @@ pub(crate) struct NewRow {
     pub handle: Handle,
     /// The AUTO_INCREMENT value, if it was generated.
     pub generated: Option<u64>,
-    /// The AUTO_INCREMENT value, if the statement supplied it.
-    explicit: Option<u64>,
     /// The source query's columns, for ON DUPLICATE KEY UPDATE.
     source: Row,
 }
@@ -99,8 +95,13 @@ pub(crate) struct Inserter<'a> {
     pub counts: InsertCounts,
     row_number: usize,
     load: BulkLoadState,
-    /// Whether the AUTO_INCREMENT column's maximum value has been generated.
-    reached_auto_increment_max: bool,
+    /// `None` if the table has no AUTO_INCREMENT column.
+    ids: Option<IdGenerator<'a>>,
+    /// The AUTO_INCREMENT value of the last processed row. A negative value is in two's complement.
+    last_row_id: u64,
+    /// The rows of the next chunk, and their approximate size.
+    pending: Vec<NewRow>,
+    pending_bytes: usize,
 }
 
 /// Returns the columns' defaults if a VALUES expression reads columns. A missing default is not an error
@@ -132,6 +133,10 @@ impl<'a> Inserter<'a> {
         let writer =
             TableWriter::new(ctx, eval, &plan.table).await?.with_partitions(plan.partitions.as_deref());
         let defaults = vec![None; plan.table.columns.len()];
+        let known_rows = match &plan.source {
+            InsertSource::Values(rows) => rows.len(),
+            _ => 0,
+        };
         Ok(Inserter {
             plan,
             exec,
@@ -143,7 +148,10 @@ impl<'a> Inserter<'a> {
             counts: InsertCounts::default(),
             row_number: 0,
             load: BulkLoadState::for_plan(plan),
-            reached_auto_increment_max: false,
+            ids: IdGenerator::new(&plan.table, known_rows, ctx),
+            last_row_id: 0,
+            pending: Vec::new(),
+            pending_bytes: 0,
         })
     }
 
@@ -161,11 +169,27 @@ impl<'a> Inserter<'a> {
             .set_info(format!("Records: {records}  Duplicates: {duplicates}  Warnings: {warnings}"));
     }
 
+    /// Returns the insert ID of the OK packet: the first generated value that was inserted, or else the argument
+    /// of `LAST_INSERT_ID(expr)`, or else the value of the last row, provided that any row was written.
+    fn insert_id(&self) -> u64 {
+        let has_written = self.counts.inserted + self.counts.updated > 0;
+        match self.ctx.effects.generated_id() {
+            0 => self.eval.assigned_insert_id().unwrap_or(if has_written { self.last_row_id } else { 0 }),
+            id => id,
+        }
+    }
+
+    /// Records the AUTO_INCREMENT value of the row that is being processed.
+    fn track_row_id(&mut self, row: &[Datum]) {
+        if let Some(ids) = &self.ids {
+            self.last_row_id = auto_id::to_number(&row[ids.offset]).unwrap_or(0) as u64;
+        }
+    }
+
     /// Builds the row for one VALUES list.
     async fn row_from_values(&mut self, values: &[InsertValue], single: bool) -> Result<NewRow> {
         self.row_number += 1;
         let mut row = self.default_row()?;
-        let mut auto_specified = false;
         let mut deferred = Vec::new();
         for (offset, value) in self.plan.columns.iter().zip(values) {
             let slot = ColumnSlot {
@@ -182,11 +206,10 @@ impl<'a> Inserter<'a> {
                 continue;
             };
             let value = dml::eval_row_expr(self.eval, expr, &row)?;
-            auto_specified |= slot.column.auto_increment;
             row[*offset] = self.convert_value(value, expr.field_type(), slot, single)?;
         }
         self.compute_defaults(&mut row, &deferred, single)?;
-        self.finish(row, auto_specified, single, Vec::new()).await
+        self.finish(row, single, Vec::new()).await
     }
 
     /// Returns whether the column's default is an expression.
@@ -225,32 +248,28 @@ impl<'a> Inserter<'a> {
     pub(crate) async fn row_from_line(&mut self, values: Row) -> Result<NewRow> {
         self.row_number += 1;
         let mut row = self.default_row()?;
-        let mut auto_specified = false;
         for (offset, value) in self.plan.columns.iter().zip(values) {
-            auto_specified |= self.table().columns[*offset].auto_increment;
             row[*offset] = value;
         }
         self.compute_defaults(&mut row, &[], false)?;
-        self.finish(row, auto_specified, false, Vec::new()).await
+        self.finish(row, false, Vec::new()).await
     }
 
     /// Builds the row for one row of the source query.
     pub(crate) async fn row_from_source(&mut self, source: Row, types: &[FieldType]) -> Result<NewRow> {
         self.row_number += 1;
         let mut row = self.default_row()?;
-        let mut auto_specified = false;
         for ((offset, value), ty) in self.plan.columns.iter().zip(&source).zip(types) {
             let slot = ColumnSlot {
                 table: &self.table().name,
                 column: &self.table().columns[*offset],
                 row: self.row_number,
             };
-            auto_specified |= slot.column.auto_increment;
             row[*offset] = self.convert_value(value.clone(), ty, slot, false)?;
         }
         self.compute_defaults(&mut row, &[], false)?;
         let source = if self.plan.on_duplicate.is_empty() { Vec::new() } else { source };
-        self.finish(row, auto_specified, false, source).await
+        self.finish(row, false, source).await
     }
 
     /// Converts a value for its column. NULL for the AUTO_INCREMENT column requests a generated value.
@@ -331,26 +350,14 @@ impl<'a> Inserter<'a> {
     async fn finish(
         &mut self,
         mut row: Row,
-        auto_specified: bool,
         single: bool,
         source: Row,
     ) -> Result<NewRow> {
         let table = self.table();
-        let (mut generated, mut explicit) = (None, None);
-        if let Some((offset, column)) = table.auto_column() {
-            let zero_is_a_value = self.eval.sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO);
-            let number = auto_number(&row[offset]);
-            if number.is_none() || (number == Some(0) && !(zero_is_a_value && auto_specified)) {
-                let (increment, first) = self.ctx.settings.auto_increment;
-                let value = auto_id::next_increment(&self.ctx.client, table, increment, first).await?;
-                let value = self.capped(value, &column.ty)?;
-                row[offset] = auto_datum(value, &column.ty)?;
-                generated = Some(value);
-            } else if let Some(value) = number.filter(|v| *v > 0) {
-                auto_id::rebase(&self.ctx.client, table.id, value as u64).await?;
-                explicit = Some(value as u64);
-            }
-        }
+        let generated = match &mut self.ids {
+            Some(ids) => ids.assign(&mut row).await?,
+            None => None,
+        };
         let row_ctx = RowContext { number: self.row_number, single_row: single, ignore: self.plan.ignore };
         constraint::generate(self.eval, table, self.ctx.generated_columns(table.id), &mut row, row_ctx)?;
         let handle = match table.handle {
@@ -358,34 +365,43 @@ impl<'a> Inserter<'a> {
             HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(table, &row)?
                 .ok_or_else(|| Error::internal("a row has no primary key"))?,
         };
-        Ok(NewRow { row, handle, generated, explicit, source })
+        Ok(NewRow { row, handle, generated, source })
     }
 
-    /// Caps an AUTO_INCREMENT value at its type's maximum. The maximum is returned again, which is a
-    /// duplicate in a unique key. It is an error if the same statement needs it twice or the table's counter
-    /// was set above it.
-    fn capped(&mut self, value: u64, ty: &FieldType) -> Result<u64> {
-        let type_max = auto_id::max_value(ty);
-        if value == u64::MAX
-            || (value > type_max
-                && (self.reached_auto_increment_max || self.table().auto_increment > type_max))
-        {
-            return Err(Error::AutoIncrementFailed);
+    /// Adds a row to the current chunk, and writes the chunk if it is full.
+    pub(crate) async fn add(&mut self, new: NewRow) -> Result<()> {
+        self.pending_bytes += dml::row_bytes(&new.row) + dml::row_bytes(&new.source);
+        self.pending.push(new);
+        if self.pending.len() < CHUNK_ROWS && self.pending_bytes < CHUNK_BYTES {
+            return Ok(());
         }
-        self.reached_auto_increment_max |= value >= type_max;
-        Ok(value.min(type_max))
+        self.ctx.check_cancelled()?;
+        Box::pin(self.write_pending()).await
     }
 
-    /// Writes rows, in order.
-    pub(crate) async fn write(&mut self, new_rows: Vec<NewRow>) -> Result<()> {
+    /// Writes the remaining rows. It must be called after the last [`Inserter::add`].
+    pub(crate) async fn end(&mut self) -> Result<()> {
+        self.write_pending().await?;
+        self.finish_load().await
+    }
+
+    async fn write_pending(&mut self) -> Result<()> {
+        let new_rows = std::mem::take(&mut self.pending);
+        self.pending_bytes = 0;
         if let BulkLoadState::Active(_) = self.load {
-            return self.load_rows(new_rows).await;
+            self.load_rows(new_rows).await?;
+        } else {
+            self.write_in_transaction(new_rows).await?;
+            self.begin_load().await?;
         }
-        self.write_in_transaction(new_rows).await?;
-        self.begin_load().await
+        match &mut self.ids {
+            Some(ids) => ids.advance_counter().await,
+            None => Ok(()),
+        }
     }
 
     async fn write_in_transaction(&mut self, mut new_rows: Vec<NewRow>) -> Result<()> {
+        self.writer.clear_key_cache();
         self.ctx.charge_writes()?;
         if self.plan.ignore {
             for new in std::mem::take(&mut new_rows) {
@@ -397,31 +413,62 @@ impl<'a> Inserter<'a> {
         }
         let handles_duplicates = self.plan.ignore || self.plan.replace || !self.plan.on_duplicate.is_empty();
         let (keys, rest): (Vec<(Row, Handle)>, Vec<_>) =
-            new_rows.into_iter().map(|n| ((n.row, n.handle), (n.generated, n.explicit, n.source))).unzip();
+            new_rows.into_iter().map(|n| ((n.row, n.handle), (n.generated, n.source))).unzip();
         self.writer.prepare(&keys, handles_duplicates).await?;
-        for ((row, handle), (generated, explicit, source)) in keys.into_iter().zip(rest) {
+        for ((row, handle), (generated, source)) in keys.into_iter().zip(rest) {
             self.counts.records += 1;
-            let new = NewRow { row, handle, generated, explicit, source };
-            if !self.check_view(&new.row).await? {
-                continue;
+            let mut new = NewRow { row, handle, generated, source };
+            if handles_duplicates {
+                self.reassign_id(&mut new).await?;
             }
-            if self.plan.replace {
-                insert::replace_row(self, &new).await?;
-            } else if !self.plan.on_duplicate.is_empty() {
-                self.write_or_update(&new).await?;
-            } else if self.plan.ignore
-                && let Some(conflict) = self.writer.conflict(&new.row, &new.handle)?
-            {
-                let duplicate =
-                    index::duplicate_entry_error(self.eval, self.table(), conflict.index, &new.row);
-                dml::ignore_violation(self.eval, Err(duplicate))?;
-            } else if self.plan.ignore {
-                self.insert_or_skip(&new).await?;
-            } else {
-                self.insert(&new)?;
+            self.track_row_id(&new.row);
+            let inserted_before = self.counts.inserted;
+            self.write_row(&new).await?;
+            if self.counts.inserted == inserted_before {
+                self.release_id(&new)?;
             }
         }
         Ok(())
+    }
+
+    /// Passes the generated value of a row that was not inserted on to the next row, unless that value itself
+    /// is the duplicate.
+    fn release_id(&mut self, new: &NewRow) -> Result<()> {
+        let (Some(ids), Some(id)) = (&mut self.ids, new.generated) else { return Ok(()) };
+        let conflict = self.writer.conflict(&new.row, &new.handle)?;
+        if conflict.is_none_or(|conflict| conflict.index.columns[0].offset != ids.offset) {
+            ids.release(id);
+        }
+        Ok(())
+    }
+
+    /// Gives a row the generated value of an earlier row that was not inserted, if there is one.
+    async fn reassign_id(&mut self, new: &mut NewRow) -> Result<()> {
+        let (Some(ids), Some(id)) = (&mut self.ids, new.generated) else { return Ok(()) };
+        let Some(id) = ids.reassign(&mut new.row, id)? else { return Ok(()) };
+        new.generated = Some(id);
+        new.handle = self.writer.updated_handle(&new.row, &new.handle)?;
+        // The keys are normally cached, because the earlier row has prepared them.
+        let keys = [(new.row.clone(), new.handle.clone())];
+        Box::pin(self.writer.prepare(&keys, true)).await
+    }
+
+    /// Inserts a row, or resolves its duplicate key as the statement requires.
+    async fn write_row(&mut self, new: &NewRow) -> Result<()> {
+        if !self.check_view(&new.row).await? {
+            Ok(())
+        } else if self.plan.replace {
+            insert::replace_row(self, new).await
+        } else if !self.plan.on_duplicate.is_empty() {
+            self.write_or_update(new).await
+        } else if !self.plan.ignore {
+            self.insert(new)
+        } else if let Some(conflict) = self.writer.conflict(&new.row, &new.handle)? {
+            let duplicate = index::duplicate_entry_error(self.eval, self.table(), conflict.index, &new.row);
+            dml::ignore_violation(self.eval, Err(duplicate)).map(drop)
+        } else {
+            self.insert_or_skip(new).await
+        }
     }
 
     /// Inserts a row that is not expected to be a duplicate.
@@ -436,9 +483,8 @@ impl<'a> Inserter<'a> {
         self.ctx.effects.add_affected(1);
         if let Some(id) = new.generated {
             self.ctx.effects.set_generated_id(id);
-        }
-        if let Some(id) = new.explicit {
-            self.ctx.effects.set_stored_id(id);
+        } else if let Some(ids) = &mut self.ids {
+            ids.record_explicit(&new.row);
         }
     }
 
@@ -461,6 +507,7 @@ impl<'a> Inserter<'a> {
     async fn write_or_update(&mut self, new: &NewRow) -> Result<()> {
         match self.writer.conflict(&new.row, &new.handle)? {
             Some(conflict) => self.update_existing(new, conflict).await,
+            None if self.plan.ignore => self.insert_or_skip(new).await,
             None => self.insert(new),
         }
     }
@@ -492,15 +539,14 @@ impl<'a> Inserter<'a> {
         }
         let mut changed = input;
         changed.truncate(columns);
+        match self.plan.source {
+            InsertSource::Values(_) => self.track_row_id(&changed),
+            // MySQL does not report the value of a row that INSERT … SELECT updates.
+            _ => self.last_row_id = 0,
+        }
         if changed == old {
             self.add_affected(u64::from(self.ctx.settings.found_rows));
             return Ok(());
-        }
-        if let Some((offset, _)) = table.auto_column()
-            && let Some(id) = auto_number(&changed[offset])
-            && matches!(self.plan.source, InsertSource::Values(_))
-        {
-            self.ctx.effects.set_stored_id(id as u64);
         }
         let assigned = |offset| self.plan.on_duplicate.iter().any(|a| a.column == offset);
         let row_ctx = RowContext::for_update(self.row_number, self.plan.ignore);
@@ -532,26 +578,6 @@ impl<'a> Inserter<'a> {
         self.add_affected(2);
         Ok(())
     }
-}
-
-/// Returns an AUTO_INCREMENT column's value as an integer, or `None` for NULL.
-fn auto_number(value: &Datum) -> Option<i128> {
-    match value {
-        Datum::Int(v) => Some(i128::from(*v)),
-        Datum::UInt(v) => Some(i128::from(*v)),
-        Datum::Double(v) => Some(*v as i128),
-        _ => None,
-    }
-}
-
-/// Converts a generated AUTO_INCREMENT value to its column's type.
-fn auto_datum(value: u64, ty: &FieldType) -> Result<Datum> {
-    let datum = match ty {
-        ty if !ty.is_integer() => Some(Datum::Double(value as f64)),
-        ty if ty.unsigned => (value <= ty.unsigned_max()).then_some(Datum::UInt(value)),
-        ty => i64::try_from(value).ok().filter(|v| *v <= ty.signed_range().1).map(Datum::Int),
-    };
-    datum.ok_or(Error::AutoIncrementFailed)
 }
 
 /// Replaces one row. Each deleted row and the inserted row count as affected; replacing an identical row

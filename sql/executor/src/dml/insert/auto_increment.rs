@@ -1,0 +1,176 @@
+//! Generation of AUTO_INCREMENT values within one statement, following MySQL's
+//! `handler::update_auto_increment`.
+//!
+//! INSERT … VALUES allocates one interval for all its rows, so its values are consecutive whatever other sessions
+//! do. Drivers compute them from the first one. A statement with an unknown number of rows allocates intervals of
+//! 1, 2, 4, … values.
+//!
+//! A row that is not inserted, because it is a duplicate, passes its value on to the next row.
+
+use std::collections::BTreeSet;
+
+use rutile_client::Client;
+use rutile_expr::{Datum, SqlMode};
+
+use rutile_catalog::model::TableInfo;
+use rutile_catalog::table::auto_id;
+use rutile_catalog::table::auto_id::Series;
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
+
+/// Largest interval that is allocated for an unknown number of rows.
+const INTERVAL_VALUES_MAX: u64 = 65_535;
+
+/// The AUTO_INCREMENT values of one statement.
+pub(super) struct IdGenerator<'a> {
+    client: &'a Client,
+    table: &'a TableInfo,
+    /// Offset of the AUTO_INCREMENT column.
+    pub offset: usize,
+    series: Series,
+    /// Whether 0 is stored as it is (`NO_AUTO_VALUE_ON_ZERO`).
+    keeps_zero: bool,
+    /// The minimum of the next generated value. It is above all earlier values of the statement.
+    next: u64,
+    /// The end of the allocated interval.
+    last: u64,
+    /// The number of intervals allocated so far.
+    intervals: u32,
+    /// The size of the next interval if the number of rows is known, otherwise 0.
+    rows_left: u64,
+    /// Generated values whose rows were not inserted.
+    unused: BTreeSet<u64>,
+    /// The largest explicit value that was stored since the table's counter was last advanced.
+    stored_max: u64,
+    /// Whether the maximum value of the column's type has been generated.
+    reached_type_max: bool,
+}
+
+impl<'a> IdGenerator<'a> {
+    /// Creates the generator of a statement that inserts `rows` rows, or an unknown number if that is 0. Returns
+    /// `None` if the table has no AUTO_INCREMENT column.
+    pub fn new(table: &'a TableInfo, rows: usize, ctx: &'a StatementContext) -> Option<Self> {
+        let (offset, _) = table.auto_column()?;
+        let (increment, series_offset) = ctx.settings.auto_increment;
+        Some(IdGenerator {
+            client: &ctx.client,
+            table,
+            offset,
+            series: Series::new(increment, series_offset),
+            keeps_zero: ctx.eval.sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO),
+            next: 1,
+            last: 0,
+            intervals: 0,
+            rows_left: rows as u64,
+            unused: BTreeSet::new(),
+            stored_max: 0,
+            reached_type_max: false,
+        })
+    }
+
+    /// Generates the row's value if it is NULL or 0, and returns it. Returns `None` for an explicit value.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `AutoIncrementFailed` if the values are exhausted, or on a storage error.
+    pub async fn assign(&mut self, row: &mut [Datum]) -> Result<Option<u64>> {
+        let is_explicit = auto_id::to_number(&row[self.offset]).is_some_and(|id| id != 0 || self.keeps_zero);
+        let mut generated = None;
+        if is_explicit {
+            let id = auto_id::to_counter(&row[self.offset]);
+            self.next = self.next.max(id.saturating_add(1));
+            self.discard_unused_up_to(id);
+        } else {
+            let id = self.generate().await?;
+            self.set(row, id)?;
+            generated = Some(id);
+        }
+        if self.intervals > 0 {
+            self.rows_left = self.rows_left.saturating_sub(1);
+        }
+        Ok(generated)
+    }
+
+    async fn generate(&mut self) -> Result<u64> {
+        if let Some(id) = self.unused.pop_first() {
+            return Ok(id);
+        }
+        let mut id = self.series.align(self.next);
+        if id > self.last {
+            let count = match self.rows_left {
+                0 => 2u64.saturating_pow(self.intervals).min(INTERVAL_VALUES_MAX),
+                rows => rows,
+            };
+            let interval = auto_id::allocate(self.client, self.table, self.series, id, count).await?;
+            (id, self.last) = interval.into_inner();
+            self.intervals += 1;
+        }
+        self.next = id + 1;
+        self.capped(id)
+    }
+
+    /// Caps a value at its type's maximum. The maximum is returned again, which is a duplicate in a unique key.
+    /// It is an error if the same statement needs it twice or the table's counter was set above it.
+    fn capped(&mut self, id: u64) -> Result<u64> {
+        let type_max = auto_id::max_value(&self.table.columns[self.offset].ty);
+        if id > type_max && (self.reached_type_max || self.table.auto_increment > type_max) {
+            return Err(Error::AutoIncrementFailed);
+        }
+        self.reached_type_max |= id >= type_max;
+        Ok(id.min(type_max))
+    }
+
+    fn set(&self, row: &mut [Datum], id: u64) -> Result<()> {
+        row[self.offset] = auto_id::to_datum(id, &self.table.columns[self.offset].ty)?;
+        Ok(())
+    }
+
+    /// Records that the row with this generated value was not inserted. In a partitioned table the value is
+    /// dropped, because the following rows have already been routed with theirs.
+    pub fn release(&mut self, id: u64) {
+        if self.table.partitioning.is_none() {
+            self.unused.insert(id);
+        }
+    }
+
+    /// Exchanges a row's generated value `id` for a smaller one that an earlier row has released, and returns
+    /// that. Returns `None` if there is none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value does not fit the column.
+    pub fn reassign(&mut self, row: &mut [Datum], id: u64) -> Result<Option<u64>> {
+        let Some(released) = self.unused.first().copied().filter(|released| *released < id) else {
+            return Ok(None);
+        };
+        self.unused.remove(&released);
+        self.unused.insert(id);
+        self.set(row, released)?;
+        Ok(Some(released))
+    }
+
+    /// Records that a row with an explicit value was inserted.
+    pub fn record_explicit(&mut self, row: &[Datum]) {
+        let id = auto_id::to_counter(&row[self.offset]);
+        self.stored_max = self.stored_max.max(id);
+        self.discard_unused_up_to(id);
+    }
+
+    fn discard_unused_up_to(&mut self, id: u64) {
+        while self.unused.first().is_some_and(|first| *first <= id) {
+            self.unused.pop_first();
+        }
+    }
+
+    /// Moves the table's counter past the explicit values that were inserted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a new range is needed and cannot be reserved.
+    pub async fn advance_counter(&mut self) -> Result<()> {
+        match std::mem::take(&mut self.stored_max) {
+            0 => Ok(()),
+            id => auto_id::rebase(self.client, self.table, id).await,
+        }
+    }
+}
