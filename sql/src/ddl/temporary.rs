@@ -10,7 +10,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{AlterAction, CreateTable, ObjectName, TableConstraint};
 use rutile_planner::context::StatementContext;
 
-use super::alter::{algorithm, auto_increment};
+use super::alter::{algorithm, auto_increment, columns};
 use super::alter::algorithm::DdlAlgorithm;
 use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{create_table, partition};
@@ -109,6 +109,9 @@ pub async fn alter(
     let copied = async {
         let copy = Copier::new(old, &table, DdlAlgorithm::Copy, ctx)?;
         let copied = rebuild::rows(copy, ctx, &ProgressTracker::default()).await?;
+        if copied.rows > 0 {
+            columns::check_zero_dates(&columns::added_zero_dates(old, &table), &table.name, ctx)?;
+        }
         let next_auto_id = match requested {
             Some(_) => auto_increment::raised(&table, copied.next_auto_id),
             None => auto_increment::after_rebuild(old, &table, copied.next_auto_id, &ctx.client).await?,

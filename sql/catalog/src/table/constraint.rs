@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
+use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType, Time, TimeZone};
-use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue};
+use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode};
 
 use super::multi_valued;
 use crate::model::{ColumnDefault, ColumnInfo, TableInfo};
@@ -109,6 +110,9 @@ pub fn default_value(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
         ColumnDefault::Null => Ok(Datum::Null),
         ColumnDefault::Value(bytes) => match column.utc_default {
             Some(utc) => Ok(Datum::Time(Time(utc))),
+            None if column.ty.family() == Family::Time => {
+                constant(&stored_value_context(eval), bytes, column)
+            }
             None => constant(eval, bytes, column),
         },
         ColumnDefault::CurrentTimestamp => now(eval, &column.ty),
@@ -125,13 +129,15 @@ pub fn default_value(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
 pub fn origin_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     match (&column.origin_default, column.utc_origin_default) {
         (ColumnDefault::Value(_), Some(utc)) => Ok(Datum::Time(Time(utc))),
-        // The local time may not exist in this session's time zone, but the row must remain readable.
-        (ColumnDefault::Value(bytes), None) if column.ty.is_timestamp() => {
-            constant(&EvalContext { on_bad_value: OnBadValue::Warn, ..eval.for_folding() }, bytes, column)
-        }
-        (ColumnDefault::Value(bytes), None) => constant(eval, bytes, column),
+        (ColumnDefault::Value(bytes), None) => constant(&stored_value_context(eval), bytes, column),
         _ => Ok(Datum::Null),
     }
+}
+
+/// Returns the context in which a stored default is decoded. The default was validated when it was defined, so
+/// the reader's SQL mode and time zone must not reject it, as `NO_ZERO_DATE` would.
+fn stored_value_context(eval: &EvalContext) -> EvalContext {
+    EvalContext { sql_mode: SqlMode::ALLOW_INVALID_DATES, on_bad_value: OnBadValue::Warn, ..eval.for_folding() }
 }
 
 /// Handles a column without a default: error 1364 in strict mode, otherwise a warning and the type's implicit
@@ -178,12 +184,24 @@ pub fn now(eval: &EvalContext, ty: &FieldType) -> Result<Datum> {
     Ok(Datum::Time(now.truncate(ty.fsp())))
 }
 
-/// Evaluates CHECK constraints on a row. A NULL result is not a violation.
+/// Validates a complete row against the table's NOT NULL and CHECK constraints. Every row passes this function
+/// before it is stored, whether a statement, a cascade, a bulk load or a table rebuild writes it. The values
+/// must already have their columns' types (see [`convert`]). A CHECK that is NULL is not violated.
 ///
 /// # Errors
 ///
-/// Returns `CheckViolated` if a condition is false, or the error from evaluating it.
-pub fn check_conditions(eval: &EvalContext, checks: &[(String, Expr)], row: &[Datum]) -> Result<()> {
+/// Returns `BadNull` or `CheckViolated`, or the error from evaluating a condition.
+pub fn validate_row(
+    eval: &EvalContext,
+    table: &TableInfo,
+    checks: &[(String, Expr)],
+    row: &[Datum],
+) -> Result<()> {
+    for (column, value) in table.columns.iter().zip(row) {
+        if value.is_null() && column.ty.not_null && column.state.is_public() {
+            return Err(rutile_expr::Error::BadNull { column: column.name.clone() }.into());
+        }
+    }
     for (name, condition) in checks {
         let value = condition.eval_value(eval, &EvalInput::Row(row))?.get(condition.field_type(), 0);
         if rutile_expr::convert::to_bool(eval, &value, condition.field_type())? == Some(false) {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rutile_client::KeyRange;
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
-use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{EvalContext, OnBadValue};
 
 use super::index::{encode_value, handle_of_values, index_prefix, unique_key};
@@ -183,22 +183,44 @@ impl<'a> ChildKey<'a> {
     }
 
     /// Returns the child row after SET NULL (`parent` is `None`) or after CASCADE to the parent's new values.
+    ///
+    /// # Errors
+    ///
+    /// Returns `ParentRowIsReferenced` (1451), in any SQL mode, if a child column cannot hold its new value.
     pub fn updated_child(
         &self,
         eval: &EvalContext,
         row: &[Datum],
         parent: Option<&Vec<Datum>>,
-    ) -> Vec<Datum> {
+    ) -> Result<Vec<Datum>> {
         let mut row = row.to_vec();
         for (parent_offset, child_offset) in &self.offsets {
             let (from, to) =
                 (&self.parent.columns[*parent_offset].ty, &self.referrer.table.columns[*child_offset].ty);
-            row[*child_offset] = parent
-                .and_then(|parent| convert_lossless(eval, &parent[*parent_offset], from, to))
-                .unwrap_or_default();
+            let value = match parent {
+                Some(parent) => convert_lossless(eval, &parent[*parent_offset], from, to),
+                None => Some(Datum::Null),
+            };
+            let value = value.and_then(|value| fit_column(eval, value, to));
+            row[*child_offset] = value.ok_or_else(|| referenced_parent_error(self.referrer))?;
         }
-        row
+        Ok(row)
     }
+}
+
+/// Returns a value as a column of type `ty` stores it, or `None` if it violates NOT NULL or would be truncated or
+/// padded. CHAR columns drop trailing spaces.
+fn fit_column(eval: &EvalContext, value: Datum, ty: &FieldType) -> Option<Datum> {
+    if value.is_null() {
+        return (!ty.not_null).then_some(value);
+    }
+    if !ty.is_string() {
+        return Some(value);
+    }
+    let eval = EvalContext { on_bad_value: OnBadValue::Fail, ..eval.for_folding() };
+    let target = AssignTarget { column: "", row: 1, field_type: ty };
+    let stored = assignment::assign(&eval, value.clone(), ty, &target).ok()?;
+    (stored == value || ty.tp == MysqlType::Char && !ty.is_binary_string()).then_some(stored)
 }
 
 fn column_id(table: &TableInfo, column: &str) -> Option<ColumnId> {

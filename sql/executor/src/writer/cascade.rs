@@ -308,7 +308,7 @@ impl TableWriter<'_> {
     ) -> Result<()> {
         let mut changes = Vec::with_capacity(rows.len());
         for (old, old_handle) in rows {
-            let mut new = key.updated_child(self.eval, &old, parent);
+            let mut new = key.updated_child(self.eval, &old, parent)?;
             let generated = self.ctx.generated_columns(self.table.id);
             generate(self.eval, self.table, generated, &mut new, RowContext::for_update(1, false))?;
             let new_handle = self.updated_handle(&new, &old_handle)?;

@@ -347,21 +347,19 @@ impl<'a> TableWriter<'a> {
         self.check_parents(row, None)
     }
 
-    /// Checks a row against the table's CHECK constraints.
+    /// Checks a row against the table's NOT NULL and CHECK constraints.
     ///
     /// # Errors
     ///
-    /// Returns `CheckViolated` if a constraint is false.
-    pub fn check_conditions(&self, row: &[Datum]) -> Result<()> {
-        match self.ctx.row_rules(self.table.id) {
-            Some(rules) => rutile_catalog::table::constraint::check_conditions(self.eval, &rules.checks, row),
-            None => Ok(()),
-        }
+    /// Returns `BadNull` or `CheckViolated` if a constraint is violated.
+    pub fn validate(&self, row: &[Datum]) -> Result<()> {
+        let checks = self.ctx.row_rules(self.table.id).map_or(&[][..], |rules| &rules.checks[..]);
+        rutile_catalog::table::constraint::validate_row(self.eval, self.table, checks, row)
     }
 
     /// Writes a new row and its index entries.
     fn add_record(&self, row: &[Datum], handle: &Handle) -> Result<()> {
-        self.check_conditions(row)?;
+        self.validate(row)?;
         let table = self.physical(row)?;
         let key = row::row_key(table.id, handle);
         let value = row::encode_row(self.table, row)?;
@@ -456,7 +454,7 @@ impl<'a> TableWriter<'a> {
     }
 
     fn update_in_place(&self, old: &[Datum], new: &[Datum], handle: &Handle) -> Result<()> {
-        self.check_conditions(new)?;
+        self.validate(new)?;
         let table = self.physical(new)?;
         for index in self.entry_indexes() {
             if index.is_multi_valued() {

@@ -4,9 +4,11 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::{FieldType, MysqlType};
 
 use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, HandleKind, TableInfo};
+use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     AlterAction, ColumnDef, ColumnPosition, IndexColumn, IndexDef, IndexKeyPart, IndexKind, IndexOptions,
@@ -291,6 +293,32 @@ fn drop(altered: &mut AlteredTable, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Returns the added DATE and DATETIME columns in which existing rows get the zero date, for lack of a default.
+pub fn added_zero_dates<'a>(old: &TableInfo, new: &'a TableInfo) -> Vec<&'a ColumnInfo> {
+    let gets_zero_date = |column: &&ColumnInfo| {
+        matches!(column.ty.tp, MysqlType::Date | MysqlType::DateTime)
+            && column.ty.not_null
+            && column.default == ColumnDefault::None
+            && column.generated.is_none()
+            && old.columns.iter().all(|other| other.id != column.id)
+    };
+    new.columns.iter().filter(gets_zero_date).collect()
+}
+
+/// Validates the zero date for these columns of a table that has rows.
+///
+/// # Errors
+///
+/// Returns error 1292 in strict mode with `NO_ZERO_DATE`.
+pub fn check_zero_dates(columns: &[&ColumnInfo], table: &str, ctx: &StatementContext) -> Result<()> {
+    let eval = constraint::dml_context(&ctx.eval, false);
+    for &column in columns {
+        let slot = ColumnSlot { table, column, row: 1 };
+        constraint::convert(&eval, implicit_default(&column.ty), &column.ty, slot)?;
+    }
+    Ok(())
+}
+
 fn rename(altered: &mut AlteredTable, old: &str, new: &str) -> Result<()> {
     let offset = claim(altered, old)?;
     column::check_name(new)?;
@@ -319,10 +347,13 @@ fn change(
             built.info.default = ColumnDefault::None;
         }
     }
-    built.info.origin_default = before.origin_default.clone();
-    built.info.utc_origin_default = before.utc_origin_default.filter(|_| built.info.ty.is_timestamp());
     let indexed = table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == offset));
     let effect = DataEffect::classify(&before, &built.info, indexed)?;
+    if !matches!(effect, DataEffect::Converted) {
+        // A conversion writes the column in every row, and the old value may be invalid in the new type.
+        built.info.origin_default = before.origin_default.clone();
+        built.info.utc_origin_default = before.utc_origin_default.filter(|_| built.info.ty.is_timestamp());
+    }
     table.columns[offset] = built.info.clone();
     altered.positions.extend(position.map(|position| (before.id, position.clone())));
     match effect {

@@ -166,6 +166,10 @@ async fn run(
     });
     table_options::check_engines(options, None, ctx)?;
     algorithm::check(actions, &planned)?;
+    let zero_dates = columns::added_zero_dates(&table, &planned.table);
+    if !zero_dates.is_empty() && TableSize::classify(catalog.client(), &table).await? != TableSize::Empty {
+        columns::check_zero_dates(&zero_dates, &table.name, ctx)?;
+    }
     // An empty table is replaced by a new one, which avoids a backfill.
     let touches_rows = planned.needs_rebuild || planned.adds_indexes();
     let rows =

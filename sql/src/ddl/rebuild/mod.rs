@@ -286,7 +286,7 @@ impl Copier {
             let row_ctx = RowContext::for_update(self.row, is_unvalidated);
             constraint::generate(eval, &self.new, std::slice::from_ref(generated), &mut row, row_ctx)?;
         }
-        constraint::check_conditions(&self.eval, &self.rules.checks, &row)?;
+        constraint::validate_row(&self.eval, &self.new, &self.rules.checks, &row)?;
         Ok(row)
     }
 

@@ -52,7 +52,7 @@ impl Inserter<'_> {
             self.counts.records += 1;
             if !self.passes(self.writer.check_partition(&new.row))?
                 || !self.check_view(&new.row).await?
-                || !self.passes(self.writer.check_conditions(&new.row))?
+                || !self.passes(self.writer.validate(&new.row))?
             {
                 continue;
             }
