@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_expr::convert::assignment::implicit_default;
+use rutile_expr::types::charset::printable;
 use rutile_expr::types::{Datum, MysqlType};
 use rutile_expr::{Charset, Collation, EvalContext, Expr, FieldType, OnBadValue};
 use tokio::io::AsyncReadExt;
@@ -224,10 +225,7 @@ impl Loader<'_> {
     fn column_value(&self, offset: usize, field: Option<Field>) -> Result<Datum> {
         let column = &self.inserter.table().columns[offset];
         match field {
-            Some(Field::Value(bytes)) => {
-                let slot = self.slot(offset);
-                Ok(constraint::convert(self.eval, self.text(bytes)?, &self.ty, slot)?)
-            }
+            Some(Field::Value(bytes)) => self.convert_field(bytes, self.slot(offset)),
             Some(Field::Null) if !column.ty.not_null || column.auto_increment => Ok(Datum::Null),
             Some(Field::Null) => {
                 if column.ty.tp != MysqlType::Timestamp {
@@ -246,6 +244,40 @@ impl Loader<'_> {
         }
     }
 
+    /// Converts the bytes of a field to its column's type. A binary column stores them without conversion.
+    fn convert_field(&self, bytes: Vec<u8>, slot: ColumnSlot<'_>) -> Result<Datum> {
+        let ty = &slot.column.ty;
+        let is_binary = ty.is_binary_string() || ty.tp == MysqlType::Bit;
+        let value = match self.ty.collation.charset() {
+            Charset::Utf8mb4 => match String::from_utf8(bytes) {
+                Ok(text) => Datum::String(text),
+                Err(invalid) => self.invalid_utf8(invalid.into_bytes(), is_binary, slot)?,
+            },
+            _ if is_binary => Datum::Bytes(bytes),
+            _ => self.text(bytes)?,
+        };
+        constraint::convert(self.eval, value, &self.ty, slot)
+    }
+
+    /// Handles a field that is not valid UTF-8. As in MySQL, a byte that cannot start a character fails the
+    /// statement, whereas an incomplete character is only an invalid value, and only in a text column.
+    fn invalid_utf8(&self, bytes: Vec<u8>, is_binary: bool, slot: ColumnSlot<'_>) -> Result<Datum> {
+        if !bytes.utf8_chunks().all(|chunk| chunk.invalid().iter().all(|byte| is_lead_byte(*byte))) {
+            return self.text(bytes);
+        }
+        if is_binary {
+            return Ok(Datum::Bytes(bytes));
+        }
+        let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+        self.eval.bad_value(rutile_expr::Error::IncorrectColumn {
+            kind: "string",
+            value: printable(&bytes[valid.len()..]),
+            column: slot.column.name.clone(),
+            row: slot.row as u64,
+        })?;
+        Ok(Datum::String(valid.to_owned()))
+    }
+
     /// Returns the value of a column whose field is missing or an invalid NULL. For an ENUM it is the error
     /// value 0.
     fn implicit_value(&self, column: &ColumnInfo) -> Result<Datum> {
@@ -261,9 +293,9 @@ impl Loader<'_> {
         ColumnSlot { table: &table.name, column: &table.columns[offset], row: self.row_number }
     }
 
-    /// Appends the values of the SET clause; each sees those before it.
+    /// Appends the values of the SET clause. Each sees those before it, and the defaults of the other columns.
     fn assign(&mut self, values: &mut Vec<Datum>) -> Result<()> {
-        let mut row = vec![Datum::Null; self.inserter.table().columns.len()];
+        let mut row = self.inserter.default_row()?;
         for (offset, value) in self.targets.iter().filter_map(FieldTarget::column).zip(values.iter()) {
             row[offset] = value.clone();
         }
@@ -306,13 +338,18 @@ impl Loader<'_> {
     }
 }
 
+/// Returns whether a byte starts a multi-byte UTF-8 character.
+fn is_lead_byte(byte: u8) -> bool {
+    matches!(byte, 0xc2..=0xf7)
+}
+
 /// Returns the text before the first byte that cannot start a character. Bytes of incomplete characters
 /// become `?`.
 fn valid_prefix(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
-        let lead_bytes = chunk.invalid().iter().take_while(|byte| matches!(byte, 0xc2..=0xf7));
+        let lead_bytes = chunk.invalid().iter().take_while(|byte| is_lead_byte(**byte));
         let count = lead_bytes.count();
         text.extend(std::iter::repeat_n('?', count));
         if count < chunk.invalid().len() {

@@ -249,7 +249,7 @@ fn assign_bit(
 ) -> Result<Datum> {
     let max = target.field_type.unsigned_max();
     let (number, fits) = match value {
-        Datum::String(s) => bits_from_bytes(s.as_bytes()),
+        Datum::String(_) => bits_from_bytes(&to_bytes(value, from)),
         Datum::Bytes(b) => bits_from_bytes(b),
         Datum::Int(v) => (*v as u64, true),
         Datum::UInt(v) => (*v, true),
@@ -472,7 +472,7 @@ fn assign_string(
     if to.is_binary_string() {
         let mut bytes = match value {
             Datum::Bytes(b) => b,
-            Datum::String(s) => s.into_bytes(),
+            Datum::String(s) if from.collation.charset().is_utf8() => s.into_bytes(),
             other => to_bytes(&other, from),
         };
         let length = to.flen as usize;

@@ -289,7 +289,7 @@ impl<'a> Inserter<'a> {
 
     /// Returns a row of defaults. Columns that the statement names hold a placeholder until they are
     /// assigned.
-    fn default_row(&mut self) -> Result<Row> {
+    pub(crate) fn default_row(&mut self) -> Result<Row> {
         let mut row = Vec::with_capacity(self.table().columns.len());
         for offset in 0..self.table().columns.len() {
             let named = self.plan.columns.contains(&offset);
