@@ -276,6 +276,7 @@ errors! {
     CheckConstraintNotFound { name: String } => 3821u16, "HY000", "Check constraint '{name}' is not found in the table.";
     CheckConstraintDupName { name: String } => 3822u16, "HY000", "Duplicate check constraint name '{name}'.";
     InvalidJsonValueForFuncIndex { index: String } => 3903u16, "22018", "Invalid JSON value for CAST for functional index '{index}'.";
+    ExceededMvKeysNum { index: String, excess: usize } => 3905u16, "HY000", "Exceeded max number of values per record for multi-valued index '{index}' by {excess} value(s).";
     FunctionalIndexDataIsTooLong { index: String } => 3907u16, "22018", "Data too long for functional index '{index}'.";
     WrongMviValue { index: String } => 3908u16, "22018", "Cannot store an array or an object in a scalar key part of the index '{index}'.";
     DependentByCheckConstraint { name: String, column: String } => 3959u16, "HY000", "Check constraint '{name}' uses column '{column}', hence column cannot be dropped or renamed.";

@@ -3,6 +3,8 @@
 //! The key part's hidden column holds the array, with its elements converted to the type declared in the
 //! index.
 
+use std::collections::HashSet;
+
 use rutile_expr::json_table;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::json::{Json, JsonView};
@@ -12,6 +14,10 @@ use rutile_expr::{EvalContext, OnBadValue};
 use super::row::Row;
 use crate::model::{ColumnInfo, IndexInfo, TableInfo};
 use rutile_error::{Error, Result};
+
+/// Maximum number of distinct values per row, which bounds the work of writing one row. MySQL's limit depends on
+/// the key type and is lower.
+const VALUES_MAX: usize = 8192;
 
 /// Returns the index name from the name of its hidden column, `!hidden!name!0!0`.
 fn index_name(column: &ColumnInfo) -> &str {
@@ -25,7 +31,7 @@ fn index_name(column: &ColumnInfo) -> &str {
 /// # Errors
 ///
 /// Fails if the document is an object, or an element is not a scalar (3908), is invalid (3903) or does not
-/// fit the type (3907, 3751, 3752).
+/// fit the type (3907, 3751, 3752), or if there are too many distinct elements (3905).
 pub fn convert_array(
     eval: &EvalContext,
     value: &Datum,
@@ -35,16 +41,31 @@ pub fn convert_array(
 ) -> Result<Datum> {
     let Some(document) = value.as_bytes() else { return Ok(Datum::Null) };
     let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..eval.for_folding() };
-    let convert = |element: &Json| {
+    let convert = |element: &Json| -> Result<Json> {
+        eval.check_killed()?;
         let value = convert_element(&strict, element, elements).map_err(|error| error.error(column, row))?;
         Ok(Json::from_datum(&value, elements))
     };
     let document = match JsonView::new(document).to_tree() {
-        Json::Array(items) => Json::Array(items.iter().map(convert).collect::<Result<_>>()?),
+        Json::Array(items) => {
+            let items: Vec<Json> = items.iter().map(convert).collect::<Result<_>>()?;
+            let count = if items.len() > VALUES_MAX { distinct(&items).len() } else { 0 };
+            if count > VALUES_MAX {
+                let (index, excess) = (index_name(column).to_owned(), count - VALUES_MAX);
+                return Err(Error::ExceededMvKeysNum { index, excess });
+            }
+            Json::Array(items)
+        }
         Json::Object(_) => return Err(Error::not_supported("CAST-ing JSON OBJECT type to array")),
         scalar => Json::Array(vec![convert(&scalar)?]),
     };
     Ok(Datum::Bytes(document.to_bytes()))
+}
+
+/// Returns the first occurrence of each element. The elements must have been converted to the same type.
+fn distinct(elements: &[Json]) -> Vec<&Json> {
+    let mut seen = HashSet::new();
+    elements.iter().filter(|element| seen.insert(element.to_bytes())).collect()
 }
 
 /// The reason why an element cannot be converted to the key type.
@@ -90,7 +111,8 @@ fn convert_element(
     })
 }
 
-/// The rows from which an index's entries are built: the row itself, or one copy per distinct array element.
+/// The rows from which an index's entries are built: the row itself, or one row per distinct array element,
+/// in which only the columns of the index are set.
 pub enum IndexRows<'r> {
     Single(&'r [Datum]),
     PerElement(Vec<Row>),
@@ -104,21 +126,23 @@ impl<'r> IndexRows<'r> {
         let (Some(array), Some(elements)) = (row[part.offset].as_bytes(), &column.elements) else {
             return IndexRows::Single(row);
         };
-        let mut values: Vec<Datum> = Vec::new();
-        if let Json::Array(items) = JsonView::new(array).to_tree() {
-            for element in &items {
-                let value = stored_element(element, elements);
-                if !values.contains(&value) {
-                    values.push(value);
-                }
-            }
+        let Json::Array(items) = JsonView::new(array).to_tree() else {
+            return IndexRows::PerElement(Vec::new());
+        };
+        let mut key_row = vec![Datum::Null; row.len()];
+        for other in index.columns.iter().filter(|other| !other.multi) {
+            key_row[other.offset] = match (&row[other.offset], other.prefix.map(|length| length as usize)) {
+                (Datum::String(text), Some(length)) => Datum::String(text.chars().take(length).collect()),
+                (Datum::Bytes(bytes), Some(length)) => Datum::Bytes(bytes[..length.min(bytes.len())].to_vec()),
+                (value, _) => value.clone(),
+            };
         }
-        let row_with_element = |value: Datum| {
-            let mut row = row.to_vec();
-            row[part.offset] = value;
+        let row_with_element = |element: &Json| {
+            let mut row = key_row.clone();
+            row[part.offset] = stored_element(element, elements);
             row
         };
-        IndexRows::PerElement(values.into_iter().map(row_with_element).collect())
+        IndexRows::PerElement(distinct(&items).into_iter().map(row_with_element).collect())
     }
 
     /// Iterates over the rows, one per index entry.

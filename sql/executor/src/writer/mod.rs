@@ -13,7 +13,7 @@
 
 pub(crate) mod cascade;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use rutile_client::{Client, LockOptions, LockWait, Transaction, TxnMode};
@@ -377,6 +377,7 @@ impl<'a> TableWriter<'a> {
                 let entry = index::entry(table, index, index_row, handle)?;
                 self.put_entry(index, entry, row)?;
             }
+            self.charge_multi_valued(index)?;
         }
         self.effects.record_row_change(self.table.id, 1);
         Ok(())
@@ -423,6 +424,7 @@ impl<'a> TableWriter<'a> {
                 let (key, _) = index::entry_key(table, index, row, handle)?;
                 self.txn.delete(key)?;
             }
+            self.charge_multi_valued(index)?;
         }
         self.effects.record_row_change(self.table.id, -1);
         Ok(self.txn.delete(row::row_key(table.id, handle))?)
@@ -493,16 +495,15 @@ impl<'a> TableWriter<'a> {
         new: &[Datum],
         handle: &Handle,
     ) -> Result<()> {
-        let (table, mut stale) = (self.physical(new)?, Vec::new());
+        let (table, mut stale) = (self.physical(new)?, HashSet::new());
         for row in IndexRows::new(table, index, old).rows() {
-            stale.push(index::entry_key(table, index, row, handle)?.0);
+            stale.insert(index::entry_key(table, index, row, handle)?.0);
         }
         let mut added = Vec::new();
         for row in IndexRows::new(table, index, new).rows() {
             let entry = index::entry(table, index, row, handle)?;
-            match stale.iter().position(|key| *key == entry.key) {
-                Some(position) => drop(stale.swap_remove(position)),
-                None => added.push(entry),
+            if !stale.remove(&entry.key) {
+                added.push(entry);
             }
         }
         for key in stale {
@@ -513,7 +514,17 @@ impl<'a> TableWriter<'a> {
                 self.put_entry(index, entry, new)?;
             }
         }
-        Ok(())
+        self.charge_multi_valued(index)
+    }
+
+    /// Checks the memory quota and cancellation after a row's entries in a multi-valued index were written. A
+    /// row can have thousands of them, so the checks between chunks are not enough.
+    fn charge_multi_valued(&self, index: &IndexInfo) -> Result<()> {
+        if !index.is_multi_valued() {
+            return Ok(());
+        }
+        self.ctx.check_cancelled()?;
+        self.ctx.charge_writes()
     }
 
     /// Returns whether the restore data of an entry changes, which can happen without its key changing (`'a'`
@@ -535,9 +546,11 @@ impl<'a> TableWriter<'a> {
         new_handle: &Handle,
     ) -> Result<(bool, Vec<Bytes>)> {
         let mut before = self.unique_keys(old, old_handle)?;
-        let after = self.unique_keys(new, new_handle)?;
-        let acquires = after.iter().any(|key| !before.contains(key));
-        before.retain(|key| !after.contains(key));
+        let mut after = self.unique_keys(new, new_handle)?;
+        before.sort_unstable();
+        after.sort_unstable();
+        let acquires = after.iter().any(|key| before.binary_search(key).is_err());
+        before.retain(|key| after.binary_search(key).is_err());
         Ok((acquires, before))
     }
 
