@@ -8,13 +8,13 @@ use rutile_client::{Timestamp, TxnMode, TxnOptions};
 use tokio_util::sync::CancellationToken;
 
 use super::context::JobHost;
-use super::progress::ProgressTracker;
+use super::progress::{ProgressTracker, StopReason};
 use super::run::Runner;
 use super::{queue, step};
 use crate::ddl::backfill::subtasks::SubtaskExecutor;
 use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
-use rutile_catalog::model::job::{DdlJob, JobId, JobProgress, JobStage, JobState};
+use rutile_catalog::model::job::{ControlRequest, DdlJob, JobId, JobProgress, JobStage, JobState};
 use rutile_catalog::model::{CatalogChange, TableChange, TableId, TableInfo};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -121,7 +121,8 @@ async fn adopt(table: TableId, change: TableChange, host: &JobHost) -> Result<()
     // Read the progress only after the takeover, because the previous owner could write progress and data
     // until then.
     let client = catalog.client();
-    let saved = meta::progress(&client.snapshot(client.timestamp().await?), id).await?;
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let saved = meta::progress(&snapshot, id).await?;
     let stage = job.work.as_ref().map(|work| work.stage);
     // The final catch-up of a rebuild runs in the `Frozen` stage and reuses the progress of `Copying`.
     let is_current = |saved_job: &JobProgress| {
@@ -131,6 +132,12 @@ async fn adopt(table: TableId, change: TableChange, host: &JobHost) -> Result<()
     let saved = saved.filter(is_current);
     tracing::info!(job = id.0, kind = job.kind, table = job.table, "resuming DDL job");
     let progress = saved.as_ref().map_or_else(ProgressTracker::default, ProgressTracker::resumed);
+    // A short job could finish before its first poll for control requests.
+    match meta::control_request(&snapshot, id).await? {
+        Some(ControlRequest::Pause) => progress.stop(StopReason::Paused),
+        Some(ControlRequest::Cancel) => progress.stop(StopReason::Cancelled),
+        None => {}
+    }
     drop(Runner::resumed(job, progress, host.clone()).start(guard));
     Ok(())
 }

@@ -398,6 +398,10 @@ impl Runner {
         }
         self.record(JobState::Paused).await?;
         self.progress.wait_until(|reason| reason != Some(StopReason::Paused)).await;
+        if self.progress.stop_reason() == Some(StopReason::OwnershipLost) {
+            // The job stays paused for its next owner.
+            return Ok(());
+        }
         // If saving the state fails now, the next step saves it.
         self.job.state = JobState::Running;
         self.record(JobState::Running).await
