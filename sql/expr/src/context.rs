@@ -309,7 +309,9 @@ impl EvalContext {
     /// Returns the value that this statement has passed to LAST_INSERT_ID(expr), if any.
     #[must_use]
     pub fn assigned_insert_id(&self) -> Option<u64> {
-        self.last_insert_id_assigned.load(Ordering::Relaxed).then(|| self.last_insert_id.load(Ordering::Relaxed))
+        self.last_insert_id_assigned
+            .load(Ordering::Relaxed)
+            .then(|| self.last_insert_id.load(Ordering::Relaxed))
     }
 
     /// Checks whether the statement has been killed.

@@ -10,8 +10,8 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{AlterAction, CreateTable, ObjectName, TableConstraint};
 use rutile_planner::context::StatementContext;
 
-use super::alter::{algorithm, auto_increment, columns};
 use super::alter::algorithm::DdlAlgorithm;
+use super::alter::{algorithm, auto_increment, columns};
 use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{create_table, partition};
 use super::job::progress::ProgressTracker;

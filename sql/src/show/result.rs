@@ -122,7 +122,7 @@ impl ShowResult {
             collation: rutile_expr::types::Collation::DEFAULT,
             comment: String::new(),
             auto_increment: 0,
-        auto_increment_epoch: 0,
+            auto_increment_epoch: 0,
             checks: Vec::new(),
             foreign_keys: Vec::new(),
             options: Vec::new(),

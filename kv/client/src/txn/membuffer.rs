@@ -23,7 +23,7 @@ pub(crate) struct BufferEntry {
 
 /// Memory overhead of an entry beyond its key and value: the tree node and allocator overhead.
 const ENTRY_OVERHEAD_BYTES: usize = 160;
-/// Memory overhead of an undo record, which shares its key and value with the entries.
+/// Memory overhead of an undo record beyond the value that it restores.
 const UNDO_OVERHEAD_BYTES: usize = 80;
 
 /// The uncommitted writes of a transaction.
@@ -32,6 +32,8 @@ pub(crate) struct MemBuffer {
     entries: BTreeMap<Bytes, BufferEntry>,
     undo: Vec<(Bytes, Option<BufferEntry>)>,
     size_bytes: usize,
+    /// Total size of the overwritten values that only the undo log holds.
+    undo_bytes: usize,
     statement_start: StatementStart,
 }
 
@@ -56,7 +58,8 @@ impl MemBuffer {
 
     /// Returns the approximate memory usage.
     pub fn memory_bytes(&self) -> usize {
-        self.size_bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES + self.undo.len() * UNDO_OVERHEAD_BYTES
+        let overhead = self.entries.len() * ENTRY_OVERHEAD_BYTES + self.undo.len() * UNDO_OVERHEAD_BYTES;
+        self.size_bytes + self.undo_bytes + overhead
     }
 
     /// Returns the buffered write of `key`. `Some(None)` is a delete.
@@ -115,6 +118,7 @@ impl MemBuffer {
             let Some((key, before)) = self.undo.pop() else { return };
             let after = match before {
                 Some(entry) => {
+                    self.undo_bytes -= size_of(&key, &entry);
                     self.size_bytes += size_of(&key, &entry);
                     self.entries.insert(key.clone(), entry)
                 }
@@ -165,6 +169,7 @@ impl MemBuffer {
         let writes = self.range(range);
         if !writes.is_empty() {
             self.undo.clear();
+            self.undo_bytes = 0;
             for (key, value) in &writes {
                 self.entries.remove(key);
                 self.size_bytes -= key.len() + value.as_ref().map_or(0, Bytes::len);
@@ -175,7 +180,7 @@ impl MemBuffer {
 
     /// Frees the undo log, invalidating all savepoints.
     pub fn clear_undo(&mut self) {
-        self.undo = Vec::new();
+        (self.undo, self.undo_bytes) = (Vec::new(), 0);
         self.statement_start = StatementStart::Empty;
     }
 
@@ -187,7 +192,9 @@ impl MemBuffer {
     fn write(&mut self, key: Bytes, entry: BufferEntry) {
         self.size_bytes += size_of(&key, &entry);
         let before = self.entries.insert(key.clone(), entry);
-        self.size_bytes -= before.as_ref().map_or(0, |e| size_of(&key, e));
+        let replaced_bytes = before.as_ref().map_or(0, |e| size_of(&key, e));
+        self.size_bytes -= replaced_bytes;
+        self.undo_bytes += replaced_bytes;
         if let StatementStart::Replaced(replaced) = &mut self.statement_start {
             replaced.entry(key.clone()).or_insert_with(|| before.clone());
         }

@@ -263,7 +263,7 @@ impl Locker<'_> {
                     locked_at,
                     attempts: (locked_in, state.attempt),
                 };
-                state.locked.insert(key.clone(), lock);
+                state.hold_lock(key, lock);
             }
         });
         Ok(())

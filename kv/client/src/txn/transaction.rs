@@ -157,10 +157,15 @@ pub(crate) struct HeldLock {
     pub attempts: (u64, u64),
 }
 
+/// Memory overhead of a held lock beyond its key and value.
+const LOCK_OVERHEAD_BYTES: usize = 128;
+
 #[derive(Default)]
 pub(crate) struct TxnState {
     pub buffer: MemBuffer,
     pub locked: BTreeMap<Bytes, HeldLock>,
+    /// Approximate memory usage of the locks that the current statement has acquired.
+    statement_lock_bytes: usize,
     pub primary: Option<Bytes>,
     pub for_update_ts: Timestamp,
     pub heartbeat: Option<AbortHandle>,
@@ -384,7 +389,7 @@ impl Transaction {
                 locked_at: start_ts,
                 ..HeldLock::default()
             };
-            state.locked.insert(key.clone(), locked);
+            state.hold_lock(key, locked);
         }
         Ok(())
     }
@@ -430,6 +435,7 @@ impl Transaction {
             state.reads.retain(|reads| reads.attempt() < first_attempt);
         } else {
             state.first_attempt = state.attempt;
+            state.statement_lock_bytes = 0;
         }
         Savepoint(state.buffer.savepoint())
     }
@@ -534,6 +540,13 @@ impl Transaction {
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.inner.state.lock().buffer.memory_bytes()
+    }
+
+    /// Returns the approximate memory usage of the locks that the current statement has acquired, including the
+    /// values that they have read.
+    #[must_use]
+    pub fn statement_lock_bytes(&self) -> usize {
+        self.inner.state.lock().statement_lock_bytes
     }
 
     /// Commits the transaction and returns the commit timestamp, or `None` if there was nothing to commit.
@@ -659,6 +672,15 @@ impl TxnState {
         let reads = ReadSet::new(self.attempt, ts);
         self.reads.push(reads.clone());
         reads
+    }
+
+    /// Records a lock, replacing any earlier one on the key.
+    pub fn hold_lock(&mut self, key: &Bytes, lock: HeldLock) {
+        let size =
+            |lock: &HeldLock| LOCK_OVERHEAD_BYTES + key.len() + lock.value.as_ref().map_or(0, Bytes::len);
+        let new_bytes = size(&lock);
+        let old_bytes = self.locked.insert(key.clone(), lock).map_or(0, |old| size(&old));
+        self.statement_lock_bytes += new_bytes.saturating_sub(old_bytes);
     }
 
     fn check_running(&self) -> Result<()> {

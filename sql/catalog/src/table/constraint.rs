@@ -137,7 +137,11 @@ pub fn origin_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> 
 /// Returns the context in which a stored default is decoded. The default was validated when it was defined, so
 /// the reader's SQL mode and time zone must not reject it, as `NO_ZERO_DATE` would.
 fn stored_value_context(eval: &EvalContext) -> EvalContext {
-    EvalContext { sql_mode: SqlMode::ALLOW_INVALID_DATES, on_bad_value: OnBadValue::Warn, ..eval.for_folding() }
+    EvalContext {
+        sql_mode: SqlMode::ALLOW_INVALID_DATES,
+        on_bad_value: OnBadValue::Warn,
+        ..eval.for_folding()
+    }
 }
 
 /// Handles a column without a default: error 1364 in strict mode, otherwise a warning and the type's implicit

@@ -133,7 +133,9 @@ impl<'r> IndexRows<'r> {
         for other in index.columns.iter().filter(|other| !other.multi) {
             key_row[other.offset] = match (&row[other.offset], other.prefix.map(|length| length as usize)) {
                 (Datum::String(text), Some(length)) => Datum::String(text.chars().take(length).collect()),
-                (Datum::Bytes(bytes), Some(length)) => Datum::Bytes(bytes[..length.min(bytes.len())].to_vec()),
+                (Datum::Bytes(bytes), Some(length)) => {
+                    Datum::Bytes(bytes[..length.min(bytes.len())].to_vec())
+                }
                 (value, _) => value.clone(),
             };
         }

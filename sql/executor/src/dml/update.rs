@@ -16,6 +16,9 @@ use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::{InsertValue, UpdatePlan};
 
+/// New rows are charged to the memory quota in steps of at least this size.
+const CHARGE_BYTES_MIN: usize = 1 << 20;
+
 /// Runs an UPDATE and records the outcome in the statement's effects.
 ///
 /// # Errors
@@ -29,6 +32,7 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
         let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
         // Uniqueness checks can be deferred to commit only for a single row, as several rows may swap keys.
         let is_single_row = row_number == 0 && chunk.len() == 1 && candidates.is_exhausted();
+        let (mut reservation, mut uncharged_bytes) = (None, 0);
         for Candidate { row, handles } in chunk {
             row_number += 1;
             if handles.iter().all(Option::is_none) {
@@ -36,6 +40,12 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
             }
             let mut changed = row.clone();
             assign(plan, &eval, &mut changed, row_number)?;
+            // The new rows can be far larger than the rows that were read.
+            uncharged_bytes += dml::row_bytes(&changed);
+            if uncharged_bytes >= CHARGE_BYTES_MIN {
+                let reservation = reservation.get_or_insert_with(|| ctx.statement.memory.reserve());
+                reservation.grow(std::mem::take(&mut uncharged_bytes))?;
+            }
             for (target_index, handle) in handles.into_iter().enumerate() {
                 let Some(handle) = handle.filter(|_| is_assigned(plan, target_index)) else { continue };
                 matched += 1;

@@ -17,8 +17,8 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use rutile_client::{Client, LockOptions, LockWait, Transaction, TxnMode};
-use rutile_expr::{EvalContext, Reservation};
 use rutile_expr::types::Datum;
+use rutile_expr::{EvalContext, Reservation};
 use rutile_proto::codec;
 
 use self::cascade::{ForeignKeyState, RowChange};

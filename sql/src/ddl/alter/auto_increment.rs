@@ -39,7 +39,12 @@ pub fn keeps_counter(old: &TableInfo, new: &TableInfo) -> bool {
 /// # Errors
 ///
 /// Fails if the old table's counter cannot be read.
-pub async fn after_rebuild(old: &TableInfo, new: &TableInfo, copied_next: u64, client: &Client) -> Result<u64> {
+pub async fn after_rebuild(
+    old: &TableInfo,
+    new: &TableInfo,
+    copied_next: u64,
+    client: &Client,
+) -> Result<u64> {
     let carried = if keeps_counter(old, new) { auto_id::next_unused(client, old).await? } else { 0 };
     Ok(raised(new, carried.max(copied_next)))
 }
@@ -108,7 +113,8 @@ async fn largest_value(table: &TableInfo, ctx: &StatementContext) -> Result<u64>
     let mut largest = 0;
     let physical_tables: Vec<&TableInfo> = table.physical_tables().collect();
     for physical in physical_tables {
-        let range = if is_clustered { row::row_range(physical.id) } else { index::index_range(physical, key) };
+        let range =
+            if is_clustered { row::row_range(physical.id) } else { index::index_range(physical, key) };
         for reverse in [false, true] {
             let options = ScanOptions { limit: Some(1), reverse, ..ScanOptions::default() };
             for pair in snapshot.scan(range.clone(), options).collect().await? {

@@ -54,8 +54,11 @@ pub async fn rows(
             range.start = next;
         }
     }
-    let next_auto_id =
-        copy.new.auto_column().filter(|_| copy.last_auto_id > 0).map_or(0, |_| copy.last_auto_id.saturating_add(1));
+    let next_auto_id = copy
+        .new
+        .auto_column()
+        .filter(|_| copy.last_auto_id > 0)
+        .map_or(0, |_| copy.last_auto_id.saturating_add(1));
     Ok(CopyResult { rows: copy.row as u64, next_auto_id })
 }
 
@@ -318,7 +321,9 @@ impl Copier {
             old.id == column.id
                 && (old.auto_increment || self.eval.sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO))
         };
-        if auto_id::to_number(&value).is_some_and(|number| number != 0 || self.old.columns.iter().any(keeps_zero)) {
+        if auto_id::to_number(&value)
+            .is_some_and(|number| number != 0 || self.old.columns.iter().any(keeps_zero))
+        {
             self.last_auto_id = self.last_auto_id.max(auto_id::to_counter(&value));
             return Ok(value);
         }

@@ -397,8 +397,10 @@ impl OnlineRebuild {
             let last = auto_id::last_row_id(client, old.id).await?;
             auto_id::rebase_row_id(client, new.id, last).await?;
         }
-        let next_auto_id =
-            new.auto_column().filter(|_| self.last_auto_id > 0).map_or(0, |_| self.last_auto_id.saturating_add(1));
+        let next_auto_id = new
+            .auto_column()
+            .filter(|_| self.last_auto_id > 0)
+            .map_or(0, |_| self.last_auto_id.saturating_add(1));
         Ok(CopyResult { rows: self.rows.max(0) as u64, next_auto_id })
     }
 }

@@ -96,8 +96,7 @@ impl Inserter<'_> {
             if rows.is_empty() {
                 break;
             }
-            let to_new_row =
-                |(row, handle)| NewRow { row, handle, generated: None, source: Vec::new() };
+            let to_new_row = |(row, handle)| NewRow { row, handle, generated: None, source: Vec::new() };
             let new_rows = rows.into_iter().map(to_new_row).collect();
             self.write_in_transaction(new_rows).await?;
         }

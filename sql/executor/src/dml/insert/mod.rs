@@ -347,12 +347,7 @@ impl<'a> Inserter<'a> {
     }
 
     /// Computes the row's AUTO_INCREMENT value, generated columns and handle.
-    async fn finish(
-        &mut self,
-        mut row: Row,
-        single: bool,
-        source: Row,
-    ) -> Result<NewRow> {
+    async fn finish(&mut self, mut row: Row, single: bool, source: Row) -> Result<NewRow> {
         let table = self.table();
         let generated = match &mut self.ids {
             Some(ids) => ids.assign(&mut row).await?,
