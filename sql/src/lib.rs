@@ -3,7 +3,8 @@
 //! A statement passes through these modules and crates, each of which imports only the layers below it:
 //!
 //! 1. `server` reads a packet from the connection and decodes the command.
-//! 2. `session` holds the connection's variables and transaction, and drives the remaining steps.
+//! 2. `session` holds the connection's variables and transaction, and dispatches statements. Those that have a
+//!    plan go to `runner`, which drives steps 4 to 6 and checks privileges and table locks.
 //! 3. `rutile_parser` turns the SQL text into an AST.
 //! 4. `rutile_planner::binder` resolves names, types and collations, and builds a logical plan.
 //! 5. `rutile_planner::optimizer` uses statistics to choose access paths and joins, and builds a physical
@@ -25,9 +26,11 @@ pub mod instance;
 pub mod plan_cache;
 #[cfg(test)]
 pub(crate) mod plan_tests;
+pub mod runner;
 pub mod server;
 pub mod session;
 pub mod show;
 #[cfg(test)]
 mod test_context;
+pub mod transaction;
 pub mod variables;

@@ -120,6 +120,18 @@ impl UserVars {
         self.0.lock().unwrap_or_else(|e| e.into_inner()).insert(name.to_lowercase(), (value, field_type));
     }
 
+    /// Returns a copy of all variables.
+    #[must_use]
+    pub fn snapshot(&self) -> UserVars {
+        UserVars(Mutex::new(self.0.lock().unwrap_or_else(|e| e.into_inner()).clone()))
+    }
+
+    /// Replaces all variables with those of a snapshot.
+    pub fn restore(&self, snapshot: UserVars) {
+        let values = snapshot.0.into_inner().unwrap_or_else(|e| e.into_inner());
+        *self.0.lock().unwrap_or_else(|e| e.into_inner()) = values;
+    }
+
     /// Removes all variables (COM_RESET_CONNECTION).
     pub fn clear(&self) {
         self.0.lock().unwrap_or_else(|e| e.into_inner()).clear();

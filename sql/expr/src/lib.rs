@@ -43,7 +43,7 @@ pub use self::expr::eval::{EvalInput, EvalValue};
 pub use self::sql_mode::SqlMode;
 pub use context::{ConnectionInfo, EvalContext, OnBadValue, UserVars, Warnings};
 pub use error::{Error, Result};
-pub use expr::{Call, Coercibility, Expr, ScalarFunction, Volatility};
+pub use expr::{Call, Coercibility, Expr, ScalarFunction, SideEffect, Volatility};
 pub use func::time::timestamp;
 pub use func::{agg, registry, window};
 pub use memory::{MemoryBudget, MemoryTracker, Reservation};

@@ -12,7 +12,7 @@ use futures::Stream;
 /// Maximum tree depth that fits on the stack of any thread.
 pub const DEEP: usize = 100;
 /// Size of a newly allocated stack. Only the pages that are used consume memory.
-const STACK_BYTES: usize = 256 << 20;
+pub const STACK_BYTES: usize = 256 << 20;
 /// Red zone: a new stack is allocated when less than this remains.
 const RED_ZONE_BYTES: usize = 512 << 10;
 

@@ -14,7 +14,7 @@ use super::login::{LoginError, change_user};
 use super::params::{Signature, decode_attributes, decode_execute, decode_long_data};
 use super::response::{write_column, write_end, write_eof, write_error, write_field_list_column, write_ok};
 use super::resultset::RowFormat;
-use crate::session::planning::non_prepared::PlanCacheHit;
+use crate::session::non_prepared::PlanCacheHit;
 use crate::session::{OkInfo, StatementRequest};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Statement;
@@ -394,9 +394,7 @@ impl Conn {
         let name =
             decode_name(PayloadReader::new(body).nul_or_rest(), self.session.settings().client_charset);
         let database = self.session.database().ok_or(Error::NoDatabase)?.to_owned();
-        let schema = self.session.instance().catalog.snapshot();
-        let table = schema.table(&database, &name).cloned();
-        let table = table.ok_or_else(|| Error::NoSuchTable { db: database.clone(), table: name })?;
+        let table = self.session.table_to_list(name)?;
         let charset = self.session.settings().results;
         for (_, column) in table.visible_columns() {
             let described = OutputColumn {

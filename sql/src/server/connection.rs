@@ -157,7 +157,7 @@ impl Conn {
                 Err(error) => Err(error.into()),
             };
             match outcome {
-                Ok(AfterCommand::Continue) if !self.session.released && !ended.is_cancelled() => {}
+                Ok(AfterCommand::Continue) if !self.session.is_released() && !ended.is_cancelled() => {}
                 Ok(_) => return,
                 Err(error) => return self.close_with(error).await,
             }

@@ -9,7 +9,7 @@ use super::connection::Conn;
 use super::params::{Signature, decode_execute};
 use super::response::{write_column, write_end, write_eof};
 use super::resultset::{NULL_CELL, RowFormat, put_binary_int, put_text};
-use crate::session::planning::non_prepared::PlanCacheHit;
+use crate::session::non_prepared::PlanCacheHit;
 use crate::session::point_read::PointReadResult;
 use rutile_executor::operator::scan::point_read::{PointCell, PointRow};
 

@@ -1,23 +1,16 @@
-//! Privilege checks. A planned statement is checked by the tables and columns that its plan uses, and any
-//! other statement by the objects that it names. An account with the global privileges passes after a single
-//! comparison.
-
-use std::sync::Arc;
+//! Privilege checks for statements that have no plan, by the objects that they name. Plans are checked by
+//! `runner::authorize`.
 
 use super::Session;
 use rutile_catalog::model::InfoSchema;
 use rutile_catalog::privilege::{Privileges, SecurityContext};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::BackupAction;
 use rutile_parser::ast::{
-    Admin, AlterAction, AlterTable, CreateTable, FlushTarget, LoadConflict, LoadData, LoadTarget,
-    MaintenanceOp, ObjectName, PartitionAction, ShowTarget, Statement, TableConstraint, ViewAction,
+    Admin, AlterAction, AlterTable, BackupAction, ColumnDef, ColumnOption, CreateTable, FlushTarget,
+    MaintenanceOp, ObjectName, PartitionAction, Reference, ShowTarget, Statement, TableConstraint,
+    ViewAction,
 };
-use rutile_planner::plan::{Plan, TableAction, TableUse};
-
-/// Privileges that allow any plan to run when they are granted globally.
-const DML_PRIVILEGES: Privileges =
-    Privileges::SELECT.or(Privileges::INSERT).or(Privileges::UPDATE).or(Privileges::DELETE);
+use rutile_planner::plan::needs_privileges;
 
 /// Variables whose session value can only be set by a privileged account.
 pub(super) const RESTRICTED_VARIABLES: &[&str] = &[
@@ -39,60 +32,12 @@ pub(super) const RESTRICTED_VARIABLES: &[&str] = &[
 ];
 
 impl Session {
-    /// Checks that the account has the privileges for every table that the plan uses.
-    pub(super) fn check_plan(&self, plan: &Plan) -> Result<()> {
-        let access = self.state.access();
-        if access.has_global(DML_PRIVILEGES) {
-            return Ok(());
-        }
-        // The binder has checked the tables behind a view against the view's definer. Temporary tables need
-        // no privileges.
-        let needs_check =
-            |table_use: &&TableUse| table_use.definer.is_none() && !table_use.table.id.is_temporary();
-        let mut to_check = plan.uses.iter().filter(needs_check);
-        to_check.try_for_each(|table_use| check_table_use(&access, table_use, &plan.uses))
-    }
-
     /// Checks the privileges for a statement that has no plan.
     pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
-        let access = self.state.access();
-        let schema = self.instance.catalog.snapshot();
-        let checker = PrivilegeChecker { access: &access, database: self.database(), schema: &schema };
-        if let Statement::LoadData(load) = statement
-            && !load.local
-            && !access.has_global(Privileges::FILE)
-        {
-            return Err(self.access_denied_error());
-        }
-        checker.statement(statement)
+        let access = self.frame.state.access();
+        let schema = self.frame.temporary.overlay(self.instance.catalog.snapshot());
+        PrivilegeChecker { access: &access, database: self.database(), schema: &schema }.statement(statement)
     }
-
-    /// Returns error 1045 (access denied) for the current, already authenticated account.
-    pub(super) fn access_denied_error(&self) -> Error {
-        let account = self.state.account.read();
-        let schema = self.instance.catalog.snapshot();
-        let has_password = schema.accounts().get(&account).is_some_and(|stored| !stored.auth.is_empty());
-        Error::AccessDenied {
-            user: account.user.clone(),
-            host: account.host.clone(),
-            using_password: if has_password { "YES" } else { "NO" },
-        }
-    }
-}
-
-fn check_table_use(access: &SecurityContext, table_use: &TableUse, uses: &[TableUse]) -> Result<()> {
-    let (required, table) = (table_use.action.privilege(), &table_use.table);
-    if access.on_table(&table_use.db, &table.name).has(required) {
-        return Ok(());
-    }
-    // Finding the rows to modify requires SELECT only on the columns that are read.
-    let modifies_table =
-        |other: &TableUse| other.action != TableAction::Select && Arc::ptr_eq(&other.table, table);
-    if table_use.action != TableAction::Select || !uses.iter().any(modifies_table) {
-        access.check_table(required, &table_use.db, &table.name)?;
-    }
-    let columns = table_use.columns.iter().map(|offset| table.columns[*offset].name.as_str());
-    access.check_columns(required, &table_use.db, &table.name, columns)
 }
 
 /// Checks the privileges of a statement that has no plan.
@@ -107,8 +52,21 @@ impl PrivilegeChecker<'_> {
         name.schema.as_deref().or(self.database).ok_or(Error::NoDatabase)
     }
 
-    fn table(&self, required: Privileges, name: &ObjectName) -> Result<()> {
+    /// Returns whether the name refers to a temporary table, whose use needs no privileges.
+    fn is_temporary(&self, name: &ObjectName) -> bool {
+        let Ok(database) = self.database_of(name) else { return false };
+        self.schema
+            .temporary(database, &name.name)
+            .is_some_and(|(_, table)| !needs_privileges(database, table))
+    }
+
+    /// Checks the permanent table or view with this name, even if a temporary table hides it.
+    fn permanent(&self, required: Privileges, name: &ObjectName) -> Result<()> {
         self.access.check_table(required, self.database_of(name)?, &name.name)
+    }
+
+    fn table(&self, required: Privileges, name: &ObjectName) -> Result<()> {
+        if self.is_temporary(name) { Ok(()) } else { self.permanent(required, name) }
     }
 
     fn tables(&self, required: Privileges, names: &[ObjectName]) -> Result<()> {
@@ -121,25 +79,49 @@ impl PrivilegeChecker<'_> {
 
     /// A rename is checked as a drop of the old name and a create of the new one.
     fn rename(&self, from: &ObjectName, to: &ObjectName) -> Result<()> {
-        self.table(Privileges::ALTER.or(Privileges::DROP), from)?;
-        self.table(Privileges::CREATE.or(Privileges::INSERT), to)
+        self.permanent(Privileges::ALTER.or(Privileges::DROP), from)?;
+        self.permanent(Privileges::CREATE.or(Privileges::INSERT), to)
     }
 
-    fn alter_partitions(&self, alter: &AlterTable) -> Result<()> {
+    /// Checks every action of an ALTER TABLE.
+    fn alter_table(&self, alter: &AlterTable) -> Result<()> {
         use Privileges as P;
-        let required = match alter.partition_action() {
-            Some(PartitionAction::Exchange { table, .. }) => {
-                let required = P::ALTER.or(P::DROP).or(P::INSERT).or(P::CREATE);
-                self.table(required, table)?;
-                required
+        let table = &alter.table;
+        if self.is_temporary(table) && alter.partition_action().is_none() {
+            return Ok(());
+        }
+        if alter.actions.is_empty() {
+            return self.permanent(P::ALTER, table);
+        }
+        for action in &alter.actions {
+            let required = match action {
+                AlterAction::Partition(PartitionAction::Exchange { .. }) => {
+                    P::ALTER.or(P::DROP).or(P::INSERT).or(P::CREATE)
+                }
+                AlterAction::Partition(PartitionAction::Drop(_)) | AlterAction::RenameTable(_) => {
+                    P::ALTER.or(P::DROP)
+                }
+                AlterAction::Partition(PartitionAction::Truncate(_)) => P::DROP,
+                AlterAction::Partition(PartitionAction::Maintain(MaintenanceOp::Check, _)) => P::SELECT,
+                AlterAction::Partition(PartitionAction::Maintain(..) | PartitionAction::Analyze(_)) => {
+                    P::SELECT.or(P::INSERT)
+                }
+                _ => P::ALTER,
+            };
+            self.permanent(required, table)?;
+            match action {
+                AlterAction::Partition(PartitionAction::Exchange { table: other, .. }) => {
+                    self.permanent(required, other)?
+                }
+                AlterAction::RenameTable(to) => self.rename(table, to)?,
+                AlterAction::AddConstraint(constraint) => self.constraint(table, constraint)?,
+                AlterAction::AddColumn { column, .. }
+                | AlterAction::ModifyColumn { column, .. }
+                | AlterAction::ChangeColumn { column, .. } => self.column(table, column)?,
+                _ => {}
             }
-            Some(PartitionAction::Drop(_)) => P::ALTER.or(P::DROP),
-            Some(PartitionAction::Truncate(_)) => P::DROP,
-            Some(PartitionAction::Maintain(MaintenanceOp::Check, _)) => P::SELECT,
-            Some(PartitionAction::Maintain(..) | PartitionAction::Analyze(_)) => P::SELECT.or(P::INSERT),
-            _ => P::ALTER,
-        };
-        self.table(required, &alter.table)
+        }
+        Ok(())
     }
 
     fn statement(&self, statement: &Statement) -> Result<()> {
@@ -149,47 +131,25 @@ impl PrivilegeChecker<'_> {
             Statement::DropDatabase(drop) => self.database(P::DROP, Some(&drop.name)),
             Statement::AlterDatabase(alter) => self.database(P::ALTER, alter.name.as_deref()),
             Statement::CreateTable(create) => self.create_table(create),
-            Statement::AlterTable(alter) if alter.partition_action().is_some() => {
-                self.alter_partitions(alter)
-            }
-            Statement::AlterTable(alter) => {
-                let new_name = alter.actions.iter().find_map(|action| match action {
-                    AlterAction::RenameTable(name) => Some(name),
-                    _ => None,
-                });
-                match new_name {
-                    Some(to) => self.rename(&alter.table, to)?,
-                    None => self.table(P::ALTER, &alter.table)?,
-                }
-                let added = alter.actions.iter().filter_map(|action| match action {
-                    AlterAction::AddConstraint(constraint) => Some(constraint),
-                    _ => None,
-                });
-                self.references(added)
-            }
+            Statement::AlterTable(alter) => self.alter_table(alter),
             Statement::DropTable(drop) if drop.temporary => Ok(()),
-            Statement::DropTable(drop) | Statement::DropView(drop) => self.tables(P::DROP, &drop.names),
+            Statement::DropTable(drop) => self.tables(P::DROP, &drop.names),
+            Statement::DropView(drop) => drop.names.iter().try_for_each(|name| self.permanent(P::DROP, name)),
             Statement::RenameTable(pairs) => pairs.iter().try_for_each(|(from, to)| self.rename(from, to)),
-            Statement::RecoverTable(recover) => self.table(P::CREATE.or(P::DROP), &recover.table),
+            Statement::RecoverTable(recover) => self.permanent(P::CREATE.or(P::DROP), &recover.table),
             Statement::TruncateTable(name) => self.table(P::DROP, name),
             Statement::CreateIndex(create) => self.table(P::INDEX, &create.table),
             Statement::DropIndex(drop) => self.table(P::INDEX, &drop.table),
             Statement::CreateView(create) => match create.action {
-                ViewAction::Create => self.table(P::CREATE_VIEW, &create.name),
-                _ => self.table(P::CREATE_VIEW.or(P::DROP), &create.name),
+                ViewAction::Create => self.permanent(P::CREATE_VIEW, &create.name),
+                _ => self.permanent(P::CREATE_VIEW.or(P::DROP), &create.name),
             },
-            Statement::LoadData(load) => self.load(load),
             Statement::Analyze(analyze) => self.tables(P::SELECT.or(P::INSERT), &analyze.tables),
             Statement::TableMaintenance { verb, tables } => match verb {
                 MaintenanceOp::Check | MaintenanceOp::Checksum => self.tables(P::SELECT, tables),
                 _ => self.tables(P::SELECT.or(P::INSERT), tables),
             },
-            Statement::LockTables(tables) => {
-                let required = P::LOCK_TABLES.or(P::SELECT);
-                tables
-                    .iter()
-                    .try_for_each(|(name, ..)| self.database(required, Some(self.database_of(name)?)))
-            }
+            Statement::LockTables(tables) => tables.iter().try_for_each(|(name, ..)| self.lock_table(name)),
             Statement::Flush { targets, .. } => targets.iter().try_for_each(|target| {
                 self.access.check_global(match target {
                     FlushTarget::Privileges => "RELOAD or FLUSH_PRIVILEGES",
@@ -225,53 +185,52 @@ impl PrivilegeChecker<'_> {
             self.database(Privileges::CREATE_TEMPORARY_TABLES, Some(database))?;
         } else {
             let rows = if create.select.is_some() { Privileges::INSERT } else { Privileges::NONE };
-            self.table(Privileges::CREATE.or(rows), &create.name)?;
+            self.permanent(Privileges::CREATE.or(rows), &create.name)?;
         }
         if let Some(source) = &create.like {
             self.table(Privileges::SELECT, source)?;
         }
-        self.references(&create.constraints)
+        create.columns.iter().try_for_each(|column| self.column(&create.name, column))?;
+        create.constraints.iter().try_for_each(|constraint| self.constraint(&create.name, constraint))
     }
 
-    /// Checks the REFERENCES privilege on the parent table of each foreign key.
-    fn references<'c>(&self, constraints: impl IntoIterator<Item = &'c TableConstraint>) -> Result<()> {
-        for constraint in constraints {
-            let TableConstraint::ForeignKey { reference, .. } = constraint else { continue };
-            let (database, table) = (self.database_of(&reference.table)?, &reference.table.name);
-            if self.access.check_table(Privileges::REFERENCES, database, table).is_err() {
-                return Err(self.access.denied(Privileges::REFERENCES, &format!("{database}.{table}")));
-            }
+    fn column(&self, table: &ObjectName, column: &ColumnDef) -> Result<()> {
+        column.options.iter().try_for_each(|option| match option {
+            ColumnOption::References(reference) => self.reference(table, reference),
+            _ => Ok(()),
+        })
+    }
+
+    fn constraint(&self, table: &ObjectName, constraint: &TableConstraint) -> Result<()> {
+        match constraint {
+            TableConstraint::ForeignKey { reference, .. } => self.reference(table, reference),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
-    fn load(&self, load: &LoadData) -> Result<()> {
-        let required = match load.on_conflict {
-            LoadConflict::Replace => Privileges::INSERT.or(Privileges::DELETE),
-            _ => Privileges::INSERT,
-        };
-        self.table(required, &load.table)?;
-        let database = self.database_of(&load.table)?;
-        let columns: Vec<&str> = match load.columns.is_empty() {
-            true => {
-                let table = self.schema.table(database, &load.table.name).into_iter();
-                table
-                    .flat_map(|table| table.public_columns().map(|(_, column)| column.name.as_str()))
-                    .collect()
-            }
-            false => {
-                let named = load.columns.iter().filter_map(|target| match target {
-                    LoadTarget::Column(name) => Some(name.as_str()),
-                    LoadTarget::UserVar(_) => None,
-                });
-                named.collect()
-            }
-        };
-        self.access.check_columns(Privileges::INSERT, database, &load.table.name, columns)
+    /// Checks the REFERENCES privilege on the parent of a foreign key. An unqualified parent is in the
+    /// database of the child.
+    fn reference(&self, child: &ObjectName, reference: &Reference) -> Result<()> {
+        let parent = &reference.table;
+        let database = parent.schema.as_deref().map_or_else(|| self.database_of(child), Ok)?;
+        let checked = self.access.check_table(Privileges::REFERENCES, database, &parent.name);
+        checked
+            .map_err(|_| self.access.denied(Privileges::REFERENCES, &format!("{database}.{}", parent.name)))
+    }
+
+    fn lock_table(&self, name: &ObjectName) -> Result<()> {
+        if self.is_temporary(name) {
+            return Ok(());
+        }
+        self.database(Privileges::LOCK_TABLES, Some(self.database_of(name)?))?;
+        self.permanent(Privileges::SELECT, name)
     }
 
     /// Any privilege on a table allows its definition to be shown.
     fn check_show_table(&self, name: &ObjectName) -> Result<()> {
+        if self.is_temporary(name) {
+            return Ok(());
+        }
         let database = self.database_of(name)?;
         match self.schema.database(database).is_none() || self.access.can_see_structure(database, &name.name)
         {
@@ -295,11 +254,12 @@ impl PrivilegeChecker<'_> {
             ShowTarget::Columns { table, .. } | ShowTarget::Index { table, .. } => {
                 self.check_show_table(table)
             }
+            ShowTarget::CreateTable(table) if self.is_temporary(table) => Ok(()),
             ShowTarget::CreateTable(table) | ShowTarget::CreateView(table) => {
                 let database = self.database_of(table)?;
-                if self.schema.table(database, &table.name).is_some_and(|table| table.view.is_some()) {
-                    self.table(Privileges::SELECT, table)?;
-                    return self.table(Privileges::SHOW_VIEW, table);
+                if self.schema.permanent(database, &table.name).is_some_and(|table| table.view.is_some()) {
+                    self.permanent(Privileges::SELECT, table)?;
+                    return self.permanent(Privileges::SHOW_VIEW, table);
                 }
                 let table_privileges = Privileges::TABLE_LEVEL;
                 match self.access.on_table(database, &table.name).has_any(table_privileges) {

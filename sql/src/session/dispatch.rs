@@ -1,23 +1,25 @@
-//! Statement dispatch: routes a parsed statement to the planner, to DDL or to the session's own handlers.
+//! Statement dispatch: routes a parsed statement to the runner, to DDL or to the session's own handlers.
 //! Also implements transaction control.
 
 use std::sync::Arc;
 
-use rutile_client::{Error as ClientError, TxnMode};
+use rutile_client::Error as ClientError;
 use rutile_expr::context::WarningLevel;
+use rutile_expr::types::{Datum, FieldType};
 use tokio_util::sync::CancellationToken;
 
-use super::transaction::OpenTransaction;
-use super::transaction::tracking;
+use super::tracking;
 use super::{OkInfo, QueryResult, Session, StateChange, StatementRequest};
 use crate::ddl::mysql_tables;
 use crate::instance::Counters;
+use crate::runner::{Outcome, Runner, authorize, planning};
+use crate::transaction::{OpenTransaction, commit_error, no_savepoint};
 use crate::variables::TrackTransaction;
 use rutile_catalog::privilege::{AccountName, Privileges};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{Begin, EndTransaction, Statement};
-use rutile_planner::context::{StatementContext, StatementTxn};
+use rutile_planner::context::StatementContext;
 
 impl Session {
     /// Runs one statement up to the point where its result is available. Rare paths are boxed to keep the
@@ -43,7 +45,7 @@ impl Session {
         if statement.commits_implicitly() && !keeps_transaction {
             Box::pin(self.commit_open_txn()).await?;
         }
-        if mysql_tables::writes_mysql_tables(&statement, self.database.as_deref()) {
+        if mysql_tables::writes_mysql_tables(&statement, self.frame.database.as_deref()) {
             mysql_tables::shadow(&statement, &self.statement_context(&request, false, cancel.clone()));
         }
         match &*statement {
@@ -53,10 +55,10 @@ impl Session {
             | Statement::Delete(_)
             | Statement::LoadData(_)
             | Statement::Explain(_)
-            | Statement::Do(_) => self.run(statement, request, cancel).await,
+            | Statement::Do(_) => self.run(&statement, &request, cancel).await,
             Statement::Execute { name, using } => {
                 let id = self.prepared.id_of(name, "EXECUTE")?;
-                let values = using.iter().map(|name| self.user_vars.get(name).map(|(datum, _)| datum));
+                let values = using.iter().map(|name| self.frame.user_vars.get(name).map(|(datum, _)| datum));
                 let params: Vec<_> = values.map(Option::unwrap_or_default).collect();
                 let prepared = self.prepared.get(id, "EXECUTE")?;
                 if params.len() != prepared.params {
@@ -69,16 +71,7 @@ impl Session {
                 Box::pin(self.dispatch(inner, request, cancel)).await
             }
             Statement::Show(_) | Statement::Describe { .. } => {
-                self.check_statement(&statement)?;
-                let ctx = self.statement_context(&request, false, cancel);
-                let mut output = Box::pin(crate::show::execute(&statement, &ctx)).await;
-                if let Err(error) = &output
-                    && self.reload_schema_if_missing(error).await
-                {
-                    let ctx = self.statement_context(&request, false, ctx.cancel.clone());
-                    output = Box::pin(crate::show::execute(&statement, &ctx)).await;
-                }
-                Ok(self.output_to_result(output?, ctx))
+                Box::pin(self.show(&statement, &request, cancel)).await
             }
             Statement::CreateTable(create) if create.select.is_some() => {
                 Box::pin(self.create_table_select(create, request, cancel)).await
@@ -87,7 +80,7 @@ impl Session {
                 let ctx = self.statement_context(&request, false, cancel);
                 let result = Box::pin(self.execute_unplanned(&statement, &ctx)).await;
                 match &result {
-                    Err(error) if self.reload_schema_if_missing(error).await => {
+                    Err(error) if self.frame.reload_schema_if_missing(error).await => {
                         let ctx = self.statement_context(&request, false, ctx.cancel.clone());
                         Box::pin(self.execute_unplanned(&statement, &ctx)).await
                     }
@@ -95,6 +88,78 @@ impl Session {
                 }
             }
         }
+    }
+
+    /// Runs a statement that has a plan.
+    pub(super) async fn run(
+        &mut self,
+        statement: &Statement,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<QueryResult> {
+        let prepared_plan = match request.prepared {
+            Some(id) => Some(&mut self.prepared.get(id, "mysqld_stmt_execute")?.plan),
+            None => None,
+        };
+        let mut runner = Runner { frame: &mut self.frame, txn: &mut self.txn, prepared_plan };
+        Ok(match runner.run(statement, request, cancel).await? {
+            Outcome::Done(ctx) => QueryResult::Ok(self.effects_ok(&ctx)),
+            Outcome::Rows(rows) => QueryResult::Rows(rows),
+        })
+    }
+
+    /// Evaluates the expressions of a statement that has no plan of its own, such as the values of SET.
+    pub(super) async fn evaluate(
+        &mut self,
+        exprs: Vec<ast::Expr>,
+        ctx: &StatementContext,
+    ) -> Result<Vec<(Datum, FieldType)>> {
+        if exprs.is_empty() {
+            return Ok(Vec::new());
+        }
+        let request = StatementRequest {
+            text: ctx.text.clone(),
+            params: ctx.eval.params.clone(),
+            attributes: Arc::clone(&ctx.eval.query_attributes),
+            ..StatementRequest::default()
+        };
+        Box::pin(self.runner().evaluate(exprs, &request, ctx.cancel.clone())).await
+    }
+
+    /// Evaluates one expression; see [`Session::evaluate`].
+    pub(super) async fn evaluate_one(
+        &mut self,
+        expr: &ast::Expr,
+        ctx: &StatementContext,
+    ) -> Result<(Datum, FieldType)> {
+        let value = self.evaluate(vec![expr.clone()], ctx).await?.pop();
+        value.ok_or_else(|| Error::internal("expression has no value"))
+    }
+
+    /// Runs SHOW or DESCRIBE.
+    async fn show(
+        &mut self,
+        statement: &Statement,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<QueryResult> {
+        self.check_statement(statement)?;
+        let mut ctx = self.statement_context(request, false, cancel.clone());
+        let mut result = crate::show::execute(statement, &ctx).await;
+        if let Err(error) = &result
+            && self.frame.reload_schema_if_missing(error).await
+        {
+            self.check_statement(statement)?;
+            ctx = self.statement_context(request, false, cancel.clone());
+            result = crate::show::execute(statement, &ctx).await;
+        }
+        let mut result = result?;
+        if let Some(condition) = result.condition(statement) {
+            let matches =
+                self.runner().filter(&result.columns, &result.rows, &condition, request, cancel).await?;
+            result.rows = matches.into_iter().map(|index| std::mem::take(&mut result.rows[index])).collect();
+        }
+        Ok(self.output_to_result(result.output()?, ctx))
     }
 
     /// Runs a statement that has no plan: transaction control, settings, account management or DDL.
@@ -111,19 +176,19 @@ impl Session {
             Statement::Commit(end) => self.end_transaction(*end, true).await?,
             Statement::Rollback(end) => self.end_transaction(*end, false).await?,
             Statement::Savepoint(name) => {
-                self.open_implicitly();
-                let client = self.client.clone();
-                if let Some(open) = &mut self.open_txn {
+                self.txn.open_implicitly(&self.frame.settings());
+                let client = self.frame.client.clone();
+                if let Some(open) = &mut self.txn.open {
                     open.add_savepoint(&client, name).await?;
                 }
             }
-            Statement::RollbackTo(name) => match &mut self.open_txn {
+            Statement::RollbackTo(name) => match &mut self.txn.open {
                 Some(open) => open.rollback_to(name)?,
-                None => return Err(super::transaction::no_savepoint(name)),
+                None => return Err(no_savepoint(name)),
             },
-            Statement::ReleaseSavepoint(name) => match &mut self.open_txn {
+            Statement::ReleaseSavepoint(name) => match &mut self.txn.open {
                 Some(open) => open.release_savepoint(name)?,
-                None => return Err(super::transaction::no_savepoint(name)),
+                None => return Err(no_savepoint(name)),
             },
             Statement::Set(items) => self.set(items, ctx).await?,
             Statement::SetTransaction(set) => self.set_transaction(set)?,
@@ -133,7 +198,7 @@ impl Session {
                 self.prepared.remove_named(name)?;
                 self.instance.counters.prepared.fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
             }
-            Statement::Kill(kill) => self.kill(kill, ctx)?,
+            Statement::Kill(kill) => self.kill(kill, ctx).await?,
             Statement::Empty => {}
             Statement::UnlockTables => self.unlock_tables().await?,
             Statement::Flush { .. } => self.flush(statement, ctx).await?,
@@ -181,7 +246,7 @@ impl Session {
 
     /// Fails if the session is read-only and therefore cannot run DDL.
     pub(super) fn check_schema_change(&self) -> Result<()> {
-        let txn_read_only = self.open_txn.as_ref().map(OpenTransaction::is_read_only);
+        let txn_read_only = self.txn.open.as_ref().map(OpenTransaction::is_read_only);
         match txn_read_only.unwrap_or(self.settings().read_only) {
             true => Err(Error::ReadOnlyTransaction),
             false => Ok(()),
@@ -193,7 +258,7 @@ impl Session {
         let created = matches!(statement, Statement::CreateTable(create) if create.temporary);
         let dropped = matches!(statement, Statement::DropTable(drop) if drop.temporary);
         self.tracker.changed |= created || dropped;
-        if let Some(open) = &mut self.open_txn {
+        if let Some(open) = &mut self.txn.open {
             open.changed_temporary.0 |= created;
             open.changed_temporary.1 |= dropped;
         }
@@ -217,9 +282,9 @@ impl Session {
         }
         self.refresh_views(statement, ctx).await?;
         if let Statement::DropDatabase(drop) = statement
-            && self.database.as_ref().is_some_and(|current| current.eq_ignore_ascii_case(&drop.name))
+            && self.frame.database.as_ref().is_some_and(|current| current.eq_ignore_ascii_case(&drop.name))
         {
-            self.database = None;
+            self.frame.database = None;
             self.connection.set_database(None);
             self.refresh_connection_info();
             self.state_changes.push(StateChange::Schema(String::new()));
@@ -230,7 +295,7 @@ impl Session {
 
     /// Checks that the creator of a view may run its query and may specify its definer.
     fn check_view(&self, create: &ast::CreateView, ctx: &StatementContext) -> Result<()> {
-        let access = self.state.access();
+        let access = self.frame.state.access();
         let is_current_user = |definer: &ast::AccountRef| {
             definer.current || AccountName::new(&definer.user, &definer.host) == access.account
         };
@@ -241,7 +306,7 @@ impl Session {
             return Ok(());
         }
         let query = Statement::Query(Box::new(create.query.clone()));
-        self.check_plan(&super::planning::plan(&query, 0, ctx)?)
+        authorize::check_privileges(&planning::plan(&query, 0, ctx)?, &self.frame)
     }
 
     /// Refreshes the columns of views after a change to their underlying tables. Repeats until views on views
@@ -264,7 +329,7 @@ impl Session {
                 return Ok(());
             }
             let request = StatementRequest::default();
-            let current_ctx = self.context(self.single_attempt_txn(), &request, false, ctx.cancel.clone());
+            let current_ctx = self.statement_context(&request, false, ctx.cancel.clone());
             crate::ddl::refresh_views(&current_ctx, catalog).await?;
             if catalog.snapshot().version() == version {
                 return Ok(());
@@ -277,14 +342,14 @@ impl Session {
     async fn begin(&mut self, begin: &Begin, ctx: &StatementContext) -> Result<()> {
         self.unlock_named_tables().await?;
         if let Some(expr) = &begin.as_of {
-            self.next_transaction = (None, None);
+            self.txn.next = (None, None);
             let ts = self.stale_read_timestamp(expr, ctx).await?;
             let schema = self.instance.catalog.snapshot_at(ts).await?;
-            self.open_txn = Some(OpenTransaction::as_of(ts, schema));
+            self.txn.open = Some(OpenTransaction::as_of(ts, schema));
             return Ok(());
         }
         let settings = self.settings();
-        let (isolation, read_only) = std::mem::take(&mut self.next_transaction);
+        let (isolation, read_only) = std::mem::take(&mut self.txn.next);
         let requested_isolation = isolation;
         let isolation = isolation.unwrap_or(settings.isolation);
         let read_only = begin.read_only.or(read_only).unwrap_or(settings.read_only);
@@ -292,43 +357,31 @@ impl Session {
         let mut open = open.read_from(settings.read_from);
         if begin.consistent_snapshot {
             open.pin(&self.instance.catalog, self.connection.id);
-            open.take_snapshot(&self.client).await?;
+            open.take_snapshot(&self.frame.client).await?;
             open.activity.read = true;
         }
         if settings.track_transaction == TrackTransaction::Characteristics {
             let text = tracking::characteristics(begin, requested_isolation, &open);
             open.set_characteristics(text);
         }
-        self.open_txn = Some(open);
+        self.txn.open = Some(open);
         Ok(())
-    }
-
-    /// With autocommit off, the first statement opens a transaction.
-    pub(super) fn open_implicitly(&mut self) {
-        let settings = self.settings();
-        if self.open_txn.is_none() && !settings.autocommit {
-            let (isolation, read_only) = std::mem::take(&mut self.next_transaction);
-            let isolation = isolation.unwrap_or(settings.isolation);
-            let read_only = read_only.unwrap_or(settings.read_only);
-            let open = OpenTransaction::new(settings.optimistic, isolation, read_only, false);
-            self.open_txn = Some(open.read_from(settings.read_from));
-        }
     }
 
     async fn end_transaction(&mut self, end: EndTransaction, commit: bool) -> Result<()> {
         let (chain_default, release_default) = self.settings().completion;
-        let next = self.open_txn.as_ref().map(OpenTransaction::chained);
+        let next = self.txn.open.as_ref().map(OpenTransaction::chained);
         let counters = &self.instance.counters;
         Counters::increment(if commit { &counters.com_commit } else { &counters.com_rollback });
         match commit {
             true => self.commit_open_txn().await?,
             false => {
                 self.warn_temporary_tables_not_rolled_back();
-                self.rollback_open_txn().await?;
+                self.txn.rollback().await?;
             }
         }
         if end.chain.unwrap_or(chain_default) {
-            self.open_txn = next;
+            self.txn.open = next;
         }
         if end.release.unwrap_or(release_default) {
             self.released = true;
@@ -338,28 +391,28 @@ impl Session {
 
     /// Warns that ROLLBACK restores the rows of temporary tables but does not undo their creation or removal.
     fn warn_temporary_tables_not_rolled_back(&self) {
-        let Some(open) = &self.open_txn else { return };
+        let Some(open) = &self.txn.open else { return };
         let (created, dropped) = open.changed_temporary;
         for (changed, warning) in [
             (created, Error::NotCompleteRollbackWithCreatedTempTable),
             (dropped, Error::NotCompleteRollbackWithDroppedTempTable),
         ] {
             if changed {
-                self.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+                self.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
             }
         }
     }
 
     /// Commits the open transaction, if any.
     pub(super) async fn commit_open_txn(&mut self) -> Result<()> {
-        match self.open_txn.take() {
+        match self.txn.open.take() {
             Some(open) => match self.commit(&open).await {
                 Ok(()) => {
                     self.instance.statistics.record_changes(open.changes());
                     Ok(())
                 }
                 Err(error) => {
-                    self.released |= error == Error::ResultUndetermined;
+                    self.txn.is_undetermined |= error == Error::ResultUndetermined;
                     Err(error)
                 }
             },
@@ -384,9 +437,9 @@ impl Session {
             }
             Err(error) => error,
         };
-        let (schema, client) = (self.instance.catalog.snapshot(), &self.client);
+        let (schema, client) = (self.instance.catalog.snapshot(), &self.frame.client);
         let eval = rutile_expr::EvalContext::default();
-        Err(super::transaction::commit_error(error, &schema, client, &eval, open.started_transaction()).await)
+        Err(commit_error(error, &schema, client, &eval, open.started_transaction()).await)
     }
 
     /// Creates the context for a statement that is not retried.
@@ -396,15 +449,8 @@ impl Session {
         strict: bool,
         cancel: CancellationToken,
     ) -> Arc<StatementContext> {
-        Arc::new(self.context(self.single_attempt_txn(), request, strict, cancel))
-    }
-
-    /// Returns the transaction for a statement that is not retried.
-    fn single_attempt_txn(&self) -> StatementTxn {
-        match &self.open_txn {
-            Some(open) => open.statement(&self.client, false),
-            None => StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, false),
-        }
+        let txn = self.txn.for_metadata(&self.frame.client);
+        Arc::new(self.frame.context(&self.txn, txn, request, strict, cancel))
     }
 }
 

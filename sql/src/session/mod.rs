@@ -1,108 +1,66 @@
 //! Sessions: per-connection state (variables, transaction, prepared statements) and the statement lifecycle.
 //!
-//! The connection passes parsed statements to [`Session::execute`] one at a time. The result is either OK or
+//! The connection passes parsed statements to [`Session::execute`] one at a time. Those that have a plan go to
+//! the statement runner (`crate::runner`); the session handles the others. The result is either OK or
 //! a result set. Rows are computed as they are sent, so a statement with a result set ends, and commits if it
 //! is an autocommit statement, in [`Session::finish_rows`].
 
 mod authorization;
-mod context;
 mod dispatch;
-mod execution;
 mod monitoring;
 mod named_locks;
+pub mod non_prepared;
 mod outcome;
-pub mod planning;
 pub mod point_read;
 pub mod prepared;
-pub mod state;
+mod stale_read;
 pub mod statement;
-pub mod transaction;
+mod tracking;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use bytes::Bytes;
 use mysql_common::constants::StatusFlags;
 use parking_lot::{Mutex, RwLock};
 use rutile_expr::SqlMode;
-use rutile_expr::context::{ConnectionInfo, UserVars, Warning, WarningLevel, Warnings};
-use rutile_expr::types::{Collation, Datum};
+use rutile_expr::context::{ConnectionInfo, Warning, WarningLevel, Warnings};
+use rutile_expr::types::Collation;
 
 use named_locks::SessionLocks;
-use rutile_client::Client;
 
-pub use self::outcome::{OkInfo, QueryResult, ResultSet, StateChange};
-use self::planning::baseline;
+pub use self::outcome::{OkInfo, QueryResult, StateChange};
 use self::statement::set;
-use self::statement::table_locks;
-use self::transaction::tracking;
 use crate::instance::account_usage::ConnectionGuard;
 use crate::instance::connection::ConnectionHandle;
 use crate::instance::{Counters, Instance, VERSION};
-use crate::plan_cache::PlanCacheEntry;
+use crate::runner::state::SessionState;
+use crate::runner::{Frame, Runner, StatementState};
+pub use crate::runner::{ResultSet, StatementRequest};
+use crate::transaction::{OpenTransaction, TransactionState};
 use crate::variables::{SessionSettings, SessionVariables, VariableValue};
 use prepared::PreparedStatements;
+use rutile_catalog::model::TableInfo;
 use rutile_catalog::privilege::{AccountName, SecurityContext};
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_monitor::Execution;
-use rutile_parser::ast::{SetVar, Statement};
+use rutile_parser::ast::{ObjectName, Statement};
 use rutile_parser::stack::{DEEP, OnNewStack};
-use rutile_planner::context::{LocalFiles, StatementContext};
-use state::SessionState;
-use transaction::OpenTransaction;
-
-/// The text, parameters and other inputs that accompany a parsed statement.
-#[derive(Default)]
-pub struct StatementRequest {
-    /// SQL text of the statement.
-    pub text: Bytes,
-    /// Values of the `?` placeholders.
-    pub params: Vec<Datum>,
-    /// Depth of the syntax tree.
-    pub depth: usize,
-    /// Id of the prepared statement being executed, if any.
-    pub prepared: Option<u32>,
-    /// Entry of the non-prepared plan cache that matched the text, in which case parsing was skipped.
-    pub cache_entry: Option<Arc<PlanCacheEntry>>,
-    /// Channel through which LOAD DATA LOCAL requests a file from the client.
-    pub local_files: Option<LocalFiles>,
-    /// Variables set by `SET_VAR` hints.
-    pub set_vars: Arc<[SetVar]>,
-    /// Warnings raised by the parser.
-    pub warnings: Vec<Warning>,
-    /// Query attributes sent by the client.
-    pub attributes: Arc<[(String, Datum)]>,
-}
+use rutile_planner::context::{Output, StatementContext};
 
 /// The state of one client connection.
 pub struct Session {
-    /// State shared with the running statement.
-    pub state: Arc<SessionState>,
     instance: Arc<Instance>,
-    /// KV client, overlaid with this session's private keys for temporary tables.
-    client: Client,
-    temporary: Arc<TemporaryTables>,
     connection: Arc<ConnectionHandle>,
-    database: Option<String>,
-    info: Arc<ConnectionInfo>,
-    user_vars: Arc<UserVars>,
+    /// The frame in which the client's statements run.
+    frame: Frame,
+    txn: TransactionState,
     named_locks: Arc<SessionLocks>,
-    locked_tables: Option<table_locks::LockedTables>,
-    warnings: Arc<Warnings>,
-    /// Number of `warnings` that a diagnostic statement kept from earlier statements.
+    /// Number of the frame's warnings that a diagnostic statement kept from earlier statements.
     inherited_warnings: u64,
-    open_txn: Option<OpenTransaction>,
-    /// Isolation level and READ ONLY mode for the next transaction only, from SET TRANSACTION without a
-    /// scope.
-    next_transaction: (Option<rutile_planner::context::IsolationLevel>, Option<bool>),
     /// Prepared statements of this session.
     pub prepared: PreparedStatements,
-    found_rows: u64,
-    row_count: i64,
-    /// Reports matched rows instead of changed rows (CLIENT_FOUND_ROWS).
-    client_found_rows: bool,
     user: String,
     /// The password has expired and must be changed before any other statement runs.
     password_expired: bool,
@@ -111,14 +69,11 @@ pub struct Session {
     tracker: tracking::SessionTracker,
     /// The packet that ends a result set can carry session state changes (CLIENT_DEPRECATE_EOF).
     deprecate_eof: bool,
-    time_limit: Option<execution::TimeLimit>,
     running: Option<monitoring::RunningStatement>,
-    /// Plan verification to start in the background when the current statement ends.
-    pending_verification: Option<baseline::PlanVerification>,
     /// Session variables saved before the current statement's `SET_VAR` hints were applied.
     saved_variables: Option<Box<SessionVariables>>,
     /// The client asked to close the connection, with COMMIT RELEASE or by killing itself.
-    pub released: bool,
+    released: bool,
 }
 
 /// The authenticated user and the connection options from the handshake.
@@ -178,34 +133,35 @@ impl Session {
         state.set_account(login.account);
         let named_locks = Arc::new(SessionLocks::new(instance.client.clone(), connection.id));
         let (client, temporary) = TemporaryTables::new(&instance.client, Arc::clone(&instance.memory));
-        let mut session = Session {
+        let frame = Frame {
             state,
-            instance,
+            info: Arc::default(),
+            database: None,
+            user_vars: Arc::default(),
             client,
             temporary,
-            connection,
-            database: None,
-            info: Arc::default(),
-            user_vars: Arc::default(),
-            named_locks,
-            locked_tables: None,
+            named_locks: Arc::clone(&named_locks) as _,
+            client_found_rows: login.client_found_rows,
             warnings: Arc::default(),
-            inherited_warnings: 0,
-            open_txn: None,
-            next_transaction: (None, None),
-            prepared: PreparedStatements::default(),
             found_rows: 0,
             row_count: -1,
-            client_found_rows: login.client_found_rows,
+            statement: StatementState::default(),
+        };
+        let mut session = Session {
+            instance,
+            connection,
+            frame,
+            txn: TransactionState::default(),
+            inherited_warnings: 0,
+            named_locks,
+            prepared: PreparedStatements::default(),
             user: login.user,
             password_expired: login.password_expired,
             connection_guard: login.connection_guard,
             state_changes: Vec::new(),
             tracker: tracking::SessionTracker::default(),
             deprecate_eof: login.deprecate_eof,
-            time_limit: None,
             running: None,
-            pending_verification: None,
             saved_variables: None,
             released: false,
         };
@@ -215,7 +171,7 @@ impl Session {
 
     /// Returns the settings derived from the session variables.
     pub fn settings(&self) -> Arc<SessionSettings> {
-        Arc::clone(&self.state.variables.read().derived)
+        self.frame.settings()
     }
 
     /// Returns the server instance that owns the session.
@@ -228,22 +184,32 @@ impl Session {
         &self.connection
     }
 
+    /// Returns whether the connection must be closed after the current response.
+    pub fn is_released(&self) -> bool {
+        self.released || self.txn.is_undetermined
+    }
+
+    /// Returns a runner for the session's frame.
+    fn runner(&mut self) -> Runner<'_> {
+        Runner { frame: &mut self.frame, txn: &mut self.txn, prepared_plan: None }
+    }
+
     /// The current database.
     pub fn database(&self) -> Option<&str> {
-        self.database.as_deref()
+        self.frame.database.as_deref()
     }
 
     fn refresh_connection_info(&mut self) {
-        let account = self.state.account.read();
+        let account = self.frame.state.account.read();
         let host =
             self.connection.host.rsplit_once(':').map_or(self.connection.host.as_str(), |(host, _)| host);
-        self.info = Arc::new(ConnectionInfo {
+        self.frame.info = Arc::new(ConnectionInfo {
             connection_id: self.connection.id,
             user: format!("{}@{host}", self.user),
             current_user: format!("{}@{}", account.user, account.host),
-            database: self.database.clone(),
+            database: self.frame.database.clone(),
             version: VERSION.to_owned(),
-            current_role: Some(self.state.current_role()),
+            current_role: Some(self.frame.state.current_role()),
         });
     }
 
@@ -252,7 +218,7 @@ impl Session {
         let settings = self.settings();
         let mut status = StatusFlags::empty();
         status.set(StatusFlags::SERVER_STATUS_AUTOCOMMIT, settings.autocommit);
-        let open_txn = self.open_txn.as_ref().filter(|open| open.is_visible());
+        let open_txn = self.txn.open.as_ref().filter(|open| open.is_visible());
         status.set(StatusFlags::SERVER_STATUS_IN_TRANS, open_txn.is_some());
         status.set(
             StatusFlags::SERVER_STATUS_IN_TRANS_READONLY,
@@ -274,6 +240,25 @@ impl Session {
         }
     }
 
+    /// Builds the OK response for a statement that changed rows.
+    fn effects_ok(&mut self, ctx: &StatementContext) -> OkInfo {
+        self.frame.found_rows = ctx.effects.found_rows().unwrap_or(self.frame.found_rows);
+        OkInfo {
+            affected_rows: ctx.effects.affected_rows(),
+            insert_id: ctx.effects.insert_id(),
+            info: ctx.effects.info(),
+            ..self.ok()
+        }
+    }
+
+    /// Converts an already materialized output into a query result.
+    fn output_to_result(&mut self, output: Output, ctx: Arc<StatementContext>) -> QueryResult {
+        match output {
+            Output::Done => QueryResult::Ok(self.effects_ok(&ctx)),
+            Output::Rows { schema, rows } => QueryResult::Rows(ResultSet { schema, rows, context: ctx }),
+        }
+    }
+
     /// Builds the OK response for a protocol command that is not a statement.
     pub fn command_ok(&mut self) -> OkInfo {
         OkInfo { warnings: 0, ..self.ok() }
@@ -282,7 +267,7 @@ impl Session {
     /// Returns the number of warnings that the current statement raised. Those that SHOW WARNINGS lists are not
     /// its own: Connector/J would answer them with another SHOW WARNINGS, without end.
     pub fn warning_count(&self) -> u16 {
-        u16::try_from(self.warnings.count().saturating_sub(self.inherited_warnings)).unwrap_or(u16::MAX)
+        u16::try_from(self.frame.warnings.count().saturating_sub(self.inherited_warnings)).unwrap_or(u16::MAX)
     }
 
     /// Runs a statement.
@@ -297,19 +282,19 @@ impl Session {
     ) -> Result<QueryResult> {
         let command = if request.prepared.is_some() { "Execute" } else { "Query" };
         let cancel = self.connection.begin(command, Some(request.text.clone()));
-        self.running = Some(self.begin_record(&statement, &request));
+        self.begin_record(&statement, &request);
         Counters::increment(&self.instance.counters.questions);
-        self.state.begin_statement();
+        self.frame.state.begin_statement();
         let diagnostic = is_diagnostic(&statement);
         if diagnostic {
             // A diagnostic statement reads the previous statement's warnings and does not clear them.
-            *self.state.previous_warnings.lock() = self.warnings.list();
-            self.inherited_warnings = self.warnings.count();
+            *self.frame.state.previous_warnings.lock() = self.frame.warnings.list();
+            self.inherited_warnings = self.frame.warnings.count();
         } else {
             self.clear_warnings();
         }
         for Warning { level, code, message } in &request.warnings {
-            self.warnings.push(*level, *code, message.clone());
+            self.frame.warnings.push(*level, *code, message.clone());
         }
         if self.connection_guard.is_some()
             && let Err(error) = self.check_resource_limits(&statement)
@@ -325,17 +310,17 @@ impl Session {
                 .map(QueryResult::on_large_stack),
         };
         if let (true, Ok(QueryResult::Rows(result_set))) = (diagnostic, &dispatched) {
-            result_set.context.effects.set_found_rows(self.found_rows);
+            result_set.context.effects.set_found_rows(self.frame.found_rows);
         }
         match dispatched {
             Ok(QueryResult::Ok(ok)) => {
-                self.row_count = ok.affected_rows as i64;
+                self.frame.row_count = ok.affected_rows as i64;
                 self.end_statement(Execution { rows_affected: ok.affected_rows, ..Execution::default() });
                 Ok(QueryResult::Ok(ok))
             }
             Ok(rows) => Ok(rows),
             Err(error) => {
-                self.row_count = -1;
+                self.frame.row_count = -1;
                 let error = self.map_timeout_error(error);
                 self.fail(&error);
                 Err(error)
@@ -345,7 +330,7 @@ impl Session {
 
     /// Counts the statement against the account's resource limits.
     fn check_resource_limits(&self, statement: &Statement) -> Result<()> {
-        let access = self.state.access();
+        let access = self.frame.state.access();
         let schema = self.instance.catalog.snapshot();
         let Some(account) = schema.accounts().get(&access.account) else { return Ok(()) };
         let is_update = matches!(
@@ -369,22 +354,9 @@ impl Session {
         id.and_then(|id| self.prepared.peek(id)).map_or(0, |prepared| prepared.depth)
     }
 
-    /// Reloads the schema if `error` reports a missing database, table or column, and returns whether a newer
-    /// schema was found. This makes a table created through one server usable through any other immediately.
-    pub(super) async fn reload_schema_if_missing(&self, error: &Error) -> bool {
-        let missing = matches!(
-            error,
-            Error::BadDb { .. }
-                | Error::NoSuchTable { .. }
-                | Error::BadField { .. }
-                | Error::UnknownTable { .. }
-        );
-        missing && self.instance.catalog.refresh_if_stale().await.unwrap_or(false)
-    }
-
     /// Converts an interruption caused by `max_execution_time` into `QueryTimeout`.
     fn map_timeout_error(&self, error: Error) -> Error {
-        let exceeded = self.time_limit.as_ref().is_some_and(execution::TimeLimit::is_exceeded);
+        let exceeded = self.frame.statement.has_timed_out();
         if exceeded && error.code() == Error::QueryInterrupted.code() { Error::QueryTimeout } else { error }
     }
 
@@ -392,31 +364,31 @@ impl Session {
     pub fn record_parse_error(&mut self, error: &Error) {
         Counters::increment(&self.instance.counters.questions);
         self.clear_warnings();
-        self.row_count = -1;
+        self.frame.row_count = -1;
         self.fail(error);
     }
 
     fn fail(&mut self, error: &Error) {
         Counters::increment(&self.instance.counters.errors);
-        self.warnings.push(WarningLevel::Error, error.code(), error.to_string());
+        self.frame.warnings.push(WarningLevel::Error, error.code(), error.to_string());
         self.state_changes.clear();
         self.end_statement(Execution { error: error.code(), ..Execution::default() });
     }
 
     fn clear_warnings(&mut self) {
         self.inherited_warnings = 0;
-        let mut previous = self.state.previous_warnings.lock();
-        if !previous.is_empty() || self.warnings.count() > 0 {
-            *previous = self.warnings.list();
+        let mut previous = self.frame.state.previous_warnings.lock();
+        if !previous.is_empty() || self.frame.warnings.count() > 0 {
+            *previous = self.frame.warnings.list();
         }
-        let dropped = self.warnings.count() - previous.len() as u64;
-        self.state.dropped_warnings.store(dropped, Ordering::Relaxed);
+        let dropped = self.frame.warnings.count() - previous.len() as u64;
+        self.frame.state.dropped_warnings.store(dropped, Ordering::Relaxed);
         drop(previous);
         let settings = self.settings();
         let warnings = Warnings::new(settings.max_error_count, settings.notes);
-        match Arc::get_mut(&mut self.warnings) {
+        match Arc::get_mut(&mut self.frame.warnings) {
             Some(current) => *current = warnings,
-            None => self.warnings = Arc::new(warnings),
+            None => self.frame.warnings = Arc::new(warnings),
         }
     }
 
@@ -433,18 +405,18 @@ impl Session {
         result: Result<()>,
     ) -> Result<OkInfo> {
         let result = match result {
-            Ok(()) => self.end_execution(&context).await,
+            Ok(()) => self.runner().finish(&context).await,
             Err(error) => {
-                self.abandon_execution(&context, &error).await;
+                Box::pin(self.runner().abort(&context, &error)).await;
                 Err(error)
             }
         };
         self.instance.counters.rows_sent.fetch_add(rows, Ordering::Relaxed);
-        self.found_rows = context.effects.found_rows().unwrap_or(rows);
-        self.row_count = -1;
+        self.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
+        self.frame.row_count = -1;
         match result {
             Ok(()) => {
-                if let Some(open) = &mut self.open_txn {
+                if let Some(open) = &mut self.txn.open {
                     open.activity.sent_result_set = true;
                 }
                 let ok = match self.deprecate_eof {
@@ -463,6 +435,18 @@ impl Session {
                 Err(error)
             }
         }
+    }
+
+    /// Resolves the table of COM_FIELD_LIST in the current database.
+    ///
+    /// # Errors
+    ///
+    /// Fails as DESCRIBE does if the table is missing or the account has no privilege on it.
+    pub fn table_to_list(&self, name: String) -> Result<Arc<TableInfo>> {
+        let db = self.database().ok_or(Error::NoDatabase)?;
+        self.check_statement(&Statement::Describe { table: ObjectName::bare(name.as_str()), column: None })?;
+        let table = self.frame.schema(&self.txn).table(db, &name).cloned();
+        table.ok_or_else(|| Error::NoSuchTable { db: db.to_owned(), table: name })
     }
 
     /// Selects the database that the client named at login, if any.
@@ -484,22 +468,22 @@ impl Session {
     /// Fails with `DbAccessDenied` if the account has no access to the database, or with `BadDb` if it does
     /// not exist.
     pub async fn use_database(&mut self, name: &str) -> Result<()> {
-        let access = self.state.access();
+        let access = self.frame.state.access();
         if !access.can_use_database(name) {
             return Err(access.denied_database(name));
         }
         let mut schema = self.instance.catalog.snapshot();
         let missing = Error::BadDb { db: name.to_owned() };
-        if schema.database(name).is_none() && self.reload_schema_if_missing(&missing).await {
+        if schema.database(name).is_none() && self.frame.reload_schema_if_missing(&missing).await {
             schema = self.instance.catalog.snapshot();
         }
         let Some(entry) = schema.database(name) else {
             return Err(missing);
         };
         let collation = entry.info.collation;
-        self.database = Some(entry.info.name.clone());
+        self.frame.database = Some(entry.info.name.clone());
         self.connection.set_database(Some(&entry.info.name));
-        self.state.variables.write().set([
+        self.frame.state.variables.write().set([
             ("character_set_database", VariableValue::text(collation.charset().name())),
             ("collation_database", VariableValue::text(collation.name())),
         ]);
@@ -518,18 +502,18 @@ impl Session {
     ///
     /// Fails if the open transaction cannot be rolled back or table locks cannot be released.
     pub async fn reset(&mut self) -> Result<()> {
-        self.rollback_open_txn().await?;
+        self.txn.rollback().await?;
         self.unlock_tables().await?;
-        self.temporary.clear();
+        self.frame.temporary.clear();
         self.named_locks.reset().await;
         let closed = self.prepared.clear() as u64;
         self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
-        *self.state.variables.write() = SessionVariables::new(self.instance.globals());
-        self.user_vars = Arc::default();
-        self.state.last_insert_id.store(0, Ordering::Relaxed);
-        self.next_transaction = (None, None);
+        *self.frame.state.variables.write() = SessionVariables::new(self.instance.globals());
+        self.frame.user_vars = Arc::default();
+        self.frame.state.last_insert_id.store(0, Ordering::Relaxed);
+        self.txn.next = (None, None);
         self.clear_warnings();
-        (self.found_rows, self.row_count) = (0, -1);
+        (self.frame.found_rows, self.frame.row_count) = (0, -1);
         Ok(())
     }
 
@@ -544,10 +528,10 @@ impl Session {
         self.password_expired = login.password_expired;
         self.connection_guard = login.connection_guard;
         self.connection.set_user(&login.account.user);
-        self.state.set_account(login.account);
+        self.frame.state.set_account(login.account);
         let collation = Collation::from_id(login.collation_id).unwrap_or(Collation::DEFAULT);
-        set::set_names(&mut self.state.variables.write(), collation);
-        self.database = None;
+        set::set_names(&mut self.frame.state.variables.write(), collation);
+        self.frame.database = None;
         self.connection.set_database(None);
         self.refresh_connection_info();
         Ok(())
@@ -555,24 +539,17 @@ impl Session {
 
     /// Closes the session, rolling back the open transaction and releasing its locks.
     pub async fn close(mut self) {
-        if let Err(error) = self.rollback_open_txn().await {
+        if let Err(error) = self.txn.rollback().await {
             tracing::debug!(connection = self.connection.id, %error, "rollback on disconnect failed");
         }
         if let Err(error) = self.unlock_tables().await {
             tracing::warn!(connection = self.connection.id, %error, "failed to release table locks; they are held until this server stops");
         }
-        self.temporary.clear();
+        self.frame.temporary.clear();
         self.named_locks.reset().await;
         let closed = self.prepared.clear() as u64;
         self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
         self.instance.disconnect(self.connection.id);
-    }
-
-    async fn rollback_open_txn(&mut self) -> Result<()> {
-        match self.open_txn.take() {
-            Some(open) => open.rollback().await,
-            None => Ok(()),
-        }
     }
 }
 

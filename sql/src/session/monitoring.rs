@@ -8,26 +8,21 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rutile_expr::context::WarningLevel;
-use serde_json::json;
 
 use super::{Session, StatementRequest};
 use crate::instance::now_micros;
 use crate::plan_cache::PlanCacheEntry;
+use crate::runner::StatementState;
 use crate::variables::{VariableValue, lookup, value_in};
 use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
 use rutile_monitor::{Execution, audit, secrets, slow_log};
-use rutile_parser::Digest;
 use rutile_parser::ast::Statement;
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::explain::describe;
-use rutile_planner::plan::explain_format::tidb_json;
 
 /// Information about the running statement that is needed to record it when it ends.
 pub(super) struct RunningStatement {
-    text: Bytes,
-    /// The statement's summary, if it is known without computing the digest.
-    summary: Option<Arc<Summary>>,
     /// True for the administrative statements that `log_slow_admin_statements` covers.
     is_admin: bool,
     /// Text to write to the audit log, if the statement is audited.
@@ -45,7 +40,7 @@ pub(super) struct PointReadRecord<'a> {
 
 impl Session {
     /// Captures the information needed to record a statement that is starting.
-    pub(super) fn begin_record(&self, statement: &Statement, request: &StatementRequest) -> RunningStatement {
+    pub(super) fn begin_record(&mut self, statement: &Statement, request: &StatementRequest) {
         let summary = match (request.cache_entry.as_deref(), request.prepared) {
             (Some(PlanCacheEntry::Ready(ready)), _) => Some(Arc::clone(&ready.summary)),
             (_, Some(id)) => self.prepared.peek(id).map(|prepared| Arc::clone(&prepared.summary)),
@@ -59,13 +54,12 @@ impl Session {
                 | Statement::CreateIndex(_)
                 | Statement::DropIndex(_)
         );
-        RunningStatement {
-            text: request.text.clone(),
-            summary,
+        self.frame.statement = StatementState::new(request.text.clone(), summary);
+        self.running = Some(RunningStatement {
             is_admin,
             audit_text: self.audit_text(statement, &request.text),
             is_shallow: request.depth.max(self.prepared_depth(statement)) <= rutile_parser::stack::DEEP,
-        }
+        });
     }
 
     fn audit_text(&self, statement: &Statement, text: &Bytes) -> Option<Bytes> {
@@ -93,48 +87,44 @@ impl Session {
         }
     }
 
-    /// Returns the digest of `text`. Reuses the running statement's digest if the text is the same.
-    pub(super) fn digest_of(&mut self, text: &[u8]) -> [u8; 32] {
-        let options = self.settings().parse;
-        if let Some(running) = self.running.as_mut().filter(|running| running.text == text) {
-            let statements = &self.instance.statements;
-            let summary = running
-                .summary
-                .get_or_insert_with(|| statements.summary(text, options, self.database.as_deref()));
-            if let Some((hash, _)) = &summary.digest {
-                return *hash;
-            }
-        }
-        Digest::new(text, options).hash()
-    }
-
     /// Ends the statement and records it. `execution` holds the values known only from its result.
     pub(super) fn end_statement(&mut self, execution: Execution) {
-        self.time_limit = None;
+        let mut statement = std::mem::take(&mut self.frame.statement);
         let now = Instant::now();
         let (elapsed, plan) = self.connection.end(now);
         if let Some(running) = self.running.take() {
             let execution = Execution {
                 elapsed,
                 rows_examined: self.connection.stage.take_examined(),
-                warnings: self.warnings.count(),
+                warnings: self.frame.warnings.count(),
                 has_full_scan: plan.as_ref().is_some_and(|plan| plan.has_full_scan()),
                 ..execution
             };
-            self.record(running, plan.as_deref(), &execution, now);
-            if let Some(verification) = self.pending_verification.take() {
-                self.spawn_plan_verification(verification, &execution);
+            self.record(&statement, running, plan.as_deref(), &execution, now);
+            if let Some(verification) = statement.verification.take() {
+                self.runner().spawn_plan_verification(verification, &execution);
             }
         }
         self.restore_hinted_variables();
     }
 
     /// Adds the statement to its summary, and writes it to the audit log and slow-query log where applicable.
-    fn record(&self, running: RunningStatement, plan: Option<&Plan>, execution: &Execution, now: Instant) {
-        let summary = running.summary.unwrap_or_else(|| {
-            self.instance.statements.summary(&running.text, self.settings().parse, self.database.as_deref())
+    fn record(
+        &self,
+        statement: &StatementState,
+        running: RunningStatement,
+        plan: Option<&Plan>,
+        execution: &Execution,
+        now: Instant,
+    ) {
+        let summary = statement.summary.clone().unwrap_or_else(|| {
+            self.instance.statements.summary(
+                &statement.text,
+                self.settings().parse,
+                self.frame.database.as_deref(),
+            )
         });
-        if summary.add(execution, now, &running.text)
+        if summary.add(execution, now, &statement.text)
             && running.is_shallow
             && let Some(plan) = plan
         {
@@ -145,12 +135,12 @@ impl Session {
             self.instance.audit.add(audit::Event {
                 event: "statement",
                 user: &self.user,
-                host: &self.state.host,
+                host: &self.frame.state.host,
                 error: execution.error,
                 statement: Some(&String::from_utf8_lossy(&text)),
             });
         }
-        self.log_if_slow(execution, &running.text, running.is_admin);
+        self.log_if_slow(execution, &statement.text, running.is_admin);
     }
 
     /// Records execution statistics for a fast-path point get.
@@ -178,7 +168,7 @@ impl Session {
         let end_micros = now_micros();
         let text = secrets::redact(text);
         let text = text.trim_ascii_end().strip_suffix(b";").unwrap_or(&text).trim_ascii();
-        let account = &self.state.account.read().user;
+        let account = &self.frame.state.account.read().user;
         let host = &self.connection.host;
         let host = host.rsplit_once(':').map_or(host.as_str(), |(host, _)| host);
         let (host, address) = if host.parse::<IpAddr>().is_ok() { ("", host) } else { (host, "") };
@@ -188,7 +178,7 @@ impl Session {
             user_host: format!("{account}[{}] @ {host} [{address}]", self.user),
             connection: self.connection.id,
             execution: *execution,
-            database: self.database.clone(),
+            database: self.frame.database.clone(),
             last_insert_id: 0,
             text: String::from_utf8_lossy(text).into_owned(),
         };
@@ -242,7 +232,7 @@ impl Session {
         if name != "slow_query_log_file" {
             return Err(write_error);
         }
-        self.warnings.push(WarningLevel::Warning, write_error.code(), write_error.to_string());
+        self.frame.warnings.push(WarningLevel::Warning, write_error.code(), write_error.to_string());
         Err(Error::WrongValueForVariable { name: name.to_owned(), value: path })
     }
 
@@ -250,28 +240,5 @@ impl Session {
     pub(super) async fn reopen_slow_log(&self) -> Result<()> {
         let reopened = self.instance.slow_log.reopen().await;
         reopened.map_err(|error| Error::CantReopenSlowLog { reason: error.to_string() })
-    }
-}
-
-/// Name of the trace table. Queries that read it are not traced.
-const OPTIMIZER_TRACE_TABLE: &str = "OPTIMIZER_TRACE";
-
-impl Session {
-    pub(super) fn trace_plan(&self, request: &StatementRequest, plan: &Plan) {
-        if plan.tables().any(|table| table.name == OPTIMIZER_TRACE_TABLE) {
-            return;
-        }
-        let prepared = request.prepared.and_then(|id| self.prepared.peek(id));
-        let text = prepared.map_or(&request.text, |prepared| &prepared.text);
-        let nodes: serde_json::Value =
-            serde_json::from_str(&tidb_json(&describe(plan, &|_| None, &|_| None), false))
-                .unwrap_or_default();
-        let steps = json!([{ "join_optimization": { "plan": nodes } }]);
-        let trace = match self.settings().traces_in_one_line {
-            true => json!({ "steps": steps }).to_string(),
-            false => format!("{:#}", json!({ "steps": steps })),
-        };
-        let text = String::from_utf8_lossy(text).trim_end_matches([';', ' ', '\n']).to_owned();
-        *self.state.optimizer_trace.lock() = Some((text, trace));
     }
 }

@@ -1,13 +1,11 @@
 //! Statement results: OK responses, result sets and session state changes.
 
-use std::sync::Arc;
-
 use futures::StreamExt;
 use mysql_common::constants::StatusFlags;
 
+use crate::runner::ResultSet;
 use rutile_parser::stack::OnNewStack;
-use rutile_planner::context::{ResultRows, StatementContext};
-use rutile_planner::plan::SchemaRef;
+use rutile_planner::context::ResultRows;
 
 /// A session state change that is reported to the client (`CLIENT_SESSION_TRACK`).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,14 +63,4 @@ impl QueryResult {
             other => other,
         }
     }
-}
-
-/// A result set to send to the client.
-pub struct ResultSet {
-    /// Column definitions.
-    pub schema: SchemaRef,
-    /// Rows, either materialized or streamed.
-    pub rows: ResultRows,
-    /// Context of the execution that produces the rows.
-    pub context: Arc<StatementContext>,
 }

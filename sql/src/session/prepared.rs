@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::Session;
 use super::StatementRequest;
 use crate::plan_cache::CachedPlan;
+use crate::runner::{authorize, planning};
 use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
 use rutile_parser::Parsed;
@@ -183,7 +184,7 @@ impl Session {
         self.clear_warnings();
         let mut prepared = self.make_prepared(text.clone());
         if let Err(error) = &prepared
-            && self.reload_schema_if_missing(error).await
+            && self.frame.reload_schema_if_missing(error).await
         {
             prepared = self.make_prepared(text);
         }
@@ -224,12 +225,12 @@ impl Session {
             true => on_new_stack(|| self.describe(&parsed.statement, parsed.params))?,
         };
         for Warning { level, code, message } in parsed.warnings {
-            self.warnings.push(level, code, message);
+            self.frame.warnings.push(level, code, message);
         }
         let statement = Arc::new(parsed.statement);
         let (params, depth, set_vars) = (parsed.params, parsed.depth, parsed.set_vars);
         let statements = &self.instance.statements;
-        let summary = statements.summary(&text, self.settings().parse, self.database.as_deref());
+        let summary = statements.summary(&text, self.settings().parse, self.frame.database.as_deref());
         Ok(Prepared {
             statement,
             text,
@@ -244,7 +245,7 @@ impl Session {
     }
 
     /// Returns the result columns, as far as they are known without parameter values, and the derived
-    /// parameter types. As in MySQL, unresolved names fail at prepare time.
+    /// parameter types. As in MySQL, unresolved names and missing privileges fail at prepare time.
     fn describe(
         &self,
         statement: &Statement,
@@ -257,10 +258,12 @@ impl Session {
         if !planned {
             return Ok((Schema::empty(), Vec::new()));
         }
-        let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
-        let ctx = self.context(txn, &StatementRequest::default(), false, CancellationToken::new());
+        let txn = StatementTxn::autocommit(self.frame.client.clone(), TxnMode::Optimistic, true);
+        let ctx =
+            self.frame.context(&self.txn, txn, &StatementRequest::default(), false, CancellationToken::new());
         let into = matches!(statement, Statement::Query(query) if query.into.is_some());
-        let plan = super::planning::plan(statement, params, &ctx)?;
+        let plan = planning::plan(statement, params, &ctx)?;
+        authorize::check_privileges(&plan, &self.frame)?;
         Ok((if into { Schema::empty() } else { plan.schema() }, plan.derived_params))
     }
 
@@ -268,7 +271,7 @@ impl Session {
     pub(super) fn prepare_named(&mut self, name: &str, source: &PrepareSource) -> Result<()> {
         let text = match source {
             PrepareSource::Text(text) => Bytes::copy_from_slice(text),
-            PrepareSource::UserVar(variable) => match self.user_vars.get(variable) {
+            PrepareSource::UserVar(variable) => match self.frame.user_vars.get(variable) {
                 Some((datum, _)) => Bytes::from(datum.as_bytes().unwrap_or_default().to_vec()),
                 None => Bytes::from_static(b"NULL"),
             },

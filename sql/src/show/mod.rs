@@ -11,32 +11,19 @@ pub mod tasks;
 
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ObjectName, ShowFilter, ShowTarget, Statement, VarScope};
-use rutile_planner::context::{Output, StatementContext, VariableScope};
+use rutile_planner::context::{StatementContext, VariableScope};
 
-use result::ShowResult;
+pub use result::ShowResult;
 
-/// Runs SHOW or DESCRIBE.
+/// Returns the rows of SHOW or DESCRIBE, before LIKE or WHERE is applied.
 ///
 /// # Errors
 ///
-/// Fails if a named object does not exist, access is denied, the filter is invalid or the metadata cannot be
-/// read.
-pub async fn execute(statement: &Statement, ctx: &StatementContext) -> Result<Output> {
+/// Fails if a named object does not exist, access is denied or the metadata cannot be read.
+pub async fn execute(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult> {
     match statement {
-        Statement::Show(show) => {
-            let result = rows(&show.target, pattern(&show.filter), ctx).await?;
-            result.filtered(show.filter.as_ref(), ctx)?.output()
-        }
-        Statement::Describe { table, column } => {
-            let result = columns::columns(table, false, ctx)?;
-            match column {
-                None => result.output(),
-                Some(column) => {
-                    let filter = ShowFilter::Like(column.as_bytes().to_vec());
-                    result.filtered(Some(&filter), ctx)?.output()
-                }
-            }
-        }
+        Statement::Show(show) => rows(&show.target, pattern(&show.filter), ctx).await,
+        Statement::Describe { table, .. } => columns::columns(table, false, ctx),
         _ => Err(Error::internal("not a SHOW statement")),
     }
 }

@@ -1,20 +1,12 @@
 //! Builder for SHOW result sets: columns, rows and the LIKE or WHERE filter.
 
-use std::sync::Arc;
-
-use arrow::compute::filter_record_batch;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 
-use rutile_catalog::model::{
-    ColumnDefault, ColumnId, ColumnInfo, HandleKind, IndexId, SchemaState, TableId, TableInfo, TableKind,
-};
 use rutile_catalog::system_schema::text;
-use rutile_error::{Error, Result};
+use rutile_error::Result;
 use rutile_executor::system_tables::batch;
-use rutile_parser::ast::{ColumnName, Expr, Literal, ShowFilter};
-use rutile_planner::binder;
-use rutile_planner::binder::BindContext;
-use rutile_planner::context::{Output, ResultRows, StatementContext};
+use rutile_parser::ast::{ColumnName, Expr, Literal, ShowFilter, Statement};
+use rutile_planner::context::{Output, ResultRows};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 /// Default length of a text column, in characters.
@@ -53,31 +45,22 @@ impl ShowResult {
         self
     }
 
-    /// Filters the rows with LIKE (on the first column) or WHERE (on any column).
-    ///
-    /// # Errors
-    ///
-    /// Fails if the condition cannot be bound or evaluated.
-    pub fn filtered(self, filter: Option<&ShowFilter>, ctx: &StatementContext) -> Result<FilteredResult> {
-        let types: Vec<(&str, &FieldType)> =
-            self.columns.iter().map(|(title, ty)| (title.as_str(), ty)).collect();
-        let mut rows = batch(&types, &self.rows)?;
-        let Some(filter) = filter else { return Ok(FilteredResult { columns: self.columns, rows }) };
-        let condition = match filter {
-            ShowFilter::Where(condition) => condition.clone(),
-            ShowFilter::Like(pattern) => Expr::Like {
-                expr: Box::new(Expr::Column(ColumnName::bare(self.columns[0].0.clone()))),
-                pattern: Box::new(Expr::Literal(Literal::str(pattern.clone()))),
-                escape: None,
-                negated: false,
+    /// Returns the statement's filter as a condition: its WHERE clause, or LIKE on the first column.
+    pub fn condition(&self, statement: &Statement) -> Option<Expr> {
+        let pattern = match statement {
+            Statement::Show(show) => match show.filter.as_ref()? {
+                ShowFilter::Where(condition) => return Some(condition.clone()),
+                ShowFilter::Like(pattern) => pattern.clone(),
             },
+            Statement::Describe { column, .. } => column.as_ref()?.as_bytes().to_vec(),
+            _ => return None,
         };
-        let table = Arc::new(self.as_table());
-        let context = BindContext { statement: ctx, param_types: &[] };
-        let condition = binder::bind_over_table(&condition, "", &table, context)?;
-        let keep = condition.eval_predicate(&ctx.eval, &rows)?;
-        rows = filter_record_batch(&rows, &keep).map_err(|error| Error::internal(error.to_string()))?;
-        Ok(FilteredResult { columns: self.columns, rows })
+        Some(Expr::Like {
+            expr: Box::new(Expr::Column(ColumnName::bare(self.columns[0].0.clone()))),
+            pattern: Box::new(Expr::Literal(Literal::str(pattern))),
+            escape: None,
+            negated: false,
+        })
     }
 
     /// Returns all rows as statement output.
@@ -89,70 +72,8 @@ impl ShowResult {
         let types: Vec<(&str, &FieldType)> =
             self.columns.iter().map(|(title, ty)| (title.as_str(), ty)).collect();
         let rows = batch(&types, &self.rows)?;
-        FilteredResult { columns: self.columns, rows }.output()
-    }
-
-    /// Describes the columns as a table, so that a condition can be bound against them.
-    fn as_table(&self) -> TableInfo {
-        let column = |(position, (title, ty)): (usize, &(String, FieldType))| ColumnInfo {
-            id: ColumnId(position as i64 + 1),
-            name: title.clone(),
-            ty: ty.clone(),
-            default: ColumnDefault::Null,
-            origin_default: ColumnDefault::Null,
-            utc_default: None,
-            utc_origin_default: None,
-            auto_increment: false,
-            on_update_now: false,
-            generated: None,
-            comment: String::new(),
-            invisible: false,
-            hidden: false,
-            elements: None,
-            explicit_collation: false,
-            state: SchemaState::Public,
-        };
-        TableInfo {
-            id: TableId(0),
-            name: String::new(),
-            kind: TableKind::System,
-            columns: self.columns.iter().enumerate().map(column).collect(),
-            indexes: Vec::new(),
-            handle: HandleKind::Hidden,
-            collation: rutile_expr::types::Collation::DEFAULT,
-            comment: String::new(),
-            auto_increment: 0,
-            auto_increment_epoch: 0,
-            checks: Vec::new(),
-            foreign_keys: Vec::new(),
-            options: Vec::new(),
-            view: None,
-            partitioning: None,
-            next_column_id: ColumnId(self.columns.len() as i64 + 1),
-            next_index_id: IndexId(1),
-            create_time_ms: 0,
-            version: 0,
-            change: None,
-            locks: Vec::new(),
-        }
-    }
-}
-
-/// Rows ready to be sent.
-pub struct FilteredResult {
-    columns: Vec<(String, FieldType)>,
-    rows: arrow::record_batch::RecordBatch,
-}
-
-impl FilteredResult {
-    /// Returns the rows as statement output.
-    ///
-    /// # Errors
-    ///
-    /// Currently never fails.
-    pub fn output(self) -> Result<Output> {
         let column = |(id, (title, ty)): (usize, (String, FieldType))| OutputColumn::computed(id, title, ty);
         let schema = Schema::new(self.columns.into_iter().enumerate().map(column).collect());
-        Ok(Output::Rows { schema, rows: ResultRows::Batches(vec![self.rows]) })
+        Ok(Output::Rows { schema, rows: ResultRows::Batches(vec![rows]) })
     }
 }

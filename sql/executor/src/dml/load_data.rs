@@ -1,7 +1,5 @@
 //! `LOAD DATA [LOCAL] INFILE`: inserts the lines of a text file as rows.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::charset::printable;
@@ -13,105 +11,72 @@ use super::insert::{Inserter, NewRow};
 use super::load_lines::{Field, FieldLayout, LineReader, ParsedLine};
 use crate::dml;
 use crate::into_file::{check_secure_path, os_error_text};
-use crate::operator::ExecContext;
-use futures::future::BoxFuture;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::ColumnSlot;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{LoadConflict, LoadData, LoadTarget};
+use rutile_parser::ast::LoadData;
 use rutile_planner::context::{LocalFileReader, StatementContext};
-use rutile_planner::plan::{InsertPlan, InsertSource, InsertTarget};
+use rutile_planner::plan::InsertPlan;
+use rutile_planner::plan::dml::{FieldTarget, LoadSource};
 
 const READ_SIZE_BYTES: usize = 256 << 10;
 
-/// Runs LOAD DATA and records the outcome in the statement's effects.
-///
-/// `defaults` are the table's bound expression defaults. `set` holds the values of the SET clause, as
-/// expressions over a table row followed by the user variables that receive fields.
-///
-/// # Errors
-///
-/// Fails if the file cannot be accessed or read, a field does not fit its column, or a row violates a
-/// constraint.
-pub fn execute<'a>(
-    load: &'a LoadData,
-    target: InsertTarget,
-    defaults: Vec<(usize, Expr)>,
-    set: Vec<(usize, Expr)>,
-    ctx: &'a Arc<StatementContext>,
-) -> BoxFuture<'a, Result<()>> {
-    Box::pin(async move {
-        let targets = field_targets(load, &target)?;
-        // A client cannot be stopped while it sends its file, so LOCAL continues after errors, as with IGNORE.
-        let ignore = load.on_conflict == LoadConflict::Ignore
-            || (load.local && load.on_conflict == LoadConflict::Error);
-        let plan = InsertPlan {
-            db: target.db,
-            columns: targets
-                .iter()
-                .filter_map(FieldTarget::column)
-                .chain(set.iter().map(|(column, _)| *column))
-                .collect(),
-            source: InsertSource::Values(Vec::new()),
-            defaults,
-            on_duplicate: Vec::new(),
-            ignore,
-            replace: load.on_conflict == LoadConflict::Replace,
-            partitions: target.table.named_partitions(&load.partitions)?,
-            table: target.table,
-            view: target.view,
-        };
-        let mut source = FileSource::open(load, ctx).await?;
-        let eval = constraint::dml_context(&ctx.eval, ignore);
-        let ty = text_type(load)?;
-        let exec = ExecContext::new(Arc::clone(ctx));
-        let mut loader = Loader {
-            inserter: Inserter::new(&plan, &exec, &eval).await?,
-            eval: &eval,
-            ty,
-            targets,
-            set: &set,
-            variables: vec![Datum::Null; target_variables(load).count()],
-            row_number: 0,
-        };
-        loader.inserter.supply_defaults();
-        let layout = field_layout(load, &loader.targets, &plan.table.columns)?;
-        let mut lines = LineReader::new(&load.format, layout, loader.ty.collation.charset());
-        let mut skip_left = load.skip_lines;
-        let mut unparsed = ctx.memory.reserve();
-        loop {
-            ctx.check_cancelled()?;
-            let chunk = source.next(ctx).await?;
-            let at_end = chunk.is_none();
-            lines.push(chunk.as_deref().unwrap_or_default());
-            unparsed.resize(lines.buffered_bytes())?;
-            while skip_left > 0 && lines.skip_line(at_end) {
-                skip_left -= 1;
-            }
-            while skip_left == 0
-                && let Some(line) = lines.next_line(at_end)
-            {
-                let new = loader.row(line).await?;
-                loader.inserter.add(new).await?;
-            }
-            if at_end {
-                break;
-            }
+/// Inserts the rows of a file and records the outcome in the statement's effects. Fails if the file cannot be
+/// accessed or read, a field does not fit its column, or a row violates a constraint.
+pub(super) async fn load(
+    plan: &InsertPlan,
+    file: &LoadSource,
+    inserter: Inserter<'_>,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let (load, eval) = (&file.statement, inserter.eval);
+    let mut source = FileSource::open(load, ctx).await?;
+    let mut loader = Loader {
+        inserter,
+        eval,
+        ty: file.text_type.clone(),
+        targets: &file.fields,
+        set: &file.set,
+        variables: vec![Datum::Null; file.variables.len()],
+        row_number: 0,
+    };
+    loader.inserter.supply_defaults();
+    let layout = field_layout(load, loader.targets, &plan.table.columns)?;
+    let mut lines = LineReader::new(&load.format, layout, loader.ty.collation.charset());
+    let mut skip_left = load.skip_lines;
+    let mut unparsed = ctx.memory.reserve();
+    loop {
+        ctx.check_cancelled()?;
+        let chunk = source.next(ctx).await?;
+        let at_end = chunk.is_none();
+        lines.push(chunk.as_deref().unwrap_or_default());
+        unparsed.resize(lines.buffered_bytes())?;
+        while skip_left > 0 && lines.skip_line(at_end) {
+            skip_left -= 1;
         }
-        loader.inserter.end().await?;
-        for (name, value) in target_variables(load).zip(&loader.variables).filter(|_| loader.row_number > 0) {
-            ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone());
+        while skip_left == 0
+            && let Some(line) = lines.next_line(at_end)
+        {
+            let new = loader.row(line).await?;
+            loader.inserter.add(new).await?;
         }
-        let counts = &loader.inserter.counts;
-        let skipped = counts.records - counts.inserted;
-        let warnings = eval.warnings.count();
-        ctx.effects.set_info(format!(
-            "Records: {}  Deleted: {}  Skipped: {skipped}  Warnings: {warnings}",
-            counts.records, counts.deleted
-        ));
-        Ok(())
-    })
+        if at_end {
+            break;
+        }
+    }
+    loader.inserter.end().await?;
+    for (name, value) in file.variables.iter().zip(&loader.variables).filter(|_| loader.row_number > 0) {
+        ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone());
+    }
+    let counts = &loader.inserter.counts;
+    let skipped = counts.records - counts.inserted;
+    let warnings = eval.warnings.count();
+    ctx.effects.set_info(format!(
+        "Records: {}  Deleted: {}  Skipped: {skipped}  Warnings: {warnings}",
+        counts.records, counts.deleted
+    ));
+    Ok(())
 }
 
 /// Determines how lines are split into fields. Without terminators and enclosure, each field has its column's
@@ -127,66 +92,12 @@ fn field_layout(load: &LoadData, targets: &[FieldTarget], columns: &[ColumnInfo]
     Ok(FieldLayout::Widths(targets.iter().map(width).collect::<Result<_>>()?))
 }
 
-/// The destination of a field.
-#[derive(Clone, Copy)]
-enum FieldTarget {
-    /// The column at this offset.
-    Column(usize),
-    /// The next variable.
-    Variable,
-}
-
-impl FieldTarget {
-    fn column(&self) -> Option<usize> {
-        match self {
-            FieldTarget::Column(offset) => Some(*offset),
-            FieldTarget::Variable => None,
-        }
-    }
-}
-
-/// Returns the user variables that receive fields, in field order.
-pub fn target_variables(load: &LoadData) -> impl Iterator<Item = &str> {
-    load.columns.iter().filter_map(|target| match target {
-        LoadTarget::UserVar(name) => Some(name.as_str()),
-        LoadTarget::Column(_) => None,
-    })
-}
-
-fn field_targets(load: &LoadData, table: &InsertTarget) -> Result<Vec<FieldTarget>> {
-    if load.columns.is_empty() {
-        return Ok(table.default_columns().map(FieldTarget::Column).collect());
-    }
-    let target = |target: &LoadTarget| match target {
-        LoadTarget::UserVar(_) => Ok(FieldTarget::Variable),
-        LoadTarget::Column(name) => {
-            let column = table.offset(name).map(FieldTarget::Column);
-            column.ok_or_else(|| Error::bad_field(name.clone(), "field list"))
-        }
-    };
-    load.columns.iter().map(target).collect()
-}
-
-/// Returns the type of the fields: a string in the file's character set.
-///
-/// # Errors
-///
-/// Fails if the character set is unknown.
-pub fn text_type(load: &LoadData) -> Result<FieldType> {
-    let collation = match &load.format.charset {
-        None => Collation::DEFAULT,
-        Some(name) if name.eq_ignore_ascii_case("binary") => Collation::Binary,
-        Some(name) => Charset::from_name(name)?.default_collation(),
-    };
-    Ok(FieldType::varchar(u32::MAX, collation))
-}
-
 /// Converts the fields of each line to a row.
 struct Loader<'a> {
     inserter: Inserter<'a>,
     eval: &'a EvalContext,
     ty: FieldType,
-    targets: Vec<FieldTarget>,
+    targets: &'a [FieldTarget],
     set: &'a [(usize, Expr)],
     /// The values of the user variables for the current line.
     variables: Vec<Datum>,
@@ -199,7 +110,7 @@ impl Loader<'_> {
         let mut fields = line.fields.into_iter();
         let mut values = Vec::with_capacity(self.targets.len() + self.set.len());
         let mut variable = 0;
-        for target in self.targets.clone() {
+        for &target in self.targets {
             let field = fields.next();
             match target {
                 FieldTarget::Column(offset) => values.push(self.column_value(offset, field)?),

@@ -3,7 +3,7 @@
 pub mod candidates;
 pub mod delete;
 pub mod insert;
-pub mod load_data;
+mod load_data;
 pub(crate) mod load_lines;
 pub mod update;
 

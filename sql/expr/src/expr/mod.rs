@@ -55,6 +55,19 @@ pub enum Volatility {
     Volatile,
 }
 
+/// What a function does besides computing its result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SideEffect {
+    /// The function only computes a value.
+    None,
+    /// Assigns a user variable or `LAST_INSERT_ID()`.
+    Assigns,
+    /// Blocks the calling thread, as SLEEP does.
+    Blocks,
+    /// Acquires or releases a user-level lock, which blocks the calling thread and cannot be undone.
+    Locks,
+}
+
 /// The context passed to a scalar function along with its argument values.
 pub struct CallContext<'a> {
     pub ctx: &'a EvalContext,
@@ -95,6 +108,7 @@ pub struct ScalarFunction {
     /// If set, a NULL argument yields NULL without calling the function.
     pub null_in_null_out: bool,
     pub volatility: Volatility,
+    pub side_effect: SideEffect,
     pub scalar: ScalarFn,
     pub vector: Option<VectorFn>,
     pub lazy: Option<LazyFn>,
@@ -108,6 +122,7 @@ impl ScalarFunction {
             name,
             null_in_null_out: true,
             volatility: Volatility::Immutable,
+            side_effect: SideEffect::None,
             scalar,
             vector: None,
             lazy: None,
@@ -136,6 +151,12 @@ impl ScalarFunction {
     #[must_use]
     pub const fn volatility(self, volatility: Volatility) -> ScalarFunction {
         ScalarFunction { volatility, ..self }
+    }
+
+    /// Sets the function's side effect, which also makes it volatile.
+    #[must_use]
+    pub const fn side_effect(self, side_effect: SideEffect) -> ScalarFunction {
+        ScalarFunction { side_effect, volatility: Volatility::Volatile, ..self }
     }
 }
 

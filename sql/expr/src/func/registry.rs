@@ -253,6 +253,12 @@ pub fn resolve(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<Expr> {
     }
 }
 
+/// Returns the side effect of the named function; an unknown function has none.
+#[must_use]
+pub fn side_effect(name: &str) -> crate::SideEffect {
+    lookup(name).map_or(crate::SideEffect::None, |entry| entry.function.side_effect)
+}
+
 fn resolve_fixed(
     ctx: &EvalContext,
     entry: &'static FunctionEntry,

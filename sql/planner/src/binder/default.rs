@@ -9,7 +9,6 @@ use rutile_expr::{Expr, registry};
 use super::scope::{Clause, Scope, ScopeChain};
 use super::{BindContext, Binder, ExprScope};
 use crate::context::RowRules;
-use crate::plan::InsertTarget;
 use crate::plan::schema::OutputColumn;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
@@ -75,46 +74,6 @@ fn row_scope(columns: impl IntoIterator<Item = OutputColumn>) -> Result<Rc<Scope
     let mut scope = Scope::default();
     scope.add_table("", "", columns.into_iter().map(|column| (column, true)))?;
     Ok(Rc::new(ScopeChain::new(scope, None)))
-}
-
-/// Binds the SET clause of LOAD DATA. Returns each column's offset and its value, an expression over a table
-/// row followed by `variables`.
-///
-/// # Errors
-///
-/// Fails if a column is unknown, a value cannot be bound, or a value contains a subquery.
-pub fn bind_load(
-    target: &InsertTarget,
-    variables: &[(&str, FieldType)],
-    assignments: &[ast::Assignment],
-    ctx: BindContext<'_>,
-) -> Result<Vec<(usize, Expr)>> {
-    let (mut binder, table) = (Binder::new(ctx, 0), &target.table);
-    for (position, (name, ty)) in variables.iter().enumerate() {
-        let column = OutputColumn::computed(table.columns.len() + position, *name, ty.clone());
-        binder.load_variables.insert(name.to_lowercase(), column);
-    }
-    let mut scope = Scope::default();
-    let columns = target.columns.iter().map(|column| {
-        let ty = table.columns[column.offset].ty.clone();
-        (OutputColumn::computed(column.offset, &column.name, ty), true)
-    });
-    scope.add_table("", &target.name, columns)?;
-    let chain = Rc::new(ScopeChain::new(scope, None));
-    let mut bound = Vec::with_capacity(assignments.len());
-    for ast::Assignment { column, value } in assignments {
-        let offset = target.offset(&column.name);
-        let offset = offset.ok_or_else(|| Error::bad_field(column.name.clone(), "field list"))?;
-        let value = match value {
-            ast::Expr::Default(None) => binder.default_constant(&table.columns[offset])?,
-            value => binder.bind_expr(value, &mut ExprScope::new(&chain, Clause::FieldList))?,
-        };
-        bound.push((offset, value));
-    }
-    match binder.subqueries.is_empty() {
-        true => Ok(bound),
-        false => Err(Error::not_supported("subqueries in LOAD DATA … SET")),
-    }
 }
 
 impl Binder<'_> {

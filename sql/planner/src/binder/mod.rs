@@ -25,10 +25,9 @@ mod view;
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
-use std::sync::Arc;
 
 use rutile_expr::Expr;
-use rutile_expr::types::{Collation, FieldType};
+use rutile_expr::types::{Collation, Datum, FieldType};
 
 use crate::context::StatementContext;
 use crate::optimizer;
@@ -36,18 +35,17 @@ use crate::plan::logical::{
     BoundStatement, LimitClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery,
 };
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
-use crate::plan::{Definer, ExplainPlan, Format, PhysicalPlan, Plan, PlanBody, TableUse};
-use rutile_catalog::model::{ColumnInfo, TableId, TableInfo};
-use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
+use crate::plan::{ExplainPlan, Format, PhysicalPlan, Plan, PlanBody, PlanProperties};
+use rutile_catalog::model::{ColumnInfo, TableId};
+use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use scope::{Clause, ScopeChain};
 
-pub use self::dml::insert::load_target;
 use self::query::aggregate;
 use self::query::select;
 use self::query::subquery;
-pub use default::{bind_defaults, bind_load, bind_over_columns, bind_rules};
+pub use default::{bind_defaults, bind_over_columns, bind_rules};
 pub use partition::{bind_router, partition_key};
 pub use view::{ViewQuery, is_mergeable, preserves_base_rows, resolve_view, view_columns};
 
@@ -62,8 +60,8 @@ pub struct BindContext<'a> {
 /// Returns the parameter types of one execution. They depend on the values that the client binds, not on
 /// where the parameters are used.
 pub fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
+    use rutile_expr::types::MysqlType;
     use rutile_expr::types::field_type::LENGTH_UNSPECIFIED;
-    use rutile_expr::types::{Datum, MysqlType};
     let ty = |value: &Datum| match value {
         Datum::Null => FieldType::null(),
         Datum::Int(_) => FieldType::bigint(),
@@ -83,7 +81,7 @@ pub fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
 /// # Errors
 ///
 /// Fails if binding or optimization fails, with `UpdateWithoutKey` if `sql_safe_updates` forbids a full table
-/// scan, or if EXPLAIN has an invalid format or lacks privileges on a view's tables (1345).
+/// scan, or if EXPLAIN has an invalid format.
 pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<Plan> {
     let ast::Statement::Explain(explain) = statement else {
         let bound = bind(statement, params, ctx)?;
@@ -125,13 +123,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     };
     let target = Box::new(target);
     let uses = target.uses.clone();
-    // A plan reveals a view's underlying tables, so the session's account needs SELECT on them.
-    let access = ctx.statement.environment.access();
-    let lacks_select =
-        |used: &TableUse| !access.has_any_on_table(Privileges::SELECT, &used.db, &used.table.name);
-    if uses.iter().any(|used| used.definer.is_some() && lacks_select(used)) {
-        return Err(Error::ViewNoExplain);
-    }
+    let properties = if explain.analyze { target.properties } else { PlanProperties::default() };
     let cell_type = || {
         FieldType::varchar(
             rutile_expr::types::field_type::LENGTH_UNSPECIFIED,
@@ -157,6 +149,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         from_binding: false,
         uses,
         locks: false,
+        properties,
     })
 }
 
@@ -169,11 +162,17 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     let mut binder = Binder::new(ctx, params);
     binder.is_dml = matches!(
         statement,
-        ast::Statement::Insert(_) | ast::Statement::Update(_) | ast::Statement::Delete(_)
+        ast::Statement::Insert(_)
+            | ast::Statement::Update(_)
+            | ast::Statement::Delete(_)
+            | ast::Statement::LoadData(_)
     );
+    binder.properties.writes = binder.is_dml;
     let mut counted_limit = None;
     let statement = match statement {
         ast::Statement::Query(query) => {
+            binder.properties.accesses_files =
+                matches!(query.into, Some(ast::IntoClause::Outfile { .. } | ast::IntoClause::Dumpfile(_)));
             let rows_max = ctx.statement.settings.plan.select_limit_rows;
             let limit = (rows_max != u64::MAX && query.limit.is_none()).then(|| Expr::int(rows_max as i64));
             let limit = LimitClause { offset: None, count: limit };
@@ -190,34 +189,53 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
             }
         }
         ast::Statement::Insert(insert) => LogicalStatement::Insert(binder.bind_insert(insert)?),
+        ast::Statement::LoadData(load) => LogicalStatement::Insert(binder.bind_load(load)?),
         ast::Statement::Update(update) => LogicalStatement::Update(binder.bind_update(update)?),
         ast::Statement::Delete(delete) => LogicalStatement::Delete(binder.bind_delete(delete)?),
         ast::Statement::Do(exprs) => LogicalStatement::Query(binder.bind_do(exprs)?),
         other => return Err(Error::internal(format!("cannot plan statement {other:?}"))),
     };
-    let params = ctx.param_types.to_vec();
-    let param_embedded = ctx.statement.eval.param_embedded.load(std::sync::atomic::Ordering::Relaxed);
-    let mut bound = BoundStatement {
-        statement,
-        found_rows_limit: counted_limit,
-        ctes: binder.bound_ctes,
-        subqueries: binder.subqueries,
-        next_id: binder.next_id,
-        next_slot: binder.next_slot,
-        params,
-        derived_params: binder.param_deriver.finish(),
-        cacheable: binder.cacheable && !param_embedded,
-        uses: Vec::new(),
-    };
-    bound.uses = uses::collect(&bound, binder.view_uses);
-    Ok(bound)
+    Ok(BoundStatement { found_rows_limit: counted_limit, ..binder.finish(statement) })
 }
 
-/// Binds an expression that cannot reference columns, such as the value of SET, DEFAULT or LIMIT.
+/// Plans a filter over constant rows, for the WHERE clause of SHOW. The plan returns the index of each row
+/// that satisfies `condition`, in unspecified order.
 ///
 /// # Errors
 ///
-/// Fails if the expression is invalid, references a column or contains a subquery.
+/// Fails if the condition cannot be bound or optimized.
+pub fn plan_filter(
+    columns: &[(String, FieldType)],
+    rows: &[Vec<Datum>],
+    condition: &ast::Expr,
+    ctx: BindContext<'_>,
+) -> Result<Plan> {
+    let mut binder = Binder::new(ctx, ctx.param_types.len());
+    let mut outputs: Vec<_> = columns.iter().map(|(name, ty)| binder.output(name, ty.clone())).collect();
+    let mut scope = scope::Scope::default();
+    scope.add_table("", "", outputs.iter().map(|column| (column.clone(), true)))?;
+    let index = binder.output("", FieldType::bigint());
+    outputs.push(index.clone());
+    let literals = |(number, row): (usize, &Vec<Datum>)| {
+        let values = row.iter().zip(columns).map(|(value, (_, ty))| Expr::literal(value.clone(), ty.clone()));
+        values.chain([Expr::int(number as i64)]).collect()
+    };
+    let values = LogicalPlan::Values {
+        rows: rows.iter().enumerate().map(literals).collect(),
+        schema: Schema::new(outputs),
+    };
+    let input = Box::new(binder.bind_where(values, condition, &Rc::new(ScopeChain::new(scope, None)))?);
+    let query =
+        LogicalPlan::Project { input, exprs: vec![column_expr(&index)], schema: Schema::new(vec![index]) };
+    let bound = binder.finish(LogicalStatement::Query(query));
+    optimizer::optimize(bound, &ctx.statement.eval, &ctx.statement.cancel)
+}
+
+/// Binds an expression that cannot reference columns, such as the bound of a partition.
+///
+/// # Errors
+///
+/// Fails if the expression is invalid, references a column, contains a subquery or has a side effect.
 pub fn bind_constant(expr: &ast::Expr, ctx: BindContext<'_>) -> Result<Expr> {
     let mut binder = Binder::new(ctx, 0);
     let chain = Rc::new(ScopeChain::default());
@@ -226,27 +244,10 @@ pub fn bind_constant(expr: &ast::Expr, ctx: BindContext<'_>) -> Result<Expr> {
     if !binder.subqueries.is_empty() {
         return Err(Error::not_supported("a subquery here"));
     }
+    if binder.properties.has_side_effects() {
+        return Err(Error::not_supported("a function with side effects here"));
+    }
     Ok(bound)
-}
-
-/// Binds an expression over the columns of one table, referenced as `Expr::Column(offset)`. Used for
-/// generated columns and CHECK constraints.
-///
-/// # Errors
-///
-/// Fails if the expression is invalid or references an unknown column.
-pub fn bind_over_table(
-    expr: &ast::Expr,
-    db: &str,
-    table: &Arc<TableInfo>,
-    ctx: BindContext<'_>,
-) -> Result<Expr> {
-    let mut binder = Binder::new(ctx, 0);
-    let scan = binder.scan_table(db, table, &table.name);
-    let mut scope = scope::Scope::default();
-    scope.add_table(db, &table.name, scan.schema.columns.iter().cloned().map(|column| (column, true)))?;
-    let chain = Rc::new(ScopeChain::new(scope, None));
-    binder.bind_expr(expr, &mut ExprScope::new(&chain, Clause::FieldList))
 }
 
 /// The state of binding one statement.
@@ -293,12 +294,11 @@ pub(crate) struct Binder<'a> {
     resolved_names: Option<ast::ResolvedNames>,
     /// State for modifying rows through views.
     view_targets: view::ViewTargets,
-    /// The definer whose privileges apply to the view being bound.
-    definer: Option<Definer>,
-    /// Skips privilege checks; set when the result is for internal use.
-    skip_privilege_checks: bool,
-    /// The accesses to views, each with the ids of the view's columns.
-    view_uses: Vec<(TableUse, Vec<ColumnId>)>,
+    /// Accepts views whose definer does not exist; set when the result is for internal use.
+    allows_missing_definer: bool,
+    /// The tables referenced so far, with the privileges needed on them.
+    uses: uses::UseRecorder,
+    properties: PlanProperties,
 }
 
 /// The purpose for which a table's rows are read.
@@ -341,24 +341,28 @@ impl<'a> Binder<'a> {
             literal_collation: None,
             resolved_names: None,
             view_targets: view::ViewTargets::default(),
-            definer: None,
-            skip_privilege_checks: false,
-            view_uses: Vec::new(),
+            allows_missing_definer: false,
+            uses: uses::UseRecorder::default(),
+            properties: PlanProperties::default(),
         }
     }
 
-    /// Returns the privileges in effect: those of the session's account, or of the definer of the view being
-    /// bound.
-    fn access(&self) -> Arc<SecurityContext> {
-        match &self.definer {
-            _ if self.skip_privilege_checks => Arc::new(SecurityContext::unrestricted()),
-            None => self.ctx.statement.environment.access(),
-            Some(definer) => {
-                let accounts = self.ctx.statement.schema.accounts();
-                let name = AccountName::new(&definer.0, &definer.1);
-                let name = accounts.resolve_definer(&name).map_or(name, |account| account.name.clone());
-                Arc::new(accounts.security_context(&name))
-            }
+    /// Combines the statement's body with everything that was collected while it was bound.
+    fn finish(self, statement: LogicalStatement) -> BoundStatement {
+        let param_embedded =
+            self.ctx.statement.eval.param_embedded.load(std::sync::atomic::Ordering::Relaxed);
+        BoundStatement {
+            statement,
+            found_rows_limit: None,
+            ctes: self.bound_ctes,
+            subqueries: self.subqueries,
+            next_id: self.next_id,
+            next_slot: self.next_slot,
+            params: self.ctx.param_types.to_vec(),
+            derived_params: self.param_deriver.finish(),
+            cacheable: self.cacheable && !param_embedded,
+            uses: self.uses.finish(),
+            properties: self.properties,
         }
     }
 

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use rutile_expr::Expr;
 
+use super::uses::ColumnSource;
 use crate::plan::OutputColumn;
 use crate::plan::logical::BoundAggregateCall;
 use crate::plan::schema::ColumnId;
@@ -55,6 +56,8 @@ pub struct ScopeColumn {
     pub coalesced: bool,
     /// Position in its table, and therefore in `t.*`.
     pub position: usize,
+    /// The table or view column, on which a lookup requires SELECT; `None` for a derived column.
+    pub source: Option<ColumnSource>,
 }
 
 /// The columns of one FROM clause, in the order of `*`.
@@ -92,7 +95,7 @@ impl Scope {
         self.check_unique(db, alias)?;
         self.tables.push((db.to_owned(), alias.to_owned()));
         self.columns.extend(columns.into_iter().enumerate().map(|(position, (column, visible))| {
-            ScopeColumn { column, visible, coalesced: false, position }
+            ScopeColumn { column, visible, coalesced: false, position, source: None }
         }));
         Ok(())
     }
@@ -116,7 +119,7 @@ impl Scope {
         if is_duplicate { Err(Error::NonUniqTable { table: alias.to_owned() }) } else { Ok(()) }
     }
 
-    /// Looks up a column in this scope only.
+    /// Looks up a column in this scope only, and records that the statement reads it.
     ///
     /// # Errors
     ///
@@ -134,6 +137,9 @@ impl Scope {
                 });
             }
             found = Some(candidate);
+        }
+        if let Some(source) = found.and_then(|candidate| candidate.source.as_ref()) {
+            source.record_read();
         }
         Ok(found.map(|candidate| &candidate.column))
     }

@@ -1,162 +1,196 @@
-//! Collects the tables and columns that a bound statement reads and writes.
+//! Records the tables that a statement references and the privileges that it needs on them.
+//!
+//! As in MySQL, a column needs SELECT when a name resolves to it, so every lookup in a [`Scope`] is logged.
+//! Each column of a view lists the columns that it is computed from. A privilege on a view's column
+//! therefore extends to those columns, where it is required of the view's definer, and an unused column of a
+//! mergeable view needs nothing.
 
-use std::collections::{BTreeSet, HashSet};
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 
-use rutile_expr::Expr;
+use super::scope::Scope;
+use crate::plan::{Definer, TableUse};
+use rutile_catalog::model::{TableInfo, ViewInfo};
+use rutile_catalog::privilege::Privileges;
+use rutile_parser::ast;
 
-use crate::plan::dml::{Assignment, DmlTarget, InsertPlan, InsertValue};
-use crate::plan::exprs::{children, for_each_expr};
-use crate::plan::logical::{BoundStatement, LogicalPlan, LogicalScan, LogicalStatement, ROW_KEY_OFFSET};
-use crate::plan::schema::ColumnId;
-use crate::plan::{Definer, TableAction, TableUse};
-use rutile_catalog::model::TableInfo;
-
-/// Returns the table accesses of a statement: writes first, then reads.
-pub(super) fn collect(bound: &BoundStatement, views: Vec<(TableUse, Vec<ColumnId>)>) -> Vec<TableUse> {
-    let mut collector = UseCollector { views, ..UseCollector::default() };
-    match &bound.statement {
-        LogicalStatement::Query(plan) => collector.read(plan),
-        LogicalStatement::Insert(insert) => collector.insert(insert),
-        LogicalStatement::Update(update) => {
-            for (index, target) in update.targets.iter().enumerate() {
-                let assignments = update.assignments.iter().filter(|assignment| assignment.target == index);
-                collector.record_write(
-                    TableAction::Update,
-                    target,
-                    assignments.map(|assignment| assignment.column),
-                );
-            }
-            collector.assign(&update.assignments);
-            collector.read_source(&update.reader);
-        }
-        LogicalStatement::Delete(delete) => {
-            for target in &delete.targets {
-                collector.record_write(TableAction::Delete, target, []);
-            }
-            collector.read_source(&delete.reader);
-        }
-    }
-    bound.ctes.iter().for_each(|cte| collector.read(&cte.plan));
-    bound.subqueries.iter().for_each(|subquery| collector.read(&subquery.plan));
-    collector.finish()
+/// A column of one table reference.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ColumnRef {
+    /// Index into `Plan::uses`.
+    pub reference: usize,
+    pub offset: usize,
 }
 
+/// The table or view column behind a column in scope.
+#[derive(Debug, Clone)]
+pub struct ColumnSource {
+    column: ColumnRef,
+    reads: Rc<RefCell<Vec<ColumnRef>>>,
+}
+
+impl ColumnSource {
+    /// Records that the statement reads the column.
+    pub(super) fn record_read(&self) {
+        self.reads.borrow_mut().push(self.column);
+    }
+}
+
+/// One occurrence of a table or view in the statement or in one of its views.
+struct Reference {
+    used: TableUse,
+    /// The view whose query contains the reference.
+    parent: Option<usize>,
+    /// For a view: the columns that each of its columns is computed from.
+    inputs: Vec<Vec<ColumnRef>>,
+}
+
+/// A view whose query is being bound.
+struct OpenView {
+    reference: usize,
+    /// The account whose privileges apply inside the view; `None` is the session's account.
+    principal: Option<Definer>,
+    /// The query block whose items are the view's columns, if they need privileges only when they are used.
+    /// The pointer is only compared.
+    select: Option<*const ast::Select>,
+}
+
+/// Collects the [`TableUse`] entries of a statement while it is bound.
 #[derive(Default)]
-struct UseCollector<'p> {
-    writes: Vec<TableUse>,
-    scans: Vec<&'p LogicalScan>,
-    /// Columns that some expression reads.
-    read: HashSet<ColumnId>,
-    /// The accesses to views, each with the ids of the view's columns.
-    views: Vec<(TableUse, Vec<ColumnId>)>,
+pub(super) struct UseRecorder {
+    references: Vec<Reference>,
+    reads: Rc<RefCell<Vec<ColumnRef>>>,
+    /// The views being bound, outermost first.
+    views: Vec<OpenView>,
 }
 
-impl<'p> UseCollector<'p> {
-    fn read(&mut self, plan: &'p LogicalPlan) {
-        if let LogicalPlan::Scan(scan) = plan {
-            self.scans.push(scan);
-        }
-        for_each_expr(plan, &mut |expr| self.read.extend(expr.columns()));
-        children(plan).into_iter().for_each(|child| self.read(child));
-    }
-
-    /// Visits the reader of UPDATE or DELETE. Its top projection passes complete rows along, which does not
-    /// count as reading their columns.
-    fn read_source(&mut self, reader: &'p LogicalPlan) {
-        match reader {
-            LogicalPlan::Project { input, .. } => self.read(input),
-            other => self.read(other),
-        }
-    }
-
-    fn insert(&mut self, insert: &'p InsertPlan<LogicalPlan>) {
-        let definer = insert.view.as_ref().and_then(|view| view.definer.clone());
-        let mut add = |action, columns| {
-            self.writes.push(table_use(action, &insert.db, &insert.table, columns, definer.clone()));
+impl UseRecorder {
+    /// Adds a reference to a table or view, and returns its index.
+    pub fn add(&mut self, db: &str, table: &Arc<TableInfo>) -> usize {
+        let used = TableUse {
+            db: db.to_owned(),
+            table: Arc::clone(table),
+            definer: self.views.last().and_then(|view| view.principal.clone()),
+            view: self.views.first().map(|view| view.reference),
+            writes: false,
+            locks_exclusively: false,
+            privileges: Privileges::NONE,
+            column_privileges: vec![Privileges::NONE; table.columns.len()],
+            wildcard_privileges: Privileges::NONE,
         };
-        add(TableAction::Insert, insert.columns.iter().copied().collect());
-        if insert.replace {
-            add(TableAction::Delete, BTreeSet::new());
+        let parent = self.views.last().map(|view| view.reference);
+        self.references.push(Reference { used, parent, inputs: Vec::new() });
+        self.references.len() - 1
+    }
+
+    /// Returns the table or view of a reference.
+    pub fn table(&self, reference: usize) -> &TableInfo {
+        &self.references[reference].used.table
+    }
+
+    /// Links the columns of `scope` to the columns of a reference at `offsets`.
+    pub fn track(&self, scope: &mut Scope, reference: usize, offsets: impl IntoIterator<Item = usize>) {
+        for (column, offset) in scope.columns.iter_mut().zip(offsets) {
+            let reads = Rc::clone(&self.reads);
+            column.source = Some(ColumnSource { column: ColumnRef { reference, offset }, reads });
         }
-        if !insert.on_duplicate.is_empty() {
-            let assigned = insert.on_duplicate.iter().map(|assignment| assignment.column);
-            add(TableAction::Update, assigned.collect());
-            // The first ids are the table's columns by offset, the next ones the new row's.
-            let width = insert.table.columns.len();
-            let values = insert.on_duplicate.iter().filter_map(|assignment| match &assignment.value {
-                InsertValue::Expr(expr) => Some(Expr::columns(expr)),
-                _ => None,
-            });
-            let read: BTreeSet<usize> =
-                values.flatten().filter(|id| *id < 2 * width).map(|id| id % width).collect();
-            if !read.is_empty() {
-                add(TableAction::Select, read);
+    }
+
+    /// Starts the query of a view. `select` is its query block if the view is mergeable.
+    pub fn enter_view(&mut self, reference: usize, view: &ViewInfo, select: Option<&ast::Select>) {
+        let principal = match view.by_invoker {
+            true => self.references[reference].used.definer.clone(),
+            false => Some(Arc::new(view.definer.clone())),
+        };
+        self.views.push(OpenView { reference, principal, select: select.map(std::ptr::from_ref) });
+    }
+
+    /// Ends the query of the innermost view.
+    pub fn leave_view(&mut self) {
+        let Some(view) = self.views.pop() else { return };
+        let Reference { used, inputs, .. } = &mut self.references[view.reference];
+        if inputs.len() != used.table.columns.len() {
+            // A wildcard stands for several columns, so the inputs cannot be attributed.
+            self.reads.borrow_mut().extend(inputs.drain(..).flatten());
+        }
+    }
+
+    /// Returns the current position in the log of reads.
+    pub fn position(&self) -> usize {
+        self.reads.borrow().len()
+    }
+
+    /// Removes and returns the reads since `position`.
+    pub fn take_reads(&mut self, position: usize) -> Vec<ColumnRef> {
+        self.reads.borrow_mut().split_off(position)
+    }
+
+    /// Ends an item of a select list that started at `position`. If the item is a column of a view, its
+    /// reads count only when that column is used.
+    pub fn end_select_item(&mut self, select: &ast::Select, position: usize) {
+        if let Some(view) = self.views.last().filter(|view| view.select == Some(std::ptr::from_ref(select))) {
+            let reference = view.reference;
+            let reads = self.take_reads(position);
+            self.references[reference].inputs.push(reads);
+        }
+    }
+
+    /// Requires a privilege on a column and, for a view, on the columns that it is computed from.
+    pub fn require_column(&mut self, column: ColumnRef, privilege: Privileges) {
+        let mut pending = vec![column];
+        while let Some(ColumnRef { reference, offset }) = pending.pop() {
+            let Reference { used, inputs, .. } = &mut self.references[reference];
+            let required = &mut used.column_privileges[offset];
+            if !required.has(privilege) {
+                *required = required.or(privilege);
+                pending.extend(inputs.get(offset).into_iter().flatten());
             }
         }
-        let checks = insert.view.iter().flat_map(|view| &view.checks);
-        checks.flat_map(|check| &check.subqueries).for_each(|subquery| self.read(&subquery.plan));
-        if let crate::plan::InsertSource::Query(plan) = &insert.source {
-            self.assign(&insert.on_duplicate);
-            self.read(plan);
+    }
+
+    /// Records a column that is included by `*`.
+    pub fn read_by_wildcard(&mut self, source: &ColumnSource) {
+        source.record_read();
+        self.set_wildcard(source.column.reference, Privileges::SELECT);
+    }
+
+    /// Records that the statement needs `privilege` on columns that it does not name.
+    pub fn set_wildcard(&mut self, reference: usize, privilege: Privileges) {
+        let wildcard = &mut self.references[reference].used.wildcard_privileges;
+        *wildcard = wildcard.or(privilege);
+    }
+
+    /// Records that the statement modifies a base table. `privileges` are required on the table and on each
+    /// view through which it is modified.
+    pub fn record_write(&mut self, reference: usize, privileges: Privileges) {
+        let mut next = Some(reference);
+        while let Some(index) = next {
+            let Reference { used, parent, .. } = &mut self.references[index];
+            used.writes = true;
+            used.privileges = used.privileges.or(privileges);
+            next = *parent;
         }
     }
 
-    fn record_write(
-        &mut self,
-        action: TableAction,
-        target: &DmlTarget,
-        columns: impl IntoIterator<Item = usize>,
-    ) {
-        let (columns, definer) = (columns.into_iter().collect(), target.definer.clone());
-        self.writes.push(table_use(action, &target.db, &target.table, columns, definer));
+    /// Records `FOR UPDATE` on a base table. The privilege is required on the object that the statement
+    /// names.
+    pub fn record_exclusive_lock(&mut self, reference: usize) {
+        let named = self.references[reference].used.view.unwrap_or(reference);
+        self.references[named].used.locks_exclusively = true;
     }
 
-    fn assign(&mut self, assignments: &[Assignment]) {
-        for assignment in assignments {
-            if let InsertValue::Expr(expr) = &assignment.value {
-                self.read.extend(Expr::columns(expr));
+    /// Returns the table uses in the order of their references.
+    pub fn finish(mut self) -> Vec<TableUse> {
+        for column in self.take_reads(0) {
+            self.require_column(column, Privileges::SELECT);
+        }
+        let finish = |Reference { mut used, .. }: Reference| {
+            if !used.writes {
+                used.privileges = Privileges::SELECT;
             }
-        }
+            used
+        };
+        self.references.into_iter().map(finish).collect()
     }
-
-    fn finish(self) -> Vec<TableUse> {
-        let mut uses = self.writes;
-        let write_count = uses.len();
-        for scan in self.scans {
-            let columns = scan.offsets.iter().zip(scan.schema.ids());
-            let read = columns.filter(|(offset, id)| **offset != ROW_KEY_OFFSET && self.read.contains(id));
-            let columns: BTreeSet<usize> = read.map(|(offset, _)| *offset).collect();
-            let is_same = |existing: &&mut TableUse| {
-                Arc::ptr_eq(&existing.table, &scan.table) && existing.definer == scan.definer
-            };
-            match uses[write_count..].iter_mut().find(is_same) {
-                Some(existing) => {
-                    let merged: BTreeSet<usize> = existing.columns.iter().copied().chain(columns).collect();
-                    existing.columns = merged.into_iter().collect();
-                }
-                None => {
-                    let definer = scan.definer.clone();
-                    uses.push(table_use(TableAction::Select, &scan.db, &scan.table, columns, definer));
-                }
-            }
-        }
-        for (mut view, columns) in self.views {
-            let read = columns.iter().enumerate().filter(|(_, id)| self.read.contains(id));
-            view.columns = read.map(|(offset, _)| offset).collect();
-            uses.push(view);
-        }
-        uses
-    }
-}
-
-fn table_use(
-    action: TableAction,
-    db: &str,
-    table: &Arc<TableInfo>,
-    columns: BTreeSet<usize>,
-    definer: Option<Definer>,
-) -> TableUse {
-    let (db, table) = (db.to_owned(), Arc::clone(table));
-    TableUse { action, db, table, columns: columns.into_iter().collect(), definer }
 }

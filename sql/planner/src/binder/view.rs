@@ -17,9 +17,8 @@ use super::{BindContext, Binder, ExprScope, ScanPurpose, column_expr};
 use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
 use crate::plan::logical::{LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
-use crate::plan::{Definer, TableAction, TableUse};
 use rutile_catalog::model::{CheckOption, TableId, TableInfo, ViewAlgorithm, ViewInfo};
-use rutile_catalog::privilege::AccountName;
+use rutile_catalog::privilege::{AccountName, Privileges};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
@@ -59,7 +58,7 @@ pub fn resolve_view(
 pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> Result<Vec<OutputColumn>> {
     let Some(view) = &table.view else { return Ok(Vec::new()) };
     let mut binder = Binder::new(ctx, 0);
-    binder.skip_privilege_checks = true;
+    binder.allows_missing_definer = true;
     let from = binder.bind_view(db, table, view, &table.name)?;
     Ok(from.plan.schema().columns.clone())
 }
@@ -110,7 +109,8 @@ pub(super) struct TargetView {
     /// `db.view`
     pub name: String,
     db: String,
-    table: Arc<TableInfo>,
+    /// Index of the view's entry in `Plan::uses`.
+    reference: usize,
     alias: String,
     /// Row key columns of the view's base tables.
     keys: Vec<ColumnId>,
@@ -127,7 +127,6 @@ struct SavedState {
     literal_collation: Option<Collation>,
     resolved_names: Option<ast::ResolvedNames>,
     purpose: ScanPurpose,
-    definer: Option<Definer>,
 }
 
 /// The plan and columns of a bound view.
@@ -152,7 +151,7 @@ impl Binder<'_> {
         let (user, host) = &view.definer;
         let definer = AccountName::new(user, host);
         if !view.by_invoker
-            && !self.skip_privilege_checks
+            && !self.allows_missing_definer
             && self.ctx.statement.schema.accounts().resolve_definer(&definer).is_none()
         {
             return Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() });
@@ -165,26 +164,34 @@ impl Binder<'_> {
             literal_collation: self.literal_collation.replace(view.collation),
             resolved_names: self.resolved_names.take(),
             purpose: self.purpose,
-            definer: self.definer.clone(),
         };
-        if !view.by_invoker {
-            self.definer = Some(Arc::new(view.definer.clone()));
-        }
+        let reference = self.uses.add(db, table);
+        let is_merged = view.algorithm != ViewAlgorithm::TempTable && is_mergeable(&query);
+        let select = match &query.body {
+            // ORDER BY can read a column of the view through its alias.
+            ast::SetExpr::Select(select)
+                if is_merged && (query.order_by.is_empty() || self.purpose == ScanPurpose::Modify) =>
+            {
+                Some(&**select)
+            }
+            _ => None,
+        };
+        self.uses.enter_view(reference, view, select);
         let bound = match self.purpose {
             ScanPurpose::Read => self.bind_as_derived(&query),
-            ScanPurpose::Lock | ScanPurpose::Modify => self.bind_target_view(&query, view, db, table, alias),
+            ScanPurpose::Lock | ScanPurpose::Modify => {
+                self.bind_target_view(&query, view, (db, table), alias, reference)
+            }
         };
         (self.ctes, self.assigns_user_vars, self.purpose) =
             (saved.ctes, saved.assigns_user_vars, saved.purpose);
         (self.literal_collation, self.resolved_names) = (saved.literal_collation, saved.resolved_names);
-        self.definer = saved.definer;
+        self.uses.leave_view();
         self.views.pop();
         let BoundView { plan, columns, .. } = bound.map_err(|error| self.view_error(error, db, table))?;
         if columns.len() != table.columns.len() {
             return Err(Error::ViewInvalid { view: format!("{db}.{}", table.name) });
         }
-        let view_use = self.table_use(TableAction::Select, db, table);
-        self.view_uses.push((view_use, columns.iter().map(|column| column.id).collect()));
         let view_columns = table.columns.iter().zip(columns).map(|(info, column)| OutputColumn {
             name: info.name.clone(),
             table: alias.to_owned(),
@@ -195,6 +202,7 @@ impl Binder<'_> {
         });
         let mut scope = Scope::default();
         scope.add_table(db, alias, view_columns.map(|column| (column, true)))?;
+        self.uses.track(&mut scope, reference, 0..);
         Ok(BoundFrom { plan, scope })
     }
 
@@ -203,9 +211,9 @@ impl Binder<'_> {
         &mut self,
         query: &ast::Query,
         view: &ViewInfo,
-        db: &str,
-        table: &Arc<TableInfo>,
+        (db, table): (&str, &TableInfo),
         alias: &str,
+        reference: usize,
     ) -> Result<BoundView> {
         let purpose = self.purpose;
         let first_key = self.view_targets.keys.len();
@@ -234,32 +242,13 @@ impl Binder<'_> {
         self.view_targets.views.push(TargetView {
             name: format!("{db}.{}", table.name),
             db: db.to_owned(),
-            table: Arc::clone(table),
+            reference,
             alias: alias.to_owned(),
             keys,
             is_join: bound.is_join,
             checks: std::mem::take(&mut self.view_targets.checks),
         });
         Ok(bound)
-    }
-
-    fn table_use(&self, action: TableAction, db: &str, table: &Arc<TableInfo>) -> TableUse {
-        let (db, table, definer) = (db.to_owned(), Arc::clone(table), self.definer.clone());
-        TableUse { action, db, table, columns: Vec::new(), definer }
-    }
-
-    /// Records the views through which the rows of the target scans are modified.
-    pub(super) fn record_modified_views(
-        &mut self,
-        action: TableAction,
-        scans: &[LogicalScan],
-        targets: &[usize],
-    ) {
-        for view in &self.view_targets.views {
-            if targets.iter().any(|target| view.has_base_scan(&scans[*target])) {
-                self.view_uses.push((self.table_use(action, &view.db, &view.table), Vec::new()));
-            }
-        }
     }
 
     /// Converts a resolution error in a view's query to `ViewInvalid`. A missing table is reported unchanged
@@ -275,8 +264,6 @@ impl Binder<'_> {
             | Error::UnknownTable { .. }
             | Error::DoesNotExist { .. }
             | Error::KeyDoesNotExist { .. }
-            | Error::TableAccessDenied { .. }
-            | Error::ColumnAccessDenied { .. }
             | Error::ViewInvalid { .. } => Error::ViewInvalid { view: format!("{db}.{}", table.name) },
             other => other,
         }
@@ -302,6 +289,7 @@ impl Binder<'_> {
             let ast::SelectItem::Expr { expr, title, .. } = item else {
                 return Err(Error::internal("stored view definition contains an unexpanded *"));
             };
+            let position = self.uses.position();
             let bound = self.bind_expr(expr, &mut names)?;
             columns.push(match (&bound, expr) {
                 (Expr::Column { .. }, ast::Expr::Column(name)) => chain.resolve(name, names.clause)?.clone(),
@@ -312,6 +300,7 @@ impl Binder<'_> {
                     column
                 }
             });
+            self.uses.end_select_item(select, position);
         }
         for apply in std::mem::take(&mut names.applies) {
             plan = self.apply(plan, apply)?;
@@ -376,6 +365,7 @@ impl Binder<'_> {
         &mut self,
         name: &ast::ObjectName,
         column_list: Option<&[String]>,
+        required: Privileges,
         statement: &'static str,
     ) -> Result<InsertTarget<LogicalPlan>> {
         self.purpose = ScanPurpose::Modify;
@@ -437,9 +427,7 @@ impl Binder<'_> {
         if checks.is_empty() {
             self.subqueries.truncate(subqueries);
         }
-        self.view_uses.clear();
-        self.view_uses.push((self.table_use(TableAction::Insert, &view.db, &view.table), Vec::new()));
-        let definer = scan.definer.clone();
+        self.uses.record_write(scan.reference, required);
         let target_columns =
             columns.into_iter().filter(|(scan, _)| *scan == target).map(|(_, column)| column);
         Ok(InsertTarget {
@@ -447,7 +435,8 @@ impl Binder<'_> {
             table: Arc::clone(&scan.table),
             name: name.name.clone(),
             columns: target_columns.collect(),
-            view: Some(InsertView { name: view.name, checks, definer }),
+            view: Some(InsertView { name: view.name, checks }),
+            reference: view.reference,
         })
     }
 }

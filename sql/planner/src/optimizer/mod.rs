@@ -80,7 +80,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         }
     };
     let locks = matches!(&body, PlanBody::Query(query) if query.locks_rows());
-    let BoundStatement { found_rows_limit, params, derived_params, cacheable, uses, .. } = bound;
+    let BoundStatement { found_rows_limit, params, derived_params, cacheable, uses, properties, .. } = bound;
     Ok(Plan {
         body,
         ctes,
@@ -92,6 +92,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         from_binding: false,
         uses,
         locks,
+        properties,
     })
 }
 
@@ -146,6 +147,7 @@ impl Optimizer<'_> {
         let width = 2 * table.columns.len();
         let (source, on_duplicate) = match source {
             InsertSource::Values(rows) => (InsertSource::Values(rows), on_duplicate),
+            InsertSource::File(file) => (InsertSource::File(file), on_duplicate),
             InsertSource::Query(query) => {
                 let query = self.query(*query)?;
                 let position_of = |id| match query.schema.position(id) {

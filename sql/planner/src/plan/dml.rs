@@ -6,12 +6,13 @@
 
 use std::sync::Arc;
 
-use rutile_expr::Expr;
+use rutile_expr::{Expr, FieldType};
 
 use super::SubqueryKind;
 use super::physical::PhysicalPlan;
 use rutile_catalog::model::TableInfo;
 use rutile_error::Result;
+use rutile_parser::ast;
 
 /// The target of an insert: a table, possibly accessed through a view.
 #[derive(Debug, Clone)]
@@ -22,6 +23,8 @@ pub struct InsertTarget<P = PhysicalPlan> {
     pub name: String,
     pub columns: Vec<TargetColumn>,
     pub view: Option<InsertView<P>>,
+    /// Index in `Plan::uses` of the table or view that the statement names.
+    pub reference: usize,
 }
 
 /// A target column under its name in the statement.
@@ -41,8 +44,6 @@ pub struct InsertView<P = PhysicalPlan> {
     pub name: String,
     /// Conditions over the table's row that new rows must satisfy.
     pub checks: Vec<RowCheck<P>>,
-    /// The view definer whose privileges apply; see `TableUse::definer`.
-    pub definer: Option<super::Definer>,
 }
 
 impl<P> InsertView<P> {
@@ -52,22 +53,22 @@ impl<P> InsertView<P> {
     ///
     /// Returns the first error from `plan`.
     pub fn map_plans<Q>(self, plan: &mut dyn FnMut(P) -> Result<Q>) -> Result<InsertView<Q>> {
-        let InsertView { name, checks, definer } = self;
+        let InsertView { name, checks } = self;
         let checks = checks.into_iter().map(|check| check.map_plans(&|column| column, plan));
-        Ok(InsertView { name, checks: checks.collect::<Result<_>>()?, definer })
+        Ok(InsertView { name, checks: checks.collect::<Result<_>>()? })
     }
 }
 
 impl<P> InsertTarget<P> {
     /// Creates a target for inserting directly into `table`.
-    pub fn for_table(db: String, table: Arc<TableInfo>) -> Self {
+    pub fn for_table(db: String, table: Arc<TableInfo>, reference: usize) -> Self {
         let column = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| TargetColumn {
             name: column.name.clone(),
             offset,
             in_default_list: !column.invisible,
         };
         let columns = table.public_columns().map(column).collect();
-        InsertTarget { db, name: table.name.clone(), table, columns, view: None }
+        InsertTarget { db, name: table.name.clone(), table, columns, view: None, reference }
     }
 
     /// The offset of the column with this name.
@@ -138,7 +139,7 @@ pub struct ViewCheck<P = PhysicalPlan> {
     pub targets: Vec<usize>,
 }
 
-/// INSERT and REPLACE, with VALUES, SET or a query.
+/// INSERT and REPLACE, with VALUES, SET or a query, and LOAD DATA.
 #[derive(Debug, Clone)]
 pub struct InsertPlan<P = PhysicalPlan> {
     pub db: String,
@@ -167,6 +168,42 @@ pub enum InsertSource<P = PhysicalPlan> {
     Values(Vec<Vec<InsertValue>>),
     /// A query whose output columns match `InsertPlan::columns` one to one.
     Query(Box<P>),
+    /// LOAD DATA. The columns of its fields, then those of its SET clause, match `InsertPlan::columns`.
+    File(Box<LoadSource>),
+}
+
+/// The file of LOAD DATA, and how its lines become rows.
+#[derive(Debug, Clone)]
+pub struct LoadSource {
+    /// The statement, for the file's location and format.
+    pub statement: ast::LoadData,
+    /// The destination of each field of a line.
+    pub fields: Vec<FieldTarget>,
+    /// The user variables that receive fields, in field order.
+    pub variables: Vec<String>,
+    /// The type of the fields: a string in the file's character set.
+    pub text_type: FieldType,
+    /// The SET clause: each column's offset, and an expression over a table row followed by `variables`.
+    pub set: Vec<(usize, Expr)>,
+}
+
+/// The destination of a field of LOAD DATA.
+#[derive(Debug, Clone, Copy)]
+pub enum FieldTarget {
+    /// The column at this offset.
+    Column(usize),
+    /// The next variable.
+    Variable,
+}
+
+impl FieldTarget {
+    /// Returns the offset of the column that receives the field.
+    pub fn column(&self) -> Option<usize> {
+        match self {
+            FieldTarget::Column(offset) => Some(*offset),
+            FieldTarget::Variable => None,
+        }
+    }
 }
 
 /// A value to insert or assign.
@@ -200,8 +237,6 @@ pub struct DmlTarget {
     pub first_column: usize,
     /// The partitions named in the statement's PARTITION clause.
     pub partitions: Option<Arc<[usize]>>,
-    /// The view definer whose privileges apply; see `TableUse::definer`.
-    pub definer: Option<super::Definer>,
 }
 
 /// UPDATE of one or several tables.

@@ -57,10 +57,10 @@ pub fn describe(plan: &Plan, measure: RuntimeStatsFn<'_>, partitions: Partitions
             let name = if insert.replace { "Replace" } else { "Insert" };
             let rows = match &insert.source {
                 InsertSource::Values(rows) => format!("rows:{}", rows.len()),
-                InsertSource::Query(_) => String::new(),
+                InsertSource::Query(_) | InsertSource::File(_) => String::new(),
             };
             let query = match &insert.source {
-                InsertSource::Values(_) => None,
+                InsertSource::Values(_) | InsertSource::File(_) => None,
                 InsertSource::Query(query) => Some(&**query),
             };
             builder.statement(name, format!("table:{}", insert.table.name), rows, query)

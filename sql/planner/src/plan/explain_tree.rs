@@ -48,6 +48,7 @@ pub fn build_tree(plan: &Plan, measure: RuntimeStatsFn<'_>) -> ExplainStep {
             let verb = if insert.replace { "Replace" } else { "Insert" };
             let source = match &insert.source {
                 InsertSource::Values(_) => ExplainStep::new("Rows fetched before execution", json!({})),
+                InsertSource::File(_) => ExplainStep::new("Rows read from a file", json!({})),
                 InsertSource::Query(query) => builder.node(query),
             };
             let kind = if matches!(insert.source, InsertSource::Values(_)) { "values" } else { "select" };

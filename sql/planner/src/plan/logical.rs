@@ -193,8 +193,8 @@ pub struct LogicalScan {
     pub join_method: Option<JoinMethod>,
     /// The table's statistics.
     pub stats: Arc<TableStats>,
-    /// The view definer whose privileges apply; see `TableUse::definer`.
-    pub definer: Option<super::Definer>,
+    /// Index of the table's entry in `Plan::uses`.
+    pub reference: usize,
 }
 
 /// A virtual column that is computed when it is read, in the time zone of the reading session.
@@ -466,4 +466,5 @@ pub struct BoundStatement {
     /// See `Plan::cacheable`.
     pub cacheable: bool,
     pub uses: Vec<super::TableUse>,
+    pub properties: super::PlanProperties,
 }

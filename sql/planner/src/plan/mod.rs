@@ -22,6 +22,7 @@ pub use schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 
 use std::sync::Arc;
 
+use rutile_expr::SideEffect;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType};
 
@@ -48,10 +49,12 @@ pub struct Plan {
     pub cacheable: bool,
     /// Whether the plan was built with the hints of a plan binding.
     pub from_binding: bool,
-    /// The table accesses of the statement as written, including tables that the optimizer eliminated.
+    /// The tables and views of the statement as written, including those that the optimizer eliminated.
     pub uses: Vec<TableUse>,
     /// Whether this is a query that locks rows after reading them.
     pub locks: bool,
+    /// What running the plan involves, besides the tables in `uses`.
+    pub properties: PlanProperties,
 }
 
 /// The type that the context of a parameter (`?`) suggests.
@@ -69,40 +72,74 @@ impl DerivedParam {
     }
 }
 
-/// One access of a statement to a table. Used for privilege checks and to detect relevant schema changes.
+/// Properties that determine how a plan is run. They cover subqueries and views too.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PlanProperties {
+    /// The plan inserts, updates or deletes rows.
+    pub writes: bool,
+    /// Some query block has a locking clause, explicitly or under SERIALIZABLE.
+    pub locks_rows: bool,
+    /// The plan reads or writes a file on the server, which needs the FILE privilege.
+    pub accesses_files: bool,
+    /// The plan calls a function that blocks its thread, so it must not run on a runtime worker.
+    pub may_block: bool,
+    /// The plan assigns user variables or `LAST_INSERT_ID()`, which must be restored before a retry.
+    pub assigns_variables: bool,
+    /// The plan acquires or releases user-level locks, which a rollback does not undo.
+    pub takes_named_locks: bool,
+}
+
+impl PlanProperties {
+    /// Records a call of a function with this side effect.
+    pub fn add(&mut self, side_effect: SideEffect) {
+        match side_effect {
+            SideEffect::None => {}
+            SideEffect::Assigns => self.assigns_variables = true,
+            SideEffect::Blocks => self.may_block = true,
+            SideEffect::Locks => (self.may_block, self.takes_named_locks) = (true, true),
+        }
+    }
+
+    /// Returns whether running the plan an extra time could be observed.
+    pub fn has_side_effects(self) -> bool {
+        self != PlanProperties::default()
+    }
+
+    /// Returns whether the plan may run again after its transaction lost a conflict.
+    pub fn may_retry(self) -> bool {
+        !self.takes_named_locks
+    }
+}
+
+/// One reference to a table or view, and the privileges that the statement needs on it.
 #[derive(Debug, Clone)]
 pub struct TableUse {
-    pub action: TableAction,
     pub db: String,
     pub table: Arc<TableInfo>,
-    /// Offsets of the accessed columns in ascending order; empty for `COUNT(*)` and DELETE.
-    pub columns: Vec<usize>,
-    /// The view definer whose privileges apply, or `None` for the session's account.
+    /// The view definer who needs the privileges, or `None` for the session's account.
     pub definer: Option<Definer>,
+    /// For a reference inside a view: the index in `Plan::uses` of the view that the statement names.
+    pub view: Option<usize>,
+    /// Whether the statement modifies the table, or modifies a table through this view.
+    pub writes: bool,
+    /// Whether `FOR UPDATE` applies, which needs one of UPDATE, DELETE and LOCK TABLES.
+    pub locks_exclusively: bool,
+    /// Privileges that are each needed on the table or on at least one of its columns.
+    pub privileges: Privileges,
+    /// Privileges needed on each column, by offset.
+    pub column_privileges: Vec<Privileges>,
+    /// Privileges needed on columns that the statement does not name, as for `*`. If one is missing, the
+    /// error names the table instead of the column.
+    pub wildcard_privileges: Privileges,
 }
 
 /// User and host of a view's definer, with whose privileges the view runs.
 pub type Definer = Arc<(String, String)>;
 
-/// The kind of access to a table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TableAction {
-    Select,
-    Insert,
-    Update,
-    Delete,
-}
-
-impl TableAction {
-    /// Returns the privilege that this action requires.
-    pub fn privilege(self) -> Privileges {
-        match self {
-            TableAction::Select => Privileges::SELECT,
-            TableAction::Insert => Privileges::INSERT,
-            TableAction::Update => Privileges::UPDATE,
-            TableAction::Delete => Privileges::DELETE,
-        }
-    }
+/// Returns whether access to a table needs privileges. A session's temporary tables need none, except for its
+/// private copies of the `mysql` tables, which it gets without creating them.
+pub fn needs_privileges(db: &str, table: &TableInfo) -> bool {
+    !table.id.is_temporary() || db.eq_ignore_ascii_case("mysql")
 }
 
 /// The statement-specific part of a plan.
@@ -198,7 +235,7 @@ impl Plan {
 
     /// Returns the tables that the statement modifies.
     pub fn changed_tables(&self) -> impl Iterator<Item = &Arc<TableInfo>> {
-        self.uses.iter().filter(|used| used.action != TableAction::Select).map(|used| &used.table)
+        self.uses.iter().filter(|used| used.writes).map(|used| &used.table)
     }
 
     /// Returns the columns of the result set; empty for statements that return an OK packet.

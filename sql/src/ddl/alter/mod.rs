@@ -392,13 +392,8 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
         }
         A::RenameTable(to) => {
             create_table::check_table_name(&to.name)?;
-            let database = match &to.schema {
-                Some(schema) => schema.clone(),
-                None => ctx.schema.table_by_id(altered.old.id).map_or_else(
-                    || ctx.current_database().map(str::to_owned),
-                    |(info, _)| Ok(info.name.clone()),
-                )?,
-            };
+            // As in MySQL, an unqualified name is in the current database, not in the table's.
+            let database = to.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?.to_owned();
             altered.renamed = Some((database, to.name.clone()));
             Ok(())
         }

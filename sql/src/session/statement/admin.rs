@@ -54,7 +54,7 @@ impl Session {
                     end,
                     ..BackgroundTask::default()
                 }
-                .save(&self.client)
+                .save(&self.frame.client)
                 .await?;
                 Ok(QueryResult::Ok(self.ok()))
             }
@@ -74,16 +74,20 @@ impl Session {
         ctx: &Arc<StatementContext>,
     ) -> Result<QueryResult> {
         let start = std::time::Instant::now();
-        let backup_dir = self.instance.config.backup_dir.as_deref();
+        let instance = Arc::clone(&self.instance);
+        let backup_dir = instance.config.backup_dir.as_deref();
         let summary = match &statement.action {
             BackupAction::Create(kind) => backup::back_up(statement, *kind, backup_dir, ctx).await?,
             BackupAction::Restore { renamed, as_of } => {
-                let as_of = as_of.as_ref().map(|time| self.timestamp_of(time, ctx)).transpose()?;
+                let as_of = match as_of {
+                    Some(time) => Some(self.timestamp_of(time, ctx).await?),
+                    None => None,
+                };
                 backup::restore(statement, renamed.as_ref(), as_of, backup_dir, ctx, &self.instance.catalog)
                     .await?
             }
             BackupAction::Stop => {
-                ctx.effects.add_affected(backup::log::stop(&self.client, &statement.url).await?.into());
+                ctx.effects.add_affected(backup::log::stop(&self.frame.client, &statement.url).await?.into());
                 return Ok(self.output_to_result(Output::Done, Arc::clone(ctx)));
             }
         };

@@ -12,7 +12,7 @@ use rutile_parser::ast::{BindingAction, BindingStatement};
 impl Session {
     pub(crate) async fn bind(&mut self, bind: &BindingStatement) -> Result<()> {
         let options = self.settings().parse;
-        let database = self.database.clone().unwrap_or_default();
+        let database = self.frame.database.clone().unwrap_or_default();
         let target = match (&bind.digest, &bind.original, &bind.action) {
             (_, _, BindingAction::Create) => None,
             (Some(digest), ..) => {
@@ -45,9 +45,9 @@ impl Session {
         if bind.global {
             return self.instance.catalog.change_bindings(change).await;
         }
-        let mut session_bindings = Bindings::clone(&self.state.bindings.read());
+        let mut session_bindings = Bindings::clone(&self.frame.state.bindings.read());
         change(&mut session_bindings)?;
-        *self.state.bindings.write() = Arc::new(session_bindings);
+        *self.frame.state.bindings.write() = Arc::new(session_bindings);
         self.prepared.invalidate_plans();
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 use crate::ddl::create_select;
+use crate::runner::{authorize, planning};
 use crate::session::{QueryResult, Session, StatementRequest};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, Insert, InsertSource, Priority, Statement};
@@ -30,8 +31,8 @@ impl Session {
             return Ok(QueryResult::Ok(self.ok()));
         }
         let query = Statement::Query(select.query.clone());
-        let plan = crate::session::planning::plan(&query, request.params.len(), &ctx)?;
-        self.check_plan(&plan)?;
+        let plan = planning::plan(&query, request.params.len(), &ctx)?;
+        authorize::check_privileges(&plan, &self.frame)?;
         let columns = &plan.schema().columns;
         let catalog = Arc::clone(&self.instance.catalog);
         let pending_table = create_select::begin(create, columns, &ctx, &catalog).await?;
@@ -49,7 +50,7 @@ impl Session {
             on_duplicate: Vec::new(),
         };
         let mut insert_result =
-            Box::pin(self.run(Arc::new(Statement::Insert(Box::new(insert))), request, cancel)).await;
+            Box::pin(self.run(&Statement::Insert(Box::new(insert)), &request, cancel)).await;
         if !create.temporary
             && let Err(error) = Box::pin(self.commit_open_txn()).await
         {

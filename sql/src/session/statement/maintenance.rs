@@ -11,7 +11,8 @@ use rutile_expr::array::datum_at;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
 use super::analyze::{TableMessages, output};
-use crate::session::{QueryResult, Session, planning};
+use crate::runner::planning;
+use crate::session::{QueryResult, Session};
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::statistics::build::HistogramRequests;
 use rutile_error::{Error, Result};

@@ -17,8 +17,7 @@ use rutile_parser::ast;
 use rutile_parser::ast::SetVar;
 use rutile_parser::ast::{Expr, Literal, SetItem, SetTransaction, VarScope};
 use rutile_parser::grammar::warnings;
-use rutile_planner::binder::{BindContext, bind_constant};
-use rutile_planner::context::{IsolationLevel, Output, StatementContext};
+use rutile_planner::context::{IsolationLevel, StatementContext};
 
 /// Sets the variables that SET NAMES changes.
 pub(crate) fn set_names(variables: &mut SessionVariables, collation: Collation) {
@@ -41,24 +40,37 @@ enum VariableChange {
 impl Session {
     /// Runs SET: all values are computed and checked before the first is assigned.
     pub(crate) async fn set(&mut self, items: &[SetItem], ctx: &Arc<StatementContext>) -> Result<()> {
-        let mut changes = Vec::with_capacity(items.len());
+        let collation = ctx.eval.connection_collation;
+        let (mut literals, mut computed) = (Vec::with_capacity(items.len()), Vec::new());
         for item in items {
+            let expr = match item {
+                SetItem::User { value, .. } => Some(value),
+                SetItem::System { name, value, .. } => lookup(name).map(|_| value.as_ref())?,
+                SetItem::Names { .. } | SetItem::CharacterSet(_) => None,
+            };
+            let literal = match (item, expr) {
+                (_, Some(Expr::Literal(literal))) => simple_literal(literal, collation),
+                // A bare word is taken as a string, as in `SET sql_mode = ansi`.
+                (SetItem::System { .. }, Some(Expr::Column(word))) if word.table.is_none() => {
+                    simple_literal(&Literal::str(word.name.clone().into_bytes()), collation)
+                }
+                _ => None,
+            };
+            computed.extend(expr.filter(|_| literal.is_none()).cloned());
+            literals.push(literal);
+        }
+        let mut computed = self.evaluate(computed, ctx).await?.into_iter();
+        let mut changes = Vec::with_capacity(items.len());
+        for (item, literal) in items.iter().zip(literals) {
+            let next_value =
+                || literal.or_else(|| computed.next()).ok_or_else(|| Error::internal("SET has no value"));
             changes.push(match item {
-                SetItem::User { name, value } => {
-                    let (datum, field_type) = self.eval_expr(value, ctx).await?;
+                SetItem::User { name, .. } => {
+                    let (datum, field_type) = next_value()?;
                     VariableChange::User(name.clone(), datum, field_type)
                 }
                 SetItem::System { scope, name, value } => {
-                    lookup(name)?;
-                    let value = match value {
-                        // A bare word is taken as a string, as in `SET sql_mode = ansi` or `SET
-                        // character_set_results = binary`.
-                        Some(Expr::Column(word)) if word.table.is_none() => {
-                            Some(Datum::from(word.name.as_str()))
-                        }
-                        Some(expr) => Some(self.eval_expr(expr, ctx).await?.0),
-                        None => None,
-                    };
+                    let value = if value.is_some() { Some(next_value()?.0) } else { None };
                     self.system_change(*scope, name, value)?
                 }
                 SetItem::Names { charset, collate } => names_change(charset.as_deref(), collate.as_deref())?,
@@ -67,7 +79,9 @@ impl Session {
         }
         for change in changes {
             match change {
-                VariableChange::User(name, datum, field_type) => self.user_vars.set(&name, datum, field_type),
+                VariableChange::User(name, datum, field_type) => {
+                    self.frame.user_vars.set(&name, datum, field_type)
+                }
                 VariableChange::Global(name, value) => self.set_global(name, value)?,
                 VariableChange::Session(values) => self.assign(values).await?,
             }
@@ -84,10 +98,10 @@ impl Session {
                 self.state_changes.push(StateChange::Variable { name, value: value.show() });
             }
             if matches!(*name, "last_insert_id" | "identity") {
-                self.state.last_insert_id.store(value.as_u64(), std::sync::atomic::Ordering::Relaxed);
+                self.frame.state.last_insert_id.store(value.as_u64(), std::sync::atomic::Ordering::Relaxed);
             }
         }
-        self.state.variables.write().set(values);
+        self.frame.state.variables.write().set(values);
         // Enabling autocommit commits the open transaction.
         if !old_settings.autocommit && self.settings().autocommit {
             self.commit_open_txn().await?;
@@ -112,10 +126,10 @@ impl Session {
             _ => {}
         }
         if global {
-            self.state.access().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
+            self.frame.state.access().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
         } else if crate::session::authorization::RESTRICTED_VARIABLES.contains(&variable.name) {
             let one_of = "SUPER, SYSTEM_VARIABLES_ADMIN or SESSION_VARIABLES_ADMIN";
-            self.state.access().check_global(one_of)?;
+            self.frame.state.access().check_global(one_of)?;
         }
         if matches!(scope, Some(VarScope::Persist | VarScope::PersistOnly)) {
             return Err(Error::not_supported("SET PERSIST"));
@@ -126,7 +140,7 @@ impl Session {
         let value = match value {
             Some(datum) => self.variable_value(variable, global, &datum)?,
             None if global => compiled_default(variable),
-            None => self.state.variables.read().default_value(variable, &self.instance.globals()),
+            None => self.frame.state.variables.read().default_value(variable, &self.instance.globals()),
         };
         match global {
             true => Ok(VariableChange::Global(canonical_name(variable.name), value)),
@@ -136,7 +150,7 @@ impl Session {
 
     /// Warns about deprecated values and variables.
     fn warn_if_deprecated(&self, variable: &'static Variable, value: &Datum) {
-        let warn = |code, message: String| self.warnings.push(WarningLevel::Warning, code, message);
+        let warn = |code, message: String| self.frame.warnings.push(WarningLevel::Warning, code, message);
         let word = value.as_str().unwrap_or_default().to_ascii_lowercase();
         let warning = match variable.kind {
             VariableKind::Charset | VariableKind::CharsetOrNull => warnings::charset_warning(&word),
@@ -188,7 +202,7 @@ impl Session {
     ) -> Result<VariableValue> {
         let current = match global {
             true => value_in(&self.instance.globals(), variable),
-            false => self.state.variables.read().get(variable),
+            false => self.frame.state.variables.read().get(variable),
         };
         let mut truncated = false;
         let value = coerce(variable, &current, datum, &mut truncated)?;
@@ -199,7 +213,7 @@ impl Session {
                 other => format!("{other:?}"),
             };
             let warning = Error::TruncatedWrongValue { kind: variable.name.to_owned(), value: value_text };
-            self.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+            self.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
         }
         Ok(value)
     }
@@ -207,7 +221,7 @@ impl Session {
     fn character_set_change(&self, charset: Option<&str>) -> Result<VariableChange> {
         let charset = charset.map_or(Ok(Charset::Utf8mb4), Charset::from_name)?;
         check_client_charset(charset)?;
-        let variables = self.state.variables.read();
+        let variables = self.frame.state.variables.read();
         Ok(VariableChange::Session(vec![
             ("character_set_client", VariableValue::text(charset.name())),
             ("character_set_results", VariableValue::text(charset.name())),
@@ -227,14 +241,14 @@ impl Session {
         }
         match statement.scope {
             None => {
-                if self.open_txn.as_ref().is_some_and(|open| open.is_explicit()) {
+                if self.txn.open.as_ref().is_some_and(|open| open.is_explicit()) {
                     return Err(Error::TransactionInProgress);
                 }
-                self.next_transaction = (statement.isolation.map(isolation_of), statement.read_only);
+                self.txn.next = (statement.isolation.map(isolation_of), statement.read_only);
             }
-            Some(VarScope::Session) => self.state.variables.write().set(values),
+            Some(VarScope::Session) => self.frame.state.variables.write().set(values),
             Some(VarScope::Global) => {
-                self.state.access().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
+                self.frame.state.access().check_global("SUPER or SYSTEM_VARIABLES_ADMIN")?;
                 values.into_iter().for_each(|(name, value)| self.instance.set_global(name, value));
             }
             Some(VarScope::Persist | VarScope::PersistOnly) => {
@@ -242,43 +256,6 @@ impl Session {
             }
         }
         Ok(())
-    }
-
-    /// Evaluates an expression that may contain subqueries.
-    async fn eval_expr(&self, expr: &Expr, ctx: &Arc<StatementContext>) -> Result<(Datum, FieldType)> {
-        let mut is_subquery = |part: &Expr| {
-            matches!(
-                part,
-                Expr::Subquery(_) | Expr::Exists(_) | Expr::InSubquery { .. } | Expr::Quantified { .. }
-            )
-        };
-        if !expr.any(&mut is_subquery) {
-            return self.eval_constant(expr, ctx);
-        }
-        let item = ast::SelectItem::Expr { expr: expr.clone(), alias: None, title: String::new() };
-        let select = ast::Select { items: vec![item], ..ast::Select::default() };
-        let query = ast::Query::plain(ast::SetExpr::Select(Box::new(select)));
-        let plan = crate::session::planning::plan(&ast::Statement::Query(Box::new(query)), 0, ctx)?;
-        self.check_plan(&plan)?;
-        let Output::Rows { schema, rows } = rutile_executor::execute(&plan, ctx).await? else {
-            return Err(Error::internal("query returned no result set"));
-        };
-        let ty = schema.columns[0].ty.clone();
-        let (batches, _reservation) = rows.collect(&ctx.memory).await?;
-        let row = batches.iter().find(|batch| batch.num_rows() > 0);
-        let datum = row.map_or(Datum::Null, |row| rutile_expr::array::datum_at(row.column(0), &ty, 0));
-        Ok(rutile_expr::timestamp::local_value(&ctx.eval.time_zone, datum, &ty))
-    }
-
-    /// Evaluates an expression that references no table.
-    pub(crate) fn eval_constant(&self, expr: &Expr, ctx: &StatementContext) -> Result<(Datum, FieldType)> {
-        if let Expr::Literal(literal) = expr
-            && let Some(simple) = simple_literal(literal, ctx.eval.connection_collation)
-        {
-            return Ok(simple);
-        }
-        let bound = bind_constant(expr, BindContext { statement: ctx, param_types: &[] })?;
-        Ok((bound.eval_scalar(&ctx.eval)?, bound.field_type().clone()))
     }
 }
 
@@ -438,14 +415,14 @@ impl Session {
                 Ok(variable) => variable,
                 Err(_) => {
                     let warning = Error::UnresolvedSetVarName { name: name.to_string() };
-                    self.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+                    self.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
                     continue;
                 }
             };
             // Rutile's own variables can be set too.
             if !HINTABLE.contains(&variable.name) && !variable.name.starts_with("rutile_") {
                 let warning = Error::NotHintUpdatableVariable { name: variable.name.to_owned() };
-                self.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
+                self.frame.warnings.push(WarningLevel::Warning, warning.code(), warning.to_string());
                 continue;
             }
             let value = match value {
@@ -457,11 +434,13 @@ impl Session {
             };
             match self.variable_value(variable, false, &value) {
                 Ok(value) => values.push((variable.name, value)),
-                Err(error) => self.warnings.push(WarningLevel::Warning, error.code(), error.to_string()),
+                Err(error) => {
+                    self.frame.warnings.push(WarningLevel::Warning, error.code(), error.to_string())
+                }
             }
         }
         if !values.is_empty() {
-            let mut variables = self.state.variables.write();
+            let mut variables = self.frame.state.variables.write();
             self.saved_variables.get_or_insert_with(|| Box::new(variables.clone()));
             variables.set(values);
         }
@@ -470,7 +449,7 @@ impl Session {
     /// Restores the variables that hints overrode, at the end of the statement.
     pub(crate) fn restore_hinted_variables(&mut self) {
         if let Some(saved) = self.saved_variables.take() {
-            *self.state.variables.write() = *saved;
+            *self.frame.state.variables.write() = *saved;
         }
     }
 }

@@ -4,61 +4,13 @@ use std::sync::Arc;
 
 use crate::ddl::table_locks::{self, LockRequest};
 use crate::session::Session;
-use rutile_catalog::model::{InfoSchema, LockHolder, TableAccess, TableInfo, TableKind};
+use crate::transaction::locked_tables::{LockScope, LockedTable, LockedTables};
+use rutile_catalog::model::{InfoSchema, TableAccess, TableInfo, TableKind};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AlterAction, FlushTarget, Ident, ObjectName, Statement, TableLockType};
 use rutile_planner::context::StatementContext;
-use rutile_planner::plan::{Plan, TableAction};
-
-/// The tables that a session has locked.
-pub struct LockedTables {
-    holder: LockHolder,
-    scope: LockScope,
-}
-
-enum LockScope {
-    /// FLUSH TABLES WITH READ LOCK.
-    All,
-    /// LOCK TABLES. Database and table names are lowercase.
-    Named(Vec<LockedTable>),
-}
-
-struct LockedTable {
-    database: String,
-    table: String,
-    writable: bool,
-}
-
-impl LockedTables {
-    /// Checks that the locks allow reading the table, or writing it if `is_write` is set.
-    fn check(&self, database: &str, table: &str, is_write: bool) -> Result<()> {
-        let LockScope::Named(tables) = &self.scope else {
-            return if is_write { Err(conflicting_lock()) } else { Ok(()) };
-        };
-        let (lower_database, lower_table) = (database.to_lowercase(), table.to_lowercase());
-        let matching = || {
-            tables.iter().filter(|locked| locked.database == lower_database && locked.table == lower_table)
-        };
-        if matching().next().is_none() {
-            return Err(Error::TableNotLocked { table: table.to_string() });
-        }
-        if is_write && !matching().any(|locked| locked.writable) {
-            return Err(Error::TableNotLockedForWrite { table: table.to_string() });
-        }
-        Ok(())
-    }
-}
-
-fn conflicting_lock() -> Error {
-    Error::CantUpdateWithReadlock
-}
 
 impl Session {
-    /// Returns the id under which the session holds its table locks.
-    pub(crate) fn lock_holder(&self) -> Option<LockHolder> {
-        self.locked_tables.as_ref().map(|locked| locked.holder)
-    }
-
     /// Runs `LOCK TABLES …`, releasing any tables that were locked before.
     pub(crate) async fn lock_tables(
         &mut self,
@@ -78,7 +30,7 @@ impl Session {
         let find = |schema: &InfoSchema| lock_requests_for_named(&named, schema);
         let holder = self.instance.catalog.new_lock_holder();
         table_locks::lock(holder, ctx, &self.instance.catalog, find).await?;
-        self.locked_tables = Some(LockedTables { holder, scope: LockScope::Named(named) });
+        self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::Named(named) });
         Ok(())
     }
 
@@ -105,14 +57,14 @@ impl Session {
                 Ok(lock_requests_for_all(schema))
             })
             .await?;
-            self.locked_tables = Some(LockedTables { holder, scope: LockScope::All });
+            self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::All });
         }
         Ok(())
     }
 
     /// Releases all table locks, for `UNLOCK TABLES` and statements that unlock implicitly.
     pub(crate) async fn unlock_tables(&mut self) -> Result<()> {
-        match self.locked_tables.take() {
+        match self.txn.locked_tables.take() {
             Some(locked) => table_locks::unlock(locked.holder, &self.instance.catalog).await,
             None => Ok(()),
         }
@@ -120,10 +72,10 @@ impl Session {
 
     /// Removes dropped tables from the locked set. Dropping the last one ends LOCK TABLES mode.
     pub(crate) async fn unlock_dropped_tables(&mut self, dropped: &[ObjectName]) -> Result<()> {
-        let Some(LockedTables { scope: LockScope::Named(tables), .. }) = &mut self.locked_tables else {
+        let Some(LockedTables { scope: LockScope::Named(tables), .. }) = &mut self.txn.locked_tables else {
             return Ok(());
         };
-        let current = self.database.as_deref().unwrap_or_default().to_lowercase();
+        let current = self.frame.database.as_deref().unwrap_or_default().to_lowercase();
         for name in dropped {
             let database = name.schema.as_deref().map_or_else(|| current.clone(), str::to_lowercase);
             let table = name.name.to_lowercase();
@@ -134,7 +86,7 @@ impl Session {
 
     /// Updates the names of locked tables after a rename.
     pub(crate) fn rename_locked_tables(&mut self, statement: &Statement) {
-        let Some(LockedTables { scope: LockScope::Named(tables), .. }) = &mut self.locked_tables else {
+        let Some(LockedTables { scope: LockScope::Named(tables), .. }) = &mut self.txn.locked_tables else {
             return;
         };
         let pairs: Vec<(&ObjectName, &ObjectName)> = match statement {
@@ -148,7 +100,7 @@ impl Session {
             }
             _ => return,
         };
-        let current = self.database.as_deref().unwrap_or_default();
+        let current = self.frame.database.as_deref().unwrap_or_default();
         let qualified = |name: &ObjectName| {
             (name.schema.as_deref().unwrap_or(current).to_lowercase(), name.name.to_lowercase())
         };
@@ -162,7 +114,7 @@ impl Session {
 
     /// Returns whether the session is in LOCK TABLES mode.
     pub(crate) fn has_named_tables_locked(&self) -> bool {
-        matches!(self.locked_tables, Some(LockedTables { scope: LockScope::Named(_), .. }))
+        matches!(self.txn.locked_tables, Some(LockedTables { scope: LockScope::Named(_), .. }))
     }
 
     /// Ends LOCK TABLES mode, as starting a transaction does.
@@ -170,27 +122,9 @@ impl Session {
         if self.has_named_tables_locked() { self.unlock_tables().await } else { Ok(()) }
     }
 
-    /// Checks that the table locks allow the plan's reads and writes.
-    pub(crate) fn check_locks(&self, plan: &Plan) -> Result<()> {
-        let Some(locked) = &self.locked_tables else { return Ok(()) };
-        let is_lockable = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
-        for used in plan.uses.iter().filter(|used| is_lockable(&used.table)) {
-            locked.check(&used.db, &used.table.name, used.action != TableAction::Select)?;
-        }
-        Ok(())
-    }
-
-    /// Checks that the table locks allow loading rows into a table.
-    pub(crate) fn check_lock(&self, database: &str, table: &TableInfo) -> Result<()> {
-        match &self.locked_tables {
-            Some(locked) if !table.id.is_temporary() => locked.check(database, &table.name, true),
-            _ => Ok(()),
-        }
-    }
-
     /// Checks that the table locks allow a DDL statement.
     pub(crate) fn check_locks_for_ddl(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
-        let Some(locked) = &self.locked_tables else { return Ok(()) };
+        let Some(locked) = &self.txn.locked_tables else { return Ok(()) };
         let names: Vec<&ObjectName> = match statement {
             Statement::CreateTable(create) if create.temporary => return Ok(()),
             Statement::DropTable(drop) if drop.temporary => return Ok(()),
@@ -207,7 +141,7 @@ impl Session {
             }
             Statement::CreateIndex(create) => vec![&create.table],
             Statement::DropIndex(drop) => vec![&drop.table],
-            _ if matches!(locked.scope, LockScope::All) => return Err(conflicting_lock()),
+            _ if matches!(locked.scope, LockScope::All) => return Err(Error::CantUpdateWithReadlock),
             _ => {
                 return Err(Error::LockOrActiveTransaction);
             }

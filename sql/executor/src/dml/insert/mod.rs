@@ -25,7 +25,7 @@ use rutile_planner::context::StatementContext;
 use rutile_planner::plan::dml::InsertView;
 use rutile_planner::plan::{InsertPlan, InsertSource, InsertValue};
 
-/// Runs an INSERT or REPLACE and records the outcome in the statement's effects.
+/// Runs an INSERT, REPLACE or LOAD DATA and records the outcome in the statement's effects.
 ///
 /// # Errors
 ///
@@ -35,6 +35,9 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
     let mut inserter = Inserter::new(plan, ctx, &eval).await?;
     match &plan.source {
+        InsertSource::File(file) => {
+            Box::pin(super::load_data::load(plan, file, inserter, &ctx.statement)).await?
+        }
         InsertSource::Values(rows) => {
             for values in rows {
                 let new = inserter.row_from_values(values, rows.len() == 1).await?;

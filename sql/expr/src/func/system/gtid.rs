@@ -9,27 +9,27 @@ use std::time::Duration;
 
 use super::info::interruptible_sleep;
 use crate::error::{Error, Result};
-use crate::expr::{CallContext, ScalarFunction, Volatility};
+use crate::expr::{CallContext, ScalarFunction, SideEffect};
 use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::func::string::text;
 use crate::types::Datum;
 
-const fn volatile(name: &'static str, scalar: crate::expr::ScalarFn) -> ScalarFunction {
-    ScalarFunction::with_nulls(name, scalar).volatility(Volatility::Volatile)
+const fn blocking(name: &'static str, scalar: crate::expr::ScalarFn) -> ScalarFunction {
+    ScalarFunction::with_nulls(name, scalar).side_effect(SideEffect::Blocks)
 }
 
 pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(ScalarFunction::strict("gtid_subset", subset), 2, 2, &[Arg::Str], ret::int),
     FunctionEntry::fixed(ScalarFunction::strict("gtid_subtract", subtract), 2, 2, &[Arg::Str], ret::text),
     FunctionEntry::fixed(
-        volatile("wait_for_executed_gtid_set", wait_for_set),
+        blocking("wait_for_executed_gtid_set", wait_for_set),
         1,
         2,
         &[Arg::Str, Arg::Real],
         ret::int,
     ),
-    FunctionEntry::fixed(volatile("source_pos_wait", wait_for_source), 2, 4, SOURCE_ARGS, ret::int),
-    FunctionEntry::fixed(volatile("master_pos_wait", wait_for_source), 2, 4, SOURCE_ARGS, ret::int),
+    FunctionEntry::fixed(blocking("source_pos_wait", wait_for_source), 2, 4, SOURCE_ARGS, ret::int),
+    FunctionEntry::fixed(blocking("master_pos_wait", wait_for_source), 2, 4, SOURCE_ARGS, ret::int),
 ];
 
 const SOURCE_ARGS: &[Arg] = &[Arg::Str, Arg::Int, Arg::Real, Arg::Str];

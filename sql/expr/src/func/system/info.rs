@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::eval::{EvalInput, EvalValue, infer_type};
-use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
+use crate::expr::{CallContext, Expr, ScalarFunction, SideEffect, Volatility};
 use crate::func::registry::{Arg, FunctionEntry, TypeContext, ret};
 use crate::func::string::{int, text};
 use crate::types::field_type::LENGTH_UNSPECIFIED;
@@ -34,7 +34,7 @@ pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(stable("found_rows", found_rows), 0, 0, &[], ret::int),
     FunctionEntry::fixed(stable("row_count", row_count), 0, 0, &[], ret::int),
     FunctionEntry::fixed(
-        ScalarFunction::with_nulls("last_insert_id", last_insert_id).volatility(Volatility::Volatile),
+        ScalarFunction::with_nulls("last_insert_id", last_insert_id).side_effect(SideEffect::Assigns),
         0,
         1,
         &[Arg::Int],
@@ -48,13 +48,13 @@ pub(crate) const ENTRIES: &[FunctionEntry] = &[
         resolve_getvar_now,
     ),
     FunctionEntry::custom(
-        ScalarFunction::with_nulls("setvar", setvar).volatility(Volatility::Volatile),
+        ScalarFunction::with_nulls("setvar", setvar).side_effect(SideEffect::Assigns),
         2,
         2,
         resolve_setvar,
     ),
     FunctionEntry::fixed(
-        ScalarFunction::with_nulls("sleep", sleep).volatility(Volatility::Volatile),
+        ScalarFunction::with_nulls("sleep", sleep).side_effect(SideEffect::Blocks),
         1,
         1,
         &[Arg::Real],
@@ -63,7 +63,7 @@ pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(
         ScalarFunction::with_nulls("benchmark", |_, _| Ok(Datum::Int(0)))
             .lazily(benchmark)
-            .volatility(Volatility::Volatile),
+            .side_effect(SideEffect::Blocks),
         2,
         2,
         &[Arg::Int, Arg::Any],

@@ -5,23 +5,27 @@ use std::time::Duration;
 
 use crate::context::NamedLocks;
 use crate::error::{Error, Result};
-use crate::expr::{CallContext, ScalarFn, ScalarFunction, Volatility};
+use crate::expr::{CallContext, ScalarFn, ScalarFunction, SideEffect};
 use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::func::string::{int, text};
 use crate::types::Datum;
 
 const NAME_CHARS_MAX: usize = 64;
 
-const fn volatile(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
-    ScalarFunction::with_nulls(name, scalar).volatility(Volatility::Volatile)
+const fn locking(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
+    ScalarFunction::with_nulls(name, scalar).side_effect(SideEffect::Locks)
+}
+
+const fn blocking(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
+    ScalarFunction::with_nulls(name, scalar).side_effect(SideEffect::Blocks)
 }
 
 pub(crate) const ENTRIES: &[FunctionEntry] = &[
-    FunctionEntry::fixed(volatile("get_lock", get), 2, 2, &[Arg::Str, Arg::Int], ret::int),
-    FunctionEntry::fixed(volatile("release_lock", release), 1, 1, &[Arg::Str], ret::int),
-    FunctionEntry::fixed(volatile("release_all_locks", release_all), 0, 0, &[], ret::uint),
-    FunctionEntry::fixed(volatile("is_free_lock", is_free), 1, 1, &[Arg::Str], ret::int),
-    FunctionEntry::fixed(volatile("is_used_lock", holder), 1, 1, &[Arg::Str], ret::uint),
+    FunctionEntry::fixed(locking("get_lock", get), 2, 2, &[Arg::Str, Arg::Int], ret::int),
+    FunctionEntry::fixed(locking("release_lock", release), 1, 1, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(locking("release_all_locks", release_all), 0, 0, &[], ret::uint),
+    FunctionEntry::fixed(blocking("is_free_lock", is_free), 1, 1, &[Arg::Str], ret::int),
+    FunctionEntry::fixed(blocking("is_used_lock", holder), 1, 1, &[Arg::Str], ret::uint),
 ];
 
 fn locks<'a>(scope: &CallContext<'a>) -> Result<&'a dyn NamedLocks> {

@@ -1,7 +1,6 @@
 //! Binding of DELETE.
 
 use crate::binder::Binder;
-use crate::plan::TableAction;
 use crate::plan::dml::DeletePlan;
 use crate::plan::logical::LogicalPlan;
 use rutile_catalog::privilege::Privileges;
@@ -39,7 +38,8 @@ impl Binder<'_> {
             }
             targets.push(target);
         }
-        self.record_modified_views(TableAction::Delete, &source.scans, &targets);
+        let required = self.target_privileges.iter().copied().fold(Privileges::NONE, Privileges::or);
+        targets.iter().for_each(|target| self.uses.record_write(source.scans[*target].reference, required));
         self.sort_and_limit(&mut source, &delete.order_by, delete.limit.as_ref())?;
         let (reader, targets) = self.build_reader(source, &targets, &[]);
         Ok(DeletePlan { reader, targets, ignore: delete.ignore })

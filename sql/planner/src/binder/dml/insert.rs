@@ -6,42 +6,15 @@ use std::rc::Rc;
 use rutile_expr::context::WarningLevel;
 
 use crate::binder::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal};
-use crate::binder::{BindContext, Binder, ExprScope};
-use crate::plan::dml::{Assignment, InsertPlan, InsertSource, InsertTarget, InsertValue};
+use crate::binder::uses::ColumnRef;
+use crate::binder::{Binder, ExprScope};
+use crate::plan::dml::{Assignment, InsertPlan, InsertSource, InsertTarget, InsertValue, TargetColumn};
 use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::OutputColumn;
 use rutile_catalog::model::{ColumnDefault, TableInfo, TableKind};
 use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
-
-/// Resolves the target table of LOAD DATA.
-///
-/// # Errors
-///
-/// Fails if the table does not exist, a privilege is missing, or the target is a view that is not insertable
-/// or whose check option needs a subquery.
-pub fn load_target(load: &ast::LoadData, ctx: BindContext<'_>) -> Result<InsertTarget> {
-    let unsupported = || Error::not_supported("LOAD DATA into a view that checks rows by a subquery");
-    let name = |target: &ast::LoadTarget| match target {
-        ast::LoadTarget::Column(name) => Some(name.clone()),
-        ast::LoadTarget::UserVar(_) => None,
-    };
-    let listed: Vec<String> = load.columns.iter().filter_map(name).collect();
-    let listed = (!load.columns.is_empty()).then_some(&listed[..]);
-    let mut binder = Binder::new(ctx, 0);
-    let required = match load.on_conflict {
-        ast::LoadConflict::Replace => Privileges::INSERT.or(Privileges::DELETE),
-        _ => Privileges::INSERT,
-    };
-    let target = binder.insert_target(&load.table, listed, required, "LOAD")?;
-    if !binder.subqueries.is_empty() {
-        return Err(unsupported());
-    }
-    let InsertTarget { db, table, name, columns, view } = target;
-    let view = view.map(|view| view.map_plans(&mut |_| Err(unsupported()))).transpose()?;
-    Ok(InsertTarget { db, table, name, columns, view })
-}
 
 /// Upper bound on the column ids of two rows (the existing row and the new row).
 const ROW_IDS_MAX: usize = 4096;
@@ -58,6 +31,7 @@ impl Binder<'_> {
         let column_list = insert.has_columns.then_some(&insert.columns[..]);
         let target = self.insert_target(&insert.table, column_list, required, "INSERT")?;
         let columns = insert_columns(insert, &target)?;
+        self.require_on_target(&target, columns.iter().copied(), Privileges::INSERT);
         let source = match &insert.source {
             ast::InsertSource::Values(rows) => {
                 InsertSource::Values(self.bind_values_rows(rows, insert, &columns, &target)?)
@@ -78,6 +52,8 @@ impl Binder<'_> {
             }
         };
         let on_duplicate = self.bind_on_duplicate(insert, &target, &columns, &source)?;
+        let updated = on_duplicate.iter().map(|assignment| assignment.column);
+        self.require_on_target(&target, updated, Privileges::UPDATE);
         let InsertTarget { db, table, view, .. } = target;
         let defaults = self.defaults_over_row(&db, &table)?;
         let partitions = table.named_partitions(&insert.partitions)?;
@@ -105,23 +81,54 @@ impl Binder<'_> {
         statement: &'static str,
     ) -> Result<InsertTarget<LogicalPlan>> {
         let (db, table) = self.resolve_table(name, &[required])?;
-        let access = self.access();
         if table.kind == TableKind::System {
-            return Err(access.denied_database(&db));
+            return Err(self.ctx.statement.environment.access().denied_database(&db));
         }
-        if column_list.is_none() {
-            // As for `*`, access to the table is denied if any of its columns is denied.
-            let columns = table.public_columns().map(|(_, column)| column.name.as_str());
-            if access.check_columns(Privileges::INSERT, &db, &table.name, columns).is_err() {
-                return Err(access.denied(Privileges::INSERT, &table.name));
-            }
-        }
-        if table.kind == TableKind::View {
+        let target = if table.kind == TableKind::View {
             self.next_id = ROW_IDS_MAX;
-            return self.bind_insert_view(name, column_list, statement);
+            self.bind_insert_view(name, column_list, required, statement)?
+        } else {
+            self.next_id = 2 * table.columns.len();
+            let reference = self.uses.add(&db, &table);
+            self.uses.record_write(reference, required);
+            InsertTarget::for_table(db, table, reference)
+        };
+        // Without a column list, or with an empty one, every column is inserted.
+        if column_list.is_none_or(|listed| listed.is_empty() && statement == "INSERT") {
+            self.uses.set_wildcard(target.reference, Privileges::INSERT);
+            self.require_on_target(&target, target.default_columns(), Privileges::INSERT);
         }
-        self.next_id = 2 * table.columns.len();
-        Ok(InsertTarget::for_table(db, table))
+        Ok(target)
+    }
+
+    /// Returns the offset of a target column in the table or view that the statement names.
+    fn named_offset(&self, target: &InsertTarget<LogicalPlan>, column: &TargetColumn) -> usize {
+        let view = target.view.as_ref().map(|_| self.uses.table(target.reference));
+        view.and_then(|view| view.column_offset(&column.name)).unwrap_or(column.offset)
+    }
+
+    /// Requires `privilege` on the target's columns at these offsets of the base table.
+    pub(super) fn require_on_target(
+        &mut self,
+        target: &InsertTarget<LogicalPlan>,
+        offsets: impl Iterator<Item = usize>,
+        privilege: Privileges,
+    ) {
+        let mut is_listed = vec![false; target.table.columns.len()];
+        offsets.for_each(|offset| is_listed[offset] = true);
+        for column in target.columns.iter().filter(|column| is_listed[column.offset]) {
+            let offset = self.named_offset(target, column);
+            self.uses.require_column(ColumnRef { reference: target.reference, offset }, privilege);
+        }
+    }
+
+    /// Returns a scope with the target's columns, whose ids are their offsets in the base table.
+    pub(super) fn target_scope(&self, target: &InsertTarget<LogicalPlan>) -> Result<Scope> {
+        let mut scope = Scope::default();
+        scope.add_table(&target.db, &target.name, named_columns(target, &target.name, 0))?;
+        let offsets = target.columns.iter().map(|column| self.named_offset(target, column));
+        self.uses.track(&mut scope, target.reference, offsets);
+        Ok(scope)
     }
 
     fn bind_values_rows(
@@ -132,9 +139,7 @@ impl Binder<'_> {
         target: &InsertTarget<LogicalPlan>,
     ) -> Result<Vec<Vec<InsertValue>>> {
         let (db, table) = (&target.db, &target.table);
-        let mut scope = Scope::default();
-        scope.add_table(db, &target.name, named_columns(target, &target.name, 0))?;
-        let chain = Rc::new(ScopeChain::new(scope, None));
+        let chain = Rc::new(ScopeChain::new(self.target_scope(target)?, None));
         let mut names = ExprScope::new(&chain, Clause::FieldList);
         names.single_row = true;
         self.assigns_user_vars = rows.iter().flatten().any(ast::Expr::has_assignment);
@@ -214,8 +219,7 @@ impl Binder<'_> {
             return Ok(Vec::new());
         }
         let width = table.columns.len();
-        let mut scope = Scope::default();
-        scope.add_table(db, &target.name, named_columns(target, &target.name, 0))?;
+        let mut scope = self.target_scope(target)?;
         if let Some((alias, names)) = &insert.row_alias {
             if !names.is_empty() && names.len() != columns.len() {
                 return Err(Error::DifferentColumnCounts);
@@ -241,6 +245,7 @@ impl Binder<'_> {
                 visible: true,
                 coalesced: false,
                 position: 0,
+                source: None,
             };
             scope.columns.extend(listed.chain(extra_columns).map(to_scope_column));
         }

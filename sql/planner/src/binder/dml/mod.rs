@@ -1,6 +1,7 @@
-//! Binds INSERT, REPLACE, UPDATE and DELETE statements.
+//! Binds INSERT, REPLACE, UPDATE, DELETE and LOAD DATA statements.
 
 pub(crate) mod delete;
 pub(crate) mod insert;
+mod load;
 pub(crate) mod update;
 pub(crate) mod view_check;

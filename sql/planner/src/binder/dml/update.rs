@@ -9,7 +9,6 @@ use crate::binder::query::locking::for_each_scan;
 use crate::binder::query::with_limit;
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr};
-use crate::plan::TableAction;
 use crate::plan::dml::{Assignment, DmlTarget, InsertValue, UpdatePlan};
 use crate::plan::logical::{LockClause, LockWaitPolicy, LogicalPlan, LogicalScan, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
@@ -41,9 +40,14 @@ impl Binder<'_> {
         if let Some(with) = &update.with {
             self.add_ctes(with, None)?;
         }
-        self.target_privileges = match update.from.as_slice() {
-            [ast::TableRef::Table(_)] => &[Privileges::UPDATE],
-            _ => &[Privileges::SELECT, Privileges::UPDATE],
+        // A multiple-table UPDATE is checked by column only, as in MySQL.
+        let required;
+        (self.target_privileges, required) = match update.from.as_slice() {
+            [ast::TableRef::Table(_)] => (&[Privileges::UPDATE][..], Privileges::UPDATE),
+            _ => (
+                &[Privileges::SELECT, Privileges::INSERT, Privileges::UPDATE, Privileges::DELETE][..],
+                Privileges::NONE,
+            ),
         };
         let mut source = self.bind_source(&update.from, update.where_.as_ref())?;
         let mut targets: Vec<usize> = Vec::new();
@@ -53,7 +57,11 @@ impl Binder<'_> {
         self.assigns_user_vars =
             update.assignments.iter().any(|assignment| assignment.value.has_assignment());
         for assignment in &update.assignments {
+            let position = self.uses.position();
             let column = chain.scope.find(&assignment.column, Clause::FieldList)?;
+            for assigned in self.uses.take_reads(position) {
+                self.uses.require_column(assigned, Privileges::UPDATE);
+            }
             let column = column
                 .ok_or_else(|| Error::bad_field(assignment.column.to_string(), Clause::FieldList.name()))?;
             let (scan, offset) =
@@ -63,6 +71,7 @@ impl Binder<'_> {
                 targets.len() - 1
             });
             let info = &source.scans[scan];
+            self.uses.record_write(info.reference, required);
             if !matches!(assignment.value, ast::Expr::Default(None)) {
                 super::insert::reject_generated_value(&info.table, offset)?;
             }
@@ -82,7 +91,6 @@ impl Binder<'_> {
         }
         check_updated_twice(&source.scans, &targets, &assignments)?;
         let checks = self.view_checks(&source.scans, &targets)?;
-        self.record_modified_views(TableAction::Update, &source.scans, &targets);
         for apply in std::mem::take(&mut names.applies) {
             source.plan = self.apply(source.plan, apply)?;
         }
@@ -157,9 +165,9 @@ impl Binder<'_> {
             let scan = &source.scans[target];
             let first_column = columns.len();
             columns.extend(scan.schema.columns.iter().cloned());
-            let (db, table, definer) = (scan.db.clone(), Arc::clone(&scan.table), scan.definer.clone());
+            let (db, table) = (scan.db.clone(), Arc::clone(&scan.table));
             let partitions = scan.partitions.as_ref().and_then(|read| read.named.clone());
-            bound.push(DmlTarget { db, table, first_column, partitions, definer });
+            bound.push(DmlTarget { db, table, first_column, partitions });
         }
         let source_schema = source.plan.schema();
         for &id in used {

@@ -21,6 +21,7 @@ impl Binder<'_> {
             E::UserVar(name) => self.bind_user_var(name),
             E::SystemVar { scope, name } => self.bind_system_var(*scope, name),
             E::Assign { var, value } => {
+                self.properties.add(rutile_expr::SideEffect::Assigns);
                 self.cacheable = false;
                 let value = self.bind_expr(value, names)?;
                 self.assigned_types
@@ -418,6 +419,7 @@ impl Binder<'_> {
             "adddate" | "subdate" if args.len() == 2 => args.push(unit_expr(ast::IntervalUnit::Day)),
             _ => {}
         }
+        self.properties.add(registry::side_effect(&name));
         match registry::resolve(&self.ctx.statement.eval, &name, args) {
             Err(rutile_expr::Error::FunctionDoesNotExist { .. }) => {
                 let db = self.ctx.statement.database.as_deref().unwrap_or_default();

@@ -8,7 +8,6 @@ use rutile_expr::Expr;
 use crate::binder::resolved_names::qualified_name;
 use crate::binder::scope::{Clause, Scope, ScopeChain, names_equal};
 use crate::binder::{Binder, ExprScope, ScanPurpose};
-use crate::plan::ApplyKind;
 use crate::plan::exprs::free_columns;
 use crate::plan::logical::{
     IndexHint, IndexHintKind, JoinKind, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, ROW_KEY_OFFSET,
@@ -16,6 +15,7 @@ use crate::plan::logical::{
 };
 use crate::plan::physical::PartitionPruning;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
+use crate::plan::{ApplyKind, needs_privileges};
 use rutile_catalog::model::{ColumnDefault, TableInfo, TableKind};
 use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
@@ -110,11 +110,8 @@ impl Binder<'_> {
             let plan = LogicalPlan::CteRead(self.read_cte(&cte)?);
             return derived(plan, alias, &cte.columns);
         }
-        const ANY_DML: &[Privileges] =
-            &[Privileges::SELECT, Privileges::INSERT, Privileges::UPDATE, Privileges::DELETE];
         let one_of = match self.purpose {
-            ScanPurpose::Modify if self.views.is_empty() => self.target_privileges,
-            ScanPurpose::Modify => ANY_DML,
+            ScanPurpose::Modify => self.target_privileges,
             ScanPurpose::Read | ScanPurpose::Lock => &[Privileges::SELECT],
         };
         let (db, table) = self.resolve_table(&factor.name, one_of)?;
@@ -143,15 +140,19 @@ impl Binder<'_> {
         let mut scope = Scope::default();
         let scope_columns = scan.schema.columns.iter().zip(&scan.offsets).filter_map(|(column, offset)| {
             let info = table.columns.get(*offset).filter(|info| info.state.is_public() && !info.hidden)?;
-            Some((column.clone(), !info.invisible))
+            Some((*offset, (column, !info.invisible)))
         });
-        scope.add_table(&db, alias, scope_columns)?;
+        let columns = scope_columns.clone().map(|(_, (column, visible))| (column.clone(), visible));
+        scope.add_table(&db, alias, columns)?;
+        self.uses.track(&mut scope, scan.reference, scope_columns.map(|(offset, _)| offset));
         Ok(BoundFrom { plan: LogicalPlan::Scan(scan), scope })
     }
 
-    /// Resolves a table name to its database name and table; fails with error 1046, 1049 or 1146. To avoid
-    /// revealing whether the table exists, it first checks that the account has one of the privileges in
-    /// `one_of` (1142).
+    /// Resolves a table name to its database name and table; fails with error 1046, 1049 or 1146. Inside a
+    /// view, names never refer to temporary tables.
+    ///
+    /// An account that has none of the privileges in `one_of` gets error 1142 at once, so that binding errors
+    /// reveal nothing about the table. This does not authorize the statement: `Plan::uses` lists what it needs.
     pub(crate) fn resolve_table(
         &self,
         name: &ast::ObjectName,
@@ -161,27 +162,32 @@ impl Binder<'_> {
             Some(schema) => schema.as_str(),
             None => self.ctx.statement.current_database()?,
         };
-        let access = self.access();
-        let check = |required: &Privileges| access.check_table(*required, db, &name.name);
-        if let Some(first) = one_of.first()
-            && !one_of.iter().any(|required| check(required).is_ok())
-        {
-            check(first)?;
-        }
         let infoschema = &self.ctx.statement.schema;
+        let in_view = !self.views.is_empty();
+        let table =
+            if in_view { infoschema.permanent(db, &name.name) } else { infoschema.table(db, &name.name) };
+        if let Some(first) = one_of.first()
+            && !in_view
+            && table.is_none_or(|table| needs_privileges(db, table))
+        {
+            let access = self.ctx.statement.environment.access();
+            let check = |required: &Privileges| access.check_table(*required, db, &name.name);
+            if !one_of.iter().any(|required| check(required).is_ok()) {
+                check(first)?;
+            }
+        }
         let entry = infoschema.database(db).ok_or_else(|| match name.schema {
             Some(_) => Error::BadDb { db: db.to_owned() },
             None => Error::NoSuchTable { db: db.to_owned(), table: name.name.clone() },
         })?;
-        let table = infoschema
-            .table(db, &name.name)
+        let table = table
             .filter(|table| self.redefined_view != Some(table.id))
             .ok_or_else(|| Error::NoSuchTable { db: db.to_owned(), table: name.name.clone() })?;
         Ok((entry.info.name.clone(), Arc::clone(table)))
     }
 
     /// Creates a scan of all readable columns.
-    pub(crate) fn scan_table(&mut self, db: &str, table: &Arc<TableInfo>, alias: &str) -> LogicalScan {
+    fn scan_table(&mut self, db: &str, table: &Arc<TableInfo>, alias: &str) -> LogicalScan {
         let offsets: Vec<usize> = table.read_columns().map(|(offset, _)| offset).collect();
         let columns: Vec<OutputColumn> =
             offsets.iter().map(|&offset| self.table_column(db, table, alias, offset)).collect();
@@ -202,7 +208,7 @@ impl Binder<'_> {
             limit: None,
             join_method: None,
             stats: self.ctx.statement.table_statistics(table),
-            definer: self.definer.clone(),
+            reference: self.uses.add(db, table),
         }
     }
 

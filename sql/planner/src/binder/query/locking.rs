@@ -2,64 +2,59 @@
 //! plan.
 
 use super::with_limit;
+use crate::binder::Binder;
 use crate::binder::scope::names_equal;
 use crate::plan::exprs::children_mut;
 use crate::plan::logical::{LimitClause, LockClause, LockWaitPolicy, LockedTable, LogicalPlan, LogicalScan};
 use crate::plan::schema::ColumnId;
-use rutile_catalog::privilege::{Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
-/// Marks the scans of a FROM clause that `FOR UPDATE [OF …]` applies to. `keys` are the row key columns of
-/// all its tables.
-pub(crate) fn lock_scans(
-    plan: &mut LogicalPlan,
-    locking: &ast::Locking,
-    keys: &[ColumnId],
-    locks: &mut Vec<LockedTable>,
-    access: &SecurityContext,
-) -> Result<()> {
-    let clause = LockClause {
-        exclusive: locking.strength == ast::LockStrength::Update,
-        wait: match locking.wait {
-            ast::LockWaitOption::Wait => LockWaitPolicy::Default,
-            ast::LockWaitOption::NoWait => LockWaitPolicy::NoWait,
-            ast::LockWaitOption::SkipLocked => LockWaitPolicy::SkipLocked,
-        },
-    };
-    let mut resolved = vec![false; locking.of.len()];
-    let mut locked_twice = None;
-    let lock_privileges = Privileges::UPDATE.or(Privileges::DELETE).or(Privileges::LOCK_TABLES);
-    let may_lock = |scan: &LogicalScan| {
-        scan.definer.is_some() || access.has_any_on_table(lock_privileges, &scan.db, &scan.table.name)
-    };
-    let mut denied = None;
-    for_each_scan(plan, keys, &mut |scan, key| {
-        let named = locking.of.iter().position(|name| names_equal(&name.name, &scan.alias));
-        if let Some(named) = named {
-            resolved[named] = true;
-        }
-        if locking.of.is_empty() || named.is_some() {
-            if clause.exclusive && denied.is_none() && !may_lock(scan) {
-                denied = Some(access.denied_command("SELECT with locking clause", &scan.table.name));
+impl Binder<'_> {
+    /// Marks the scans of a FROM clause that `FOR UPDATE [OF …]` applies to. `keys` are the row key columns of
+    /// all its tables.
+    pub(crate) fn lock_scans(
+        &mut self,
+        plan: &mut LogicalPlan,
+        locking: &ast::Locking,
+        keys: &[ColumnId],
+        locks: &mut Vec<LockedTable>,
+    ) -> Result<()> {
+        let clause = LockClause {
+            exclusive: locking.strength == ast::LockStrength::Update,
+            wait: match locking.wait {
+                ast::LockWaitOption::Wait => LockWaitPolicy::Default,
+                ast::LockWaitOption::NoWait => LockWaitPolicy::NoWait,
+                ast::LockWaitOption::SkipLocked => LockWaitPolicy::SkipLocked,
+            },
+        };
+        let mut resolved = vec![false; locking.of.len()];
+        let mut locked_twice = None;
+        for_each_scan(plan, keys, &mut |scan, key| {
+            let named = locking.of.iter().position(|name| names_equal(&name.name, &scan.alias));
+            if let Some(named) = named {
+                resolved[named] = true;
             }
-            scan.lock = Some(clause);
-            scan.current = true;
-            if locks.iter().any(|lock| lock.key == key) {
-                locked_twice = Some(scan.alias.clone());
+            if locking.of.is_empty() || named.is_some() {
+                self.properties.locks_rows = true;
+                if clause.exclusive {
+                    self.uses.record_exclusive_lock(scan.reference);
+                }
+                scan.lock = Some(clause);
+                scan.current = true;
+                if locks.iter().any(|lock| lock.key == key) {
+                    locked_twice = Some(scan.alias.clone());
+                }
+                locks.push(LockedTable { key, clause });
             }
-            locks.push(LockedTable { key, clause });
+        });
+        if let Some(table) = locked_twice {
+            return Err(Error::DuplicateTableLock { table });
         }
-    });
-    if let Some(table) = locked_twice {
-        return Err(Error::DuplicateTableLock { table });
-    }
-    if let Some(denied) = denied {
-        return Err(denied);
-    }
-    match resolved.iter().position(|found| !found) {
-        Some(missing) => Err(Error::UnresolvedTableLock { table: locking.of[missing].name.clone() }),
-        None => Ok(()),
+        match resolved.iter().position(|found| !found) {
+            Some(missing) => Err(Error::UnresolvedTableLock { table: locking.of[missing].name.clone() }),
+            None => Ok(()),
+        }
     }
 }
 

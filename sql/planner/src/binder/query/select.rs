@@ -15,7 +15,6 @@ use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, with_filter};
 use crate::plan::exprs::same_expr;
 use crate::plan::logical::{BoundAggregateCall, LimitClause, LockedTable, LogicalPlan, SortKey};
 use crate::plan::schema::{OutputColumn, Schema};
-use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
@@ -82,8 +81,7 @@ impl Binder<'_> {
         let mut plan = crate::binder::hints::apply(from.plan, select, &self.ctx.statement.eval.warnings);
         let mut locks = Vec::new();
         for lock in clauses {
-            let access = self.access();
-            locking::lock_scans(&mut plan, lock, &keys, &mut locks, &access)?;
+            self.lock_scans(&mut plan, lock, &keys, &mut locks)?;
         }
         let chain = Rc::new(ScopeChain::new(from.scope, outer.cloned()));
         if let Some(condition) = &select.where_ {
@@ -141,7 +139,9 @@ impl Binder<'_> {
         {
             let mut names = ExprScope::new(chain, Clause::FieldList).with_aggregates(&mut aggregates);
             for item in &select.items {
+                let position = self.uses.position();
                 self.bind_item(item, &mut names, &mut items)?;
+                self.uses.end_select_item(select, position);
             }
             self.bind_unused_windows(&select.windows, &mut names)?;
             applies.append(&mut names.applies);
@@ -203,7 +203,10 @@ impl Binder<'_> {
                     return Err(Error::NoTablesUsed);
                 }
                 let expanded = scope.columns.iter().filter(|c| c.visible && !c.coalesced);
-                self.check_wildcard_access(expanded.clone().map(|c| &c.column))?;
+                expanded
+                    .clone()
+                    .flat_map(|c| &c.source)
+                    .for_each(|source| self.uses.read_by_wildcard(source));
                 self.record_wildcard(item, expanded.clone().map(|c| &c.column));
                 items.extend(expanded.map(|c| column_item(&c.column)));
             }
@@ -218,7 +221,10 @@ impl Binder<'_> {
                 });
                 let mut table_columns: Vec<_> = table_columns.collect();
                 table_columns.sort_by_key(|c| c.position);
-                self.check_wildcard_access(table_columns.iter().map(|c| &c.column))?;
+                table_columns
+                    .iter()
+                    .flat_map(|c| &c.source)
+                    .for_each(|source| self.uses.read_by_wildcard(source));
                 self.record_wildcard(item, table_columns.iter().map(|c| &c.column));
                 items.extend(table_columns.into_iter().map(|c| column_item(&c.column)));
             }
@@ -243,23 +249,6 @@ impl Binder<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Checks privileges for `*`. Access to the table is denied if the account cannot read one of its
-    /// columns.
-    fn check_wildcard_access<'c>(&self, columns: impl IntoIterator<Item = &'c OutputColumn>) -> Result<()> {
-        let access = self.access();
-        if access.has_global(Privileges::SELECT) {
-            return Ok(());
-        }
-        let is_denied = |column: &&OutputColumn| {
-            let on_column = access.on_column(&column.db, &column.org_table, &column.org_name);
-            !column.db.is_empty() && !on_column.has(Privileges::SELECT)
-        };
-        match columns.into_iter().find(is_denied) {
-            Some(column) => Err(access.denied(Privileges::SELECT, &column.org_table)),
-            None => Ok(()),
-        }
     }
 
     fn bind_group_by(

@@ -75,7 +75,7 @@ fn statement_plans(statement: &mut LogicalStatement) -> Vec<&mut LogicalPlan> {
         LogicalStatement::Query(plan) => vec![plan],
         LogicalStatement::Insert(insert) => match &mut insert.source {
             InsertSource::Query(plan) => vec![&mut **plan],
-            InsertSource::Values(_) => Vec::new(),
+            InsertSource::Values(_) | InsertSource::File(_) => Vec::new(),
         },
         LogicalStatement::Update(update) => vec![&mut update.reader],
         LogicalStatement::Delete(delete) => vec![&mut delete.reader],

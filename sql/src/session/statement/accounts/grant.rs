@@ -206,7 +206,7 @@ impl Session {
 
     /// Checks that the current account holds the privileges and GRANT OPTION.
     fn check_grantor(&self, privileges: &PrivilegeList, scope: &GrantScope) -> Result<()> {
-        let access = self.state.access();
+        let access = self.frame.state.access();
         let required = privileges.total().or(Privileges::GRANT);
         match scope {
             GrantScope::Server => {
@@ -216,7 +216,7 @@ impl Session {
                 }
                 match privileges.only_dynamic || access.has_global(required) {
                     true => Ok(()),
-                    false => Err(self.access_denied_error()),
+                    false => Err(self.frame.state.access_denied_error()),
                 }
             }
             GrantScope::Database(pattern) => access.check_database(required, pattern),
@@ -236,7 +236,7 @@ impl Session {
             self.check_grant_as(user, roles.as_ref(), &scope)?;
         }
         let scope = resolve_table(scope, &privileges, &self.instance.catalog.snapshot())?;
-        let (to, grantor) = (self.resolve_accounts(&grant.to), self.state.access());
+        let (to, grantor) = (self.resolve_accounts(&grant.to), self.frame.state.access());
         let change = |accounts: &mut AccountSet| {
             for name in &to {
                 let unknown = || Error::CantCreateUserWithGrant;
@@ -278,7 +278,7 @@ impl Session {
         let mut warnings = Vec::new();
         let target = match &revoke.level {
             None => {
-                self.state.access().check_global("CREATE USER")?;
+                self.frame.state.access().check_global("CREATE USER")?;
                 None
             }
             Some(level) => {

@@ -63,7 +63,7 @@ impl Session {
         if self.schema().temporary("mysql", "user").is_none() {
             return Ok(());
         }
-        let access = self.state.access();
+        let access = self.frame.state.access();
         access.check_global("SUPER")?;
         access.check_global("CREATE USER")?;
         let mut imported: BTreeMap<AccountName, Account> = BTreeMap::new();

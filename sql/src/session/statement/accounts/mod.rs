@@ -20,7 +20,7 @@ impl Session {
     /// Resolves an account reference, including `CURRENT_USER`.
     fn resolve_account(&self, account: &ast::AccountRef) -> AccountName {
         match account.current {
-            true => self.state.account.read().clone(),
+            true => self.frame.state.account.read().clone(),
             false => AccountName::new(&account.user, &account.host),
         }
     }
@@ -30,7 +30,7 @@ impl Session {
     }
 
     fn push_warning(&self, level: WarningLevel, code: u16, message: String) {
-        self.warnings.push(level, code, message);
+        self.frame.warnings.push(level, code, message);
     }
 
     /// Runs an account management statement.
@@ -61,8 +61,8 @@ impl Session {
     }
 
     /// Runs `KILL [QUERY | CONNECTION] id`.
-    pub(crate) fn kill(&mut self, kill: &Kill, ctx: &StatementContext) -> Result<()> {
-        let (datum, ty) = self.eval_constant(&kill.id, ctx)?;
+    pub(crate) async fn kill(&mut self, kill: &Kill, ctx: &StatementContext) -> Result<()> {
+        let (datum, ty) = self.evaluate_one(&kill.id, ctx).await?;
         let id = rutile_expr::convert::to_i64(&ctx.eval, &datum, &ty)? as u64;
         self.kill_connection(id, kill.query)
     }
@@ -75,7 +75,7 @@ impl Session {
     /// `QueryInterrupted` if the session kills itself.
     pub fn kill_connection(&mut self, id: u64, query_only: bool) -> Result<()> {
         let target = self.instance.connection(id).ok_or(Error::NoSuchThread { id })?;
-        let access = self.state.access();
+        let access = self.frame.state.access();
         if target.user() != access.account.user && access.check_global("SUPER or CONNECTION_ADMIN").is_err() {
             return Err(Error::KillDenied { id });
         }

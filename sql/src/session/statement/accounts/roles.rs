@@ -30,7 +30,7 @@ fn not_granted(role: &AccountName, to: &AccountName) -> Error {
 impl Session {
     /// `CREATE ROLE`
     pub(super) async fn create_roles(&self, if_not_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        self.state.access().check_global("CREATE USER, CREATE ROLE")?;
+        self.frame.state.access().check_global("CREATE USER, CREATE ROLE")?;
         let names = self.resolve_accounts(roles);
         super::users::check_lengths(&names)?;
         let mut existing = Vec::new();
@@ -57,7 +57,7 @@ impl Session {
 
     /// `DROP ROLE`
     pub(super) async fn drop_roles(&self, if_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        self.state.access().check_global("CREATE USER, DROP ROLE")?;
+        self.frame.state.access().check_global("CREATE USER, DROP ROLE")?;
         self.drop_accounts("DROP ROLE", if_exists, self.resolve_accounts(roles)).await
     }
 
@@ -65,12 +65,12 @@ impl Session {
     /// ROLE_ADMIN.
     fn check_role_admin(&self, roles: &[AccountName]) -> Result<()> {
         let snapshot = self.instance.catalog.snapshot();
-        let account = snapshot.accounts().get(&self.state.account.read());
+        let account = snapshot.accounts().get(&self.frame.state.account.read());
         let has_admin_option =
             |role: &AccountName| account.is_some_and(|account| account.roles.get(role) == Some(&true));
         match roles.iter().all(has_admin_option) {
             true => Ok(()),
-            false => self.state.access().check_global("WITH ADMIN, ROLE_ADMIN, SUPER"),
+            false => self.frame.state.access().check_global("WITH ADMIN, ROLE_ADMIN, SUPER"),
         }
     }
 
@@ -112,7 +112,7 @@ impl Session {
     ) -> Result<()> {
         let (roles, from) = (self.resolve_accounts(roles), self.resolve_accounts(from));
         self.check_role_admin(&roles)?;
-        let mandatory = self.state.mandatory_roles();
+        let mandatory = self.frame.state.mandatory_roles();
         if let Some(role) = roles.iter().find(|role| mandatory.contains(role)) {
             return Err(mandatory_role_error(role));
         }
@@ -148,12 +148,12 @@ impl Session {
 
     /// `SET ROLE`
     pub(super) fn set_role(&mut self, set: &SetRole) -> Result<()> {
-        let name = self.state.account.read().clone();
+        let name = self.frame.state.account.read().clone();
         let snapshot = self.instance.catalog.snapshot();
         let account = snapshot.accounts().get(&name);
         let defaults = account.map(|account| account.default_roles.clone()).unwrap_or_default();
         let roles = self.select_roles(set, &name, account, defaults)?;
-        self.state.set_roles(roles);
+        self.frame.state.set_roles(roles);
         self.refresh_connection_info();
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Session {
     ) -> Result<BTreeSet<AccountName>> {
         let mut granted: BTreeSet<AccountName> =
             account.into_iter().flat_map(|account| account.roles.keys().cloned()).collect();
-        granted.extend(self.state.mandatory_roles());
+        granted.extend(self.frame.state.mandatory_roles());
         Ok(match set {
             SetRole::Default => defaults,
             SetRole::None => BTreeSet::new(),
@@ -194,9 +194,9 @@ impl Session {
 
     /// Sets default roles, also for ALTER USER. Changing one's own default roles needs no privilege.
     pub(super) async fn change_default_roles(&self, roles: &SetRole, users: Vec<AccountName>) -> Result<()> {
-        let current_user = self.state.account.read().clone();
+        let current_user = self.frame.state.account.read().clone();
         if users.iter().any(|user| *user != current_user) {
-            self.state.access().check_global("CREATE USER")?;
+            self.frame.state.access().check_global("CREATE USER")?;
         }
         let change = |accounts: &mut AccountSet| {
             for name in &users {

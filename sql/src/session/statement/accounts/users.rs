@@ -63,7 +63,7 @@ struct GeneratedPassword {
 impl Session {
     /// `CREATE USER`
     pub(super) async fn create_users(&mut self, create: &CreateUser) -> Result<QueryResult> {
-        self.state.access().check_global("CREATE USER")?;
+        self.frame.state.access().check_global("CREATE USER")?;
         let names: Vec<_> = create.users.iter().map(|(account, _)| self.resolve_account(account)).collect();
         check_lengths(&names)?;
         let options = apply_account_options(AccountOptions::default(), create)?;
@@ -116,7 +116,7 @@ impl Session {
             self.change_default_roles(roles, names).await?;
             return Ok(QueryResult::Ok(self.ok()));
         }
-        let current_user = self.state.account.read().clone();
+        let current_user = self.frame.state.account.read().clone();
         let only_password =
             *alter == CreateUser { users: alter.users.clone(), ..without_account_options(alter) };
         let sets_auth = |(_, option): &(ast::AccountRef, AuthOption)| *option != AuthOption::default();
@@ -124,7 +124,7 @@ impl Session {
             || names.iter().any(|name| *name != current_user)
             || !alter.users.iter().all(sets_auth)
         {
-            self.state.access().check_global("CREATE USER")?;
+            self.frame.state.access().check_global("CREATE USER")?;
         }
         let (mut missing, mut generated) = (Vec::new(), Vec::new());
         let policy = self.password_policy();
@@ -159,7 +159,7 @@ impl Session {
 
     /// `DROP USER`
     pub(super) async fn drop_users(&mut self, if_exists: bool, users: &[ast::AccountRef]) -> Result<()> {
-        self.state.access().check_global("CREATE USER")?;
+        self.frame.state.access().check_global("CREATE USER")?;
         self.drop_accounts("DROP USER", if_exists, self.resolve_accounts(users)).await
     }
 
@@ -170,7 +170,7 @@ impl Session {
         if_exists: bool,
         names: Vec<AccountName>,
     ) -> Result<()> {
-        let mandatory = self.state.mandatory_roles();
+        let mandatory = self.frame.state.mandatory_roles();
         if let Some(role) = names.iter().find(|name| mandatory.contains(name)) {
             return Err(super::roles::mandatory_role_error(role));
         }
@@ -211,7 +211,7 @@ impl Session {
             schema.all_tables().filter_map(|(_, table)| table.view.as_ref().map(|view| &view.definer));
         let definers: Vec<_> = definers.map(|(user, host)| AccountName::new(user, host)).collect();
         for name in names.iter().filter(|name| definers.contains(name)) {
-            if self.state.access().check_global("ALLOW_NONEXISTENT_DEFINER").is_err() {
+            if self.frame.state.access().check_global("ALLOW_NONEXISTENT_DEFINER").is_err() {
                 return Err(Error::CannotUserReferencedAsDefiner { operation, user: name.to_string() });
             }
             let warning = Error::UserReferencedAsDefiner { user: name.to_string() };
@@ -222,7 +222,7 @@ impl Session {
 
     /// `RENAME USER`
     pub(super) async fn rename_users(&mut self, pairs: &[(ast::AccountRef, ast::AccountRef)]) -> Result<()> {
-        self.state.access().check_global("CREATE USER")?;
+        self.frame.state.access().check_global("CREATE USER")?;
         let pairs: Vec<_> =
             pairs.iter().map(|(from, to)| (self.resolve_account(from), self.resolve_account(to))).collect();
         check_lengths(&pairs.iter().map(|(_, to)| to.clone()).collect::<Vec<_>>())?;
@@ -247,7 +247,7 @@ impl Session {
 
     /// `SET PASSWORD`
     pub(super) async fn set_password(&mut self, set: &SetPassword) -> Result<QueryResult> {
-        let access = self.state.access();
+        let access = self.frame.state.access();
         let name =
             set.user.as_ref().map_or_else(|| access.account.clone(), |user| self.resolve_account(user));
         let is_current_user = name == access.account;
@@ -275,7 +275,7 @@ impl Session {
     }
 
     fn password_policy(&self) -> PasswordPolicy {
-        let value = |name| self.state.value(None, name);
+        let value = |name| self.frame.state.value(None, name);
         let number = |name| value(name).map_or(0, |value| value.as_u64());
         PasswordPolicy {
             require_current: value("password_require_current").is_ok_and(|value| value.is_on()),

@@ -85,6 +85,18 @@ impl SessionState {
         access
     }
 
+    /// Returns error 1045 (access denied) for the current, already authenticated account.
+    pub fn access_denied_error(&self) -> Error {
+        let account = self.account.read();
+        let schema = self.instance.catalog.snapshot();
+        let has_password = schema.accounts().get(&account).is_some_and(|stored| !stored.auth.is_empty());
+        Error::AccessDenied {
+            user: account.user.clone(),
+            host: account.host.clone(),
+            using_password: if has_password { "YES" } else { "NO" },
+        }
+    }
+
     /// Returns the value of `CURRENT_ROLE()`.
     pub fn current_role(&self) -> String {
         let roles = self.roles.read();

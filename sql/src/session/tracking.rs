@@ -1,21 +1,11 @@
 //! Session state tracking: reports the transaction state and other session changes to the client in OK
 //! packets.
 
-use super::OpenTransaction;
 use crate::session::{Session, StateChange};
+use crate::transaction::{OpenTransaction, TransactionActivity};
 use crate::variables::TrackTransaction;
 use rutile_parser::ast::Begin;
 use rutile_planner::context::IsolationLevel;
-use rutile_planner::plan::{Plan, TableAction};
-
-/// The kinds of work that a transaction has done so far.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct TransactionActivity {
-    pub read: bool,
-    pub wrote: bool,
-    /// A result set was sent.
-    pub sent_result_set: bool,
-}
 
 /// The session state that was last reported to the client.
 #[derive(Default)]
@@ -44,9 +34,9 @@ impl Session {
         }
         self.tracker.state = Some(state);
         if settings.track_transaction == TrackTransaction::Characteristics {
-            let text = match &self.open_txn {
+            let text = match &self.txn.open {
                 Some(open) => open.characteristics().to_owned(),
-                None => next_transaction(self.next_transaction),
+                None => next_transaction(self.txn.next),
             };
             if self.tracker.characteristics != text {
                 self.state_changes.push(StateChange::Characteristics(text.clone()));
@@ -59,7 +49,7 @@ impl Session {
     /// transactional read, non-transactional write, transactional write, unsafe statement, result set sent,
     /// locked tables. An unset position is `_`.
     fn transaction_state(&self) -> String {
-        let open = self.open_txn.as_ref().filter(|open| open.is_visible());
+        let open = self.txn.open.as_ref().filter(|open| open.is_visible());
         let activity = open.map_or_else(TransactionActivity::default, |open| open.activity);
         let kind = match open {
             Some(open) if open.is_explicit() => 'T',
@@ -70,20 +60,8 @@ impl Session {
         let read = letter(activity.read, 'R');
         let wrote = letter(activity.wrote, 'W');
         let result_set = letter(activity.sent_result_set, 'S');
-        let locked = letter(self.locked_tables.is_some(), 'L');
+        let locked = letter(self.txn.locked_tables.is_some(), 'L');
         [kind, '_', read, '_', wrote, '_', result_set, locked].iter().collect()
-    }
-}
-
-impl TransactionActivity {
-    /// Records the reads and writes of a plan.
-    pub fn add(&mut self, plan: &Plan) {
-        for used in &plan.uses {
-            match used.action {
-                TableAction::Select => self.read = true,
-                TableAction::Insert | TableAction::Update | TableAction::Delete => self.wrote = true,
-            }
-        }
     }
 }
 

@@ -13,16 +13,17 @@ use parking_lot::Mutex;
 use rutile_client::TxnMode;
 use tokio_util::sync::CancellationToken;
 
+use super::planning::plan_without_stalling;
+use super::{Frame, Runner, StatementRequest};
 use crate::instance::Counters;
 use crate::plan_cache::baseline::Baseline;
 use crate::plan_cache::baseline::BaselineStatus;
 use crate::plan_cache::baseline::SharedBaseline;
-use crate::session::execution::plan_without_stalling;
-use crate::session::{Session, StatementRequest};
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::statistics::StatsSnapshot;
 use rutile_error::Result;
 use rutile_monitor::Execution;
+use rutile_parser::Digest;
 use rutile_parser::ast::Statement;
 use rutile_planner::context::{Output, ResultRows, StatementContext, StatementTxn};
 use rutile_planner::plan::explain::{ExplainNode, describe};
@@ -40,22 +41,22 @@ pub(crate) struct PlanVerification {
     request: StatementRequest,
 }
 
-impl Session {
+impl Runner<'_> {
     /// Plans a statement with the statistics of its baseline.
-    pub(crate) fn plan_with_baseline(
+    pub(super) fn plan_with_baseline(
         &mut self,
         statement: &Statement,
-        (request, text): (&StatementRequest, &[u8]),
-        params: usize,
+        request: &StatementRequest,
         ctx: &StatementContext,
     ) -> Result<Plan> {
+        let (text, params) = (&request.text[..], request.params.len());
         let explain_offset = match statement {
             Statement::Explain(explain) => Some(explain.statement_offset),
-            Statement::Query(_) if self.settings().plan_baselines => None,
+            Statement::Query(_) if self.frame.settings().plan_baselines => None,
             _ => return plan_without_stalling(statement, text, params, ctx),
         };
         let query_text = text.get(explain_offset.unwrap_or(0)..).unwrap_or_default();
-        if !self.settings().plan_baselines || has_side_effects(query_text) {
+        if !self.frame.settings().plan_baselines {
             return plan_without_stalling(statement, text, params, ctx);
         }
         let plan_with = |basis: &StatsSnapshot| {
@@ -65,8 +66,9 @@ impl Session {
             plan
         };
         let generation = ctx.statistics.generation();
-        let key = (self.database.clone(), self.digest_of(query_text));
-        let baselines = &self.instance.baselines.by_digest;
+        let key = (self.frame.database.clone(), self.digest_of(query_text));
+        let instance = Arc::clone(self.frame.instance());
+        let baselines = &instance.baselines.by_digest;
         let existing = baselines.get(&key);
         let pinned = existing.as_ref().and_then(|baseline| baseline.lock().pinned_basis(generation));
         if let Some(basis) = pinned {
@@ -96,7 +98,7 @@ impl Session {
                 guard.status = BaselineStatus::Verifying;
                 let request =
                     StatementRequest { params: request.params.clone(), ..StatementRequest::default() };
-                self.pending_verification = Some(PlanVerification {
+                self.frame.statement.verification = Some(PlanVerification {
                     plan: Arc::new(new_plan),
                     baseline: Arc::clone(&baseline),
                     request,
@@ -113,6 +115,22 @@ impl Session {
         Ok(Plan { cacheable: false, ..baseline_plan })
     }
 
+    /// Returns the digest of `text`. Reuses the running statement's digest if the text is the same.
+    fn digest_of(&mut self, text: &[u8]) -> [u8; 32] {
+        let options = self.frame.settings().parse;
+        let Frame { statement, state, database, .. } = &mut *self.frame;
+        if statement.text == text {
+            let statements = &state.instance.statements;
+            let summary = statement
+                .summary
+                .get_or_insert_with(|| statements.summary(text, options, database.as_deref()));
+            if let Some((hash, _)) = &summary.digest {
+                return *hash;
+            }
+        }
+        Digest::new(text, options).hash()
+    }
+
     /// Runs the new plan in the background after the statement ran with the accepted plan. The run is limited
     /// to the time that the statement took.
     pub(crate) fn spawn_plan_verification(&mut self, verification: PlanVerification, execution: &Execution) {
@@ -121,18 +139,18 @@ impl Session {
             shared_baseline.lock().status = BaselineStatus::Pending(0);
             return;
         }
-        let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
-        let mut ctx = self.context(txn, &request, false, CancellationToken::new());
+        let txn = StatementTxn::autocommit(self.frame.client.clone(), TxnMode::Optimistic, true);
+        let mut ctx = self.frame.context(self.txn, txn, &request, false, CancellationToken::new());
         if let Some(eval) = Arc::get_mut(&mut ctx.eval) {
             // The run has no effects that the session can see.
             (eval.warnings, eval.killed, eval.stage) = (Arc::default(), Arc::default(), Arc::default());
         }
-        let txn_schema = self.instance.catalog.begin_transaction(self.connection.id);
+        let txn_schema = self.frame.instance().catalog.begin_transaction(self.frame.state.connection.id);
         txn_schema.touch(plan.tables());
         ctx.hold_metadata_locks(txn_schema);
         let ctx = Arc::new(ctx);
         let basis = ctx.statistics.snapshot(plan.tables());
-        let instance = Arc::clone(&self.instance);
+        let instance = Arc::clone(self.frame.instance());
         let limit = execution.elapsed.max(VERIFICATION_TIMEOUT_MIN);
         tokio::spawn(async move {
             let result = tokio::time::timeout(limit, run(&plan, &ctx)).await;
@@ -164,23 +182,15 @@ async fn run(plan: &Plan, ctx: &Arc<StatementContext>) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether statistics can affect the plan: it is a read-only query with a choice of indexes or join
-/// orders.
+/// Returns whether statistics can affect the plan: it is a query without side effects that has a choice of
+/// indexes or join orders.
 fn depends_on_statistics(plan: &Plan) -> bool {
     let is_base_table = |table: &Arc<TableInfo>| table.kind == TableKind::Base && !table.id.is_temporary();
     matches!(plan.body, PlanBody::Query(_))
-        && !plan.locks
+        && !plan.properties.has_side_effects()
         && !plan.from_binding
         && plan.tables().all(is_base_table)
         && (plan.tables().nth(1).is_some() || plan.tables().any(|table| !table.indexes.is_empty()))
-}
-
-/// Returns whether running the query again could have side effects: locks, sleeps or variables.
-fn has_side_effects(text: &[u8]) -> bool {
-    let markers: [&[u8]; 5] = [b"sleep", b"benchmark", b"_lock", b"last_insert_id", b"@"];
-    let occurs_in_text =
-        |word: &&[u8]| text.windows(word.len()).any(|window| window.eq_ignore_ascii_case(word));
-    markers.iter().any(occurs_in_text)
 }
 
 /// Returns the plan's operator tree as text, without estimates.

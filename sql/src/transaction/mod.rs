@@ -1,8 +1,7 @@
-//! The session's open transaction: BEGIN, COMMIT, ROLLBACK, savepoints, and the view that each statement gets
-//! of it.
+//! A session's transaction state: the open transaction with its savepoints, the view that each statement gets
+//! of it, and the locks of LOCK TABLES.
 
-pub(crate) mod stale_read;
-pub mod tracking;
+pub(crate) mod locked_tables;
 
 use std::sync::Arc;
 
@@ -12,15 +11,87 @@ use rutile_expr::EvalContext;
 use rutile_expr::{MemoryBudget, MemoryTracker, Reservation};
 use tokio::sync::OnceCell;
 
-use self::tracking::TransactionActivity;
+use self::locked_tables::LockedTables;
+use crate::variables::SessionSettings;
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::TransactionSchema;
-use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
+use rutile_catalog::model::{InfoSchema, LockHolder, TableInfo, TableKind};
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::statistics::TableDelta;
 use rutile_error::{Error, Result};
 use rutile_executor::writer::duplicate_key_error;
 use rutile_planner::context::{IsolationLevel, StatementTxn};
+use rutile_planner::plan::Plan;
+
+/// The transactional state of a session, which all of its frames share.
+#[derive(Default)]
+pub struct TransactionState {
+    /// The transaction that BEGIN, or a statement with autocommit off, has opened.
+    pub open: Option<OpenTransaction>,
+    /// Isolation level and READ ONLY mode for the next transaction only, from SET TRANSACTION without a
+    /// scope.
+    pub next: (Option<IsolationLevel>, Option<bool>),
+    /// The locks of LOCK TABLES or FLUSH TABLES WITH READ LOCK.
+    pub locked_tables: Option<LockedTables>,
+    /// The result of a commit is unknown. The connection must be closed, so that the client does not assume a
+    /// rollback.
+    pub is_undetermined: bool,
+}
+
+impl TransactionState {
+    /// Opens a transaction if autocommit is off and none is open.
+    pub fn open_implicitly(&mut self, settings: &SessionSettings) {
+        if self.open.is_none() && !settings.autocommit {
+            let (isolation, read_only) = std::mem::take(&mut self.next);
+            let isolation = isolation.unwrap_or(settings.isolation);
+            let read_only = read_only.unwrap_or(settings.read_only);
+            let open = OpenTransaction::new(settings.optimistic, isolation, read_only, false);
+            self.open = Some(open.read_from(settings.read_from));
+        }
+    }
+
+    /// Returns the transaction for planning, or for a statement that has no plan.
+    pub fn for_metadata(&self, client: &Client) -> StatementTxn {
+        match &self.open {
+            Some(open) => open.statement(client, false),
+            None => StatementTxn::autocommit(client.clone(), TxnMode::Optimistic, false),
+        }
+    }
+
+    /// Returns the id under which the session holds its table locks.
+    pub fn lock_holder(&self) -> Option<LockHolder> {
+        self.locked_tables.as_ref().map(|locked| locked.holder)
+    }
+
+    /// Rolls back the open transaction, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the KV transaction cannot be rolled back.
+    pub async fn rollback(&mut self) -> Result<()> {
+        match self.open.take() {
+            Some(open) => open.rollback().await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// The kinds of work that a transaction has done so far.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TransactionActivity {
+    pub read: bool,
+    pub wrote: bool,
+    /// A result set was sent.
+    pub sent_result_set: bool,
+}
+
+impl TransactionActivity {
+    /// Records the reads and writes of a plan.
+    pub fn add(&mut self, plan: &Plan) {
+        self.read |= plan.uses.iter().any(|used| !used.writes);
+        self.wrote |= plan.uses.iter().any(|used| used.writes);
+    }
+}
 
 /// A transaction that spans several statements.
 pub struct OpenTransaction {

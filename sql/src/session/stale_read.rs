@@ -15,10 +15,10 @@ fn invalid_as_of(reason: impl std::fmt::Display) -> Error {
 
 impl Session {
     /// Converts a datetime in the session's time zone to a timestamp.
-    pub(crate) fn timestamp_of(&self, expr: &Expr, ctx: &StatementContext) -> Result<Timestamp> {
+    pub(crate) async fn timestamp_of(&mut self, expr: &Expr, ctx: &StatementContext) -> Result<Timestamp> {
         // UNIX_TIMESTAMP handles time zones and parses datetime strings.
         let seconds = Function::call("UNIX_TIMESTAMP", vec![expr.clone()]);
-        let (datum, _) = self.eval_constant(&seconds, ctx)?;
+        let (datum, _) = self.evaluate_one(&seconds, ctx).await?;
         let millis = match &datum {
             Datum::Int(seconds) => u64::try_from(*seconds).unwrap_or(0) * 1000,
             Datum::UInt(seconds) => seconds * 1000,
@@ -35,12 +35,12 @@ impl Session {
     /// Returns the read timestamp for `AS OF TIMESTAMP`, given a datetime in the session's time zone. Fails
     /// if it is in the future or before the GC safe point.
     pub(crate) async fn stale_read_timestamp(
-        &self,
+        &mut self,
         expr: &Expr,
         ctx: &StatementContext,
     ) -> Result<Timestamp> {
-        let ts = self.timestamp_of(expr, ctx)?;
-        let client = &self.client;
+        let ts = self.timestamp_of(expr, ctx).await?;
+        let client = &self.frame.client;
         if ts > client.timestamp().await? {
             return Err(invalid_as_of("cannot set read timestamp to a future time"));
         }

@@ -7,7 +7,6 @@
 //! ranges. All other statements are planned with their literals every time.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rutile_client::TxnMode;
@@ -78,12 +77,12 @@ impl Session {
         }
         let normalized = normalize::parameterize(text, settings.parse)?;
         // The cache is shared, but temporary tables and session bindings are private to this session.
-        if !self.temporary.is_empty() || !self.state.bindings.read().entries.is_empty() {
+        if !self.frame.temporary.is_empty() || !self.frame.state.bindings.read().entries.is_empty() {
             return None;
         }
         let key = self.plan_cache_key(&normalized);
         let plan_cache = Arc::clone(&self.instance.plan_cache);
-        let schema_version = self.schema().version();
+        let schema_version = self.frame.schema(&self.txn).version();
         let statistics = self.instance.statistics.generation();
         let plan = match plan_cache.cache.get(key.as_slice()) {
             None => {
@@ -101,7 +100,7 @@ impl Session {
                 false
             }
             PlanCacheEntry::Ready(ready) => {
-                let (database, in_transaction) = (self.database.as_deref(), self.open_txn.is_some());
+                let (database, in_transaction) = (self.frame.database.as_deref(), self.txn.open.is_some());
                 ready.cached.key.matches_parts(
                     (schema_version, statistics),
                     database,
@@ -135,7 +134,7 @@ impl Session {
                 value => key.push(u8::from(matches!(value, Datum::Int(_)))),
             }
         }
-        key.push(2 + u8::from(self.open_txn.is_some()));
+        key.push(2 + u8::from(self.txn.open.is_some()));
         key.extend_from_slice(&settings.connection_collation.id().to_le_bytes());
         let parse = settings.parse;
         key.extend(
@@ -143,7 +142,7 @@ impl Session {
                 .map(u8::from),
         );
         key.push(u8::from(parse.ignore_space));
-        key.extend_from_slice(self.database.as_deref().unwrap_or_default().as_bytes());
+        key.extend_from_slice(self.frame.database.as_deref().unwrap_or_default().as_bytes());
         key
     }
 
@@ -165,39 +164,20 @@ impl Session {
         {
             return None;
         }
-        let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
+        let txn = StatementTxn::autocommit(self.frame.client.clone(), TxnMode::Optimistic, true);
         let text = Bytes::copy_from_slice(&normalized.text);
         let request =
             StatementRequest { text, params: normalized.values.clone(), ..StatementRequest::default() };
-        let ctx = self.context(txn, &request, false, CancellationToken::new());
-        let plan = Arc::new(super::plan(&parsed.statement, parsed.params, &ctx).ok()?);
+        let ctx = self.frame.context(&self.txn, txn, &request, false, CancellationToken::new());
+        let plan = Arc::new(crate::runner::planning::plan(&parsed.statement, parsed.params, &ctx).ok()?);
         if !plan.cacheable || !is_generic_plan(&plan) {
             return None;
         }
-        let cached = CachedPlan::new(&plan, &ctx, self.open_txn.is_some());
+        let cached = CachedPlan::new(&plan, &ctx, self.txn.open.is_some());
         let statements = &self.instance.statements;
-        let summary = statements.summary(&normalized.text, self.settings().parse, self.database.as_deref());
+        let summary =
+            statements.summary(&normalized.text, self.settings().parse, self.frame.database.as_deref());
         Some(ParameterizedPlan { statement: Arc::new(parsed.statement), cached, summary })
-    }
-
-    /// Returns the request's plan from the non-prepared plan cache, if it is still valid.
-    pub(crate) fn cached_non_prepared_plan(
-        &self,
-        request: &StatementRequest,
-        ctx: &rutile_planner::context::StatementContext,
-    ) -> Option<Arc<Plan>> {
-        let PlanCacheEntry::Ready(ready) = request.cache_entry.as_deref()? else { return None };
-        let is_valid = ready.cached.key.matches(ctx, self.open_txn.is_some())
-            && ready.cached.plan.accepts(&ctx.eval.params);
-        // Another account may have built the plan. If this one lacks privileges, replan so that the binder
-        // reports the error.
-        let is_valid = is_valid && self.check_plan(&ready.cached.plan).is_ok();
-        is_valid.then(|| Arc::clone(&ready.cached.plan))
-    }
-
-    /// Records a plan cache hit, which the next statement sees in `@@last_plan_from_cache`.
-    pub(crate) fn record_plan_cache_hit(&self) {
-        self.state.plan_from_cache.store(true, Ordering::Relaxed);
     }
 }
 

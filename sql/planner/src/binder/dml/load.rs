@@ -1,0 +1,93 @@
+//! Binding of LOAD DATA, which is an INSERT whose source is a file.
+
+use std::rc::Rc;
+
+use rutile_expr::types::{Charset, Collation, FieldType};
+
+use crate::binder::scope::{Clause, ScopeChain};
+use crate::binder::{Binder, ExprScope};
+use crate::plan::dml::{FieldTarget, InsertPlan, InsertSource, LoadSource};
+use crate::plan::logical::LogicalPlan;
+use crate::plan::schema::OutputColumn;
+use rutile_catalog::privilege::Privileges;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+impl Binder<'_> {
+    pub(crate) fn bind_load(&mut self, load: &ast::LoadData) -> Result<InsertPlan<LogicalPlan>> {
+        self.properties.accesses_files = !load.local;
+        let replace = load.on_conflict == ast::LoadConflict::Replace;
+        let required = if replace { Privileges::INSERT.or(Privileges::DELETE) } else { Privileges::INSERT };
+        let (mut listed, mut variables) = (Vec::new(), Vec::new());
+        for field in &load.columns {
+            match field {
+                ast::LoadTarget::Column(name) => listed.push(name.clone()),
+                ast::LoadTarget::UserVar(name) => variables.push(name.clone()),
+            }
+        }
+        let has_list = !load.columns.is_empty();
+        let target = self.insert_target(&load.table, has_list.then_some(&listed[..]), required, "LOAD")?;
+        let offset_of = |name: &String| {
+            target.offset(name).ok_or_else(|| Error::bad_field(name.clone(), Clause::FieldList.name()))
+        };
+        let field = |field: &ast::LoadTarget| match field {
+            ast::LoadTarget::Column(name) => offset_of(name).map(FieldTarget::Column),
+            ast::LoadTarget::UserVar(_) => Ok(FieldTarget::Variable),
+        };
+        let fields: Vec<FieldTarget> = match has_list {
+            true => load.columns.iter().map(field).collect::<Result<_>>()?,
+            false => target.default_columns().map(FieldTarget::Column).collect(),
+        };
+
+        let text_type = text_type(load)?;
+        let width = target.table.columns.len();
+        self.next_id = self.next_id.max(width + variables.len());
+        for (position, name) in variables.iter().enumerate() {
+            let column = OutputColumn::computed(width + position, name, text_type.clone());
+            self.load_variables.insert(name.to_lowercase(), column);
+        }
+        let chain = Rc::new(ScopeChain::new(self.target_scope(&target)?, None));
+        let mut names = ExprScope::new(&chain, Clause::FieldList);
+        names.single_row = true;
+        let mut set = Vec::with_capacity(load.assignments.len());
+        for ast::Assignment { column, value } in &load.assignments {
+            let offset = offset_of(&column.name)?;
+            let value = match value {
+                ast::Expr::Default(None) => self.default_constant(&target.table.columns[offset])?,
+                value => self.bind_expr(value, &mut names)?,
+            };
+            set.push((offset, value));
+        }
+        names.reject_applies("a correlated subquery in LOAD DATA … SET")?;
+
+        let assigned = set.iter().map(|(offset, _)| *offset);
+        let columns: Vec<usize> = fields.iter().filter_map(FieldTarget::column).chain(assigned).collect();
+        self.require_on_target(&target, columns.iter().copied(), Privileges::INSERT);
+        let defaults = self.defaults_over_row(&target.db, &target.table)?;
+        // A client cannot be stopped while it sends its file, so LOCAL continues after errors, as with IGNORE.
+        let ignore = load.on_conflict == ast::LoadConflict::Ignore || (load.local && !replace);
+        let source = LoadSource { statement: load.clone(), fields, variables, text_type, set };
+        Ok(InsertPlan {
+            partitions: target.table.named_partitions(&load.partitions)?,
+            db: target.db,
+            table: target.table,
+            columns,
+            source: InsertSource::File(Box::new(source)),
+            defaults,
+            on_duplicate: Vec::new(),
+            ignore,
+            replace,
+            view: target.view,
+        })
+    }
+}
+
+/// Returns the type of the fields: a string in the file's character set.
+fn text_type(load: &ast::LoadData) -> Result<FieldType> {
+    let collation = match &load.format.charset {
+        None => Collation::DEFAULT,
+        Some(name) if name.eq_ignore_ascii_case("binary") => Collation::Binary,
+        Some(name) => Charset::from_name(name)?.default_collation(),
+    };
+    Ok(FieldType::varchar(u32::MAX, collation))
+}

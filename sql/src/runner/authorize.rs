@@ -1,0 +1,127 @@
+//! The authorization step: checks a plan's privileges and table locks. It runs before every execution, wherever
+//! the plan came from, because cached plans are shared between accounts and outlive changes of roles and locks.
+
+use rutile_catalog::model::{TableAccess, TableKind};
+use rutile_catalog::privilege::{AccountName, Privileges, SecurityContext};
+use rutile_error::{Error, Result};
+use rutile_planner::plan::{Plan, PlanBody, TableUse, needs_privileges};
+
+use super::Frame;
+use crate::transaction::TransactionState;
+
+/// Privileges that allow any use of a table when they are granted globally.
+const DML_PRIVILEGES: Privileges =
+    Privileges::SELECT.or(Privileges::INSERT).or(Privileges::UPDATE).or(Privileges::DELETE);
+/// `FOR UPDATE` needs one of these privileges.
+const LOCK_PRIVILEGES: Privileges = Privileges::UPDATE.or(Privileges::DELETE).or(Privileges::LOCK_TABLES);
+
+/// Checks that the frame may run the plan now.
+///
+/// # Errors
+///
+/// Fails as [`check_privileges`] does, if the session's own LOCK TABLES does not cover the plan, or with
+/// `TableChanging` if the plan must wait for another session's table lock or schema change.
+pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
+    check_privileges(plan, frame)?;
+    for used in &plan.uses {
+        if let Some(locked) = &txn.locked_tables
+            && used.table.kind == TableKind::Base
+            && !used.table.id.is_temporary()
+        {
+            locked.check(&used.db, &used.table.name, used.writes)?;
+        }
+        match used.table.access(txn.lock_holder()) {
+            TableAccess::All => {}
+            TableAccess::Read if !(used.writes && plan.properties.writes) => {}
+            TableAccess::Read | TableAccess::None => return Err(Error::TableChanging),
+        }
+    }
+    Ok(())
+}
+
+/// Checks every privilege that the plan needs, of the frame's account and of the definers of views.
+///
+/// # Errors
+///
+/// Fails with error 1142 or 1143 for an object that the statement names, 1356 for one inside a view, 1345 if
+/// EXPLAIN would reveal the inside of a view, and 1045 without the FILE privilege.
+pub fn check_privileges(plan: &Plan, frame: &Frame) -> Result<()> {
+    let access = frame.state.access();
+    if plan.properties.accesses_files && !access.has_global(Privileges::FILE) {
+        return Err(frame.state.access_denied_error());
+    }
+    let named = || plan.uses.iter().filter(|used| used.view.is_none());
+    if !access.has_global(DML_PRIVILEGES) {
+        named().try_for_each(|used| check_table(&access, used))?;
+        named().try_for_each(|used| check_columns(&access, used))?;
+    }
+    if matches!(plan.body, PlanBody::Explain(_)) {
+        check_explain(&access, plan)?;
+    }
+    for used in &plan.uses {
+        let Some(view) = used.view.map(|index| &plan.uses[index]) else { continue };
+        let definer = used.definer.as_ref().map(|definer| {
+            let schema = frame.instance().catalog.snapshot();
+            let name = AccountName::new(&definer.0, &definer.1);
+            let account = schema.accounts().resolve_definer(&name);
+            schema.accounts().security_context(account.map_or(&name, |account| &account.name))
+        });
+        let principal = definer.as_ref().unwrap_or(&access);
+        if check_table(principal, used).and_then(|()| check_columns(principal, used)).is_err() {
+            // The error must not reveal what the view refers to.
+            return Err(Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) });
+        }
+    }
+    Ok(())
+}
+
+fn check_table(access: &SecurityContext, used: &TableUse) -> Result<()> {
+    let (db, table) = (&used.db, &used.table);
+    if !needs_privileges(db, table) {
+        return Ok(());
+    }
+    access.check_table(used.privileges, db, &table.name)?;
+    if used.locks_exclusively && !access.has_any_on_table(LOCK_PRIVILEGES, db, &table.name) {
+        return Err(access.denied_command("SELECT with locking clause", &table.name));
+    }
+    Ok(())
+}
+
+fn check_columns(access: &SecurityContext, used: &TableUse) -> Result<()> {
+    let (db, table) = (&used.db, &used.table);
+    if !needs_privileges(db, table) {
+        return Ok(());
+    }
+    let on_any_column = used.column_privileges.iter().copied().fold(Privileges::NONE, Privileges::or);
+    for privilege in [Privileges::INSERT, Privileges::UPDATE, Privileges::SELECT] {
+        if !on_any_column.has(privilege) {
+            continue;
+        }
+        let columns = table.columns.iter().zip(&used.column_privileges);
+        let columns =
+            columns.filter(|(_, needed)| needed.has(privilege)).map(|(column, _)| column.name.as_str());
+        match access.check_columns(privilege, db, &table.name, columns) {
+            Err(_) if used.wildcard_privileges.has(privilege) => {
+                return Err(access.denied(privilege, &table.name));
+            }
+            checked => checked?,
+        }
+    }
+    Ok(())
+}
+
+/// A plan reveals the definition of its views, so the account needs SHOW VIEW on each view and SELECT on
+/// everything that it refers to. Built-in views have no secrets.
+fn check_explain(access: &SecurityContext, plan: &Plan) -> Result<()> {
+    for used in &plan.uses {
+        let named = used.view.map_or(used, |index| &plan.uses[index]);
+        if named.table.kind != TableKind::View || named.table.id.0 < 0 {
+            continue;
+        }
+        let has = |privilege| access.has_any_on_table(privilege, &used.db, &used.table.name);
+        if !has(Privileges::SELECT) || (used.table.kind == TableKind::View && !has(Privileges::SHOW_VIEW)) {
+            return Err(Error::ViewNoExplain);
+        }
+    }
+    Ok(())
+}

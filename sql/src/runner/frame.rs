@@ -1,0 +1,200 @@
+//! Frames: the environment in which statements run.
+
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rutile_client::{Client, Savepoint};
+use rutile_expr::context::{ConnectionInfo, NamedLocks, UserVars, Warnings};
+use rutile_expr::{EvalContext, MemoryTracker, OnBadValue};
+use tokio_util::sync::CancellationToken;
+
+use super::baseline::PlanVerification;
+use super::state::SessionState;
+use super::{StatementRequest, TimeLimit};
+use crate::instance::{Instance, now_micros};
+use crate::transaction::TransactionState;
+use crate::variables::SessionSettings;
+use rutile_catalog::model::InfoSchema;
+use rutile_catalog::temporary::TemporaryTables;
+use rutile_error::Error;
+use rutile_monitor::statements::Summary;
+use rutile_planner::context::{Effects, ExecutionSettings, StatementContext, StatementTxn};
+
+/// The environment in which a sequence of statements runs: whose privileges apply, which variables are
+/// visible, where diagnostics go, and what a failed statement rolls back to. A session has one frame for the
+/// client's statements. The transaction is not part of a frame; see [`TransactionState`].
+pub struct Frame {
+    /// The security context and the system variables.
+    pub state: Arc<SessionState>,
+    /// The values of `USER()`, `CURRENT_USER()`, `DATABASE()` and similar functions.
+    pub info: Arc<ConnectionInfo>,
+    /// The default database.
+    pub database: Option<String>,
+    pub user_vars: Arc<UserVars>,
+
+    /// KV client, overlaid with the session's private keys for temporary tables.
+    pub client: Client,
+    pub temporary: Arc<TemporaryTables>,
+    pub named_locks: Arc<dyn NamedLocks>,
+    /// Reports matched rows instead of changed rows (CLIENT_FOUND_ROWS).
+    pub client_found_rows: bool,
+
+    /// The conditions of the diagnostics area.
+    pub warnings: Arc<Warnings>,
+    /// Value of `FOUND_ROWS()`.
+    pub found_rows: u64,
+    /// Value of `ROW_COUNT()`.
+    pub row_count: i64,
+
+    pub statement: StatementState,
+}
+
+/// The state of a frame's running statement.
+#[derive(Default)]
+pub struct StatementState {
+    /// SQL text as the client sent it.
+    pub text: Bytes,
+    /// The summary that accumulates executions with the same digest, once it is known.
+    pub summary: Option<Arc<Summary>>,
+    /// The point in the open transaction to which a failure rolls back.
+    pub(super) savepoint: Option<Savepoint>,
+    pub(super) time_limit: Option<TimeLimit>,
+    /// Plan verification to start in the background when the statement ends.
+    pub(crate) verification: Option<PlanVerification>,
+}
+
+impl StatementState {
+    /// Creates the state of a statement that is starting.
+    pub fn new(text: Bytes, summary: Option<Arc<Summary>>) -> StatementState {
+        StatementState { text, summary, ..StatementState::default() }
+    }
+
+    /// Returns whether the statement was interrupted by `max_execution_time`.
+    pub fn has_timed_out(&self) -> bool {
+        self.time_limit.as_ref().is_some_and(TimeLimit::is_exceeded)
+    }
+}
+
+impl Frame {
+    /// Returns the server instance.
+    pub fn instance(&self) -> &Arc<Instance> {
+        &self.state.instance
+    }
+
+    /// Returns the settings derived from the system variables.
+    pub fn settings(&self) -> Arc<SessionSettings> {
+        Arc::clone(&self.state.variables.read().derived)
+    }
+
+    /// Reloads the schema if `error` reports a missing database, table or column, and returns whether a newer
+    /// schema was found. This makes a table created through one server usable through any other immediately.
+    pub async fn reload_schema_if_missing(&self, error: &Error) -> bool {
+        let missing = matches!(
+            error,
+            Error::BadDb { .. }
+                | Error::NoSuchTable { .. }
+                | Error::BadField { .. }
+                | Error::UnknownTable { .. }
+        );
+        missing && self.instance().catalog.refresh_if_stale().await.unwrap_or(false)
+    }
+
+    /// Creates the context for one execution of a statement.
+    pub fn context(
+        &self,
+        session_txn: &TransactionState,
+        txn: StatementTxn,
+        request: &StatementRequest,
+        strict: bool,
+        cancel: CancellationToken,
+    ) -> StatementContext {
+        let settings = self.settings();
+        let strict = strict && settings.sql_mode.is_strict();
+        let memory =
+            Arc::new(MemoryTracker::with_budget(&self.instance().memory, settings.memory_quota_bytes));
+        let eval = EvalContext {
+            sql_mode: settings.sql_mode,
+            time_zone: settings.time_zone.clone(),
+            now_micros: settings.timestamp_micros.unwrap_or_else(now_micros),
+            params: request.params.clone(),
+            on_bad_value: if strict { OnBadValue::Fail } else { OnBadValue::Warn },
+            warnings: Arc::clone(&self.warnings),
+            user_vars: Arc::clone(&self.user_vars),
+            connection: Arc::clone(&self.info),
+            connection_collation: settings.connection_collation,
+            client_charset: settings.client_charset,
+            last_insert_id: Arc::clone(&self.state.last_insert_id),
+            last_insert_id_assigned: Arc::default(),
+            found_rows: self.found_rows,
+            row_count: self.row_count,
+            div_precision_increment: settings.div_precision_increment,
+            group_concat_max_len: settings.group_concat_max_len,
+            max_allowed_packet: settings.max_allowed_packet,
+            default_week_format: settings.default_week_format,
+            time_names: settings.plan.time_names,
+            cipher_mode: settings.cipher_mode,
+            killed: Arc::clone(&self.state.connection.killed),
+            stage: Arc::clone(&self.state.connection.stage),
+            memory: Arc::clone(&memory),
+            sequence: AtomicU64::new(0),
+            param_embedded: AtomicBool::new(false),
+            named_locks: Some(Arc::clone(&self.named_locks)),
+            server: Some(Arc::clone(&self.state) as _),
+            query_attributes: Arc::clone(&request.attributes),
+        };
+        StatementContext {
+            connection_id: self.state.connection.id,
+            client: self.client.clone(),
+            catalog: Some(Arc::clone(&self.instance().catalog)),
+            temporary: Arc::clone(&self.temporary),
+            locks: session_txn.lock_holder(),
+            lease_expirations: self.instance().catalog.lease().expirations,
+            schema: self.schema(session_txn),
+            database: self.database.clone(),
+            text: request.text.clone(),
+            eval: Arc::new(eval),
+            txn,
+            environment: Arc::clone(&self.state) as _,
+            memory,
+            settings: self.executor_settings(&settings),
+            effects: Effects::default(),
+            cancel,
+            local_files: request.local_files.clone(),
+            statistics: Arc::clone(&self.instance().statistics),
+            statistics_override: Mutex::default(),
+            write_reservation: Mutex::default(),
+            metadata_locks: OnceLock::new(),
+            rules: OnceLock::new(),
+        }
+    }
+
+    /// Returns the schema that the next statement uses, including temporary tables.
+    pub fn schema(&self, txn: &TransactionState) -> Arc<InfoSchema> {
+        let current = self.instance().catalog.snapshot();
+        self.temporary.overlay(match &txn.open {
+            Some(open) => open.schema(current),
+            None => current,
+        })
+    }
+
+    fn executor_settings(&self, settings: &SessionSettings) -> ExecutionSettings {
+        ExecutionSettings {
+            lock_wait_timeout_ms: settings.lock_wait_timeout_ms,
+            table_wait_timeout_ms: settings.table_wait_timeout_ms,
+            plan: Arc::clone(&settings.plan),
+            auto_increment: settings.auto_increment,
+            foreign_key_checks: settings.foreign_key_checks,
+            unique_checks: settings.unique_checks,
+            coprocessor: settings.coprocessor,
+            result_cache: settings.result_cache,
+            scan_concurrency: settings.scan_concurrency,
+            memory_quota_bytes: settings.memory_quota_bytes,
+            recursion_depth_max: settings.recursion_depth_max,
+            found_rows: self.client_found_rows,
+            secure_file_priv: self.instance().config.secure_file_priv.clone(),
+            local_infile: true,
+        }
+    }
+}

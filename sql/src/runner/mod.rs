@@ -1,0 +1,672 @@
+//! The statement runner: the one pipeline of all statements that have a plan.
+//!
+//! [`Runner::run`] takes a parsed statement through these steps:
+//!
+//! 1. Plan: reuse a cached plan, or bind and optimize (`planning`).
+//! 2. Choose the transaction mode from the plan's properties, and set the statement's savepoint.
+//! 3. Authorize: check privileges and table locks (`authorize`), then take metadata locks.
+//! 4. Execute, on a dedicated thread if the plan may block.
+//! 5. Finish: commit an autocommit statement. After an error, roll back to the savepoint and, if the error was
+//!    a conflict, start again at step 1.
+//!
+//! The runner works on a [`Frame`] and the session's [`TransactionState`], and knows nothing of sessions or the
+//! protocol.
+
+pub mod authorize;
+pub(crate) mod baseline;
+mod frame;
+pub mod planning;
+pub mod point_read;
+mod select_into;
+pub mod state;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use rutile_client::TxnMode;
+use rutile_expr::array::datum_at;
+use rutile_expr::context::Warning;
+use rutile_expr::types::{Datum, FieldType};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+pub use self::frame::{Frame, StatementState};
+use crate::instance::Counters;
+use crate::plan_cache::{CachedPlan, PlanCacheEntry};
+use crate::transaction::{OpenTransaction, TransactionState, commit_error};
+use rutile_catalog::metadata_lock::SchemaPin;
+use rutile_catalog::model::{TableAccess, TableId, TableInfo};
+use rutile_catalog::service::commit_gate::SchemaGate;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
+use rutile_parser::stack::STACK_BYTES;
+use rutile_planner::binder::BindContext;
+use rutile_planner::context::{
+    IsolationLevel, LocalFiles, Output, ResultRows, StatementContext, StatementTxn,
+};
+use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
+
+/// Maximum number of attempts for a statement that conflicts with other transactions.
+const ATTEMPTS_MAX: u32 = 30;
+/// A transaction that waits this long for a schema change, while a schema change waits for it, is treated as
+/// deadlocked.
+const DDL_DEADLOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Number of optimistic attempts of an autocommit statement. Later attempts are pessimistic, so they cannot
+/// hit write conflicts.
+const OPTIMISTIC_ATTEMPTS_MAX: u32 = 3;
+
+/// The text, parameters and other inputs that accompany a parsed statement.
+#[derive(Default)]
+pub struct StatementRequest {
+    /// SQL text of the statement.
+    pub text: Bytes,
+    /// Values of the `?` placeholders.
+    pub params: Vec<Datum>,
+    /// Depth of the syntax tree.
+    pub depth: usize,
+    /// Id of the prepared statement being executed, if any.
+    pub prepared: Option<u32>,
+    /// Entry of the non-prepared plan cache that matched the text, in which case parsing was skipped.
+    pub cache_entry: Option<Arc<PlanCacheEntry>>,
+    /// Channel through which LOAD DATA LOCAL requests a file from the client.
+    pub local_files: Option<LocalFiles>,
+    /// Variables set by `SET_VAR` hints.
+    pub set_vars: Arc<[SetVar]>,
+    /// Warnings raised by the parser.
+    pub warnings: Vec<Warning>,
+    /// Query attributes sent by the client.
+    pub attributes: Arc<[(String, Datum)]>,
+}
+
+/// A result set to send to the client.
+pub struct ResultSet {
+    /// Column definitions.
+    pub schema: SchemaRef,
+    /// Rows, either materialized or streamed.
+    pub rows: ResultRows,
+    /// Context of the execution that produces the rows.
+    pub context: Arc<StatementContext>,
+}
+
+/// The result of running a statement.
+pub enum Outcome {
+    /// The statement has finished. Its counters are in the context's `effects`.
+    Done(Arc<StatementContext>),
+    /// The statement has a result set. After reading the rows, the caller must end it with [`Runner::finish`]
+    /// or [`Runner::abort`].
+    Rows(ResultSet),
+}
+
+/// The input of the pipeline.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    /// A query, a DML statement, DO or EXPLAIN.
+    Statement(&'a Statement),
+    /// A condition over constant rows.
+    Filter { columns: &'a [(String, FieldType)], rows: &'a [Vec<Datum>], condition: &'a Expr },
+}
+
+/// Runs statements in a frame.
+pub struct Runner<'a> {
+    pub frame: &'a mut Frame,
+    pub txn: &'a mut TransactionState,
+    /// The plan cache slot of the prepared statement that is being executed.
+    pub prepared_plan: Option<&'a mut Option<CachedPlan>>,
+}
+
+impl Runner<'_> {
+    /// Runs a query, a DML statement, DO or EXPLAIN up to the point where its result is available.
+    ///
+    /// # Errors
+    ///
+    /// Returns the statement's error after rolling the statement back.
+    pub async fn run(
+        &mut self,
+        statement: &Statement,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<Outcome> {
+        self.count_statement(statement);
+        self.frame.statement.time_limit = self.time_limit(statement, &cancel);
+        match self.run_source(Source::Statement(statement), request, cancel).await? {
+            Outcome::Rows(result) if matches!(statement, Statement::Do(_)) => {
+                let ctx = Arc::clone(&result.context);
+                Box::pin(self.finish_with_rows(result)).await?;
+                Ok(Outcome::Done(ctx))
+            }
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Evaluates expressions, which may contain subqueries, as one statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails as `DO` with the same expressions would.
+    pub async fn evaluate(
+        &mut self,
+        exprs: Vec<Expr>,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<Vec<(Datum, FieldType)>> {
+        let result = self.query(Source::Statement(&Statement::Do(exprs)), request, cancel).await?;
+        let (schema, eval) = (Arc::clone(&result.schema), Arc::clone(&result.context.eval));
+        let row = self.finish_with_rows(result).await?.pop();
+        let values = row.ok_or_else(|| Error::internal("expressions returned no row"))?.into_iter();
+        let values = values.zip(&schema.columns);
+        Ok(values
+            .map(|(value, column)| rutile_expr::timestamp::local_value(&eval.time_zone, value, &column.ty))
+            .collect())
+    }
+
+    /// Returns the indexes of the rows that satisfy `condition`, in ascending order. The condition refers to
+    /// `columns` by name and may contain subqueries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the condition cannot be bound, authorized or evaluated.
+    pub async fn filter(
+        &mut self,
+        columns: &[(String, FieldType)],
+        rows: &[Vec<Datum>],
+        condition: &Expr,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<Vec<usize>> {
+        let result = self.query(Source::Filter { columns, rows, condition }, request, cancel).await?;
+        let matches = self.finish_with_rows(result).await?;
+        let mut indexes: Vec<usize> =
+            matches.iter().filter_map(|row| Some(row[0].as_i64()? as usize)).collect();
+        indexes.sort_unstable();
+        Ok(indexes)
+    }
+
+    async fn query(
+        &mut self,
+        source: Source<'_>,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<ResultSet> {
+        match Box::pin(self.run_source(source, request, cancel)).await? {
+            Outcome::Rows(result) => Ok(result),
+            Outcome::Done(_) => Err(Error::internal("query returned no result set")),
+        }
+    }
+
+    /// Reads a small result set and ends its statement.
+    async fn finish_with_rows(&mut self, result: ResultSet) -> Result<Vec<Vec<Datum>>> {
+        let ResultSet { schema, rows, context } = result;
+        let batches = match rows.collect(&context.memory).await {
+            Ok((batches, _reservation)) => batches,
+            Err(error) => {
+                self.abort(&context, &error).await;
+                return Err(error);
+            }
+        };
+        self.finish(&context).await?;
+        let mut rows = Vec::new();
+        for batch in &batches {
+            let columns = batch.columns().iter().zip(&schema.columns);
+            let row =
+                |index| columns.clone().map(|(array, column)| datum_at(array, &column.ty, index)).collect();
+            rows.extend((0..batch.num_rows()).map(row));
+        }
+        Ok(rows)
+    }
+
+    /// Runs the pipeline until an attempt succeeds or fails for good.
+    async fn run_source(
+        &mut self,
+        source: Source<'_>,
+        request: &StatementRequest,
+        cancel: CancellationToken,
+    ) -> Result<Outcome> {
+        let mut autocommit_read_only = false;
+        if source.may_use_tables() {
+            self.frame.instance().catalog.catch_up().await;
+            self.txn.open_implicitly(&self.frame.settings());
+            autocommit_read_only = self.take_autocommit_read_only();
+        }
+        if let Some(open) = &mut self.txn.open {
+            open.pin(&self.frame.instance().catalog, self.frame.state.connection.id);
+        }
+        let start = Instant::now();
+        let mut attempts = 1;
+        let mut schema_reloaded = false;
+        let mut retry_txn = None;
+        loop {
+            // Pin the schema so that DDL can see that this statement may be using it.
+            let pin = self.frame.instance().catalog.pin();
+            let version = pin.schema.version();
+            let (ctx, plan, properties) = {
+                let txn = self.txn.for_metadata(&self.frame.client);
+                let mut ctx = self.frame.context(self.txn, txn, request, source.is_strict(), cancel.clone());
+                let plan = self.plan(source, request, &ctx);
+                let properties =
+                    plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
+                ctx.txn = match retry_txn.take() {
+                    Some(txn) => txn,
+                    None => self.statement_txn(properties, attempts, autocommit_read_only),
+                };
+                (Arc::new(ctx), plan, properties)
+            };
+            let variables = properties.assigns_variables.then(|| {
+                (self.frame.user_vars.snapshot(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
+            });
+            let error = match self.attempt(source, plan, request, &ctx, pin).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
+            };
+            if error == Error::RowsChanged && !cancel.is_cancelled() {
+                // The statement keeps its locks, so the rows cannot change again before the retry.
+                match (&self.txn.open, self.frame.statement.savepoint.take()) {
+                    (Some(open), Some(savepoint)) => open.prepare_retry(savepoint),
+                    _ => retry_txn = Some(ctx.txn.for_retry()),
+                }
+                Counters::increment(&self.frame.instance().counters.retries);
+            } else {
+                Box::pin(self.abort(&ctx, &error)).await;
+                let autocommit = !ctx.txn.is_explicit();
+                // Release the statement's metadata locks before waiting.
+                drop(ctx);
+                if cancel.is_cancelled() {
+                    return Err(error);
+                } else if error == Error::TableChanging {
+                    match self.await_schema(version, start, &cancel).await {
+                        Err(Error::Deadlock) => return Err(Box::pin(self.abort_on_deadlock()).await),
+                        result => result?,
+                    }
+                } else if !schema_reloaded && self.frame.reload_schema_if_missing(&error).await {
+                    schema_reloaded = true;
+                } else if properties.may_retry() && self.may_retry(&error, autocommit, attempts) {
+                    Counters::increment(&self.frame.instance().counters.retries);
+                    tokio::time::sleep(retry_backoff(attempts)).await;
+                    attempts += 1;
+                } else {
+                    return Err(error);
+                }
+            }
+            self.frame.warnings.clear();
+            if let Some((user_vars, last_insert_id)) = variables {
+                self.frame.user_vars.restore(user_vars);
+                self.frame.state.last_insert_id.store(last_insert_id, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Waits for the next schema version. A transaction that holds metadata locks waits no longer than the
+    /// row lock timeout, because others may be waiting for it.
+    async fn await_schema(&self, version: i64, start: Instant, cancel: &CancellationToken) -> Result<()> {
+        let settings = self.frame.settings();
+        let limit = Duration::from_millis(match &self.txn.open {
+            Some(open) if open.holds_metadata_locks() => settings.lock_wait_timeout_ms,
+            _ => settings.table_wait_timeout_ms,
+        });
+        let _stage = self.frame.state.connection.stage.enter("Waiting for table metadata lock");
+        while self.frame.instance().catalog.snapshot().version() == version {
+            if start.elapsed() > limit {
+                return Err(Error::TableChanging);
+            }
+            if start.elapsed() > DDL_DEADLOCK_TIMEOUT && self.blocks_ddl() {
+                return Err(Error::Deadlock);
+            }
+            if cancel.is_cancelled() {
+                return Err(Error::QueryInterrupted);
+            }
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a schema change is waiting for the open transaction.
+    fn blocks_ddl(&self) -> bool {
+        self.txn.open.as_ref().is_some_and(|open| open.blocks_ddl(&self.frame.instance().catalog.snapshot()))
+    }
+
+    fn count_statement(&self, statement: &Statement) {
+        let counters = &self.frame.instance().counters;
+        match statement {
+            Statement::Query(_) => Counters::increment(&counters.com_select),
+            Statement::Insert(_) | Statement::LoadData(_) => Counters::increment(&counters.com_insert),
+            Statement::Update(_) => Counters::increment(&counters.com_update),
+            Statement::Delete(_) => Counters::increment(&counters.com_delete),
+            _ => {}
+        }
+    }
+
+    /// Returns whether an autocommit statement runs as a READ ONLY transaction. Consumes the settings that
+    /// SET TRANSACTION made for the next transaction.
+    fn take_autocommit_read_only(&mut self) -> bool {
+        if self.txn.open.is_some() {
+            return false;
+        }
+        let (_, read_only) = std::mem::take(&mut self.txn.next);
+        read_only.unwrap_or_else(|| self.frame.settings().read_only)
+    }
+
+    /// Returns the transaction for one attempt. A plan that cannot be retried locks its rows from the start.
+    fn statement_txn(&self, plan: PlanProperties, attempts: u32, autocommit_read_only: bool) -> StatementTxn {
+        let client = &self.frame.client;
+        let writes = plan.writes || plan.locks_rows;
+        match &self.txn.open {
+            Some(open) => open.statement(client, writes),
+            None => {
+                let locks =
+                    attempts > OPTIMISTIC_ATTEMPTS_MAX || plan.locks_rows || (writes && !plan.may_retry());
+                let mode = if locks { TxnMode::Pessimistic } else { TxnMode::Optimistic };
+                let settings = self.frame.settings();
+                let serializable = writes && settings.isolation == IsolationLevel::Serializable;
+                let txn = StatementTxn::autocommit(client.clone(), mode, autocommit_read_only);
+                let txn = txn.with_lock_wait(settings.lock_wait_timeout_ms);
+                let txn = if serializable { txn.serializable() } else { txn };
+                // A stale read must not go back before the last schema change, because older data may not
+                // match the schema.
+                let schema_age_s = self.frame.instance().catalog.unchanged_for().as_secs();
+                let allows_stale_read = schema_age_s > settings.read_staleness_s;
+                txn.read_from(
+                    settings.read_from,
+                    if allows_stale_read { settings.read_staleness_s } else { 0 },
+                )
+            }
+        }
+    }
+
+    /// Authorizes and executes a plan once. A statement without a result set is also finished.
+    async fn attempt(
+        &mut self,
+        source: Source<'_>,
+        plan: Result<Arc<Plan>>,
+        request: &StatementRequest,
+        ctx: &Arc<StatementContext>,
+        pin: SchemaPin,
+    ) -> Result<Outcome> {
+        self.frame.statement.savepoint = None;
+        let plan = plan?;
+        authorize::authorize(&plan, self.frame, self.txn)?;
+        if let Some(open) = &mut self.txn.open {
+            if plan.properties.writes || plan.properties.locks_rows {
+                self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
+            }
+            if matches!(plan.body, PlanBody::Query(_)) {
+                open.check_readable(plan.tables(), &pin.schema)?;
+            }
+            open.activity.add(&plan);
+        }
+        let related: Vec<_> =
+            plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
+        self.acquire_metadata_locks(plan.tables().chain(&related), ctx, pin)?;
+        bind_rules(plan.changed_tables().chain(&related), ctx)?;
+        if self.frame.settings().traces_plans && matches!(source, Source::Statement(_)) {
+            self.trace_plan(request, &plan);
+        }
+        self.frame.state.plan_from_binding.store(plan.from_binding, Ordering::Relaxed);
+        self.frame.state.connection.set_plan(Arc::clone(&plan), &ctx.txn);
+        let output = match plan.properties.may_block {
+            true => Box::pin(execute_on_thread(Arc::clone(&plan), Arc::clone(ctx))).await?,
+            false => tokio::select! {
+                biased;
+                output = rutile_executor::execute(&plan, ctx) => output?,
+                () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
+            },
+        };
+        if let Output::Rows { schema, rows } = output {
+            let into = match source {
+                Source::Statement(Statement::Query(query)) => query.into.as_ref(),
+                _ => None,
+            };
+            let Some(into) = into else {
+                return Ok(Outcome::Rows(ResultSet { schema, rows, context: Arc::clone(ctx) }));
+            };
+            Box::pin(select_into::store(into, &schema, rows, ctx)).await?;
+        }
+        self.finish(ctx).await?;
+        Ok(Outcome::Done(Arc::clone(ctx)))
+    }
+
+    /// Takes metadata locks on the statement's tables and releases the pin on the whole schema.
+    fn acquire_metadata_locks<'t>(
+        &self,
+        tables: impl Iterator<Item = &'t Arc<TableInfo>> + Clone,
+        ctx: &StatementContext,
+        pin: SchemaPin,
+    ) -> Result<()> {
+        if tables.clone().any(|table| table.access(ctx.locks) == TableAccess::None) {
+            return Err(Error::TableChanging);
+        }
+        match &self.txn.open {
+            Some(open) => open.touch(tables),
+            None => {
+                let txn_schema =
+                    self.frame.instance().catalog.begin_transaction(self.frame.state.connection.id);
+                txn_schema.touch(tables);
+                ctx.hold_metadata_locks(txn_schema);
+            }
+        }
+        drop(pin);
+        Ok(())
+    }
+
+    /// Finishes a successful statement, and commits it if it is an autocommit statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the commit fails or the writes exceed the memory quota.
+    pub async fn finish(&mut self, ctx: &StatementContext) -> Result<()> {
+        if let Some(table) = ctx.effects.changed_temporary() {
+            let written = ctx.txn.active_transaction().map_or(0, |txn| txn.memory_bytes());
+            self.frame.temporary.charge(written).map_err(|_| table_full(table, ctx))?;
+        }
+        if !ctx.txn.is_explicit()
+            && let Some(txn) = ctx.txn.active_transaction()
+        {
+            let gate = txn
+                .is_dirty()
+                .then(|| SchemaGate::new(&self.frame.instance().catalog, ctx.lease_expirations, None));
+            if let Some(gate) = &gate {
+                gate.wait().await?;
+            }
+            let committed = Box::pin(txn.commit_with_gate(gate.map(|gate| gate as _))).await;
+            if let Err(error) = committed {
+                self.txn.is_undetermined |= matches!(error, rutile_client::Error::ResultUndetermined(_));
+                let client = &self.frame.client;
+                return Err(commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn)).await);
+            }
+        }
+        if ctx.txn.is_explicit()
+            && let Some(open) = &mut self.txn.open
+        {
+            if open.isolation() == IsolationLevel::ReadCommitted
+                && let Some(txn) = open.started_transaction()
+            {
+                // Release the locks on rows that matched in an earlier attempt but no longer do. On failure
+                // they are released when the transaction ends.
+                if let Err(error) = txn.release_unused_locks().await {
+                    tracing::debug!(%error, "failed to release locks of an earlier attempt");
+                }
+            }
+            open.charge(&self.frame.instance().memory)?;
+        }
+        let changes = ctx.effects.take_changes();
+        match &mut self.txn.open {
+            Some(open) if ctx.txn.is_explicit() => open.add_changes(changes),
+            _ => self.frame.instance().statistics.record_changes(&changes),
+        }
+        if ctx.effects.generated_id() != 0 {
+            let id = ctx.effects.generated_id();
+            self.frame.state.last_insert_id.store(id, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Rolls back the changes of a statement that failed with `error`. A deadlock rolls back the whole
+    /// transaction.
+    pub async fn abort(&mut self, ctx: &StatementContext, error: &Error) {
+        let savepoint = self.frame.statement.savepoint.take();
+        if ctx.txn.is_explicit() {
+            match (&self.txn.open, savepoint) {
+                (Some(_), _) if *error == Error::Deadlock => drop(self.abort_on_deadlock().await),
+                (Some(open), Some(savepoint)) => open.undo_statement(savepoint),
+                _ => {}
+            }
+        } else if let Some(txn) = ctx.txn.active_transaction() {
+            // A commit whose result is unknown must not be rolled back.
+            if *error != Error::ResultUndetermined
+                && let Err(error) = txn.rollback().await
+            {
+                tracing::debug!(%error, "failed to roll back a statement");
+            }
+        }
+    }
+
+    /// Rolls back the whole transaction of a deadlock victim and returns the deadlock error.
+    async fn abort_on_deadlock(&mut self) -> Error {
+        if let Err(error) = self.txn.rollback().await {
+            tracing::debug!(%error, "failed to roll back after a deadlock");
+        }
+        Error::Deadlock
+    }
+
+    /// Returns whether the statement can be retried: it conflicted with another transaction or a schema
+    /// change, and the client has seen nothing that depends on it. `autocommit` is true if the statement was
+    /// not part of a transaction. A deadlock victim inside a transaction is not retried, because its
+    /// transaction was rolled back.
+    fn may_retry(&self, error: &Error, autocommit: bool, attempts: u32) -> bool {
+        let conflicted = matches!(error, Error::WriteConflict { .. } | Error::SchemaChanged)
+            || *error == Error::Deadlock && autocommit;
+        let is_retryable = self.txn.open.as_ref().is_none_or(OpenTransaction::is_pessimistic);
+        conflicted && is_retryable && attempts < ATTEMPTS_MAX
+    }
+
+    /// Starts a timer that cancels a SELECT after `max_execution_time`, or after the time given by its hint.
+    fn time_limit(&self, statement: &Statement, cancel: &CancellationToken) -> Option<TimeLimit> {
+        let Statement::Query(query) = statement else { return None };
+        let hinted = rutile_planner::binder::hints::execution_time_ms(query);
+        let limit_ms = hinted.unwrap_or_else(|| self.frame.settings().max_execution_ms);
+        if limit_ms == 0 {
+            return None;
+        }
+        let connection = Arc::clone(&self.frame.state.connection);
+        let cancel = cancel.clone();
+        let exceeded = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&exceeded);
+        let task = tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(limit_ms)).await;
+            flag.store(true, Ordering::Relaxed);
+            connection.kill_query();
+            cancel.cancel();
+        });
+        Some(TimeLimit { task, exceeded })
+    }
+}
+
+/// Execution timer of a statement. Dropping it stops the timer.
+struct TimeLimit {
+    task: JoinHandle<()>,
+    exceeded: Arc<AtomicBool>,
+}
+
+impl TimeLimit {
+    /// Returns whether the statement exceeded its time limit.
+    fn is_exceeded(&self) -> bool {
+        self.exceeded.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for TimeLimit {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Runs a plan that may block to completion on a new thread, so that it stalls no runtime worker and this task
+/// can keep watching the client. A thread pool would let enough sleeping statements hold up all others.
+async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Result<Output> {
+    let execution = async move {
+        let materialized = async {
+            Ok(match rutile_executor::execute(&plan, &ctx).await? {
+                Output::Done => Output::Done,
+                Output::Rows { schema, rows } => {
+                    Output::Rows { schema, rows: ResultRows::Batches(rows.collect(&ctx.memory).await?.0) }
+                }
+            })
+        };
+        // As in MySQL, an interrupted SLEEP or GET_LOCK returns a value unless the statement uses tables.
+        if plan.uses.is_empty() {
+            return materialized.await;
+        }
+        let output = ctx.cancel.run_until_cancelled(materialized).await;
+        ctx.check_cancelled()?;
+        output.unwrap_or(Err(Error::QueryInterrupted))
+    };
+    let (runtime, (sender, receiver)) = (Handle::current(), tokio::sync::oneshot::channel());
+    let thread = std::thread::Builder::new().name("blocking-statement".to_owned()).stack_size(STACK_BYTES);
+    thread
+        .spawn(move || drop(sender.send(runtime.block_on(execution))))
+        .map_err(|error| Error::internal(format!("cannot start a thread for the statement: {error}")))?;
+    receiver.await.unwrap_or_else(|_| Err(Error::internal("the statement's thread panicked")))
+}
+
+/// Binds the row rules of the tables and stores them in the context for the write path.
+fn bind_rules<'t>(tables: impl Iterator<Item = &'t Arc<TableInfo>>, ctx: &StatementContext) -> Result<()> {
+    let bind_ctx = BindContext { statement: ctx, param_types: &[] };
+    let mut bound = Vec::new();
+    for table in tables.filter(|table| table.has_row_rules()) {
+        bound.push((table.id, rutile_planner::binder::bind_rules(table, bind_ctx)?));
+    }
+    if !bound.is_empty() {
+        let _ = ctx.rules.set(bound);
+    }
+    Ok(())
+}
+
+/// Returns error 1114 for a temporary table that exceeds the server's memory quota.
+fn table_full(table: TableId, ctx: &StatementContext) -> Error {
+    let name = ctx.schema.table_by_id(table).map_or("", |(_, table)| &table.name);
+    Error::RecordFileFull { table: name.to_owned() }
+}
+
+/// Returns the delay before the next attempt.
+fn retry_backoff(attempts: u32) -> Duration {
+    Duration::from_micros(200 << attempts.min(8))
+}
+
+impl Source<'_> {
+    /// Returns whether the source can refer to a table, and therefore opens a transaction when autocommit is
+    /// off. The transaction determines the schema, so this must be known before binding.
+    fn may_use_tables(self) -> bool {
+        let is_subquery = &mut |expr: &Expr| {
+            matches!(
+                expr,
+                Expr::Subquery(_) | Expr::Exists(_) | Expr::InSubquery { .. } | Expr::Quantified { .. }
+            )
+        };
+        match self {
+            Source::Statement(Statement::Query(query)) => match &query.body {
+                SetExpr::Select(select) if select.from.is_empty() => query.any_expr(is_subquery),
+                SetExpr::Values(_) => query.any_expr(is_subquery),
+                _ => true,
+            },
+            Source::Statement(Statement::Do(exprs)) => exprs.iter().any(|expr| expr.any(is_subquery)),
+            Source::Statement(Statement::Explain(_)) => false,
+            Source::Statement(_) => true,
+            Source::Filter { condition, .. } => condition.any(is_subquery),
+        }
+    }
+
+    /// Returns whether strict `sql_mode` turns invalid values into errors. It does for data-changing statements
+    /// without IGNORE.
+    fn is_strict(self) -> bool {
+        match self {
+            Source::Statement(Statement::Insert(insert)) => !insert.ignore,
+            Source::Statement(Statement::Update(update)) => !update.ignore,
+            Source::Statement(Statement::Delete(delete)) => !delete.ignore,
+            Source::Statement(Statement::LoadData(load)) => {
+                !load.local && load.on_conflict != LoadConflict::Ignore
+            }
+            _ => false,
+        }
+    }
+}

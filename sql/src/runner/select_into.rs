@@ -1,0 +1,55 @@
+//! `SELECT … INTO` for user variables, OUTFILE and DUMPFILE.
+
+use arrow::record_batch::RecordBatch;
+use rutile_error::{Error, Result};
+use rutile_executor::into_file;
+use rutile_expr::types::FieldType;
+use rutile_parser::ast::IntoClause;
+use rutile_planner::context::{ResultRows, StatementContext};
+use rutile_planner::plan::SchemaRef;
+
+/// Stores the rows of a query in the destination of its INTO clause.
+pub(super) async fn store(
+    into: &IntoClause,
+    schema: &SchemaRef,
+    rows: ResultRows,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let names = match into {
+        IntoClause::Vars(names) => names,
+        IntoClause::Outfile { path, format } => {
+            let count = into_file::write(path, Some(format), schema, rows, ctx).await?;
+            ctx.effects.add_affected(count);
+            return Ok(());
+        }
+        IntoClause::Dumpfile(path) => {
+            let count = into_file::write(path, None, schema, rows, ctx).await?;
+            ctx.effects.add_affected(count);
+            return Ok(());
+        }
+    };
+    if names.len() != schema.len() {
+        return Err(Error::WrongNumberOfColumns);
+    }
+    let (batches, _reservation) = rows.collect(&ctx.memory).await?;
+    let count: usize = batches.iter().map(RecordBatch::num_rows).sum();
+    let Some(first) = batches.iter().find(|batch| batch.num_rows() > 0) else {
+        let warning = Error::SpFetchNoData;
+        ctx.eval.warnings.push(
+            rutile_expr::context::WarningLevel::Warning,
+            warning.code(),
+            warning.to_string(),
+        );
+        return Ok(());
+    };
+    for ((name, column), array) in names.iter().zip(&schema.columns).zip(first.columns()) {
+        let datum = rutile_expr::array::datum_at(array, &column.ty, 0);
+        let (datum, ty) = rutile_expr::timestamp::local_value(&ctx.eval.time_zone, datum, &column.ty);
+        ctx.eval.user_vars.set(name, datum, FieldType { not_null: false, ..ty });
+    }
+    if count > 1 {
+        return Err(Error::TooManyRows);
+    }
+    ctx.effects.add_affected(count as u64);
+    Ok(())
+}
