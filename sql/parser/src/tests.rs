@@ -215,8 +215,31 @@ fn depth_is_limited() {
     assert_eq!(parse(&joins), Err(Error::TooDeep));
     let unions = format!("SELECT 1{}", " UNION SELECT 1".repeat(20_000));
     assert_eq!(parse(&unions), Err(Error::TooDeep));
+    for (start, step) in [
+        ("SELECT * FROM", " {a"),
+        ("SELECT * FROM", " ("),
+        ("SELECT 'a'", " COLLATE utf8mb4_bin"),
+        ("SELECT * FROM t JOIN t", " JOIN t ON 1"),
+    ] {
+        assert_eq!(parse(&format!("{start}{}", step.repeat(20_000))), Err(Error::TooDeep), "{step}");
+    }
     let chain = format!("SELECT {}", vec!["a = 1"; 40_000].join(" OR "));
     assert!(parse(&chain).is_ok());
+}
+
+/// Parsing each level twice would not end.
+#[test]
+fn ambiguous_nesting_is_parsed_once() {
+    for (open, close) in [
+        ("a + INTERVAL (", ", 1)"),
+        ("INTERVAL (", ") DAY + a"),
+        ("((SELECT ", ") UNION SELECT 1)"),
+        ("a IN ((SELECT ", ") LIMIT 1)"),
+        ("(SELECT 1 FROM ((SELECT ", ") d, t))"),
+    ] {
+        let sql = format!("SELECT {}1{}", open.repeat(50), close.repeat(50));
+        assert_eq!(parse(&sql).err(), None, "{open}");
+    }
 }
 
 #[test]

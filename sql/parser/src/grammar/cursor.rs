@@ -50,14 +50,18 @@ pub(crate) struct Parser<'a> {
     pub on_duplicate: bool,
 }
 
-/// A saved parser position for backtracking.
+/// A saved parser position for backtracking. Rules backtrack over a flat sequence of tokens only: parsing a nested
+/// rule twice would take exponential time.
 #[derive(Clone, Copy)]
 pub(crate) struct Mark<'a> {
     lexer: Lexer<'a>,
     tok: Token,
     prev_end: usize,
     params: usize,
+    selects: usize,
     warnings: usize,
+    call_warnings: usize,
+    set_vars: usize,
 }
 
 impl<'a> Parser<'a> {
@@ -88,7 +92,10 @@ impl<'a> Parser<'a> {
             tok: self.tok,
             prev_end: self.prev_end,
             params: self.params,
+            selects: self.selects,
             warnings: self.warnings.len(),
+            call_warnings: self.call_warnings.len(),
+            set_vars: self.set_vars.len(),
         }
     }
 
@@ -98,7 +105,10 @@ impl<'a> Parser<'a> {
         self.tok = mark.tok;
         self.prev_end = mark.prev_end;
         self.params = mark.params;
+        self.selects = mark.selects;
         self.warnings.truncate(mark.warnings);
+        self.call_warnings.truncate(mark.call_warnings);
+        self.set_vars.truncate(mark.set_vars);
     }
 
     /// Consumes the current token.

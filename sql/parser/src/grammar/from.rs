@@ -4,7 +4,7 @@ use rutile_error::{Error, Result};
 
 use super::cursor::Parser;
 use crate::ast::{
-    Ident, IndexHint, IndexHintKind, IndexHintScope, Join, JoinConstraint, JoinKind, TableFactor, TableRef,
+    Ident, IndexHint, IndexHintKind, IndexHintScope, Join, JoinConstraint, JoinKind, Query, TableFactor, TableRef,
 };
 use crate::lexer::Tok;
 
@@ -12,6 +12,12 @@ use crate::lexer::Tok;
 struct JoinOperator {
     kind: JoinKind,
     natural: bool,
+}
+
+/// The contents of parentheses in a FROM clause.
+enum Parenthesized {
+    Query(Box<Query>),
+    Tables(Vec<TableRef>),
 }
 
 impl Parser<'_> {
@@ -28,7 +34,12 @@ impl Parser<'_> {
     ///
     /// Returns a syntax error, or `TooDeep` if the join chain is too long.
     pub fn table_ref(&mut self) -> Result<TableRef> {
-        let mut left = self.table_factor()?;
+        let first = self.table_factor()?;
+        self.joins(first)
+    }
+
+    /// Parses the joins that follow `left`.
+    fn joins(&mut self, mut left: TableRef) -> Result<TableRef> {
         let mut chain = 0;
         while let Some(operator) = self.join_operator()? {
             chain += 1;
@@ -91,7 +102,10 @@ impl Parser<'_> {
                 return Ok(TableRef::Join(Box::new(Join { kind, left, right, constraint })));
             }
             match self.join_operator()? {
-                Some(inner) => right = self.nested(|p| p.join_rest(right, inner))?,
+                Some(inner) => {
+                    right = self.nested(|p| p.join_rest(right, inner))?;
+                    self.increase_height()?;
+                }
                 None if matches!(kind, JoinKind::Inner | JoinKind::Straight) => {
                     return Ok(cross_join(left, right, kind));
                 }
@@ -102,18 +116,22 @@ impl Parser<'_> {
 
     fn table_factor(&mut self) -> Result<TableRef> {
         if self.is(Tok::LParen) {
-            return self.nested(Self::paren_table);
+            return match self.nested(Self::parenthesized)? {
+                Parenthesized::Query(query) => self.derived(query, false),
+                Parenthesized::Tables(tables) => Ok(TableRef::List(tables)),
+            };
         }
         if self.is_kw("LATERAL") {
             self.bump();
-            return self.derived(true);
+            let query = Box::new(self.paren_query()?);
+            return self.derived(query, true);
         }
         if self.is_kw("JSON_TABLE") {
             return self.json_table();
         }
         if self.eat(Tok::LBrace) {
             self.ident_any()?;
-            let table = self.table_ref()?;
+            let table = self.nested(Self::table_ref)?;
             self.expect(Tok::RBrace)?;
             return Ok(table);
         }
@@ -127,23 +145,34 @@ impl Parser<'_> {
         Ok(TableRef::Table(TableFactor { name, alias, partitions, index_hints }))
     }
 
-    /// A derived table, or table references in parentheses.
-    fn paren_table(&mut self) -> Result<TableRef> {
+    /// Parses a query or table references in parentheses. After `((SELECT …)`, the next token decides which.
+    fn parenthesized(&mut self) -> Result<Parenthesized> {
         if self.at_paren_query() {
-            return self.derived(false);
+            return Ok(Parenthesized::Query(Box::new(self.paren_query()?)));
         }
-        if self.peek().kind == Tok::LParen {
-            let mark = self.mark();
-            if let Ok(derived) = self.derived(false) {
-                return Ok(derived);
-            }
-            self.reset(mark);
+        self.expect(Tok::LParen)?;
+        let first = match self.is(Tok::LParen) {
+            false => self.table_factor()?,
+            true => match self.nested(Self::parenthesized)? {
+                Parenthesized::Query(first) if self.is(Tok::RParen) || self.continues_query() => {
+                    let query = Box::new(self.query_after_operand(first)?);
+                    self.expect(Tok::RParen)?;
+                    return Ok(Parenthesized::Query(query));
+                }
+                Parenthesized::Query(query) => self.derived(query, false)?,
+                Parenthesized::Tables(tables) => TableRef::List(tables),
+            },
+        };
+        let mut tables = vec![self.joins(first)?];
+        while self.eat(Tok::Comma) {
+            tables.push(self.table_ref()?);
         }
-        Ok(TableRef::List(self.paren_list(Self::table_ref)?))
+        self.expect(Tok::RParen)?;
+        Ok(Parenthesized::Tables(tables))
     }
 
-    fn derived(&mut self, lateral: bool) -> Result<TableRef> {
-        let query = Box::new(self.paren_query()?);
+    /// Parses the alias and the column names that follow the query of a derived table.
+    fn derived(&mut self, query: Box<Query>, lateral: bool) -> Result<TableRef> {
         let Some(alias) = self.table_alias()? else {
             return Err(Error::DerivedMustHaveAlias);
         };

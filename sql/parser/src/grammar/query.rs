@@ -64,10 +64,25 @@ impl Parser<'_> {
     ///
     /// Returns a syntax error if the input does not match this rule.
     pub fn query_after_with(&mut self, with: Option<With>) -> Result<Query> {
+        self.query_rest(with, None)
+    }
+
+    /// Returns true if the current token extends a preceding parenthesized query.
+    pub(crate) fn continues_query(&self) -> bool {
+        self.is_any(&["UNION", "EXCEPT", "INTERSECT", "ORDER", "LIMIT", "FOR", "LOCK", "INTO"])
+    }
+
+    /// Parses the rest of a query whose first operand, a parenthesized query, has been parsed.
+    pub(crate) fn query_after_operand(&mut self, first: Box<Query>) -> Result<Query> {
+        self.increase_height()?;
+        self.query_rest(None, Some(SetExpr::Query(first)))
+    }
+
+    fn query_rest(&mut self, with: Option<With>, first: Option<SetExpr>) -> Result<Query> {
         let mut query = Query::plain(SetExpr::Values(Vec::new()));
         query.with = with;
         let mut into = None;
-        query.body = self.set_expr(1, &mut into)?;
+        query.body = self.set_expr(1, first, &mut into)?;
         query.into = into;
         query.order_by = self.order_by()?;
         query.limit = self.limit()?;
@@ -136,8 +151,13 @@ impl Parser<'_> {
     }
 
     /// Set operations: INTERSECT (level 2) binds tighter than UNION and EXCEPT (level 1).
-    fn set_expr(&mut self, level: u8, into: &mut Option<IntoClause>) -> Result<SetExpr> {
-        let mut left = if level == 1 { self.set_expr(2, into)? } else { self.query_primary(into)? };
+    /// `first` is the first operand, if it has been parsed already.
+    fn set_expr(&mut self, level: u8, first: Option<SetExpr>, into: &mut Option<IntoClause>) -> Result<SetExpr> {
+        let mut left = match first {
+            first if level == 1 => self.set_expr(2, first, into)?,
+            Some(first) => first,
+            None => self.query_primary(into)?,
+        };
         loop {
             let op = match level {
                 1 if self.is_kw("UNION") => SetOp::Union,
@@ -151,7 +171,7 @@ impl Parser<'_> {
             if !all {
                 self.eat_kw("DISTINCT");
             }
-            let right = if level == 1 { self.set_expr(2, into)? } else { self.query_primary(into)? };
+            let right = if level == 1 { self.set_expr(2, None, into)? } else { self.query_primary(into)? };
             left = SetExpr::SetOp { op, all, left: Box::new(left), right: Box::new(right) };
         }
     }

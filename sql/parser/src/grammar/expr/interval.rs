@@ -12,20 +12,25 @@ impl Parser<'_> {
     /// Parses the operand after `+` or `-`: `INTERVAL value unit`, or a call of the INTERVAL function.
     #[inline(never)]
     pub(crate) fn interval_operand(&mut self, power: u8) -> Result<Expr> {
-        let mark = self.mark();
+        match self.interval_or_call()? {
+            interval @ Expr::Interval { .. } => Ok(interval),
+            call => self.expr_after(call, power + 1),
+        }
+    }
+
+    /// Parses `INTERVAL value unit`, or the function `INTERVAL(n, a, b)`.
+    fn interval_or_call(&mut self) -> Result<Expr> {
+        if self.peek().kind != Tok::LParen {
+            return self.interval();
+        }
         self.bump();
-        let is_call = self.is(Tok::LParen);
-        let value = self.expr();
-        if value.is_ok() && self.peek_interval_unit().is_some() {
-            let unit = self.interval_unit()?;
-            return Ok(Expr::Interval { value: Box::new(value?), unit });
-        }
-        if !is_call {
-            value?;
-            return Err(self.error());
-        }
-        self.reset(mark);
-        self.expr_prec(power + 1)
+        self.nested(|p| match p.paren_primary()? {
+            Expr::Row(args) if p.peek_interval_unit().is_none() => Ok(Function::call("INTERVAL", args)),
+            first => {
+                let value = Box::new(p.expr_after(first, prec::OR)?);
+                Ok(Expr::Interval { value, unit: p.interval_unit()? })
+            }
+        })
     }
 
     /// Returns the time unit named by the current token, without consuming it.
@@ -62,16 +67,10 @@ impl Parser<'_> {
     /// `INTERVAL 1 DAY + date`, or the function `INTERVAL(n, a, b)`.
     #[inline(never)]
     pub(crate) fn leading_interval(&mut self) -> Result<Expr> {
-        let mark = self.mark();
-        if self.peek().kind == Tok::LParen {
-            self.bump();
-            let args = self.paren_list(Self::expr)?;
-            if args.len() > 1 && self.peek_interval_unit().is_none() {
-                return Ok(Function::call("INTERVAL", args));
-            }
-            self.reset(mark);
-        }
-        let interval = self.interval()?;
+        let interval = match self.interval_or_call()? {
+            interval @ Expr::Interval { .. } => interval,
+            call => return Ok(call),
+        };
         self.expect(Tok::Plus)?;
         let date = self.expr_prec(prec::MUL)?;
         Ok(Expr::Binary { op: BinaryOp::Add, left: Box::new(interval), right: Box::new(date) })

@@ -13,8 +13,8 @@ use rutile_expr::types::time::parse::{DateRules, parse_datetime, parse_duration}
 
 use rutile_error::Result;
 
-use super::cursor::{Mark, Parser};
-use crate::ast::{BinaryOp, ColumnName, Expr, Literal, Query, TemporalKind, Truth, TypeName, UnaryOp};
+use super::cursor::Parser;
+use crate::ast::{BinaryOp, ColumnName, Expr, Literal, TemporalKind, Truth, TypeName, UnaryOp};
 use crate::lexer::Tok;
 
 /// Binding powers of the precedence levels.
@@ -43,7 +43,7 @@ enum Infix {
     Predicate(u8),
 }
 
-impl<'a> Parser<'a> {
+impl Parser<'_> {
     /// Parses a complete expression.
     ///
     /// # Errors
@@ -75,12 +75,23 @@ impl<'a> Parser<'a> {
     }
 
     fn expr_loop(&mut self, min: u8) -> Result<Expr> {
-        let mut left = if min <= prec::NOT && !self.options.high_not_precedence && self.eat_kw("NOT") {
+        let left = if min <= prec::NOT && !self.options.high_not_precedence && self.eat_kw("NOT") {
             let expr = self.expr_prec(prec::NOT)?;
             Expr::Unary { op: UnaryOp::Not, expr: Box::new(expr) }
         } else {
             self.simple_expr()?
         };
+        self.infix_chain(left, min)
+    }
+
+    /// Parses the rest of an expression whose first primary expression has been parsed.
+    fn expr_after(&mut self, primary: Expr, min: u8) -> Result<Expr> {
+        let left = self.postfix_chain(primary)?;
+        self.infix_chain(left, min)
+    }
+
+    /// Parses the operators that follow `left` and bind at least as tightly as `min`.
+    fn infix_chain(&mut self, mut left: Expr, min: u8) -> Result<Expr> {
         // After LIKE, IN and the like only comparison and logic may follow.
         let mut limit = u8::MAX;
         while let Some(infix) = self.infix(min) {
@@ -257,13 +268,8 @@ impl<'a> Parser<'a> {
             let query = Box::new(self.paren_query()?);
             return Ok(Expr::InSubquery { expr, query, negated });
         }
-        let mark = self.mark();
         self.expect(Tok::LParen)?;
-        let first = self.expr()?;
-        if let Some(query) = self.reparse_as_query(&first, mark)? {
-            return Ok(Expr::InSubquery { expr, query, negated });
-        }
-        let mut list = vec![first];
+        let mut list = vec![self.first_in_parens()?];
         while self.eat(Tok::Comma) {
             list.push(self.expr()?);
         }
@@ -297,7 +303,10 @@ impl<'a> Parser<'a> {
                 let ty = Box::new(crate::ast::DataType::plain(TypeName::Binary));
                 return Ok(Expr::Cast { expr, ty, array: false });
             }
-            _ => return self.postfix_expr(),
+            _ => {
+                let primary = self.primary()?;
+                return self.postfix_chain(primary);
+            }
         };
         let sign = self.bump().kind;
         let expr = Box::new(self.nested(Self::simple_expr)?);
@@ -308,12 +317,12 @@ impl<'a> Parser<'a> {
     }
 
     #[inline(never)]
-    fn postfix_expr(&mut self) -> Result<Expr> {
-        let mut expr = self.primary()?;
+    fn postfix_chain(&mut self, mut expr: Expr) -> Result<Expr> {
         loop {
             match self.tok.kind {
                 Tok::Word if self.is_kw("COLLATE") => {
                     self.bump();
+                    self.increase_height()?;
                     let collation = self.charset_word()?;
                     expr = Expr::Collate { expr: Box::new(expr), collation };
                 }
@@ -489,15 +498,16 @@ impl<'a> Parser<'a> {
         Ok(Expr::Case { operand, whens, else_ })
     }
 
-    /// Reparses from `mark` as a query if `first` turns out to be only its first operand, as in `((SELECT …)
-    /// UNION …)`.
-    fn reparse_as_query(&mut self, first: &Expr, mark: Mark<'a>) -> Result<Option<Box<Query>>> {
-        let continues = self.is_any(&["UNION", "EXCEPT", "INTERSECT", "ORDER", "LIMIT"]);
-        if !matches!(first, Expr::Subquery(_)) || !continues {
-            return Ok(None);
+    /// Parses the first expression after an opening parenthesis. A subquery may turn out to be only the first
+    /// operand of a query, as in `((SELECT …) UNION …)`. That query extends to the closing parenthesis.
+    fn first_in_parens(&mut self) -> Result<Expr> {
+        match self.expr()? {
+            Expr::Subquery(first) if self.continues_query() => {
+                let query = self.query_after_operand(first)?;
+                if self.is(Tok::RParen) { Ok(Expr::Subquery(Box::new(query))) } else { Err(self.error()) }
+            }
+            expr => Ok(expr),
         }
-        self.reset(mark);
-        Ok(Some(Box::new(self.paren_query()?)))
     }
 
     #[inline(never)]
@@ -505,12 +515,8 @@ impl<'a> Parser<'a> {
         if self.at_paren_query() {
             return Ok(Expr::Subquery(Box::new(self.paren_query()?)));
         }
-        let mark = self.mark();
         self.bump();
-        let first = self.expr()?;
-        if let Some(query) = self.reparse_as_query(&first, mark)? {
-            return Ok(Expr::Subquery(query));
-        }
+        let first = self.first_in_parens()?;
         if !self.is(Tok::Comma) {
             self.expect(Tok::RParen)?;
             return Ok(first);
