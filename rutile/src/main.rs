@@ -9,14 +9,11 @@ use rutile::{backup, cert, ctl, doctor, error, exit, import, memory, processes, 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Stack size of the worker threads. Deeply nested expressions recurse.
-const STACK_SIZE_BYTES: usize = 8 << 20;
-
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("rutile-worker")
-        .thread_stack_size(STACK_SIZE_BYTES)
+        .thread_stack_size(rutile_expr::checkpoint::THREAD_STACK_BYTES)
         .enable_all()
         .build();
     let runtime = match runtime {

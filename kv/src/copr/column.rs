@@ -120,7 +120,11 @@ impl ZoneMapFilter {
             name @ ("<" | "<=" | ">" | ">=") => vec![name],
             _ => return None,
         };
-        let test = |name| Some(Call { func: &registry::lookup(name)?.function, ..Call::clone(call) });
+        let test = |name| {
+            let mut test = Call::clone(call);
+            test.func = &registry::lookup(name)?.function;
+            Some(test)
+        };
         let tests = names.into_iter().map(test).collect::<Option<_>>()?;
         Some(ZoneMapFilter { column: *index, value: EvalValue::Scalar(value.eval_scalar(ctx).ok()?), tests })
     }

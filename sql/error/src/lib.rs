@@ -589,10 +589,12 @@ impl Error {
 
 impl From<rutile_expr::Error> for Error {
     fn from(error: rutile_expr::Error) -> Self {
-        if error == rutile_expr::Error::MemoryQuotaExceeded {
-            return Error::MemoryQuotaExceeded;
+        match error {
+            rutile_expr::Error::MemoryQuotaExceeded => Error::MemoryQuotaExceeded,
+            rutile_expr::Error::Interrupted => Error::QueryInterrupted,
+            rutile_expr::Error::TooDeep => Error::TooDeep,
+            error => Error::Mysql { code: error.code(), state: error.sqlstate(), message: error.to_string() },
         }
-        Error::Mysql { code: error.code(), state: error.sqlstate(), message: error.to_string() }
     }
 }
 

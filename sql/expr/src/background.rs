@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 
+use crate::checkpoint::THREAD_STACK_BYTES;
+
 /// Nice value of background threads. A thread at 0 gets about ten times the CPU time of one at 10.
 const NICENESS: i32 = 10;
-/// Deeply nested expressions are evaluated recursively.
-const STACK_BYTES: usize = 8 << 20;
 /// Ratio of throttling sleep time to run-queue wait time.
 const THROTTLE_FACTOR: u32 = 16;
 const THROTTLE_SLEEP_MAX: Duration = Duration::from_secs(1);
@@ -94,7 +94,7 @@ fn run_queue_wait() -> Duration {
 /// Fails if the thread cannot be spawned or the work panics.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> std::io::Result<T> {
     let (done, result) = oneshot::channel();
-    Builder::new().name("background".to_owned()).stack_size(STACK_BYTES).spawn(move || {
+    Builder::new().name("background".to_owned()).stack_size(THREAD_STACK_BYTES).spawn(move || {
         lower_priority();
         let result = work();
         throttle();

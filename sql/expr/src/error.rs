@@ -175,6 +175,9 @@ pub enum Error {
     /// The statement was killed or timed out.
     #[error("Query execution was interrupted")]
     Interrupted,
+    /// An expression exceeds the depth limit.
+    #[error("Thread stack overrun: the statement is nested too deeply")]
+    TooDeep,
     /// An evaluation error returned by a store's coprocessor.
     #[error("{message}")]
     Coprocessor { code: u16, sqlstate: String, message: String },
@@ -262,6 +265,7 @@ impl Error {
             E::Function { code, .. } => (*code, "HY000"),
             E::NotSupported { .. } => (1235, "42000"),
             E::Coprocessor { code, sqlstate, .. } => (*code, intern_sqlstate(sqlstate)),
+            E::TooDeep => (1436, "HY000"),
             E::Interrupted => (1317, "70100"),
             E::MemoryQuotaExceeded => (8175, "HY000"),
             E::Corrupt { .. } | E::Internal(_) => (1105, "HY000"),

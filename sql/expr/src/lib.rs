@@ -7,7 +7,7 @@
 //! - `store_plan`: coprocessor plans pushed down to the stores, and their wire format.
 //! - `batch`: filter and projection over a batch. `operator`: runs DataFusion operators over a stream.
 //! - `expr::dictionary`: dictionary-encoded columns, as held in the column cache.
-//! - `memory`: memory quotas and tracking.
+//! - `memory`: memory quotas and tracking. `checkpoint`: cancellation and limits inside long computations.
 //! - `background`: low-priority threads.
 //! - `xml`: XML parsing and XPath.
 //! - `physical`: adapts an expression to DataFusion's `PhysicalExpr`.
@@ -18,6 +18,7 @@
 pub mod array;
 pub mod background;
 pub mod batch;
+pub mod checkpoint;
 pub mod context;
 pub mod convert;
 pub mod error;

@@ -86,6 +86,10 @@ impl ConnectionHandle {
     pub fn end(&self, now: Instant) -> (Duration, Option<Arc<Plan>>) {
         let mut activity = self.activity.lock();
         activity.command = "Sleep";
+        if activity.cancel.is_cancelled() {
+            // Preparing a statement polls the flag too.
+            self.killed.store(self.ended.is_cancelled(), Ordering::Relaxed);
+        }
         let start = std::mem::replace(&mut activity.since, now);
         activity.statement = None;
         (now.saturating_duration_since(start), activity.plan.take())

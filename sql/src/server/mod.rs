@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use rutile_client::Client;
 use rutile_expr::MemoryTracker;
+use rutile_expr::checkpoint::preemptible;
 use rutile_proto::release::Release;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -195,7 +196,11 @@ async fn accept(shared: Arc<Shared>, listener: TcpListener, connections: TaskTra
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                connections.spawn(connection::serve(Arc::clone(&shared), stream, peer));
+                connections.spawn(preemptible(Box::pin(connection::serve(
+                    Arc::clone(&shared),
+                    stream,
+                    peer,
+                ))));
             }
             Err(error) => {
                 // Most likely out of file descriptors. Wait for some to be released.

@@ -306,20 +306,13 @@ impl Estimator<'_> {
         match (call.func.name, call.args.as_slice()) {
             ("member_of" | "json_contains" | "json_overlaps", _) => Some(ELEMENT_SELECTIVITY),
             ("or", alternatives) => {
-                let mut neither = 1.0;
-                for alternative in alternatives {
-                    let selectivity =
-                        Conjunction::new(*self, std::slice::from_ref(alternative)).selectivity();
-                    neither *= 1.0 - selectivity.clamp(0.0, 1.0);
-                }
+                let selectivities = alternatives
+                    .iter()
+                    .map(|disjunct| Conjunction::new(*self, std::slice::from_ref(disjunct)).selectivity());
                 // Disjuncts on one column are usually mutually exclusive, so their selectivities add up.
-                let disjunct_selectivity =
-                    |disjunct: &Expr| Conjunction::new(*self, std::slice::from_ref(disjunct)).selectivity();
-                let one_column = self.same_column(alternatives);
-                let selectivity = if one_column {
-                    alternatives.iter().map(disjunct_selectivity).sum()
-                } else {
-                    1.0 - neither
+                let selectivity: f64 = match self.same_column(alternatives) {
+                    true => selectivities.sum(),
+                    false => 1.0 - selectivities.map(|part| 1.0 - part.clamp(0.0, 1.0)).product::<f64>(),
                 };
                 Some(selectivity.min(1.0))
             }

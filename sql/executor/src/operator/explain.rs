@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use parking_lot::Mutex;
+use rutile_expr::checkpoint::interruptible;
 use rutile_expr::types::Datum;
 
 use super::filter;
@@ -175,7 +176,8 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
         })
     };
     let partitions = |access: &TableAccess| partitions::names(access, &eval);
-    let lines = explain.format.rows(explain, &runtime_stats, &partitions);
+    let describe = || -> Result<_> { Ok(explain.format.rows(explain, &runtime_stats, &partitions)) };
+    let lines = interruptible(&eval, describe)?;
     let schema = Arc::clone(&explain.schema);
     let mut builders: Vec<_> = schema
         .columns

@@ -5,6 +5,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::record_batch::RecordBatch;
 
 use crate::array::{ColumnBuilder, DatumReader, repeat};
+use crate::checkpoint::{STEP_BYTES, checkpoint, interruptible};
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::{Error, Result};
@@ -17,6 +18,11 @@ use crate::types::{Datum, FieldType};
 /// Results larger than this are charged to the statement individually. A batch of smaller results has a
 /// bounded size.
 const LARGE_VALUE_BYTES: usize = 4096;
+/// A call for one row with so few and short arguments ends soon, so it need not be interruptible.
+const SMALL_CALL_ARGS_MAX: usize = 16;
+const SMALL_CALL_BYTES_MAX: usize = 256;
+/// Number of values that a vectorized function processes in one step.
+const VECTOR_STEP_VALUES: usize = 8;
 /// Number of rows between checks of the kill flag.
 const KILL_CHECK_INTERVAL_ROWS: usize = 64;
 
@@ -247,20 +253,23 @@ impl Call {
         let all_scalar = args.iter().all(|arg| matches!(arg, EvalValue::Scalar(_)));
         if all_scalar && (rows == 1 || self.func.volatility < Volatility::Volatile) {
             let values: Vec<Datum> = args.iter().filter_map(|arg| arg.as_scalar().cloned()).collect();
-            return self.call_scalar(&scope, &values).map(EvalValue::Scalar);
+            let call = || self.call_scalar(&scope, &values).map(EvalValue::Scalar);
+            let is_large = values.len() > SMALL_CALL_ARGS_MAX
+                || values.iter().any(|v| heap_size(v) > SMALL_CALL_BYTES_MAX);
+            return if is_large { interruptible(ctx, call) } else { call() };
         }
-        if let Some(vector) = self.func.vector
-            && let Some(result) = vector(&scope, args, rows)
-        {
-            return result;
-        }
-        self.apply_row_by_row(&scope, args, rows)
+        interruptible(ctx, || {
+            checkpoint(rows.saturating_mul(args.len()) / VECTOR_STEP_VALUES + 1);
+            let vectorized = self.func.vector.and_then(|vector| vector(&scope, args, rows));
+            vectorized.unwrap_or_else(|| self.apply_row_by_row(&scope, args, rows))
+        })
     }
 
     fn call_scalar(&self, scope: &CallContext<'_>, values: &[Datum]) -> Result<Datum> {
         if self.func.null_in_null_out && values.iter().any(Datum::is_null) {
             return Ok(Datum::Null);
         }
+        checkpoint(values.len() + values.iter().map(heap_size).sum::<usize>() / STEP_BYTES);
         let value = (self.func.scalar)(scope, values)?;
         if heap_size(&value) > LARGE_VALUE_BYTES {
             // Functions whose result is at most twice the size of their arguments do not check the quota in

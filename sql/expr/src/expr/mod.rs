@@ -8,9 +8,13 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use self::eval::{EvalInput, EvalValue};
+use crate::checkpoint::{Charge, checkpoint, interrupt};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::types::{Collation, Datum, Decimal, FieldType};
+
+/// Maximum depth of an expression. Implicit casts, views and rewrites make it deeper than its syntax tree.
+const DEPTH_MAX: usize = 8000;
 
 /// A typed expression.
 #[derive(Clone, PartialEq)]
@@ -33,6 +37,31 @@ pub struct Call {
     pub field_type: FieldType,
     /// The collation in which string arguments are compared.
     pub collation: Collation,
+    footprint: Footprint,
+}
+
+/// The stack and heap usage of a call. Every call has one, which bounds the expressions that planning can build.
+#[derive(Clone)]
+struct Footprint {
+    depth: usize,
+    _memory: Charge,
+}
+
+impl Footprint {
+    fn new(args: &[Expr]) -> Footprint {
+        let (mut depth, mut bytes) = (1, size_of::<Call>() + size_of_val(args));
+        for arg in args {
+            match arg {
+                Expr::Call(call) => depth = depth.max(call.footprint.depth + 1),
+                Expr::Literal { value, .. } => bytes += value.as_bytes().map_or(0, <[u8]>::len),
+                _ => {}
+            }
+        }
+        if depth > DEPTH_MAX {
+            interrupt(Error::TooDeep);
+        }
+        Footprint { depth, _memory: Charge::new(bytes) }
+    }
 }
 
 impl PartialEq for Call {
@@ -208,6 +237,18 @@ impl Expr {
         Expr::Column { index, name: name.into(), field_type }
     }
 
+    /// Creates a call from arguments that have already been converted.
+    #[must_use]
+    pub fn call(
+        func: &'static ScalarFunction,
+        args: Vec<Expr>,
+        field_type: FieldType,
+        collation: Collation,
+    ) -> Expr {
+        let footprint = Footprint::new(&args);
+        Expr::Call(Box::new(Call { func, args, field_type, collation, footprint }))
+    }
+
     /// A constant of a known type.
     #[must_use]
     pub fn literal(value: Datum, field_type: FieldType) -> Expr {
@@ -323,6 +364,7 @@ impl Expr {
 
     /// Visits the tree in pre-order. The children of a node are skipped if `visit` returns false for it.
     pub fn visit(&self, visit: &mut dyn FnMut(&Expr) -> bool) {
+        checkpoint(1);
         if visit(self) {
             self.args().iter().for_each(|arg| arg.visit(visit));
         }
@@ -340,6 +382,7 @@ impl Expr {
         let rebuilt = match self {
             Expr::Call(mut call) => {
                 call.args = call.args.into_iter().map(|arg| arg.transform(rewrite)).collect();
+                call.footprint = Footprint::new(&call.args);
                 Expr::Call(call)
             }
             leaf => leaf,
@@ -532,6 +575,7 @@ impl std::fmt::Display for Expr {
 /// not need it.
 pub(crate) fn is_infallible(expr: &Expr) -> bool {
     let Expr::Call(call) = expr else { return true };
+    checkpoint(call.args.len());
     let is_safe_function = matches!(
         call.func.name,
         "=" | "<=>"

@@ -21,7 +21,7 @@ use super::time::timestamp;
 pub(super) use super::vector::check_args as check_vector_args;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::{Call, Expr, ScalarFunction};
+use crate::expr::{Expr, ScalarFunction};
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
 use crate::types::{Collation, FieldType, MysqlType};
 
@@ -111,7 +111,7 @@ impl FunctionEntry {
     /// Builds a call of this function from already converted arguments.
     #[must_use]
     pub fn call(&'static self, args: Vec<Expr>, field_type: FieldType, collation: Collation) -> Expr {
-        Expr::Call(Box::new(Call { func: &self.function, args, field_type, collation }))
+        Expr::call(&self.function, args, field_type, collation)
     }
 }
 
@@ -259,6 +259,22 @@ pub fn side_effect(name: &str) -> crate::SideEffect {
     lookup(name).map_or(crate::SideEffect::None, |entry| entry.function.side_effect)
 }
 
+/// Joins conditions with `and` or `or`. A long list becomes a balanced tree, so its depth stays small.
+///
+/// # Errors
+///
+/// Fails if there is no condition, or if one is not a valid operand.
+pub fn connect(ctx: &EvalContext, name: &str, mut conditions: Vec<Expr>) -> Result<Expr> {
+    const CHAIN_LENGTH_MAX: usize = 8;
+    if conditions.len() > CHAIN_LENGTH_MAX {
+        let right = conditions.split_off(conditions.len() / 2);
+        return resolve(ctx, name, vec![connect(ctx, name, conditions)?, connect(ctx, name, right)?]);
+    }
+    let mut conditions = conditions.into_iter();
+    let first = conditions.next().ok_or_else(|| Error::Internal(format!("{name} without operands")))?;
+    conditions.try_fold(first, |left, right| resolve(ctx, name, vec![left, right]))
+}
+
 fn resolve_fixed(
     ctx: &EvalContext,
     entry: &'static FunctionEntry,
@@ -341,7 +357,7 @@ pub(super) fn conversion(func: &'static ScalarFunction, expr: Expr, to: FieldTyp
     let expr = if to.is_timestamp() { expr } else { timestamp::local(expr) };
     let to = to.with_not_null(false);
     let collation = to.collation;
-    Expr::Call(Box::new(Call { func, args: vec![expr], field_type: to, collation }))
+    Expr::call(func, vec![expr], to, collation)
 }
 
 /// Converts to BIGINT, preserving signedness.
@@ -431,7 +447,7 @@ fn to_datetime_with(expr: Expr, func: &'static ScalarFunction) -> Expr {
     }
     let fsp = fsp_of(&expr);
     let field_type = FieldType::datetime(fsp);
-    Expr::Call(Box::new(Call { func, args: vec![expr], field_type, collation: Collation::Binary }))
+    Expr::call(func, vec![expr], field_type, Collation::Binary)
 }
 
 /// Builds `expr COLLATE collation`.
@@ -450,7 +466,7 @@ pub fn collate(expr: Expr, collation: Collation) -> Result<Expr> {
     }
     let to = crate::types::format::text_type(from, collation).with_collation(collation);
     let func = &super::cast::COLLATE;
-    Ok(Expr::Call(Box::new(Call { func, args: vec![expr], field_type: to, collation })))
+    Ok(Expr::call(func, vec![expr], to, collation))
 }
 
 /// Returns the expression to group, join or sort by. JSON values and strings with a non-bytewise collation
@@ -467,7 +483,7 @@ pub fn sort_key(expr: Expr) -> Expr {
     let collation = from.collation;
     let field_type = FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary).with_not_null(from.not_null);
     let func = &super::compare::SORT_KEY;
-    Expr::Call(Box::new(Call { func, args: vec![expr], field_type, collation }))
+    Expr::call(func, vec![expr], field_type, collation)
 }
 
 /// Builds a CASE expression. If there is an operand, each WHEN value is compared with it.

@@ -10,7 +10,7 @@ use rutile_proto::copr::node::Node;
 use super::DEPTH_MAX;
 use crate::context::{EvalContext, OnBadValue};
 use crate::error::{Error, Result};
-use crate::expr::{Call, Expr};
+use crate::expr::Expr;
 use crate::func::registry;
 use crate::sql_mode::SqlMode;
 use crate::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};
@@ -223,7 +223,7 @@ fn decode_call(call: copr::Call, args: Vec<Expr>) -> Result<Expr> {
     let func = registry::function(&call.function);
     let func = func.ok_or_else(|| malformed(format!("unknown function {}", call.function)))?;
     let (field_type, collation) = (decode_node_type(call.r#type)?, decode_collation(call.collation)?);
-    Ok(Expr::Call(Box::new(Call { func, args, field_type, collation })))
+    Ok(Expr::call(func, args, field_type, collation))
 }
 
 fn decode_leaf(leaf: Node, input: &[FieldType]) -> Result<Expr> {

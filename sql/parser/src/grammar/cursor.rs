@@ -1,6 +1,7 @@
 //! Parser state and primitives: the current token, lookahead, backtracking, and helpers shared by all grammar
 //! rules.
 
+use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::context::Warning;
 use rutile_expr::types::Charset;
 use rutile_expr::types::charset::printable;
@@ -113,6 +114,7 @@ impl<'a> Parser<'a> {
 
     /// Consumes the current token.
     pub fn bump(&mut self) -> Token {
+        checkpoint(1);
         let token = self.tok;
         self.prev_end = token.end;
         self.tok = self.lexer.next_token();

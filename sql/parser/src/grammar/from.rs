@@ -4,7 +4,8 @@ use rutile_error::{Error, Result};
 
 use super::cursor::Parser;
 use crate::ast::{
-    Ident, IndexHint, IndexHintKind, IndexHintScope, Join, JoinConstraint, JoinKind, Query, TableFactor, TableRef,
+    Ident, IndexHint, IndexHintKind, IndexHintScope, Join, JoinConstraint, JoinKind, Query, TableFactor,
+    TableRef,
 };
 use crate::lexer::Tok;
 

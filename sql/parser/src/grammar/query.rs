@@ -152,7 +152,12 @@ impl Parser<'_> {
 
     /// Set operations: INTERSECT (level 2) binds tighter than UNION and EXCEPT (level 1).
     /// `first` is the first operand, if it has been parsed already.
-    fn set_expr(&mut self, level: u8, first: Option<SetExpr>, into: &mut Option<IntoClause>) -> Result<SetExpr> {
+    fn set_expr(
+        &mut self,
+        level: u8,
+        first: Option<SetExpr>,
+        into: &mut Option<IntoClause>,
+    ) -> Result<SetExpr> {
         let mut left = match first {
             first if level == 1 => self.set_expr(2, first, into)?,
             Some(first) => first,

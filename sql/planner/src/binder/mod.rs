@@ -27,6 +27,7 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use rutile_expr::Expr;
+use rutile_expr::checkpoint::interruptible;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
 use crate::context::StatementContext;
@@ -84,8 +85,9 @@ pub fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
 /// scan, or if EXPLAIN has an invalid format.
 pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<Plan> {
     let ast::Statement::Explain(explain) = statement else {
-        let bound = bind(statement, params, ctx)?;
-        let plan = optimizer::optimize(bound, &ctx.statement.eval, &ctx.statement.cancel)?;
+        let plan = interruptible(&ctx.statement.eval, || {
+            optimizer::optimize(bind(statement, params, ctx)?, &ctx.statement.eval, &ctx.statement.cancel)
+        })?;
         let reader = match &plan.body {
             PlanBody::Update(update) => Some(&update.reader),
             PlanBody::Delete(delete) => Some(&delete.reader),
@@ -284,6 +286,10 @@ pub(crate) struct Binder<'a> {
     /// Whether this is a DML statement, in which all reads are current reads.
     is_dml: bool,
     depth: usize,
+    /// Number of enclosing expressions and set operations, including those outside the view being bound.
+    nesting: usize,
+    /// The heights of the plans in `bound_ctes`.
+    cte_heights: Vec<usize>,
     /// The views being bound, outermost first.
     views: Vec<TableId>,
     /// A view that is being redefined; names do not resolve to it.
@@ -313,6 +319,11 @@ enum ScanPurpose {
 
 /// Maximum nesting depth of queries.
 const QUERY_DEPTH_MAX: usize = 61;
+/// Maximum nesting depth of expressions and set operations. The parser limits each statement and each view, but
+/// not their sum.
+const NESTING_MAX: usize = 3000;
+/// Maximum height of a query's plan. Lists of subqueries or windows become chains of nodes.
+const PLAN_HEIGHT_MAX: usize = 2000;
 
 impl<'a> Binder<'a> {
     fn new(ctx: BindContext<'a>, params: usize) -> Self {
@@ -336,6 +347,8 @@ impl<'a> Binder<'a> {
             target_privileges: &[],
             is_dml: false,
             depth: 0,
+            nesting: 0,
+            cte_heights: Vec::new(),
             views: Vec::new(),
             redefined_view: None,
             literal_collation: None,
@@ -364,6 +377,18 @@ impl<'a> Binder<'a> {
             uses: self.uses.finish(),
             properties: self.properties,
         }
+    }
+
+    /// Runs one level of the binder's recursion, subject to KILL, the memory quota and the nesting limit.
+    fn nested<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        if self.nesting >= NESTING_MAX {
+            return Err(Error::TooDeep);
+        }
+        let statement = self.ctx.statement;
+        self.nesting += 1;
+        let bound = interruptible(&statement.eval, || bind(self));
+        self.nesting -= 1;
+        bound
     }
 
     fn new_id(&mut self) -> ColumnId {

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use rutile_expr::Expr;
+use rutile_expr::checkpoint::checkpoint;
 
 use super::uses::ColumnSource;
 use crate::plan::OutputColumn;
@@ -242,6 +243,7 @@ fn matches(candidate: &ScopeColumn, name: &ColumnName) -> bool {
 
 /// Compares two names case-insensitively.
 pub fn names_equal(a: &str, b: &str) -> bool {
+    checkpoint(1);
     a.eq_ignore_ascii_case(b) || ((!a.is_ascii() || !b.is_ascii()) && a.to_lowercase() == b.to_lowercase())
 }
 

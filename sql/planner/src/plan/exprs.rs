@@ -3,13 +3,15 @@
 
 use std::collections::HashSet;
 
+use rutile_expr::checkpoint::checkpoint;
 use rutile_expr::{Expr, Volatility};
 
-use super::logical::{LogicalPlan, LogicalRecursion};
+use super::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalRecursion};
 use super::schema::{ColumnId, OutputColumn};
 
 /// Returns whether two expressions compute the same value. Columns are compared by id only.
 pub fn same_expr(a: &Expr, b: &Expr) -> bool {
+    checkpoint(1);
     match (a, b) {
         (Expr::Column { index: a, .. }, Expr::Column { index: b, .. }) => a == b,
         (Expr::Call(x), Expr::Call(y)) => {
@@ -118,6 +120,7 @@ pub fn for_each_expr_mut(plan: &mut LogicalPlan, visit: &mut dyn FnMut(&mut Expr
 
 /// Returns the inputs of a node.
 pub fn children(plan: &LogicalPlan) -> Vec<&LogicalPlan> {
+    checkpoint(plan.schema().len() + 1);
     match plan {
         LogicalPlan::Scan(_) | LogicalPlan::CteRead(_) | LogicalPlan::Values { .. } => Vec::new(),
         LogicalPlan::Filter { input, .. }
@@ -140,6 +143,7 @@ pub fn children(plan: &LogicalPlan) -> Vec<&LogicalPlan> {
 
 /// Returns mutable references to the inputs of a node.
 pub fn children_mut(plan: &mut LogicalPlan) -> Vec<&mut LogicalPlan> {
+    checkpoint(plan.schema().len() + 1);
     match plan {
         LogicalPlan::Scan(_) | LogicalPlan::CteRead(_) | LogicalPlan::Values { .. } => Vec::new(),
         LogicalPlan::Filter { input, .. }
@@ -208,6 +212,15 @@ pub fn bind_outer(plan: &mut LogicalPlan, slots: &[(ColumnId, usize)]) {
 /// Returns the number of nodes in a plan.
 pub fn count_nodes(plan: &LogicalPlan) -> usize {
     1 + children(plan).into_iter().map(count_nodes).sum::<usize>()
+}
+
+/// Returns the number of nodes on the longest path from the root of a plan to a leaf. The path continues into
+/// common table expressions, whose heights are `cte_heights`.
+pub fn height(plan: &LogicalPlan, cte_heights: &[usize]) -> usize {
+    1 + match plan {
+        LogicalPlan::CteRead(LogicalCteRead { source: CteRows::All(cte), .. }) => cte_heights[*cte],
+        _ => children(plan).into_iter().map(|child| height(child, cte_heights)).max().unwrap_or(0),
+    }
 }
 
 /// Returns whether a plan has a volatile expression, so that its result may differ between runs.

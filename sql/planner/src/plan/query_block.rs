@@ -1,6 +1,7 @@
 //! MySQL's `EXPLAIN FORMAT=JSON` version 1 and `FORMAT=TRADITIONAL` output: one block per query, which lists
 //! its tables in join order.
 
+use rutile_expr::checkpoint::checkpoint;
 use serde_json::{Map, Value, json};
 
 use super::explain_tree::ExplainStep;
@@ -21,13 +22,22 @@ pub const TITLES: &[&str] = &[
     "Extra",
 ];
 
+/// The work of building the members for one step.
+const BLOCK_STEPS: usize = 100;
+
 fn text<'s>(step: &'s ExplainStep, name: &str) -> &'s str {
     step.properties.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Builds the version 1 JSON document.
 pub fn document(root: &ExplainStep) -> Value {
-    json!({ "query_block": block(root, &mut 0) })
+    with_member(json!({}), "query_block", block(root, &mut 0))
+}
+
+/// Adds a member to an object. Unlike `json!`, it does not copy the member.
+fn with_member(mut object: Value, name: &str, member: Value) -> Value {
+    object[name] = member;
+    object
 }
 
 fn block(step: &ExplainStep, selects: &mut u64) -> Value {
@@ -40,8 +50,10 @@ fn block(step: &ExplainStep, selects: &mut u64) -> Value {
 
 /// Builds the members of a query block for `step` and its descendants.
 fn content(step: &ExplainStep, selects: &mut u64) -> Map<String, Value> {
-    let (subqueries, inputs): (Vec<&ExplainStep>, Vec<&ExplainStep>) =
-        step.inputs.iter().partition(|input| input.heading.is_some());
+    checkpoint(BLOCK_STEPS);
+    let inputs: Vec<&ExplainStep> = step.inputs.iter().filter(|input| input.heading.is_none()).collect();
+    let mut subqueries: Vec<&ExplainStep> =
+        step.inputs.iter().filter(|input| input.heading.is_some()).collect();
     let input_members =
         |selects: &mut u64| inputs.first().map_or_else(Map::new, |input| content(input, selects));
     let wrap = |name: &str, properties: Value, inner: Map<String, Value>| {
@@ -64,28 +76,18 @@ fn content(step: &ExplainStep, selects: &mut u64) -> Map<String, Value> {
         "append" => {
             // The union itself does not count as a query block.
             *selects -= 1;
-            let specification = |input: &&ExplainStep| json!({ "query_block": block(input, selects) });
+            let specification =
+                |input: &&ExplainStep| with_member(json!({}), "query_block", block(input, selects));
             let all: Vec<Value> = inputs.iter().map(specification).collect();
-            wrap(
-                "union_result",
-                json!({ "using_temporary_table": false, "query_specifications": all }),
-                Map::new(),
-            )
+            let members = Map::from_iter([("query_specifications".to_owned(), all.into())]);
+            wrap("union_result", json!({ "using_temporary_table": false }), members)
         }
-        "join" => {
+        kind @ ("join" | "table" | "index" | "filter") => {
             let mut tables = Vec::new();
-            add_tables(step, None, &mut tables, selects);
-            Map::from_iter([("nested_loop".to_owned(), tables.into())])
-        }
-        "table" | "index" | "filter" => {
-            let mut tables = Vec::new();
-            add_tables(step, None, &mut tables, selects);
-            match tables.pop() {
-                Some(Value::Object(table)) if tables.is_empty() => table,
-                Some(last) => {
-                    Map::from_iter([("nested_loop".to_owned(), tables.into_iter().chain([last]).collect())])
-                }
-                None => input_members(selects),
+            add_tables(step, None, &mut tables, &mut subqueries, selects);
+            match tables.as_mut_slice() {
+                [Value::Object(table)] if kind != "join" => std::mem::take(table),
+                _ => Map::from_iter([("nested_loop".to_owned(), tables.into())]),
             }
         }
         "rows_fetched_before_execution" | "zero_rows" => {
@@ -112,25 +114,41 @@ fn content(step: &ExplainStep, selects: &mut u64) -> Map<String, Value> {
     if !subqueries.is_empty() {
         let subquery = |step: &&ExplainStep| {
             let once = step.heading.as_ref().is_some_and(|heading| heading.contains("once"));
-            json!({ "dependent": !once, "cacheable": once, "query_block": block(step, selects) })
+            with_member(json!({ "dependent": !once, "cacheable": once }), "query_block", block(step, selects))
         };
         let blocks: Vec<Value> = subqueries.iter().map(subquery).collect();
-        members.insert("attached_subqueries".to_owned(), blocks.into());
+        if let Value::Array(attached) = members.entry("attached_subqueries").or_insert_with(|| json!([])) {
+            attached.extend(blocks);
+        }
     }
     members
 }
 
-/// Appends the tables of a join in read order. `condition` is the filter on the step's rows.
-fn add_tables(step: &ExplainStep, condition: Option<&str>, tables: &mut Vec<Value>, selects: &mut u64) {
-    match text(step, "access_type") {
-        "join" | "hash" | "limit" => {
-            step.inputs.iter().for_each(|input| add_tables(input, None, tables, selects));
+/// Appends the tables of a join in read order, and the subqueries of its inputs. `condition` is the filter on the
+/// step's rows.
+fn add_tables<'s>(
+    step: &'s ExplainStep,
+    condition: Option<&str>,
+    tables: &mut Vec<Value>,
+    subqueries: &mut Vec<&'s ExplainStep>,
+    selects: &mut u64,
+) {
+    let mut inputs = step.inputs.iter().filter(|input| input.heading.is_none());
+    let table = match text(step, "access_type") {
+        kind @ ("join" | "hash" | "limit" | "filter") => {
+            let condition = (kind == "filter").then(|| text(step, "condition"));
+            for input in inputs {
+                match is_listed(input) {
+                    true => {
+                        subqueries.extend(input.inputs.iter().filter(|step| step.heading.is_some()));
+                        add_tables(input, condition, tables, subqueries, selects);
+                    }
+                    false => tables.push(derived_table(input, selects)),
+                }
+            }
+            return;
         }
-        "filter" => {
-            let condition = Some(text(step, "condition"));
-            step.inputs.iter().take(1).for_each(|input| add_tables(input, condition, tables, selects));
-        }
-        kind @ ("table" | "index") if step.inputs.is_empty() => {
+        kind => {
             let access = match (kind, text(step, "index_access_type")) {
                 ("table", _) => "ALL",
                 (_, "index_scan") => "index",
@@ -157,16 +175,30 @@ fn add_tables(step: &ExplainStep, condition: Option<&str>, tables: &mut Vec<Valu
             if let Some(condition) = condition {
                 table["attached_condition"] = condition.into();
             }
-            tables.push(json!({ "table": table }));
+            // The input of a table is the common table expression that it reads. Its plan is listed only once.
+            if let Some(plan) = inputs.next().filter(|cte| !cte.inputs.is_empty()) {
+                table["materialized_from_subquery"] = materialization(plan, selects);
+            }
+            table
         }
-        _ => {
-            let inner = json!({ "using_temporary_table": true, "dependent": false, "cacheable": true, "query_block": block(step, selects) });
-            let name = format!("<derived{selects}>");
-            let table =
-                json!({ "table_name": name, "access_type": "ALL", "materialized_from_subquery": inner });
-            tables.push(json!({ "table": table }));
-        }
-    }
+    };
+    tables.push(with_member(json!({}), "table", table));
+}
+
+/// Returns whether [`add_tables`] lists a step as part of a join, rather than as a derived table.
+fn is_listed(step: &ExplainStep) -> bool {
+    matches!(text(step, "access_type"), "join" | "hash" | "limit" | "filter" | "table" | "index")
+}
+
+fn derived_table(step: &ExplainStep, selects: &mut u64) -> Value {
+    let inner = materialization(step, selects);
+    let table = json!({ "table_name": format!("<derived{selects}>"), "access_type": "ALL" });
+    with_member(json!({}), "table", with_member(table, "materialized_from_subquery", inner))
+}
+
+fn materialization(step: &ExplainStep, selects: &mut u64) -> Value {
+    let properties = json!({ "using_temporary_table": true, "dependent": false, "cacheable": true });
+    with_member(properties, "query_block", block(step, selects))
 }
 
 /// Converts a version 1 JSON document to the traditional format, with one row per table.

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
+use rutile_expr::checkpoint::Charge;
 use rutile_expr::types::FieldType;
 
 /// Identifies a column within one statement. In a logical plan, `Expr::Column` holds this id regardless of
@@ -45,6 +46,7 @@ pub struct Schema {
     arrow: OnceLock<arrow::datatypes::SchemaRef>,
     /// Positions by column id, built on first use for wide schemas.
     positions: OnceLock<HashMap<ColumnId, usize>>,
+    _memory: Charge,
 }
 
 /// Maximum number of columns for a linear search; wider schemas use a map.
@@ -71,7 +73,11 @@ impl OutputColumn {
 
 impl Schema {
     pub fn new(columns: Vec<OutputColumn>) -> SchemaRef {
-        Arc::new(Schema { columns, ..Schema::default() })
+        let names = |c: &OutputColumn| {
+            c.name.len() + c.table.len() + c.db.len() + c.org_table.len() + c.org_name.len()
+        };
+        let bytes = size_of_val(columns.as_slice()) + columns.iter().map(names).sum::<usize>();
+        Arc::new(Schema { columns, _memory: Charge::new(bytes), ..Schema::default() })
     }
 
     pub fn empty() -> SchemaRef {

@@ -236,8 +236,5 @@ pub(crate) fn condition(
 
 /// Returns the conjunction of `conditions`.
 fn conjunction(conditions: &[Expr], ctx: &ExecContext) -> Option<Expr> {
-    let mut conjuncts = conditions.iter().cloned();
-    let first = conjuncts.next()?;
-    let and = |a, b| rutile_expr::registry::resolve(&ctx.eval, "and", vec![a, b]).ok();
-    conjuncts.try_fold(first, and)
+    rutile_expr::registry::connect(&ctx.eval, "and", conditions.to_vec()).ok()
 }

@@ -16,7 +16,7 @@ use super::ByteArrayView;
 use crate::array::repeat;
 use crate::error::Result;
 use crate::expr::eval::{EvalInput, EvalValue};
-use crate::expr::{Call, CallContext, Expr, ScalarFunction};
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::types::{Collation, Datum, FieldType};
 
 const KEYS_PER_BLOCK: usize = 4;
@@ -31,7 +31,7 @@ pub static IN_RUNTIME_FILTER: ScalarFunction =
 #[must_use]
 pub fn may_contain(key: Expr, filter: Expr) -> Expr {
     let (args, field_type) = (vec![key, filter], FieldType::boolean());
-    Expr::Call(Box::new(Call { func: &IN_RUNTIME_FILTER, args, field_type, collation: Collation::Binary }))
+    Expr::call(&IN_RUNTIME_FILTER, args, field_type, Collation::Binary)
 }
 
 /// Returns the field type of a serialized filter.

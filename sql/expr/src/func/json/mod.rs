@@ -12,6 +12,7 @@ use super::registry::{Arg, FunctionEntry, TypeContext, VARIADIC, ret};
 use super::string::like::Pattern;
 use super::string::text;
 use crate::array::ColumnBuilder;
+use crate::checkpoint::checkpoint;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
@@ -311,8 +312,10 @@ fn equal(a: &Json, b: &Json) -> bool {
 }
 
 fn json_contains(target: &Json, candidate: &Json) -> bool {
+    checkpoint(1);
     match (target, candidate) {
         (Json::Object(target), Json::Object(candidate)) => candidate.iter().all(|(name, candidate)| {
+            checkpoint(target.len());
             target.iter().any(|(key, value)| key == name && json_contains(value, candidate))
         }),
         (Json::Array(elements), Json::Array(candidate_elements)) => {
@@ -379,9 +382,12 @@ fn contains_path(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 fn overlaps(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(match (document_tree(scope, args, 0)?, document_tree(scope, args, 1)?) {
         (Json::Object(a), Json::Object(b)) => {
-            a.iter().any(|(name, x)| b.iter().any(|(other, y)| name == other && equal(x, y)))
+            let mut members = a.iter().inspect(|_| checkpoint(b.len()));
+            members.any(|(name, x)| b.iter().any(|(other, y)| name == other && equal(x, y)))
         }
-        (Json::Array(a), Json::Array(b)) => a.iter().any(|x| b.iter().any(|y| equal(x, y))),
+        (Json::Array(a), Json::Array(b)) => {
+            a.iter().inspect(|_| checkpoint(b.len())).any(|x| b.iter().any(|y| equal(x, y)))
+        }
         (Json::Array(elements), other) | (other, Json::Array(elements)) => {
             elements.iter().any(|x| equal(x, &other))
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, Int64Array};
 
+use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, ScalarFunction};
@@ -167,6 +168,10 @@ impl Pattern {
             }
             match retry {
                 Some((from, after)) if from < len => {
+                    // A mismatch on the first token is linear work, and by far the most common case.
+                    if token > after {
+                        checkpoint(token - after);
+                    }
                     retry = Some((from + 1, after));
                     (pos, token) = (from + 1, after);
                 }

@@ -17,7 +17,7 @@ use arrow::datatypes::UInt64Type;
 use super::as_time;
 use crate::error::Result;
 use crate::expr::eval::EvalValue;
-use crate::expr::{Call, CallContext, Expr, ScalarFunction};
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::types::time::days_in_month;
 use crate::types::{Collation, Datum, FieldType, Time, TimeZone};
 
@@ -34,7 +34,7 @@ pub static SECONDS: ScalarFunction = ScalarFunction::with_nulls("timestamp_secon
 /// Builds a call of one of this module's functions.
 pub(super) fn call(func: &'static ScalarFunction, arg: Expr, field_type: FieldType) -> Expr {
     let field_type = field_type.with_not_null(arg.field_type().not_null);
-    Expr::Call(Box::new(Call { func, args: vec![arg], field_type, collation: Collation::Binary }))
+    Expr::call(func, vec![arg], field_type, Collation::Binary)
 }
 
 /// Converts a TIMESTAMP expression to local time. Other expressions are unchanged.

@@ -10,9 +10,16 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{BinaryOp, Truth, UnaryOp};
 
+/// Maximum length of a row whose order comparison is expanded column by column.
+const ROW_CHAIN_MAX: usize = 16;
+
 impl Binder<'_> {
     /// Binds a scalar expression.
     pub(super) fn bind_expr(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
+        self.nested(|binder| binder.bind_node(expr, names))
+    }
+
+    fn bind_node(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         use ast::Expr as E;
         match expr {
             E::Literal(literal) => self.bind_literal(literal),
@@ -196,6 +203,11 @@ impl Binder<'_> {
         Ok(registry::resolve(&self.ctx.statement.eval, name, args)?)
     }
 
+    /// Joins conditions with `and` or `or`.
+    pub(super) fn connect(&self, name: &str, conditions: Vec<Expr>) -> Result<Expr> {
+        Ok(registry::connect(&self.ctx.statement.eval, name, conditions)?)
+    }
+
     fn negate_if(&self, negated: bool, test: Expr) -> Result<Expr> {
         if negated { self.call("not", vec![test]) } else { Ok(test) }
     }
@@ -254,31 +266,26 @@ impl Binder<'_> {
         if left.len() != right.len() {
             return Err(Error::OperandColumns { columns: left.len() });
         }
-        let mut pairs = left.into_iter().zip(right).rev();
-        let (l, r) = pairs.next().ok_or(Error::OperandColumns { columns: 1 })?;
+        let compare = |name: &str| {
+            let pairs = left.iter().zip(&right).map(|(l, r)| self.call(name, vec![l.clone(), r.clone()]));
+            pairs.collect::<Result<Vec<Expr>>>()
+        };
         match op {
-            BinaryOp::Eq | BinaryOp::NullSafeEq | BinaryOp::Ne => {
-                let equality_op = if op == BinaryOp::NullSafeEq { "<=>" } else { "=" };
-                let mut conjunction = self.call(equality_op, vec![l, r])?;
-                for (l, r) in pairs {
-                    let equality = self.call(equality_op, vec![l, r])?;
-                    conjunction = self.call("and", vec![equality, conjunction])?;
-                }
-                self.negate_if(op == BinaryOp::Ne, conjunction)
-            }
+            BinaryOp::Eq | BinaryOp::NullSafeEq => self.connect("and", compare(op_name(op))?),
+            BinaryOp::Ne => self.negate_if(true, self.connect("and", compare("=")?)?),
+            _ if left.len() == 1 => self.connect("and", compare(op_name(op))?),
             _ => {
-                // Lexicographic order: the last column uses the operator itself, and earlier ones its strict
-                // form or equality.
-                let name = op_name(op);
-                let mut result = self.call(name, vec![l, r])?;
-                let strict = name.trim_end_matches('=');
-                for (l, r) in pairs {
-                    let strict_comparison = self.call(strict, vec![l.clone(), r.clone()])?;
-                    let equal = self.call("=", vec![l, r])?;
-                    let rest = self.call("and", vec![equal, result])?;
-                    result = self.call("or", vec![strict_comparison, rest])?;
-                }
-                Ok(result)
+                // Lexicographic order: the first part is strictly ordered, or it is equal and the rest decides.
+                // Long rows are halved to keep the tree shallow.
+                let split = if left.len() > ROW_CHAIN_MAX { left.len() / 2 } else { 1 };
+                let (mut left, mut right) = (left, right);
+                let (left_rest, right_rest) = (left.split_off(split), right.split_off(split));
+                let strict =
+                    if matches!(op, BinaryOp::Lt | BinaryOp::Le) { BinaryOp::Lt } else { BinaryOp::Gt };
+                let ordered = self.compare_rows(strict, left.clone(), right.clone())?;
+                let equal = self.compare_rows(BinaryOp::Eq, left, right)?;
+                let rest = self.call("and", vec![equal, self.compare_rows(op, left_rest, right_rest)?])?;
+                self.call("or", vec![ordered, rest])
             }
         }
     }
@@ -306,17 +313,12 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         if matches!(expr, ast::Expr::Row(_)) || matches!(list, [ast::Expr::Row(_), ..]) {
             let left = self.bind_row(expr, names)?;
-            let mut disjunction: Option<Expr> = None;
+            let mut equalities = Vec::with_capacity(list.len());
             for item in list {
                 let right = self.bind_row(item, names)?;
-                let equality = self.compare_rows(BinaryOp::Eq, left.clone(), right)?;
-                disjunction = Some(match disjunction {
-                    None => equality,
-                    Some(previous) => self.call("or", vec![previous, equality])?,
-                });
+                equalities.push(self.compare_rows(BinaryOp::Eq, left.clone(), right)?);
             }
-            let disjunction = disjunction.ok_or_else(|| Error::internal("IN without values"))?;
-            return self.negate_if(negated, disjunction);
+            return self.negate_if(negated, self.connect("or", equalities)?);
         }
         let mut args = vec![self.bind_expr(expr, names)?];
         for item in list {

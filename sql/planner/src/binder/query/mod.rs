@@ -20,8 +20,8 @@ use rutile_expr::types::Datum;
 use self::aggregate::TableKeys;
 use self::recursion::RecursionState;
 use super::scope::{Clause, Scope, ScopeChain, names_equal};
-use super::{Binder, ExprScope, QUERY_DEPTH_MAX, ScanPurpose, column_expr};
-use crate::plan::exprs::free_columns;
+use super::{Binder, ExprScope, PLAN_HEIGHT_MAX, QUERY_DEPTH_MAX, ScanPurpose, column_expr};
+use crate::plan::exprs::{free_columns, height};
 use crate::plan::logical::{
     CteRows, JoinKind, LimitClause, LogicalCte, LogicalCteRead, LogicalJoin, LogicalPlan, SortKey,
 };
@@ -74,10 +74,11 @@ impl Binder<'_> {
             self.add_ctes(with, outer)?;
         }
         self.depth += 1;
-        let plan = body(self);
+        let plan = self.nested(body);
         self.depth -= 1;
         self.ctes.truncate(ctes_before);
-        plan
+        let plan = plan?;
+        if height(&plan, &self.cte_heights) > PLAN_HEIGHT_MAX { Err(Error::TooDeep) } else { Ok(plan) }
     }
 
     pub(super) fn add_ctes(&mut self, with: &ast::With, outer: Option<&Rc<ScopeChain>>) -> Result<()> {
@@ -126,6 +127,7 @@ impl Binder<'_> {
                 self.ctes.extend(hidden);
                 let plan = plan?;
                 let schema = plan.schema().clone();
+                self.cte_heights.push(height(&plan, &self.cte_heights));
                 self.bound_ctes.push(LogicalCte { name: cte.name.clone(), plan });
                 cte.bound.set(Some(self.bound_ctes.len() - 1));
                 (self.bound_ctes.len() - 1, schema)
@@ -192,11 +194,11 @@ impl Binder<'_> {
                 self.bind_select(&select_star(name), &[], LimitClause::default(), &[], outer)
             }
             ast::SetExpr::SetOp { op: ast::SetOp::Union, all, left, right } => {
-                self.bind_union(*all, left, right, outer)
+                self.nested(|binder| binder.bind_union(*all, left, right, outer))
             }
             ast::SetExpr::SetOp { op, all, left, right } => {
                 let kind = if *op == ast::SetOp::Intersect { JoinKind::Semi } else { JoinKind::Anti };
-                self.bind_set_join(kind, *all, left, right, outer)
+                self.nested(|binder| binder.bind_set_join(kind, *all, left, right, outer))
             }
         }
     }
@@ -248,7 +250,7 @@ impl Binder<'_> {
         self.build_union(all, left, right)
     }
 
-    /// Builds the UNION of two plans.
+    /// Builds the UNION of two plans. A chain of unions becomes one node.
     pub(super) fn build_union(
         &mut self,
         all: bool,
@@ -256,7 +258,16 @@ impl Binder<'_> {
         right: LogicalPlan,
     ) -> Result<LogicalPlan> {
         let (left, right, columns) = self.unify_sides(left, right)?;
-        let union = LogicalPlan::Union { inputs: vec![left, right], schema: Schema::new(columns) };
+        let left = match left {
+            LogicalPlan::Distinct { input } if !all && matches!(*input, LogicalPlan::Union { .. }) => *input,
+            left => left,
+        };
+        let mut inputs = match left {
+            LogicalPlan::Union { inputs, .. } => inputs,
+            left => vec![left],
+        };
+        inputs.push(right);
+        let union = LogicalPlan::Union { inputs, schema: Schema::new(columns) };
         Ok(if all { union } else { LogicalPlan::Distinct { input: Box::new(union) } })
     }
 

@@ -176,16 +176,9 @@ impl Binder<'_> {
 
     /// Builds `left op right`. Two rows are equal if all their values are equal.
     fn compare_with_subquery_row(&mut self, left: &[Expr], right: &[Expr], op: &'static str) -> Result<Expr> {
-        let mut matches: Option<Expr> = None;
-        for (l, r) in left.iter().zip(right) {
-            let pair = vec![l.clone(), r.clone()];
-            let comparison = self.call(if op == "<>" { "=" } else { op }, pair)?;
-            matches = Some(match matches {
-                None => comparison,
-                Some(previous) => self.call("and", vec![previous, comparison])?,
-            });
-        }
-        let outcome = matches.ok_or_else(|| Error::internal("a subquery without columns"))?;
+        let compare =
+            |(l, r): (&Expr, &Expr)| self.call(if op == "<>" { "=" } else { op }, vec![l.clone(), r.clone()]);
+        let outcome = self.connect("and", left.iter().zip(right).map(compare).collect::<Result<_>>()?)?;
         if op == "<>" { self.call("not", vec![outcome]) } else { Ok(outcome) }
     }
 

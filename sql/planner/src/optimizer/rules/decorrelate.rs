@@ -167,15 +167,11 @@ impl Decorrelate<'_> {
             columns.push(column);
         }
         let mut value = with_empty_defaults(value, &aggregate.calls, self.eval)?;
-        let mut conjunction: Option<Expr> = None;
-        for condition in having {
-            let condition = with_empty_defaults(condition, &aggregate.calls, self.eval)?;
-            conjunction = Some(match conjunction {
-                None => condition,
-                Some(previous) => registry::resolve(self.eval, "and", vec![previous, condition]).ok()?,
-            });
-        }
-        if let Some(condition) = conjunction {
+        let having =
+            having.into_iter().map(|condition| with_empty_defaults(condition, &aggregate.calls, self.eval));
+        let having: Vec<Expr> = having.collect::<Option<_>>()?;
+        if !having.is_empty() {
+            let condition = registry::connect(self.eval, "and", having).ok()?;
             value = registry::case(self.eval, None, vec![(condition, value)], Some(Expr::null())).ok()?;
         }
         if value.field_type().arrow() != output.ty.arrow() {

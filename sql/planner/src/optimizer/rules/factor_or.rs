@@ -139,18 +139,7 @@ pub fn split_or(expr: Expr, visit: &mut dyn FnMut(Expr)) {
 
 /// `(a AND b) OR (c AND d) …`
 fn build_disjunction(alternatives: &[Vec<Expr>], eval: &EvalContext) -> Option<Expr> {
-    let mut disjunction: Option<Expr> = None;
-    for conjuncts in alternatives {
-        let conjunction = fold(conjuncts.iter().cloned(), "and", eval)?;
-        disjunction = Some(match disjunction {
-            None => conjunction,
-            Some(previous) => registry::resolve(eval, "or", vec![previous, conjunction]).ok()?,
-        });
-    }
-    disjunction
-}
-
-fn fold(mut parts: impl Iterator<Item = Expr>, name: &str, eval: &EvalContext) -> Option<Expr> {
-    let first = parts.next()?;
-    parts.try_fold(first, |a, b| registry::resolve(eval, name, vec![a, b]).ok())
+    let conjunctions =
+        alternatives.iter().map(|conjuncts| registry::connect(eval, "and", conjuncts.clone()).ok());
+    registry::connect(eval, "or", conjunctions.collect::<Option<_>>()?).ok()
 }

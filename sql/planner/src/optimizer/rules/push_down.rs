@@ -12,6 +12,9 @@ use crate::plan::logical::{
 };
 use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 
+/// Maximum number of nodes by which a predicate may grow when it moves below a projection or an aggregate.
+const SUBSTITUTED_NODES_MAX: usize = 2000;
+
 /// Applies the rule to a whole tree.
 pub fn push_down(plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
     push(plan, Vec::new(), eval)
@@ -120,6 +123,24 @@ fn references_only(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
     expr.columns().iter().all(|id| ids.contains(id))
 }
 
+/// Returns whether a predicate stays small when the columns of `schema` are replaced by their `exprs`. Nested
+/// projections such as `c + c` would otherwise double it at each level.
+fn is_cheap_to_substitute(predicate: &Expr, schema: &Schema, exprs: &[Expr]) -> bool {
+    let mut added = 0;
+    predicate.visit(&mut |part| {
+        if let Expr::Column { index, .. } = part
+            && let Some(expr) = schema.position(*index).and_then(|position| exprs.get(position))
+        {
+            expr.visit(&mut |node| {
+                added += node.args().len();
+                added <= SUBSTITUTED_NODES_MAX
+            });
+        }
+        added <= SUBSTITUTED_NODES_MAX
+    });
+    added <= SUBSTITUTED_NODES_MAX
+}
+
 fn push_project(
     input: LogicalPlan,
     exprs: Vec<Expr>,
@@ -129,6 +150,10 @@ fn push_project(
 ) -> LogicalPlan {
     let (mut below, mut above) = (Vec::new(), Vec::new());
     for predicate in predicates {
+        if !is_cheap_to_substitute(&predicate, &schema, &exprs) {
+            above.push(predicate);
+            continue;
+        }
         let mut movable = true;
         let moved = predicate.clone().transform(&mut |part| match part {
             Expr::Column { index, name, field_type } => match schema.position(index) {
@@ -153,7 +178,10 @@ fn push_aggregate(aggregate: LogicalAggregate, predicates: Vec<Expr>, eval: &Eva
     let LogicalAggregate { input, group, calls, schema } = aggregate;
     let ids: HashSet<ColumnId> = schema.ids().take(group.len()).collect();
     let movable = |predicate: &Expr| {
-        !group.is_empty() && references_only(predicate, &ids) && predicate.volatility() < Volatility::Volatile
+        !group.is_empty()
+            && references_only(predicate, &ids)
+            && predicate.volatility() < Volatility::Volatile
+            && is_cheap_to_substitute(predicate, &schema, &group)
     };
     let (below, above): (Vec<_>, Vec<_>) = predicates.into_iter().partition(movable);
     let below = below.into_iter().map(|predicate| {
