@@ -281,7 +281,7 @@ impl BatchSource {
     /// Rereads a cached block's changed keys in the first range, and replaces the block in the cache if
     /// possible.
     fn patch(&mut self, block: &ColumnBlock, keys: &[Vec<u8>]) -> Result<Arc<ColumnBlock>, Error> {
-        let ScanInput { snapshot, options, ctx, ranges, .. } = &self.input;
+        let ScanInput { snapshot, options, ranges, .. } = &self.input;
         let part =
             Range { start: ranges[0].start.clone(), end: (&block.range.end).min(&ranges[0].end).clone() };
         let PatchedBlock { block, cacheable } = block.patched(&part, keys, snapshot, options)?;

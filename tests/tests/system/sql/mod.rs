@@ -10,3 +10,4 @@ mod plan_cache;
 mod privileges;
 mod sessions;
 mod statistics;
+mod timestamps;
