@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use rutile_expr::SqlMode;
-use rutile_expr::types::{Collation, FieldType, MysqlType, field_type::Family};
+use rutile_expr::types::field_type::Family;
 
 use rutile_catalog::model::{
     CatalogChange, ColumnDefault, ColumnId, ColumnInfo, SchemaState, TableAccess, TableChange, TableId,
@@ -21,13 +21,6 @@ use rutile_planner::plan::OutputColumn;
 
 use super::definition::{create_table, partition};
 use super::{database_name, job, note, temporary, writable_database};
-
-/// Longer strings become TEXT columns.
-const VARCHAR_CHARS_MAX: u32 = 512;
-/// Strings with more bytes become LONGTEXT columns.
-const TEXT_BYTES_MAX: u32 = 65_535;
-/// Maximum display width, including the sign, of an integer that becomes an INT column.
-const INT_CHARS: u32 = 11;
 
 /// A table that is being filled.
 pub struct PendingTable {
@@ -152,7 +145,7 @@ fn column_from_output(column: &OutputColumn, ctx: &StatementContext) -> ColumnIn
     let mut info = ColumnInfo {
         id: ColumnId(0),
         name: column.name.clone(),
-        ty: source.map_or_else(|| stored_type(&column.ty), |source| source.ty.clone()),
+        ty: source.map_or_else(|| column.describe().table_column_type(), |source| source.ty.clone()),
         default: ColumnDefault::None,
         origin_default: ColumnDefault::Null,
         utc_default: None,
@@ -188,25 +181,4 @@ fn column_from_output(column: &OutputColumn, ctx: &StatementContext) -> ColumnIn
         },
     };
     info
-}
-
-/// Returns the column type used to store the values of an expression.
-pub fn stored_type(ty: &FieldType) -> FieldType {
-    let mut stored = ty.clone();
-    match ty.tp {
-        MysqlType::Null => return FieldType::varchar(0, Collation::Binary),
-        MysqlType::LongLong if ty.flen <= INT_CHARS => stored.tp = MysqlType::Long,
-        _ if ty.is_string() => {
-            stored.unsigned = false;
-            let bytes = ty.flen.saturating_mul(ty.collation.charset().char_bytes_max());
-            stored.tp = match ty.flen {
-                0..=VARCHAR_CHARS_MAX => MysqlType::Varchar,
-                _ if ty.is_blob() => ty.tp,
-                _ if bytes <= TEXT_BYTES_MAX => MysqlType::Blob,
-                _ => MysqlType::LongBlob,
-            };
-        }
-        _ => {}
-    }
-    stored
 }

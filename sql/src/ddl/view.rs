@@ -223,10 +223,7 @@ fn column_info(position: usize, name: &str, column: &OutputColumn, schema: &Info
     ColumnInfo {
         id: ColumnId(position as i64 + 1),
         name: name.to_owned(),
-        ty: match source {
-            Some(_) => column.ty.clone(),
-            None => super::create_select::stored_type(&column.ty).with_not_null(column.ty.not_null),
-        },
+        ty: column.describe().view_column_type(),
         default,
         origin_default: ColumnDefault::Null,
         utc_default: source.and_then(|source| source.utc_default),

@@ -100,10 +100,11 @@ impl Conn {
         out.resize(bitmap + (columns + 9) / 8, 0);
         let mut bit = 2;
         let put = |cell: PointCell<'_>, ty: &FieldType| {
+            let column = &result.read.schema.columns[bit - 2];
             match cell {
                 PointCell::Null => out[bitmap + bit / 8] |= 1 << (bit % 8),
-                PointCell::Int(value) => put_binary_int(out, value as u64, ty.tp),
-                PointCell::UInt(value) => put_binary_int(out, value, ty.tp),
+                PointCell::Int(value) => put_binary_int(out, value as u64, column),
+                PointCell::UInt(value) => put_binary_int(out, value, column),
                 PointCell::Bytes(bytes) => put_bytes(out, bytes, ty, charset),
             }
             bit += 1;

@@ -1,6 +1,7 @@
 //! Response packets: OK, ERR, EOF and column definitions.
 
 use mysql_common::constants::{CapabilityFlags, ColumnFlags, ColumnType, StatusFlags};
+use rutile_expr::result_metadata::{MEDIUM_TEXT_BYTES_MAX, Metadata, Origin, TEXT_BYTES_MAX, display_bytes, display_chars};
 use rutile_expr::types::{Charset, Collation, MysqlType};
 
 use super::codec::{put_lenenc_bytes, put_lenenc_int};
@@ -9,12 +10,10 @@ use super::resultset::put_text;
 use crate::session::{OkInfo, StateChange};
 use rutile_error::Error;
 use rutile_planner::plan::OutputColumn;
+use rutile_planner::plan::schema::KeyFlags;
 
 /// The collation ID of non-text columns.
 const BINARY_COLLATION_ID: u16 = 63;
-/// Computed strings that may exceed this size are reported as BLOB types.
-const VARCHAR_BYTES_MAX: u32 = 65_535;
-const MEDIUM_BYTES_MAX: u32 = 16_777_215;
 /// The length at which error messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 511;
 /// The length of a computed JSON document.
@@ -143,44 +142,42 @@ fn put_column(out: &mut Vec<u8>, column: &OutputColumn, charset: Option<(Charset
         put_text(out, name, names);
     }
     out.push(0x0c);
-    let (collation_id, length) = collation_and_length(column, charset);
+    let metadata = column.describe().reported();
+    let (collation_id, length) = collation_and_length(&metadata, charset);
     out.extend_from_slice(&collation_id.to_le_bytes());
     out.extend_from_slice(&length.to_le_bytes());
-    out.push(reported_type(column) as u8);
-    out.extend_from_slice(&column_flags(column).bits().to_le_bytes());
-    out.push(column_decimals(column));
+    out.push(reported_type(&metadata) as u8);
+    out.extend_from_slice(&column_flags(&metadata, column.key).bits().to_le_bytes());
+    out.push(column_decimals(&metadata));
     out.extend_from_slice(&[0, 0]);
 }
 
-fn collation_and_length(column: &OutputColumn, charset: Option<(Charset, u16)>) -> (u16, u32) {
-    let ty = &column.ty;
-    if ty.tp == MysqlType::Json && column.org_name.is_empty() {
+fn collation_and_length(metadata: &Metadata, charset: Option<(Charset, u16)>) -> (u16, u32) {
+    let ty = &metadata.ty;
+    if ty.tp == MysqlType::Json && metadata.origin == Origin::Expression {
         return (charset.map_or(Collation::Utf8mb4Bin.id(), |(_, id)| id), JSON_BYTES);
     }
     if !ty.has_charset() || ty.is_binary_string() {
-        return (BINARY_COLLATION_ID, ty.display_length());
+        return (BINARY_COLLATION_ID, display_chars(ty));
     }
-    match charset {
-        Some((charset, id)) => {
-            // MySQL counts the bytes of a long string as characters.
-            let long = computed_text_bytes(column).filter(|bytes| *bytes > VARCHAR_BYTES_MAX);
-            (id, long.unwrap_or(ty.display_length()).saturating_mul(charset.char_bytes_max()))
-        }
-        None => {
-            (ty.collation.id(), ty.display_length().saturating_mul(ty.collation.charset().char_bytes_max()))
-        }
-    }
+    let Some((charset, id)) = charset else { return (ty.collation.id(), display_bytes(ty)) };
+    // MySQL counts the bytes of a long string as characters. The length of a table's TEXT column is in bytes.
+    let is_long = metadata.origin != Origin::Table && (ty.is_blob() || display_bytes(ty) > TEXT_BYTES_MAX);
+    let chars = if is_long { display_bytes(ty) } else { display_chars(ty) };
+    (id, chars.saturating_mul(charset.char_bytes_max()))
 }
 
-fn column_decimals(column: &OutputColumn) -> u8 {
+fn column_decimals(metadata: &Metadata) -> u8 {
     const NOT_FIXED: u8 = 31;
-    let is_text = column.ty.is_string() && !column.ty.unsigned || column.ty.tp == MysqlType::Json;
-    if is_text && column.org_name.is_empty() { NOT_FIXED } else { column.ty.decimals }
+    let ty = &metadata.ty;
+    let is_text = ty.has_charset() && !ty.unsigned || ty.tp == MysqlType::Json;
+    if is_text && metadata.origin == Origin::Expression { NOT_FIXED } else { ty.decimals }
 }
 
-fn column_flags(column: &OutputColumn) -> ColumnFlags {
+fn column_flags(metadata: &Metadata, key: KeyFlags) -> ColumnFlags {
     use ColumnFlags as F;
-    let (ty, key) = (&column.ty, &column.key);
+    let ty = &metadata.ty;
+    let is_stored = metadata.origin != Origin::Expression;
     let mut flags = F::empty();
     flags.set(F::NOT_NULL_FLAG, ty.not_null);
     flags.set(F::PRI_KEY_FLAG, key.primary);
@@ -190,18 +187,14 @@ fn column_flags(column: &OutputColumn) -> ColumnFlags {
     flags.set(F::AUTO_INCREMENT_FLAG, key.auto_increment);
     flags.set(F::NO_DEFAULT_VALUE_FLAG, key.no_default);
     flags.set(F::ON_UPDATE_NOW_FLAG, key.on_update_now);
-    flags.set(
-        F::BLOB_FLAG,
-        ty.is_blob()
-            || matches!(ty.tp, MysqlType::Geometry | MysqlType::Vector)
-            || (ty.tp == MysqlType::Json && !column.org_name.is_empty()),
-    );
+    let is_blob = ty.is_blob() || ty.tp == MysqlType::Json;
+    flags.set(F::BLOB_FLAG, (is_blob && is_stored) || matches!(ty.tp, MysqlType::Geometry | MysqlType::Vector));
     flags.set(F::UNSIGNED_FLAG, ty.unsigned);
-    flags.set(F::ZEROFILL_FLAG, ty.zerofill || ty.tp == MysqlType::Year);
-    flags.set(F::ENUM_FLAG, ty.tp == MysqlType::Enum);
-    flags.set(F::SET_FLAG, ty.tp == MysqlType::Set);
+    flags.set(F::ZEROFILL_FLAG, is_stored && (ty.zerofill || ty.tp == MysqlType::Year));
+    flags.set(F::ENUM_FLAG, is_stored && ty.tp == MysqlType::Enum);
+    flags.set(F::SET_FLAG, is_stored && ty.tp == MysqlType::Set);
     flags.set(F::TIMESTAMP_FLAG, ty.tp == MysqlType::Timestamp && key.on_update_now);
-    let computed_number = column.org_name.is_empty() && ty.is_numeric();
+    let computed_number = !is_stored && (ty.is_numeric() || ty.tp == MysqlType::Null) && ty.tp != MysqlType::Bit;
     let binary_text = ty.has_charset() && ty.collation.is_bin();
     let binary = computed_number || binary_text || ty.is_temporal() || ty.tp == MysqlType::Json;
     flags.set(F::BINARY_FLAG, binary);
@@ -210,18 +203,17 @@ fn column_flags(column: &OutputColumn) -> ColumnFlags {
 
 /// Returns a column's protocol type. Long computed strings are reported as BLOB types, although they are
 /// encoded the same way.
-fn reported_type(column: &OutputColumn) -> ColumnType {
-    match computed_text_bytes(column) {
-        Some(0..=VARCHAR_BYTES_MAX) | None => protocol_type(column.ty.tp),
-        Some(..=MEDIUM_BYTES_MAX) => ColumnType::MYSQL_TYPE_MEDIUM_BLOB,
-        Some(_) => ColumnType::MYSQL_TYPE_LONG_BLOB,
+fn reported_type(metadata: &Metadata) -> ColumnType {
+    let ty = &metadata.ty;
+    match (metadata.origin, ty.tp) {
+        (Origin::Expression, MysqlType::LongBlob) => ColumnType::MYSQL_TYPE_LONG_BLOB,
+        (Origin::Expression, MysqlType::Varchar) => match display_bytes(ty) {
+            ..=TEXT_BYTES_MAX => ColumnType::MYSQL_TYPE_VAR_STRING,
+            bytes if bytes <= MEDIUM_TEXT_BYTES_MAX => ColumnType::MYSQL_TYPE_MEDIUM_BLOB,
+            _ => ColumnType::MYSQL_TYPE_LONG_BLOB,
+        },
+        (_, tp) => protocol_type(tp),
     }
-}
-
-/// Returns the maximum size of a computed string in its own character set.
-fn computed_text_bytes(column: &OutputColumn) -> Option<u32> {
-    let is_text = column.ty.tp == MysqlType::Varchar && column.org_name.is_empty();
-    is_text.then(|| column.ty.flen.saturating_mul(column.ty.collation.charset().char_bytes_max()))
 }
 
 /// Returns the protocol code of a type.

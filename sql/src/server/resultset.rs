@@ -9,7 +9,7 @@ use arrow::array::{
 use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Float64Type, Int64Type, UInt64Type, i256};
 use arrow::record_batch::RecordBatch;
 use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
-use rutile_expr::types::{Charset, Duration, FieldType, MysqlType, Time, TimeZone, number};
+use rutile_expr::types::{Charset, Duration, MysqlType, Time, TimeZone, number};
 
 use super::codec::{put_lenenc_bytes, put_lenenc_int};
 use rutile_error::{Error, Result};
@@ -60,7 +60,9 @@ enum IntWidth {
     Eight,
 }
 
-fn int_width(tp: MysqlType) -> IntWidth {
+/// Returns the width of a column's integers, which follows from the type that the client is told.
+fn int_width(column: &OutputColumn) -> IntWidth {
+    let tp = if column.metadata.is_some() { column.describe().reported().ty.tp } else { column.ty.tp };
     match tp {
         MysqlType::Tiny => IntWidth::One,
         MysqlType::Short | MysqlType::Year => IntWidth::Two,
@@ -138,7 +140,7 @@ impl<'a> BatchWriter<'a> {
         }
         let prepare = |(array, column): (&'a ArrayRef, &'a OutputColumn)| {
             let nulls = (array.null_count() > 0).then_some(array.as_ref());
-            Ok((nulls, cells(array, &column.ty, charset)?))
+            Ok((nulls, cells(array, column, charset)?))
         };
         let cells = arrays.iter().zip(columns).map(prepare).collect::<Result<Vec<_>>>()?;
         Ok(BatchWriter { cells, format })
@@ -181,12 +183,13 @@ impl<'a> BatchWriter<'a> {
     }
 }
 
-fn cells<'a>(array: &'a ArrayRef, ty: &'a FieldType, charset: Option<Charset>) -> Result<Cells<'a>> {
+fn cells<'a>(array: &'a ArrayRef, column: &'a OutputColumn, charset: Option<Charset>) -> Result<Cells<'a>> {
     use MysqlType as T;
+    let ty = &column.ty;
     let target = charset.unwrap_or_else(|| ty.collation.charset());
     let elems = ty.elems.as_deref().unwrap_or(NO_ELEMS);
     let digits = ty.decimals;
-    let width = int_width(ty.tp);
+    let width = int_width(column);
     let zerofill_width = if ty.zerofill { ty.flen.min(255) as usize } else { 0 };
     Ok(match (array.data_type(), ty.tp) {
         (DataType::Null, _) => Cells::Null,
@@ -325,8 +328,8 @@ fn put_binary_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
 }
 
 /// Writes an integer as wide as its type is in binary rows.
-pub(super) fn put_binary_int(out: &mut Vec<u8>, value: u64, tp: MysqlType) {
-    put_int(out, value, int_width(tp));
+pub(super) fn put_binary_int(out: &mut Vec<u8>, value: u64, column: &OutputColumn) {
+    put_int(out, value, int_width(column));
 }
 
 fn put_int(out: &mut Vec<u8>, value: u64, width: IntWidth) {
@@ -466,6 +469,8 @@ fn float_text(value: f64, decimals: u8) -> String {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+
+    use rutile_expr::types::FieldType;
 
     use super::*;
 

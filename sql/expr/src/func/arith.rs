@@ -17,7 +17,7 @@ use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::sql_mode::SqlMode;
 use crate::types::decimal::POW10;
-use crate::types::field_type::{DECIMAL_DIGITS_MAX, DECIMAL_SCALE_MAX, Family};
+use crate::types::field_type::{DECIMAL_DIGITS_MAX, DECIMAL_SCALE_MAX, Family, NOT_FIXED_DECIMALS};
 use crate::types::{Collation, Datum, Decimal, FieldType};
 
 /// Registry entries for the arithmetic operators.
@@ -55,11 +55,7 @@ fn as_decimal(expr: Expr) -> Expr {
 fn resolve_additive(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let (a, b) = operands(args);
     if is_double(&a) || is_double(&b) {
-        let digits = a.field_type().decimal_digits().max(b.field_type().decimal_digits());
-        let field_type = match entry.function.name {
-            "+" | "-" => FieldType::double().with_decimals(digits),
-            _ => FieldType::double(),
-        };
+        let field_type = double_result_type(&a, &b, 0);
         let args = vec![registry::to_double(a), registry::to_double(b)];
         return Ok(entry.call(args, field_type, Collation::Binary));
     }
@@ -74,6 +70,13 @@ fn resolve_additive(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<
         _ => a.field_type().unsigned || b.field_type().unsigned,
     };
     Ok(entry.call(vec![a, b], FieldType::bigint().with_unsigned(unsigned), Collation::Binary))
+}
+
+/// Returns the type of floating-point arithmetic. If both operands display a fixed number of decimals, so does the
+/// result, with `increment` more.
+fn double_result_type(a: &Expr, b: &Expr, increment: u8) -> FieldType {
+    let digits = a.field_type().decimal_digits().max(b.field_type().decimal_digits());
+    FieldType::double().with_decimals(digits.saturating_add(increment).min(NOT_FIXED_DECIMALS))
 }
 
 fn decimal_result(name: &str, a: &FieldType, b: &FieldType) -> FieldType {
@@ -92,8 +95,9 @@ fn decimal_result(name: &str, a: &FieldType, b: &FieldType) -> FieldType {
 fn resolve_div(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let (a, b) = operands(args);
     if is_double(&a) || is_double(&b) {
+        let field_type = double_result_type(&a, &b, ctx.div_precision_increment);
         let args = vec![registry::to_double(a), registry::to_double(b)];
-        return Ok(entry.call(args, FieldType::double(), Collation::Binary));
+        return Ok(entry.call(args, field_type, Collation::Binary));
     }
     let (a, b) = (as_decimal(a), as_decimal(b));
     let (ta, tb) = (a.field_type(), b.field_type());
@@ -130,7 +134,7 @@ fn resolve_neg(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) 
     let from = arg.field_type();
     let field_type = match from.family() {
         Family::Decimal => FieldType::decimal(from.flen, from.decimals),
-        Family::Double => FieldType::double(),
+        Family::Double => FieldType::double().with_decimals(from.decimals),
         _ => FieldType::bigint(),
     };
     Ok(entry.call(vec![arg], field_type, Collation::Binary))

@@ -18,6 +18,10 @@ use crate::types::{Charset, Collation, Datum, FieldType, MysqlType, Time};
 
 /// CAST to the call's type.
 pub static CAST: ScalarFunction = ScalarFunction::strict("cast", cast_untruncated).vectorized(cast_vector);
+/// An explicit CAST to a type other than a string. It is evaluated and serialized as [`CAST`], but unlike an
+/// implicit conversion it determines the result metadata.
+pub static EXPLICIT_CAST: ScalarFunction =
+    ScalarFunction::strict("cast", cast_untruncated).vectorized(cast_vector);
 /// An explicit CAST to a string type. The result has the coercibility of a column.
 pub static CONVERT: ScalarFunction = ScalarFunction::strict("convert", cast).vectorized(cast_vector);
 /// Converts to DATETIME, allowing zero parts. Used by functions that extract date parts.
@@ -78,6 +82,11 @@ pub static ENTRIES: &[FunctionEntry] = &[
         ret::int,
     ),
 ];
+
+/// Returns whether the expression is a conversion that type inference has inserted.
+pub(crate) fn is_implicit_cast(expr: &Expr) -> bool {
+    matches!(expr, Expr::Call(call) if std::ptr::eq(call.func, &CAST))
+}
 
 fn unresolvable(_: &EvalContext, entry: &'static FunctionEntry, _: Vec<Expr>) -> Result<Expr> {
     Err(Error::FunctionDoesNotExist { function: entry.function.name.to_string() })

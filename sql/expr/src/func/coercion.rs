@@ -75,6 +75,7 @@ pub fn derivation(expr: &Expr) -> Derivation {
             coercibility: Coercibility::Implicit,
             ascii: false,
         },
+        _ if field_type.tp == MysqlType::Bit => with(Coercibility::Implicit, false),
         _ if !field_type.has_charset() => NUMERIC,
         Expr::Column { .. } => with(Coercibility::Implicit, collation.charset() == Charset::Ascii),
         Expr::Literal { value, .. } => {
@@ -274,13 +275,18 @@ pub fn common_type(ctx: &EvalContext, exprs: &[&Expr], operation: &str) -> Resul
     let all = |test: &dyn Fn(&FieldType) -> bool| non_null.iter().all(|e| test(e.field_type()));
     let max_by =
         |get: &dyn Fn(&FieldType) -> u32| non_null.iter().map(|e| get(e.field_type())).max().unwrap_or(0);
-    let result_type = if all(&|t| t == first.field_type()) {
-        let same = first.field_type().clone();
+    let plain = |ty: &FieldType| FieldType { not_null: false, zerofill: false, ..ty.clone() };
+    let same = plain(first.field_type());
+    // Several ENUM or SET values are combined as strings, even if their members are the same.
+    let is_same = all(&|t| plain(t) == same) && (same.family() != Family::Enum || non_null.len() == 1);
+    let result_type = if is_same {
         if same.has_charset() {
             same.with_collation(text_collation(ctx, &non_null, operation)?)
         } else {
             same
         }
+    } else if all(&|t| t.tp == MysqlType::Bit) {
+        same.with_flen(max_by(&|t| t.flen))
     } else if all(&FieldType::is_numeric) {
         common_number(&non_null)
     } else if all(&|t| t.family() == Family::Duration) {
@@ -320,23 +326,28 @@ fn common_string(ctx: &EvalContext, non_null: &[&Expr], operation: &str) -> Resu
 fn common_number(non_null: &[&Expr]) -> FieldType {
     let types: Vec<&FieldType> = non_null.iter().map(|e| e.field_type()).collect();
     if types.iter().any(|t| t.family() == Family::Double) {
-        let mut result_type = FieldType::double();
-        if types.iter().all(|t| t.tp == MysqlType::Float && t.decimals == NOT_FIXED_DECIMALS) {
-            result_type = FieldType::new(MysqlType::Float);
-        }
-        return result_type;
+        // As in MySQL, FLOAT absorbs every integer type except INT.
+        let fits_float = |t: &&FieldType| {
+            t.tp == MysqlType::Float || (t.is_integer() && !matches!(t.tp, MysqlType::Long | MysqlType::Bit))
+        };
+        let decimals = types.iter().map(|t| t.decimal_digits()).max().unwrap_or(NOT_FIXED_DECIMALS);
+        let tp = if types.iter().all(fits_float) { MysqlType::Float } else { MysqlType::Double };
+        return FieldType::new(tp).with_decimals(decimals);
     }
     let mixed_sign = types.iter().any(|t| t.unsigned) && types.iter().any(|t| !t.unsigned);
     if types.iter().all(|t| t.family() == Family::Int) && !mixed_sign {
-        let widest =
-            types.iter().map(|t| t.tp).filter(|t| !matches!(t, MysqlType::Bit | MysqlType::Year)).max();
-        let tp = widest.unwrap_or(MysqlType::LongLong);
+        let integer_type = |t: &&FieldType| match t.tp {
+            MysqlType::Bit => MysqlType::LongLong,
+            MysqlType::Year => MysqlType::Short,
+            tp => tp,
+        };
+        let tp = types.iter().map(integer_type).max().unwrap_or(MysqlType::LongLong);
         let flen = types.iter().map(|t| t.flen).max().unwrap_or(20);
         return FieldType::new(tp).with_unsigned(types[0].unsigned).with_flen(flen);
     }
     // Mixed signed and unsigned integers fit in BIGINT if the unsigned ones are narrower.
     if types.iter().all(|t| t.family() == Family::Int)
-        && types.iter().filter(|t| t.unsigned).all(|t| t.tp < MysqlType::LongLong)
+        && types.iter().filter(|t| t.unsigned).all(|t| t.tp < MysqlType::LongLong || t.tp == MysqlType::Year)
     {
         return FieldType::bigint();
     }

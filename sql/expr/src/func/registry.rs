@@ -346,7 +346,7 @@ pub fn cast(expr: Expr, to: FieldType) -> Expr {
 /// Builds an explicit CAST. It is never omitted, so that length limits apply.
 #[must_use]
 pub fn explicit_cast(expr: Expr, to: FieldType) -> Expr {
-    let func = if to.is_string() { &super::cast::CONVERT } else { &super::cast::CAST };
+    let func = if to.is_string() { &super::cast::CONVERT } else { &super::cast::EXPLICIT_CAST };
     conversion(func, expr, to)
 }
 
@@ -585,7 +585,7 @@ pub mod ret {
         match ft.family() {
             Family::Int => FieldType::bigint().with_unsigned(ft.unsigned),
             Family::Decimal => FieldType::decimal(ft.flen, ft.decimals),
-            _ => FieldType::double(),
+            _ => FieldType::double().with_decimals(ft.decimal_digits()),
         }
     }
 }

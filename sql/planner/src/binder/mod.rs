@@ -14,6 +14,7 @@ pub mod dml;
 mod expr;
 pub mod hints;
 mod json;
+mod metadata;
 mod params;
 mod partition;
 mod query;
@@ -29,6 +30,7 @@ use std::rc::Rc;
 use rutile_expr::Expr;
 use rutile_expr::checkpoint::interruptible;
 use rutile_expr::types::{Collation, Datum, FieldType};
+use rutile_expr::result_metadata::MetadataScope;
 
 use crate::context::StatementContext;
 use crate::optimizer;
@@ -266,6 +268,10 @@ pub(crate) struct Binder<'a> {
     recursive_cte_count: usize,
     /// Keys of the tables in the statement, for functional dependencies.
     keys: Vec<aggregate::TableKeys>,
+    /// The result metadata of computed columns and subqueries.
+    metadata: MetadataScope,
+    /// The type that parameters take from the operands next to them.
+    parameter_context: Option<FieldType>,
     /// Columns that window functions compute.
     window_columns: HashSet<ColumnId>,
     param_deriver: params::ParamDeriver,
@@ -336,6 +342,8 @@ impl<'a> Binder<'a> {
             bound_ctes: Vec::new(),
             recursive_cte_count: 0,
             keys: Vec::new(),
+            metadata: MetadataScope::new(ctx.statement.eval.sql_mode.is_strict()),
+            parameter_context: None,
             window_columns: HashSet::new(),
             param_deriver: params::ParamDeriver::new(if ctx.param_types.is_empty() { params } else { 0 }),
             cacheable: true,

@@ -189,6 +189,10 @@ impl Binder<'_> {
         self.uses.leave_view();
         self.views.pop();
         let BoundView { plan, columns, .. } = bound.map_err(|error| self.view_error(error, db, table))?;
+        match view.algorithm {
+            ViewAlgorithm::TempTable => self.describe_materialized(&plan),
+            ViewAlgorithm::Undefined | ViewAlgorithm::Merge => self.describe_derived(&plan, &query),
+        }
         if columns.len() != table.columns.len() {
             return Err(Error::ViewInvalid { view: format!("{db}.{}", table.name) });
         }
@@ -295,6 +299,7 @@ impl Binder<'_> {
                 (Expr::Column { .. }, ast::Expr::Column(name)) => chain.resolve(name, names.clause)?.clone(),
                 _ => {
                     let column = self.output(title, bound.field_type().clone());
+                    let column = self.described_item(column, &bound, false);
                     self.view_targets.computed.push(column.id);
                     computed.push((bound, column.clone()));
                     column

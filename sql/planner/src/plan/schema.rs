@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use rutile_expr::checkpoint::Charge;
+use rutile_expr::result_metadata::{Metadata, Origin};
 use rutile_expr::types::FieldType;
 
 /// Identifies a column within one statement. In a logical plan, `Expr::Column` holds this id regardless of
@@ -24,6 +25,8 @@ pub struct OutputColumn {
     pub org_name: String,
     pub ty: FieldType,
     pub key: KeyFlags,
+    /// The description of a computed result column, where `ty` is only the type it is evaluated in.
+    pub metadata: Option<Arc<Metadata>>,
 }
 
 /// Key-related flags of a column definition in the wire protocol.
@@ -67,6 +70,20 @@ impl OutputColumn {
             org_name: String::new(),
             ty,
             key: KeyFlags::default(),
+            metadata: None,
+        }
+    }
+
+    /// Returns the column's result metadata.
+    pub fn describe(&self) -> Metadata {
+        match &self.metadata {
+            Some(metadata) => {
+                let mut metadata = Metadata::clone(metadata);
+                metadata.ty.not_null = self.ty.not_null;
+                metadata
+            }
+            None if self.org_name.is_empty() => Metadata::new(self.ty.clone(), Origin::Expression),
+            None => Metadata::new(self.ty.clone(), Origin::Table),
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rutile_expr::result_metadata::result_metadata_type;
+use rutile_expr::result_metadata::MetadataScope;
 use rutile_expr::types::{Collation, FieldType, MysqlType};
 
 use super::expression::{self, ExprOwner};
@@ -115,7 +115,10 @@ fn validate(
         return Ok(KeyPartExpr { expr: stored, ty, elements: Some(elements) });
     }
     let bound = bind_over_columns(&stored, columns, context)?;
-    let ty = result_metadata_type(&bound, true).with_not_null(false);
+    let mut ty = bound.field_type().clone().with_not_null(false);
+    if ty.is_string() {
+        ty.flen = MetadataScope::default().describe(&bound).ty.flen;
+    }
     match ty.tp {
         MysqlType::Json | MysqlType::Geometry => Err(Error::FunctionalIndexOnJsonOrGeometryFunction),
         // A string expression counts as TEXT based on its length alone.

@@ -138,7 +138,7 @@ fn resolve_min_max(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate 
     // MIN and MAX of a YEAR are plain numbers: 0, not 0000.
     let field_type = match arg.field_type().tp {
         MysqlType::Year => FieldType::bigint_unsigned(),
-        _ => FieldType { zerofill: false, ..arg.field_type().clone().with_not_null(false) },
+        _ => FieldType { zerofill: false, boolean: false, ..arg.field_type().clone().with_not_null(false) },
     };
     let udaf = if field_type.is_string() && !field_type.collation.is_bytewise() {
         let fold = if is_max { strings::StringFold::Max } else { strings::StringFold::Min };

@@ -347,20 +347,22 @@ pub(crate) fn resolve_comparison(
 }
 
 /// Replaces a parameter with its value if it is compared with a numeric column and holds a number of a
-/// different type. The comparison then uses the column's type and can use an index.
-fn embed_param(ctx: &EvalContext, expr: Expr, column: &Expr) -> Expr {
-    let (Expr::Param { index, field_type }, Expr::Column { field_type: to, .. }) = (&expr, column) else {
-        return expr;
-    };
+/// different type. The comparison then uses the column's type and can use an index. A string that is compared
+/// with any other exact numeric expression becomes a decimal.
+fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
+    let Expr::Param { index, field_type } = &expr else { return expr };
+    let to = other.field_type();
     let is_other_type = matches!(field_type.family(), Family::String | Family::Double | Family::Decimal)
         && matches!(to.family(), Family::Int | Family::Decimal)
         && field_type.family() != to.family();
-    match ctx.params.get(*index) {
-        Some(value) if is_other_type && exact_number(value).is_some() => {
-            ctx.param_embedded.store(true, Ordering::Relaxed);
-            Expr::literal(value.clone(), field_type.clone())
-        }
-        _ => expr,
+    let is_embedded = is_column(other) || (field_type.is_string() && !other.is_constant());
+    let Some(value) = ctx.params.get(*index).filter(|_| is_other_type && is_embedded) else { return expr };
+    // Even if this value is not a plain number, that of the next execution may be.
+    ctx.param_embedded.store(true, Ordering::Relaxed);
+    match exact_number(value) {
+        Some(_) if is_column(other) => Expr::literal(value.clone(), field_type.clone()),
+        Some(number) => decimal_literal(number),
+        None => expr,
     }
 }
 

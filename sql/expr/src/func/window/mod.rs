@@ -21,12 +21,9 @@ use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::Expr;
 use crate::types::field_type::{Family, NOT_FIXED_DECIMALS};
-use crate::types::{FieldType, MysqlType};
+use crate::types::FieldType;
 
 pub use frame::{Frame, PartitionProgress, WindowBound, WindowRows};
-
-/// Display width of INT. Integers at least this wide become BIGINT.
-const INT_LENGTH: u32 = 11;
 
 /// An unresolved window function call: `name(args) OVER (… frame)`.
 #[derive(Debug, Clone)]
@@ -116,7 +113,7 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: WindowCall) -> Result<WindowFunctio
             None => {
                 let call = AggregateCall { name, args, ..AggregateCall::default() };
                 let (kind, inputs, field_type) = aggregates::resolve(agg::resolve(ctx, call.clone())?, &call);
-                (WindowKind::Aggregate(kind), inputs, materialized_type(field_type))
+                (WindowKind::Aggregate(kind), inputs, field_type)
             }
         },
     };
@@ -145,7 +142,7 @@ fn resolve_value(
     };
     let not_null =
         default.as_ref().is_some_and(|default| default.field_type().not_null) && value.field_type().not_null;
-    let field_type = materialized_type(value.field_type().clone().with_not_null(not_null));
+    let field_type = FieldType { not_null, zerofill: false, ..value.field_type().clone() };
     let number = number.unwrap_or_else(|| Expr::int(1));
     let kind = match name {
         "first_value" => values::ValueFunction::First,
@@ -209,15 +206,4 @@ fn rank_type() -> FieldType {
 
 fn fraction_type() -> FieldType {
     FieldType::double().with_decimals(NOT_FIXED_DECIMALS).with_not_null(true)
-}
-
-/// Widens a result type as MySQL's temporary table does: small integers become INT, and CHAR becomes VARCHAR.
-fn materialized_type(mut field_type: FieldType) -> FieldType {
-    if field_type.is_integer() && field_type.tp != MysqlType::Bit {
-        field_type.tp = if field_type.flen < INT_LENGTH { MysqlType::Long } else { MysqlType::LongLong };
-        field_type.zerofill = false;
-    } else if field_type.tp == MysqlType::Char {
-        field_type.tp = MysqlType::Varchar;
-    }
-    field_type
 }

@@ -166,7 +166,7 @@ impl Binder<'_> {
                         let row = self.row_columns(db, table, &table.name, 0);
                         InsertValue::Expr(self.bind_default(text, row.into_iter().map(|(c, _)| c))?)
                     }
-                    _ => self.bind_value(value, &mut names)?,
+                    _ => self.bind_value(value, &table.columns[*offset].ty, &mut names)?,
                 });
             }
             values.resize(columns.len(), InsertValue::Default);
@@ -200,10 +200,11 @@ impl Binder<'_> {
         ignored
     }
 
-    pub(crate) fn bind_value(&mut self, value: &ast::Expr, names: &mut ExprScope<'_>) -> Result<InsertValue> {
+    /// Binds a value that is assigned to a column of type `column`.
+    pub(crate) fn bind_value(&mut self, value: &ast::Expr, column: &rutile_expr::FieldType, names: &mut ExprScope<'_>) -> Result<InsertValue> {
         match value {
             ast::Expr::Default(None) => Ok(InsertValue::Default),
-            expr => Ok(InsertValue::Expr(self.bind_expr(expr, names)?)),
+            expr => Ok(InsertValue::Expr(self.bind_assigned(expr, column, names)?)),
         }
     }
 
@@ -269,7 +270,7 @@ impl Binder<'_> {
                     let row = self.row_columns(db, table, &table.name, 0);
                     InsertValue::Expr(self.bind_default(text, row.into_iter().map(|(c, _)| c))?)
                 }
-                (value, _) => self.bind_value(value, &mut names)?,
+                (value, _) => self.bind_value(value, &table.columns[column].ty, &mut names)?,
             };
             assignments.push(Assignment { target: 0, column, value });
         }

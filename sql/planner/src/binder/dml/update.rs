@@ -85,7 +85,7 @@ impl Binder<'_> {
                     let row: Vec<_> = public.map(|(column, _)| column.clone()).collect();
                     InsertValue::Expr(self.bind_default(text, row)?)
                 }
-                (value, _) => self.bind_value(value, &mut names)?,
+                (value, _) => self.bind_value(value, &info.table.columns[offset].ty, &mut names)?,
             };
             assignments.push(Assignment { target, column: offset, value });
         }

@@ -1,6 +1,7 @@
 //! Binding of expressions: resolves column names, infers function types and inserts implicit casts.
 
 mod operand;
+mod parameter;
 
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 use rutile_expr::{Expr, SqlMode, registry};
@@ -253,7 +254,10 @@ impl Binder<'_> {
             }
             _ => {}
         }
-        let mut args = vec![self.bind_expr(left, names)?, self.bind_expr(right, names)?];
+        let mut args = match parameter::is_arithmetic(op) {
+            true => self.bind_operands(&[left, right], names)?,
+            false => vec![self.bind_expr(left, names)?, self.bind_expr(right, names)?],
+        };
         if op == BinaryOp::SoundsLike {
             args = args.into_iter().map(|arg| self.call("soundex", vec![arg])).collect::<Result<_>>()?;
         }
@@ -336,8 +340,8 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let operand = operand.map(|operand| self.bind_expr(operand, names)).transpose()?;
-        let mut bound = Vec::with_capacity(whens.len());
-        for (when, then) in whens {
+        let mut conditions = Vec::with_capacity(whens.len());
+        for (when, _) in whens {
             let mut condition = self.bind_expr(when, names)?;
             if let Some(operand) = &operand {
                 let sides = vec![
@@ -346,10 +350,12 @@ impl Binder<'_> {
                 ];
                 condition = self.call("=", sides)?;
             }
-            bound.push((condition, self.bind_expr(then, names)?));
+            conditions.push(condition);
         }
-        let else_ = else_.map(|value| self.bind_expr(value, names)).transpose()?;
-        self.case(bound, else_)
+        let results: Vec<&ast::Expr> = whens.iter().map(|(_, then)| then).chain(else_).collect();
+        let mut results = self.bind_operands(&results, names)?;
+        let else_ = else_.and_then(|_| results.pop());
+        self.case(conditions.into_iter().zip(results).collect(), else_)
     }
 
     /// Coerces an operand of `CASE value WHEN other`. A JSON value is compared as a number if `other` is
@@ -388,8 +394,15 @@ impl Binder<'_> {
         if name == "grouping" {
             return self.bind_grouping(function, names);
         }
+        // The arguments from this position on have the type of the result.
+        let first_operand = match name.as_str() {
+            "if" => function.args.len().min(1),
+            name if parameter::has_uniform_arguments(name) => 0,
+            _ => function.args.len(),
+        };
+        let (others, operands) = function.args.split_at(first_operand);
         let mut args = Vec::with_capacity(function.args.len());
-        for arg in &function.args {
+        for arg in others {
             match arg {
                 ast::Expr::Interval { value, unit } => {
                     args.push(self.bind_expr(value, names)?);
@@ -398,6 +411,7 @@ impl Binder<'_> {
                 arg => args.push(self.bind_expr(arg, names)?),
             }
         }
+        args.extend(self.bind_operands(&operands.iter().collect::<Vec<_>>(), names)?);
         match name.as_str() {
             "any_value" if args.len() == 1 => {
                 let value = args.swap_remove(0);

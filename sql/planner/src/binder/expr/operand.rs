@@ -70,15 +70,6 @@ impl Binder<'_> {
         Ok(Expr::string(&text, collation))
     }
 
-    pub(super) fn bind_param(&self, index: usize) -> Expr {
-        let collation = self.ctx.statement.eval.connection_collation;
-        let field_type = match self.ctx.param_types.get(index) {
-            Some(field_type) => field_type.clone(),
-            None => FieldType::varchar(rutile_expr::types::field_type::LENGTH_UNSPECIFIED, collation),
-        };
-        Expr::Param { index, field_type }
-    }
-
     pub(super) fn bind_user_var(&mut self, name: &str) -> Result<Expr> {
         if let Some(field) = self.load_variables.get(&name.to_lowercase()) {
             return Ok(column_expr(field));

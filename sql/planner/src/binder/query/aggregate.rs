@@ -134,6 +134,7 @@ impl Binder<'_> {
             separator: separator.clone(),
         })?;
         let output = self.output("", ty);
+        self.describe_aggregate(&output, &name, &args);
         Ok(BoundAggregateCall { name, args, distinct, order_by, separator, output })
     }
 

@@ -76,6 +76,7 @@ impl Binder<'_> {
                 // FROM clause.
                 let chain = if *lateral { Some(lateral_scope()) } else { outer.cloned() };
                 let plan = self.bind_query(query, chain.as_ref())?;
+                self.describe_derived(&plan, query);
                 derived(plan, alias, columns)
             }
             ast::TableRef::JsonTable(table) => {
@@ -316,6 +317,7 @@ impl Binder<'_> {
             org_name: column.name.clone(),
             ty: column.ty.clone(),
             key: key_flags(table, offset),
+            metadata: None,
         }
     }
 

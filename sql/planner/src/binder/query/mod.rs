@@ -15,7 +15,8 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use rutile_expr::Expr;
-use rutile_expr::types::Datum;
+use rutile_expr::result_metadata::Metadata;
+use rutile_expr::types::{Datum, FieldType};
 
 use self::aggregate::TableKeys;
 use self::recursion::RecursionState;
@@ -126,6 +127,7 @@ impl Binder<'_> {
                 self.ctes.truncate(visible);
                 self.ctes.extend(hidden);
                 let plan = plan?;
+                self.describe_derived(&plan, &cte.query);
                 let schema = plan.schema().clone();
                 self.cte_heights.push(height(&plan, &self.cte_heights));
                 self.bound_ctes.push(LogicalCte { name: cte.name.clone(), plan });
@@ -155,7 +157,9 @@ impl Binder<'_> {
         let cloned_keys: Vec<TableKeys> = cloned_keys.filter(|table| !table.keys.is_empty()).collect();
         self.keys.extend(cloned_keys);
         let renamed = |column: &OutputColumn| OutputColumn { id: ids[&column.id], ..column.clone() };
-        Schema::new(original.columns.iter().map(renamed).collect())
+        let copies: Vec<OutputColumn> = original.columns.iter().map(renamed).collect();
+        original.columns.iter().zip(&copies).for_each(|(column, copy)| self.copy_metadata(column, copy));
+        Schema::new(copies)
     }
 
     pub(super) fn bind_body(
@@ -283,8 +287,12 @@ impl Binder<'_> {
         let mut columns = Vec::with_capacity(left.schema().len());
         for position in 0..left.schema().len() {
             let ty = self.unify(&[&column_source(&left, position), &column_source(&right, position)])?;
-            let name = left.schema().columns[position].name.clone();
-            columns.push(OutputColumn::computed(self.new_id(), name, ty));
+            let sides = [&left.schema().columns[position], &right.schema().columns[position]];
+            let not_null = sides.iter().all(|side| side.ty.not_null);
+            let ty = FieldType { not_null, boolean: false, ..ty };
+            let metadata = Metadata::set_operation(sides.map(|side| self.metadata.describe(&column_expr(side))), &ty);
+            let column = self.output(&sides[0].name, ty);
+            columns.push(self.described(column, metadata));
         }
         Ok((self.cast_to(left, &columns)?, self.cast_to(right, &columns)?, columns))
     }
@@ -303,7 +311,8 @@ impl Binder<'_> {
         let (mut exprs, mut outputs) = (Vec::new(), Vec::new());
         for (actual, expected) in schema.columns.iter().zip(columns) {
             let cast = self.cast(column_expr(actual), &expected.ty)?;
-            outputs.push(OutputColumn::computed(self.new_id(), expected.name.clone(), expected.ty.clone()));
+            let output = self.output(&expected.name, expected.ty.clone());
+            outputs.push(self.described(output, expected.describe()));
             exprs.push(cast);
         }
         Ok(LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) })
@@ -334,7 +343,9 @@ impl Binder<'_> {
                 [row] => row[i].field_type().clone(),
                 rows => self.unify(&rows.iter().map(|row| &row[i]).collect::<Vec<_>>())?,
             };
-            columns.push(self.output(&format!("column_{i}"), ty));
+            let metadata = self.metadata.describe_choice(&bound.iter().map(|row| &row[i]).collect::<Vec<_>>(), &ty);
+            let column = self.output(&format!("column_{i}"), ty);
+            columns.push(self.described(column, metadata));
         }
         for row in &mut bound {
             for (value, column) in row.iter_mut().zip(&columns) {

@@ -8,12 +8,14 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use rutile_expr::result_metadata::Metadata;
+
 use super::{CteScope, with_limit};
-use crate::binder::Binder;
 use crate::binder::scope::ScopeChain;
+use crate::binder::{Binder, column_expr};
 use crate::plan::exprs::children;
 use crate::plan::logical::{CteRows, JoinKind, LogicalCteRead, LogicalPlan, LogicalRecursion};
-use crate::plan::schema::{OutputColumn, Schema, SchemaRef};
+use crate::plan::schema::{Schema, SchemaRef};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
@@ -132,7 +134,13 @@ impl Binder<'_> {
             if ty.family() == rutile_expr::types::field_type::Family::Null {
                 ty = rutile_expr::types::FieldType::varchar(0, rutile_expr::Collation::Binary);
             }
-            OutputColumn::computed(self.new_id(), name.clone(), ty)
+            let metadata = Metadata::set_operation([self.metadata.describe(&column_expr(column))], &ty);
+            // The seed limits the length of the strings that the recursive blocks may produce.
+            if ty.is_string() && !metadata.ty.is_blob() {
+                ty.flen = metadata.ty.flen;
+            }
+            let output = self.output(name, ty);
+            self.described(output, metadata.materialized())
         });
         Schema::new(columns.collect())
     }

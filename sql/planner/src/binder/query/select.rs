@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use rutile_expr::Expr;
 use rutile_expr::SqlMode;
-use rutile_expr::result_metadata::result_metadata_type;
 
 use super::aggregate::Aggregates;
 use super::locking;
@@ -27,6 +26,8 @@ pub(crate) struct BoundItem {
     pub expr: Expr,
     /// The column, if the item is a plain column reference.
     pub column: Option<OutputColumn>,
+    /// Whether MySQL would pass the item through a temporary table, which changes its result metadata.
+    pub buffered: bool,
 }
 
 /// The bound clauses of a query block, other than FROM and WHERE.
@@ -196,6 +197,7 @@ impl Binder<'_> {
             aliased: false,
             expr: column_expr(column),
             column: Some(column.clone()),
+            buffered: false,
         };
         match item {
             ast::SelectItem::Wildcard => {
@@ -245,7 +247,7 @@ impl Binder<'_> {
                 {
                     entry.1 = Some(bound.clone());
                 }
-                items.push(BoundItem { title, aliased: alias.is_some(), expr: bound, column });
+                items.push(BoundItem { title, aliased: alias.is_some(), expr: bound, column, buffered: false });
             }
         }
         Ok(())
@@ -338,7 +340,10 @@ impl Binder<'_> {
         // DISTINCT is redundant if all grouping keys are selected.
         let is_selected = |key: &Expr| items.iter().any(|item| same_expr(&item.expr, key));
         let distinct = distinct && (rollup || group.is_empty() || !group.iter().all(is_selected));
+        let is_buffered = distinct || !windows.used.is_empty();
+        mark_buffered(&mut items, is_buffered, if rollup { &[] } else { &group[..] }, &aggregates);
         if aggregates.is_grouped {
+            let results: Vec<usize> = aggregates.calls.iter().map(|call| call.output.id).collect();
             let argument_subqueries = aggregates.argument_subqueries.clone();
             let group_columns: Vec<usize> = group.iter().flat_map(Expr::columns).collect();
             let (before, after): (Vec<_>, Vec<_>) = applies.into_iter().partition(|apply| {
@@ -360,6 +365,11 @@ impl Binder<'_> {
                 &mut order,
                 &mut applies,
             )?;
+            // A super-aggregate row, or the row for an empty input, has NULL in place of the input columns.
+            if rollup || keys.is_empty() {
+                let is_input = |id: usize| plan.schema().contains(id) && !results.contains(&id);
+                items.iter_mut().for_each(|item| make_nullable(&mut item.expr, &is_input));
+            }
             let mut flags = Vec::new();
             if let (true, LogicalPlan::Aggregate(aggregate)) = (rollup, &plan) {
                 let (rolled, flag_exprs, keys) = self.roll_up(aggregate.clone(), keys.len())?;
@@ -412,9 +422,8 @@ impl Binder<'_> {
         let mut exprs = Vec::with_capacity(items.len());
         let mut outputs = Vec::with_capacity(items.len());
         let input_schema = plan.schema().clone();
-        let strict = self.ctx.statement.eval.sql_mode.is_strict();
         for item in items {
-            outputs.push(match (&item.column, &item.expr) {
+            let mut output = match (&item.column, &item.expr) {
                 // A selected column of an outer query gets a new id in this query.
                 (Some(column), Expr::Column { index, field_type, .. }) => {
                     let id = if input_schema.contains(*index) { *index } else { self.new_id() };
@@ -423,10 +432,11 @@ impl Binder<'_> {
                 (None, Expr::Column { index, field_type, .. }) if input_schema.contains(*index) => {
                     OutputColumn::computed(*index, item.title, field_type.clone())
                 }
-                (_, expr) => {
-                    OutputColumn::computed(self.new_id(), item.title, result_metadata_type(expr, strict))
-                }
-            });
+                (_, expr) => OutputColumn::computed(self.new_id(), item.title, expr.field_type().clone()),
+            };
+            // To an enclosing query, a condition over a table's rows is a plain integer and not a JSON boolean.
+            output.ty.boolean &= input_schema.is_empty();
+            outputs.push(self.described_item(output, &item.expr, item.buffered));
             exprs.push(item.expr);
         }
         let selected_count = outputs.len();
@@ -510,7 +520,10 @@ impl Binder<'_> {
                 Expr::Column { index, name, field_type } if plan.schema().contains(*index) => {
                     OutputColumn::computed(*index, &**name, field_type.clone())
                 }
-                expr => self.output("", expr.field_type().clone()),
+                expr => {
+                    let output = self.output("", expr.field_type().clone());
+                    self.described_item(output, expr, false)
+                }
             });
         }
         let replace = |expr: &mut Expr| crate::plan::exprs::replace(expr, &group, &outputs);
@@ -623,6 +636,30 @@ pub(crate) fn find_item<'i>(
         }
     }
     Ok(found)
+}
+
+/// Marks the items that MySQL would pass through a temporary table: all of them if `all` is set, and otherwise
+/// those that are computed before or by a GROUP BY for which there is no index.
+fn mark_buffered(items: &mut [BoundItem], all: bool, group: &[Expr], aggregates: &Aggregates) {
+    let is_indexed = |key: &Expr| {
+        let mut columns = aggregates.scope.columns.iter().map(|named| &named.column);
+        columns.any(|c| plain_column(key) == Some(c.id) && (c.key.primary || c.key.unique || c.key.multiple))
+    };
+    let groups_in_table = !group.iter().all(is_indexed);
+    let is_result = |id: &usize| aggregates.calls.iter().any(|call| call.output.id == *id);
+    for item in items {
+        let is_stored = || plain_column(&item.expr).is_some() || !item.expr.columns().iter().any(is_result);
+        item.buffered = all || (groups_in_table && is_stored());
+    }
+}
+
+/// Makes the references to the columns for which `applies` returns true nullable.
+fn make_nullable(expr: &mut Expr, applies: &dyn Fn(usize) -> bool) {
+    match expr {
+        Expr::Column { index, field_type, .. } if applies(*index) => field_type.not_null = false,
+        Expr::Call(call) => call.args.iter_mut().for_each(|arg| make_nullable(arg, applies)),
+        _ => {}
+    }
 }
 
 fn plain_column(expr: &Expr) -> Option<usize> {

@@ -41,7 +41,10 @@ impl Binder<'_> {
         if plan.schema().len() != 1 {
             return Err(Error::OperandColumns { columns: 1 });
         }
-        Ok(self.subquery_value(plan, SubqueryKind::Scalar, names))
+        let metadata = self.metadata.describe(&column_expr(&plan.schema().columns[0])).into_operand();
+        let value = self.subquery_value(plan, SubqueryKind::Scalar, names);
+        self.metadata.record(&value, metadata);
+        Ok(value)
     }
 
     /// `(SELECT a, b …)` as a row: one value per column.

@@ -1,0 +1,154 @@
+//! Binding of parameters (`?`).
+//!
+//! A parameter normally has the type of the value that the client binds. Many drivers bind every value as a
+//! string, which would turn exact arithmetic into floating-point arithmetic. As in MySQL, a string is therefore
+//! read as an exact number if the operands next to it are integers or decimals. See "PREPARE Statement" in the
+//! MySQL manual.
+
+use rutile_expr::types::field_type::{DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, Family, LENGTH_UNSPECIFIED};
+use rutile_expr::types::number::{self, Consumed};
+use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_expr::{Expr, registry};
+
+use crate::binder::{Binder, ExprScope};
+use rutile_error::Result;
+use rutile_parser::ast;
+use rutile_parser::ast::{BinaryOp, UnaryOp};
+
+impl Binder<'_> {
+    pub(super) fn bind_param(&mut self, index: usize) -> Expr {
+        let eval = &self.ctx.statement.eval;
+        let bound_type = self.ctx.param_types.get(index).cloned();
+        let (field_type, context) = match (bound_type, self.parameter_context.clone()) {
+            (Some(bound), Some(context)) if bound.is_string() => (bound, context),
+            // While the statement is being prepared, there is no value yet.
+            (Some(field_type), _) | (None, Some(field_type)) => return Expr::Param { index, field_type },
+            (None, None) => {
+                let field_type = FieldType::varchar(LENGTH_UNSPECIFIED, eval.connection_collation);
+                return Expr::Param { index, field_type };
+            }
+        };
+        // The type depends on the digits, so the plan is valid for this execution only.
+        self.cacheable = false;
+        let text = eval.params.get(index).and_then(Datum::as_bytes).map(String::from_utf8_lossy);
+        match text.and_then(|text| exact_number(text.trim(), &context)) {
+            Some(number) => number,
+            // The conversion reports the malformed number.
+            None => registry::cast(Expr::Param { index, field_type }, context),
+        }
+    }
+
+    /// Binds values that are converted to one type, such as the operands of `+` or the arguments of COALESCE.
+    /// Parameters take their type from the other values.
+    pub(super) fn bind_operands(
+        &mut self,
+        operands: &[&ast::Expr],
+        names: &mut ExprScope<'_>,
+    ) -> Result<Vec<Expr>> {
+        let mut bound = vec![Expr::null(); operands.len()];
+        let mut untyped = Vec::new();
+        for (position, operand) in operands.iter().enumerate() {
+            match is_untyped(operand) {
+                true => untyped.push(position),
+                false => bound[position] = self.bind_expr(operand, names)?,
+            }
+        }
+        if untyped.is_empty() {
+            return Ok(bound);
+        }
+        let context = match untyped.len() == operands.len() {
+            true => self.parameter_context.clone(),
+            false => exact_context(bound.iter().map(Expr::field_type)),
+        };
+        for position in untyped {
+            bound[position] = self.bind_in_context(operands[position], context.clone(), names)?;
+        }
+        Ok(bound)
+    }
+
+    /// Binds an assigned expression. If it consists of parameters, they take the type of `column`.
+    pub(in crate::binder) fn bind_assigned(
+        &mut self,
+        value: &ast::Expr,
+        column: &FieldType,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        // A bare parameter is converted exactly by the assignment itself.
+        let takes_type = !matches!(value, ast::Expr::Param(_)) && is_untyped(value);
+        let context = if takes_type { exact_context([column]) } else { None };
+        self.bind_in_context(value, context, names)
+    }
+
+    fn bind_in_context(
+        &mut self,
+        expr: &ast::Expr,
+        context: Option<FieldType>,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let saved = std::mem::replace(&mut self.parameter_context, context);
+        let bound = self.bind_expr(expr, names);
+        self.parameter_context = saved;
+        bound
+    }
+}
+
+/// Returns whether the operands of `op` are converted to one numeric type.
+pub(super) fn is_arithmetic(op: BinaryOp) -> bool {
+    use BinaryOp as B;
+    matches!(op, B::Add | B::Sub | B::Mul | B::Div | B::IntDiv | B::Mod)
+}
+
+/// Returns whether all arguments of a function have the type of its result.
+pub(super) fn has_uniform_arguments(function: &str) -> bool {
+    const NAMES: [&str; 9] = ["abs", "ceil", "ceiling", "coalesce", "floor", "greatest", "ifnull", "least", "mod"];
+    NAMES.iter().any(|name| function.eq_ignore_ascii_case(name))
+}
+
+/// Returns whether the type of an expression depends on parameters alone.
+fn is_untyped(expr: &ast::Expr) -> bool {
+    match expr {
+        ast::Expr::Param(_) => true,
+        ast::Expr::Unary { op: UnaryOp::Neg | UnaryOp::Plus, expr } => is_untyped(expr),
+        // Chains of operators nest on the left, so the right operand is the cheaper one to test.
+        ast::Expr::Binary { op, left, right } => is_arithmetic(*op) && is_untyped(right) && is_untyped(left),
+        ast::Expr::Function(function) => {
+            let takes_type = has_uniform_arguments(&function.name) || function.name.eq_ignore_ascii_case("round");
+            takes_type && function.args.iter().all(is_untyped)
+        }
+        _ => false,
+    }
+}
+
+/// Returns the type that a parameter takes from values of `types`, if they are all exact numbers.
+fn exact_context<'t>(types: impl IntoIterator<Item = &'t FieldType>) -> Option<FieldType> {
+    let mut context = None;
+    for ty in types {
+        match ty.family() {
+            Family::Null => {}
+            Family::Int if ty.tp != MysqlType::Bit => context = context.or_else(|| Some(FieldType::bigint())),
+            Family::Decimal => context = Some(widest_decimal()),
+            _ => return None,
+        }
+    }
+    context
+}
+
+fn widest_decimal() -> FieldType {
+    FieldType::decimal(DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX)
+}
+
+/// Reads `text` as a constant: an integer if `context` is one and the text has only digits, otherwise a decimal.
+/// Returns `None` unless the whole text is a number.
+fn exact_number(text: &str, context: &FieldType) -> Option<Expr> {
+    if context.is_integer()
+        && let Ok(integer @ 0..) = text.parse::<i64>()
+    {
+        return Some(Expr::literal(Datum::Int(integer), FieldType::bigint()));
+    }
+    let (value, consumed) = number::parse_decimal(text);
+    if consumed != Consumed::All {
+        return None;
+    }
+    let scale = DECIMAL_PRECISION_MAX.checked_sub(value.int_digits())?.min(u32::from(DECIMAL_SCALE_MAX)) as u8;
+    Some(Expr::literal(Datum::Decimal(value.rescale(scale)), FieldType::decimal(DECIMAL_PRECISION_MAX, scale)))
+}
