@@ -126,23 +126,31 @@ impl Scope {
     ///
     /// Fails with `AmbiguousColumn` if several columns match.
     pub fn find(&self, name: &ColumnName, clause: Clause) -> Result<Option<&OutputColumn>> {
-        let mut found: Option<&ScopeColumn> = None;
-        for candidate in &self.columns {
-            if !matches(candidate, name) || (name.table.is_none() && candidate.coalesced) {
-                continue;
-            }
-            if found.is_some() {
-                return Err(Error::AmbiguousColumn {
-                    column: name.to_string(),
-                    clause: clause.name().to_owned(),
-                });
-            }
-            found = Some(candidate);
+        self.find_among(name, clause, |_| true)
+    }
+
+    /// Like [`Scope::find`], but considers only the columns that `is_eligible` accepts.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `AmbiguousColumn` if several eligible columns match.
+    pub fn find_among(
+        &self,
+        name: &ColumnName,
+        clause: Clause,
+        is_eligible: impl Fn(ColumnId) -> bool,
+    ) -> Result<Option<&OutputColumn>> {
+        let mut found = self.columns.iter().filter(|candidate| {
+            matches(candidate, name) && !(name.table.is_none() && candidate.coalesced) && is_eligible(candidate.column.id)
+        });
+        let (first, second) = (found.next(), found.next());
+        if second.is_some() {
+            return Err(Error::AmbiguousColumn { column: name.to_string(), clause: clause.name().to_owned() });
         }
-        if let Some(source) = found.and_then(|candidate| candidate.source.as_ref()) {
+        if let Some(source) = first.and_then(|candidate| candidate.source.as_ref()) {
             source.record_read();
         }
-        Ok(found.map(|candidate| &candidate.column))
+        Ok(first.map(|candidate| &candidate.column))
     }
 
     /// Returns whether a table with this name, `t` or `db.t`, is in scope.

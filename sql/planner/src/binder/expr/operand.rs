@@ -147,10 +147,10 @@ impl Binder<'_> {
 /// Resolves a column in HAVING: first grouping columns, then select list titles, then selected columns. Other
 /// columns of this query are unknown.
 fn bind_having_column(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
-    let local = names.chain.scope.find(name, Clause::Having)?;
+    let scope = &names.chain.scope;
     let group_ids =
         names.aggregates.as_ref().map(|aggregates| aggregates.group_ids.as_slice()).unwrap_or_default();
-    if let Some(column) = local.filter(|column| group_ids.contains(&column.id)) {
+    if let Some(column) = scope.find_among(name, Clause::Having, |id| group_ids.contains(&id))? {
         return Ok(column_expr(column));
     }
     if name.table.is_none()
@@ -163,17 +163,13 @@ fn bind_having_column(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Resu
         }
         return Ok(item.expr.clone());
     }
-    match local {
-        Some(column) => {
-            let is_selected =
-                names.items.iter().any(|item| item.column.as_ref().is_some_and(|c| c.id == column.id));
-            if is_selected {
-                Ok(column_expr(column))
-            } else {
-                Err(Error::bad_field(name.to_string(), Clause::Having.name()))
-            }
-        }
-        None => names.chain.resolve(name, Clause::Having).map(column_expr),
+    let is_selected = |id| names.items.iter().any(|item| item.column.as_ref().is_some_and(|c| c.id == id));
+    if let Some(column) = scope.find_among(name, Clause::Having, is_selected)? {
+        return Ok(column_expr(column));
+    }
+    match scope.find(name, Clause::Having) {
+        Ok(None) => names.chain.resolve(name, Clause::Having).map(column_expr),
+        Ok(Some(_)) | Err(_) => Err(Error::bad_field(name.to_string(), Clause::Having.name())),
     }
 }
 
