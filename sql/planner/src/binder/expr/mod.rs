@@ -176,7 +176,7 @@ impl Binder<'_> {
             let is_zero = self.call("=", vec![column.clone(), zero])?;
             return self.call("or", vec![bound, is_zero]);
         }
-        Ok(bound)
+        self.truth_value(bound)
     }
 
     /// Binds a scalar, a row constructor or a row subquery as a list of values.
@@ -201,12 +201,26 @@ impl Binder<'_> {
     /// Builds a call of the named function, with MySQL's type inference.
     pub(super) fn call(&self, name: &str, args: Vec<Expr>) -> Result<Expr> {
         self.param_deriver.call(name, &args);
+        let args = match name {
+            "and" | "or" | "xor" | "not" | "is_true" | "is_false" => {
+                args.into_iter().map(|arg| self.truth_value(arg)).collect::<Result<_>>()?
+            }
+            _ => args,
+        };
         Ok(registry::resolve(&self.ctx.statement.eval, name, args)?)
     }
 
     /// Joins conditions with `and` or `or`.
     pub(super) fn connect(&self, name: &str, conditions: Vec<Expr>) -> Result<Expr> {
         Ok(registry::connect(&self.ctx.statement.eval, name, conditions)?)
+    }
+
+    /// Converts a value that is used as a condition. A JSON value is true unless it is the number zero.
+    fn truth_value(&self, value: Expr) -> Result<Expr> {
+        match value.field_type().tp {
+            MysqlType::Json => self.call("<>", vec![value, Expr::int(0)]),
+            _ => Ok(value),
+        }
     }
 
     fn negate_if(&self, negated: bool, test: Expr) -> Result<Expr> {
