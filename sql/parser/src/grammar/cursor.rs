@@ -24,6 +24,13 @@ const NEAR_LENGTH_MAX: usize = 80;
 /// Maximum length of an identifier in characters.
 pub const IDENT_LENGTH_MAX: usize = 64;
 
+fn check_ident_length(name: Ident) -> Result<Ident> {
+    if name.len() > IDENT_LENGTH_MAX && name.chars().count() > IDENT_LENGTH_MAX {
+        return Err(Error::TooLongIdent { name });
+    }
+    Ok(name)
+}
+
 /// A parser over one statement's text.
 pub(crate) struct Parser<'a> {
     pub src: &'a [u8],
@@ -321,13 +328,32 @@ impl<'a> Parser<'a> {
     ///
     /// Fails if the token is not a word or quoted identifier, is too long or is not valid UTF-8.
     pub fn ident_any(&mut self) -> Result<Ident> {
+        self.alias_any().and_then(check_ident_length)
+    }
+
+    /// Parses an alias, or a name that may refer to one. Unlike an object name, it may exceed
+    /// [`IDENT_LENGTH_MAX`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the token is not an identifier or is not valid UTF-8.
+    pub fn alias(&mut self) -> Result<Ident> {
+        if self.is_ident() { self.alias_any() } else { Err(self.error()) }
+    }
+
+    /// Like [`Self::alias`], in a position where reserved words are allowed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the token is not a word or quoted identifier, or is not valid UTF-8.
+    pub fn alias_any(&mut self) -> Result<Ident> {
         match self.tok.kind {
             Tok::Word | Tok::QuotedIdent => {
                 let token = self.bump();
                 if self.bytes(token).first() == Some(&b'$') {
                     self.deprecated_without_replacement("$ as the first character of an unquoted identifier");
                 }
-                self.decode_ident(token)
+                self.decode_alias(token)
             }
             _ => Err(self.error()),
         }
@@ -339,19 +365,19 @@ impl<'a> Parser<'a> {
     ///
     /// Returns `InvalidCharacterString` or `TooLongIdent`.
     pub fn decode_ident(&self, token: Token) -> Result<Ident> {
+        self.decode_alias(token).and_then(check_ident_length)
+    }
+
+    fn decode_alias(&self, token: Token) -> Result<Ident> {
         let bytes = self.bytes(token);
         let name = match token.kind {
             Tok::QuotedIdent => unescape(&bytes[1..bytes.len() - 1], bytes[0], false),
             _ => bytes.to_vec(),
         };
-        let name = String::from_utf8(name).map_err(|error| Error::InvalidCharacterString {
+        String::from_utf8(name).map_err(|error| Error::InvalidCharacterString {
             charset: "utf8mb4".into(),
             text: String::from_utf8_lossy(error.as_bytes()).into_owned(),
-        })?;
-        if name.len() > IDENT_LENGTH_MAX && name.chars().count() > IDENT_LENGTH_MAX {
-            return Err(Error::TooLongIdent { name });
-        }
-        Ok(name)
+        })
     }
 
     /// `[schema.]name`

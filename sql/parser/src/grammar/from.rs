@@ -195,9 +195,9 @@ impl Parser<'_> {
     /// Returns a syntax error if the input does not match this rule.
     pub fn table_alias(&mut self) -> Result<Option<Ident>> {
         if self.eat_kw("AS") {
-            return Ok(Some(self.ident()?));
+            return Ok(Some(self.alias()?));
         }
-        if self.is_ident() { Ok(Some(self.ident_any()?)) } else { Ok(None) }
+        if self.is_ident() { Ok(Some(self.alias_any()?)) } else { Ok(None) }
     }
 
     fn index_hints(&mut self) -> Result<Vec<IndexHint>> {

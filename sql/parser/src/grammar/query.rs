@@ -322,13 +322,13 @@ impl Parser<'_> {
     /// Parses `[schema.]table.*`. Consumes nothing if there is no match.
     fn table_wildcard(&mut self) -> Result<Option<ObjectName>> {
         let mark = self.mark();
-        let first = self.ident_any()?;
+        let first = self.alias_any()?;
         self.bump();
         if self.eat(Tok::Star) {
             return Ok(Some(ObjectName { schema: None, name: first }));
         }
         if matches!(self.tok.kind, Tok::Word | Tok::QuotedIdent) {
-            let name = self.ident_any()?;
+            let name = self.alias_any()?;
             if self.eat(Tok::Dot) && self.eat(Tok::Star) {
                 return Ok(Some(ObjectName { schema: Some(first), name }));
             }
@@ -341,12 +341,12 @@ impl Parser<'_> {
         if self.eat_kw("AS") {
             return match self.tok.kind {
                 Tok::Str => Ok(Some(self.string()?)),
-                _ => Ok(Some(self.ident()?)),
+                _ => Ok(Some(self.alias()?)),
             };
         }
         match self.tok.kind {
             Tok::Str => Ok(Some(self.string()?)),
-            _ if self.is_ident() => Ok(Some(self.ident_any()?)),
+            _ if self.is_ident() => Ok(Some(self.alias_any()?)),
             _ => Ok(None),
         }
     }

@@ -165,13 +165,14 @@ fn check_auto_increment(info: &ColumnInfo) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a column name is not empty, has no trailing space and contains no NUL.
+/// Checks that a column name is neither empty nor too long, has no trailing space and contains no NUL.
 ///
 /// # Errors
 ///
 /// Returns `WrongColumnName` for an invalid name.
 pub fn check_name(name: &str) -> Result<()> {
-    if name.is_empty() || name.ends_with(' ') || name.contains('\0') {
+    let is_too_long = name.chars().count() > rutile_parser::IDENT_LENGTH_MAX;
+    if name.is_empty() || is_too_long || name.ends_with(' ') || name.contains('\0') {
         return Err(Error::WrongColumnName { column: name.into() });
     }
     Ok(())

@@ -561,7 +561,7 @@ impl Parser<'_> {
     ///
     /// Returns a syntax error if the input does not match this rule.
     pub fn column_name(&mut self) -> Result<ColumnName> {
-        let first = self.ident()?;
+        let first = self.alias()?;
         match self.column_rest(first)? {
             Expr::Column(name) => Ok(name),
             _ => Err(self.error()),
@@ -574,7 +574,7 @@ impl Parser<'_> {
         let mut parts = vec![first];
         while parts.len() < 3 && self.is(Tok::Dot) && self.peek().kind != Tok::Star {
             self.bump();
-            parts.push(self.ident_any()?);
+            parts.push(self.alias_any()?);
         }
         let name = parts.pop().unwrap_or_default();
         let table = parts.pop();
@@ -591,7 +591,7 @@ impl Parser<'_> {
             let name = self.decode_ident(token)?;
             return self.call(None, name);
         }
-        let name = self.ident()?;
+        let name = self.alias()?;
         if self.is(Tok::LParen) {
             return self.call(None, name);
         }
