@@ -281,7 +281,7 @@ fn literal_datum(expr: &Expr) -> Option<(Datum, FieldType)> {
                 return text_datum(value, Some(charset));
             }
             Literal::Hex { value, charset: None } | Literal::Bit { value, charset: None } => {
-                (Datum::Bytes(value.clone()), FieldType::varchar(value.len() as u32, Collation::Binary))
+                (Datum::Bytes(value.clone()), rutile_expr::Expr::bytes(value.clone()).field_type().clone())
             }
             Literal::Temporal { value, .. } => {
                 (Datum::String(value.clone()), FieldType::varchar(value.len() as u32, Collation::DEFAULT))
