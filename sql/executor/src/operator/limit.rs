@@ -7,7 +7,7 @@ use futures::StreamExt;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr};
 
-use super::RowStream;
+use super::{ExecContext, RowStream};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::logical::LimitClause;
@@ -49,8 +49,17 @@ fn rows(value: &Datum) -> Result<usize> {
     Ok(usize::try_from(number).unwrap_or(usize::MAX))
 }
 
+/// Applies `clause`, which evaluated to `bounds`, and records the rows for FOUND_ROWS() if it asks for that.
+pub fn apply(input: RowStream, clause: &LimitClause, bounds: Bounds, ctx: &ExecContext) -> RowStream {
+    if !clause.counts_skipped {
+        return limited(input, bounds);
+    }
+    let fetched = limited(input, Bounds { skip: 0, count: bounds.fetch() });
+    limit_with_found_rows(fetched, bounds, Arc::clone(&ctx.statement))
+}
+
 /// Returns the rows within `bounds`, and drops the input once there are enough.
-pub fn limited(input: RowStream, bounds: Bounds) -> RowStream {
+fn limited(input: RowStream, bounds: Bounds) -> RowStream {
     let state = (input, bounds.skip, bounds.count);
     futures::stream::try_unfold(state, |(mut input, mut skip, mut remaining)| async move {
         while remaining > 0 {

@@ -81,7 +81,7 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         PhysicalNode::Sort { input, keys, limit } => self::sort::open(input, keys, limit.as_ref(), ctx),
         PhysicalNode::Limit { input, limit } => {
             let bounds = self::limit::bounds(limit, &ctx.eval)?;
-            Ok(self::limit::limited(open(input, ctx)?, bounds))
+            Ok(self::limit::apply(open(input, ctx)?, limit, bounds, ctx))
         }
         PhysicalNode::Union { inputs } => union(inputs, &plan.schema, ctx),
         PhysicalNode::Lock(lock) => self::lock::open(lock, ctx),

@@ -35,6 +35,7 @@ pub(crate) fn open(
     if bounds.is_some_and(|bounds| bounds.count == 0) {
         return Ok(Box::pin(futures::stream::empty()));
     }
+    let limit_ctx = ctx;
     let (ctx, keys, schema) = (ctx.clone(), keys.to_vec(), input.schema.arrow());
     let fetch = bounds.map(|bounds| bounds.fetch()).filter(|fetch| *fetch != usize::MAX);
     let sorted = async move {
@@ -59,8 +60,8 @@ pub(crate) fn open(
         }
     };
     let sorted = futures::stream::once(sorted).try_flatten().boxed();
-    Ok(match bounds {
-        Some(bounds) => limit::limited(sorted, bounds),
+    Ok(match clause.zip(bounds) {
+        Some((clause, bounds)) => limit::apply(sorted, clause, bounds, limit_ctx),
         None => sorted,
     })
 }

@@ -179,7 +179,7 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
                 matches!(query.into, Some(ast::IntoClause::Outfile { .. } | ast::IntoClause::Dumpfile(_)));
             let rows_max = ctx.statement.settings.plan.select_limit_rows;
             let limit = (rows_max != u64::MAX && query.limit.is_none()).then(|| Expr::int(rows_max as i64));
-            let limit = LimitClause { offset: None, count: limit };
+            let limit = LimitClause { count: limit, ..LimitClause::default() };
             if query::counts_found_rows(&query.body) {
                 let limit =
                     if query.limit.is_some() { binder.bind_limit(query.limit.as_ref())? } else { limit };

@@ -262,7 +262,7 @@ fn fits_in_heap(limit: &LimitClause) -> bool {
 fn per_region_limit(limit: &LimitClause) -> Option<LimitClause> {
     let count = limit.count.clone()?;
     let Some(offset) = &limit.offset else {
-        return Some(LimitClause { offset: None, count: Some(count) });
+        return Some(LimitClause::first(count));
     };
     let number = |expr: &Expr| match expr {
         Expr::Literal { value, .. } => value.as_u64(),
@@ -270,5 +270,5 @@ fn per_region_limit(limit: &LimitClause) -> Option<LimitClause> {
     };
     let total = number(offset)?.checked_add(number(&count)?)?;
     let total = i64::try_from(total).ok()?;
-    Some(LimitClause { offset: None, count: Some(Expr::int(total)) })
+    Some(LimitClause::first(Expr::int(total)))
 }

@@ -378,6 +378,15 @@ pub struct SortKey {
 pub struct LimitClause {
     pub offset: Option<Expr>,
     pub count: Option<Expr>,
+    /// Whether FOUND_ROWS() counts the rows that the offset skips, as it does for the outermost query.
+    pub counts_skipped: bool,
+}
+
+impl LimitClause {
+    /// `LIMIT count`
+    pub fn first(count: Expr) -> LimitClause {
+        LimitClause { count: Some(count), ..LimitClause::default() }
+    }
 }
 
 /// A correlated subquery or lateral join: `inner` is evaluated for each row of `outer`.

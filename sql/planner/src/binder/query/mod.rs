@@ -421,7 +421,8 @@ impl Binder<'_> {
         }
         let count = Some(self.bind_expr(&limit.count, &mut names)?);
         let offset = limit.offset.as_ref().map(|offset| self.bind_expr(offset, &mut names)).transpose()?;
-        Ok(LimitClause { offset, count })
+        let counts_skipped = offset.is_some() && self.depth == 1 && !self.is_dml;
+        Ok(LimitClause { offset, count, counts_skipped })
     }
 }
 

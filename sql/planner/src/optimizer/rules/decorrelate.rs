@@ -199,7 +199,7 @@ impl Decorrelate<'_> {
         }
         bind_outer(&mut inner, &bindings);
         if kind == ApplyKind::Value(SubqueryKind::Exists) {
-            let limit = LimitClause { offset: None, count: Some(Expr::int(1)) };
+            let limit = LimitClause::first(Expr::int(1));
             inner = Box::new(LogicalPlan::Limit { input: inner, limit });
         }
         let mut applied = LogicalApply { outer, inner, kind, bindings, schema: apply.schema };

@@ -29,7 +29,7 @@ pub fn eliminate_min_max(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPl
         }
         let keys = vec![SortKey { expr: column.clone(), desc: call.name == "max" }];
         let sort = LogicalPlan::Sort { input: Box::new(LogicalPlan::Scan(scan)), keys };
-        let limit = LimitClause { offset: None, count: Some(Expr::int(1)) };
+        let limit = LimitClause::first(Expr::int(1));
         *aggregate.input = LogicalPlan::Limit { input: Box::new(sort), limit };
     }
     plan

@@ -93,6 +93,6 @@ fn add_topn(plan: &mut LogicalPlan, keys: Option<Vec<SortKey>>, rows: i64) {
     if let Some(keys) = keys.filter(|keys| !keys.is_empty()) {
         input = LogicalPlan::Sort { input: Box::new(input), keys };
     }
-    let limit = LimitClause { offset: None, count: Some(Expr::int(rows)) };
+    let limit = LimitClause::first(Expr::int(rows));
     *plan = LogicalPlan::Limit { input: Box::new(input), limit };
 }
