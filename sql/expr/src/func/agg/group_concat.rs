@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+use std::sync::atomic::{self, AtomicU64};
 
 use ahash::AHashSet;
 use arrow::array::{Array, ArrayRef};
@@ -20,24 +21,30 @@ use crate::func::compare::compare_datums;
 use crate::func::registry;
 use crate::row::{self, RowView};
 use crate::types::field_type::LENGTH_UNSPECIFIED;
-use crate::types::{Collation, Datum, FieldType};
+use crate::types::{Datum, FieldType, MysqlType};
 
-/// Resolves GROUP_CONCAT. The first resolved argument is the concatenated string, and the others are the sort
-/// keys.
+/// Resolves GROUP_CONCAT. The first resolved argument is the concatenated string, and the sort keys follow. With
+/// DISTINCT, the last one is a key that is equal for duplicates.
 ///
 /// # Errors
 ///
 /// Fails if the arguments have an illegal mix of collations.
 pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAggregate> {
+    // The arguments are compared one by one: ('a', 'bc') is not a duplicate of ('ab', 'c').
+    let distinct_key = call.distinct.then(|| {
+        let values = call.args.iter().cloned().map(registry::sort_key).collect();
+        registry::resolve(ctx, "row_key", values)
+    });
     let text = registry::resolve(ctx, "concat", call.args)?;
     let collation = text.field_type().collation;
     let field_type = FieldType::varchar(LENGTH_UNSPECIFIED, collation);
     let mut args = vec![text];
     let mut descending = Vec::new();
     for (key, desc) in call.order_by {
-        args.push(key);
+        args.push(if key.field_type().tp == MysqlType::Json { registry::sort_key(key) } else { key });
         descending.push(desc);
     }
+    args.extend(distinct_key.transpose()?);
     let udaf = GroupConcatUdaf {
         types: args.iter().map(|a: &Expr| a.field_type().clone()).collect(),
         descending,
@@ -45,6 +52,7 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAg
         separator: call.separator.unwrap_or_else(|| ",".to_string()),
         field_type: field_type.clone(),
         ctx: ctx.clone(),
+        rows_joined: Arc::default(),
         signature: Signature::variadic_any(Volatility::Immutable),
     };
     let udaf = Arc::new(AggregateUDF::from(udaf));
@@ -59,6 +67,8 @@ struct GroupConcatUdaf {
     separator: String,
     field_type: FieldType,
     ctx: Arc<EvalContext>,
+    /// Number of values joined so far in all groups, which the warning about a truncated result reports.
+    rows_joined: Arc<AtomicU64>,
     signature: Signature,
 }
 
@@ -118,10 +128,12 @@ struct GroupConcatAccumulator {
 impl GroupConcatAccumulator {
     fn add(&mut self, entry: Vec<Datum>) {
         let Some(text) = entry[0].as_bytes() else { return };
-        self.size += text.len() + entry.len() * size_of::<Datum>();
-        if !self.spec.distinct || self.seen.insert(self.spec.field_type.collation.sort_key(text)) {
-            self.entries.push(entry);
+        let key = entry.last().and_then(Datum::as_bytes).filter(|_| self.spec.distinct);
+        if key.is_some_and(|key| !self.seen.insert(key.to_vec())) {
+            return;
         }
+        self.size += text.len() + 2 * key.map_or(0, <[u8]>::len) + entry.len() * size_of::<Datum>();
+        self.entries.push(entry);
     }
 
     fn order(&self, a: &[Datum], b: &[Datum]) -> Ordering {
@@ -133,28 +145,45 @@ impl GroupConcatAccumulator {
         orders.fold(Ordering::Equal, Ordering::then)
     }
 
-    fn joined(&self) -> Option<Vec<u8>> {
-        let limit = usize::try_from(self.spec.ctx.group_concat_max_len).unwrap_or(usize::MAX);
+    /// Joins the strings, up to `group_concat_max_len` bytes in their character set.
+    fn joined(&self) -> Result<Option<Vec<u8>>> {
+        let mut room = usize::try_from(self.spec.ctx.group_concat_max_len).unwrap_or(usize::MAX);
         let mut entries: Vec<&Vec<Datum>> = self.entries.iter().collect();
         entries.sort_by(|a, b| self.order(a, b));
         let mut out = Vec::new();
         for (index, entry) in entries.iter().enumerate() {
-            if index > 0 {
-                out.extend_from_slice(self.spec.separator.as_bytes());
-            }
-            out.extend_from_slice(entry[0].as_bytes().unwrap_or_default());
-            if out.len() > limit {
-                self.spec.ctx.warn(&Error::CutByGroupConcat { row: index as u64 + 1 });
-                out.truncate(limit);
-                while self.spec.field_type.collation != Collation::Binary
-                    && std::str::from_utf8(&out).is_err()
-                {
-                    out.pop();
-                }
+            let row = self.spec.rows_joined.fetch_add(1, atomic::Ordering::Relaxed) + 1;
+            let separator = if index > 0 { self.spec.separator.as_bytes() } else { &[] };
+            let parts = [separator, entry[0].as_bytes().unwrap_or_default()];
+            if !parts.into_iter().all(|part| self.append(&mut out, part, &mut room)) {
+                self.spec.ctx.bad_value(Error::CutByGroupConcat { row })?;
                 break;
             }
         }
-        (!entries.is_empty()).then_some(out)
+        Ok((!entries.is_empty()).then_some(out))
+    }
+
+    /// Appends the whole characters of `part` that fit in `room` bytes. Returns whether that is all of them.
+    fn append(&self, out: &mut Vec<u8>, part: &[u8], room: &mut usize) -> bool {
+        let ty = &self.spec.field_type;
+        let charset = ty.collation.charset();
+        let text = if ty.is_binary_string() { None } else { std::str::from_utf8(part).ok() };
+        let size = text.map_or(part.len(), |text| charset.encode(text).len());
+        if let Some(rest) = room.checked_sub(size) {
+            *room = rest;
+            out.extend_from_slice(part);
+            return true;
+        }
+        let end = text.map_or(*room, |text| {
+            let mut used = 0;
+            let overflows = |(_, character): &(usize, char)| {
+                used += charset.encode(character.encode_utf8(&mut [0; 4])).len();
+                used > *room
+            };
+            text.char_indices().find(overflows).map_or(text.len(), |(offset, _)| offset)
+        });
+        out.extend_from_slice(&part[..end]);
+        false
     }
 }
 
@@ -184,7 +213,7 @@ impl Accumulator for GroupConcatAccumulator {
     }
 
     fn evaluate(&mut self) -> DfResult<ScalarValue> {
-        let joined = self.joined();
+        let joined = self.joined()?;
         if self.spec.field_type.is_binary_string() {
             return Ok(ScalarValue::Binary(joined));
         }
