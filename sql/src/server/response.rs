@@ -1,7 +1,9 @@
 //! Response packets: OK, ERR, EOF and column definitions.
 
 use mysql_common::constants::{CapabilityFlags, ColumnFlags, ColumnType, StatusFlags};
-use rutile_expr::result_metadata::{MEDIUM_TEXT_BYTES_MAX, Metadata, Origin, TEXT_BYTES_MAX, display_bytes, display_chars};
+use rutile_expr::result_metadata::{
+    MEDIUM_TEXT_BYTES_MAX, Metadata, Origin, TEXT_BYTES_MAX, display_bytes, display_chars,
+};
 use rutile_expr::types::{Charset, Collation, MysqlType};
 
 use super::codec::{put_lenenc_bytes, put_lenenc_int};
@@ -188,13 +190,17 @@ fn column_flags(metadata: &Metadata, key: KeyFlags) -> ColumnFlags {
     flags.set(F::NO_DEFAULT_VALUE_FLAG, key.no_default);
     flags.set(F::ON_UPDATE_NOW_FLAG, key.on_update_now);
     let is_blob = ty.is_blob() || ty.tp == MysqlType::Json;
-    flags.set(F::BLOB_FLAG, (is_blob && is_stored) || matches!(ty.tp, MysqlType::Geometry | MysqlType::Vector));
+    flags.set(
+        F::BLOB_FLAG,
+        (is_blob && is_stored) || matches!(ty.tp, MysqlType::Geometry | MysqlType::Vector),
+    );
     flags.set(F::UNSIGNED_FLAG, ty.unsigned);
     flags.set(F::ZEROFILL_FLAG, is_stored && (ty.zerofill || ty.tp == MysqlType::Year));
     flags.set(F::ENUM_FLAG, is_stored && ty.tp == MysqlType::Enum);
     flags.set(F::SET_FLAG, is_stored && ty.tp == MysqlType::Set);
     flags.set(F::TIMESTAMP_FLAG, ty.tp == MysqlType::Timestamp && key.on_update_now);
-    let computed_number = !is_stored && (ty.is_numeric() || ty.tp == MysqlType::Null) && ty.tp != MysqlType::Bit;
+    let computed_number =
+        !is_stored && (ty.is_numeric() || ty.tp == MysqlType::Null) && ty.tp != MysqlType::Bit;
     let binary_text = ty.has_charset() && ty.collation.is_bin();
     let binary = computed_number || binary_text || ty.is_temporal() || ty.tp == MysqlType::Json;
     flags.set(F::BINARY_FLAG, binary);

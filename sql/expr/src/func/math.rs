@@ -184,7 +184,8 @@ fn round_int(scope: &CallContext<'_>, value: i128, digits: i64, truncates: bool)
     if digits >= 0 {
         return int_result(scope, value);
     }
-    let Some(unit) = u32::try_from(-digits).ok().filter(|d| *d < 20).map(|d| 10i128.pow(d)) else {
+    let Some(unit) = u32::try_from(digits.unsigned_abs()).ok().filter(|d| *d < 20).map(|d| 10i128.pow(d))
+    else {
         return int_result(scope, 0);
     };
     let down = value / unit * unit;

@@ -1,8 +1,9 @@
 //! The result metadata of scalar, aggregate and window functions.
 
 use super::{
-    BIGINT_CHARS, Metadata, MetadataScope, Origin, TEXT_BYTES_MAX, VARCHAR_CHARS_MAX, common_type, display_bytes,
-    display_chars, has_own_format, integer_digits, precision, text_chars, with_default_width, with_precision,
+    BIGINT_CHARS, Metadata, MetadataScope, Origin, TEXT_BYTES_MAX, VARCHAR_CHARS_MAX, common_type,
+    display_bytes, display_chars, has_own_format, integer_digits, precision, text_chars, with_default_width,
+    with_precision,
 };
 use crate::context::EvalContext;
 use crate::expr::{Call, Expr};
@@ -73,7 +74,9 @@ impl MetadataScope {
             Family::Int if ty.tp == MysqlType::Bit => None,
             Family::Int if ty.flen <= INT_CHARS_MAX => Some(MysqlType::Long),
             Family::String if has_own_format(&ty) => None,
-            Family::String if ty.is_blob() || display_bytes(&ty) > TEXT_BYTES_MAX => Some(MysqlType::LongBlob),
+            Family::String if ty.is_blob() || display_bytes(&ty) > TEXT_BYTES_MAX => {
+                Some(MysqlType::LongBlob)
+            }
             Family::Double if call.func.name != "ifnull" => Some(ty.tp),
             _ => None,
         };
@@ -96,7 +99,9 @@ fn is_never_null(call: &Call, args: &[FieldType], strict: bool) -> bool {
     let all_not_null = |types: &[FieldType]| types.iter().all(|ty| ty.not_null);
     match name {
         "coalesce" | "ifnull" => args.iter().any(|arg| arg.not_null),
-        "case" | "if" => args.len() % 2 == 1 && candidate_results(call, args).is_some_and(|r| all_not_null(&r)),
+        "case" | "if" => {
+            args.len() % 2 == 1 && candidate_results(call, args).is_some_and(|r| all_not_null(&r))
+        }
         "now" | "curdate" | "curtime" | "sysdate" | "utc_date" | "utc_time" | "utc_timestamp" => true,
         "setvar" => all_not_null(args),
         "greatest" | "least" => {
@@ -289,7 +294,8 @@ fn int_chars(call: &Call) -> Option<u32> {
         "ascii" | "hour" | "dayofyear" => 4,
         "month" | "dayofmonth" | "minute" | "second" | "week" | "weekofyear" => 3,
         "quarter" | "weekday" | "dayofweek" | "interval" | "strcmp" => 2,
-        "benchmark" | "get_lock" | "release_lock" | "is_free_lock" | "is_uuid" | "is_ipv4" | "is_ipv6" | "json_overlaps" | "member_of" => 1,
+        "benchmark" | "get_lock" | "release_lock" | "is_free_lock" | "is_uuid" | "is_ipv4" | "is_ipv6"
+        | "json_overlaps" | "member_of" => 1,
         "extract" => match literal_str(&call.args[0])? {
             "QUARTER" => 2,
             "MONTH" | "WEEK" | "DAY" | "MINUTE" | "SECOND" => 3,
@@ -347,7 +353,9 @@ fn string_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         "left" | "right" => constant(1).map_or(chars(0), |length| length.min(chars(0))),
         "substring" => {
             let from = match call.args.get(1).and_then(literal_int) {
-                Some(from) if from < 0 => chars(0).min(u32::try_from(from.unsigned_abs()).unwrap_or(LENGTH_UNSPECIFIED)),
+                Some(from) if from < 0 => {
+                    chars(0).min(u32::try_from(from.unsigned_abs()).unwrap_or(LENGTH_UNSPECIFIED))
+                }
                 Some(from) => {
                     chars(0).saturating_sub(u32::try_from(from.max(1) - 1).unwrap_or(LENGTH_UNSPECIFIED))
                 }

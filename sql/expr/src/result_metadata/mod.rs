@@ -158,7 +158,8 @@ impl Metadata {
                 _ => MysqlType::LongBlob,
             };
             ty.flen = FieldType::new(ty.tp).flen;
-        } else if ty.family() == Family::Double && (ty.decimals >= NOT_FIXED_DECIMALS || table_type.is_some()) {
+        } else if ty.family() == Family::Double && (ty.decimals >= NOT_FIXED_DECIMALS || table_type.is_some())
+        {
             // FLOAT(M,D) and DOUBLE(M,D) limit their values, so a function result gets the default width.
             let fixed_decimals = if ty.decimals < NOT_FIXED_DECIMALS { u32::from(ty.decimals) } else { 0 };
             ty.flen = FieldType::new(ty.tp).flen.max(fixed_decimals + 2);
@@ -219,11 +220,15 @@ impl MetadataScope {
             return Metadata { ty, buffered: false, ..recorded.clone() };
         }
         match expr {
-            Expr::Literal { value: Datum::Int(number), .. } if ty.not_null && ty.tp == MysqlType::LongLong => {
+            Expr::Literal { value: Datum::Int(number), .. }
+                if ty.not_null && ty.tp == MysqlType::LongLong =>
+            {
                 ty.flen = number.unsigned_abs().checked_ilog10().unwrap_or(0) + 1 + u32::from(!ty.boolean);
             }
             // The zero before the decimal point counts as a digit.
-            Expr::Literal { value: Datum::Decimal(_), .. } => ty.flen = ty.flen.max(u32::from(ty.decimals) + 1),
+            Expr::Literal { value: Datum::Decimal(_), .. } => {
+                ty.flen = ty.flen.max(u32::from(ty.decimals) + 1)
+            }
             Expr::Literal { value: Datum::UInt(_), .. } if ty.not_null => {}
             Expr::Param { .. } if ty.is_string() && ty.flen == LENGTH_UNSPECIFIED => {
                 ty.flen = TEXT_BYTES_MAX / ty.collation.charset().char_bytes_max();

@@ -130,14 +130,15 @@ impl Decimal {
         self.value.abs() < pow10(precision)
     }
 
-    /// Converts to `scale` fractional digits, rounding half away from zero.
+    /// Converts to `scale` fractional digits, rounding half away from zero. A value that no longer fits
+    /// saturates at 77 digits, which no type can hold.
     #[must_use]
     pub fn rescale(&self, scale: u8) -> Decimal {
         match scale.cmp(&self.scale) {
             Ordering::Equal => *self,
             Ordering::Greater => {
                 let factor = pow10(u32::from(scale - self.scale));
-                let value = self.value.checked_mul(factor).unwrap_or(pow10(76));
+                let value = self.value.checked_mul(factor).unwrap_or_else(|| pow10(76) * self.value.signum());
                 Decimal { value, scale }
             }
             Ordering::Less => {
@@ -176,7 +177,7 @@ impl Decimal {
         if digits >= scale {
             return *self;
         }
-        let drop = scale - digits;
+        let drop = scale.saturating_sub(digits);
         if drop > 76 {
             return Decimal::ZERO;
         }

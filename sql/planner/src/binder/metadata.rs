@@ -21,8 +21,14 @@ impl Binder<'_> {
 
     /// Describes the output column of a select list item. `buffered` says that MySQL would pass the item through
     /// a temporary table.
-    pub(super) fn described_item(&mut self, mut column: OutputColumn, expr: &Expr, buffered: bool) -> OutputColumn {
-        let is_table_column = matches!(expr, Expr::Column { index, .. } if !self.metadata.is_computed(*index));
+    pub(super) fn described_item(
+        &mut self,
+        mut column: OutputColumn,
+        expr: &Expr,
+        buffered: bool,
+    ) -> OutputColumn {
+        let is_table_column =
+            matches!(expr, Expr::Column { index, .. } if !self.metadata.is_computed(*index));
         if is_table_column && !column.org_name.is_empty() {
             return column;
         }

@@ -29,8 +29,8 @@ use std::rc::Rc;
 
 use rutile_expr::Expr;
 use rutile_expr::checkpoint::interruptible;
-use rutile_expr::types::{Collation, Datum, FieldType};
 use rutile_expr::result_metadata::MetadataScope;
+use rutile_expr::types::{Collation, Datum, FieldType};
 
 use crate::context::StatementContext;
 use crate::optimizer;

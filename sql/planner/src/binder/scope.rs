@@ -141,11 +141,16 @@ impl Scope {
         is_eligible: impl Fn(ColumnId) -> bool,
     ) -> Result<Option<&OutputColumn>> {
         let mut found = self.columns.iter().filter(|candidate| {
-            matches(candidate, name) && !(name.table.is_none() && candidate.coalesced) && is_eligible(candidate.column.id)
+            matches(candidate, name)
+                && !(name.table.is_none() && candidate.coalesced)
+                && is_eligible(candidate.column.id)
         });
         let (first, second) = (found.next(), found.next());
         if second.is_some() {
-            return Err(Error::AmbiguousColumn { column: name.to_string(), clause: clause.name().to_owned() });
+            return Err(Error::AmbiguousColumn {
+                column: name.to_string(),
+                clause: clause.name().to_owned(),
+            });
         }
         if let Some(source) = first.and_then(|candidate| candidate.source.as_ref()) {
             source.record_read();

@@ -95,7 +95,7 @@ fn resolve_conv(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr
 
 fn conv(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (from, to) = (int(&args[1]), int(&args[2]));
-    let in_range = |base: i64| (2..=36).contains(&base.abs());
+    let in_range = |base: i64| (2..=36).contains(&base.unsigned_abs());
     if !in_range(from) || !in_range(to) || bytes(&args[0]).is_empty() {
         return Ok(Datum::Null);
     }

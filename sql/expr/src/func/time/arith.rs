@@ -353,7 +353,7 @@ fn timestamp(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 fn makedate(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (year, day) = (int(&args[0]), int(&args[1]));
-    if day < 1 || !(0..=9999).contains(&year) {
+    if !(1..=i64::from(u32::MAX)).contains(&day) || !(0..=9999).contains(&year) {
         return Ok(Datum::Null);
     }
     let year = match year {
@@ -427,8 +427,9 @@ fn period_months(scope: &CallContext<'_>, value: &Datum) -> Result<i64> {
 }
 
 fn period_add(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let months = period_months(scope, &args[0])? + int(&args[1]);
-    Ok(Datum::Int(months / 12 * 100 + months % 12 + 1))
+    // MySQL computes in unsigned arithmetic that wraps around.
+    let months = period_months(scope, &args[0])?.wrapping_add(int(&args[1])) as u64;
+    Ok(Datum::Int((months / 12).wrapping_mul(100).wrapping_add(months % 12 + 1) as i64))
 }
 
 fn period_diff(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -20,8 +20,8 @@ use super::{coercion, registry};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::Expr;
-use crate::types::field_type::{Family, NOT_FIXED_DECIMALS};
 use crate::types::FieldType;
+use crate::types::field_type::{Family, NOT_FIXED_DECIMALS};
 
 pub use frame::{Frame, PartitionProgress, WindowBound, WindowRows};
 

@@ -201,7 +201,12 @@ impl Binder<'_> {
     }
 
     /// Binds a value that is assigned to a column of type `column`.
-    pub(crate) fn bind_value(&mut self, value: &ast::Expr, column: &rutile_expr::FieldType, names: &mut ExprScope<'_>) -> Result<InsertValue> {
+    pub(crate) fn bind_value(
+        &mut self,
+        value: &ast::Expr,
+        column: &rutile_expr::FieldType,
+        names: &mut ExprScope<'_>,
+    ) -> Result<InsertValue> {
         match value {
             ast::Expr::Default(None) => Ok(InsertValue::Default),
             expr => Ok(InsertValue::Expr(self.bind_assigned(expr, column, names)?)),

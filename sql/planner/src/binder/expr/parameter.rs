@@ -100,7 +100,8 @@ pub(super) fn is_arithmetic(op: BinaryOp) -> bool {
 
 /// Returns whether all arguments of a function have the type of its result.
 pub(super) fn has_uniform_arguments(function: &str) -> bool {
-    const NAMES: [&str; 9] = ["abs", "ceil", "ceiling", "coalesce", "floor", "greatest", "ifnull", "least", "mod"];
+    const NAMES: [&str; 9] =
+        ["abs", "ceil", "ceiling", "coalesce", "floor", "greatest", "ifnull", "least", "mod"];
     NAMES.iter().any(|name| function.eq_ignore_ascii_case(name))
 }
 
@@ -112,7 +113,8 @@ fn is_untyped(expr: &ast::Expr) -> bool {
         // Chains of operators nest on the left, so the right operand is the cheaper one to test.
         ast::Expr::Binary { op, left, right } => is_arithmetic(*op) && is_untyped(right) && is_untyped(left),
         ast::Expr::Function(function) => {
-            let takes_type = has_uniform_arguments(&function.name) || function.name.eq_ignore_ascii_case("round");
+            let takes_type =
+                has_uniform_arguments(&function.name) || function.name.eq_ignore_ascii_case("round");
             takes_type && function.args.iter().all(is_untyped)
         }
         _ => false,
@@ -149,6 +151,10 @@ fn exact_number(text: &str, context: &FieldType) -> Option<Expr> {
     if consumed != Consumed::All {
         return None;
     }
-    let scale = DECIMAL_PRECISION_MAX.checked_sub(value.int_digits())?.min(u32::from(DECIMAL_SCALE_MAX)) as u8;
-    Some(Expr::literal(Datum::Decimal(value.rescale(scale)), FieldType::decimal(DECIMAL_PRECISION_MAX, scale)))
+    let scale =
+        DECIMAL_PRECISION_MAX.checked_sub(value.int_digits())?.min(u32::from(DECIMAL_SCALE_MAX)) as u8;
+    Some(Expr::literal(
+        Datum::Decimal(value.rescale(scale)),
+        FieldType::decimal(DECIMAL_PRECISION_MAX, scale),
+    ))
 }

@@ -290,7 +290,8 @@ impl Binder<'_> {
             let sides = [&left.schema().columns[position], &right.schema().columns[position]];
             let not_null = sides.iter().all(|side| side.ty.not_null);
             let ty = FieldType { not_null, boolean: false, ..ty };
-            let metadata = Metadata::set_operation(sides.map(|side| self.metadata.describe(&column_expr(side))), &ty);
+            let metadata =
+                Metadata::set_operation(sides.map(|side| self.metadata.describe(&column_expr(side))), &ty);
             let column = self.output(&sides[0].name, ty);
             columns.push(self.described(column, metadata));
         }
@@ -343,7 +344,8 @@ impl Binder<'_> {
                 [row] => row[i].field_type().clone(),
                 rows => self.unify(&rows.iter().map(|row| &row[i]).collect::<Vec<_>>())?,
             };
-            let metadata = self.metadata.describe_choice(&bound.iter().map(|row| &row[i]).collect::<Vec<_>>(), &ty);
+            let metadata =
+                self.metadata.describe_choice(&bound.iter().map(|row| &row[i]).collect::<Vec<_>>(), &ty);
             let column = self.output(&format!("column_{i}"), ty);
             columns.push(self.described(column, metadata));
         }

@@ -247,7 +247,13 @@ impl Binder<'_> {
                 {
                     entry.1 = Some(bound.clone());
                 }
-                items.push(BoundItem { title, aliased: alias.is_some(), expr: bound, column, buffered: false });
+                items.push(BoundItem {
+                    title,
+                    aliased: alias.is_some(),
+                    expr: bound,
+                    column,
+                    buffered: false,
+                });
             }
         }
         Ok(())
