@@ -10,6 +10,7 @@ use crate::error::{Error, Result};
 use crate::memory::MemoryTracker;
 use crate::sql_mode::SqlMode;
 use crate::stage::ExecutionStage;
+use crate::statement_state::StatementState;
 use crate::types::cipher::CipherMode;
 use crate::types::{Charset, Collation, Datum, FieldType, Locale, TimeZone};
 
@@ -62,6 +63,14 @@ impl Warnings {
         if stored.len() < self.stored_max {
             stored.push(Warning { level, code, message });
         }
+    }
+
+    /// Moves all warnings of `other` to this list.
+    pub fn take_from(&self, other: &Warnings) {
+        let stored = other.list();
+        self.add_count(other.count().saturating_sub(stored.len() as u64));
+        stored.into_iter().for_each(|warning| self.push(warning.level, warning.code, warning.message));
+        other.clear();
     }
 
     /// Adds to the warning count without storing any messages.
@@ -232,8 +241,7 @@ pub struct EvalContext {
     pub stage: Arc<ExecutionStage>,
     /// Memory tracker that results are charged to.
     pub memory: Arc<MemoryTracker>,
-    /// Per-statement counter used by seeded RAND() and by UUID_SHORT().
-    pub sequence: AtomicU64,
+    pub state: Arc<StatementState>,
     /// Set when a parameter value has been embedded in an expression, which is then valid for this execution
     /// only.
     pub param_embedded: AtomicBool,
@@ -271,7 +279,7 @@ impl Default for EvalContext {
             killed: Arc::default(),
             stage: Arc::default(),
             memory: Arc::default(),
-            sequence: AtomicU64::new(0),
+            state: Arc::default(),
             param_embedded: AtomicBool::new(false),
             named_locks: None,
             server: None,
@@ -364,7 +372,7 @@ impl EvalContext {
             killed: self.killed.clone(),
             stage: self.stage.clone(),
             memory: self.memory.clone(),
-            sequence: AtomicU64::new(0),
+            state: self.state.clone(),
             param_embedded: AtomicBool::new(false),
             named_locks: self.named_locks.clone(),
             server: self.server.clone(),

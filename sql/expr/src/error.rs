@@ -178,9 +178,9 @@ pub enum Error {
     /// An expression exceeds the depth limit.
     #[error("Thread stack overrun: the statement is nested too deeply")]
     TooDeep,
-    /// An evaluation error returned by a store's coprocessor.
+    /// An error that was raised elsewhere: by a store's coprocessor, or by a subquery that ran ahead.
     #[error("{message}")]
-    Coprocessor { code: u16, sqlstate: String, message: String },
+    Relayed { code: u16, sqlstate: String, message: String },
     /// Stored data cannot be decoded.
     #[error("Corrupt encoded value: {what}")]
     Corrupt { what: String },
@@ -264,7 +264,7 @@ impl Error {
             E::Json { code, .. } => (*code, "42000"),
             E::Function { code, .. } => (*code, "HY000"),
             E::NotSupported { .. } => (1235, "42000"),
-            E::Coprocessor { code, sqlstate, .. } => (*code, intern_sqlstate(sqlstate)),
+            E::Relayed { code, sqlstate, .. } => (*code, intern_sqlstate(sqlstate)),
             E::TooDeep => (1436, "HY000"),
             E::Interrupted => (1317, "70100"),
             E::MemoryQuotaExceeded => (8175, "HY000"),

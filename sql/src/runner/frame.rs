@@ -1,6 +1,6 @@
 //! Frames: the environment in which statements run.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -138,7 +138,7 @@ impl Frame {
             killed: Arc::clone(&self.state.connection.killed),
             stage: Arc::clone(&self.state.connection.stage),
             memory: Arc::clone(&memory),
-            sequence: AtomicU64::new(0),
+            state: Arc::default(),
             param_embedded: AtomicBool::new(false),
             named_locks: Some(Arc::clone(&self.named_locks)),
             server: Some(Arc::clone(&self.state) as _),

@@ -9,7 +9,6 @@ use tokio::io::AsyncReadExt;
 
 use super::insert::{Inserter, NewRow};
 use super::load_lines::{Field, FieldLayout, LineReader, ParsedLine};
-use crate::dml;
 use crate::into_file::{check_secure_path, os_error_text};
 use rutile_catalog::model::{ColumnDefault, ColumnInfo};
 use rutile_catalog::table::constraint;
@@ -127,7 +126,7 @@ impl Loader<'_> {
             self.warn_or_fail(Error::TooManyRecords { row: self.row_number })?;
         }
         if !self.set.is_empty() {
-            self.assign(&mut values)?;
+            self.assign(&mut values).await?;
         }
         self.inserter.row_from_line(values).await
     }
@@ -205,14 +204,14 @@ impl Loader<'_> {
     }
 
     /// Appends the values of the SET clause. Each sees those before it, and the defaults of the other columns.
-    fn assign(&mut self, values: &mut Vec<Datum>) -> Result<()> {
+    async fn assign(&mut self, values: &mut Vec<Datum>) -> Result<()> {
         let mut row = self.inserter.default_row()?;
         for (offset, value) in self.targets.iter().filter_map(FieldTarget::column).zip(values.iter()) {
             row[offset] = value.clone();
         }
         row.extend(self.variables.iter().cloned());
         for (offset, expr) in self.set {
-            let value = dml::eval_row_expr(self.eval, expr, &row)?;
+            let value = self.inserter.exec.eval_row(self.eval, expr, &row).await?;
             let value = self.inserter.convert_value(value, expr.field_type(), self.slot(*offset), false)?;
             row[*offset] = value.clone();
             values.push(value);

@@ -10,7 +10,8 @@ pub mod update;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, EvalInput, Expr, FieldType};
 
-use crate::operator::{ExecContext, subquery_value};
+use crate::operator::ExecContext;
+use crate::operator::subquery::subquery_value;
 use rutile_catalog::model::{ForeignKeyInfo, TableInfo};
 use rutile_catalog::table::constraint;
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
@@ -103,8 +104,11 @@ pub async fn check_view_conditions(
             values.push((subquery.slot, value));
         }
         let value = match values.is_empty() {
-            true => eval_row_expr(eval, condition, row)?,
-            false => eval_row_expr(&ctx.with_params(values).eval, condition, row)?,
+            true => ctx.eval_row(eval, condition, row).await?,
+            false => {
+                let ctx = ctx.with_params(values);
+                ctx.eval_row(&ctx.eval, condition, row).await?
+            }
         };
         if rutile_expr::convert::to_bool(eval, &value, condition.field_type())? == Some(true) {
             continue;

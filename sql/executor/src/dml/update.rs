@@ -39,7 +39,7 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
                 continue;
             }
             let mut changed = row.clone();
-            assign(plan, &eval, &mut changed, row_number)?;
+            assign(plan, ctx, &eval, &mut changed, row_number).await?;
             // The new rows can be far larger than the rows that were read.
             uncharged_bytes += dml::row_bytes(&changed);
             if uncharged_bytes >= CHARGE_BYTES_MIN {
@@ -93,7 +93,13 @@ fn is_assigned(plan: &UpdatePlan, target: usize) -> bool {
 }
 
 /// Evaluates the assignments from left to right over the reader's row.
-fn assign(plan: &UpdatePlan, eval: &EvalContext, row: &mut Row, row_number: usize) -> Result<()> {
+async fn assign(
+    plan: &UpdatePlan,
+    ctx: &ExecContext,
+    eval: &EvalContext,
+    row: &mut Row,
+    row_number: usize,
+) -> Result<()> {
     for assignment in &plan.assignments {
         let target = &plan.targets[assignment.target];
         let column = &target.table.columns[assignment.column];
@@ -105,7 +111,7 @@ fn assign(plan: &UpdatePlan, eval: &EvalContext, row: &mut Row, row_number: usiz
         row[target.first_column + assignment.column] = match &assignment.value {
             InsertValue::Default => constraint::default_value(eval, column)?,
             InsertValue::Expr(expr) => {
-                let value = dml::eval_row_expr(eval, expr, row)?;
+                let value = ctx.eval_row(eval, expr, row).await?;
                 dml::convert_assigned(eval, value, expr.field_type(), slot, plan.ignore)?
             }
         };

@@ -3,8 +3,7 @@
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use rutile_expr::array::ColumnBuilder;
-use rutile_expr::{EvalContext, EvalInput, Expr};
+use rutile_expr::{EvalContext, Expr};
 
 use super::datafusion::BATCH_ROWS_MAX;
 use rutile_error::{Error, Result};
@@ -65,39 +64,6 @@ pub fn compute_in_slices(
             return Some(part);
         }
     })
-}
-
-/// Returns whether an expression assigns a user variable.
-pub fn has_assignment(expr: &Expr) -> bool {
-    let mut found = false;
-    expr.visit(&mut |part| {
-        found |= matches!(part, Expr::Call(call) if call.func.name == "setvar");
-        !found
-    });
-    found
-}
-
-/// Like [`project`], but row by row, so that each row sees the variables assigned by the previous one.
-///
-/// # Errors
-///
-/// Returns an expression's evaluation error.
-pub fn project_by_row(
-    input: &RecordBatch,
-    exprs: &[Expr],
-    schema: &SchemaRef,
-    eval: &EvalContext,
-) -> Result<RecordBatch> {
-    let rows = input.num_rows();
-    let mut columns: Vec<_> = exprs.iter().map(|expr| ColumnBuilder::new(expr.field_type(), rows)).collect();
-    for index in 0..rows {
-        let row = input.slice(index, 1);
-        for (expr, column) in exprs.iter().zip(&mut columns) {
-            let value = expr.eval_value(eval, &EvalInput::Batch(&row))?;
-            column.push(&value.get(expr.field_type(), 0))?;
-        }
-    }
-    batch(schema, columns.into_iter().map(|mut column| column.finish()).collect(), rows)
 }
 
 /// Builds a batch with an explicit row count, so that it may have rows but no columns.

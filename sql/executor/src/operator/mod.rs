@@ -10,10 +10,13 @@ pub mod join;
 pub(crate) mod json_table;
 pub mod limit;
 pub mod lock;
+mod row_wise;
 pub mod scan;
 pub(crate) mod small_input;
 pub mod sort;
+pub(crate) mod subquery;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::OnceLock;
 
@@ -26,12 +29,10 @@ use rutile_expr::EvalContext;
 use rutile_expr::Expr;
 use rutile_expr::types::Datum;
 
-use rutile_error::Error;
 use rutile_error::Result;
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::SchemaRef;
-use rutile_planner::plan::SubqueryKind;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 
@@ -56,21 +57,25 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         PhysicalNode::IndexReader(reader) => self::scan::index_reader::open(reader, &plan.schema, ctx),
         PhysicalNode::IndexLookup(reader) => self::scan::index_lookup::open(reader, plan, ctx),
         PhysicalNode::MemTable(table) => Ok(self::scan::mem_table::open(table, &plan.schema, ctx)),
+        PhysicalNode::Values { rows } if rows.iter().flatten().any(Expr::is_row_wise) => {
+            Ok(row_wise::values(rows, &plan.schema, ctx))
+        }
         PhysicalNode::Values { rows } => values(rows, &plan.schema, ctx),
+        PhysicalNode::Filter { input, predicates } if predicates.iter().any(Expr::is_row_wise) => {
+            Ok(row_wise::filter(open(input, ctx)?, &input.schema, predicates, ctx))
+        }
         PhysicalNode::Filter { input, predicates } => {
             let (predicates, eval) = (predicates.clone(), Arc::clone(&ctx.eval));
             let input = open(input, ctx)?;
             Ok(input.map(move |batch| filter::filter(batch?, &predicates, &eval)).boxed())
         }
         PhysicalNode::Project { input, exprs } => {
-            let (exprs, eval, schema) = (exprs.clone(), Arc::clone(&ctx.eval), plan.schema.arrow());
-            let input = open(input, ctx)?;
-            let by_row = exprs.iter().any(filter::has_assignment);
+            let (mut exprs, eval, schema) = (exprs.clone(), Arc::clone(&ctx.eval), plan.schema.arrow());
+            let input = row_wise::precompute(open(input, ctx)?, &input.schema, &mut exprs, ctx);
             let exprs: Arc<[Expr]> = exprs.into();
-            let project = if by_row { filter::project_by_row } else { filter::project };
             let parts = move |batch: Result<RecordBatch>| {
                 let (exprs, schema, eval) = (exprs.clone(), schema.clone(), Arc::clone(&eval));
-                filter::compute_in_slices(batch, move |part| project(part, &exprs, &schema, &eval))
+                filter::compute_in_slices(batch, move |part| filter::project(part, &exprs, &schema, &eval))
             };
             Ok(input.flat_map(move |batch| futures::stream::iter(parts(batch))).boxed())
         }
@@ -131,6 +136,8 @@ pub struct ExecContext {
     task: Arc<OnceLock<Arc<TaskContext>>>,
     /// The statement's common table expressions.
     pub(crate) ctes: Arc<[cte::MaterializedCte]>,
+    /// The statement's on-demand subqueries, by slot.
+    on_demand: Option<Arc<HashMap<usize, subquery::OnDemandSubquery>>>,
     /// The current new rows of each enclosing recursive CTE, by its number.
     new_rows: Arc<[(usize, Arc<[RecordBatch]>)]>,
     time_slice: Arc<cooperative::TimeSlice>,
@@ -147,6 +154,7 @@ impl ExecContext {
             eval,
             task: Arc::default(),
             ctes: Arc::default(),
+            on_demand: None,
             new_rows: Arc::default(),
             time_slice: Arc::default(),
             profile: None,
@@ -199,41 +207,13 @@ fn with_params(eval: &EvalContext, params: Vec<Datum>) -> Arc<EvalContext> {
     Arc::new(context)
 }
 
-/// Runs a plan's uncorrelated subqueries and returns a context that holds their values.
+/// Returns a context with a plan's common table expressions and subqueries.
 pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecContext> {
     if !plan.ctes.is_empty() {
         ctx.ctes = plan.ctes.iter().map(cte::MaterializedCte::new).collect();
     }
-    for subquery in &plan.subqueries {
-        let value = subquery_value(&subquery.plan, subquery.kind, &ctx).await?;
-        ctx = ctx.with_params([(subquery.slot, value)]);
+    if plan.subqueries.is_empty() {
+        return Ok(ctx);
     }
-    Ok(ctx)
-}
-
-/// Runs a subquery and returns its value.
-pub(crate) async fn subquery_value(
-    plan: &PhysicalPlan,
-    kind: SubqueryKind,
-    ctx: &ExecContext,
-) -> Result<Datum> {
-    let mut rows = open(plan, ctx)?;
-    let mut value: Option<Datum> = None;
-    while let Some(batch) = rows.next().await {
-        let batch = batch?;
-        if batch.num_rows() == 0 {
-            continue;
-        }
-        if kind == SubqueryKind::Exists {
-            return Ok(Datum::bool(true));
-        }
-        if value.is_some() || batch.num_rows() > 1 {
-            return Err(Error::SubqueryNotOneRow);
-        }
-        value = Some(rutile_expr::array::datum_at(batch.column(0), &plan.schema.columns[0].ty, 0));
-    }
-    Ok(match kind {
-        SubqueryKind::Exists => Datum::bool(false),
-        SubqueryKind::Scalar => value.unwrap_or(Datum::Null),
-    })
+    Box::pin(subquery::prepare(&plan.subqueries, ctx)).await
 }

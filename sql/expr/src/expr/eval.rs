@@ -148,6 +148,7 @@ impl Expr {
             },
             Expr::Literal { value, .. } => Ok(EvalValue::Scalar(value.clone())),
             Expr::Param { index, field_type } => {
+                ctx.state.raise_deferred(*index, &ctx.warnings)?;
                 let value = ctx.params.get(*index);
                 let value =
                     value.ok_or_else(|| Error::Internal(format!("parameter {index} has no value")))?;

@@ -2,7 +2,9 @@
 //! (see `func::registry`), so evaluation only dispatches.
 
 pub mod dictionary;
+mod effects;
 pub mod eval;
+pub mod resumable;
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -430,8 +432,8 @@ impl Expr {
         highest
     }
 
-    /// Returns true if the value is the same for every row of one execution, i.e. the tree has no columns and
-    /// nothing volatile.
+    /// Returns true if the value is the same for every row of one execution, i.e. the tree has no columns, no
+    /// on-demand subquery and nothing volatile.
     #[must_use]
     pub fn is_constant(&self) -> bool {
         let mut has_column = false;
@@ -439,7 +441,7 @@ impl Expr {
             has_column |= matches!(expr, Expr::Column { .. });
             true
         });
-        !has_column && self.volatility() < Volatility::Volatile
+        !has_column && self.volatility() < Volatility::Volatile && !self.runs_subquery()
     }
 
     /// Folds constant subexpressions. If `stable` is true, parameters and stable functions are folded too, so
@@ -452,7 +454,8 @@ impl Expr {
             let all_literal = call.args.iter().all(|arg| {
                 matches!(arg, Expr::Literal { .. }) || (stable && matches!(arg, Expr::Param { .. }))
             });
-            if !all_literal || call.func.volatility > limit || call.func.name == "collate" {
+            let is_opaque = call.func.name == "collate" || call.subquery_slot().is_some();
+            if !all_literal || call.func.volatility > limit || is_opaque {
                 return expr;
             }
             // Warnings must be raised on every execution, so use a separate context and do not fold
@@ -557,6 +560,7 @@ impl std::fmt::Display for Expr {
                     [a, b] if matches!(name, "and" | "or" | "xor" | "like" | "div" | "mod") => {
                         write!(f, "({a} {name} {b})")
                     }
+                    [seed, _site] if name == "rand" => write!(f, "rand({seed})"),
                     [a] if name == "collate" => write!(f, "({a} collate {})", call.field_type.collation),
                     args => {
                         write!(f, "{name}(")?;

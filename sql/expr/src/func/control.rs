@@ -1,7 +1,9 @@
-//! Flow control functions: CASE, IF, IFNULL, COALESCE and NULLIF. A branch is evaluated only for the rows
-//! that select it.
+//! Flow control functions: CASE, IF, IFNULL, COALESCE, NULLIF and ELT. A branch is evaluated only for the
+//! rows that select it.
 
-use arrow::array::{Array, ArrayRef, BooleanArray};
+use std::collections::BTreeMap;
+
+use arrow::array::{Array, ArrayRef, BooleanArray, UInt32Array};
 use arrow::compute;
 use arrow::record_batch::RecordBatch;
 
@@ -48,7 +50,7 @@ pub static ENTRIES: &[FunctionEntry] = &[
     ),
 ];
 
-fn unreachable_scalar(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
+pub(super) fn unreachable_scalar(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Err(Error::Internal(format!("{} must be evaluated lazily", scope.call.func.name)))
 }
 
@@ -105,6 +107,14 @@ fn resolve_nullif(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Ex
     let collation = field_type.collation;
     let condition = registry::resolve(ctx, "=", vec![a.clone(), b])?;
     Ok(entry.call(vec![condition, Expr::null(), a], field_type, collation))
+}
+
+/// Builds `CASE WHEN guard THEN value END` with the exact type of `value`.
+#[must_use]
+pub fn guarded(guard: Expr, value: Expr) -> Expr {
+    let field_type = value.field_type().clone().with_not_null(false);
+    let collation = field_type.collation;
+    ENTRIES[0].call(vec![guard, value], field_type, collation)
 }
 
 /// Returns the selected rows of the input batch.
@@ -238,6 +248,34 @@ fn coalesce(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue>
         branches.push(Branch { rows, values: compute::filter(&values, &non_null)? });
         rest = compute::filter_record_batch(&rest, &compute::not(&non_null)?)?;
         pending = pending.iter().zip(non_null.values()).filter(|(_, f)| !*f).map(|(row, _)| *row).collect();
+    }
+    gather(scope.return_type(), branches, batch.num_rows())
+}
+
+/// ELT(n, a, b, …): the nth of the other arguments, or NULL if there is none.
+pub(super) fn elt(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
+    let args = &scope.call.args;
+    let numbers = args[0].eval_value(scope.ctx, input)?;
+    let chosen = |row: usize| {
+        let number = usize::try_from(numbers.get(args[0].field_type(), row).as_u64()?).ok()?;
+        (1..args.len()).contains(&number).then_some(number)
+    };
+    let EvalInput::Batch(batch) = input else {
+        return chosen(0)
+            .map_or(Ok(EvalValue::Scalar(Datum::Null)), |n| args[n].eval_value(scope.ctx, input));
+    };
+    let mut rows_by_arg: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    for row in 0..batch.num_rows() {
+        if let Some(number) = chosen(row) {
+            rows_by_arg.entry(number).or_default().push(row);
+        }
+    }
+    let mut branches = Vec::with_capacity(rows_by_arg.len());
+    for (number, rows) in rows_by_arg {
+        let indices = UInt32Array::from_iter_values(rows.iter().map(|row| *row as u32));
+        let columns = batch.columns().iter().map(|column| Ok(compute::take(column, &indices, None)?));
+        let part = crate::array::from_arrays(&batch.schema(), columns.collect::<Result<_>>()?, rows.len())?;
+        branches.push(Branch { values: branch_values(scope, &args[number], &part)?, rows });
     }
     gather(scope.return_type(), branches, batch.num_rows())
 }

@@ -1,13 +1,13 @@
 //! Mathematical functions. Integer and decimal results are exact where they are in MySQL; all others are
 //! DOUBLE.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use super::registry::{self, Arg, FunctionEntry, ret};
 use super::string::int;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::eval::{EvalInput, EvalValue};
+use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
 use crate::types::field_type::Family;
 use crate::types::{Collation, Datum, Decimal, FieldType, number};
@@ -58,12 +58,13 @@ pub(super) const ENTRIES: &[FunctionEntry] = &[
     real!("cot", |x| 1.0 / x.tan()),
     real!("degrees", f64::to_degrees),
     real!("radians", f64::to_radians),
-    FunctionEntry::fixed(
-        ScalarFunction::strict("rand", rand_scalar).lazily(rand_lazy).volatility(Volatility::Volatile),
+    FunctionEntry::custom(
+        ScalarFunction::with_nulls("rand", rand_scalar)
+            .vectorized(rand_vector)
+            .volatility(Volatility::Volatile),
         0,
         1,
-        &[Arg::Int],
-        ret::double,
+        resolve_rand,
     ),
 ];
 
@@ -309,13 +310,14 @@ fn log(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 const RAND_MODULUS: u64 = 0x3FFF_FFFF;
 
 /// MySQL's generator for RAND(seed), based on two linear congruences.
-struct SeededRand {
+#[derive(Debug)]
+pub(crate) struct SeededRand {
     a: u64,
     b: u64,
 }
 
 impl SeededRand {
-    fn new(seed: u64) -> SeededRand {
+    pub(crate) fn new(seed: u64) -> SeededRand {
         let seed = seed & 0xFFFF_FFFF;
         let part = |factor: u64, add: u64| {
             ((seed.wrapping_mul(factor).wrapping_add(add)) & 0xFFFF_FFFF) % RAND_MODULUS
@@ -323,42 +325,39 @@ impl SeededRand {
         SeededRand { a: part(0x10001, 55_555_555), b: part(0x1000_0001, 0) }
     }
 
-    fn next(&mut self) -> f64 {
+    pub(crate) fn next(&mut self) -> f64 {
         self.a = (self.a * 3 + self.b) % RAND_MODULUS;
         self.b = (self.a + self.b + 33) % RAND_MODULUS;
         self.a as f64 / RAND_MODULUS as f64
     }
 }
 
-fn rand_scalar(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(Datum::Double(match args.first() {
-        None => rand::random(),
-        Some(seed) => SeededRand::new(int(seed) as u64).next(),
+/// Resolves RAND. A constant seed starts one sequence per call site and statement, so the call gets a second
+/// argument that identifies the site. Any other seed starts a new sequence for each row.
+fn resolve_rand(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
+    static NEXT_SITE: AtomicI64 = AtomicI64::new(0);
+    let mut args: Vec<Expr> = args.into_iter().map(registry::to_int).collect();
+    if args.first().is_some_and(Expr::is_constant) {
+        args.push(Expr::int(NEXT_SITE.fetch_add(1, Ordering::Relaxed)));
+    }
+    Ok(entry.call(args, FieldType::double(), Collation::Binary))
+}
+
+fn rand_scalar(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Double(match args {
+        [seed, site] => scope.ctx.state.next_random(int(site), int(seed) as u64, 1)[0],
+        [seed] => SeededRand::new(int(seed) as u64).next(),
+        _ => rand::random(),
     }))
 }
 
-/// Generates one number per row. A constant seed yields a single sequence for the whole statement.
-fn rand_lazy(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
-    let rows = input.rows();
-    let values: Vec<f64> = match scope.call.args.first() {
-        None => (0..rows).map(|_| rand::random()).collect(),
-        Some(seed) => match seed.eval_value(scope.ctx, input)? {
-            EvalValue::Scalar(seed) => {
-                let mut generator = SeededRand::new(int(&seed) as u64);
-                let already_generated = scope.ctx.sequence.fetch_add(rows as u64, Ordering::Relaxed);
-                for _ in 0..already_generated {
-                    generator.next();
-                }
-                (0..rows).map(|_| generator.next()).collect()
-            }
-            EvalValue::Array(seeds) => {
-                let reader = crate::array::DatumReader::new(&seeds, seed.field_type());
-                (0..rows).map(|row| SeededRand::new(int(&reader.get(row)) as u64).next()).collect()
-            }
-        },
+fn rand_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
+    let values: Vec<f64> = match args {
+        [] => (0..rows).map(|_| rand::random()).collect(),
+        [EvalValue::Scalar(seed), EvalValue::Scalar(site)] => {
+            scope.ctx.state.next_random(int(site), int(seed) as u64, rows)
+        }
+        _ => return None,
     };
-    if let (EvalInput::Row(_), [value]) = (input, values.as_slice()) {
-        return Ok(EvalValue::Scalar(Datum::Double(*value)));
-    }
-    Ok(EvalValue::Array(std::sync::Arc::new(arrow::array::Float64Array::from(values))))
+    Some(Ok(EvalValue::Array(std::sync::Arc::new(arrow::array::Float64Array::from(values)))))
 }

@@ -14,6 +14,7 @@ pub mod math;
 pub mod regexp;
 pub mod registry;
 pub mod string;
+pub mod subquery;
 pub mod system;
 pub mod time;
 mod vector;

@@ -247,6 +247,7 @@ pub fn resolve(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<Expr> {
     check_vector_args(entry.function.name, &args)?;
     super::time::check_fsp(entry.function.name, &args)?;
     let args = timestamp::convert_args(entry.function.name, args);
+    let args = super::system::variable_operand::widen_operands(ctx, entry.function.name, args)?;
     match entry.resolver {
         Resolver::Custom(resolve) => resolve(ctx, entry, args),
         Resolver::Fixed(kinds, ret) => resolve_fixed(ctx, entry, kinds, ret, args),

@@ -175,7 +175,7 @@ pub struct MetadataScope {
     strict: bool,
     /// Computed columns by id. Any other column belongs to a table.
     columns: HashMap<usize, Metadata>,
-    /// Results of uncorrelated subqueries by parameter slot.
+    /// Results of subqueries by slot.
     params: HashMap<usize, Metadata>,
 }
 
@@ -191,7 +191,8 @@ impl MetadataScope {
         match reference {
             Expr::Column { index, .. } => self.columns.insert(*index, metadata),
             Expr::Param { index, .. } => self.params.insert(*index, metadata),
-            Expr::Literal { .. } | Expr::Call(_) => None,
+            Expr::Call(call) => call.subquery_slot().and_then(|slot| self.params.insert(slot, metadata)),
+            Expr::Literal { .. } => None,
         };
     }
 
@@ -206,7 +207,10 @@ impl MetadataScope {
     pub fn describe(&self, expr: &Expr) -> Metadata {
         let mut ty = expr.field_type().clone();
         let recorded = match expr {
-            Expr::Call(call) => return self.describe_call(call),
+            Expr::Call(call) => match call.subquery_slot() {
+                Some(slot) => self.params.get(&slot),
+                None => return self.describe_call(call),
+            },
             Expr::Column { index, .. } => match self.columns.get(index) {
                 None => return Metadata::new(ty, Origin::Table),
                 recorded => recorded,

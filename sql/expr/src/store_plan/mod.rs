@@ -98,7 +98,7 @@ impl StorePlan {
 }
 
 /// Stable functions that read session state, which only the SQL server has.
-const SESSION_FUNCTIONS: [&str; 12] = [
+const SESSION_FUNCTIONS: [&str; 13] = [
     "aes_decrypt",
     "aes_encrypt",
     "database",
@@ -111,6 +111,7 @@ const SESSION_FUNCTIONS: [&str; 12] = [
     "row_count",
     "getvar",
     "mysql_query_attribute_string",
+    "subquery",
 ];
 
 /// Maximum depth of a pushed-down expression. Store threads have small stacks.

@@ -329,5 +329,5 @@ pub fn encode_error(error: &Error) -> copr::Error {
 #[must_use]
 pub fn decode_error(error: copr::Error) -> Error {
     let code = u16::try_from(error.code).unwrap_or(1105);
-    Error::Coprocessor { code, sqlstate: error.sqlstate, message: error.message }
+    Error::Relayed { code, sqlstate: error.sqlstate, message: error.message }
 }

@@ -1,7 +1,7 @@
 //! Traversal of expression trees.
 
 use super::expr::{ColumnName, Expr};
-use super::{JoinConstraint, Query, SelectItem, SetExpr, TableRef};
+use super::{InsertSource, JoinConstraint, Query, SelectItem, SetExpr, Statement, TableRef};
 
 impl Expr {
     /// Returns the direct subexpressions from left to right, without descending into subqueries.
@@ -68,10 +68,55 @@ impl Expr {
         }
         self.children().into_iter().for_each(|child| child.collect_columns(names));
     }
+}
 
-    /// Returns whether the expression contains a user variable assignment.
-    pub fn has_assignment(&self) -> bool {
-        self.any(&mut |expr| matches!(expr, Expr::Assign { .. }))
+impl Statement {
+    /// Calls `visit` on the name of each user variable that a query or DML statement assigns with `:=`.
+    pub fn for_each_assigned_variable(&self, visit: &mut dyn FnMut(&str)) {
+        let mut test = |expr: &Expr| {
+            if let Expr::Assign { var, .. } = expr {
+                visit(var);
+            }
+            false
+        };
+        let mut exprs: Vec<&Expr> = Vec::new();
+        let mut queries: Vec<&Query> = Vec::new();
+        let mut tables: &[TableRef] = &[];
+        match self {
+            Statement::Query(query) => queries.push(query),
+            Statement::Do(values) => exprs.extend(values),
+            Statement::Insert(insert) => {
+                match &insert.source {
+                    InsertSource::Values(rows) => {
+                        exprs
+                            .extend(rows.iter().flatten().filter(|value| !matches!(value, Expr::Literal(_))));
+                    }
+                    InsertSource::Query(query) => queries.push(query),
+                }
+                exprs.extend(insert.on_duplicate.iter().map(|assignment| &assignment.value));
+            }
+            Statement::Update(update) => {
+                queries.extend(update.with.iter().flat_map(|with| &with.ctes).map(|cte| &cte.query));
+                tables = &update.from;
+                exprs.extend(update.assignments.iter().map(|assignment| &assignment.value));
+                exprs.extend(update.where_.iter().chain(update.order_by.iter().map(|key| &key.expr)));
+            }
+            Statement::Delete(delete) => {
+                queries.extend(delete.with.iter().flat_map(|with| &with.ctes).map(|cte| &cte.query));
+                tables = &delete.from;
+                exprs.extend(delete.where_.iter().chain(delete.order_by.iter().map(|key| &key.expr)));
+            }
+            _ => {}
+        }
+        for query in queries {
+            query.any_expr(&mut test);
+        }
+        for table in tables {
+            any_in_table(table, &mut test);
+        }
+        for expr in exprs {
+            any_with_subqueries(expr, &mut test);
+        }
     }
 }
 

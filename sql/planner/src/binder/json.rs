@@ -36,6 +36,7 @@ impl Binder<'_> {
         lateral_scope: &Rc<ScopeChain>,
     ) -> Result<LogicalPlan> {
         let mut names = ExprScope::new(lateral_scope, Clause::TableFunction);
+        names.has_input = false;
         let document = self.bind_expr(&table.document, &mut names);
         let document = document.map_err(|error| match (error, &table.document) {
             (Error::BadField { .. }, ast::Expr::Column(ast::ColumnName { table: Some(table), .. })) => {
@@ -44,7 +45,6 @@ impl Binder<'_> {
             }
             (error, _) => error,
         })?;
-        names.reject_applies("a subquery in JSON_TABLE that depends on the row")?;
         let document = self.call("json_table", vec![document])?;
         let mut columns = Vec::new();
         let definition = JsonTableSpec {

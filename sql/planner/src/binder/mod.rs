@@ -5,9 +5,8 @@
 //! columns by id. A subquery therefore refers to an outer column as it does to its own, and the optimizer can
 //! move nodes freely.
 //!
-//! Every subquery and common table expression is bound once. An uncorrelated subquery runs once, before the
-//! statement (`SubqueryPlan`). A correlated subquery becomes an Apply node, which the optimizer decorrelates
-//! into a join.
+//! Every subquery and common table expression is bound once. `query::subquery_timing` decides when a subquery
+//! runs.
 
 mod default;
 pub mod dml;
@@ -172,6 +171,9 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
             | ast::Statement::LoadData(_)
     );
     binder.properties.writes = binder.is_dml;
+    statement.for_each_assigned_variable(&mut |name| {
+        binder.assigned_variables.insert(name.to_lowercase());
+    });
     let mut counted_limit = None;
     let statement = match statement {
         ast::Statement::Query(query) => {
@@ -276,8 +278,10 @@ pub(crate) struct Binder<'a> {
     window_columns: HashSet<ColumnId>,
     param_deriver: params::ParamDeriver,
     cacheable: bool,
-    /// Whether the block being bound assigns user variables. If so, they are read per row.
-    assigns_user_vars: bool,
+    /// Lower-case names of the user variables that the statement assigns. They are read per row.
+    assigned_variables: HashSet<String>,
+    /// Volatile values that subqueries take from an enclosing query, by the column id that stands for them.
+    volatile_aliases: HashMap<ColumnId, Expr>,
     /// Types of the user variables assigned so far, by lower-case name.
     assigned_types: HashMap<String, FieldType>,
     /// User variables that receive LOAD DATA fields, by lower-case name.
@@ -347,7 +351,8 @@ impl<'a> Binder<'a> {
             window_columns: HashSet::new(),
             param_deriver: params::ParamDeriver::new(if ctx.param_types.is_empty() { params } else { 0 }),
             cacheable: true,
-            assigns_user_vars: false,
+            assigned_variables: HashSet::new(),
+            volatile_aliases: HashMap::new(),
             assigned_types: HashMap::new(),
             load_variables: HashMap::new(),
             definition_columns: &[],
@@ -431,8 +436,12 @@ pub(crate) struct ExprScope<'s> {
     items: &'s [select::BoundItem],
     /// Subqueries that depend on the clause's current row.
     applies: Vec<subquery::PendingApply>,
-    /// Whether the expressions are evaluated for only one row.
-    single_row: bool,
+    /// Whether the expressions are evaluated over a plan, to which `applies` can be added.
+    has_input: bool,
+    /// Whether the expression being bound is evaluated only under a condition.
+    in_branch: bool,
+    /// In UPDATE: the columns that earlier assignments have changed, so that the plan's values are outdated.
+    assigned_columns: Vec<ColumnId>,
     /// In ON DUPLICATE KEY UPDATE: the id of the new row's first column, for `VALUES(c)`.
     values_row: Option<ColumnId>,
 }
@@ -447,7 +456,9 @@ impl<'s> ExprScope<'s> {
             in_window: false,
             items: &[],
             applies: Vec::new(),
-            single_row: false,
+            has_input: true,
+            in_branch: false,
+            assigned_columns: Vec::new(),
             values_row: None,
         }
     }
@@ -460,11 +471,6 @@ impl<'s> ExprScope<'s> {
     fn with_items(mut self, items: &'s [select::BoundItem]) -> Self {
         self.items = items;
         self
-    }
-
-    /// Fails if the clause has a correlated subquery. For clauses that cannot evaluate one.
-    fn reject_applies(self, feature: &str) -> Result<()> {
-        if self.applies.is_empty() { Ok(()) } else { Err(Error::not_supported(feature)) }
     }
 }
 

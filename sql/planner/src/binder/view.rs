@@ -13,10 +13,10 @@ use rutile_expr::types::Collation;
 use super::dml::view_check::ViewCondition;
 use super::query::from::BoundFrom;
 use super::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal};
-use super::{BindContext, Binder, ExprScope, ScanPurpose, column_expr};
+use super::{BindContext, Binder, ExprScope, ScanPurpose};
 use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
 use crate::plan::logical::{LogicalPlan, LogicalScan};
-use crate::plan::schema::{ColumnId, OutputColumn, Schema};
+use crate::plan::schema::{ColumnId, OutputColumn};
 use rutile_catalog::model::{CheckOption, TableId, TableInfo, ViewAlgorithm, ViewInfo};
 use rutile_catalog::privilege::{AccountName, Privileges};
 use rutile_error::{Error, Result};
@@ -123,7 +123,6 @@ pub(super) struct TargetView {
 /// statement.
 struct SavedState {
     ctes: Vec<Rc<super::query::CteScope>>,
-    assigns_user_vars: bool,
     literal_collation: Option<Collation>,
     resolved_names: Option<ast::ResolvedNames>,
     purpose: ScanPurpose,
@@ -160,7 +159,6 @@ impl Binder<'_> {
         self.views.push(table.id);
         let saved = SavedState {
             ctes: std::mem::take(&mut self.ctes),
-            assigns_user_vars: std::mem::replace(&mut self.assigns_user_vars, false),
             literal_collation: self.literal_collation.replace(view.collation),
             resolved_names: self.resolved_names.take(),
             purpose: self.purpose,
@@ -183,8 +181,7 @@ impl Binder<'_> {
                 self.bind_target_view(&query, view, (db, table), alias, reference)
             }
         };
-        (self.ctes, self.assigns_user_vars, self.purpose) =
-            (saved.ctes, saved.assigns_user_vars, saved.purpose);
+        (self.ctes, self.purpose) = (saved.ctes, saved.purpose);
         (self.literal_collation, self.resolved_names) = (saved.literal_collation, saved.resolved_names);
         self.uses.leave_view();
         self.views.pop();
@@ -311,14 +308,7 @@ impl Binder<'_> {
             plan = self.apply(plan, apply)?;
         }
         if !computed.is_empty() {
-            let below = plan.schema().clone();
-            let (mut exprs, mut outputs): (Vec<Expr>, Vec<OutputColumn>) =
-                below.columns.iter().map(|column| (column_expr(column), column.clone())).unzip();
-            for (expr, column) in computed {
-                exprs.push(expr);
-                outputs.push(column);
-            }
-            plan = LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) };
+            plan = crate::plan::exprs::append_columns(plan, computed);
         }
         Ok(BoundView { plan, columns, is_join })
     }

@@ -49,14 +49,14 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
         }
         PhysicalNode::Filter { input, predicates } => {
             let can_push = all_pushable(&predicates);
-            push_below_gather(push_child(input), can_push, |input| {
+            push_below_gather(in_order_for(&predicates, push_child(input)), can_push, |input| {
                 make_plan(PhysicalNode::Filter { input, predicates })
             })
         }
         PhysicalNode::Project { input, exprs } => {
             let can_push =
                 all_pushable(&exprs) && exprs.len() <= input.schema.len() && !exprs.iter().any(may_be_long);
-            push_below_gather(push_child(input), can_push, |input| {
+            push_below_gather(in_order_for(&exprs, push_child(input)), can_push, |input| {
                 make_plan(PhysicalNode::Project { input, exprs })
             })
         }
@@ -104,6 +104,27 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
             make_plan(PhysicalNode::Recursion(Arc::new(recursion)))
         }
         node => make_plan(node),
+    }
+}
+
+/// Returns `input`, with its rows in scan order if the results of `exprs` depend on the order.
+fn in_order_for(exprs: &[Expr], mut input: Box<PhysicalPlan>) -> Box<PhysicalPlan> {
+    if exprs.iter().any(Expr::depends_on_row_order) {
+        keep_scan_order(&mut input);
+    }
+    input
+}
+
+/// Makes the scans whose rows stream through `plan` return them in key order, not as the regions respond.
+pub fn keep_scan_order(plan: &mut PhysicalPlan) {
+    match &mut plan.node {
+        PhysicalNode::Gather(gather) => {
+            gather.keep_order |=
+                !matches!(gather.input.node, PhysicalNode::Aggregate(_) | PhysicalNode::Sort { .. });
+        }
+        PhysicalNode::Aggregate(_) | PhysicalNode::Sort { .. } => {}
+        PhysicalNode::IndexJoin(join) => keep_scan_order(&mut join.outer),
+        _ => plan.inputs_mut().into_iter().for_each(keep_scan_order),
     }
 }
 

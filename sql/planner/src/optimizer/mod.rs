@@ -3,16 +3,17 @@
 //! The logical rewrite rules run in this order:
 //!
 //! 1. `rules::ctes`: inline or materialize common table expressions.
-//! 2. `rules::decorrelate`: turn correlated subqueries into joins.
-//! 3. `rules::factor_or`: extract common conjuncts from disjunctions.
-//! 4. `rules::propagate`: propagate constants through equalities.
-//! 5. `rules::push_down`: push predicates down.
-//! 6. `rules::generated_columns`: substitute indexed generated columns for their expressions.
-//! 7. `rules::drop_distinct`: remove DISTINCT where rows are already unique.
-//! 8. `join_order`: reorder joins by cost, using the estimates of `cardinality`.
-//! 9. `rules::min_max`: answer MIN and MAX from the ends of an index.
-//! 10. `rules::prune_columns`: remove unused columns.
-//! 11. `rules::push_topn` and `rules::push_limit`: push limits down.
+//! 2. `rules::hoist_row_wise`: move subquery calls and variable assignments into projections.
+//! 3. `rules::decorrelate`: turn correlated subqueries into joins.
+//! 4. `rules::factor_or`: extract common conjuncts from disjunctions.
+//! 5. `rules::propagate`: propagate constants through equalities.
+//! 6. `rules::push_down`: push predicates down.
+//! 7. `rules::generated_columns`: substitute indexed generated columns for their expressions.
+//! 8. `rules::drop_distinct`: remove DISTINCT where rows are already unique.
+//! 9. `join_order`: reorder joins by cost, using the estimates of `cardinality`.
+//! 10. `rules::min_max`: answer MIN and MAX from the ends of an index.
+//! 11. `rules::prune_columns`: remove unused columns.
+//! 12. `rules::push_topn` and `rules::push_limit`: push limits down.
 //!
 //! Then `physical` chooses operators and `access_path` chooses how each table is read. Finally `coprocessor`
 //! pushes operators down to the stores, and `runtime_filters` adds join filters to their scans.
@@ -38,8 +39,9 @@ use tokio_util::sync::CancellationToken;
 use crate::plan::dml::{
     Assignment, DeletePlan, InsertPlan, InsertSource, InsertValue, UpdatePlan, ViewCheck,
 };
-use crate::plan::logical::{BoundStatement, LogicalPlan, LogicalStatement};
-use crate::plan::{CtePlan, PhysicalPlan, Plan, PlanBody, SubqueryPlan};
+use crate::plan::exprs::bind_outer;
+use crate::plan::logical::{BoundStatement, LimitClause, LogicalPlan, LogicalStatement, LogicalSubquery};
+use crate::plan::{CtePlan, PhysicalPlan, Plan, PlanBody, SubqueryKind, SubqueryPlan, SubqueryTiming};
 use rutile_error::{Error, Result};
 
 /// Optimizes a bound statement.
@@ -57,15 +59,28 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         ctes.push(CtePlan { name: cte.name, plan: Arc::new(plan) });
     }
     let mut subqueries = Vec::with_capacity(bound.subqueries.len());
-    for subquery in bound.subqueries {
-        let plan = optimizer.query(subquery.plan)?;
-        subqueries.push(SubqueryPlan { kind: subquery.kind, plan, slot: subquery.slot });
+    let mut locks_on_demand = false;
+    for LogicalSubquery { kind, mut plan, slot, timing } in bound.subqueries {
+        if let SubqueryTiming::OnDemand { bindings } = &timing {
+            bind_outer(&mut plan, bindings);
+            if kind == SubqueryKind::Exists {
+                let limit = LimitClause::first(rutile_expr::Expr::int(1));
+                plan = LogicalPlan::Limit { input: Box::new(plan), limit };
+            }
+        }
+        let plan = Arc::new(optimizer.query(plan)?);
+        locks_on_demand |= matches!(timing, SubqueryTiming::OnDemand { .. }) && plan.locks_rows();
+        subqueries.push(SubqueryPlan { kind, plan, slot, timing });
     }
     let body = match bound.statement {
         LogicalStatement::Query(plan) => PlanBody::Query(optimizer.query(plan)?),
         LogicalStatement::Insert(plan) => PlanBody::Insert(optimizer.insert(plan)?),
         LogicalStatement::Update(UpdatePlan { reader, targets, assignments, checks, ignore }) => {
-            let reader = optimizer.query(reader)?;
+            let mut reader = optimizer.query(reader)?;
+            let depends_on_order = |assignment: &Assignment| matches!(&assignment.value, InsertValue::Expr(expr) if expr.depends_on_row_order());
+            if assignments.iter().any(depends_on_order) {
+                coprocessor::keep_scan_order(&mut reader);
+            }
             let position_of = |id| reader.schema.position(id).unwrap_or(id);
             let assignments = to_positions(assignments, &position_of);
             let planned = checks.into_iter().map(|ViewCheck { view, check, targets }| {
@@ -79,7 +94,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
             PlanBody::Delete(DeletePlan { reader: optimizer.query(reader)?, targets, ignore })
         }
     };
-    let locks = matches!(&body, PlanBody::Query(query) if query.locks_rows());
+    let locks = matches!(&body, PlanBody::Query(query) if locks_on_demand || query.locks_rows());
     let BoundStatement { found_rows_limit, params, derived_params, cacheable, uses, properties, .. } = bound;
     Ok(Plan {
         body,
@@ -126,6 +141,7 @@ impl Optimizer<'_> {
             plan = rule(input);
             Ok(())
         };
+        apply(&mut rules::hoist_row_wise::hoist_row_wise)?;
         apply(&mut |plan| rules::decorrelate::decorrelate(plan, eval, next_slot))?;
         apply(&mut |plan| rules::factor_or::factor_or(plan, eval))?;
         apply(&mut rules::propagate::propagate)?;

@@ -87,8 +87,11 @@ pub fn describe(plan: &Plan, measure: RuntimeStatsFn<'_>, partitions: Partitions
     }
     for subquery in &plan.subqueries {
         let kind = if subquery.kind == SubqueryKind::Exists { "exists" } else { "scalar" };
-        let info = format!("{kind}, param:{}", subquery.slot);
-        trees.push(builder.statement("Subquery", String::new(), info, Some(&subquery.plan)));
+        let info = match subquery.timing {
+            super::SubqueryTiming::OnDemand { .. } => format!("{kind}, on demand:{}", subquery.slot),
+            _ => format!("{kind}, param:{}", subquery.slot),
+        };
+        trees.push(builder.statement("Subquery", String::new(), info, Some(&*subquery.plan)));
     }
     trees
 }

@@ -61,7 +61,11 @@ pub fn build_tree(plan: &Plan, measure: RuntimeStatsFn<'_>) -> ExplainStep {
     };
     for (i, subquery) in plan.subqueries.iter().enumerate() {
         let mut step = builder.node(&subquery.plan);
-        step.heading = Some(format!("Select #{} (subquery in condition; run only once)", i + 2));
+        let timing = match subquery.timing {
+            super::SubqueryTiming::OnDemand { .. } => "subquery; run on demand",
+            _ => "subquery in condition; run only once",
+        };
+        step.heading = Some(format!("Select #{} ({timing})", i + 2));
         step.set_property("subquery", true);
         root.inputs.push(step);
     }
@@ -194,7 +198,10 @@ impl TreeBuilder<'_> {
                     verbatim(&call.field_type, format!("({value} in ({list}))"))
                 }
                 ("is_null", [value]) => verbatim(&call.field_type, format!("({value} is null)")),
-                _ => Expr::Call(call),
+                _ => match slots.iter().position(|slot| Some(*slot) == call.subquery_slot()) {
+                    Some(i) => verbatim(&call.field_type, format!("(select #{})", i + 2)),
+                    None => Expr::Call(call),
+                },
             },
             Expr::Param { index, field_type } => match slots.iter().position(|slot| *slot == index) {
                 Some(i) => Expr::Column { index, name: format!("(select #{})", i + 2).into(), field_type },

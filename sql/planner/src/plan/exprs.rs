@@ -4,10 +4,10 @@
 use std::collections::HashSet;
 
 use rutile_expr::checkpoint::checkpoint;
-use rutile_expr::{Expr, Volatility};
+use rutile_expr::{Call, Expr, Volatility};
 
 use super::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalRecursion};
-use super::schema::{ColumnId, OutputColumn};
+use super::schema::{ColumnId, OutputColumn, Schema};
 
 /// Returns whether two expressions compute the same value. Columns are compared by id only.
 pub fn same_expr(a: &Expr, b: &Expr) -> bool {
@@ -28,9 +28,11 @@ pub fn same_expr(a: &Expr, b: &Expr) -> bool {
     }
 }
 
-/// Replaces each subexpression equal to `exprs[i]` by a reference to `columns[i]`.
+/// Replaces each subexpression equal to `exprs[i]` by a reference to `columns[i]`. Volatile expressions match
+/// only if they are identical, as a select list item is with a key that names it.
 pub fn replace(expr: &mut Expr, exprs: &[Expr], columns: &[OutputColumn]) {
-    if let Some(position) = exprs.iter().position(|candidate| same_expr(candidate, expr)) {
+    if let Some(position) = exprs.iter().position(|candidate| same_expr(candidate, expr) || candidate == expr)
+    {
         let column = &columns[position];
         *expr = Expr::column(column.id, &column.name, column.ty.clone());
         return;
@@ -223,11 +225,34 @@ pub fn height(plan: &LogicalPlan, cte_heights: &[usize]) -> usize {
     }
 }
 
+/// Returns whether any expression of a plan or its descendants satisfies `test`.
+pub fn any_expr(plan: &LogicalPlan, test: &dyn Fn(&Expr) -> bool) -> bool {
+    let mut found = false;
+    for_each_expr(plan, &mut |expr| found = found || test(expr));
+    found || children(plan).into_iter().any(|child| any_expr(child, test))
+}
+
+/// Returns whether an expression's value may differ between evaluations for the same row. `LAST_INSERT_ID()`
+/// does not count, because the rows that a statement inserts do not affect it.
+pub fn varies(expr: &Expr) -> bool {
+    expr.any_call(&|call: &Call| {
+        call.func.volatility == Volatility::Volatile
+            && !(call.func.name == "last_insert_id" && call.args.is_empty())
+    })
+}
+
 /// Returns whether a plan has a volatile expression, so that its result may differ between runs.
 pub fn is_volatile(plan: &LogicalPlan) -> bool {
-    let mut volatile = false;
-    for_each_expr(plan, &mut |expr| volatile |= expr.volatility() == Volatility::Volatile);
-    volatile || children(plan).into_iter().any(is_volatile)
+    any_expr(plan, &varies)
+}
+
+/// Adds a projection that outputs the columns of `plan`, followed by computed ones.
+pub fn append_columns(plan: LogicalPlan, computed: Vec<(Expr, OutputColumn)>) -> LogicalPlan {
+    let passed = plan.schema().columns.iter();
+    let passed =
+        passed.map(|column| (Expr::column(column.id, &column.name, column.ty.clone()), column.clone()));
+    let (exprs, columns): (Vec<_>, Vec<_>) = passed.chain(computed).unzip();
+    LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(columns) }
 }
 
 /// Calls `visit` on every expression of a plan and its descendants, with mutable access.

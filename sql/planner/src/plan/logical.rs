@@ -432,12 +432,13 @@ impl LogicalPlan {
     }
 }
 
-/// An uncorrelated subquery; the logical form of `SubqueryPlan`.
+/// The logical form of `SubqueryPlan`.
 #[derive(Debug, Clone)]
 pub struct LogicalSubquery {
     pub kind: super::SubqueryKind,
     pub plan: LogicalPlan,
     pub slot: usize,
+    pub timing: super::SubqueryTiming,
 }
 
 /// A bound statement, before optimization.

@@ -37,7 +37,7 @@ pub struct Plan {
     /// The LIMIT of a query with SQL_CALC_FOUND_ROWS. It is applied to the result, so that all rows can be
     /// counted.
     pub found_rows_limit: Option<logical::LimitClause>,
-    /// Uncorrelated subqueries, run in this order before the body. Each stores its value in a parameter slot.
+    /// The subqueries that are not Apply nodes or joins. Those that run before the body do so in this order.
     pub subqueries: Vec<SubqueryPlan>,
     /// The parameter (`?`) types that the plan was built for. The slots of `subqueries` follow them.
     pub params: Vec<FieldType>,
@@ -170,13 +170,29 @@ pub struct CtePlan {
     pub plan: Arc<PhysicalPlan>,
 }
 
-/// An uncorrelated subquery, run once at the start of the statement.
+/// A subquery whose value is a parameter or the result of a call.
 #[derive(Debug, Clone)]
 pub struct SubqueryPlan {
     pub kind: SubqueryKind,
-    pub plan: PhysicalPlan,
-    /// The parameter slot which receives the value.
+    pub plan: Arc<PhysicalPlan>,
+    /// The parameter slot that receives the value, or by which calls refer to the subquery.
     pub slot: usize,
+    pub timing: SubqueryTiming,
+}
+
+/// The time at which a [`SubqueryPlan`] runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SubqueryTiming {
+    /// Once, before the statement's body. An evaluation error is raised only when the value is read.
+    Eager,
+    /// Like `Eager`, in a branch that may not be taken. Warnings are also raised only when the value is read.
+    Speculative,
+    /// Whenever evaluation reaches a call of the subquery.
+    OnDemand {
+        /// For each outer value that a call passes: its column in the bound plan, and the parameter slot that
+        /// replaces the column.
+        bindings: Vec<(ColumnId, usize)>,
+    },
 }
 
 /// The way a subquery's rows are reduced to a value.

@@ -86,7 +86,7 @@ pub(crate) struct InsertCounts {
 
 pub(crate) struct Inserter<'a> {
     plan: &'a InsertPlan,
-    exec: &'a ExecContext,
+    pub exec: &'a ExecContext,
     ctx: &'a StatementContext,
     pub eval: &'a EvalContext,
     pub writer: TableWriter<'a>,
@@ -208,7 +208,7 @@ impl<'a> Inserter<'a> {
                 row[*offset] = self.column_default(*offset)?;
                 continue;
             };
-            let value = dml::eval_row_expr(self.eval, expr, &row)?;
+            let value = self.exec.eval_row(self.eval, expr, &row).await?;
             row[*offset] = self.convert_value(value, expr.field_type(), slot, single)?;
         }
         self.compute_defaults(&mut row, &deferred, single)?;
@@ -530,7 +530,7 @@ impl<'a> Inserter<'a> {
             input[assignment.column] = match &assignment.value {
                 InsertValue::Default => self.column_default(assignment.column)?,
                 InsertValue::Expr(expr) => {
-                    let value = dml::eval_row_expr(self.eval, expr, &input)?;
+                    let value = self.exec.eval_row(self.eval, expr, &input).await?;
                     dml::convert_assigned(self.eval, value, expr.field_type(), slot, self.plan.ignore)?
                 }
             };

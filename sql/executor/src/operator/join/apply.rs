@@ -1,26 +1,22 @@
 //! The Apply operator: runs a correlated subquery or lateral derived table once per outer row.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{UInt32Array, new_null_array};
 use arrow::compute::{concat_batches, take};
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
-use parking_lot::Mutex;
 use rutile_expr::array::{ColumnBuilder, datum_at};
 use rutile_expr::types::Datum;
 
 use crate::operator;
 use crate::operator::explain::OriginalNodes;
 use crate::operator::filter;
-use crate::operator::{ExecContext, RowStream, subquery_value};
+use crate::operator::subquery::ResultCache;
+use crate::operator::{ExecContext, RowStream};
 use rutile_error::Result;
 use rutile_planner::plan::physical::PhysicalApply;
 use rutile_planner::plan::{ApplyKind, SchemaRef};
-
-/// Maximum number of cached subquery results.
-const CACHED_RESULTS_MAX: usize = 4096;
 
 /// Maximum number of outer rows whose inner rows are buffered at a time.
 const OUTER_ROWS_MAX: usize = 64;
@@ -37,33 +33,20 @@ pub(crate) fn open(apply: &PhysicalApply, schema: &SchemaRef, ctx: &ExecContext)
         ApplyKind::Value(kind) => kind,
         ApplyKind::Rows { optional } => return Ok(open_rows(outer, apply, optional, schema, ctx)),
     };
-    // Cache the results by the debug representation of the correlated values.
-    let cache: Arc<Mutex<HashMap<String, Datum>>> = Arc::default();
+    let cache: Arc<ResultCache> = Arc::default();
     let rows = outer.then(move |batch| {
         let (apply, schema, ctx) = (Arc::clone(&apply), Arc::clone(&schema), ctx.clone());
         let cache = Arc::clone(&cache);
         async move {
             let batch = batch?;
             let ty = &schema.columns[schema.len() - 1].ty;
+            let slots: Vec<usize> = apply.bindings.iter().map(|(_, slot)| *slot).collect();
             let mut values = ColumnBuilder::new(ty, batch.num_rows());
             for row in 0..batch.num_rows() {
                 ctx.statement.check_cancelled()?;
                 let outer = outer_values(&apply, &batch, row);
-                let key = format!("{outer:?}");
-                let cached = cache.lock().get(&key).cloned();
-                if let Some(value) = cached {
-                    values.push(&value)?;
-                    continue;
-                }
-                let slots = apply.bindings.iter().map(|(_, slot)| *slot);
-                let inner = ctx.with_params(slots.zip(outer));
-                let value = Box::pin(subquery_value(&apply.inner, kind, &inner)).await?;
+                let value = cache.get_or_run(&apply.inner, kind, &slots, outer, &ctx).await?;
                 values.push(&value)?;
-                let mut cache = cache.lock();
-                if cache.len() >= CACHED_RESULTS_MAX {
-                    cache.clear();
-                }
-                cache.insert(key, value);
             }
             let mut columns = batch.columns().to_vec();
             columns.push(values.finish());

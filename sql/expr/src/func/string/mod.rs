@@ -92,7 +92,7 @@ pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(ScalarFunction::strict("find_in_set", find_in_set), 2, 2, &[Arg::Str], ret::int),
     FunctionEntry::custom(ScalarFunction::with_nulls("field", field), 2, VARIADIC, resolve_field),
     FunctionEntry::fixed(
-        ScalarFunction::with_nulls("elt", elt),
+        ScalarFunction::with_nulls("elt", super::control::unreachable_scalar).lazily(super::control::elt),
         2,
         VARIADIC,
         &[Arg::Int, Arg::Str],
@@ -525,11 +525,6 @@ fn field(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     };
     let index = args[1..].iter().position(same);
     Ok(Datum::Int(index.map_or(0, |i| i as i64 + 1)))
-}
-
-fn elt(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let chosen = usize::try_from(int(&args[0])).ok().filter(|n| *n >= 1 && !args[0].is_null());
-    Ok(chosen.and_then(|n| args.get(n)).cloned().unwrap_or_default())
 }
 
 fn make_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -10,7 +10,7 @@ use crate::expr::eval::{EvalInput, EvalValue, infer_type};
 use crate::expr::{CallContext, Expr, ScalarFunction, SideEffect, Volatility};
 use crate::func::registry::{Arg, FunctionEntry, TypeContext, ret};
 use crate::func::string::{int, text};
-use crate::types::field_type::LENGTH_UNSPECIFIED;
+use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED};
 use crate::types::{Collation, Datum, FieldType, format};
 
 const fn stable(name: &'static str, scalar: crate::expr::ScalarFn) -> ScalarFunction {
@@ -159,10 +159,13 @@ fn resolve_getvar_now(ctx: &EvalContext, entry: &'static FunctionEntry, args: Ve
         (None, Some((_, field_type))) => field_type.with_not_null(false),
         (None, None) => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::DEFAULT),
     };
-    // A later row may assign a longer string.
-    let field_type = match field_type.is_string() {
-        true => FieldType::varchar(LENGTH_UNSPECIFIED, field_type.collation),
-        false => field_type,
+    // A later row may assign a longer string or a larger number.
+    let field_type = match field_type.family() {
+        Family::Null => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary),
+        Family::String => FieldType::varchar(LENGTH_UNSPECIFIED, field_type.collation),
+        Family::Int => FieldType::bigint().with_unsigned(field_type.unsigned),
+        Family::Decimal => FieldType::decimal(DECIMAL_PRECISION_MAX, field_type.decimals),
+        _ => field_type,
     };
     let collation = field_type.collation;
     Ok(entry.call(args, field_type, collation))

@@ -5,3 +5,4 @@ pub mod info;
 pub(crate) mod locks;
 pub(crate) mod server;
 pub(crate) mod units;
+pub(super) mod variable_operand;

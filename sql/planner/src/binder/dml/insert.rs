@@ -141,8 +141,7 @@ impl Binder<'_> {
         let (db, table) = (&target.db, &target.table);
         let chain = Rc::new(ScopeChain::new(self.target_scope(target)?, None));
         let mut names = ExprScope::new(&chain, Clause::FieldList);
-        names.single_row = true;
-        self.assigns_user_vars = rows.iter().flatten().any(ast::Expr::has_assignment);
+        names.has_input = false;
         let ignored = self.ignored_columns(rows, columns, table);
         let mut bound = Vec::with_capacity(rows.len());
         for (i, row) in rows.iter().enumerate() {
@@ -172,7 +171,6 @@ impl Binder<'_> {
             values.resize(columns.len(), InsertValue::Default);
             bound.push(values);
         }
-        names.reject_applies("a correlated subquery in VALUES")?;
         Ok(bound)
     }
 
@@ -258,6 +256,7 @@ impl Binder<'_> {
         let chain = Rc::new(ScopeChain::new(scope, None));
         let mut names = ExprScope::new(&chain, Clause::FieldList);
         names.values_row = Some(width);
+        names.has_input = false;
         let mut assignments = Vec::with_capacity(insert.on_duplicate.len());
         for assignment in &insert.on_duplicate {
             let name = &assignment.column;
@@ -279,7 +278,6 @@ impl Binder<'_> {
             };
             assignments.push(Assignment { target: 0, column, value });
         }
-        names.reject_applies("a correlated subquery in ON DUPLICATE KEY UPDATE")?;
         Ok(assignments)
     }
 

@@ -48,7 +48,7 @@ impl Binder<'_> {
         }
         let chain = Rc::new(ScopeChain::new(self.target_scope(&target)?, None));
         let mut names = ExprScope::new(&chain, Clause::FieldList);
-        names.single_row = true;
+        names.has_input = false;
         let mut set = Vec::with_capacity(load.assignments.len());
         for ast::Assignment { column, value } in &load.assignments {
             let offset = offset_of(&column.name)?;
@@ -58,7 +58,6 @@ impl Binder<'_> {
             };
             set.push((offset, value));
         }
-        names.reject_applies("a correlated subquery in LOAD DATA … SET")?;
 
         let assigned = set.iter().map(|(offset, _)| *offset);
         let columns: Vec<usize> = fields.iter().filter_map(FieldTarget::column).chain(assigned).collect();

@@ -54,8 +54,6 @@ impl Binder<'_> {
         let mut assignments = Vec::with_capacity(update.assignments.len());
         let chain = Rc::clone(&source.chain);
         let mut names = ExprScope::new(&chain, Clause::FieldList);
-        self.assigns_user_vars =
-            update.assignments.iter().any(|assignment| assignment.value.has_assignment());
         for assignment in &update.assignments {
             let position = self.uses.position();
             let column = chain.scope.find(&assignment.column, Clause::FieldList)?;
@@ -87,6 +85,9 @@ impl Binder<'_> {
                 }
                 (value, _) => self.bind_value(value, &info.table.columns[offset].ty, &mut names)?,
             };
+            if source.scans.len() == 1 {
+                names.assigned_columns.push(column.id);
+            }
             assignments.push(Assignment { target, column: offset, value });
         }
         check_updated_twice(&source.scans, &targets, &assignments)?;

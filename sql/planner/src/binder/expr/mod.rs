@@ -3,6 +3,7 @@
 mod operand;
 mod parameter;
 
+use rutile_expr::expr::resumable::is_conditional;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 use rutile_expr::{Expr, SqlMode, registry};
 
@@ -269,7 +270,10 @@ impl Binder<'_> {
             _ => {}
         }
         let mut args = match parameter::is_arithmetic(op) {
-            true => self.bind_operands(&[left, right], names)?,
+            true => self.bind_operands(&[left, right], None, names)?,
+            false if matches!(op, BinaryOp::And | BinaryOp::Or) => {
+                vec![self.bind_expr(left, names)?, self.bind_branch(right, names)?]
+            }
             false => vec![self.bind_expr(left, names)?, self.bind_expr(right, names)?],
         };
         if op == BinaryOp::SoundsLike {
@@ -356,7 +360,10 @@ impl Binder<'_> {
         let operand = operand.map(|operand| self.bind_expr(operand, names)).transpose()?;
         let mut conditions = Vec::with_capacity(whens.len());
         for (when, _) in whens {
-            let mut condition = self.bind_expr(when, names)?;
+            let mut condition = match conditions.is_empty() {
+                true => self.bind_expr(when, names)?,
+                false => self.bind_branch(when, names)?,
+            };
             if let Some(operand) = &operand {
                 let sides = vec![
                     self.coerce_case_operand(operand, &condition),
@@ -367,7 +374,7 @@ impl Binder<'_> {
             conditions.push(condition);
         }
         let results: Vec<&ast::Expr> = whens.iter().map(|(_, then)| then).chain(else_).collect();
-        let mut results = self.bind_operands(&results, names)?;
+        let mut results = self.bind_operands(&results, Some(0), names)?;
         let else_ = else_.and_then(|_| results.pop());
         self.case(conditions.into_iter().zip(results).collect(), else_)
     }
@@ -422,10 +429,12 @@ impl Binder<'_> {
                     args.push(self.bind_expr(value, names)?);
                     args.push(unit_expr(*unit));
                 }
+                arg if !args.is_empty() && is_conditional(&name) => args.push(self.bind_branch(arg, names)?),
                 arg => args.push(self.bind_expr(arg, names)?),
             }
         }
-        args.extend(self.bind_operands(&operands.iter().collect::<Vec<_>>(), names)?);
+        let first_branch = is_conditional(&name).then_some(usize::from(others.is_empty()));
+        args.extend(self.bind_operands(&operands.iter().collect::<Vec<_>>(), first_branch, names)?);
         match name.as_str() {
             "any_value" if args.len() == 1 => {
                 let value = args.swap_remove(0);

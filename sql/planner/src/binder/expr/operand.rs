@@ -76,7 +76,7 @@ impl Binder<'_> {
         }
         self.cacheable = false;
         let mut args = vec![Expr::string(name, Collation::DEFAULT)];
-        if !self.assigns_user_vars {
+        if !self.assigned_variables.contains(&name.to_lowercase()) {
             return self.call("getvar", args);
         }
         if let Some(ty) = self.assigned_types.get(&name.to_lowercase()) {
@@ -110,7 +110,7 @@ impl Binder<'_> {
                     |id: &ColumnId| self.window_columns.contains(id) && !names.chain.has_column(*id);
                 match item.columns().iter().any(computed) {
                     true => Err(Error::MisplacedWindowAlias { name: name.name.clone() }),
-                    false => Ok(item),
+                    false => self.outer_item_value(item),
                 }
             }
             bound => bound,

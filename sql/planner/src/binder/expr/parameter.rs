@@ -39,10 +39,12 @@ impl Binder<'_> {
     }
 
     /// Binds values that are converted to one type, such as the operands of `+` or the arguments of COALESCE.
-    /// Parameters take their type from the other values.
+    /// Parameters take their type from the other values. The operands from position `first_branch` on are
+    /// evaluated only if they are needed.
     pub(super) fn bind_operands(
         &mut self,
         operands: &[&ast::Expr],
+        first_branch: Option<usize>,
         names: &mut ExprScope<'_>,
     ) -> Result<Vec<Expr>> {
         let mut bound = vec![Expr::null(); operands.len()];
@@ -50,6 +52,9 @@ impl Binder<'_> {
         for (position, operand) in operands.iter().enumerate() {
             match is_untyped(operand) {
                 true => untyped.push(position),
+                false if first_branch.is_some_and(|first| position >= first) => {
+                    bound[position] = self.bind_branch(operand, names)?;
+                }
                 false => bound[position] = self.bind_expr(operand, names)?,
             }
         }

@@ -4,18 +4,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rutile_expr::Expr;
+use rutile_expr::expr::resumable::is_conditional;
 
 use crate::binder::resolved_names::qualified_name;
 use crate::binder::scope::{Clause, Scope, ScopeChain, names_equal};
 use crate::binder::{Binder, ExprScope, ScanPurpose};
-use crate::plan::exprs::free_columns;
+use crate::plan::exprs::{any_expr, append_columns, free_columns, is_volatile, varies};
 use crate::plan::logical::{
-    IndexHint, IndexHintKind, JoinKind, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, ROW_KEY_OFFSET,
-    ZonedColumn, row_key_type,
+    CteRows, IndexHint, IndexHintKind, JoinKind, LogicalApply, LogicalCte, LogicalCteRead, LogicalJoin,
+    LogicalPlan, LogicalScan, LogicalSubquery, ROW_KEY_OFFSET, ZonedColumn, row_key_type,
 };
 use crate::plan::physical::PartitionPruning;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
-use crate::plan::{ApplyKind, needs_privileges};
+use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming, needs_privileges};
 use rutile_catalog::model::{ColumnDefault, TableInfo, TableKind};
 use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
@@ -77,7 +78,7 @@ impl Binder<'_> {
                 let chain = if *lateral { Some(lateral_scope()) } else { outer.cloned() };
                 let plan = self.bind_query(query, chain.as_ref())?;
                 self.describe_derived(&plan, query);
-                derived(plan, alias, columns)
+                derived(self.materialize_if_volatile(plan, alias, outer.is_some()), alias, columns)
             }
             ast::TableRef::JsonTable(table) => {
                 let lateral_scope = Rc::new(ScopeChain::new(left_scope.clone(), outer.cloned()));
@@ -87,6 +88,30 @@ impl Binder<'_> {
             ast::TableRef::Join(join) => self.bind_join(join, outer, left_scope),
             ast::TableRef::List(refs) => self.bind_list(refs, outer, left_scope),
         }
+    }
+
+    /// Turns a derived table into a common table expression if it must be computed completely and only once:
+    /// if it assigns user variables, or if it is volatile and part of a subquery.
+    fn materialize_if_volatile(&mut self, plan: LogicalPlan, alias: &str, in_subquery: bool) -> LogicalPlan {
+        let assigns = !self.assigned_variables.is_empty() && any_expr(&plan, &Expr::may_assign);
+        if !(assigns || (in_subquery && is_volatile(&plan))) || !free_columns(&plan).is_empty() {
+            return plan;
+        }
+        let read = LogicalPlan::CteRead(LogicalCteRead {
+            source: CteRows::All(self.bound_ctes.len()),
+            name: alias.to_owned(),
+            positions: (0..plan.schema().len()).collect(),
+            schema: plan.schema().clone(),
+            outer_columns: Vec::new(),
+            rows: 1.0,
+        });
+        // MySQL computes a table of one row before all others, which `(SELECT @n := 0) init` relies on.
+        if assigns && (super::subquery::is_single_row(&plan) || has_no_table(&plan)) {
+            let (kind, slot, timing) = (SubqueryKind::Exists, self.new_slot(), SubqueryTiming::Eager);
+            self.subqueries.push(LogicalSubquery { kind, plan: read.clone(), slot, timing });
+        }
+        self.bound_ctes.push(LogicalCte { name: alias.to_owned(), plan });
+        read
     }
 
     /// Binds the right side of a join with `left`.
@@ -348,6 +373,8 @@ impl Binder<'_> {
                 let mut filter = Vec::new();
                 for part in crate::binder::expr::conjuncts(condition) {
                     filter.push(self.bind_condition(part, &mut names)?);
+                    // The conditions of an outer join cannot be pushed below an Apply on its preserved side.
+                    names.in_branch = kind != JoinKind::Inner;
                 }
                 let applies = std::mem::take(&mut names.applies);
                 self.record_view_conditions(&filter, &applies);
@@ -397,14 +424,69 @@ impl Binder<'_> {
             }
         }
         let computed: Vec<usize> = above.iter().map(|apply| apply.output.id).collect();
-        let (on, after): (Vec<_>, Vec<_>) =
+        let (conditions, mut after): (Vec<_>, Vec<_>) =
             filter.into_iter().partition(|part| part.columns().iter().all(|id| !computed.contains(id)));
+        let mut on: Vec<Expr> = Vec::with_capacity(conditions.len());
+        for mut condition in conditions {
+            if self.hoist_subquery_calls(&mut condition, [&mut left.plan, &mut right.plan], &on) {
+                on.push(condition);
+                continue;
+            }
+            let nullable_side = match kind {
+                JoinKind::Left => &mut right.plan,
+                JoinKind::Right => &mut left.plan,
+                _ => {
+                    after.push(condition);
+                    continue;
+                }
+            };
+            let input = std::mem::replace(nullable_side, LogicalPlan::dual());
+            *nullable_side = crate::binder::with_filter(input, vec![condition]);
+        }
         let mut joined = join(left, right, kind, on, straight)?;
         for apply in above {
             joined.plan = self.apply(joined.plan, apply)?;
         }
         joined.plan = crate::binder::with_filter(joined.plan, after);
         Ok(joined)
+    }
+
+    /// Moves the parts of a join condition that call subqueries to the sides of the join, because joins cannot
+    /// call them. A part is computed only for rows that satisfy the `preceding` conditions on its side.
+    /// Returns false if a call or its guard needs both sides.
+    fn hoist_subquery_calls(
+        &mut self,
+        expr: &mut Expr,
+        [left, right]: [&mut LogicalPlan; 2],
+        preceding: &[Expr],
+    ) -> bool {
+        if !expr.runs_subquery() {
+            return true;
+        }
+        let columns = expr.columns();
+        let reads = |side: &LogicalPlan| columns.iter().any(|id| side.schema().contains(*id));
+        let side = match (reads(left), reads(right), &mut *expr) {
+            (true, true, Expr::Call(call)) => {
+                return call.subquery_slot().is_none()
+                    && !is_conditional(call.func.name)
+                    && call
+                        .args
+                        .iter_mut()
+                        .all(|arg| self.hoist_subquery_calls(arg, [&mut *left, &mut *right], preceding));
+            }
+            (_, true, _) => right,
+            (_, false, _) => left,
+        };
+        let column = self.output("", expr.field_type().clone().with_not_null(false));
+        let mut value = std::mem::replace(expr, crate::binder::column_expr(&column));
+        let is_guard = |condition: &&Expr| {
+            !varies(condition) && condition.columns().iter().all(|id| side.schema().contains(*id))
+        };
+        for guard in preceding.iter().filter(is_guard).rev() {
+            value = rutile_expr::func::control::guarded(guard.clone(), value);
+        }
+        *side = append_columns(std::mem::replace(side, LogicalPlan::dual()), vec![(value, column)]);
+        true
     }
 
     /// Binds a USING or NATURAL join: an equi-join on the named columns, which `*` lists once and first.
@@ -477,6 +559,16 @@ fn has_lateral(table_ref: &ast::TableRef) -> bool {
         ast::TableRef::JsonTable(_) => true,
         ast::TableRef::Join(join) => has_lateral(&join.left) || has_lateral(&join.right),
         ast::TableRef::List(refs) => refs.iter().any(has_lateral),
+    }
+}
+
+/// Returns whether a plan is a SELECT without FROM.
+fn has_no_table(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Project { input, .. } => has_no_table(input),
+        LogicalPlan::Apply(apply) => has_no_table(&apply.outer),
+        LogicalPlan::Values { rows, .. } => rows.len() == 1,
+        _ => false,
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod recursion;
 pub(crate) mod rollup;
 pub(crate) mod select;
 pub(crate) mod subquery;
+mod subquery_timing;
 pub(crate) mod window;
 
 use std::cell::{Cell, RefCell};
@@ -326,7 +327,7 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         let chain = Rc::new(ScopeChain::new(Scope::default(), outer.cloned()));
         let mut names = ExprScope::new(&chain, Clause::FieldList);
-        names.single_row = outer.is_none();
+        names.has_input = false;
         let mut bound: Vec<Vec<Expr>> = Vec::with_capacity(rows.len());
         for (i, row) in rows.iter().enumerate() {
             if row.len() != rows[0].len() {
@@ -337,7 +338,6 @@ impl Binder<'_> {
             }
             bound.push(row.iter().map(|expr| self.bind_expr(expr, &mut names)).collect::<Result<_>>()?);
         }
-        names.reject_applies("a correlated subquery in VALUES")?;
         let mut columns = Vec::new();
         for i in 0..bound[0].len() {
             let ty = match bound.as_slice() {

@@ -57,11 +57,7 @@ impl Binder<'_> {
         let shared = [ast::Locking::SHARE];
         let locks_reads = locking.is_empty() && self.ctx.statement.txn.locks_reads();
         let locking = if locks_reads { &shared[..] } else { locking };
-        let assigns = assigns_variables(select, order_by);
-        let saved = std::mem::replace(&mut self.assigns_user_vars, assigns);
-        let bound = self.bind_select_block(select, order_by, limit, locking, outer);
-        self.assigns_user_vars = saved;
-        bound
+        self.bind_select_block(select, order_by, limit, locking, outer)
     }
 
     fn bind_select_block(
@@ -90,9 +86,8 @@ impl Binder<'_> {
         }
         let block = self.bind_block(select, order_by, &chain)?;
         let windowed = !block.aggregates.windows.used.is_empty();
-        if !locks.is_empty()
-            && (block.aggregates.is_grouped || windowed || select.distinct || self.assigns_user_vars)
-        {
+        let assigns = block.items.iter().any(|item| item.expr.any_call(&|call| call.func.name == "setvar"));
+        if !locks.is_empty() && (block.aggregates.is_grouped || windowed || select.distinct || assigns) {
             // The output rows no longer correspond to table rows, so lock before computing them.
             plan = LogicalPlan::Lock { input: Box::new(plan), tables: std::mem::take(&mut locks) };
         }
@@ -113,9 +108,14 @@ impl Binder<'_> {
         }
         let applies = std::mem::take(&mut names.applies);
         self.record_view_conditions(&predicates, &applies);
-        let (plain, on_applies): (Vec<_>, Vec<_>) = predicates.into_iter().partition(|predicate| {
-            predicate.columns().iter().all(|id| applies.iter().all(|a| a.output.id != *id))
-        });
+        let (mut plain, mut on_applies) = (Vec::new(), Vec::new());
+        for predicate in predicates {
+            let reads_apply = predicate.columns().iter().any(|id| applies.iter().any(|a| a.output.id == *id));
+            match reads_apply || (!on_applies.is_empty() && predicate.is_row_wise()) {
+                true => on_applies.push(predicate),
+                false => plain.push(predicate),
+            }
+        }
         let mut plan = with_filter(plan, plain);
         for apply in applies {
             plan = self.apply(plan, apply)?;
@@ -420,8 +420,9 @@ impl Binder<'_> {
         locks: Vec<LockedTable>,
     ) -> Result<LogicalPlan> {
         let plain_order = order.iter().all(|key| key.expr.volatility() < rutile_expr::Volatility::Volatile);
-        let (plan, order, limit) = match self.assigns_user_vars && !distinct && plain_order {
-            // Variables are assigned once per returned row, in output order.
+        let is_row_wise = locks.is_empty() && items.iter().any(|item| item.expr.is_row_wise());
+        let (plan, order, limit) = match is_row_wise && !distinct && plain_order {
+            // Variables are assigned and subqueries are called once per returned row, in output order.
             true => (with_sort_and_limit(plan, order, limit), Vec::new(), LimitClause::default()),
             false => (plan, order, limit),
         };
@@ -452,7 +453,8 @@ impl Binder<'_> {
             if key.expr.is_constant() {
                 continue;
             }
-            let position = match exprs.iter().position(|expr| same_expr(expr, &key.expr)) {
+            let position = match exprs.iter().position(|expr| same_expr(expr, &key.expr) || *expr == key.expr)
+            {
                 Some(item_index) => item_index,
                 None if distinct
                     && self.rewrite_distinct_sort_key(
@@ -688,17 +690,6 @@ fn not_grouped_error(column: &OutputColumn, number: usize, list: &str, has_group
     } else {
         Error::MixOfGroupFuncAndFields { number, clause, column: name }
     }
-}
-
-/// Whether a block assigns user variables.
-fn assigns_variables(select: &ast::Select, order_by: &[ast::OrderItem]) -> bool {
-    let in_items = select.items.iter().any(|item| match item {
-        ast::SelectItem::Expr { expr, .. } => expr.has_assignment(),
-        ast::SelectItem::Wildcard | ast::SelectItem::TableWildcard(_) => false,
-    });
-    in_items
-        || select.where_.as_ref().is_some_and(ast::Expr::has_assignment)
-        || order_by.iter().any(|key| key.expr.has_assignment())
 }
 
 /// Adds Sort and Limit nodes on top of `plan`, as needed.

@@ -1,17 +1,16 @@
 //! Binding of subqueries in expressions.
 //!
-//! Each subquery is bound once, and its outer references remain column references. An uncorrelated subquery
-//! runs once before the statement and becomes a parameter. A correlated one becomes the output of an `Apply`
-//! below the expression, which the optimizer decorrelates into a join where possible.
+//! Each subquery is bound once, and its outer references remain column references. `subquery_timing` decides
+//! whether its value is a parameter, the output of an `Apply` or the result of a call.
 //!
 //! `IN` is rewritten to EXISTS. Where NULL must be distinguished from FALSE, `x op ANY (…)` is evaluated with
 //! MIN and MAX or by counting comparison results, which preserves three-valued logic.
 
-use rutile_expr::{Expr, Volatility};
+use rutile_expr::Expr;
 
 use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, with_filter};
-use crate::plan::exprs::{count_nodes, free_columns, is_volatile};
-use crate::plan::logical::{LogicalAggregate, LogicalApply, LogicalPlan, LogicalSubquery};
+use crate::plan::exprs::{count_nodes, is_volatile};
+use crate::plan::logical::{LogicalAggregate, LogicalApply, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};
 use rutile_error::{Error, Result};
@@ -106,10 +105,10 @@ impl Binder<'_> {
         negated: bool,
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
-        let left = self.bind_row(left, names)?;
+        let left = self.bind_compared_row(left, names)?;
         let plan = self.bind_inner(query, names)?;
         let right: Vec<Expr> = plan.schema().columns.iter().map(column_expr).collect();
-        let volatile = is_volatile(&plan) || left.iter().any(|l| l.volatility() == Volatility::Volatile);
+        let volatile = is_volatile(&plan) || self.has_volatile_alias(&left);
         if left.len() != right.len() || volatile || is_single_row(&plan) {
             return self.quantified(left, if negated { "<>" } else { "=" }, negated, plan, names);
         }
@@ -135,7 +134,7 @@ impl Binder<'_> {
         query: &ast::Query,
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
-        let left = self.bind_row(left, names)?;
+        let left = self.bind_compared_row(left, names)?;
         let plan = self.bind_inner(query, names)?;
         self.quantified(left, op, all, plan, names)
     }
@@ -160,9 +159,9 @@ impl Binder<'_> {
             && is_single_row(&plan)
         {
             let value = self.subquery_value(plan, SubqueryKind::Scalar, names);
-            return self.call(op, vec![left.clone(), value]);
+            return self.call(op, vec![self.resolve_alias(left.clone()), value]);
         }
-        let volatile = is_volatile(&plan) || left.iter().any(|l| l.volatility() == Volatility::Volatile);
+        let volatile = is_volatile(&plan) || self.has_volatile_alias(&left);
         let can_duplicate = !volatile && count_nodes(&plan) <= COPIED_NODES_MAX;
         match (left.as_slice(), right.as_slice()) {
             ([left], [right]) if can_duplicate && by_equality => self.in_value(left, right, plan, all, names),
@@ -310,24 +309,6 @@ impl Binder<'_> {
         plan
     }
 
-    /// Returns the expression for a subquery's value: a parameter if it is the same for all rows, and
-    /// otherwise the output column of an Apply.
-    fn subquery_value(&mut self, plan: LogicalPlan, kind: SubqueryKind, names: &mut ExprScope<'_>) -> Expr {
-        let ty = match kind {
-            SubqueryKind::Exists => rutile_expr::types::FieldType::boolean().with_not_null(true),
-            SubqueryKind::Scalar => plan.schema().columns[0].ty.clone().with_not_null(false),
-        };
-        if free_columns(&plan).is_empty() && (names.single_row || !is_volatile(&plan)) {
-            let slot = self.new_slot();
-            self.subqueries.push(LogicalSubquery { kind, plan, slot });
-            return Expr::Param { index: slot, field_type: ty };
-        }
-        let output = self.output("", ty);
-        let expr = column_expr(&output);
-        names.applies.push(PendingApply { plan, kind, output });
-        expr
-    }
-
     /// Adds an Apply node on top of `plan`.
     pub(crate) fn apply(&mut self, plan: LogicalPlan, pending: PendingApply) -> Result<LogicalPlan> {
         let PendingApply { plan: inner, kind, output } = pending;
@@ -340,7 +321,7 @@ impl Binder<'_> {
 }
 
 /// Returns whether a plan produces exactly one row: an aggregate without GROUP BY or HAVING.
-fn is_single_row(plan: &LogicalPlan) -> bool {
+pub(super) fn is_single_row(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Project { input, .. } => is_single_row(input),
         LogicalPlan::Aggregate(aggregate) => aggregate.group.is_empty(),

@@ -165,7 +165,9 @@ fn project(mut input: PhysicalPlan, exprs: &[Expr], schema: SchemaRef) -> Result
         input.schema = schema;
         return Ok(input);
     }
-    if let PhysicalNode::PointGet(get) = &mut input.node {
+    if let PhysicalNode::PointGet(get) = &mut input.node
+        && !exprs.iter().any(Expr::is_row_wise)
+    {
         let computed = match get.project.take() {
             None => Some(exprs.clone()),
             Some(existing) => {

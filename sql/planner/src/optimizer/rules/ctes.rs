@@ -2,7 +2,8 @@
 //!
 //! A CTE is inlined if it is referenced once, or if it is little more than tables and conditions, so that
 //! each reference can use its own filters and indexes. The others are materialized once, on first read. This
-//! keeps the plan size of nested CTEs linear in the size of the query.
+//! keeps the plan size of nested CTEs linear in the size of the query. A volatile CTE is always
+//! materialized, so that it is computed completely and only once.
 
 use std::collections::HashMap;
 
@@ -54,7 +55,8 @@ pub fn inline_ctes(bound: &mut BoundStatement) -> Result<()> {
                 "a common table expression of this size that depends on an outer row",
             ));
         }
-        inliner.strategies.push(if is_correlated || reference_count == 1 || is_cheap_to_inline(&plan) {
+        let may_inline = (reference_count == 1 || is_cheap_to_inline(&plan)) && !is_volatile(&plan);
+        inliner.strategies.push(if is_correlated || may_inline {
             CteStrategy::Inline(plan)
         } else {
             bound.ctes.push(LogicalCte { name, plan });
@@ -102,7 +104,7 @@ fn is_cheap_to_inline(plan: &LogicalPlan) -> bool {
                 | LogicalPlan::Join(_)
         ) && children(plan).into_iter().all(is_plain)
     }
-    count_nodes(plan) <= REPEATED_NODES_MAX && is_plain(plan) && !is_volatile(plan)
+    count_nodes(plan) <= REPEATED_NODES_MAX && is_plain(plan)
 }
 
 struct CteInliner {

@@ -231,6 +231,31 @@ impl Decorrelate<'_> {
     }
 }
 
+/// Returns whether a correlated subquery has a form that this rule rewrites to a join. Such a subquery never
+/// returns more than one value.
+pub fn can_become_join(inner: &LogicalPlan, kind: SubqueryKind) -> bool {
+    let is_separable =
+        |input: &LogicalPlan, conditions: &[Expr]| !conditions.is_empty() && free_columns(input).is_empty();
+    if kind == SubqueryKind::Exists {
+        let (input, conditions) = pull_up_exists(inner.clone());
+        return is_separable(&input, &conditions);
+    }
+    if let Some(ScalarAggregate { aggregate, .. }) = match_scalar_aggregate(inner.clone()) {
+        let (input, conditions) = pull_up(*aggregate.input, true);
+        return is_separable(&input, &conditions)
+            && conditions.iter().all(|condition| groupable_key(condition, &input).is_some());
+    }
+    let (input, conditions) = pull_up(inner.clone(), true);
+    is_separable(&input, &conditions) && matches_unique_key(&input, &conditions)
+}
+
+/// Returns whether at most one row of `inner` satisfies `conditions` for any outer row.
+fn matches_unique_key(inner: &LogicalPlan, conditions: &[Expr]) -> bool {
+    let fixed = equated_columns(conditions, inner.schema());
+    let covered = |key: &Vec<ColumnId>| key.iter().all(|id| fixed.contains(id));
+    Estimates::default().unique_keys(inner).iter().any(covered)
+}
+
 /// Minimum cost of one execution of a subquery.
 const RUN_COST: f64 = 100.0;
 /// Cost of reading a row through an index, relative to a scanned row.
@@ -280,6 +305,12 @@ fn keeps_first_row(limit: &LimitClause) -> bool {
 
 /// Splits an EXISTS subquery into an uncorrelated plan and the join conditions.
 fn split_correlation(outer: &LogicalPlan, inner: LogicalPlan) -> Option<(LogicalPlan, Vec<Expr>)> {
+    let (inner, filter) = pull_up_exists(inner);
+    (is_uncorrelated(&inner, outer.schema()) && !filter.is_empty()).then_some((inner, filter))
+}
+
+/// Returns an EXISTS subquery without its correlated predicates, and those predicates.
+fn pull_up_exists(inner: LogicalPlan) -> (LogicalPlan, Vec<Expr>) {
     let inner = match inner {
         LogicalPlan::Limit { input, limit } if keeps_first_row(&limit) => *input,
         other => other,
@@ -293,8 +324,7 @@ fn split_correlation(outer: &LogicalPlan, inner: LogicalPlan) -> Option<(Logical
         }
         other => other,
     };
-    let (inner, filter) = pull_up(inner, false);
-    (is_uncorrelated(&inner, outer.schema()) && !filter.is_empty()).then_some((inner, filter))
+    pull_up(inner, false)
 }
 
 /// Builds a semi join, or an anti join if `negated`.
@@ -449,9 +479,7 @@ fn with_empty_defaults(
 fn unique_key_join(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option<LogicalPlan> {
     let first = inner.schema().columns.first()?.clone();
     let (inner, filter) = pull_up(inner, true);
-    let fixed = equated_columns(&filter, inner.schema());
-    let covered = |key: &Vec<ColumnId>| key.iter().all(|id| fixed.contains(id));
-    let is_unique = Estimates::default().unique_keys(&inner).iter().any(covered);
+    let is_unique = matches_unique_key(&inner, &filter);
     if !is_unique || !is_uncorrelated(&inner, outer.schema()) || !inner.schema().contains(first.id) {
         return None;
     }

@@ -76,7 +76,15 @@ fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext,
     let (first, remaining) = alternatives.split_at(1);
     let in_every_disjunct =
         |part: &&Expr| remaining.iter().all(|conjuncts| conjuncts.iter().any(|other| same_expr(other, part)));
-    let common: Vec<Expr> = first[0].iter().filter(in_every_disjunct).cloned().collect();
+    // A conjunct must not overtake one that guards it, unless it is needed as a join key.
+    let is_movable = |position: usize, part: &Expr| {
+        let reads = |table: &&HashSet<ColumnId>| part.columns().iter().any(|id| table.contains(id));
+        position == 0
+            || is_harmless(part, eval)
+            || (part.function_name() == Some("=") && tables.iter().filter(reads).count() != 1)
+    };
+    let movable = first[0].iter().enumerate().filter(|(position, part)| is_movable(*position, part));
+    let common: Vec<Expr> = movable.map(|(_, part)| part).filter(in_every_disjunct).cloned().collect();
     let is_common = |part: &Expr| common.iter().any(|candidate| same_expr(candidate, part));
     let residuals: Vec<Vec<Expr>> = alternatives
         .iter()
@@ -99,6 +107,11 @@ fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext,
     out.push(rest);
 }
 
+/// Returns whether a condition may be evaluated for rows that its guards exclude.
+fn is_harmless(condition: &Expr, eval: &EvalContext) -> bool {
+    !condition.clone().fold(eval, false).may_raise()
+}
+
 /// Derives the filters that a disjunction implies for each table alone.
 fn derive(
     disjunction: &Expr,
@@ -117,7 +130,10 @@ fn derive(
         }
         let table_conjuncts: Vec<Vec<Expr>> = alternatives
             .iter()
-            .map(|conjuncts| conjuncts.iter().filter(is_table_local).cloned().collect())
+            .map(|conjuncts| {
+                let local = conjuncts.iter().filter(is_table_local);
+                local.filter(|part| is_harmless(part, eval)).cloned().collect()
+            })
             .collect();
         if table_conjuncts.iter().all(|conjuncts| !conjuncts.is_empty())
             && let Some(derived) = build_disjunction(&table_conjuncts, eval)

@@ -5,6 +5,7 @@ pub mod decorrelate;
 pub mod drop_distinct;
 pub mod factor_or;
 pub mod generated_columns;
+pub mod hoist_row_wise;
 pub mod min_max;
 pub mod propagate;
 pub mod prune_columns;

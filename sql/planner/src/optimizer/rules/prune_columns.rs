@@ -45,8 +45,7 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
         LogicalPlan::Project { input, exprs, schema } => {
             // An expression that assigns a user variable is evaluated even if its value is unused.
             let columns = schema.columns.iter().cloned().zip(exprs);
-            let retained =
-                columns.filter(|(column, expr)| needed.contains(&column.id) || has_assignment(expr));
+            let retained = columns.filter(|(column, expr)| needed.contains(&column.id) || expr.may_assign());
             let (columns, exprs): (Vec<_>, Vec<_>) = retained.unzip();
             let child_needed = with_columns(&ColumnSet::new(), &exprs);
             let input = Box::new(prune_node(*input, &child_needed));
@@ -116,15 +115,6 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
             LogicalPlan::Apply(apply)
         }
     }
-}
-
-fn has_assignment(expr: &Expr) -> bool {
-    let mut found = false;
-    expr.visit(&mut |part| {
-        found |= part.function_name() == Some("setvar");
-        !found
-    });
-    found
 }
 
 fn prune_scan(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalScan {

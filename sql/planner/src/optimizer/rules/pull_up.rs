@@ -25,9 +25,9 @@ pub fn pull_up(plan: LogicalPlan, preserve_distinct: bool) -> (LogicalPlan, Vec<
         LogicalPlan::Filter { input, predicates } => {
             let (input, mut pulled) = pull_up(*input, preserve_distinct);
             let produced: HashSet<ColumnId> = input.schema().ids().collect();
-            let (local, outer): (Vec<_>, Vec<_>) = predicates
-                .into_iter()
-                .partition(|predicate| predicate.columns().iter().all(|id| produced.contains(id)));
+            let (local, outer): (Vec<_>, Vec<_>) = predicates.into_iter().partition(|predicate| {
+                predicate.runs_subquery() || predicate.columns().iter().all(|id| produced.contains(id))
+            });
             pulled.extend(outer);
             if local.is_empty() {
                 return (input, pulled);

@@ -1,5 +1,8 @@
 //! Predicate pushdown: moves filters as close to the scans as possible, evaluates constant ones, and converts
 //! outer joins to inner joins under null-rejecting filters.
+//!
+//! Predicates that call subqueries or use assigned user variables stay in their filter, which evaluates them row
+//! by row after the others.
 
 use std::collections::HashSet;
 
@@ -24,16 +27,7 @@ pub fn push_down(plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
 fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
     match plan {
         LogicalPlan::Filter { input, predicates: filter_predicates } => {
-            let mut pushed = predicates;
-            let mut always_false = false;
-            for predicate in filter_predicates {
-                split_and(predicate.fold(eval, false), &mut |part| match constant_truth(&part) {
-                    Some(true) => {}
-                    Some(false) => always_false = true,
-                    None => pushed.push(part),
-                });
-            }
-            if always_false { empty_plan(input.schema()) } else { push(*input, pushed, eval) }
+            push_filter(*input, filter_predicates, predicates, eval)
         }
         LogicalPlan::Scan(mut scan) => {
             scan.filters.extend(predicates);
@@ -88,6 +82,33 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
         }
         leaf @ (LogicalPlan::Values { .. } | LogicalPlan::CteRead(_)) => with_filter(leaf, predicates),
     }
+}
+
+/// Pushes down the `own` predicates of a filter, together with the `outer` ones from above it.
+fn push_filter(input: LogicalPlan, own: Vec<Expr>, mut outer: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
+    let (mut pushed, mut row_wise) = (Vec::new(), Vec::new());
+    let mut always_false = false;
+    for predicate in own {
+        split_and(predicate.fold(eval, false), &mut |part| match constant_truth(&part) {
+            Some(true) => {}
+            Some(false) => always_false = true,
+            None if part.is_row_wise() => row_wise.push(part),
+            None => pushed.push(part),
+        });
+    }
+    if always_false {
+        return empty_plan(input.schema());
+    }
+    if row_wise.iter().any(Expr::may_assign) {
+        row_wise.append(&mut outer);
+    }
+    // As in MySQL, the outer predicates come first, except that they do not overtake simple comparisons.
+    let mut ordered = Vec::new();
+    if outer.iter().any(Expr::may_raise) {
+        (pushed, ordered) = pushed.into_iter().partition(Expr::may_raise);
+    }
+    ordered.extend(outer.into_iter().chain(pushed));
+    with_filter(push(input, ordered, eval), row_wise)
 }
 
 fn with_filter(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
@@ -149,15 +170,19 @@ fn push_project(
     eval: &EvalContext,
 ) -> LogicalPlan {
     let (mut below, mut above) = (Vec::new(), Vec::new());
+    let assigns = exprs.iter().any(Expr::may_assign);
     for predicate in predicates {
-        if !is_cheap_to_substitute(&predicate, &schema, &exprs) {
+        if assigns || !is_cheap_to_substitute(&predicate, &schema, &exprs) {
             above.push(predicate);
             continue;
         }
         let mut movable = true;
         let moved = predicate.clone().transform(&mut |part| match part {
             Expr::Column { index, name, field_type } => match schema.position(index) {
-                Some(position) if exprs[position].volatility() < Volatility::Volatile => {
+                Some(position)
+                    if exprs[position].volatility() < Volatility::Volatile
+                        && !exprs[position].runs_subquery() =>
+                {
                     exprs[position].clone()
                 }
                 Some(_) => {

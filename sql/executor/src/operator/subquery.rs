@@ -1,0 +1,168 @@
+//! Runs the subqueries of expressions: before the statement, or when evaluation reaches their calls.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use rutile_expr::expr::resumable::{Evaluation, Progress};
+use rutile_expr::types::Datum;
+use rutile_expr::{Call, EvalContext, Expr, Volatility, Warnings};
+
+use super::{ExecContext, open};
+use rutile_error::{Error, Result};
+use rutile_planner::plan::{PhysicalPlan, SubqueryKind, SubqueryPlan, SubqueryTiming};
+
+/// Maximum number of cached results of one subquery.
+const CACHED_RESULTS_MAX: usize = 4096;
+
+/// The results of a deterministic subquery, by the debug representation of its outer values.
+#[derive(Default)]
+pub(crate) struct ResultCache(Mutex<HashMap<String, Datum>>);
+
+impl ResultCache {
+    /// Returns a subquery's value with the parameters in `slots` set to `outer_values`.
+    pub(crate) async fn get_or_run(
+        &self,
+        plan: &PhysicalPlan,
+        kind: SubqueryKind,
+        slots: &[usize],
+        outer_values: Vec<Datum>,
+        ctx: &ExecContext,
+    ) -> Result<Datum> {
+        let key = format!("{outer_values:?}");
+        let cached = self.0.lock().get(&key).cloned();
+        if let Some(value) = cached {
+            return Ok(value);
+        }
+        let inner = ctx.with_params(slots.iter().copied().zip(outer_values));
+        let value = subquery_value(plan, kind, &inner).await?;
+        let mut results = self.0.lock();
+        if results.len() >= CACHED_RESULTS_MAX {
+            results.clear();
+        }
+        results.insert(key, value.clone());
+        Ok(value)
+    }
+}
+
+/// An on-demand subquery's state in one execution.
+pub(crate) struct OnDemandSubquery {
+    plan: Arc<PhysicalPlan>,
+    kind: SubqueryKind,
+    /// The parameter slots that receive the arguments of a call.
+    slots: Vec<usize>,
+    results: ResultCache,
+}
+
+/// Returns a context that can call the on-demand subqueries and holds the values of the others.
+pub(super) async fn prepare(subqueries: &[SubqueryPlan], mut ctx: ExecContext) -> Result<ExecContext> {
+    let mut on_demand = HashMap::new();
+    for SubqueryPlan { kind, plan, slot, timing } in subqueries {
+        if let SubqueryTiming::OnDemand { bindings } = timing {
+            let (plan, slots) = (Arc::clone(plan), bindings.iter().map(|(_, slot)| *slot).collect());
+            on_demand.insert(
+                *slot,
+                OnDemandSubquery { plan, kind: *kind, slots, results: ResultCache::default() },
+            );
+        }
+    }
+    ctx.on_demand = (!on_demand.is_empty()).then(|| Arc::new(on_demand));
+    for subquery in subqueries {
+        if !matches!(subquery.timing, SubqueryTiming::OnDemand { .. }) {
+            let value = run_ahead(subquery, &ctx).await?;
+            ctx = ctx.with_params([(subquery.slot, value)]);
+        }
+    }
+    Ok(ctx)
+}
+
+/// Runs a subquery whose value may never be read. An error that its data causes is deferred until then.
+async fn run_ahead(subquery: &SubqueryPlan, ctx: &ExecContext) -> Result<Datum> {
+    let (warnings, mut inner) = (Arc::new(Warnings::default()), ctx.clone());
+    if subquery.timing == SubqueryTiming::Speculative {
+        let (warnings, params) = (Arc::clone(&warnings), ctx.eval.params.clone());
+        inner.eval = Arc::new(EvalContext { warnings, params, ..ctx.eval.for_folding() });
+    }
+    let (value, error) = match subquery_value(&subquery.plan, subquery.kind, &inner).await {
+        Ok(value) => (value, None),
+        Err(error @ (Error::SubqueryNotOneRow | Error::RecursionTooDeep { .. } | Error::Mysql { .. })) => {
+            ctx.statement.check_cancelled()?;
+            let (code, sqlstate) = (error.code(), error.sql_state().to_owned());
+            (Datum::Null, Some(rutile_expr::Error::Relayed { code, sqlstate, message: error.to_string() }))
+        }
+        Err(error) => return Err(error),
+    };
+    ctx.eval.state.defer(subquery.slot, warnings, error);
+    Ok(value)
+}
+
+impl ExecContext {
+    /// Evaluates an expression for one row, and runs the subqueries that evaluation reaches.
+    pub(crate) async fn eval_row(&self, eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
+        if self.on_demand.is_none() || !expr.runs_subquery() {
+            return Ok(expr.eval_row(eval, row)?);
+        }
+        self.eval_with_subqueries(eval, expr, row).await
+    }
+
+    fn eval_with_subqueries<'a>(
+        &'a self,
+        eval: &'a EvalContext,
+        expr: &'a Expr,
+        row: &'a [Datum],
+    ) -> BoxFuture<'a, Result<Datum>> {
+        Box::pin(async move {
+            let mut evaluation = Evaluation::new(eval, row);
+            let mut progress = evaluation.start(expr)?;
+            loop {
+                progress = match progress {
+                    Progress::Done(value) => return Ok(value),
+                    Progress::Subquery { call, outer_values } => {
+                        let value = self.call_subquery(call, outer_values).await?;
+                        evaluation.resume(value)?
+                    }
+                };
+            }
+        })
+    }
+
+    async fn call_subquery(&self, call: &Call, outer_values: Vec<Datum>) -> Result<Datum> {
+        let subquery = call.subquery_slot().and_then(|slot| self.on_demand.as_ref()?.get(&slot));
+        let OnDemandSubquery { plan, kind, slots, results } =
+            subquery.ok_or_else(|| Error::internal("a called subquery has no plan"))?;
+        if call.func.volatility < Volatility::Volatile {
+            return results.get_or_run(plan, *kind, slots, outer_values, self).await;
+        }
+        let inner = self.with_params(slots.iter().copied().zip(outer_values));
+        subquery_value(plan, *kind, &inner).await
+    }
+}
+
+/// Runs a subquery and returns its value.
+pub(crate) async fn subquery_value(
+    plan: &PhysicalPlan,
+    kind: SubqueryKind,
+    ctx: &ExecContext,
+) -> Result<Datum> {
+    let mut rows = open(plan, ctx)?;
+    let mut value: Option<Datum> = None;
+    while let Some(batch) = rows.next().await {
+        let batch = batch?;
+        if batch.num_rows() == 0 {
+            continue;
+        }
+        if kind == SubqueryKind::Exists {
+            return Ok(Datum::bool(true));
+        }
+        if value.is_some() || batch.num_rows() > 1 {
+            return Err(Error::SubqueryNotOneRow);
+        }
+        value = Some(rutile_expr::array::datum_at(batch.column(0), &plan.schema.columns[0].ty, 0));
+    }
+    Ok(match kind {
+        SubqueryKind::Exists => Datum::bool(false),
+        SubqueryKind::Scalar => value.unwrap_or(Datum::Null),
+    })
+}

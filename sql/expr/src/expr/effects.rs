@@ -1,0 +1,78 @@
+//! Observable effects of evaluating an expression, which limit where and how often it may be evaluated.
+
+use super::{Call, Expr};
+use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family};
+
+/// Number of digits of an INT. Arithmetic on two such signed values cannot overflow a BIGINT.
+const INT_DIGITS: u32 = 10;
+
+impl Expr {
+    /// Returns whether any call in the tree satisfies `test`.
+    #[must_use]
+    pub fn any_call(&self, test: &dyn Fn(&Call) -> bool) -> bool {
+        matches!(self, Expr::Call(call) if test(call) || call.args.iter().any(|arg| arg.any_call(test)))
+    }
+
+    /// Returns whether the expression calls an on-demand subquery.
+    #[must_use]
+    pub fn runs_subquery(&self) -> bool {
+        self.any_call(&|call| call.subquery_slot().is_some())
+    }
+
+    /// Returns whether the expression may assign a user variable, itself or in a volatile subquery.
+    #[must_use]
+    pub fn may_assign(&self) -> bool {
+        self.any_call(&|call| matches!(call.func.name, "setvar" | "volatile_subquery"))
+    }
+
+    /// Returns whether the value for one row can depend on what was evaluated for earlier rows, or can affect
+    /// later rows.
+    #[must_use]
+    pub fn depends_on_row_order(&self) -> bool {
+        self.any_call(&|call| matches!(call.func.name, "setvar" | "getvar_now" | "volatile_subquery"))
+    }
+
+    /// Returns whether the expression must be evaluated one row at a time, where the statement has it.
+    #[must_use]
+    pub fn is_row_wise(&self) -> bool {
+        self.depends_on_row_order() || self.runs_subquery()
+    }
+
+    /// Returns whether some input may make the expression raise an error or a warning. If not, the optimizer
+    /// may evaluate it for rows that a preceding condition would have excluded.
+    #[must_use]
+    pub fn may_raise(&self) -> bool {
+        self.any_call(&|call| !is_total(call))
+    }
+}
+
+/// Returns whether a function is known to be defined for all values of its argument types.
+fn is_total(call: &Call) -> bool {
+    let is_truth = |arg: &Expr| arg.field_type().is_numeric() || arg.field_type().family() == Family::Null;
+    let result = &call.field_type;
+    match call.func.name {
+        "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "between" | "in" | "like" | "is_null" => true,
+        "coalesce" | "ifnull" | "nullif" | "collate" | "lower" | "upper" | "length" | "char_length" => true,
+        "now" | "curdate" | "getvar" | "year" | "month" | "dayofmonth" | "date" => true,
+        "and" | "or" | "xor" | "not" | "is_true" | "is_false" => call.args.iter().all(is_truth),
+        "case" | "if" => call.args.as_chunks::<2>().0.iter().all(|[condition, _]| is_truth(condition)),
+        "cast" => call.args.iter().map(Expr::field_type).all(|from| match (from.family(), result.family()) {
+            (Family::Null, _) | (Family::Time, Family::Time) => true,
+            (Family::Int | Family::Decimal, Family::Decimal) => {
+                let whole_digits = from.decimal_precision().saturating_sub(from.decimal_scale().into());
+                whole_digits + u32::from(result.decimals) <= result.flen
+            }
+            (Family::Int | Family::Decimal, Family::Double | Family::String) => true,
+            _ => false,
+        }),
+        "+" | "-" | "*" => match result.family() {
+            Family::Decimal => result.flen < DECIMAL_PRECISION_MAX,
+            Family::Int if !result.unsigned => call.args.iter().all(|arg| match arg {
+                Expr::Literal { field_type, .. } => field_type.flen < INT_DIGITS,
+                _ => arg.field_type().decimal_precision() <= INT_DIGITS,
+            }),
+            _ => false,
+        },
+        _ => false,
+    }
+}

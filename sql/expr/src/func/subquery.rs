@@ -1,0 +1,40 @@
+//! Calls of on-demand subqueries: `subquery(slot, outer values…)`.
+//!
+//! `slot` identifies one of the statement's subquery plans. Running a plan is asynchronous, so the ordinary
+//! evaluator cannot evaluate such a call. The executor uses an
+//! [`Evaluation`](crate::expr::resumable::Evaluation), which suspends when it reaches one.
+
+use crate::error::{Error, Result};
+use crate::expr::{Call, CallContext, Expr, ScalarFunction, Volatility};
+use crate::types::{Datum, FieldType};
+
+static SUBQUERY: ScalarFunction =
+    ScalarFunction::with_nulls("subquery", scalar).volatility(Volatility::Stable);
+static VOLATILE_SUBQUERY: ScalarFunction =
+    ScalarFunction::with_nulls("volatile_subquery", scalar).volatility(Volatility::Volatile);
+
+fn scalar(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
+    Err(Error::Internal("a subquery cannot be evaluated here".into()))
+}
+
+/// Builds a call of the subquery in `slot`. The result of a `volatile` subquery may differ between calls with
+/// the same outer values.
+#[must_use]
+pub fn call(slot: usize, outer_values: Vec<Expr>, field_type: FieldType, volatile: bool) -> Expr {
+    let func = if volatile { &VOLATILE_SUBQUERY } else { &SUBQUERY };
+    let args = std::iter::once(Expr::int(slot as i64)).chain(outer_values).collect();
+    let collation = field_type.collation;
+    Expr::call(func, args, field_type, collation)
+}
+
+impl Call {
+    /// Returns the slot of the subquery, if this is a call of one.
+    #[must_use]
+    pub fn subquery_slot(&self) -> Option<usize> {
+        let is_subquery = std::ptr::eq(self.func, &SUBQUERY) || std::ptr::eq(self.func, &VOLATILE_SUBQUERY);
+        match self.args.first() {
+            Some(Expr::Literal { value: Datum::Int(slot), .. }) if is_subquery => Some(*slot as usize),
+            _ => None,
+        }
+    }
+}

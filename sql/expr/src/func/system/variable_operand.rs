@@ -1,0 +1,67 @@
+//! The type of a user variable as an operand, in a statement that also assigns it.
+//!
+//! A read is typed by the variable's value before the statement, but MySQL converts the current value
+//! directly to the type that the operator computes in. After `SET @total = 0`, `@total := @total + price`
+//! therefore keeps its fraction. Here such a read is given the type of the other operands.
+
+use crate::context::EvalContext;
+use crate::error::Result;
+use crate::expr::Expr;
+use crate::func::registry;
+use crate::types::FieldType;
+use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family};
+
+/// Scale at which a DECIMAL variable is multiplied, since each product adds digits to it.
+const FACTOR_SCALE: u8 = 16;
+
+/// Returns whether a function returns one of its arguments, converted to their common type.
+fn selects_argument(function: &str) -> bool {
+    matches!(function, "case" | "if" | "ifnull" | "coalesce" | "greatest" | "least")
+}
+
+/// Returns whether the exact number `expr` may be the value of a variable that the statement assigns.
+fn is_variable(expr: &Expr) -> bool {
+    matches!(expr.field_type().family(), Family::Int | Family::Decimal)
+        && expr.function_name().is_some_and(|name| {
+            name == "getvar_now" || (selects_argument(name) && expr.args().iter().any(is_variable))
+        })
+}
+
+/// Converts the variables among the arguments of `function` to the type of the other arguments.
+pub(crate) fn widen_operands(ctx: &EvalContext, function: &str, args: Vec<Expr>) -> Result<Vec<Expr>> {
+    let is_operator = matches!(
+        function,
+        "+" | "-" | "*" | "/" | "%" | "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "between" | "in"
+    );
+    if !(is_operator || selects_argument(function)) || !args.iter().any(is_variable) {
+        return Ok(args);
+    }
+    let has = |family: Family| args.iter().any(|arg| arg.field_type().family() == family);
+    let is_decimal = |arg: &&Expr| arg.field_type().family() == Family::Decimal;
+    let scale = match function == "*" && args.iter().filter(is_decimal).any(is_variable) {
+        true => Some(FACTOR_SCALE),
+        false => args.iter().filter(is_decimal).map(|arg| arg.field_type().decimals).max(),
+    };
+    let to = match scale {
+        _ if has(Family::Double) || (is_operator && has(Family::String)) => FieldType::double(),
+        Some(scale) => FieldType::decimal(DECIMAL_PRECISION_MAX, scale),
+        None => return Ok(args),
+    };
+    args.into_iter().map(|arg| widen(ctx, arg, &to)).collect()
+}
+
+fn widen(ctx: &EvalContext, expr: Expr, to: &FieldType) -> Result<Expr> {
+    let from = expr.field_type();
+    let is_wider =
+        to.family() == Family::Double || from.family() == Family::Int || to.decimals > from.decimals;
+    if !is_wider || !is_variable(&expr) {
+        return Ok(expr);
+    }
+    let Expr::Call(mut call) = expr else { return Ok(expr) };
+    if call.func.name == "getvar_now" {
+        call.field_type = to.clone();
+        return Ok(Expr::Call(call));
+    }
+    let args = call.args.into_iter().map(|arg| widen(ctx, arg, to)).collect::<Result<_>>()?;
+    registry::resolve(ctx, call.func.name, args)
+}

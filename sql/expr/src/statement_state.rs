@@ -1,0 +1,68 @@
+//! Mutable state that all evaluation contexts of one statement share.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::context::Warnings;
+use crate::error::{Error, Result};
+use crate::func::math::SeededRand;
+
+/// The state of stateful functions, and the diagnostics of subqueries whose values have not been read yet.
+#[derive(Debug, Default)]
+pub struct StatementState {
+    /// The generator of each `RAND(constant)`, by call site.
+    generators: Mutex<HashMap<i64, SeededRand>>,
+    /// Whether `deferred` has entries, so that reading a parameter normally takes no lock.
+    has_deferred: AtomicBool,
+    /// By parameter slot.
+    deferred: Mutex<HashMap<usize, Deferred>>,
+}
+
+/// The diagnostics of a subquery that ran before its value was needed.
+#[derive(Debug)]
+struct Deferred {
+    warnings: Arc<Warnings>,
+    error: Option<Error>,
+}
+
+impl StatementState {
+    /// Returns the next `count` numbers of a call site's sequence, which `seed` starts.
+    pub(crate) fn next_random(&self, site: i64, seed: u64, count: usize) -> Vec<f64> {
+        let mut generators = self.generators.lock().unwrap_or_else(PoisonError::into_inner);
+        let generator = generators.entry(site).or_insert_with(|| SeededRand::new(seed));
+        (0..count).map(|_| generator.next()).collect()
+    }
+
+    /// Holds back the warnings and the error of computing the parameter in `slot` until it is read.
+    pub fn defer(&self, slot: usize, warnings: Arc<Warnings>, error: Option<Error>) {
+        if warnings.count() > 0 || error.is_some() {
+            let mut deferred = self.deferred.lock().unwrap_or_else(PoisonError::into_inner);
+            deferred.insert(slot, Deferred { warnings, error });
+            self.has_deferred.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether reading some parameter raises an error or warnings. A store receives only the values
+    /// of parameters, so expressions must not be pushed down meanwhile.
+    #[must_use]
+    pub fn has_deferred(&self) -> bool {
+        self.has_deferred.load(Ordering::Relaxed)
+    }
+
+    /// Raises the deferred diagnostics of a parameter: its warnings once, and its error on every read.
+    pub(crate) fn raise_deferred(&self, slot: usize, warnings: &Warnings) -> Result<()> {
+        if !self.has_deferred() {
+            return Ok(());
+        }
+        let mut deferred = self.deferred.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(entry) = deferred.get(&slot) else { return Ok(()) };
+        warnings.take_from(&entry.warnings);
+        if let Some(error) = &entry.error {
+            return Err(error.clone());
+        }
+        deferred.remove(&slot);
+        self.has_deferred.store(!deferred.is_empty(), Ordering::Relaxed);
+        Ok(())
+    }
+}

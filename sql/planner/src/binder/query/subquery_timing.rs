@@ -1,0 +1,184 @@
+//! Decides when a subquery in an expression runs.
+//!
+//! MySQL runs a subquery when evaluation reaches it. Running it earlier is much faster where that enables a
+//! join, an index range or pushdown, but it must not be observable. A subquery takes one of three forms:
+//!
+//! | Form | Used for | Runs |
+//! |---|---|---|
+//! | Parameter | Uncorrelated subqueries | Before the statement; its error is raised when the value is read |
+//! | Apply | Correlated subqueries | For every input row, usually as a join |
+//! | Call | Volatile subqueries, and those in a branch that may not be taken | When evaluation reaches the call |
+
+use rutile_expr::Expr;
+use rutile_expr::func::subquery;
+use rutile_expr::types::FieldType;
+
+use super::subquery::PendingApply;
+use crate::binder::scope::Clause;
+use crate::binder::{Binder, ExprScope, column_expr};
+use crate::optimizer::rules::decorrelate::can_become_join;
+use crate::plan::exprs::{
+    any_expr, children, for_all_exprs_mut, for_each_expr, free_columns, is_volatile, varies,
+};
+use crate::plan::logical::{LogicalPlan, LogicalSubquery};
+use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming};
+use rutile_catalog::statistics::model::PSEUDO_ROWS;
+use rutile_error::Result;
+use rutile_parser::ast;
+
+/// Row count above which a table is too large to scan once per outer row.
+const RESCANNED_ROWS_MAX: f64 = 5_000.0;
+
+impl Binder<'_> {
+    /// Binds an operand that is evaluated only if the preceding operands do not decide the result.
+    pub(crate) fn bind_branch(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
+        let in_branch = std::mem::replace(&mut names.in_branch, true);
+        let bound = self.bind_expr(expr, names);
+        names.in_branch = in_branch;
+        bound
+    }
+
+    /// Returns the expression for a subquery's value.
+    pub(super) fn subquery_value(
+        &mut self,
+        mut plan: LogicalPlan,
+        kind: SubqueryKind,
+        names: &mut ExprScope<'_>,
+    ) -> Expr {
+        let ty = match kind {
+            SubqueryKind::Exists => FieldType::boolean().with_not_null(true),
+            SubqueryKind::Scalar => plan.schema().columns[0].ty.clone().with_not_null(false),
+        };
+        let outer_columns = free_columns(&plan);
+        let outer_ids: Vec<_> = outer_columns.iter().flat_map(Expr::columns).collect();
+        let volatile = is_volatile(&plan) || self.has_volatile_alias(&outer_columns);
+        let on_demand = match () {
+            () if volatile => true,
+            // Other clauses see many more rows than the result has, and gain from pushdown and index ranges.
+            () if outer_ids.is_empty() => {
+                names.in_branch && names.clause == Clause::FieldList && !names.in_aggregate && self.depth <= 1
+            }
+            () if !names.has_input || outer_ids.iter().any(|id| names.assigned_columns.contains(id)) => true,
+            () => {
+                names.in_branch
+                    && !(can_become_join(&plan, kind) && (!may_raise(&plan) || reads_large_table(&plan)))
+            }
+        };
+        if !on_demand && !outer_ids.is_empty() {
+            let output = self.output("", ty);
+            let expr = column_expr(&output);
+            names.applies.push(PendingApply { plan, kind, output });
+            return expr;
+        }
+        let slot = self.new_slot();
+        if !on_demand {
+            let timing = if names.in_branch { SubqueryTiming::Speculative } else { SubqueryTiming::Eager };
+            self.subqueries.push(LogicalSubquery { kind, plan, slot, timing });
+            return Expr::Param { index: slot, field_type: ty };
+        }
+        if volatile {
+            stabilize_variables(&mut plan);
+        }
+        let outer_values = outer_columns.into_iter().map(|column| self.resolve_alias(column)).collect();
+        let bindings = outer_ids.into_iter().map(|id| (id, self.new_slot())).collect();
+        self.subqueries.push(LogicalSubquery {
+            kind,
+            plan,
+            slot,
+            timing: SubqueryTiming::OnDemand { bindings },
+        });
+        subquery::call(slot, outer_values, ty, volatile)
+    }
+
+    /// Returns whether any of `exprs` refers to a volatile value of an enclosing query.
+    pub(super) fn has_volatile_alias(&self, exprs: &[Expr]) -> bool {
+        exprs.iter().flat_map(Expr::columns).any(|id| self.volatile_aliases.contains_key(&id))
+    }
+
+    /// Returns the volatile value that `expr` stands for, or else `expr`.
+    pub(super) fn resolve_alias(&self, expr: Expr) -> Expr {
+        match &expr {
+            Expr::Column { index, .. } => self.volatile_aliases.get(index).cloned().unwrap_or(expr),
+            _ => expr,
+        }
+    }
+
+    /// Returns the expression by which a subquery refers to an item of an outer select list. A volatile item
+    /// is evaluated once before each run of the subquery, instead of for each of the subquery's rows.
+    pub(crate) fn outer_item_value(&mut self, item: Expr) -> Result<Expr> {
+        let value = match (item.function_name(), item.args()) {
+            // The item has been evaluated already, and its variable holds the result.
+            (Some("setvar"), [name, _]) => {
+                let sample = Expr::literal(rutile_expr::Datum::Null, item.field_type().clone());
+                self.call("getvar_now", vec![name.clone(), sample])?
+            }
+            _ => item,
+        };
+        if !varies(&value) {
+            return Ok(value);
+        }
+        let column = self.output("", value.field_type().clone());
+        self.volatile_aliases.insert(column.id, value);
+        Ok(column_expr(&column))
+    }
+
+    /// Binds the left operand of IN, ANY or ALL, which becomes part of the subquery's plan. A value that
+    /// must not be evaluated for each of the subquery's rows is computed outside it.
+    pub(super) fn bind_compared_row(
+        &mut self,
+        left: &ast::Expr,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Vec<Expr>> {
+        let mut values = self.bind_row(left, names)?;
+        for value in values.iter_mut().filter(|value| varies(value)) {
+            let column = self.output("", value.field_type().clone());
+            let computed = std::mem::replace(value, column_expr(&column));
+            self.volatile_aliases.insert(column.id, computed);
+        }
+        Ok(values)
+    }
+}
+
+/// Lets a subquery that assigns no user variables treat them as constants of one run, so that they can be
+/// index keys.
+fn stabilize_variables(plan: &mut LogicalPlan) {
+    if any_expr(plan, &Expr::may_assign) {
+        return;
+    }
+    let Some(stable) = rutile_expr::registry::function("getvar") else { return };
+    for_all_exprs_mut(plan, &mut |expr| {
+        *expr = std::mem::replace(expr, Expr::null()).transform(&mut |mut part| {
+            if let Expr::Call(call) = &mut part
+                && call.func.name == "getvar_now"
+            {
+                call.func = stable;
+            }
+            part
+        });
+    });
+}
+
+/// Returns whether running a plan may raise an error or a warning that depends on the data.
+fn may_raise(plan: &LogicalPlan) -> bool {
+    let mut raises = match plan {
+        LogicalPlan::Apply(apply) => apply.kind == ApplyKind::Value(SubqueryKind::Scalar),
+        LogicalPlan::Aggregate(aggregate) => {
+            aggregate.calls.iter().any(|call| matches!(&*call.name, "group_concat" | "json_objectagg"))
+        }
+        LogicalPlan::JsonTable(_) | LogicalPlan::Recursion(_) | LogicalPlan::Lock { .. } => true,
+        _ => false,
+    };
+    for_each_expr(plan, &mut |expr| raises |= expr.may_raise());
+    raises || children(plan).into_iter().any(may_raise)
+}
+
+/// Returns whether a plan reads a table that is known to be large.
+fn reads_large_table(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Scan(scan) => {
+            let is_guess = scan.stats.is_pseudo() && scan.stats.rows == PSEUDO_ROWS;
+            scan.stats.rows > RESCANNED_ROWS_MAX && !is_guess
+        }
+        other => children(other).into_iter().any(reads_large_table),
+    }
+}
