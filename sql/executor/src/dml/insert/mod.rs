@@ -36,7 +36,8 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
     let mut inserter = Inserter::new(plan, ctx, &eval).await?;
     match &plan.source {
         InsertSource::File(file) => {
-            Box::pin(super::load_data::load(plan, file, inserter, &ctx.statement)).await?
+            // The OK packet of LOAD DATA has no insert ID.
+            return Box::pin(super::load_data::load(plan, file, inserter, &ctx.statement)).await;
         }
         InsertSource::Values(rows) => {
             for values in rows {
