@@ -10,7 +10,6 @@ pub mod lexer;
 
 pub mod grammar;
 pub mod options;
-pub mod stack;
 #[cfg(test)]
 mod tests;
 pub mod text;

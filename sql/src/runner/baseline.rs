@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rutile_client::TxnMode;
 use tokio_util::sync::CancellationToken;
 
-use super::planning::plan_without_stalling;
+use super::planning;
 use super::{Frame, Runner, StatementRequest};
 use crate::instance::Counters;
 use crate::plan_cache::baseline::Baseline;
@@ -53,15 +53,15 @@ impl Runner<'_> {
         let explain_offset = match statement {
             Statement::Explain(explain) => Some(explain.statement_offset),
             Statement::Query(_) if self.frame.settings().plan_baselines => None,
-            _ => return plan_without_stalling(statement, text, params, ctx),
+            _ => return planning::plan(statement, params, ctx),
         };
         let query_text = text.get(explain_offset.unwrap_or(0)..).unwrap_or_default();
         if !self.frame.settings().plan_baselines {
-            return plan_without_stalling(statement, text, params, ctx);
+            return planning::plan(statement, params, ctx);
         }
         let plan_with = |basis: &StatsSnapshot| {
             *ctx.statistics_override.lock() = Some(ctx.statistics.at_snapshot(basis));
-            let plan = plan_without_stalling(statement, text, params, ctx);
+            let plan = planning::plan(statement, params, ctx);
             *ctx.statistics_override.lock() = None;
             plan
         };
@@ -74,7 +74,7 @@ impl Runner<'_> {
         if let Some(basis) = pinned {
             return plan_with(&basis);
         }
-        let new_plan = plan_without_stalling(statement, text, params, ctx)?;
+        let new_plan = planning::plan(statement, params, ctx)?;
         // EXPLAIN shows the plan that would run, but does not affect the baseline.
         if explain_offset.is_some() || !depends_on_statistics(&new_plan) {
             return Ok(new_plan);

@@ -65,8 +65,6 @@ pub struct StatementRequest {
     pub text: Bytes,
     /// Values of the `?` placeholders.
     pub params: Vec<Datum>,
-    /// Depth of the syntax tree.
-    pub depth: usize,
     /// Id of the prepared statement being executed, if any.
     pub prepared: Option<u32>,
     /// Entry of the non-prepared plan cache that matched the text, in which case parsing was skipped.

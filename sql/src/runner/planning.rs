@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use serde_json::json;
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::{Runner, Source, StatementRequest};
 use crate::plan_cache::{CachedPlan, PlanCacheEntry};
@@ -40,7 +39,7 @@ impl Runner<'_> {
         };
         if ctx.txn.locks_reads() {
             // Plans of other transactions lock nothing.
-            return plan_without_stalling(statement, &request.text, request.params.len(), ctx).map(Arc::new);
+            return plan(statement, request.params.len(), ctx).map(Arc::new);
         }
         let in_transaction = self.txn.open.is_some();
         let cached = match request.cache_entry.as_deref() {
@@ -76,27 +75,6 @@ impl Runner<'_> {
         };
         let text = String::from_utf8_lossy(&request.text).trim_end_matches([';', ' ', '\n']).to_owned();
         *self.frame.state.optimizer_trace.lock() = Some((text, trace));
-    }
-}
-
-/// Longest SQL text that is planned inline. A longer statement may join enough tables for planning to stall
-/// other sessions.
-const INLINE_PLANNING_BYTES_MAX: usize = 500;
-
-/// Plans a statement. A long one is planned in `block_in_place`, so that other workers take over this
-/// thread's tasks.
-pub(super) fn plan_without_stalling(
-    statement: &Statement,
-    text: &[u8],
-    params: usize,
-    ctx: &StatementContext,
-) -> Result<Plan> {
-    let build = || plan(statement, params, ctx);
-    let single_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
-    if single_threaded || text.len() <= INLINE_PLANNING_BYTES_MAX {
-        build()
-    } else {
-        tokio::task::block_in_place(build)
     }
 }
 

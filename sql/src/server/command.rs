@@ -195,12 +195,11 @@ impl Conn {
                 }
             };
             let more = parsed.end < rest.len();
-            let (text, depth) = (rest.slice(..parsed.end), parsed.depth);
+            let text = rest.slice(..parsed.end);
             let (set_vars, warnings) = (parsed.set_vars, parsed.warnings);
             let attributes = Arc::clone(&attributes);
             let request = StatementRequest {
                 text,
-                depth,
                 set_vars,
                 warnings,
                 attributes,
@@ -301,7 +300,6 @@ impl Conn {
         let request = StatementRequest {
             text: prepared.text.clone(),
             params: execute.params,
-            depth: prepared.depth,
             set_vars: Arc::clone(&prepared.set_vars),
             prepared: Some(id),
             attributes: execute.attributes.into(),

@@ -46,7 +46,6 @@ use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_monitor::Execution;
 use rutile_parser::ast::{ObjectName, Statement};
-use rutile_parser::stack::{DEEP, OnNewStack};
 use rutile_planner::context::{Output, StatementContext};
 
 /// The state of one client connection.
@@ -302,13 +301,7 @@ impl Session {
             self.fail(&error);
             return Err(error);
         }
-        let deep = request.depth.max(self.prepared_depth(&statement)) > DEEP;
-        let dispatched = match deep {
-            false => self.dispatch(statement, request, cancel).await,
-            true => OnNewStack::new(self.dispatch(statement, request, cancel))
-                .await
-                .map(QueryResult::on_large_stack),
-        };
+        let dispatched = self.dispatch(statement, request, cancel).await;
         if let (true, Ok(QueryResult::Rows(result_set))) = (diagnostic, &dispatched) {
             result_set.context.effects.set_found_rows(self.frame.found_rows);
         }
@@ -344,14 +337,6 @@ impl Session {
             is_update,
             Instant::now(),
         )
-    }
-
-    /// Returns the syntax tree depth of the prepared statement that an EXECUTE runs, or 0 for other
-    /// statements.
-    fn prepared_depth(&self, statement: &Statement) -> usize {
-        let Statement::Execute { name, .. } = statement else { return 0 };
-        let id = self.prepared.id_of(name, "EXECUTE").ok();
-        id.and_then(|id| self.prepared.peek(id)).map_or(0, |prepared| prepared.depth)
     }
 
     /// Converts an interruption caused by `max_execution_time` into `QueryTimeout`.

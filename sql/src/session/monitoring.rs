@@ -27,8 +27,6 @@ pub(super) struct RunningStatement {
     is_admin: bool,
     /// Text to write to the audit log, if the statement is audited.
     audit_text: Option<Bytes>,
-    /// The plan is shallow enough to be described on the current stack.
-    is_shallow: bool,
 }
 
 /// Information needed to record a fast-path point get.
@@ -58,7 +56,6 @@ impl Session {
         self.running = Some(RunningStatement {
             is_admin,
             audit_text: self.audit_text(statement, &request.text),
-            is_shallow: request.depth.max(self.prepared_depth(statement)) <= rutile_parser::stack::DEEP,
         });
     }
 
@@ -125,7 +122,6 @@ impl Session {
             )
         });
         if summary.add(execution, now, &statement.text)
-            && running.is_shallow
             && let Some(plan) = plan
         {
             summary.add_plan(plan_outline(plan), execution.elapsed);

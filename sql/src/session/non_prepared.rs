@@ -21,7 +21,6 @@ use crate::session::{Session, StatementRequest};
 use rutile_monitor::statements::Summary;
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_one;
-use rutile_parser::stack::DEEP;
 use rutile_parser::text::normalize;
 use rutile_parser::text::normalize::ParameterizedSql;
 use rutile_planner::context::StatementTxn;
@@ -160,7 +159,6 @@ impl Session {
             || into
             || !is_plain
             || parsed.params != normalized.values.len()
-            || parsed.depth > DEEP
         {
             return None;
         }

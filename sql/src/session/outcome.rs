@@ -1,11 +1,8 @@
 //! Statement results: OK responses, result sets and session state changes.
 
-use futures::StreamExt;
 use mysql_common::constants::StatusFlags;
 
 use crate::runner::ResultSet;
-use rutile_parser::stack::OnNewStack;
-use rutile_planner::context::ResultRows;
 
 /// A session state change that is reported to the client (`CLIENT_SESSION_TRACK`).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,17 +47,4 @@ pub enum QueryResult {
     Ok(OkInfo),
     /// Rows that may still have to be computed. Call `Session::finish_rows` after sending them.
     Rows(ResultSet),
-}
-
-impl QueryResult {
-    /// Wraps the row stream so that it is polled on a separate, larger stack.
-    pub(super) fn on_large_stack(self) -> QueryResult {
-        match self {
-            QueryResult::Rows(ResultSet { schema, rows: ResultRows::Stream(rows), context }) => {
-                let rows = ResultRows::Stream(OnNewStack::new(rows).boxed());
-                QueryResult::Rows(ResultSet { schema, rows, context })
-            }
-            other => other,
-        }
-    }
 }

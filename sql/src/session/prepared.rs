@@ -20,8 +20,6 @@ use rutile_parser::Parsed;
 use rutile_parser::ast::PrepareSource;
 use rutile_parser::ast::{SetVar, Statement};
 use rutile_parser::parse_first;
-use rutile_parser::stack::DEEP;
-use rutile_parser::stack::on_new_stack;
 use rutile_planner::context::StatementTxn;
 use rutile_planner::plan::DerivedParam;
 use rutile_planner::plan::Schema;
@@ -37,8 +35,6 @@ pub struct Prepared {
     pub params: usize,
     /// The parameter types derived at prepare time; see `Plan::derived_params`.
     pub derived_params: Vec<Option<DerivedParam>>,
-    /// Depth of the syntax tree.
-    pub depth: usize,
     /// Variables set by `SET_VAR` hints.
     pub set_vars: Arc<[SetVar]>,
     /// Result columns, as far as they were known at prepare time.
@@ -220,15 +216,12 @@ impl Session {
         if parsed.params > PARAMS_MAX {
             return Err(Error::TooManyPlaceholders);
         }
-        let (columns, derived_params) = match parsed.depth > DEEP {
-            false => self.describe(&parsed.statement, parsed.params)?,
-            true => on_new_stack(|| self.describe(&parsed.statement, parsed.params))?,
-        };
+        let (columns, derived_params) = self.describe(&parsed.statement, parsed.params)?;
         for Warning { level, code, message } in parsed.warnings {
             self.frame.warnings.push(level, code, message);
         }
         let statement = Arc::new(parsed.statement);
-        let (params, depth, set_vars) = (parsed.params, parsed.depth, parsed.set_vars);
+        let (params, set_vars) = (parsed.params, parsed.set_vars);
         let statements = &self.instance.statements;
         let summary = statements.summary(&text, self.settings().parse, self.frame.database.as_deref());
         Ok(Prepared {
@@ -236,7 +229,6 @@ impl Session {
             text,
             params,
             derived_params,
-            depth,
             set_vars,
             columns,
             summary,

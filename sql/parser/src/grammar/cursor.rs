@@ -1,12 +1,11 @@
 //! Parser state and primitives: the current token, lookahead, backtracking, and helpers shared by all grammar
 //! rules.
 
-use rutile_expr::checkpoint::checkpoint;
+use rutile_expr::checkpoint::{THREAD_STACK_BYTES, checkpoint};
 use rutile_expr::context::Warning;
 use rutile_expr::types::Charset;
 use rutile_expr::types::charset::printable;
 
-use crate::stack::maybe_grow;
 use rutile_error::{Error, Result};
 
 use crate::ast::{Ident, ObjectName, SetVar};
@@ -17,6 +16,8 @@ use crate::options::ParseOptions;
 /// Maximum depth of a syntax tree; deeper statements fail with error 1436. An operator chain is left-deep, so
 /// its depth equals its length, except for AND and OR, which are balanced.
 pub(crate) const DEPTH_MAX: usize = 2500;
+/// A thread with a small stack continues on a new one when less than this remains.
+const RED_ZONE_BYTES: usize = 512 << 10;
 /// Maximum length of a join chain.
 pub(crate) const JOINS_MAX: usize = 500;
 /// Number of characters quoted after `near` in a syntax error.
@@ -184,7 +185,7 @@ impl<'a> Parser<'a> {
             return Err(Error::TooDeep);
         }
         let sibling_height = std::mem::take(&mut self.height);
-        let result = maybe_grow(|| rule(self));
+        let result = stacker::maybe_grow(RED_ZONE_BYTES, THREAD_STACK_BYTES, || rule(self));
         self.depth -= 1;
         self.increase_height()?;
         self.height = self.height.max(sibling_height);

@@ -33,8 +33,6 @@ pub struct Parsed {
     pub statement: Statement,
     /// Number of `?` parameter markers.
     pub params: usize,
-    /// Depth of the syntax tree.
-    pub depth: usize,
     /// Parse warnings about deprecated syntax and invalid hints.
     pub warnings: Vec<Warning>,
     /// Variables that SET_VAR hints set for the duration of the statement.
@@ -62,7 +60,7 @@ pub fn parse_first(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
     if !parser.is(Tok::Eof) && !parser.is(Tok::Semicolon) {
         return Err(parser.error());
     }
-    let (params, depth) = (parser.params, parser.height);
+    let params = parser.params;
     let mut end = parser.tok.end;
     // Whitespace and comments after the last semicolon are not a statement.
     while parser.eat(Tok::Semicolon) {
@@ -72,7 +70,7 @@ pub fn parse_first(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
     }
     let mut warnings = std::mem::take(&mut parser.warnings);
     warnings.append(&mut parser.call_warnings);
-    Ok(Parsed { statement, params, depth, warnings, set_vars: parser.set_vars.into(), end })
+    Ok(Parsed { statement, params, warnings, set_vars: parser.set_vars.into(), end })
 }
 
 /// Parses a text that must be a single statement (a trailing semicolon is allowed).
