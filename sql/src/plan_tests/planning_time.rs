@@ -128,6 +128,20 @@ fn many_conditions() {
 }
 
 #[test]
+fn long_row_lists() {
+    let rows: Vec<String> = (0..2000).map(|value| format!("(1, {value})")).collect();
+    plan_within_timeout(vec![table("t"), format!("SELECT * FROM t WHERE (a, b) IN ({})", rows.join(", "))]);
+    let row = ["a"; 500].join(", ");
+    plan_within_timeout(vec![table("t"), format!("SELECT * FROM t WHERE ({row}) < ({row})")]);
+}
+
+#[test]
+fn predicate_does_not_double_in_each_derived_table() {
+    let sql = nested("SELECT a FROM t", 50, |_, inner| format!("SELECT a + a AS a FROM ({inner}) d"));
+    plan_within_timeout(vec![table("t"), format!("SELECT * FROM ({sql}) d WHERE a > 0")]);
+}
+
+#[test]
 fn kill_interrupts_planning() {
     let mut tables = Vec::new();
     explain(&table("t"), &mut tables);

@@ -198,13 +198,8 @@ impl Conn {
             let text = rest.slice(..parsed.end);
             let (set_vars, warnings) = (parsed.set_vars, parsed.warnings);
             let attributes = Arc::clone(&attributes);
-            let request = StatementRequest {
-                text,
-                set_vars,
-                warnings,
-                attributes,
-                ..StatementRequest::default()
-            };
+            let request =
+                StatementRequest { text, set_vars, warnings, attributes, ..StatementRequest::default() };
             rest = rest.slice(parsed.end..);
             let succeeded =
                 self.run_statement(Arc::new(parsed.statement), request, RowFormat::Text, more).await?;

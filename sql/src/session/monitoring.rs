@@ -53,10 +53,8 @@ impl Session {
                 | Statement::DropIndex(_)
         );
         self.frame.statement = StatementState::new(request.text.clone(), summary);
-        self.running = Some(RunningStatement {
-            is_admin,
-            audit_text: self.audit_text(statement, &request.text),
-        });
+        self.running =
+            Some(RunningStatement { is_admin, audit_text: self.audit_text(statement, &request.text) });
     }
 
     fn audit_text(&self, statement: &Statement, text: &Bytes) -> Option<Bytes> {

@@ -155,11 +155,7 @@ impl Session {
         );
         let into = matches!(&parsed.statement, Statement::Query(query) if query.into.is_some());
         let is_plain = parsed.warnings.is_empty() && parsed.set_vars.is_empty();
-        if !is_plannable
-            || into
-            || !is_plain
-            || parsed.params != normalized.values.len()
-        {
+        if !is_plannable || into || !is_plain || parsed.params != normalized.values.len() {
             return None;
         }
         let txn = StatementTxn::autocommit(self.frame.client.clone(), TxnMode::Optimistic, true);

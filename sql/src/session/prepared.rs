@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use ahash::AHashMap;
 use bytes::Bytes;
@@ -178,12 +179,15 @@ impl Session {
     /// `max_prepared_stmt_count` is reached.
     pub async fn prepare(&mut self, text: Bytes) -> Result<u32> {
         self.clear_warnings();
+        // Preparing plans the statement, so it is shown in the process list and can be killed.
+        self.connection.begin("Prepare", Some(text.clone()));
         let mut prepared = self.make_prepared(text.clone());
         if let Err(error) = &prepared
             && self.frame.reload_schema_if_missing(error).await
         {
             prepared = self.make_prepared(text);
         }
+        self.connection.end(Instant::now());
         let prepared = prepared?;
         self.count_prepared()?;
         Ok(self.prepared.add(prepared))
@@ -224,16 +228,7 @@ impl Session {
         let (params, set_vars) = (parsed.params, parsed.set_vars);
         let statements = &self.instance.statements;
         let summary = statements.summary(&text, self.settings().parse, self.frame.database.as_deref());
-        Ok(Prepared {
-            statement,
-            text,
-            params,
-            derived_params,
-            set_vars,
-            columns,
-            summary,
-            plan: None,
-        })
+        Ok(Prepared { statement, text, params, derived_params, set_vars, columns, summary, plan: None })
     }
 
     /// Returns the result columns, as far as they are known without parameter values, and the derived

@@ -3,6 +3,7 @@
 
 use super::registry::FunctionEntry;
 use super::string::{output, text};
+use crate::checkpoint::{Charge, checkpoint};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr as Sql, ScalarFunction};
@@ -101,6 +102,7 @@ impl XPathEvaluator<'_> {
     }
 
     fn nodes(&self, nodes: &NodeSetExpr, context: Option<NodeMatch>) -> Vec<NodeMatch> {
+        checkpoint(1);
         match nodes {
             NodeSetExpr::Root => Self::numbered([0]),
             NodeSetExpr::Context => context.into_iter().collect(),
@@ -143,11 +145,21 @@ impl XPathEvaluator<'_> {
         let nodes = &self.document.nodes;
         let descendants = |node: usize| {
             let level = nodes[node].level;
-            (node + 1..nodes.len()).take_while(move |inner| nodes[*inner].level > level)
+            (node + 1..nodes.len())
+                .take_while(move |inner| nodes[*inner].level > level)
+                .inspect(|_| checkpoint(1))
         };
         let is_match = |node: usize, kind: XmlNodeKind| nodes[node].kind == kind && self.is_named(node, name);
         let for_each_source = |find: &dyn Fn(usize) -> Vec<usize>| {
-            from.iter().flat_map(|source| Self::numbered(find(source.node))).collect::<Vec<NodeMatch>>()
+            // Matches keep their duplicates, so each step can multiply them.
+            let (mut matches, mut charges) = (Vec::new(), Vec::new());
+            for source in from {
+                let found = Self::numbered(find(source.node));
+                charges.push(Charge::new(size_of_val(found.as_slice())));
+                matches.extend(found);
+            }
+            drop(charges);
+            matches
         };
         match axis {
             Axis::SelfNode => {
@@ -181,7 +193,7 @@ impl XPathEvaluator<'_> {
     /// the innermost.
     fn ancestors(&self, from: &[NodeMatch], axis: Axis, name: &str) -> Vec<NodeMatch> {
         let nodes = &self.document.nodes;
-        let mut ancestors = Vec::new();
+        let (mut ancestors, mut listed) = (Vec::new(), std::collections::HashSet::new());
         for start in from.iter().map(|source| source.node) {
             if axis == Axis::AncestorOrSelf {
                 ancestors.push(start);
@@ -191,7 +203,8 @@ impl XPathEvaluator<'_> {
                 ancestors.extend((start > 0).then_some(node));
                 continue;
             }
-            while node > 0 {
+            // The ancestors of a node that has been listed are listed too.
+            while node > 0 && listed.insert(node) {
                 ancestors.push(node);
                 node = nodes[node].parent;
             }
@@ -209,6 +222,7 @@ impl XPathEvaluator<'_> {
 
     /// Returns the text nodes that are direct children of the given nodes, without duplicates.
     fn texts(&self, matches: &[NodeMatch]) -> Vec<&str> {
+        checkpoint(self.document.nodes.len());
         let mut parents = vec![false; self.document.nodes.len()];
         matches.iter().for_each(|matched| parents[matched.node] = true);
         let nodes = self.document.nodes.iter().enumerate();

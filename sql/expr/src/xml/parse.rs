@@ -5,6 +5,8 @@ use super::{Arithmetic, Axis, Comparison, FUNCTIONS, NodeSetExpr, XPathExpr};
 
 /// Maximum nesting depth of parentheses, unary minus and predicates.
 const DEPTH_MAX: usize = 100;
+/// Maximum number of operands and steps. A chain of them is a tree of that depth.
+const OPERANDS_MAX: usize = 2000;
 const ERROR_CONTEXT_CHARS_MAX: usize = 128;
 
 const AXES: &[(&str, Axis)] = &[
@@ -32,6 +34,8 @@ struct XPathParser<'a> {
     context: NodeSetExpr,
     in_predicate: bool,
     depth: usize,
+    /// Number of operands and steps so far.
+    operands: usize,
 }
 
 type Result<T> = std::result::Result<T, String>;
@@ -42,7 +46,8 @@ type Result<T> = std::result::Result<T, String>;
 ///
 /// Returns MySQL's error message for invalid or unsupported syntax.
 pub fn parse(text: &str) -> Result<XPathExpr> {
-    let mut parser = XPathParser { text, pos: 0, context: NodeSetExpr::Root, in_predicate: false, depth: 0 };
+    let mut parser =
+        XPathParser { text, pos: 0, context: NodeSetExpr::Root, in_predicate: false, depth: 0, operands: 0 };
     parser.skip_whitespace();
     let expr = parser.or()?;
     match parser.rest() {
@@ -215,7 +220,13 @@ impl<'a> XPathParser<'a> {
         Ok(left)
     }
 
+    fn count_operand(&mut self) -> Result<()> {
+        self.operands += 1;
+        if self.operands > OPERANDS_MAX { self.syntax_error() } else { Ok(()) }
+    }
+
     fn path(&mut self) -> Result<XPathExpr> {
+        self.count_operand()?;
         let Some(primary) = self.primary()? else { return self.location().map(XPathExpr::Nodes) };
         if !self.rest().starts_with('/') {
             return Ok(primary);
@@ -319,6 +330,7 @@ impl<'a> XPathParser<'a> {
     }
 
     fn step(&mut self, from: NodeSetExpr) -> Result<NodeSetExpr> {
+        self.count_operand()?;
         if self.eat("..") {
             return Ok(step(from, Axis::Parent, "*"));
         }

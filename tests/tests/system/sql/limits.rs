@@ -126,6 +126,32 @@ async fn deep_and_long_statements_succeed_or_are_rejected() -> Result<()> {
     db.stop()
 }
 
+/// The parser limits one statement's text. Views, lists and function arguments nest without it.
+#[tokio::test(flavor = "multi_thread")]
+async fn nesting_outside_the_syntax_tree_is_limited() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE b; USE b; CREATE TABLE t (a INT); INSERT INTO t VALUES (1)").await?;
+    let sum = chain("+", "a", 2000);
+    conn.query_drop(format!("CREATE VIEW v AS SELECT {sum} AS a FROM t")).await?;
+    ensure!(query_value(&mut conn, "SELECT * FROM v WHERE a > 0").await? == text("2000"));
+    let doubled =
+        format!("SELECT {}a{} FROM t", "CASE ".repeat(60), " WHEN 1 THEN 2 WHEN 2 THEN 1 END".repeat(60));
+    conn.query_drop("SET rutile_mem_quota_query = 64000000").await?;
+    for (sql, code) in [
+        (format!("SELECT (SELECT a FROM v) + {sum} FROM t"), TOO_DEEP),
+        (chain(" INTERSECT ", "SELECT a FROM t", 2400), TOO_DEEP),
+        (doubled, OUT_OF_MEMORY),
+        ("SELECT EXTRACTVALUE('<a/>', REPEAT('/a', 1000000))".to_owned(), 1105),
+        ("SELECT JSON_EXTRACT('1', CONCAT('$', REPEAT('[0]', 1000000)))".to_owned(), 3143),
+    ] {
+        let actual = error_code(&mut conn, &sql).await?;
+        ensure!(actual == code, "error {actual}: {}", &sql[..40]);
+    }
+    db.stop()
+}
+
 /// Creates a table with 2^17 rows of 100 bytes.
 async fn fill(conn: &mut Conn) -> Result<()> {
     conn.query_drop("CREATE DATABASE b").await?;
@@ -256,6 +282,23 @@ async fn any_running_statement_can_be_cancelled() -> Result<()> {
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+    }
+    db.stop()
+}
+
+/// One call of each of these functions takes hours.
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_function_call_can_be_cancelled() -> Result<()> {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
+    let mut db = Playground::start()?;
+    db.connect("").await?.query_drop("CREATE DATABASE b").await?;
+    for sql in [
+        "SELECT REPEAT('a', 2000000) LIKE CONCAT('%', REPEAT('a', 1000000), 'b')",
+        "SELECT LOCATE(CONCAT(REPEAT('a', 100000), 'b'), REPEAT('a', 2000000))",
+        "SELECT JSON_OVERLAPS(CONCAT('[', REPEAT('1,', 200000), '1]'), CONCAT('[', REPEAT('2,', 200000), '2]'))",
+        "SELECT JSON_EXTRACT(CONCAT(REPEAT('[', 90), REPEAT(']', 90)), CONCAT('$', REPEAT('**[0]', 20)))",
+    ] {
+        ensure!(run_and_kill(&db, sql, "KILL QUERY").await? == INTERRUPTED, "{sql}");
     }
     db.stop()
 }

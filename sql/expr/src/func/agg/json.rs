@@ -116,7 +116,7 @@ impl Accumulator for JsonAggAccumulator {
     }
 
     fn evaluate(&mut self) -> DfResult<ScalarValue> {
-        Ok(ScalarValue::Binary(self.document().map(|document| document.to_bytes())))
+        Ok(ScalarValue::Binary(self.document().map(|document| document.to_bytes_checked()).transpose()?))
     }
 
     fn state(&mut self) -> DfResult<Vec<ScalarValue>> {

@@ -1,5 +1,6 @@
 //! AES_ENCRYPT and AES_DECRYPT: `(text, key [, iv [, kdf [, salt [, info or iterations]]]])`.
 
+use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFunction, Volatility};
 use crate::func::registry::{Arg, FunctionEntry, TypeContext};
@@ -86,6 +87,7 @@ fn derive_key(scope: &CallContext<'_>, args: &[Datum], length: usize) -> Result<
                 let message = "For KDF method pbkdf2_hmac iterations value less than 1000 or more than 65535 is not allowed due to security reasons. Please provide iterations >= 1000 and iterations < 65535";
                 return Err(Error::function(3236, message));
             };
+            checkpoint(iterations as usize);
             Ok(cipher::pbkdf2(&key, &salt, iterations, length))
         }
         _ => {

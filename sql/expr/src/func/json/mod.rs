@@ -165,15 +165,15 @@ pub(super) fn arg_to_json(scope: &CallContext<'_>, args: &[Datum], index: usize)
     Json::from_datum(&args[index], scope.arg_type(index))
 }
 
-pub(super) fn to_datum(value: &Json) -> Datum {
-    Datum::Bytes(value.to_bytes())
+pub(super) fn to_datum(value: &Json) -> Result<Datum> {
+    value.to_bytes_checked().map(Datum::Bytes)
 }
 
 fn valid(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(match &args[0] {
         Datum::String(text) => match json::parse(text) {
             Err(json::JsonParseError::TooDeep) => {
-                return Err(json_error(3157, "The JSON document exceeds the maximum depth."));
+                return Err(crate::types::json::too_deep_error());
             }
             parsed => parsed.is_ok(),
         },
@@ -198,17 +198,17 @@ fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     }
     let document = document(scope, args, 0)?;
     let paths = args[1..].iter().map(path).collect::<Result<Vec<JsonPath>>>()?;
-    Ok(extract_paths(&document, &paths))
+    extract_paths(&document, &paths)
 }
 
 /// Returns the values matched by `paths` as an array, or the value itself for a single path without
 /// wildcards.
-fn extract_paths(document: &[u8], paths: &[JsonPath]) -> Datum {
+fn extract_paths(document: &[u8], paths: &[JsonPath]) -> Result<Datum> {
     let view = JsonView::new(document);
     let matches: Vec<JsonView<'_>> = paths.iter().flat_map(|path| path.find(view)).collect();
     match &matches[..] {
-        [] => Datum::Null,
-        [single] if paths.len() == 1 && !paths[0].has_wildcard() => Datum::Bytes(single.bytes().to_vec()),
+        [] => Ok(Datum::Null),
+        [single] if paths.len() == 1 && !paths[0].has_wildcard() => Ok(Datum::Bytes(single.bytes().to_vec())),
         values => to_datum(&Json::Array(values.iter().map(|value| value.to_tree()).collect())),
     }
 }
@@ -224,9 +224,12 @@ fn extract_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> O
     let paths = args[1..].iter().map(constant).collect::<Option<Vec<JsonPath>>>()?;
     let mut builder = ColumnBuilder::new(scope.return_type(), rows);
     for row in 0..rows {
-        let part =
-            if documents.is_null(row) { Datum::Null } else { extract_paths(documents.value(row), &paths) };
-        if let Err(error) = builder.push(&part) {
+        let part = if documents.is_null(row) {
+            Ok(Datum::Null)
+        } else {
+            extract_paths(documents.value(row), &paths)
+        };
+        if let Err(error) = part.and_then(|part| builder.push(&part)) {
             return Some(Err(error));
         }
     }
@@ -272,7 +275,7 @@ fn type_name(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn array(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(to_datum(&Json::Array((0..args.len()).map(|at| arg_to_json(scope, args, at)).collect())))
+    to_datum(&Json::Array((0..args.len()).map(|at| arg_to_json(scope, args, at)).collect()))
 }
 
 fn object(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -284,7 +287,7 @@ fn object(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         members
             .push((member_name(&args[index], scope.arg_type(index))?, arg_to_json(scope, args, index + 1)));
     }
-    Ok(to_datum(&Json::object(members)))
+    to_datum(&Json::object(members))
 }
 
 /// Converts a value to an object member name.
@@ -419,7 +422,7 @@ fn keys(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     }
     let Some(view) = current.filter(|view| view.is_object()) else { return Ok(Datum::Null) };
     let names = (0..view.count()).map(|index| Json::String(view.member_at(index).0.to_owned()));
-    Ok(to_datum(&Json::Array(names.collect())))
+    to_datum(&Json::Array(names.collect()))
 }
 
 /// Resolves JSON_LENGTH. With a path, it is the length of the JSON_EXTRACT() result.
@@ -469,8 +472,8 @@ fn search(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     });
     Ok(match matched_paths.len() {
         0 => Datum::Null,
-        1 => to_datum(&matched_paths[0]),
-        _ => to_datum(&Json::Array(matched_paths)),
+        1 => to_datum(&matched_paths[0])?,
+        _ => to_datum(&Json::Array(matched_paths))?,
     })
 }
 
@@ -482,6 +485,7 @@ fn walk<'a>(
     roots: &[JsonView<'a>],
     visit: &mut dyn FnMut(&[Leg], JsonView<'a>),
 ) {
+    checkpoint(roots.len() + 1);
     let is_under_root = is_under_root || roots.iter().any(|root| root.as_ptr() == value.as_ptr());
     if value.is_array() {
         for (index, element) in value.children().enumerate() {
@@ -522,5 +526,5 @@ fn sort_key(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn to_json(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(to_datum(&arg_to_json(scope, args, 0)))
+    to_datum(&arg_to_json(scope, args, 0))
 }

@@ -4,6 +4,7 @@
 use super::{
     arg_to_json, document_tree, json_error, ret_json, single_value_path, to_datum, validate_then_null,
 };
+use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFn, ScalarFunction};
 use crate::func::registry::{Arg, FunctionEntry, VARIADIC};
@@ -86,7 +87,7 @@ fn apply_pairs(
     for index in (1..args.len()).step_by(2) {
         change(&mut document, &single_value_path(&args[index])?.0, arg_to_json(scope, args, index + 1))?;
     }
-    Ok(to_datum(&document))
+    to_datum(&document)
 }
 
 fn set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -167,7 +168,7 @@ fn remove(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
             _ => {}
         }
     }
-    Ok(to_datum(&document))
+    to_datum(&document)
 }
 
 fn merge_documents(scope: &CallContext<'_>, args: &[Datum], merge: fn(Json, Json) -> Json) -> Result<Datum> {
@@ -178,7 +179,7 @@ fn merge_documents(scope: &CallContext<'_>, args: &[Datum], merge: fn(Json, Json
     for index in 1..args.len() {
         document = merge(document, document_tree(scope, args, index)?);
     }
-    Ok(to_datum(&document))
+    to_datum(&document)
 }
 
 fn merge_preserve(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -194,6 +195,7 @@ fn preserve(a: Json, b: Json) -> Json {
     match (a, b) {
         (Json::Object(mut members), Json::Object(other_members)) => {
             for (name, value) in other_members {
+                checkpoint(members.len());
                 match members.iter_mut().find(|(key, _)| *key == name) {
                     Some((_, old)) => *old = preserve(std::mem::replace(old, Json::Null), value),
                     None => set_member(&mut members, &name, value),
@@ -221,6 +223,7 @@ fn patch(target: Json, patch_document: Json) -> Json {
         _ => Vec::new(),
     };
     for (name, value) in changes {
+        checkpoint(members.len());
         let old = members.iter().position(|(key, _)| *key == name).map(|position| members.remove(position).1);
         if value != Json::Null {
             set_member(&mut members, &name, patch(old.unwrap_or(Json::Null), value));

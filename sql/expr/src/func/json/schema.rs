@@ -54,7 +54,7 @@ fn schema(scope: &CallContext<'_>, args: &[Datum]) -> Result<Arc<JsonSchema>> {
             JsonSchemaError::RemoteReference => {
                 Error::NotSupported { what: "references in JSON Schema".to_owned() }
             }
-            JsonSchemaError::TooDeep => json_error(3157, "The JSON document exceeds the maximum depth."),
+            JsonSchemaError::TooDeep => crate::types::json::too_deep_error(),
         })?);
         *last = Some((args[0].clone(), schema.clone()));
         Ok(schema)
@@ -85,5 +85,5 @@ fn report(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         ];
         members.extend(texts.map(|(name, text)| (name.to_owned(), Json::String(text))));
     }
-    Ok(to_datum(&Json::object(members)))
+    to_datum(&Json::object(members))
 }

@@ -12,6 +12,7 @@ use pcre2::bytes::{CaptureLocations, Regex, RegexBuilder};
 use self::syntax::{RegexError, RegexOptions, translate};
 use super::registry::{Arg, FunctionEntry, ret};
 use super::string::{int, text};
+use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFunction};
 use crate::types::Datum;
@@ -45,6 +46,8 @@ pub(super) const ENTRIES: &[FunctionEntry] = &[
 const CACHE_ENTRIES_MAX: usize = 64;
 /// Limits of a single match: number of steps, and heap size in KiB.
 const LIMITS: &str = "(*LIMIT_MATCH=5000000)(*LIMIT_HEAP=16384)";
+/// The work that a match counts as. A match cannot be interrupted, and its actual work is unknown.
+const MATCH_STEPS: usize = 1000;
 const JIT_STACK_BYTES_MAX: usize = 1 << 20;
 /// PCRE2 error codes for an exceeded memory limit.
 const MEMORY_LIMIT_ERRORS: [i32; 3] = [-46, -48, -63];
@@ -85,6 +88,7 @@ fn compile(scope: &CallContext<'_>, pattern: &str, match_type: &str) -> Result<A
     if pattern.is_empty() {
         return Err(RegexError::IllegalArgument.into());
     }
+    checkpoint(MATCH_STEPS);
     let mut insensitive = !scope.collation().is_case_sensitive();
     let mut options = RegexOptions::default();
     for flag in match_type.chars() {
@@ -166,6 +170,7 @@ impl<'t> RegexMatch<'t> {
 fn matches<'t>(regex: &Regex, subject: &'t str, from: usize) -> impl Iterator<Item = Result<RegexMatch<'t>>> {
     let mut next = Some(from);
     std::iter::from_fn(move || {
+        checkpoint(MATCH_STEPS);
         let mut groups = regex.capture_locations();
         match regex.captures_read_at(&mut groups, subject.as_bytes(), next?) {
             Err(error) => {

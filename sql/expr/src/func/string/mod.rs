@@ -6,6 +6,7 @@ pub mod like;
 pub(crate) mod weight_string;
 
 use super::registry::{Arg, FunctionEntry, VARIADIC, ret};
+use crate::checkpoint::checkpoint;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
@@ -459,10 +460,17 @@ fn position(collation: Collation, needle: &Datum, haystack: &Datum, from: usize)
         };
         return chars as i64 + 1;
     }
-    let needle_bytes = bytes(needle);
-    let hit = (from..=total.saturating_sub(width))
-        .find(|at| collation.equal(char_slice(haystack, *at, width), needle_bytes));
-    hit.map_or(0, |at| at as i64 + 1)
+    let (needle, subject) = (bytes(needle), bytes(haystack));
+    let is_text = matches!(haystack, Datum::String(_));
+    // The offsets at which characters start: all but UTF-8 continuation bytes.
+    let offsets = || {
+        (0..=subject.len()).filter(|at| !is_text || subject.get(*at).is_none_or(|byte| byte & 0xC0 != 0x80))
+    };
+    let hit = offsets().zip(offsets().skip(width)).skip(from).position(|(start, end)| {
+        checkpoint(width);
+        collation.equal(&subject[start..end], needle)
+    });
+    hit.map_or(0, |at| (from + at) as i64 + 1)
 }
 
 fn instr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -500,7 +508,10 @@ fn find_in_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if list.is_empty() {
         return Ok(Datum::Int(0));
     }
-    let index = list.split(|b| *b == b',').position(|item| scope.collation().equal(item, needle));
+    let index = list.split(|b| *b == b',').position(|item| {
+        checkpoint(needle.len() + 1);
+        scope.collation().equal(item, needle)
+    });
     Ok(Datum::Int(index.map_or(0, |i| i as i64 + 1)))
 }
 

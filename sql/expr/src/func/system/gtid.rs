@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::info::interruptible_sleep;
+use crate::checkpoint::checkpoint;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFunction, SideEffect};
 use crate::func::registry::{Arg, FunctionEntry, ret};
@@ -203,6 +204,7 @@ fn parse(text: &str) -> Result<GtidSet> {
 fn difference(mut set: GtidSet, other: &GtidSet) -> GtidSet {
     for (key, intervals) in &mut set {
         for (first, last) in other.get(key).into_iter().flatten().copied() {
+            checkpoint(intervals.len());
             let cut = |(start, end): (i64, i64)| {
                 [(start, end.min(first - 1)), (start.max(last + 1), end)].into_iter().filter(|(a, b)| a <= b)
             };

@@ -128,6 +128,16 @@ impl Json {
         }
     }
 
+    /// Encodes a value that a function has built from other documents.
+    ///
+    /// # Errors
+    ///
+    /// Returns error 3157 if it is nested more deeply than a parsed document may be.
+    pub fn to_bytes_checked(&self) -> Result<Vec<u8>> {
+        // The depth counts the innermost scalar, and the limit does not.
+        if self.depth() > parse::DEPTH_MAX + 1 { Err(too_deep_error()) } else { Ok(self.to_bytes()) }
+    }
+
     /// Encodes the value in the binary storage format.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -137,6 +147,11 @@ impl Json {
     }
 }
 
+/// Returns error 3157, for a document that is nested too deeply.
+pub(crate) fn too_deep_error() -> Error {
+    Error::Json { code: 3157, message: "The JSON document exceeds the maximum depth.".to_owned() }
+}
+
 /// Converts a JSON parse error to a MySQL error.
 #[must_use]
 pub fn invalid_json_error(error: JsonParseError, argument: usize, function: &'static str) -> Error {
@@ -144,9 +159,7 @@ pub fn invalid_json_error(error: JsonParseError, argument: usize, function: &'st
         JsonParseError::Syntax(message, position) => {
             Error::InvalidJson { argument, function, message: message.to_owned(), position }
         }
-        JsonParseError::TooDeep => {
-            Error::Json { code: 3157, message: "The JSON document exceeds the maximum depth.".to_owned() }
-        }
+        JsonParseError::TooDeep => too_deep_error(),
     }
 }
 

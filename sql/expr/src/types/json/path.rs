@@ -1,8 +1,11 @@
 //! JSON path expressions, such as `$.a[0].*`, `$[1 to last]` and `$**.b`.
 
+use std::collections::HashSet;
+
 use super::JsonView;
 use super::parse;
 use super::{Json, print::quoted};
+use crate::checkpoint::checkpoint;
 
 /// One step of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +42,9 @@ impl Index {
 /// A JSON path from the root of a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JsonPath(pub Vec<Leg>);
+
+/// Maximum number of legs in a path. Each is one level of recursion.
+const LEGS_MAX: usize = 1000;
 
 struct PathParser<'a> {
     text: &'a str,
@@ -154,6 +160,9 @@ impl JsonPath {
             if parser.rest().is_empty() {
                 return Ok(JsonPath(legs));
             }
+            if legs.len() == LEGS_MAX {
+                return Err(parser.pos);
+            }
             legs.push(parser.leg().ok_or(parser.pos)?);
         }
     }
@@ -170,8 +179,9 @@ impl JsonPath {
     pub fn find<'a>(&self, document: JsonView<'a>) -> Vec<JsonView<'a>> {
         let mut matches: Vec<JsonView<'a>> = Vec::new();
         let may_repeat = self.0.contains(&Leg::Ellipsis);
+        let mut seen = HashSet::new();
         follow(&self.0, document, &mut |value| {
-            if !may_repeat || matches.iter().all(|earlier| earlier.as_ptr() != value.as_ptr()) {
+            if !may_repeat || seen.insert(value.as_ptr()) {
                 matches.push(value);
             }
         });
@@ -180,6 +190,7 @@ impl JsonPath {
 }
 
 fn follow<'a>(legs: &[Leg], value: JsonView<'a>, visit: &mut dyn FnMut(JsonView<'a>)) {
+    checkpoint(1);
     let Some((leg, rest)) = legs.split_first() else { return visit(value) };
     // A non-array is autowrapped as a one-element array.
     let length = if value.is_array() { value.count() } else { 1 };

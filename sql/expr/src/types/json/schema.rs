@@ -4,6 +4,7 @@
 //! Keywords with values of the wrong type are ignored, as are invalid regular expressions. References must be
 //! local and acyclic, which bounds the recursion depth of validation.
 
+use crate::checkpoint::checkpoint;
 use std::collections::{HashMap, HashSet};
 
 use pcre2::bytes::Regex;
@@ -147,24 +148,29 @@ impl JsonSchema {
     pub fn new(document: Json) -> Result<JsonSchema, JsonSchemaError> {
         let mut schema = JsonSchema { document, patterns: HashMap::new() };
         let mut patterns = HashMap::new();
-        schema.depth(&schema.document, &mut HashMap::new(), &mut patterns)?;
+        schema.depth(&schema.document, 0, &mut HashMap::new(), &mut patterns)?;
         schema.patterns = patterns;
         Ok(schema)
     }
 
-    /// Returns the depth of a subschema and compiles its patterns. `ref_depths` caches the depth of each
-    /// reference target, with `None` for targets being visited.
+    /// Returns the depth of a subschema that is `level` levels deep, and compiles its patterns. `ref_depths`
+    /// caches the depth of each reference target, with `None` for targets being visited.
     fn depth<'s>(
         &'s self,
         part: &'s Json,
+        level: usize,
         ref_depths: &mut HashMap<Vec<String>, Option<usize>>,
         patterns: &mut HashMap<String, Regex>,
     ) -> Result<usize, JsonSchemaError> {
+        if level > DEPTH_MAX {
+            return Err(JsonSchemaError::TooDeep);
+        }
+        checkpoint(1);
         let mut max_depth = 0;
         match part {
             Json::Array(elements) => {
                 for element in elements {
-                    max_depth = max_depth.max(self.depth(element, ref_depths, patterns)?);
+                    max_depth = max_depth.max(self.depth(element, level + 1, ref_depths, patterns)?);
                 }
             }
             Json::Object(members) => {
@@ -180,10 +186,11 @@ impl JsonSchema {
                     }
                 }
                 for (_, value) in members {
-                    max_depth = max_depth.max(self.depth(value, ref_depths, patterns)?);
+                    max_depth = max_depth.max(self.depth(value, level + 1, ref_depths, patterns)?);
                 }
                 if let Some(pointer) = reference(members) {
-                    max_depth = max_depth.max(self.reference_depth(pointer, ref_depths, patterns)?);
+                    max_depth =
+                        max_depth.max(self.reference_depth(pointer, level + 1, ref_depths, patterns)?);
                 }
             }
             _ => {}
@@ -194,6 +201,7 @@ impl JsonSchema {
     fn reference_depth(
         &self,
         pointer: &str,
+        level: usize,
         ref_depths: &mut HashMap<Vec<String>, Option<usize>>,
         patterns: &mut HashMap<String, Regex>,
     ) -> Result<usize, JsonSchemaError> {
@@ -208,7 +216,7 @@ impl JsonSchema {
             None => {}
         }
         ref_depths.insert(steps.clone(), None);
-        let levels = self.depth(target, ref_depths, patterns)?;
+        let levels = self.depth(target, level, ref_depths, patterns)?;
         ref_depths.insert(steps, Some(levels));
         Ok(levels)
     }
@@ -238,6 +246,7 @@ impl JsonSchema {
         document_path: Location<'_>,
     ) -> Result<(), SchemaViolation> {
         let Json::Object(schema) = part else { return Ok(()) };
+        checkpoint(schema.len() + value.length());
         if let Some(pointer) = reference(schema) {
             let steps = parse_pointer(pointer).unwrap_or_default();
             return match self.subschema(&steps) {
@@ -302,6 +311,7 @@ impl JsonSchema {
         document_path: Location<'_>,
     ) -> Option<&'static str> {
         let members = array(schema, "enum");
+        checkpoint(members.len());
         let key = (!members.is_empty()).then(|| key(value));
         if key.is_some_and(|value_key| members.iter().all(|member| self::key(member) != value_key)) {
             return Some("enum");
