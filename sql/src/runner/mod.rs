@@ -41,8 +41,8 @@ use rutile_catalog::metadata_lock::SchemaPin;
 use rutile_catalog::model::{TableAccess, TableId, TableInfo};
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
+use rutile_expr::checkpoint::THREAD_STACK_BYTES;
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
-use rutile_parser::stack::STACK_BYTES;
 use rutile_planner::binder::BindContext;
 use rutile_planner::context::{
     IsolationLevel, LocalFiles, Output, ResultRows, StatementContext, StatementTxn,
@@ -600,7 +600,8 @@ async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Resul
         output.unwrap_or(Err(Error::QueryInterrupted))
     };
     let (runtime, (sender, receiver)) = (Handle::current(), tokio::sync::oneshot::channel());
-    let thread = std::thread::Builder::new().name("blocking-statement".to_owned()).stack_size(STACK_BYTES);
+    let thread =
+        std::thread::Builder::new().name("blocking-statement".to_owned()).stack_size(THREAD_STACK_BYTES);
     thread
         .spawn(move || drop(sender.send(runtime.block_on(execution))))
         .map_err(|error| Error::internal(format!("cannot start a thread for the statement: {error}")))?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::ddl::table_locks::{self, LockRequest};
 use crate::session::Session;
 use crate::transaction::locked_tables::{LockScope, LockedTable, LockedTables};
-use rutile_catalog::model::{InfoSchema, TableAccess, TableInfo, TableKind};
+use rutile_catalog::model::{InfoSchema, TableAccess, TableKind};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AlterAction, FlushTarget, Ident, ObjectName, Statement, TableLockType};
 use rutile_planner::context::StatementContext;

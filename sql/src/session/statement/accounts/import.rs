@@ -5,7 +5,6 @@
 //! makes MySQL reload its grant tables.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use ahash::AHashMap;
 use rutile_expr::array::datum_at;
@@ -60,7 +59,7 @@ impl GrantTableRow {
 impl Session {
     /// Imports the accounts in the session's shadow copies of the grant tables, if it has any.
     pub(in crate::session) async fn import_accounts(&mut self) -> Result<()> {
-        if self.schema().temporary("mysql", "user").is_none() {
+        if self.frame.schema(&self.txn).temporary("mysql", "user").is_none() {
             return Ok(());
         }
         let access = self.frame.state.access();
@@ -138,18 +137,18 @@ impl Session {
 
     /// Returns all rows of the session's shadow copy of a `mysql` table, or no rows if there is no copy.
     async fn shadow_rows(&mut self, table: &str) -> Result<Vec<GrantTableRow>> {
-        if self.schema().temporary("mysql", table).is_none() {
+        if self.frame.schema(&self.txn).temporary("mysql", table).is_none() {
             return Ok(Vec::new());
         }
         let text = format!("SELECT * FROM mysql.{table}");
-        let statement = Arc::new(parse_one(text.as_bytes(), ParseOptions::default())?.statement);
+        let statement = parse_one(text.as_bytes(), ParseOptions::default())?.statement;
         let outcome =
-            Box::pin(self.run(statement, StatementRequest::default(), CancellationToken::new())).await?;
+            Box::pin(self.run(&statement, &StatementRequest::default(), CancellationToken::new())).await?;
         let QueryResult::Rows(result) = outcome else {
             return Err(Error::internal("SELECT returned no result set"));
         };
         let (batches, _reservation) = result.rows.collect(&result.context.memory).await?;
-        self.end_execution(&result.context).await?;
+        self.runner().finish(&result.context).await?;
         let columns = &result.schema.columns;
         let row = |batch: &arrow::record_batch::RecordBatch, number: usize| {
             let cell = |(column, array): (&rutile_planner::plan::OutputColumn, &arrow::array::ArrayRef)| {
