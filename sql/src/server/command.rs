@@ -1,6 +1,5 @@
 //! Dispatch of the MySQL protocol commands (`COM_*`).
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -135,23 +134,10 @@ impl Conn {
         write_error(&mut self.io, error, charset);
     }
 
-    /// Converts statement text to UTF-8. Text that is invalid in the client's character set is left
-    /// unchanged.
-    fn client_text(&self, mut text: Bytes) -> Bytes {
-        // Some clients, such as mysqlslap, send the terminator of a C string, which MySQL ignores.
-        if let Some(last) = text.iter().rposition(|byte| !byte.is_ascii_whitespace() && *byte != b';')
-            && text[last] == 0
-        {
-            text.truncate(last);
-        }
-        let charset = self.session.settings().client_charset;
-        if charset.is_utf8() || text.is_ascii() {
-            return text;
-        }
-        match charset.decode(&text) {
-            Some(Cow::Owned(decoded)) => decoded.into(),
-            _ => text,
-        }
+    /// Converts statement text to UTF-8.
+    fn client_text(&self, text: Bytes) -> Bytes {
+        let settings = self.session.settings();
+        super::text::to_utf8(text, settings.client_charset, !settings.parse.no_backslash_escapes)
     }
 
     /// Handles COM_QUERY: one statement, or several with `CLIENT_MULTI_STATEMENTS`.

@@ -18,6 +18,7 @@ mod response;
 mod resultset;
 mod run;
 pub mod status;
+mod text;
 mod tls;
 
 use std::collections::HashMap;
