@@ -43,7 +43,7 @@ use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
 use rutile_expr::checkpoint::THREAD_STACK_BYTES;
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
-use rutile_planner::binder::BindContext;
+use rutile_planner::binder::{BindContext, is_aggregate};
 use rutile_planner::context::{
     IsolationLevel, LocalFiles, Output, ResultRows, StatementContext, StatementTxn,
 };
@@ -143,13 +143,17 @@ impl Runner<'_> {
     ///
     /// # Errors
     ///
-    /// Fails as `DO` with the same expressions would.
+    /// Fails as `DO` with the same expressions would, and for aggregate functions.
     pub async fn evaluate(
         &mut self,
         exprs: Vec<Expr>,
         request: &StatementRequest,
         cancel: CancellationToken,
     ) -> Result<Vec<(Datum, FieldType)>> {
+        let is_aggregate = |expr: &Expr| matches!(expr, Expr::Function(call) if is_aggregate(&call.name));
+        if exprs.iter().any(|expr| expr.any(&mut |part| is_aggregate(part))) {
+            return Err(Error::InvalidGroupFunction);
+        }
         let result = self.query(Source::Statement(&Statement::Do(exprs)), request, cancel).await?;
         let (schema, eval) = (Arc::clone(&result.schema), Arc::clone(&result.context.eval));
         let row = self.finish_with_rows(result).await?.pop();

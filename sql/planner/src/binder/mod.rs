@@ -45,6 +45,7 @@ use rutile_parser::ast;
 use scope::{Clause, ScopeChain};
 
 use self::query::aggregate;
+pub use self::query::aggregate::is_aggregate;
 use self::query::select;
 use self::query::subquery;
 pub use default::{bind_defaults, bind_over_columns, bind_rules};

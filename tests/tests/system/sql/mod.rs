@@ -6,6 +6,7 @@ mod bulk_load;
 mod coprocessor;
 mod limits;
 mod monitoring;
+mod pipeline;
 mod plan_cache;
 mod privileges;
 mod sessions;

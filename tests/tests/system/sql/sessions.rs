@@ -11,7 +11,11 @@ use rutile_tests::process::{Playground, SqlServer, connect};
 const SLEEPERS: usize = 20;
 
 /// Waits until `count` connections are in `state`, and returns their ids.
-async fn wait_for_state(conn: &mut mysql_async::Conn, state: &str, count: usize) -> Result<Vec<u64>> {
+pub(super) async fn wait_for_state(
+    conn: &mut mysql_async::Conn,
+    state: &str,
+    count: usize,
+) -> Result<Vec<u64>> {
     let start = Instant::now();
     loop {
         let query = "SELECT id FROM information_schema.processlist WHERE state = ?";
@@ -63,7 +67,7 @@ async fn sleep_runs_concurrently_and_is_interrupted_by_kill() -> Result<()> {
 }
 
 /// Returns a statement's error number, or 0 if it succeeds.
-async fn error_code(conn: &mut Conn, statement: &str) -> Result<u16> {
+pub(super) async fn error_code(conn: &mut Conn, statement: &str) -> Result<u16> {
     match conn.query_drop(statement).await {
         Ok(()) => Ok(0),
         Err(mysql_async::Error::Server(error)) => Ok(error.code),

@@ -40,7 +40,7 @@ pub(crate) struct TableKeys {
 }
 
 /// Returns whether `name` is an aggregate function.
-pub(crate) fn is_aggregate(name: &str) -> bool {
+pub fn is_aggregate(name: &str) -> bool {
     const NAMES: [&str; 19] = [
         "avg",
         "bit_and",
