@@ -66,7 +66,9 @@ struct NoServer;
 impl Environment for NoServer {
     fn variable(&self, _: Option<VariableScope>, name: &str) -> Result<(Datum, FieldType)> {
         match name {
-            "character_set_database" => Ok((Datum::from("utf8mb4"), FieldType::varchar(7, Collation::DEFAULT))),
+            "character_set_database" => {
+                Ok((Datum::from("utf8mb4"), FieldType::varchar(7, Collation::DEFAULT)))
+            }
             "autocommit" => Ok((Datum::Int(1), FieldType::bigint())),
             "default_storage_engine" | "default_tmp_storage_engine" => {
                 Ok((Datum::String("InnoDB".to_owned()), FieldType::varchar(6, Collation::DEFAULT)))

@@ -346,3 +346,34 @@ async fn jobs_on_one_table_are_queued() -> Result<()> {
     wait_until(&mut conn, indexes, 2).await?;
     db.stop()
 }
+
+/// A paused job that would finish at once stays paused when its server is restarted.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paused_job_stays_paused_after_restart() -> Result<()> {
+    let mut db = Playground::start_with(&["--log-level", "info"])?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s; USE s; CREATE TABLE p (id INT PRIMARY KEY)").await?;
+    conn.query_drop("CREATE TABLE c (id INT PRIMARY KEY, p INT, KEY (p))").await?;
+    conn.query_drop("INSERT INTO p VALUES (1); INSERT INTO c VALUES (1, 1)").await?;
+    let mut holder = db.connect("s").await?;
+    holder.query_drop("BEGIN; INSERT INTO c VALUES (2, 1)").await?;
+    let mut changer = db.connect("s").await?;
+    let change = "ALTER TABLE c ADD FOREIGN KEY (p) REFERENCES p (id)";
+    let change = tokio::spawn(async move { changer.query_drop(change).await });
+    let id = wait_for_running_job(&mut conn).await?.id;
+    conn.query_drop(format!("ADMIN PAUSE DDL JOBS {id}")).await?;
+    let paused = format!("JOB_ID = {id} AND STATE = 'paused'");
+    until_async("the job is paused", async || Ok(!jobs(&mut conn, &paused).await?.is_empty())).await?;
+    holder.query_drop("COMMIT").await?;
+    db.stop()?;
+    ensure!(change.await?.is_err(), "the job finished");
+    db.spawn()?;
+    let mut conn = db.connect("s").await?;
+    until_async("the job has a new owner", async || Ok(db.log().contains("resuming DDL job"))).await?;
+    let state = jobs(&mut conn, &format!("JOB_ID = {id}")).await?;
+    ensure!(state.iter().all(|job| job.state == "paused"), "{state:?}");
+    conn.query_drop(format!("ADMIN RESUME DDL JOBS {id}")).await?;
+    let done = format!("JOB_ID = {id} AND STATE = 'synced'");
+    until_async("the job is done", async || Ok(!jobs(&mut conn, &done).await?.is_empty())).await?;
+    db.stop()
+}

@@ -12,3 +12,4 @@ mod privileges;
 mod sessions;
 mod statistics;
 mod timestamps;
+mod writes;

@@ -1,0 +1,123 @@
+//! AUTO_INCREMENT with several sessions and servers, the insert id of the OK packet, and the memory that writes
+//! use.
+
+use anyhow::{Result, ensure};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Error};
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::process::{Playground, SqlServer, connect};
+
+const OUT_OF_MEMORY: u16 = 8175;
+
+/// Runs a statement and returns the insert id of its OK packet.
+async fn insert_id(conn: &mut Conn, sql: &str) -> Result<u64> {
+    conn.query_drop(sql).await?;
+    Ok(conn.last_insert_id().unwrap_or(0))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ids_of_one_insert_are_consecutive_on_all_servers() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE w; CREATE TABLE w.t (id INT PRIMARY KEY AUTO_INCREMENT, n INT)").await?;
+    let mut writers = Vec::new();
+    for port in [db.ports.sql, second.port, db.ports.sql, second.port] {
+        let mut conn = connect(port, "w").await?;
+        writers.push(tokio::spawn(async move {
+            for rows in [3u64, 14, 1500, 7, 40, 1100, 3] {
+                let values: Vec<String> = (0..rows).map(|n| format!("({n})")).collect();
+                let insert = format!("INSERT INTO t (n) VALUES {}", values.join(","));
+                let first = insert_id(&mut conn, &insert).await?;
+                let found: Option<u64> =
+                    conn.query_first(format!("SELECT COUNT(*) FROM t WHERE id = {first} + n")).await?;
+                ensure!(found == Some(rows), "{found:?} of {rows} rows follow id {first}");
+            }
+            Ok::<_, anyhow::Error>(())
+        }));
+    }
+    for writer in writers {
+        writer.await??;
+    }
+    drop(second);
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lowering_auto_increment_discards_the_ranges_of_all_servers() -> Result<()> {
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE w; USE w; CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT)").await?;
+    conn.query_drop("INSERT INTO t VALUES (1), (2), (5000)").await?;
+    let mut other = connect(second.port, "w").await?;
+    ensure!(insert_id(&mut other, "INSERT INTO t VALUES (NULL)").await? > 5000);
+    conn.query_drop("DELETE FROM t WHERE id > 2; ALTER TABLE t AUTO_INCREMENT = 1").await?;
+    let id = insert_id(&mut other, "INSERT INTO t VALUES (NULL)").await?;
+    ensure!(id == 3, "the other server generated {id}");
+    let id = insert_id(&mut conn, "INSERT INTO t VALUES (NULL)").await?;
+    ensure!((4..100).contains(&id), "the altering server generated {id}");
+    drop(second);
+    db.stop()
+}
+
+/// The expected ids are those of MySQL 9.7.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ok_packet_has_the_insert_id_of_mysql() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE w; USE w").await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, k INT UNIQUE, n INT)").await?;
+    for (sql, expected) in [
+        ("INSERT INTO t VALUES (5, 1, LAST_INSERT_ID(77))", 77),
+        ("INSERT INTO t VALUES (NULL, 2, LAST_INSERT_ID(78))", 6),
+        ("INSERT INTO t VALUES (-7, 3, 0)", -7i64 as u64),
+        ("INSERT IGNORE INTO t VALUES (5, 2, 0)", 0),
+        ("INSERT IGNORE INTO t VALUES (20, 20, 0), (5, 2, 0)", 5),
+        ("INSERT IGNORE INTO t VALUES (NULL, 2, 0), (NULL, 21, 0)", 21),
+        ("INSERT INTO t VALUES (200, 2, 0) ON DUPLICATE KEY UPDATE n = n + 1", 6),
+        ("INSERT INTO t VALUES (200, 2, 0) ON DUPLICATE KEY UPDATE n = n", 0),
+        ("INSERT INTO t VALUES (200, 2, 0) ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id)", 6),
+        ("INSERT INTO t SELECT 41, 41, 0 UNION ALL SELECT 42, 42, 0", 42),
+        ("INSERT INTO t SELECT 41, 41, 0 ON DUPLICATE KEY UPDATE n = 9", 0),
+        ("REPLACE INTO t VALUES (5, 1, 2)", 5),
+        ("UPDATE t SET n = LAST_INSERT_ID(n + 10) WHERE id = 5", 12),
+        ("UPDATE t SET n = LAST_INSERT_ID(9) WHERE id = 1000", 0),
+        ("UPDATE t SET n = 1 WHERE id = 5", 0),
+        ("DELETE FROM t WHERE id = LAST_INSERT_ID(41)", 0),
+    ] {
+        let id = insert_id(&mut conn, sql).await?;
+        ensure!(id == expected, "{sql}: {id}");
+    }
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rows_held_by_writes_count_against_the_memory_quota() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE w; USE w; CREATE TABLE n (i INT PRIMARY KEY)").await?;
+    let numbers: Vec<String> = (0..8192).map(|i| format!("({i})")).collect();
+    conn.query_drop(format!("INSERT INTO n VALUES {}", numbers.join(","))).await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, pad LONGTEXT)").await?;
+    conn.query_drop("INSERT INTO t SELECT i, REPEAT('x', 3000) FROM n").await?;
+    conn.query_drop("SET rutile_mem_quota_query = 12000000").await?;
+    // Without locks, only the duplicates of one chunk are held.
+    let duplicates = "INSERT IGNORE INTO t SELECT i, '' FROM n";
+    conn.query_drop(duplicates).await?;
+    for sql in [
+        // Each lock holds its row.
+        duplicates,
+        // The undo log holds each version of the row.
+        "INSERT INTO t SELECT 1, '' FROM n ON DUPLICATE KEY UPDATE pad = CONCAT(REPEAT('y', 3000), i)",
+        "UPDATE t SET pad = REPEAT('z', 1000000) WHERE id < 30",
+    ] {
+        conn.query_drop("BEGIN").await?;
+        let result = conn.query_drop(sql).await;
+        ensure!(matches!(&result, Err(Error::Server(e)) if e.code == OUT_OF_MEMORY), "{sql}: {result:?}");
+        conn.query_drop("INSERT INTO t VALUES (-1, 'the transaction is still usable'); ROLLBACK").await?;
+    }
+    db.stop()
+}
