@@ -23,7 +23,7 @@ use crate::operator::{ExecContext, RowStream};
 use rutile_catalog::table::{Handle, Row, row};
 use rutile_error::Result;
 use rutile_planner::plan::logical::{LockClause, LockWaitPolicy};
-use rutile_planner::plan::{DmlTarget, PhysicalPlan};
+use rutile_planner::plan::{DmlTarget, PhysicalNode, PhysicalPlan};
 
 /// Maximum number of rows in a chunk.
 pub const CHUNK_ROWS: usize = 1024;
@@ -42,6 +42,8 @@ pub struct RowChunks {
     /// Memory reserved for `rows`, approximately.
     reservation: Reservation,
     ended: bool,
+    /// Number of rows to collect before returning a chunk.
+    rows_min: usize,
 }
 
 impl RowChunks {
@@ -56,6 +58,7 @@ impl RowChunks {
             rows: VecDeque::new(),
             reservation: ctx.statement.memory.reserve(),
             ended: false,
+            rows_min: if filters_by_variables(plan) { 1 } else { CHUNK_ROWS },
         })
     }
 
@@ -65,7 +68,7 @@ impl RowChunks {
     ///
     /// Fails if the plan fails, the statement is cancelled or the memory quota is exceeded.
     pub async fn next(&mut self) -> Result<Vec<Row>> {
-        while self.rows.len() < CHUNK_ROWS && self.reservation.bytes() < CHUNK_BYTES && !self.ended {
+        while self.rows.len() < self.rows_min && self.reservation.bytes() < CHUNK_BYTES && !self.ended {
             self.ctx.statement.check_cancelled()?;
             match self.batches.next().await {
                 Some(batch) => {
@@ -94,6 +97,20 @@ impl RowChunks {
             columns.map(|(array, ty)| DatumReader::new(array.as_ref(), ty)).collect();
         let row = |index| readers.iter().map(|reader| reader.get(index)).collect();
         self.rows.extend((0..batch.num_rows()).map(row));
+    }
+}
+
+/// Returns whether a plan's conditions may read user variables that the statement assigns for the rows that it
+/// has returned so far. Such a plan must not be read ahead.
+fn filters_by_variables(plan: &PhysicalPlan) -> bool {
+    match &plan.node {
+        PhysicalNode::Filter { predicates, .. } => {
+            predicates.iter().any(|predicate| predicate.any_call(&|call| call.func.name == "getvar_now"))
+        }
+        PhysicalNode::Project { input, .. } | PhysicalNode::Limit { input, .. } => {
+            filters_by_variables(input)
+        }
+        _ => false,
     }
 }
 

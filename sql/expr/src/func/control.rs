@@ -117,6 +117,26 @@ pub fn guarded(guard: Expr, value: Expr) -> Expr {
     ENTRIES[0].call(vec![guard, value], field_type, collation)
 }
 
+/// Builds a CASE that returns the result at the one-based `position`, or `otherwise` if that is 0.
+///
+/// # Errors
+///
+/// Fails if the results have an illegal mix of collations.
+pub fn case_by_position(
+    ctx: &EvalContext,
+    position: Expr,
+    results: Vec<Expr>,
+    otherwise: Option<Expr>,
+) -> Result<Expr> {
+    let mut args = vec![registry::resolve(ctx, "+", vec![position, Expr::int(1)])?];
+    args.push(otherwise.unwrap_or_else(Expr::null));
+    args.extend(results);
+    let field_type = unify(ctx, &mut args, |index| index > 0, "case")?.with_not_null(false);
+    let entry = registry::lookup("elt").ok_or_else(|| Error::Internal("ELT is not registered".into()))?;
+    let collation = field_type.collation;
+    Ok(entry.call(args, field_type, collation))
+}
+
 /// Returns the selected rows of the input batch.
 pub(super) fn filter_input(input: &EvalInput<'_>, selected: &BooleanArray) -> Result<RecordBatch> {
     match input {

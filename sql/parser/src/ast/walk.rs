@@ -85,6 +85,9 @@ impl Statement {
         match self {
             Statement::Query(query) => queries.push(query),
             Statement::Do(values) => exprs.extend(values),
+            Statement::LoadData(load) => {
+                exprs.extend(load.assignments.iter().map(|assignment| &assignment.value))
+            }
             Statement::Insert(insert) => {
                 match &insert.source {
                     InsertSource::Values(rows) => {

@@ -4,8 +4,9 @@ mod operand;
 mod parameter;
 
 use rutile_expr::expr::resumable::is_conditional;
+use rutile_expr::func::control;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
-use rutile_expr::{Expr, SqlMode, registry};
+use rutile_expr::{Call, Expr, SqlMode, Volatility, registry};
 
 use super::{Binder, ExprScope};
 use rutile_error::{Error, Result};
@@ -358,6 +359,13 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let operand = operand.map(|operand| self.bind_expr(operand, names)).transpose()?;
+        // An operand that differs between evaluations must not be copied into each condition.
+        let differs =
+            |call: &Call| call.func.volatility == Volatility::Volatile && call.func.name != "getvar_now";
+        let (operand, single_use) = match operand {
+            Some(operand) if whens.len() > 1 && operand.any_call(&differs) => (None, Some(operand)),
+            operand => (operand, None),
+        };
         let mut conditions = Vec::with_capacity(whens.len());
         for (when, _) in whens {
             let mut condition = match conditions.is_empty() {
@@ -376,7 +384,11 @@ impl Binder<'_> {
         let results: Vec<&ast::Expr> = whens.iter().map(|(_, then)| then).chain(else_).collect();
         let mut results = self.bind_operands(&results, Some(0), names)?;
         let else_ = else_.and_then(|_| results.pop());
-        self.case(conditions.into_iter().zip(results).collect(), else_)
+        let Some(operand) = single_use else {
+            return self.case(conditions.into_iter().zip(results).collect(), else_);
+        };
+        let position = self.call("field", std::iter::once(operand).chain(conditions).collect())?;
+        Ok(control::case_by_position(&self.ctx.statement.eval, position, results, else_)?)
     }
 
     /// Coerces an operand of `CASE value WHEN other`. A JSON value is compared as a number if `other` is
