@@ -130,13 +130,21 @@ fn validate(kind: OptionKind, value: &str, scheme: &str) -> Option<String> {
                 && url.as_str().parse::<axum::http::Uri>().is_ok();
             return is_valid.then(|| url.as_str().trim_end_matches('/').to_owned());
         }
-        OptionKind::HostLabel => value.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'),
-        // A service account key is a JSON document.
-        OptionKind::Key if scheme == "gs" => true,
+        OptionKind::HostLabel => is_subdomain(value) && !value.contains('.'),
+        // A service account key is a JSON document. It must not name an endpoint, which would not be validated.
+        OptionKind::Key if scheme == "gs" => {
+            serde_json::from_str::<serde_json::Value>(value).ok()?.get("gcs_base_url").is_none()
+        }
         // These values are sent in HTTP headers.
         _ => value.bytes().all(|byte| byte.is_ascii_graphic()),
     };
     is_valid.then(|| value.to_owned())
+}
+
+/// Returns whether `name` followed by a provider's domain is a valid host name within that domain.
+fn is_subdomain(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+        && url::Host::parse(&format!("{name}.example.com")).is_ok()
 }
 
 macro_rules! build {
@@ -167,7 +175,7 @@ macro_rules! build {
 /// Fails if the bucket name or an option is invalid or not allowed.
 pub fn open(url: &Url) -> Result<Option<Arc<dyn ObjectStore>>> {
     let name = url.host_str().unwrap_or_default();
-    if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)) {
+    if !is_subdomain(name) {
         return Err(backup_error(format!("'{name}' is not a bucket name")));
     }
     let bucket = format!("{}://{name}", url.scheme());
@@ -260,6 +268,8 @@ mod tests {
             ("gs://b?base_url=http://h", "never uses the server's credentials"),
             ("az://c?account_name=a&endpoint=http://h", "never uses the server's credentials"),
             ("s3://b?region=example.com/", "invalid value"),
+            ("s3://b?region=xn--a", "invalid value"),
+            (r#"gs://b?service-account-key={"gcs_base_url":"http://h"}"#, "invalid value"),
             ("az://c?account_name=example.com%23", "invalid value"),
             ("s3://example.com%2F?virtual-hosted-style-request=true", "not a bucket name"),
         ] {

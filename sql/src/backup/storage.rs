@@ -26,6 +26,8 @@ use rutile_executor::bulk::Priority;
 const METADATA_FILE: &str = "rutile-backup.json";
 const INVALID_LOCATION: &str =
     "the location must be file:///directory, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
+/// Maximum length of a location URL. `object_store` panics if a request URL exceeds 64 KiB.
+const URL_BYTES_MAX: usize = 16 << 10;
 const FORMAT: u32 = 1;
 const PASSWORD_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("nonzero");
 /// Time limit for retrying requests once the storage has responded successfully.
@@ -66,6 +68,9 @@ impl BackupStorage {
     /// Fails if the URL is invalid.
     pub fn parse_location(url: &str) -> Result<(Url, String)> {
         let url = Url::parse(url).map_err(|_| backup_error(INVALID_LOCATION))?;
+        if url.as_str().len() > URL_BYTES_MAX {
+            return Err(backup_error(format!("the location is longer than {URL_BYTES_MAX} bytes")));
+        }
         let location = format!(
             "{}://{}{}",
             url.scheme(),

@@ -101,7 +101,7 @@ async fn tikv_client_sees_and_changes_only_its_own_keys() -> Result<()> {
     client.cleanup_locks(.., &now, Default::default()).await?;
 
     let admin = TransactionClient::new_with_config(pd.clone(), config(&cluster, "admin")).await?;
-    let mut snapshot = admin.snapshot(now, TransactionOptions::new_optimistic());
+    let mut snapshot = admin.snapshot(admin.current_timestamp().await?, TransactionOptions::new_optimistic());
     ensure!(snapshot.get("m/v".to_owned()).await?.is_some());
 
     let raw = RawClient::new_with_config(pd, config(&cluster, "client")).await?;
