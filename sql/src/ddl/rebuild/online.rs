@@ -337,6 +337,8 @@ impl OnlineRebuild {
         Ok(count)
     }
 
+    /// Deletes the copies of these rows. `retry_snapshot` is the timestamp of an interrupted round, which may
+    /// have written their new versions too.
     async fn remove(
         &mut self,
         keys: &[Bytes],
@@ -345,13 +347,18 @@ impl OnlineRebuild {
     ) -> Result<()> {
         let old_rows = self.encode_rows(keys, &self.snapshot).await?;
         self.rows -= old_rows.rows as i64;
+        let mut obsolete: Vec<Bytes> = old_rows.pairs.into_iter().map(|pair| pair.key).collect();
+        if let Some(round) = retry_snapshot {
+            let new_rows = self.encode_rows(keys, round).await?;
+            let new_keys: Vec<Bytes> = new_rows.pairs.into_iter().map(|pair| pair.key).collect();
+            // The round wrote only after its timestamp. A key that the copy had by then belongs to the old
+            // version of some row, and must remain to be found as a duplicate if that row is unchanged.
+            let occupied = round.batch_get(new_keys.clone()).await?;
+            obsolete.extend(new_keys.into_iter().filter(|key| !occupied.contains_key(key)));
+        }
         let txn = ctx.client.begin(optimistic()).await?;
         self.ownership.fence(&txn).await?;
-        let mut written = old_rows.pairs;
-        if let Some(also) = retry_snapshot {
-            written.extend(self.encode_rows(keys, also).await?.pairs);
-        }
-        written.into_iter().try_for_each(|written| txn.delete(written.key))?;
+        obsolete.into_iter().try_for_each(|key| txn.delete(key))?;
         txn.commit().await?;
         Ok(())
     }

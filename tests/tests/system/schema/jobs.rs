@@ -377,3 +377,41 @@ async fn paused_job_stays_paused_after_restart() -> Result<()> {
     until_async("the job is done", async || Ok(!jobs(&mut conn, &done).await?.is_empty())).await?;
     db.stop()
 }
+
+/// A rebuild is paused during a catch-up round that ends with a duplicate of the new primary key. The repeated
+/// round must report the duplicate instead of deleting the row that has the key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resumed_rebuild_reports_duplicate_key() -> Result<()> {
+    const ROWS: u64 = 20_000;
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s; USE s; CREATE TABLE t (id INT PRIMARY KEY, v INT NOT NULL)").await?;
+    let rows: Vec<String> = (1..=ROWS).map(|id| format!("({id}, {id})")).collect();
+    conn.query_drop(format!("INSERT INTO t VALUES {}", rows.join(","))).await?;
+    // Hold the job back until its copy is rate-limited, and change the rows while it copies them.
+    conn.query_drop("BEGIN; SELECT * FROM t LIMIT 1").await?;
+    let mut changer = db.connect("s").await?;
+    let change = "ALTER TABLE t DROP PRIMARY KEY, ADD PRIMARY KEY (v)";
+    let change = tokio::spawn(async move { changer.query_drop(change).await });
+    let id = wait_for_running_job(&mut conn).await?.id;
+    conn.query_drop(format!("ADMIN ALTER DDL JOBS {id} MAX_ROWS_PER_SECOND = 10; COMMIT")).await?;
+    let copying = format!("JOB_ID = {id} AND ROW_COUNT > 0");
+    until_async("the copy starts", async || Ok(!jobs(&mut conn, &copying).await?.is_empty())).await?;
+    conn.query_drop(format!("UPDATE t SET v = IF(id = {ROWS}, 1, -v) WHERE id > 1")).await?;
+    conn.query_drop(format!("ADMIN ALTER DDL JOBS {id} MAX_ROWS_PER_SECOND = 0")).await?;
+    let copied = format!("JOB_ID = {id} AND (ROW_COUNT >= {ROWS} OR STATE <> 'running')");
+    until_async("the copy ends", async || Ok(!jobs(&mut conn, &copied).await?.is_empty())).await?;
+    // On a very fast machine, the job may have found the duplicate before it is paused.
+    if conn.query_drop(format!("ADMIN PAUSE DDL JOBS {id}")).await.is_ok() {
+        let stopped = format!("JOB_ID = {id} AND STATE <> 'running'");
+        until_async("the job stops", async || Ok(!jobs(&mut conn, &stopped).await?.is_empty())).await?;
+        if jobs(&mut conn, &stopped).await?.iter().any(|job| job.state == "paused") {
+            conn.query_drop(format!("ADMIN RESUME DDL JOBS {id}")).await?;
+        }
+    }
+    let result = change.await?;
+    ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 1062), "{result:?}");
+    wait_until(&mut conn, "SELECT COUNT(*) FROM t", ROWS as i64).await?;
+    db.stop()
+}
