@@ -580,7 +580,8 @@ impl<'a> Inserter<'a> {
 }
 
 /// Replaces one row. Each deleted row and the inserted row count as affected; replacing an identical row
-/// counts once.
+/// counts once if MySQL would update it in place: the conflict is in the last unique key, and no foreign key
+/// references the table.
 pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Result<()> {
     while let Some(conflict) = inserter.writer.conflict(&new.row, &new.handle)? {
         let generated = inserter
@@ -599,7 +600,10 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
         let old = inserter.writer.get_row(&conflict.handle, &new.row).await?;
         let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
         inserter.writer.delete(&old, &conflict.handle)?;
-        if old != new.row {
+        let last_unique = inserter.table().indexes.iter().rfind(|index| index.unique);
+        let is_in_place =
+            last_unique.is_some_and(|index| index.id == conflict.index.id) && !inserter.writer.has_children();
+        if !is_in_place || old != new.row {
             inserter.counts.deleted += 1;
             inserter.add_affected(1);
         }
