@@ -15,6 +15,7 @@ use super::response::write_error;
 use crate::instance::account_usage::ConnectionGuard;
 use crate::instance::{VERSION, now_micros};
 use crate::session::Login;
+use crate::variables::{lookup, value_in};
 use rutile_catalog::privilege::password::verify;
 use rutile_catalog::privilege::{Account, AccountName, AuthPlugin, Tls};
 use rutile_error::{Error, Result};
@@ -100,9 +101,8 @@ async fn log_in_untimed(
     charset: &mut Charset,
 ) -> Result<LoggedIn, LoginError> {
     let nonce = random_nonce();
-    let algorithms =
-        shared.instance.globals().get("protocol_compression_algorithms").map(|value| value.show());
-    let algorithms = algorithms.as_deref().unwrap_or("uncompressed");
+    let algorithms = value_in(&shared.instance.globals(), lookup("protocol_compression_algorithms")?);
+    let algorithms = algorithms.as_str();
     let mut offered = SERVER_CAPABILITIES | Algorithm::capabilities(algorithms);
     offered.set(CapabilityFlags::CLIENT_SSL, shared.tls.is_some());
     io.write(&greeting(VERSION, id, &nonce, DEFAULT_PLUGIN, offered));

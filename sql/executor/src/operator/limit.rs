@@ -43,6 +43,7 @@ fn rows(value: &Datum) -> Result<usize> {
     let number = match value {
         Datum::Null => Some(0),
         Datum::String(text) => text.parse().ok(),
+        Datum::Bytes(bytes) => String::from_utf8_lossy(bytes).parse().ok(),
         other => other.as_u64(),
     };
     let number = number.ok_or_else(|| Error::WrongArguments { to: "LIMIT".to_owned() })?;

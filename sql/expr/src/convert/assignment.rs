@@ -287,7 +287,8 @@ fn assign_double(
     } else {
         convert::to_f64(ctx, value, from)?
     };
-    if to.unsigned && number < 0.0 {
+    // A client can bind NaN to a parameter.
+    if number.is_nan() || to.unsigned && number < 0.0 {
         ctx.bad_value(target.out_of_range())?;
         number = 0.0;
     }

@@ -214,6 +214,7 @@ fn parameters_are_described_by_their_context() -> Result<()> {
             vec![unsigned, bigint, varchar, unsigned],
         ),
         ("DELETE FROM d.t WHERE ? < u AND day IN (?, ?)", vec![unsigned, date, date]),
+        ("UPDATE d.t SET u = COALESCE(?, u)", vec![unsigned]),
     ] {
         let prepared = raw.command(&[b"\x16", sql.as_bytes()].concat())?;
         ensure!(prepared[0] == 0, "{sql} returned {prepared:?}");

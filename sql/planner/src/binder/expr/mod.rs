@@ -471,6 +471,7 @@ impl Binder<'_> {
             _ => {}
         }
         self.properties.add(registry::side_effect(&name));
+        self.param_deriver.call(&name, &args);
         match registry::resolve(&self.ctx.statement.eval, &name, args) {
             Err(rutile_expr::Error::FunctionDoesNotExist { .. }) => {
                 let db = self.ctx.statement.database.as_deref().unwrap_or_default();
