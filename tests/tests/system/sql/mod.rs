@@ -9,6 +9,7 @@ mod monitoring;
 mod pipeline;
 mod plan_cache;
 mod privileges;
+mod result_metadata;
 mod sessions;
 mod statistics;
 mod timestamps;
