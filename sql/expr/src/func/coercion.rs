@@ -329,12 +329,13 @@ fn common_string(ctx: &EvalContext, non_null: &[&Expr], operation: &str) -> Resu
 fn common_number(non_null: &[&Expr]) -> FieldType {
     let types: Vec<&FieldType> = non_null.iter().map(|e| e.field_type()).collect();
     if types.iter().any(|t| t.family() == Family::Double) {
-        // As in MySQL, FLOAT absorbs every integer type except INT.
+        // As in MySQL, FLOAT absorbs the integer types below INT, and BIGINT unless that comes first.
         let fits_float = |t: &&FieldType| {
             t.tp == MysqlType::Float || (t.is_integer() && !matches!(t.tp, MysqlType::Long | MysqlType::Bit))
         };
         let decimals = types.iter().map(|t| t.decimal_digits()).max().unwrap_or(NOT_FIXED_DECIMALS);
-        let tp = if types.iter().all(fits_float) { MysqlType::Float } else { MysqlType::Double };
+        let is_float = types.iter().all(fits_float) && types[0].tp != MysqlType::LongLong;
+        let tp = if is_float { MysqlType::Float } else { MysqlType::Double };
         return FieldType::new(tp).with_decimals(decimals);
     }
     let mixed_sign = types.iter().any(|t| t.unsigned) && types.iter().any(|t| !t.unsigned);

@@ -393,11 +393,10 @@ pub fn to_number(expr: Expr) -> Expr {
             cast(expr, to)
         }
         Family::Time | Family::Duration | Family::Null => cast(expr, FieldType::bigint()),
-        Family::Enum => cast(expr, FieldType::bigint_unsigned()),
         Family::String if from.is_binary_string() && from.unsigned => {
             cast(expr, FieldType::bigint_unsigned())
         }
-        Family::String | Family::Json => to_double(expr),
+        Family::String | Family::Enum | Family::Json => to_double(expr),
     }
 }
 

@@ -103,6 +103,7 @@ fn is_never_null(call: &Call, args: &[FieldType], strict: bool) -> bool {
             args.len() % 2 == 1 && candidate_results(call, args).is_some_and(|r| all_not_null(&r))
         }
         "now" | "curdate" | "curtime" | "sysdate" | "utc_date" | "utc_time" | "utc_timestamp" => true,
+        "coercibility" => true,
         "setvar" => all_not_null(args),
         "greatest" | "least" => {
             all_not_null(args) && (!declared.is_temporal() || args.iter().all(FieldType::is_temporal))
@@ -125,6 +126,15 @@ fn call_type(call: &Call, args: &[FieldType]) -> FieldType {
     let ty = with_default_width(FieldType { zerofill: false, ..call.field_type.clone() });
     match (call.func.name, args) {
         ("nullif", [.., value]) if value.family() == ty.family() => value.clone(),
+        // A user variable holds any BIGINT, whatever its current value is.
+        ("getvar" | "getvar_now" | "setvar", _) if ty.is_integer() && ty.tp != MysqlType::Bit => {
+            let assigned = args.last().filter(|value| call.func.name == "setvar" && value.is_integer());
+            FieldType {
+                tp: MysqlType::LongLong,
+                flen: assigned.map_or(BIGINT_CHARS, |value| value.flen),
+                ..ty
+            }
+        }
         ("year", _) => FieldType::new(MysqlType::Year),
         ("pi", _) => ty.with_flen(8),
         ("neg" | "abs", _) if ty.family() == Family::Double => with_fixed_width(ty),
@@ -212,7 +222,6 @@ fn preserves_not_null(name: &str) -> bool {
         "bit_length",
         "ceil",
         "char_length",
-        "coercibility",
         "connection_id",
         "crc32",
         "degrees",

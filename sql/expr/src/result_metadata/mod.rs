@@ -176,7 +176,7 @@ pub struct MetadataScope {
     /// Computed columns by id. Any other column belongs to a table.
     columns: HashMap<usize, Metadata>,
     /// Results of subqueries by slot.
-    params: HashMap<usize, Metadata>,
+    subqueries: HashMap<usize, Metadata>,
 }
 
 impl MetadataScope {
@@ -186,14 +186,13 @@ impl MetadataScope {
         MetadataScope { strict, ..MetadataScope::default() }
     }
 
-    /// Records the metadata of a column or of a parameter slot. Other expressions are described by their parts.
+    /// Records the metadata of a column or of a subquery result. Other expressions are described by their parts.
     pub fn record(&mut self, reference: &Expr, metadata: Metadata) {
-        match reference {
-            Expr::Column { index, .. } => self.columns.insert(*index, metadata),
-            Expr::Param { index, .. } => self.params.insert(*index, metadata),
-            Expr::Call(call) => call.subquery_slot().and_then(|slot| self.params.insert(slot, metadata)),
-            Expr::Literal { .. } => None,
-        };
+        if let Expr::Column { index, .. } = reference {
+            self.columns.insert(*index, metadata);
+        } else if let Some(slot) = slot_of(reference) {
+            self.subqueries.insert(slot, metadata);
+        }
     }
 
     /// Returns whether metadata has been recorded for a column.
@@ -207,16 +206,12 @@ impl MetadataScope {
     pub fn describe(&self, expr: &Expr) -> Metadata {
         let mut ty = expr.field_type().clone();
         let recorded = match expr {
-            Expr::Call(call) => match call.subquery_slot() {
-                Some(slot) => self.params.get(&slot),
-                None => return self.describe_call(call),
-            },
+            Expr::Call(call) if call.subquery_slot().is_none() => return self.describe_call(call),
             Expr::Column { index, .. } => match self.columns.get(index) {
                 None => return Metadata::new(ty, Origin::Table),
                 recorded => recorded,
             },
-            Expr::Param { index, .. } => self.params.get(index),
-            Expr::Literal { .. } => None,
+            _ => slot_of(expr).and_then(|slot| self.subqueries.get(&slot)),
         };
         if let Some(recorded) = recorded {
             // Outer joins and ROLLUP make a column nullable after it has been described.
@@ -254,7 +249,19 @@ impl MetadataScope {
         while is_implicit_cast(expr) || crate::timestamp::instant_of(expr).is_some() {
             expr = &expr.args()[0];
         }
-        self.describe(expr).into_operand().ty
+        let mut ty = self.describe(expr).into_operand().ty;
+        // A folded conversion has a nullable type whatever its value.
+        ty.not_null |= matches!(expr, Expr::Literal { value, .. } if !value.is_null());
+        ty
+    }
+}
+
+/// Returns the slot of a parameter or of a subquery that runs on demand.
+fn slot_of(expr: &Expr) -> Option<usize> {
+    match expr {
+        Expr::Param { index, .. } => Some(*index),
+        Expr::Call(call) => call.subquery_slot(),
+        Expr::Column { .. } | Expr::Literal { .. } => None,
     }
 }
 
@@ -295,7 +302,8 @@ fn precision(ty: &FieldType) -> u32 {
 
 /// Returns the maximum number of digits of an operand before the decimal point.
 fn integer_digits(ty: &FieldType) -> u32 {
-    precision(ty).saturating_sub(u32::from(ty.decimal_scale()))
+    let scale = if ty.is_string() { 0 } else { ty.decimal_scale() };
+    precision(ty).saturating_sub(u32::from(scale))
 }
 
 /// Sets the precision of an integer or DECIMAL type.

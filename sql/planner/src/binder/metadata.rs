@@ -33,6 +33,10 @@ impl Binder<'_> {
             return column;
         }
         let mut metadata = self.metadata.describe(expr);
+        // The item is not a column reference but, for example, ANY_VALUE() of one.
+        if is_table_column && column.table.is_empty() {
+            metadata = metadata.into_operand();
+        }
         metadata.buffered = buffered && !expr.is_constant();
         column.ty.not_null = metadata.ty.not_null;
         self.described(column, metadata)
@@ -42,6 +46,14 @@ impl Binder<'_> {
     pub(super) fn describe_aggregate(&mut self, output: &OutputColumn, name: &str, args: &[Expr]) {
         let metadata = self.metadata.describe_aggregate(&self.ctx.statement.eval, name, args, &output.ty);
         self.metadata.record(&column_expr(output), metadata);
+    }
+
+    /// Describes a column as an expression from here on. MySQL does so for the keys of a ROLLUP and the results
+    /// of window functions.
+    pub(super) fn describe_as_expression(&mut self, column: &OutputColumn) {
+        let reference = column_expr(column);
+        let metadata = self.metadata.describe(&reference).into_operand();
+        self.metadata.record(&reference, metadata);
     }
 
     /// Describes the columns of a derived table, view or common table expression as those of a temporary table,

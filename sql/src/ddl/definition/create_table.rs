@@ -58,6 +58,7 @@ pub fn build_with(
     let declared = columns.len();
     let mut moved = 0;
     for column in selected {
+        column::check_name(&column.name)?;
         check_new_name(&columns[declared - moved..], &column.name)?;
         let same = |other: &BuiltColumn| other.info.name.to_lowercase() == column.name.to_lowercase();
         let placed = match columns[..declared - moved].iter().position(same) {

@@ -31,7 +31,10 @@ impl Binder<'_> {
     ) -> Result<(LogicalPlan, Vec<Expr>, Vec<SortKey>)> {
         let flag_type = Expr::int(0).field_type().clone();
         let mut columns: Vec<OutputColumn> = aggregate.schema.columns.clone();
-        columns.iter_mut().take(levels).for_each(|column| column.ty.not_null = false);
+        for column in &mut columns[..levels] {
+            column.ty.not_null = false;
+            self.describe_as_expression(column);
+        }
         let flags: Vec<OutputColumn> = (0..levels).map(|_| self.output("", flag_type.clone())).collect();
         let mut inputs = Vec::with_capacity(levels + 1);
         for prefix_len in (0..=levels).rev() {

@@ -429,8 +429,8 @@ impl Binder<'_> {
         let mut exprs = Vec::with_capacity(items.len());
         let mut outputs = Vec::with_capacity(items.len());
         let input_schema = plan.schema().clone();
-        for item in items {
-            let mut output = match (&item.column, &item.expr) {
+        for mut item in items {
+            let output = match (&item.column, &item.expr) {
                 // A selected column of an outer query gets a new id in this query.
                 (Some(column), Expr::Column { index, field_type, .. }) => {
                     let id = if input_schema.contains(*index) { *index } else { self.new_id() };
@@ -441,9 +441,13 @@ impl Binder<'_> {
                 }
                 (_, expr) => OutputColumn::computed(self.new_id(), item.title, expr.field_type().clone()),
             };
+            let mut output = self.described_item(output, &item.expr, item.buffered);
             // To an enclosing query, a condition over a table's rows is a plain integer and not a JSON boolean.
-            output.ty.boolean &= input_schema.is_empty();
-            outputs.push(self.described_item(output, &item.expr, item.buffered));
+            if !input_schema.is_empty() {
+                output.ty.boolean = false;
+                clear_boolean(&mut item.expr);
+            }
+            outputs.push(output);
             exprs.push(item.expr);
         }
         let selected_count = outputs.len();
@@ -658,6 +662,17 @@ fn mark_buffered(items: &mut [BoundItem], all: bool, group: &[Expr], aggregates:
     for item in items {
         let is_stored = || plain_column(&item.expr).is_some() || !item.expr.columns().iter().any(is_result);
         item.buffered = all || (groups_in_table && is_stored());
+    }
+}
+
+fn clear_boolean(expr: &mut Expr) {
+    match expr {
+        Expr::Call(call) => call.field_type.boolean = false,
+        Expr::Column { field_type, .. }
+        | Expr::Literal { field_type, .. }
+        | Expr::Param { field_type, .. } => {
+            field_type.boolean = false;
+        }
     }
 }
 

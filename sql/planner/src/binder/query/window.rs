@@ -171,6 +171,7 @@ impl Binder<'_> {
         let ty = window::resolve(&self.ctx.statement.eval, call.clone())?.field_type;
         let output = self.output("", ty);
         self.describe_aggregate(&output, &call.name, &call.args);
+        self.describe_as_expression(&output);
         let expr = column_expr(&output);
         self.window_columns.insert(output.id);
         let call = BoundWindowCall { function: call, output };
