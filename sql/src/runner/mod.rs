@@ -464,9 +464,14 @@ impl Runner<'_> {
         if !ctx.txn.is_explicit()
             && let Some(txn) = ctx.txn.active_transaction()
         {
-            let gate = txn
-                .is_dirty()
-                .then(|| SchemaGate::new(&self.frame.instance().catalog, ctx.lease_expirations, None));
+            let gate = txn.is_dirty().then(|| {
+                SchemaGate::new(
+                    &self.frame.instance().catalog,
+                    ctx.lease_expirations,
+                    None,
+                    Some(ctx.cancel.clone()),
+                )
+            });
             if let Some(gate) = &gate {
                 gate.wait().await?;
             }
@@ -474,7 +479,10 @@ impl Runner<'_> {
             if let Err(error) = committed {
                 self.txn.is_undetermined |= matches!(error, rutile_client::Error::ResultUndetermined(_));
                 let client = &self.frame.client;
-                return Err(commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn)).await);
+                return Err(match commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn)).await {
+                    Error::LockWaitTimeout if ctx.cancel.is_cancelled() => Error::QueryInterrupted,
+                    error => error,
+                });
             }
         }
         if ctx.txn.is_explicit()

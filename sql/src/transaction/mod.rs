@@ -235,7 +235,9 @@ impl OpenTransaction {
     pub fn gate(&self, catalog: &Arc<Catalog>) -> Option<Arc<SchemaGate>> {
         let is_dirty = self.started_transaction().is_some_and(Transaction::is_dirty);
         let tables = self.schema.as_ref().map(TransactionSchema::tables);
-        tables.filter(|_| is_dirty).map(|tables| SchemaGate::new(catalog, self.lease_lapses, Some(tables)))
+        tables
+            .filter(|_| is_dirty)
+            .map(|tables| SchemaGate::new(catalog, self.lease_lapses, Some(tables), None))
     }
 
     /// Returns the schema for the next statement, given the latest schema.

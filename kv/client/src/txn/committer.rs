@@ -417,6 +417,9 @@ impl Committer {
                     ..WriteConflict::default()
                 }));
             }
+            if self.gate.as_ref().is_some_and(|gate| gate.is_cancelled()) {
+                return Err(key_is_locked(&first));
+            }
             lock_backoff.wait(BackoffKind::TxnLock, key_is_locked(&first)).await?;
         }
         Ok(())

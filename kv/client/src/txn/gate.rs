@@ -16,4 +16,8 @@ pub trait CommitGate: Send + Sync {
     /// Returns whether the transaction may commit at `ts`. The check may be slow, because the transaction's
     /// locks are kept alive meanwhile.
     async fn allows_commit(&self, ts: Timestamp) -> bool;
+
+    /// Returns whether the commit should stop waiting for other transactions' locks. It then fails as it does
+    /// after a lock wait timeout.
+    fn is_cancelled(&self) -> bool;
 }

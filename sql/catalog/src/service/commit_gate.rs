@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use rutile_client::{CommitGate, Timestamp};
+use tokio_util::sync::CancellationToken;
 
 use super::Catalog;
 use crate::metadata_lock::TouchedTables;
@@ -26,16 +27,24 @@ pub struct SchemaGate {
     expirations: AtomicU64,
     /// The tables used by the transaction. `None` for a statement that is simply retried from the start.
     tables: Option<TouchedTables>,
+    /// Ends the lock waits of an autocommit statement, which happen during its commit.
+    cancel: Option<CancellationToken>,
 }
 
 impl SchemaGate {
     /// Creates a validator. `expirations` is the lease expiration count from before the transaction first used the
     /// schema.
-    pub fn new(catalog: &Arc<Catalog>, expirations: u64, tables: Option<TouchedTables>) -> Arc<SchemaGate> {
+    pub fn new(
+        catalog: &Arc<Catalog>,
+        expirations: u64,
+        tables: Option<TouchedTables>,
+        cancel: Option<CancellationToken>,
+    ) -> Arc<SchemaGate> {
         Arc::new(SchemaGate {
             catalog: Arc::clone(catalog),
             expirations: AtomicU64::new(expirations),
             tables,
+            cancel,
         })
     }
 
@@ -83,5 +92,9 @@ impl CommitGate for SchemaGate {
             tracing::info!(%error, "commit rejected by schema validation");
         }
         result.is_ok()
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.cancel.as_ref().is_some_and(CancellationToken::is_cancelled)
     }
 }

@@ -291,6 +291,29 @@ fn local_load_restarts_after_a_conflict() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn kill_ends_the_lock_wait_of_an_autocommit_load() -> Result<()> {
+    let playground = Playground::start()?;
+    let mut root = RawConn::log_in(&playground)?;
+    root.run("CREATE DATABASE d")?;
+    root.run("CREATE TABLE d.t (id INT PRIMARY KEY, v INT)")?;
+    root.run("INSERT INTO d.t VALUES (0, 0)")?;
+    root.run("BEGIN")?;
+    root.run("UPDATE d.t SET v = 9")?;
+    let mut loader = RawConn::log_in(&playground)?;
+    let id = loader.value("SELECT CONNECTION_ID()")?;
+    loader.start_load("0\t1\n")?;
+    loader.write(3, b"")?;
+    loader.stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+    ensure!(loader.read().is_err(), "the load did not wait");
+    loader.stream.set_read_timeout(Some(Duration::from_secs(20)))?;
+    root.run(&format!("KILL QUERY {id}"))?;
+    ensure!(loader.read()?[1..3] == 1317u16.to_le_bytes(), "no interruption");
+    root.run("ROLLBACK")?;
+    ensure!(root.value("SELECT v FROM d.t")? == "0");
+    Ok(())
+}
+
 #[tokio::test]
 async fn compression_is_negotiated() -> Result<()> {
     let playground = Playground::start()?;
