@@ -11,8 +11,8 @@ use crate::binder::scope::{Clause, Scope, ScopeChain, names_equal};
 use crate::binder::{Binder, ExprScope, ScanPurpose};
 use crate::plan::exprs::{any_expr, append_columns, free_columns, is_volatile, varies};
 use crate::plan::logical::{
-    CteRows, IndexHint, IndexHintKind, JoinKind, LogicalApply, LogicalCte, LogicalCteRead, LogicalJoin,
-    LogicalPlan, LogicalScan, LogicalSubquery, ROW_KEY_OFFSET, ZonedColumn, row_key_type,
+    CteRows, IndexHint, IndexHintKind, JoinKind, LogicalApply, LogicalCteRead, LogicalJoin, LogicalPlan,
+    LogicalScan, LogicalSubquery, ROW_KEY_OFFSET, ZonedColumn, row_key_type,
 };
 use crate::plan::physical::PartitionPruning;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
@@ -110,7 +110,7 @@ impl Binder<'_> {
             let (kind, slot, timing) = (SubqueryKind::Exists, self.new_slot(), SubqueryTiming::Eager);
             self.subqueries.push(LogicalSubquery { kind, plan: read.clone(), slot, timing });
         }
-        self.bound_ctes.push(LogicalCte { name: alias.to_owned(), plan });
+        self.add_bound_cte(alias, plan);
         read
     }
 

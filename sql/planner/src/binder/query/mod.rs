@@ -130,8 +130,7 @@ impl Binder<'_> {
                 let plan = plan?;
                 self.describe_derived(&plan, &cte.query);
                 let schema = plan.schema().clone();
-                self.cte_heights.push(height(&plan, &self.cte_heights));
-                self.bound_ctes.push(LogicalCte { name: cte.name.clone(), plan });
+                self.add_bound_cte(&cte.name, plan);
                 cte.bound.set(Some(self.bound_ctes.len() - 1));
                 (self.bound_ctes.len() - 1, schema)
             }
@@ -140,6 +139,12 @@ impl Binder<'_> {
         let positions = (0..schema.len()).collect();
         let source = CteRows::All(number);
         Ok(LogicalCteRead { source, name: cte.name.clone(), positions, schema, outer_columns, rows: 1.0 })
+    }
+
+    /// Appends a plan to `bound_ctes`.
+    fn add_bound_cte(&mut self, name: &str, plan: LogicalPlan) {
+        self.cte_heights.push(height(&plan, &self.cte_heights));
+        self.bound_ctes.push(LogicalCte { name: name.to_owned(), plan });
     }
 
     /// Returns the columns of a CTE under new ids, for a further reference, and records its keys under those
