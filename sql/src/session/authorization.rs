@@ -88,7 +88,10 @@ impl PrivilegeChecker<'_> {
         use Privileges as P;
         let table = &alter.table;
         if self.is_temporary(table) && alter.partition_action().is_none() {
-            return Ok(());
+            return alter.actions.iter().try_for_each(|action| match action {
+                AlterAction::RenameTable(to) => self.permanent(P::CREATE.or(P::INSERT), to),
+                _ => Ok(()),
+            });
         }
         if alter.actions.is_empty() {
             return self.permanent(P::ALTER, table);
@@ -146,7 +149,8 @@ impl PrivilegeChecker<'_> {
             },
             Statement::Analyze(analyze) => self.tables(P::SELECT.or(P::INSERT), &analyze.tables),
             Statement::TableMaintenance { verb, tables } => match verb {
-                MaintenanceOp::Check | MaintenanceOp::Checksum => self.tables(P::SELECT, tables),
+                MaintenanceOp::Check => tables.iter().try_for_each(|table| self.check_show_table(table)),
+                MaintenanceOp::Checksum => self.tables(P::SELECT, tables),
                 _ => self.tables(P::SELECT.or(P::INSERT), tables),
             },
             Statement::LockTables(tables) => tables.iter().try_for_each(|(name, ..)| self.lock_table(name)),
@@ -226,7 +230,7 @@ impl PrivilegeChecker<'_> {
         self.permanent(Privileges::SELECT, name)
     }
 
-    /// Any privilege on a table allows its definition to be shown.
+    /// Any privilege on a table allows its definition to be shown, and the table to be checked.
     fn check_show_table(&self, name: &ObjectName) -> Result<()> {
         if self.is_temporary(name) {
             return Ok(());
@@ -257,12 +261,14 @@ impl PrivilegeChecker<'_> {
             ShowTarget::CreateTable(table) if self.is_temporary(table) => Ok(()),
             ShowTarget::CreateTable(table) | ShowTarget::CreateView(table) => {
                 let database = self.database_of(table)?;
-                if self.schema.permanent(database, &table.name).is_some_and(|table| table.view.is_some()) {
+                let names_view = matches!(target, ShowTarget::CreateView(_));
+                if names_view {
                     self.permanent(Privileges::SELECT, table)?;
+                }
+                if self.schema.permanent(database, &table.name).is_some_and(|table| table.view.is_some()) {
                     return self.permanent(Privileges::SHOW_VIEW, table);
                 }
-                let table_privileges = Privileges::TABLE_LEVEL;
-                match self.access.on_table(database, &table.name).has_any(table_privileges) {
+                match names_view || self.access.on_table(database, &table.name).has_any(Privileges::TABLE_LEVEL) {
                     true => Ok(()),
                     false => Err(self.access.denied_command("SHOW", &table.name)),
                 }

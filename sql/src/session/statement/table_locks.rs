@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use crate::ddl::table_locks::{self, LockRequest};
+use crate::runner::{authorize, planning};
 use crate::session::Session;
 use crate::transaction::locked_tables::{LockScope, LockedTable, LockedTables};
 use rutile_catalog::model::{InfoSchema, TableAccess, TableKind};
+use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{AlterAction, FlushTarget, Ident, ObjectName, Statement, TableLockType};
+use rutile_parser::ast::{AlterAction, FlushTarget, Ident, ObjectName, Query, SetExpr, Statement, TableLockType};
 use rutile_planner::context::StatementContext;
 
 impl Session {
@@ -22,6 +24,9 @@ impl Session {
         for (name, _, lock) in tables {
             let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
             if ctx.schema.temporary(database, &name.name).is_none() {
+                if ctx.schema.permanent(database, &name.name).is_some_and(|table| table.view.is_some()) {
+                    self.check_view_lock(name, ctx)?;
+                }
                 let (database, table) = (database.to_lowercase(), name.name.to_lowercase());
                 named.push(LockedTable { database, table, writable: *lock == TableLockType::Write });
             }
@@ -32,6 +37,18 @@ impl Session {
         table_locks::lock(holder, ctx, &self.instance.catalog, find).await?;
         self.txn.locked_tables = Some(LockedTables { holder, scope: LockScope::Named(named) });
         Ok(())
+    }
+
+    /// Locking a view locks its tables, so the account that the view runs as needs SELECT and LOCK TABLES on
+    /// them.
+    fn check_view_lock(&self, view: &ObjectName, ctx: &StatementContext) -> Result<()> {
+        let body = SetExpr::Table(view.clone());
+        let query = Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None };
+        let mut plan = planning::plan(&Statement::Query(Box::new(query)), 0, ctx)?;
+        for used in plan.uses.iter_mut().filter(|used| used.view.is_some() && used.table.id.0 > 0) {
+            used.privileges = used.privileges.or(Privileges::LOCK_TABLES);
+        }
+        authorize::check_privileges(&plan, &self.frame)
     }
 
     /// Runs FLUSH. Only PRIVILEGES, LOGS, SLOW LOGS and `TABLES [names] WITH READ LOCK` have an effect.
