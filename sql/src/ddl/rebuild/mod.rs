@@ -301,13 +301,14 @@ impl Copier {
                 false => Ok(value),
             };
         }
+        const DATA_TOO_LONG: u16 = 1406;
         match constraint::convert(
             &self.eval,
             value,
             &old.ty,
             ColumnSlot { table: &self.new.name, column, row: self.row },
         ) {
-            Err(Error::Mysql { code: 1406, .. }) => {
+            Err(Error::Mysql { code: DATA_TOO_LONG, .. }) => {
                 Err(Error::DataTruncated { column: column.name.clone(), row: self.row })
             }
             result => result,
