@@ -268,7 +268,9 @@ impl PrivilegeChecker<'_> {
                 if self.schema.permanent(database, &table.name).is_some_and(|table| table.view.is_some()) {
                     return self.permanent(Privileges::SHOW_VIEW, table);
                 }
-                match names_view || self.access.on_table(database, &table.name).has_any(Privileges::TABLE_LEVEL) {
+                match names_view
+                    || self.access.on_table(database, &table.name).has_any(Privileges::TABLE_LEVEL)
+                {
                     true => Ok(()),
                     false => Err(self.access.denied_command("SHOW", &table.name)),
                 }

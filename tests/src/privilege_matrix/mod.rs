@@ -131,19 +131,31 @@ impl<'a> Server<'a> {
             let mut session = self.open_session(object).await?;
             for (statement, prepared) in section.statements.iter().zip(&old_prepared) {
                 let sql = object.substitute(&statement.template);
-                let mut outcomes = vec![("first run", run(&mut session, statement, object).await?)];
+                let recorded = statement.outcomes.get(&object.name).and_then(|row| row.get(column));
+                let recorded = recorded.with_context(|| format!("no outcome is recorded for {sql}"))?;
+                let first = run(&mut session, statement, object).await?;
+                // Another account's plan or a revoked privilege can only turn a denial into a success.
+                let is_denied = first != OK;
+                let mut outcomes = vec![("first run", first)];
                 if statement.is_cacheable {
-                    run(&mut self.root, statement, object).await?;
+                    if is_denied {
+                        run(&mut self.root, statement, object).await?;
+                    }
                     outcomes.push(("cached", run(&mut session, statement, object).await?));
                     outcomes.push(("prepared", outcome(session.exec_drop(&sql, ()).await)?));
                 }
-                outcomes.push(("old session", run(&mut old_session, statement, object).await?));
-                if let Some(prepared) = prepared {
+                if is_denied {
+                    outcomes.push(("old session", run(&mut old_session, statement, object).await?));
+                }
+                if is_denied && let Some(prepared) = prepared {
                     outcomes.push(("prepared earlier", outcome(old_session.exec_drop(prepared, ()).await)?));
                 }
-                let recorded = statement.outcomes.get(&object.name).and_then(|row| row.get(column));
-                let recorded = recorded.with_context(|| format!("no outcome is recorded for {sql}"))?;
-                outcomes.retain(|(_, actual)| !statement.accepts(recorded, actual));
+                outcomes.retain(|(_, actual)| {
+                    // An account with every privilege is never denied.
+                    let is_deliberate =
+                        statement.accepts(recorded, actual) && (grant != FULL_GRANT || recorded != OK);
+                    actual != recorded && !is_deliberate
+                });
                 if !outcomes.is_empty() {
                     let (template, object) = (&statement.template, &object.name);
                     differences.push(format!("{template} [{object}, {grant}]: {outcomes:?}, not {recorded}"));

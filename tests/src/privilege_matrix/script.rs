@@ -61,9 +61,9 @@ pub struct Statement {
 }
 
 impl Statement {
-    /// Returns whether `actual` is a correct outcome where MySQL's is `recorded`.
+    /// Returns whether `actual` is a deliberate difference from MySQL's outcome `recorded`.
     pub fn accepts(&self, recorded: &str, actual: &str) -> bool {
-        actual == recorded || self.accepted.iter().any(|pair| pair.0 == actual && pair.1 == recorded)
+        self.accepted.iter().any(|pair| pair.0 == actual && pair.1 == recorded)
     }
 }
 

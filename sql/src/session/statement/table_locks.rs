@@ -9,7 +9,9 @@ use crate::transaction::locked_tables::{LockScope, LockedTable, LockedTables};
 use rutile_catalog::model::{InfoSchema, TableAccess, TableKind};
 use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{AlterAction, FlushTarget, Ident, ObjectName, Query, SetExpr, Statement, TableLockType};
+use rutile_parser::ast::{
+    AlterAction, FlushTarget, Ident, ObjectName, Query, SetExpr, Statement, TableLockType,
+};
 use rutile_planner::context::StatementContext;
 
 impl Session {
@@ -43,7 +45,8 @@ impl Session {
     /// them.
     fn check_view_lock(&self, view: &ObjectName, ctx: &StatementContext) -> Result<()> {
         let body = SetExpr::Table(view.clone());
-        let query = Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None };
+        let query =
+            Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None };
         let mut plan = planning::plan(&Statement::Query(Box::new(query)), 0, ctx)?;
         for used in plan.uses.iter_mut().filter(|used| used.view.is_some() && used.table.id.0 > 0) {
             used.privileges = used.privileges.or(Privileges::LOCK_TABLES);
