@@ -275,13 +275,14 @@ fn enum_or_set(column: &str, ty: &DataType, collate: Option<&str>, table: Collat
         _ => (MysqlType::Set, "SET"),
     };
     let mut elems: Vec<String> = Vec::with_capacity(ty.elems.len());
+    let mut positions = std::collections::HashMap::new();
     for elem in &ty.elems {
         // Trailing spaces of members are ignored.
         let elem = String::from_utf8_lossy(elem).trim_end_matches(' ').to_string();
-        if let Some(first) = elems.iter().find(|other| collation.equal(other.as_bytes(), elem.as_bytes())) {
+        if let Some(first) = positions.insert(collation.sort_key(elem.as_bytes()), elems.len()) {
             return Err(Error::DuplicatedValueInType {
                 column: column.into(),
-                value: first.clone(),
+                value: elems.swap_remove(first),
                 tp: name,
             });
         }

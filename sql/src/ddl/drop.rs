@@ -21,12 +21,10 @@ use super::{access_denied, database_name, find_table, job, mysql_tables, note, t
 /// lock times out.
 pub async fn drop_tables(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let mut names = Vec::with_capacity(drop.names.len());
+    let mut seen = std::collections::HashSet::new();
     for name in &drop.names {
         let database = database_name(name, ctx)?;
-        let repeated = names.iter().any(|(db, table): &(String, String)| {
-            db.eq_ignore_ascii_case(&database) && table.eq_ignore_ascii_case(&name.name)
-        });
-        if repeated {
+        if !seen.insert((database.to_ascii_lowercase(), name.name.to_ascii_lowercase())) {
             return Err(Error::NonUniqTable { table: name.name.clone() });
         }
         names.push((database, name.name.clone()));

@@ -84,15 +84,20 @@ impl Stream {
         Ok(())
     }
 
-    async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        match self {
-            Stream::Plain(stream) => stream.write_all(bytes).await,
-            Stream::Tls(stream) => {
-                stream.write_all(bytes).await?;
-                stream.flush().await
+    /// Writes `bytes` from the offset `written` on, and advances the offset. Cancel-safe.
+    async fn write_rest(&mut self, bytes: &[u8], written: &mut usize) -> io::Result<()> {
+        while *written < bytes.len() {
+            let count = match self {
+                Stream::Plain(stream) => stream.write(&bytes[*written..]).await?,
+                Stream::Tls(stream) => stream.write(&bytes[*written..]).await?,
+                Stream::Upgrading => return Err(io::ErrorKind::NotConnected.into()),
+            };
+            if count == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
             }
-            Stream::Upgrading => Err(io::ErrorKind::NotConnected.into()),
+            *written += count;
         }
+        if let Stream::Tls(stream) = self { stream.flush().await } else { Ok(()) }
     }
 }
 
@@ -103,6 +108,8 @@ struct Frames {
     input: BytesMut,
     /// The sequence number of the next frame, in either direction.
     sequence: u8,
+    /// The frame being sent, and the number of its bytes that have been written.
+    output: (Vec<u8>, usize),
 }
 
 impl Frames {
@@ -132,16 +139,19 @@ impl Frames {
         Ok(())
     }
 
-    async fn write_all(&mut self, stream: &mut Stream, data: &[u8]) -> io::Result<()> {
-        for part in data.chunks(FRAME_DATA_BYTES_MAX) {
-            let frame = self.codec.encode(part, self.sequence);
+    /// Sends `data` from the offset `framed` on, and advances the offset. Cancel-safe.
+    async fn write_rest(&mut self, stream: &mut Stream, data: &[u8], framed: &mut usize) -> io::Result<()> {
+        loop {
+            stream.write_rest(&self.output.0, &mut self.output.1).await?;
+            self.output = (Vec::new(), 0);
+            let Some(part) = data[*framed..].chunks(FRAME_DATA_BYTES_MAX).next() else { return Ok(()) };
+            self.output.0 = self.codec.encode(part, self.sequence);
             self.sequence = self.sequence.wrapping_add(1);
-            stream.write_all(&frame).await?;
+            *framed += part.len();
             if part.len() >= OUT_BYTES_MAX {
                 tokio::task::yield_now().await;
             }
         }
-        Ok(())
     }
 }
 
@@ -152,6 +162,8 @@ pub struct PacketIo {
     frames: Option<Box<Frames>>,
     input: BytesMut,
     out: Vec<u8>,
+    /// Length of the prefix of `out` that an unfinished flush has sent.
+    flushed: usize,
     sequence: u8,
     payload_bytes_max: usize,
     /// Offset in `out` of the packet being written.
@@ -168,6 +180,7 @@ impl PacketIo {
             frames: None,
             input: BytesMut::new(),
             out: Vec::new(),
+            flushed: 0,
             sequence: 0,
             payload_bytes_max,
             packet_start: 0,
@@ -187,7 +200,12 @@ impl PacketIo {
     /// Fails if the compression contexts cannot be created.
     pub fn start_compression(&mut self, algorithm: Algorithm) -> io::Result<()> {
         let codec = FrameCodec::new(algorithm)?;
-        self.frames = Some(Box::new(Frames { codec, input: std::mem::take(&mut self.input), sequence: 0 }));
+        self.frames = Some(Box::new(Frames {
+            codec,
+            input: std::mem::take(&mut self.input),
+            sequence: 0,
+            output: (Vec::new(), 0),
+        }));
         Ok(())
     }
 
@@ -328,12 +346,13 @@ impl PacketIo {
     /// sent.
     pub fn discard_response(&mut self) -> bool {
         self.out.clear();
+        self.flushed = 0;
         let Some(sequence) = self.response_sequence else { return false };
         self.sequence = sequence;
         true
     }
 
-    /// Writes the output buffer to the socket.
+    /// Writes the output buffer to the socket. Cancel-safe: after KILL QUERY, the next flush sends the rest.
     ///
     /// # Errors
     ///
@@ -343,10 +362,13 @@ impl PacketIo {
             self.response_sequence = None;
         }
         match &mut self.frames {
-            None => self.stream.write_all(&self.out).await?,
-            Some(frames) => Box::pin(frames.write_all(&mut self.stream, &self.out)).await?,
+            None => self.stream.write_rest(&self.out, &mut self.flushed).await?,
+            Some(frames) => {
+                Box::pin(frames.write_rest(&mut self.stream, &self.out, &mut self.flushed)).await?
+            }
         }
         self.out.clear();
+        self.flushed = 0;
         Ok(())
     }
 

@@ -20,7 +20,7 @@ use crate::types::{Datum, FieldType};
 const LARGE_VALUE_BYTES: usize = 4096;
 /// A call for one row with so few and short arguments ends soon, so it need not be interruptible.
 const SMALL_CALL_ARGS_MAX: usize = 16;
-const SMALL_CALL_BYTES_MAX: usize = 256;
+const SMALL_CALL_BYTES_MAX: usize = 32;
 /// Number of values that a vectorized function processes in one step.
 const VECTOR_STEP_VALUES: usize = 8;
 /// Number of rows between checks of the kill flag.

@@ -170,8 +170,9 @@ fn json(node: &ExplainNode, analyze: bool) -> Value {
         "taskType": node.task,
         "accessObject": node.object,
         "operatorInfo": node.info,
-        "subOperators": node.inputs.iter().map(|input| json(input, analyze)).collect::<Vec<_>>(),
     });
+    // `json!` would copy the subtree at every level.
+    object["subOperators"] = node.inputs.iter().map(|input| json(input, analyze)).collect();
     if analyze {
         let (rows, execution_info) = actual(node);
         object["actRows"] = rows.into();

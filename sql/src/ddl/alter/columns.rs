@@ -19,6 +19,7 @@ use super::AlteredTable;
 use super::algorithm::DdlAlgorithm;
 use crate::ddl::definition::column;
 use crate::ddl::definition::column::BuiltColumn;
+use crate::ddl::definition::create_table::COLUMNS_MAX;
 use crate::ddl::definition::foreign_key::ForeignKeyDef;
 
 /// Applies a column action to the target definition.
@@ -29,6 +30,7 @@ use crate::ddl::definition::foreign_key::ForeignKeyDef;
 pub fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContext) -> Result<()> {
     use AlterAction as A;
     match action {
+        A::AddColumn { .. } if altered.table.columns.len() >= COLUMNS_MAX => Err(Error::TooManyFields),
         A::AddColumn { column, position } => add(altered, column, position.as_ref(), ctx),
         A::DropColumn(name) => drop(altered, name),
         A::ModifyColumn { column, position } => change(altered, &column.name, column, position.as_ref(), ctx),

@@ -1,6 +1,7 @@
 //! CHECK constraints in CREATE and ALTER TABLE.
 
 use rutile_expr::EvalContext;
+use rutile_expr::checkpoint::checkpoint;
 
 use rutile_catalog::model::{CheckInfo, TableInfo};
 use rutile_error::{Error, Result};
@@ -21,6 +22,9 @@ pub fn add(
     enforced: bool,
     ctx: &EvalContext,
 ) -> Result<()> {
+    // Each constraint is compared with the earlier ones.
+    checkpoint(table.checks.len());
+    ctx.check_killed()?;
     let name = name.cloned().map_or_else(|| generated_name(table), Ok)?;
     if position(table, &name).is_some() {
         return Err(Error::CheckConstraintDupName { name });

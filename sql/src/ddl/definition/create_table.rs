@@ -19,7 +19,7 @@ use super::foreign_key::{self, ForeignKeyContext, ForeignKeyDef};
 use super::{check, comment, generated_key, index, key_expr, partition, table_options};
 use crate::ddl::types;
 
-const COLUMNS_MAX: usize = 1017;
+pub(crate) const COLUMNS_MAX: usize = 1017;
 const ROW_BYTES_MAX: usize = 65_535;
 
 /// Builds the table definition. `database` is the database's collation. The caller assigns the ID.
@@ -50,6 +50,9 @@ pub fn build_with(
     let options = table_options::read(&option_list, &create.name.name)?;
     let collation =
         types::resolve_collation(options.charset.as_deref(), options.collate.as_deref(), database)?;
+    if create.columns.len().max(selected.len()) > COLUMNS_MAX {
+        return Err(Error::TooManyFields);
+    }
     let mut columns: Vec<BuiltColumn> = Vec::with_capacity(create.columns.len() + selected.len());
     for def in &create.columns {
         check_new_name(&columns, &def.name)?;

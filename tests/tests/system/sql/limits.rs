@@ -143,6 +143,7 @@ async fn nesting_outside_the_syntax_tree_is_limited() -> Result<()> {
         (format!("SELECT (SELECT a FROM v) + {sum} FROM t"), TOO_DEEP),
         (chain(" INTERSECT ", "SELECT a FROM t", 2400), TOO_DEEP),
         (doubled, OUT_OF_MEMORY),
+        (format!("CREATE TABLE wide ({})", chain(", ", "c INT", 30_000)), 1117),
         ("SELECT EXTRACTVALUE('<a/>', REPEAT('/a', 1000000))".to_owned(), 1105),
         ("SELECT JSON_EXTRACT('1', CONCAT('$', REPEAT('[0]', 1000000)))".to_owned(), 3143),
     ] {
@@ -283,6 +284,21 @@ async fn any_running_statement_can_be_cancelled() -> Result<()> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kill_during_a_blocked_write_keeps_the_connection_usable() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut conn, mut other) = (db.connect("").await?, db.connect("").await?);
+    let id = conn.id();
+    // The rows exceed the socket buffers, and the client does not read them yet.
+    let rows = conn.query_iter(chain(" UNION ALL ", "SELECT REPEAT('a', 3000000)", 40)).await?;
+    wait_until_executing(&mut other, id).await?;
+    other.query_drop(format!("KILL QUERY {id}")).await?;
+    let result = rows.drop_result().await;
+    ensure!(matches!(&result, Err(Error::Server(error)) if error.code == INTERRUPTED), "{result:?}");
+    ensure!(query_value(&mut conn, "SELECT 1").await? == text("1"));
     db.stop()
 }
 
