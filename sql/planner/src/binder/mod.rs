@@ -128,17 +128,14 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     let target = Box::new(target);
     let uses = target.uses.clone();
     let properties = if explain.analyze { target.properties } else { PlanProperties::default() };
-    let cell_type = || {
-        FieldType::varchar(
-            rutile_expr::types::field_type::LENGTH_UNSPECIFIED,
-            rutile_expr::types::Collation::DEFAULT,
-        )
+    let titles = format.titles(explain.analyze);
+    let cell_type = match titles {
+        // MySQL declares this length, whatever the length of the plan.
+        [_] => FieldType::varchar(78, Collation::DEFAULT).with_not_null(true),
+        _ => FieldType::varchar(rutile_expr::types::field_type::LENGTH_UNSPECIFIED, Collation::DEFAULT),
     };
-    let columns = format
-        .titles(explain.analyze)
-        .iter()
-        .enumerate()
-        .map(|(id, title)| OutputColumn::computed(id, *title, cell_type()));
+    let columns =
+        titles.iter().enumerate().map(|(id, title)| OutputColumn::computed(id, *title, cell_type.clone()));
     let schema = Schema::new(columns.collect());
     let body = PlanBody::Explain(ExplainPlan { analyze: explain.analyze, format, text, target, schema });
     let params = ctx.param_types.to_vec();
