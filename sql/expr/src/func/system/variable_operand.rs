@@ -19,11 +19,22 @@ fn selects_argument(function: &str) -> bool {
     matches!(function, "case" | "if" | "ifnull" | "coalesce" | "greatest" | "least")
 }
 
+/// Returns whether the argument at `index`, of `count`, is converted to the common type of a function's
+/// operands. The conditions of CASE and IF are not.
+fn is_operand(function: &str, index: usize, count: usize) -> bool {
+    !matches!(function, "case" | "if") || index % 2 == 1 || index + 1 == count
+}
+
+fn operands<'a>(function: &'a str, args: &'a [Expr]) -> impl Iterator<Item = &'a Expr> {
+    let count = args.len();
+    args.iter().enumerate().filter(move |(index, _)| is_operand(function, *index, count)).map(|(_, arg)| arg)
+}
+
 /// Returns whether the exact number `expr` may be the value of a variable that the statement assigns.
 fn is_variable(expr: &Expr) -> bool {
     matches!(expr.field_type().family(), Family::Int | Family::Decimal)
         && expr.function_name().is_some_and(|name| {
-            name == "getvar_now" || (selects_argument(name) && expr.args().iter().any(is_variable))
+            name == "getvar_now" || (selects_argument(name) && operands(name, expr.args()).any(is_variable))
         })
 }
 
@@ -33,21 +44,30 @@ pub(crate) fn widen_operands(ctx: &EvalContext, function: &str, args: Vec<Expr>)
         function,
         "+" | "-" | "*" | "/" | "%" | "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "between" | "in"
     );
-    if !(is_operator || selects_argument(function)) || !args.iter().any(is_variable) {
+    if !(is_operator || selects_argument(function)) || !operands(function, &args).any(is_variable) {
         return Ok(args);
     }
-    let has = |family: Family| args.iter().any(|arg| arg.field_type().family() == family);
+    let has = |family: Family| operands(function, &args).any(|arg| arg.field_type().family() == family);
     let is_decimal = |arg: &&Expr| arg.field_type().family() == Family::Decimal;
     let scale = match function == "*" && args.iter().filter(is_decimal).any(is_variable) {
         true => Some(FACTOR_SCALE),
-        false => args.iter().filter(is_decimal).map(|arg| arg.field_type().decimals).max(),
+        false => operands(function, &args).filter(is_decimal).map(|arg| arg.field_type().decimals).max(),
     };
     let to = match scale {
         _ if has(Family::Double) || (is_operator && has(Family::String)) => FieldType::double(),
         Some(scale) => FieldType::decimal(DECIMAL_PRECISION_MAX, scale),
         None => return Ok(args),
     };
-    args.into_iter().map(|arg| widen(ctx, arg, &to)).collect()
+    widen_all(ctx, function, args, &to)
+}
+
+fn widen_all(ctx: &EvalContext, function: &str, args: Vec<Expr>, to: &FieldType) -> Result<Vec<Expr>> {
+    let count = args.len();
+    let convert = |(index, arg): (usize, Expr)| match is_operand(function, index, count) {
+        true => widen(ctx, arg, to),
+        false => Ok(arg),
+    };
+    args.into_iter().enumerate().map(convert).collect()
 }
 
 fn widen(ctx: &EvalContext, expr: Expr, to: &FieldType) -> Result<Expr> {
@@ -62,6 +82,6 @@ fn widen(ctx: &EvalContext, expr: Expr, to: &FieldType) -> Result<Expr> {
         call.field_type = to.clone();
         return Ok(Expr::Call(call));
     }
-    let args = call.args.into_iter().map(|arg| widen(ctx, arg, to)).collect::<Result<_>>()?;
-    registry::resolve(ctx, call.func.name, args)
+    let name = call.func.name;
+    registry::resolve(ctx, name, widen_all(ctx, name, std::mem::take(&mut call.args), to)?)
 }
