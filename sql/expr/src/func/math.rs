@@ -167,7 +167,7 @@ fn resolve_round(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Exp
         Family::Decimal => {
             let scale = match &digits {
                 None => 0,
-                Some(d) if d.is_constant() => {
+                Some(d) if is_known_when_planning(d) => {
                     int(&d.eval_scalar(ctx)?).clamp(0, i64::from(from.decimals)) as u8
                 }
                 Some(_) => from.decimals,
@@ -179,6 +179,16 @@ fn resolve_round(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Exp
     };
     let args = std::iter::once(value).chain(digits).collect();
     Ok(entry.call(args, field_type, Collation::Binary))
+}
+
+/// Returns whether `expr` is a constant that depends on no parameter or subquery.
+fn is_known_when_planning(expr: &Expr) -> bool {
+    let mut is_known = expr.is_constant() && !expr.any_call(&|call| call.subquery_slot().is_some());
+    expr.visit(&mut |part| {
+        is_known &= !matches!(part, Expr::Param { .. });
+        is_known
+    });
+    is_known
 }
 
 fn round_int(scope: &CallContext<'_>, value: i128, digits: i64, truncates: bool) -> Result<Datum> {

@@ -270,8 +270,8 @@ pub(crate) struct Binder<'a> {
     keys: Vec<aggregate::TableKeys>,
     /// The result metadata of computed columns and subqueries.
     metadata: MetadataScope,
-    /// The type that parameters take from the operands next to them.
-    parameter_context: Option<FieldType>,
+    /// Set while operands that consist only of parameters are being bound.
+    parameter_context: Option<expr::parameter::ParameterContext>,
     /// Columns that window functions compute.
     window_columns: HashSet<ColumnId>,
     param_deriver: params::ParamDeriver,

@@ -1,7 +1,7 @@
 //! Binding of expressions: resolves column names, infers function types and inserts implicit casts.
 
 mod operand;
-mod parameter;
+pub(super) mod parameter;
 
 use rutile_expr::expr::resumable::is_conditional;
 use rutile_expr::func::control;

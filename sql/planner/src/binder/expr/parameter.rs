@@ -15,6 +15,16 @@ use rutile_error::Result;
 use rutile_parser::ast;
 use rutile_parser::ast::{BinaryOp, UnaryOp};
 
+/// The type that parameters take from the operands next to them.
+#[derive(Clone)]
+pub(in crate::binder) struct ParameterContext {
+    /// BIGINT, BIGINT UNSIGNED or the widest DECIMAL.
+    ty: FieldType,
+    /// Whether a decimal keeps the scale it is written with, as MySQL displays it in the results of IF and CASE.
+    /// Otherwise it has the maximum scale.
+    keeps_scale: bool,
+}
+
 impl Binder<'_> {
     pub(super) fn bind_param(&mut self, index: usize) -> Expr {
         let eval = &self.ctx.statement.eval;
@@ -22,7 +32,9 @@ impl Binder<'_> {
         let (field_type, context) = match (bound_type, self.parameter_context.clone()) {
             (Some(bound), Some(context)) if bound.is_string() => (bound, context),
             // While the statement is being prepared, there is no value yet.
-            (Some(field_type), _) | (None, Some(field_type)) => return Expr::Param { index, field_type },
+            (Some(field_type), _) | (None, Some(ParameterContext { ty: field_type, .. })) => {
+                return Expr::Param { index, field_type };
+            }
             (None, None) => {
                 let field_type = FieldType::varchar(LENGTH_UNSPECIFIED, eval.connection_collation);
                 return Expr::Param { index, field_type };
@@ -34,7 +46,7 @@ impl Binder<'_> {
         match text.and_then(|text| exact_number(text.trim(), &context)) {
             Some(number) => number,
             // The conversion reports the malformed number.
-            None => registry::cast(Expr::Param { index, field_type }, context),
+            None => registry::cast(Expr::Param { index, field_type }, context.ty),
         }
     }
 
@@ -63,7 +75,7 @@ impl Binder<'_> {
         }
         let context = match untyped.len() == operands.len() {
             true => self.parameter_context.clone(),
-            false => exact_context(bound.iter().map(Expr::field_type)),
+            false => exact_context(bound.iter().map(Expr::field_type), first_branch == Some(0)),
         };
         for position in untyped {
             bound[position] = self.bind_in_context(operands[position], context.clone(), names)?;
@@ -80,14 +92,14 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         // A bare parameter is converted exactly by the assignment itself.
         let takes_type = !matches!(value, ast::Expr::Param(_)) && is_untyped(value);
-        let context = if takes_type { exact_context([column]) } else { None };
+        let context = if takes_type { exact_context([column], false) } else { None };
         self.bind_in_context(value, context, names)
     }
 
     fn bind_in_context(
         &mut self,
         expr: &ast::Expr,
-        context: Option<FieldType>,
+        context: Option<ParameterContext>,
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let saved = std::mem::replace(&mut self.parameter_context, context);
@@ -126,40 +138,42 @@ fn is_untyped(expr: &ast::Expr) -> bool {
     }
 }
 
-/// Returns the type that a parameter takes from values of `types`, if they are all exact numbers.
-fn exact_context<'t>(types: impl IntoIterator<Item = &'t FieldType>) -> Option<FieldType> {
+/// Returns the context that values of `types` give a parameter, if they are all exact numbers.
+fn exact_context<'t>(
+    types: impl IntoIterator<Item = &'t FieldType>,
+    keeps_scale: bool,
+) -> Option<ParameterContext> {
     let mut context = None;
     for ty in types {
         match ty.family() {
             Family::Null => {}
-            Family::Int if ty.tp != MysqlType::Bit => context = context.or_else(|| Some(FieldType::bigint())),
-            Family::Decimal => context = Some(widest_decimal()),
+            Family::Int if ty.tp != MysqlType::Bit => {
+                context = context.or_else(|| Some(FieldType::bigint().with_unsigned(ty.unsigned)));
+            }
+            Family::Decimal => context = Some(FieldType::decimal(DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX)),
             _ => return None,
         }
     }
-    context
+    context.map(|ty| ParameterContext { ty, keeps_scale })
 }
 
-fn widest_decimal() -> FieldType {
-    FieldType::decimal(DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX)
-}
-
-/// Reads `text` as a constant: an integer if `context` is one and the text has only digits, otherwise a decimal.
-/// Returns `None` unless the whole text is a number.
-fn exact_number(text: &str, context: &FieldType) -> Option<Expr> {
-    if context.is_integer()
-        && let Ok(integer @ 0..) = text.parse::<i64>()
-    {
-        return Some(Expr::literal(Datum::Int(integer), FieldType::bigint()));
+/// Reads `text` as a constant: an integer if the context is one and the text has only digits, otherwise a
+/// decimal. Returns `None` unless the whole text is a number.
+fn exact_number(text: &str, context: &ParameterContext) -> Option<Expr> {
+    let ty = &context.ty;
+    match text.parse::<u64>().ok().filter(|_| ty.is_integer()) {
+        Some(integer) if ty.unsigned => return Some(Expr::literal(Datum::UInt(integer), ty.clone())),
+        Some(integer) if i64::try_from(integer).is_ok() => {
+            return Some(Expr::literal(Datum::Int(integer as i64), ty.clone()));
+        }
+        _ => {}
     }
     let (value, consumed) = number::parse_decimal(text);
     if consumed != Consumed::All {
         return None;
     }
-    let scale =
-        DECIMAL_PRECISION_MAX.checked_sub(value.int_digits())?.min(u32::from(DECIMAL_SCALE_MAX)) as u8;
-    Some(Expr::literal(
-        Datum::Decimal(value.rescale(scale)),
-        FieldType::decimal(DECIMAL_PRECISION_MAX, scale),
-    ))
+    let scale_max = if context.keeps_scale { value.scale() } else { DECIMAL_SCALE_MAX };
+    let scale = DECIMAL_PRECISION_MAX.checked_sub(value.int_digits())?.min(u32::from(scale_max)) as u8;
+    let precision = if context.keeps_scale { value.precision() } else { DECIMAL_PRECISION_MAX };
+    Some(Expr::literal(Datum::Decimal(value.rescale(scale)), FieldType::decimal(precision, scale)))
 }
