@@ -70,6 +70,10 @@ pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> KeyMatch {
             if exact && !column.prefix {
                 exact_filters.push(i);
             }
+            if column.multi {
+                // Different elements of an array can satisfy two conditions, so their ranges do not intersect.
+                break;
+            }
         }
         let first = key_match.conditions.columns.is_empty();
         ranges = ranges.saturating_mul(count_ranges(&on_column));
@@ -179,6 +183,9 @@ fn condition_on(filter: &Expr, id: ColumnId, column: &KeyColumn) -> Option<(Vec<
                         }
                         None => exact = false,
                     }
+                }
+                if column.multi {
+                    conjuncts.truncate(1);
                 }
                 if conjuncts.is_empty() {
                     return None;
