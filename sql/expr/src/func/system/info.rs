@@ -150,14 +150,17 @@ fn resolve_getvar(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Ex
     Ok(entry.call(args, field_type, collation))
 }
 
-/// Resolves a per-row read of a user variable, for statements that also assign variables. The optional second
-/// argument determines the type.
+/// Resolves a per-row read of a user variable, for statements that also assign it. As in MySQL, the read has the
+/// type of the variable's value before the statement, and a new variable is a string. The optional second
+/// argument has the type of an earlier assignment, which determines the collation of a new variable.
 fn resolve_getvar_now(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let name = variable_name(ctx, &args[0])?;
     let field_type = match (args.get(1), ctx.user_vars.get(&name)) {
-        (Some(sample), _) => sample.field_type().clone(),
-        (None, Some((_, field_type))) => field_type.with_not_null(false),
-        (None, None) => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::DEFAULT),
+        (_, Some((_, field_type))) => field_type.with_not_null(false),
+        (Some(sample), None) if matches!(sample.field_type().family(), Family::String | Family::Null) => {
+            sample.field_type().clone()
+        }
+        (_, None) => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::DEFAULT),
     };
     // A later row may assign a longer string or a larger number.
     let field_type = match field_type.family() {
@@ -176,6 +179,11 @@ fn getvar(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     match scope.ctx.user_vars.get(text(&args[0])) {
         None => Ok(Datum::Null),
         Some((value, field_type)) if field_type == *scope.return_type() || value.is_null() => Ok(value),
+        // A string that is not a number raises no warning when it comes from a variable.
+        Some((value, field_type)) if field_type.is_string() && scope.return_type().is_numeric() => {
+            let lenient = EvalContext { on_bad_value: crate::OnBadValue::Warn, ..scope.ctx.for_folding() };
+            crate::convert::cast(&lenient, &value, &field_type, scope.return_type())
+        }
         Some((value, field_type)) => {
             crate::convert::cast(scope.ctx, &value, &field_type, scope.return_type())
         }

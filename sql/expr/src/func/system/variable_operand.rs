@@ -39,11 +39,22 @@ fn is_variable(expr: &Expr) -> bool {
 }
 
 /// Converts the variables among the arguments of `function` to the type of the other arguments.
-pub(crate) fn widen_operands(ctx: &EvalContext, function: &str, args: Vec<Expr>) -> Result<Vec<Expr>> {
+pub(crate) fn widen_operands(ctx: &EvalContext, function: &str, mut args: Vec<Expr>) -> Result<Vec<Expr>> {
     let is_operator = matches!(
         function,
         "+" | "-" | "*" | "/" | "%" | "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "between" | "in"
     );
+    let is_string_variable = |arg: &Expr| arg.function_name() == Some("getvar_now") && arg.field_type().is_string();
+    if is_operator
+        && args.iter().any(|arg| arg.field_type().is_numeric())
+        && args.iter().all(|arg| arg.field_type().is_numeric() || is_string_variable(arg))
+    {
+        for arg in args.iter_mut().filter(|arg| is_string_variable(arg)) {
+            if let Expr::Call(call) = arg {
+                call.field_type = FieldType::double();
+            }
+        }
+    }
     if !(is_operator || selects_argument(function)) || !operands(function, &args).any(is_variable) {
         return Ok(args);
     }
