@@ -44,7 +44,8 @@ pub(crate) fn widen_operands(ctx: &EvalContext, function: &str, mut args: Vec<Ex
         function,
         "+" | "-" | "*" | "/" | "%" | "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "between" | "in"
     );
-    let is_string_variable = |arg: &Expr| arg.function_name() == Some("getvar_now") && arg.field_type().is_string();
+    let is_string_variable =
+        |arg: &Expr| arg.function_name() == Some("getvar_now") && arg.field_type().is_string();
     if is_operator
         && args.iter().any(|arg| arg.field_type().is_numeric())
         && args.iter().all(|arg| arg.field_type().is_numeric() || is_string_variable(arg))
