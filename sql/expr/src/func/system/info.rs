@@ -179,11 +179,6 @@ fn getvar(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     match scope.ctx.user_vars.get(text(&args[0])) {
         None => Ok(Datum::Null),
         Some((value, field_type)) if field_type == *scope.return_type() || value.is_null() => Ok(value),
-        // A string that is not a number raises no warning when it comes from a variable.
-        Some((value, field_type)) if field_type.is_string() && scope.return_type().is_numeric() => {
-            let lenient = EvalContext { on_bad_value: crate::OnBadValue::Warn, ..scope.ctx.for_folding() };
-            crate::convert::cast(&lenient, &value, &field_type, scope.return_type())
-        }
         Some((value, field_type)) => {
             crate::convert::cast(scope.ctx, &value, &field_type, scope.return_type())
         }
