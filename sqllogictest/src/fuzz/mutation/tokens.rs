@@ -61,9 +61,11 @@ impl Tokens {
         words.split(' ').any(|candidate| candidate.eq_ignore_ascii_case(word))
     }
 
-    /// Returns whether any token is one of the space-separated `words`, ignoring case.
+    /// Returns whether any word is one of the space-separated `words`, ignoring case.
     pub fn has(&self, words: &str) -> bool {
-        (0..self.words.len()).any(|index| self.is(index, words))
+        let candidates: Vec<&str> = words.split(' ').collect();
+        let mut tokens = self.words.iter().filter(|word| word.starts_with(char::is_alphabetic)).map(|word| word.trim());
+        tokens.any(|word| candidates.iter().any(|candidate| candidate.eq_ignore_ascii_case(word)))
     }
 
     /// Returns whether the statement is a query that returns its rows to the client.
