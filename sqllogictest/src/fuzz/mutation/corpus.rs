@@ -59,11 +59,13 @@ impl Corpus {
 pub fn is_excluded(statement: &str) -> bool {
     let (tokens, text) = (Tokens::new(statement), statement.to_lowercase());
     let is_read = tokens.is_query() || tokens.is(0, "SHOW");
-    let changes_server = || tokens.has(EXCLUDED_WORDS)
-        || EXCLUDED_TEXT.iter().any(|excluded| text.contains(excluded))
-        || text.contains("mysql")
-        || (tokens.has("COMMIT ROLLBACK") && tokens.has("RELEASE"))
-        || (tokens.has("FLUSH") && tokens.has("LOCK"))
-        || (tokens.has("LOAD") && tokens.has("LOCAL"));
+    let changes_server = || {
+        tokens.has(EXCLUDED_WORDS)
+            || EXCLUDED_TEXT.iter().any(|excluded| text.contains(excluded))
+            || text.contains("mysql")
+            || (tokens.has("COMMIT ROLLBACK") && tokens.has("RELEASE"))
+            || (tokens.has("FLUSH") && tokens.has("LOCK"))
+            || (tokens.has("LOAD") && tokens.has("LOCAL"))
+    };
     !is_read && changes_server()
 }

@@ -58,7 +58,8 @@ pub async fn check_query(rng: &mut StdRng, watchdog: &mut Watchdog<'_>, sql: &st
         ("in the binary protocol", false, watchdog.send(sql, Request::Prepared(&[Vec::new()])).await?),
     ];
     if !tokens.has(ORDER_WORDS) {
-        if parameters.executions.iter().any(|values| !values.is_empty()) {
+        if parameters.executions.iter().any(|values| !values.is_empty()) && !has_year_column(watchdog).await?
+        {
             let request = Request::Prepared(&parameters.executions);
             results.push(("with parameters", true, watchdog.send(&parameters.text, request).await?));
         }
@@ -182,6 +183,13 @@ async fn zone_dependent_tables(watchdog: &mut Watchdog<'_>) -> Result<Vec<String
         WHERE LOWER(e.text) REGEXP 'unix|time_zone' \
             OR c.data_type = 'timestamp' AND INSTR(LOWER(e.text), LOWER(c.column_name))";
     names(watchdog, query).await
+}
+
+/// Returns whether a table has a YEAR column. As in MySQL, the literal 17 equals the year 2017, but a parameter with
+/// that value does not.
+async fn has_year_column(watchdog: &mut Watchdog<'_>) -> Result<bool> {
+    let query = "SELECT column_name FROM information_schema.columns WHERE table_schema = 'fuzz' AND data_type = 'year'";
+    Ok(!names(watchdog, query).await?.is_empty())
 }
 
 /// Runs ADMIN CHECK TABLE on every table, and records any inconsistency.

@@ -64,7 +64,8 @@ impl Tokens {
     /// Returns whether any word is one of the space-separated `words`, ignoring case.
     pub fn has(&self, words: &str) -> bool {
         let candidates: Vec<&str> = words.split(' ').collect();
-        let mut tokens = self.words.iter().filter(|word| word.starts_with(char::is_alphabetic)).map(|word| word.trim());
+        let mut tokens =
+            self.words.iter().filter(|word| word.starts_with(char::is_alphabetic)).map(|word| word.trim());
         tokens.any(|word| candidates.iter().any(|candidate| candidate.eq_ignore_ascii_case(word)))
     }
 

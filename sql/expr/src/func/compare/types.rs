@@ -346,12 +346,19 @@ pub(crate) fn resolve_comparison(
     compare(ctx, entry.function.name, a, b, OnInvalidDate::Fail)
 }
 
-/// Replaces a parameter with its value if it is compared with a numeric column and holds a number of a
+/// Replaces a parameter with its value if it is compared with a numeric or temporal column and holds a number of a
 /// different type. The comparison then uses the column's type and can use an index. A string that is compared
 /// with any other exact numeric expression becomes a decimal.
 fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
     let Expr::Param { index, field_type } = &expr else { return expr };
     let to = other.field_type();
+    if let Some(value) =
+        ctx.params.get(*index).filter(|_| field_type.is_numeric() && to.is_temporal() && is_column(other))
+    {
+        // The number may denote a date or a time, as a literal does.
+        ctx.param_embedded.store(true, Ordering::Relaxed);
+        return Expr::literal(value.clone(), field_type.clone());
+    }
     let is_other_type = matches!(field_type.family(), Family::String | Family::Double | Family::Decimal)
         && matches!(to.family(), Family::Int | Family::Decimal)
         && field_type.family() != to.family();
