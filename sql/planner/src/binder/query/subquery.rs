@@ -9,7 +9,7 @@
 use rutile_expr::Expr;
 
 use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, with_filter};
-use crate::plan::exprs::{count_nodes, is_volatile};
+use crate::plan::exprs::{count_nodes, free_columns, is_volatile};
 use crate::plan::logical::{LogicalAggregate, LogicalApply, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};
@@ -195,8 +195,14 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let equal = self.call("=", vec![left.clone(), right.clone()])?;
+        // MySQL computes an uncorrelated IN subquery once. Even in a branch it must become a join, and not be
+        // scanned again for each row.
+        let is_join = !left.columns().is_empty() && !left.may_raise() && free_columns(&plan).is_empty();
+        let in_branch = names.in_branch;
+        names.in_branch = in_branch && !is_join;
         let has_match =
             self.subquery_value(with_filter(plan.clone(), vec![equal]), SubqueryKind::Exists, names);
+        names.in_branch = in_branch;
         let mut whens = vec![(has_match, Expr::bool(!negated))];
         if !right.field_type().not_null {
             let is_null = self.call("is_null", vec![right.clone()])?;
