@@ -118,11 +118,31 @@ impl Binder<'_> {
             let differs = self.call("is_false", vec![equal])?;
             vec![self.call("not", vec![differs])?]
         } else {
-            let pairs = left.into_iter().zip(right);
+            let pairs = left.iter().cloned().zip(right);
             pairs.map(|(l, r)| self.call("=", vec![l, r])).collect::<Result<_>>()?
         };
-        let exists = self.subquery_value(with_filter(plan, conditions), SubqueryKind::Exists, names);
+        let exists = self.has_matching_row(&left, plan, conditions, names);
         if negated { self.call("not", vec![exists]) } else { Ok(exists) }
+    }
+
+    /// Builds the test for a row of an IN subquery that satisfies `conditions`, its comparisons with `left`.
+    fn has_matching_row(
+        &mut self,
+        left: &[Expr],
+        plan: LogicalPlan,
+        conditions: Vec<Expr>,
+        names: &mut ExprScope<'_>,
+    ) -> Expr {
+        // MySQL computes an uncorrelated IN subquery once. Even in a branch it must become a join, and not be
+        // scanned again for each row.
+        let is_join = left.iter().any(|value| !value.columns().is_empty())
+            && !left.iter().any(Expr::may_raise)
+            && free_columns(&plan).is_empty();
+        let in_branch = names.in_branch;
+        names.in_branch = in_branch && !is_join;
+        let exists = self.subquery_value(with_filter(plan, conditions), SubqueryKind::Exists, names);
+        names.in_branch = in_branch;
+        exists
     }
 
     /// `left op ANY|ALL (SELECT …)` as a value; `IN` is `= ANY`, `NOT IN` is `<> ALL`.
@@ -195,14 +215,7 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let equal = self.call("=", vec![left.clone(), right.clone()])?;
-        // MySQL computes an uncorrelated IN subquery once. Even in a branch it must become a join, and not be
-        // scanned again for each row.
-        let is_join = !left.columns().is_empty() && !left.may_raise() && free_columns(&plan).is_empty();
-        let in_branch = names.in_branch;
-        names.in_branch = in_branch && !is_join;
-        let has_match =
-            self.subquery_value(with_filter(plan.clone(), vec![equal]), SubqueryKind::Exists, names);
-        names.in_branch = in_branch;
+        let has_match = self.has_matching_row(std::slice::from_ref(left), plan.clone(), vec![equal], names);
         let mut whens = vec![(has_match, Expr::bool(!negated))];
         if !right.field_type().not_null {
             let is_null = self.call("is_null", vec![right.clone()])?;
