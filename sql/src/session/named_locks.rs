@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::executor::block_on;
 use rutile_client::{Client, Error as ClientError, LockOptions, LockWait, Transaction, TxnMode, TxnOptions};
 use rutile_expr::context::NamedLocks;
 use rutile_expr::{Error, Result};
@@ -174,6 +173,12 @@ impl HeldLocks {
             None => Ok(()),
         }
     }
+}
+
+/// Runs a lock operation from a function call. The statement's task cannot yield here, so the operation must not
+/// depend on the task's cooperative budget, which only a yield refills.
+fn block_on<F: Future>(operation: F) -> F::Output {
+    futures::executor::block_on(tokio::task::coop::unconstrained(operation))
 }
 
 impl NamedLocks for SessionLocks {
