@@ -86,7 +86,7 @@ pub enum Volatility {
     Volatile,
 }
 
-/// What a function does besides computing its result.
+/// An effect of a function besides its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SideEffect {
     /// The function only computes a value.

@@ -53,7 +53,7 @@ pub struct Plan {
     pub uses: Vec<TableUse>,
     /// Whether this is a query that locks rows after reading them.
     pub locks: bool,
-    /// What running the plan involves, besides the tables in `uses`.
+    /// Properties that determine how the plan is run.
     pub properties: PlanProperties,
 }
 

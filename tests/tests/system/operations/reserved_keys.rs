@@ -1,4 +1,4 @@
-//! What a client certificate can and cannot do to the SQL layer's keys and to the cluster's clock.
+//! Access of client certificates to the SQL layer's keys and to the cluster's clock.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
