@@ -16,9 +16,8 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use crate::context::EvalContext;
 use crate::error::Error;
-use crate::memory::Reservation;
+use crate::memory::{MemoryTracker, Reservation};
 
 /// Stack size of the threads that run statements. It fits the deepest syntax tree, expression and plan that the
 /// limits allow. Only the pages that are used consume memory.
@@ -108,14 +107,15 @@ pub(crate) fn interrupt(error: Error) {
 ///
 /// Returns the error of `work`, `Interrupted`, `MemoryQuotaExceeded` or `TooDeep`.
 pub fn interruptible<T, E: From<Error>>(
-    ctx: &EvalContext,
+    killed: &Arc<AtomicBool>,
+    memory: &Arc<MemoryTracker>,
     work: impl FnOnce() -> std::result::Result<T, E>,
 ) -> std::result::Result<T, E> {
     if SCOPE.with_borrow(Option::is_some) {
         return work();
     }
     HELD_BYTES.set(0);
-    SCOPE.set(Some(Scope { killed: Arc::clone(&ctx.killed), reservation: ctx.memory.reserve() }));
+    SCOPE.set(Some(Scope { killed: Arc::clone(killed), reservation: memory.reserve() }));
     let result = catch_unwind(AssertUnwindSafe(work));
     SCOPE.set(None);
     result.unwrap_or_else(|payload| match payload.downcast::<Error>() {
@@ -173,34 +173,6 @@ impl Drop for Charge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::Result;
-    use crate::memory::MemoryTracker;
-    use crate::{Expr, registry};
-
-    #[test]
-    fn kill_stops_a_computation() {
-        let ctx = EvalContext::default();
-        let work = || -> Result<()> {
-            checkpoint(usize::MAX);
-            Ok(())
-        };
-        assert_eq!(interruptible(&ctx, work), Ok(()));
-        ctx.killed.store(true, Ordering::Relaxed);
-        assert_eq!(interruptible(&ctx, work), Err(Error::Interrupted));
-        assert_eq!(work(), Ok(()));
-    }
-
-    #[test]
-    fn only_live_expressions_count_against_the_quota() {
-        let ctx =
-            EvalContext { memory: Arc::new(MemoryTracker::with_quota(1 << 20)), ..EvalContext::default() };
-        let double = |levels: usize| {
-            (0..levels).try_fold(Expr::int(1), |sum, _| registry::resolve(&ctx, "+", vec![sum.clone(), sum]))
-        };
-        assert_eq!(interruptible(&ctx, || (0..100).try_for_each(|_| double(10).map(drop))), Ok(()));
-        assert_eq!(interruptible(&ctx, || double(60).map(drop)), Err(Error::MemoryQuotaExceeded));
-        assert_eq!(ctx.memory.used_bytes(), 0);
-    }
 
     #[test]
     fn long_computation_does_not_stall_other_tasks() {

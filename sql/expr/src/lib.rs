@@ -33,7 +33,6 @@ pub mod result_metadata;
 pub mod row;
 pub mod sql_mode;
 pub mod stage;
-pub mod statement_state;
 pub mod store_plan;
 pub mod system_memory;
 #[cfg(test)]

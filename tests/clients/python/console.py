@@ -77,7 +77,7 @@ def shop():
         db.execute("UPDATE item SET stock = stock - 1 WHERE id = %s", item)
         db.execute("INSERT INTO sale (item) VALUES (%s)", item)
         time.sleep(0.03)
-    db.execute(f"BACKUP DATABASE shop TO 'file://{os.getcwd()}/backup'")
+    db.execute(f"BACKUP DATABASE shop TO 'file://{os.getcwd()}/backups/shop'")
     return db
 
 

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use parking_lot::Mutex;
-use rutile_expr::checkpoint::interruptible;
 use rutile_expr::types::Datum;
 
 use super::filter;
@@ -177,7 +176,7 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
     };
     let partitions = |access: &TableAccess| partitions::names(access, &eval);
     let describe = || -> Result<_> { Ok(explain.format.rows(explain, &runtime_stats, &partitions)) };
-    let lines = interruptible(&eval, describe)?;
+    let lines = eval.interruptible(describe)?;
     let schema = Arc::clone(&explain.schema);
     let mut builders: Vec<_> = schema
         .columns

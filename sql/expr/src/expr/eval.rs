@@ -5,7 +5,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::record_batch::RecordBatch;
 
 use crate::array::{ColumnBuilder, DatumReader, repeat};
-use crate::checkpoint::{STEP_BYTES, checkpoint, interruptible};
+use crate::checkpoint::{STEP_BYTES, checkpoint};
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::{Error, Result};
@@ -257,9 +257,9 @@ impl Call {
             let call = || self.call_scalar(&scope, &values).map(EvalValue::Scalar);
             let is_large = values.len() > SMALL_CALL_ARGS_MAX
                 || values.iter().any(|v| heap_size(v) > SMALL_CALL_BYTES_MAX);
-            return if is_large { interruptible(ctx, call) } else { call() };
+            return if is_large { ctx.interruptible(call) } else { call() };
         }
-        interruptible(ctx, || {
+        ctx.interruptible(|| {
             checkpoint(rows.saturating_mul(args.len()) / VECTOR_STEP_VALUES + 1);
             let vectorized = self.func.vector.and_then(|vector| vector(&scope, args, rows));
             vectorized.unwrap_or_else(|| self.apply_row_by_row(&scope, args, rows))

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use super::registry::{self, Arg, FunctionEntry, ret};
 use super::string::int;
-use crate::context::EvalContext;
+use crate::context::{EvalContext, SeededRand};
 use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
@@ -314,31 +314,6 @@ fn log(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     match logarithm(scope, double(value), f64::ln)? {
         Datum::Double(v) => or_null(v / base.ln()),
         other => Ok(other),
-    }
-}
-
-const RAND_MODULUS: u64 = 0x3FFF_FFFF;
-
-/// MySQL's generator for RAND(seed), based on two linear congruences.
-#[derive(Debug)]
-pub(crate) struct SeededRand {
-    a: u64,
-    b: u64,
-}
-
-impl SeededRand {
-    pub(crate) fn new(seed: u64) -> SeededRand {
-        let seed = seed & 0xFFFF_FFFF;
-        let part = |factor: u64, add: u64| {
-            ((seed.wrapping_mul(factor).wrapping_add(add)) & 0xFFFF_FFFF) % RAND_MODULUS
-        };
-        SeededRand { a: part(0x10001, 55_555_555), b: part(0x1000_0001, 0) }
-    }
-
-    pub(crate) fn next(&mut self) -> f64 {
-        self.a = (self.a * 3 + self.b) % RAND_MODULUS;
-        self.b = (self.a + self.b + 33) % RAND_MODULUS;
-        self.a as f64 / RAND_MODULUS as f64
     }
 }
 

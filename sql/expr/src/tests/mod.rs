@@ -1,4 +1,5 @@
 //! Unit tests that span several modules.
 
+mod checkpoint;
 mod dictionary;
 mod weight_string;

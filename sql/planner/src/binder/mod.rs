@@ -27,7 +27,6 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use rutile_expr::Expr;
-use rutile_expr::checkpoint::interruptible;
 use rutile_expr::result_metadata::MetadataScope;
 use rutile_expr::types::{Collation, Datum, FieldType};
 
@@ -87,7 +86,7 @@ pub fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
 /// scan, or if EXPLAIN has an invalid format.
 pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<Plan> {
     let ast::Statement::Explain(explain) = statement else {
-        let plan = interruptible(&ctx.statement.eval, || {
+        let plan = ctx.statement.eval.interruptible(|| {
             optimizer::optimize(bind(statement, params, ctx)?, &ctx.statement.eval, &ctx.statement.cancel)
         })?;
         let reader = match &plan.body {
@@ -397,7 +396,7 @@ impl<'a> Binder<'a> {
         }
         let statement = self.ctx.statement;
         self.nesting += 1;
-        let bound = interruptible(&statement.eval, || bind(self));
+        let bound = statement.eval.interruptible(|| bind(self));
         self.nesting -= 1;
         bound
     }

@@ -4,13 +4,12 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::context::Warnings;
+use super::Warnings;
 use crate::error::{Error, Result};
-use crate::func::math::SeededRand;
 
 /// The state of stateful functions, and the diagnostics of subqueries whose values have not been read yet.
 #[derive(Debug, Default)]
-pub struct StatementState {
+pub struct EvalState {
     /// The generator of each `RAND(constant)`, by call site.
     generators: Mutex<HashMap<i64, SeededRand>>,
     /// Whether `deferred` has entries, so that reading a parameter normally takes no lock.
@@ -26,7 +25,7 @@ struct Deferred {
     error: Option<Error>,
 }
 
-impl StatementState {
+impl EvalState {
     /// Returns the next `count` numbers of a call site's sequence, which `seed` starts.
     pub(crate) fn next_random(&self, site: i64, seed: u64, count: usize) -> Vec<f64> {
         let mut generators = self.generators.lock().unwrap_or_else(PoisonError::into_inner);
@@ -64,5 +63,30 @@ impl StatementState {
         deferred.remove(&slot);
         self.has_deferred.store(!deferred.is_empty(), Ordering::Relaxed);
         Ok(())
+    }
+}
+
+const RAND_MODULUS: u64 = 0x3FFF_FFFF;
+
+/// MySQL's generator for RAND(seed), based on two linear congruences.
+#[derive(Debug)]
+pub(crate) struct SeededRand {
+    a: u64,
+    b: u64,
+}
+
+impl SeededRand {
+    pub(crate) fn new(seed: u64) -> SeededRand {
+        let seed = seed & 0xFFFF_FFFF;
+        let part = |factor: u64, add: u64| {
+            ((seed.wrapping_mul(factor).wrapping_add(add)) & 0xFFFF_FFFF) % RAND_MODULUS
+        };
+        SeededRand { a: part(0x10001, 55_555_555), b: part(0x1000_0001, 0) }
+    }
+
+    pub(crate) fn next(&mut self) -> f64 {
+        self.a = (self.a * 3 + self.b) % RAND_MODULUS;
+        self.b = (self.a + self.b + 33) % RAND_MODULUS;
+        self.a as f64 / RAND_MODULUS as f64
     }
 }

@@ -1,16 +1,19 @@
 //! Evaluation context: the session and statement state visible to expressions, and the warning list.
 
+mod eval_state;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+pub use self::eval_state::EvalState;
+pub(crate) use self::eval_state::SeededRand;
 use crate::error::{Error, Result};
 use crate::memory::MemoryTracker;
 use crate::sql_mode::SqlMode;
 use crate::stage::ExecutionStage;
-use crate::statement_state::StatementState;
 use crate::types::cipher::CipherMode;
 use crate::types::{Charset, Collation, Datum, FieldType, Locale, TimeZone};
 
@@ -241,7 +244,7 @@ pub struct EvalContext {
     pub stage: Arc<ExecutionStage>,
     /// Memory tracker that results are charged to.
     pub memory: Arc<MemoryTracker>,
-    pub state: Arc<StatementState>,
+    pub state: Arc<EvalState>,
     /// Set when a parameter value has been embedded in an expression, which is then valid for this execution
     /// only.
     pub param_embedded: AtomicBool,
@@ -289,6 +292,18 @@ impl Default for EvalContext {
 }
 
 impl EvalContext {
+    /// Runs `work` so that KILL and the statement's memory quota can stop it at its checkpoints.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`crate::checkpoint::interruptible`] does.
+    pub fn interruptible<T, E: From<Error>>(
+        &self,
+        work: impl FnOnce() -> std::result::Result<T, E>,
+    ) -> std::result::Result<T, E> {
+        crate::checkpoint::interruptible(&self.killed, &self.memory, work)
+    }
+
     /// Raises `error` as a warning.
     pub fn warn(&self, error: &Error) {
         self.warnings.push(WarningLevel::Warning, error.code(), error.to_string());
