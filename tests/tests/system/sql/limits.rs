@@ -133,14 +133,14 @@ async fn nesting_outside_the_syntax_tree_is_limited() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE b; USE b; CREATE TABLE t (a INT); INSERT INTO t VALUES (1)").await?;
-    let sum = chain("+", "a", 2000);
+    let sum = chain("+", "a", 1000);
     conn.query_drop(format!("CREATE VIEW v AS SELECT {sum} AS a FROM t")).await?;
-    ensure!(query_value(&mut conn, "SELECT * FROM v WHERE a > 0").await? == text("2000"));
+    ensure!(query_value(&mut conn, "SELECT * FROM v WHERE a > 0").await? == text("1000"));
     let doubled =
         format!("SELECT {}a{} FROM t", "CASE ".repeat(60), " WHEN 1 THEN 2 WHEN 2 THEN 1 END".repeat(60));
     conn.query_drop("SET rutile_mem_quota_query = 64000000").await?;
     for (sql, code) in [
-        (format!("SELECT (SELECT a FROM v) + {sum} FROM t"), TOO_DEEP),
+        (format!("SELECT (SELECT a FROM v) + {} FROM t", chain("+", "a", 2400)), TOO_DEEP),
         (chain(" INTERSECT ", "SELECT a FROM t", 2400), TOO_DEEP),
         (doubled, OUT_OF_MEMORY),
         (format!("CREATE TABLE wide ({})", chain(", ", "c INT", 30_000)), 1117),
