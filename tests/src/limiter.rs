@@ -1,6 +1,6 @@
 //! Limits the load that concurrently running tests put on the machine.
 //!
-//! The machine has five slots per CPU and at least ten; `RUTILE_TEST_SLOTS` overrides the number. A test
+//! The machine has four slots per CPU and at least eight; `RUTILE_TEST_SLOTS` overrides the number. A test
 //! holds one [`Permit`], and its [`Weight`] says how many slots that takes. Playgrounds and clusters acquire
 //! a permit themselves. A test that needs a larger one acquires it first:
 //!
@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::sync::{Condvar, LazyLock, Mutex};
 use std::thread::ThreadId;
 
-/// The load of a test, which determines the number of slots that it takes.
+/// How many slots a test takes.
 #[derive(Clone, Copy, Debug)]
 pub enum Weight {
     /// A playground that mostly waits.
@@ -28,7 +28,7 @@ pub enum Weight {
     /// Keeps a CPU busy: bulk data, a load generator, a compiler or a browser.
     CpuHeavy = 3,
     /// Asserts on latency or on the absence of timeouts. On two CPUs it never runs beside a CPU-heavy test.
-    TimingSensitive = 8,
+    TimingSensitive = 6,
 }
 
 /// The slots of one test thread, and how many permits share them.
@@ -50,7 +50,7 @@ static CHANGED: Condvar = Condvar::new();
 
 fn total_slots() -> usize {
     let cpus = std::thread::available_parallelism().map_or(2, usize::from).max(2);
-    crate::tools::env_number("RUTILE_TEST_SLOTS", 5 * cpus as u64) as usize
+    crate::tools::env_number("RUTILE_TEST_SLOTS", 4 * cpus as u64) as usize
 }
 
 /// The right to run a test; released when dropped, on any thread.
