@@ -112,7 +112,8 @@ fn backup_restores_into_another_cluster() -> Result<()> {
     );
     ensure!(sql(to, "USE shop2; DELETE FROM item; SELECT COUNT(*) FROM note")? == "0");
 
-    shell.run("printf damage | dd of=$(ls -S all/data/*/* | sed -n 1p) seek=200 bs=1 conv=notrunc")?;
+    // Overwrite all data of the full backup. Its layout varies, and a restore does not read superseded blocks.
+    shell.run("shred --exact --iterations=1 $(ls -d all/data/* | sed -n 1p)/*")?;
     expect_failure(rutile("restore", to), "is corrupt")?;
     expect_failure(sql(to, "USE shop"), "1049")?;
     shell.run("rm all/segments/*-full")?;
