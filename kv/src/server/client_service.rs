@@ -3,7 +3,7 @@
 //! Such a caller cannot reach the [keys of the SQL layer](rutile_proto::reserved):
 //!
 //! - A request that names a reserved key is refused. This includes the primary and secondary keys of a lock,
-//!   which whoever resolves the lock would act on.
+//!   because lock resolution commits or rolls back those keys.
 //! - A request for a range, or for all locks of a region, covers only the keys that are not reserved.
 //! - A timestamp that PD has not issued is refused, because it would raise the store's `max_ts` and with it
 //!   the commit timestamps of SQL transactions.

@@ -60,7 +60,7 @@ enum IntWidth {
     Eight,
 }
 
-/// Returns the width of a column's integers, which follows from the type that the client is told.
+/// Returns the encoded width of a column's integers, based on the type in its column definition packet.
 fn int_width(column: &OutputColumn) -> IntWidth {
     let tp = if column.metadata.is_some() { column.describe().reported().ty.tp } else { column.ty.tp };
     match tp {
