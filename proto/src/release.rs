@@ -28,6 +28,12 @@ pub enum Feature {
     TimestampConversions,
     /// AUTO_INCREMENT counters that are restarted under a new key.
     AutoIncrementEpochs,
+    /// Range locks, with the `LockRead` and `UpdateLocks` requests.
+    RangeLocks,
+    /// Prepared XA transactions.
+    PreparedTransactions,
+    /// `GET_LOCK()` locks that are stored as replicated records.
+    NamedLockRecords,
 }
 
 impl Release {
@@ -77,7 +83,11 @@ impl Release {
         self >= match feature {
             Feature::Plans | Feature::Files | Feature::SharedLocks => Release::FIRST,
             Feature::Export | Feature::KeySamples | Feature::MemberChanges => Release(0, 2, 0),
-            Feature::TimestampConversions | Feature::AutoIncrementEpochs => Release(0, 3, 0),
+            Feature::TimestampConversions
+            | Feature::AutoIncrementEpochs
+            | Feature::RangeLocks
+            | Feature::PreparedTransactions
+            | Feature::NamedLockRecords => Release(0, 3, 0),
         }
     }
 }
