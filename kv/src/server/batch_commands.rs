@@ -149,6 +149,8 @@ fn start(service: &Service, is_client: bool, cmd: Option<RequestCmd>) -> Result<
         Coprocessor => coprocessor,
         PessimisticLock => kv_pessimistic_lock,
         PessimisticRollback => kv_pessimistic_rollback,
+        LockRead => kv_lock_read,
+        UpdateLocks => kv_update_locks,
         CheckTxnStatus => kv_check_txn_status,
         TxnHeartBeat => kv_txn_heart_beat,
         CheckSecondaryLocks => kv_check_secondary_locks,

@@ -5,6 +5,7 @@
 //! - A request that names a reserved key is refused. This includes the primary and secondary keys of a lock,
 //!   because lock resolution commits or rolls back those keys.
 //! - A request for a range, or for all locks of a region, covers only the keys that are not reserved.
+//! - A range lock must not include a reserved key. Locking less than was asked for would be unsafe.
 //! - A timestamp that PD has not issued is refused, because it would raise the store's `max_ts` and with it
 //!   the commit timestamps of SQL transactions.
 //!
@@ -49,7 +50,7 @@ macro_rules! error_response {
 error_response!(GetResponse => |response, error| response.error = Some(Box::new(error)));
 error_response!(
     CommitResponse, CleanupResponse, BatchRollbackResponse, TxnHeartBeatResponse, CheckTxnStatusResponse,
-    CheckSecondaryLocksResponse, ScanLockResponse, ResolveLockResponse
+    CheckSecondaryLocksResponse, ScanLockResponse, ResolveLockResponse, LockReadResponse, UpdateLocksResponse
     => |response, error| response.error = Some(error)
 );
 error_response!(
@@ -87,6 +88,28 @@ fn check_keys<'a>(reserved: &KeySet, keys: impl IntoIterator<Item = &'a Bytes>) 
             Err(Error::InvalidRequest(format!("key \"{}\" is reserved for SQL", key.escape_ascii())))
         }
         None => Ok(()),
+    }
+}
+
+/// Refuses a range lock that would cover reserved keys.
+fn check_lock_range(start: &Bytes, end: &Bytes) -> Result<(), Error> {
+    match &TXN_KEYS.gaps(start, end)[..] {
+        [(lower, upper)] if lower == start && upper == end => Ok(()),
+        _ => Err(Error::InvalidRequest("the range includes keys that are reserved for SQL".into())),
+    }
+}
+
+fn check_range_locks(locks: &[RangeLock]) -> Result<(), Error> {
+    locks.iter().try_for_each(|lock| check_lock_range(&lock.start_key, &lock.end_key))
+}
+
+/// Removes the reserved keys from a deadlock report. A caller that uses the start timestamp of a SQL
+/// transaction can close a cycle through its keys.
+fn redact_deadlock(error: &mut KeyError) {
+    let Some(deadlock) = &mut error.deadlock else { return };
+    deadlock.wait_chain.retain(|entry| is_unreserved(&entry.key));
+    if TXN_KEYS.contains(&deadlock.deadlock_key) {
+        (deadlock.deadlock_key, deadlock.deadlock_key_hash) = (Bytes::new(), 0);
     }
 }
 
@@ -170,6 +193,7 @@ impl ClientService<'_> {
     pub async fn kv_prewrite(&self, req: PrewriteRequest) -> PrewriteResponse {
         require!(check_keys(&TXN_KEYS, req.mutations.iter().map(|mutation| &mutation.key)));
         require!(check_keys(&TXN_KEYS, req.secondaries.iter().chain([&req.primary_lock])));
+        require!(check_range_locks(&req.range_locks));
         require!(self.check_timestamps(&[req.start_version, req.for_update_ts]).await);
         self.0.kv_prewrite(req).await
     }
@@ -179,14 +203,27 @@ impl ClientService<'_> {
         require!(check_keys(&TXN_KEYS, [&req.primary_lock]));
         require!(self.check_timestamps(&[req.start_version, req.for_update_ts]).await);
         let mut response = self.0.kv_pessimistic_lock(req).await;
-        // A caller that uses the start timestamp of a SQL transaction can close a cycle through its keys.
-        for deadlock in response.errors.iter_mut().filter_map(|error| error.deadlock.as_mut()) {
-            deadlock.wait_chain.retain(|entry| is_unreserved(&entry.key));
-            if TXN_KEYS.contains(&deadlock.deadlock_key) {
-                (deadlock.deadlock_key, deadlock.deadlock_key_hash) = (Bytes::new(), 0);
-            }
-        }
+        response.errors.iter_mut().for_each(redact_deadlock);
         response
+    }
+
+    pub async fn kv_lock_read(&self, req: LockReadRequest) -> LockReadResponse {
+        require!(check_keys(&TXN_KEYS, req.keys.iter().map(|key| &key.key)));
+        require!(check_keys(&TXN_KEYS, [&req.primary_lock]));
+        if let Some(scan) = &req.scan {
+            require!(check_lock_range(&scan.start_key, &scan.end_key));
+        }
+        require!(self.check_timestamps(&[req.start_version, req.for_update_ts]).await);
+        let mut response = self.0.kv_lock_read(req).await;
+        response.error.iter_mut().for_each(redact_deadlock);
+        response
+    }
+
+    pub async fn kv_update_locks(&self, req: UpdateLocksRequest) -> UpdateLocksResponse {
+        require!(check_keys(&TXN_KEYS, &req.keys));
+        require!(check_range_locks(&req.range_locks));
+        require!(self.check_timestamps(&[req.start_version, req.commit_version]).await);
+        self.0.kv_update_locks(req).await
     }
 
     pub async fn kv_pessimistic_rollback(

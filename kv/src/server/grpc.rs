@@ -189,6 +189,8 @@ unary! {
         "KvPessimisticLock" => kv_pessimistic_lock(PessimisticLockRequest) -> PessimisticLockResponse;
         "KVPessimisticRollback" => kv_pessimistic_rollback(PessimisticRollbackRequest)
             -> PessimisticRollbackResponse;
+        "KvLockRead" => kv_lock_read(LockReadRequest) -> LockReadResponse;
+        "KvUpdateLocks" => kv_update_locks(UpdateLocksRequest) -> UpdateLocksResponse;
         "KvTxnHeartBeat" => kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse;
         "KvCheckTxnStatus" => kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse;
         "KvCheckSecondaryLocks" => kv_check_secondary_locks(CheckSecondaryLocksRequest)

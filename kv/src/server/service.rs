@@ -156,6 +156,10 @@ impl Service {
         kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse = check_secondary_locks;
         /// Extends the TTL of a transaction's primary lock.
         kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse = txn_heart_beat;
+        /// Locks keys or a range and returns the newest committed values.
+        kv_lock_read(LockReadRequest) -> LockReadResponse = lock_read;
+        /// Releases, validates or renews a transaction's locks.
+        kv_update_locks(UpdateLocksRequest) -> UpdateLocksResponse = update_locks;
         /// Scans the locks of old transactions.
         kv_scan_lock(ScanLockRequest) -> ScanLockResponse = scan_lock;
         /// Commits or rolls back the locks of transactions whose status is known.

@@ -7,12 +7,14 @@ mod check_txn_status;
 mod cleanup;
 mod commit;
 mod delete_range;
+mod lock_read;
 mod pessimistic_lock;
 mod pessimistic_rollback;
 mod prewrite;
 mod read;
 mod resolve_lock;
 mod txn_heart_beat;
+mod update_locks;
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
