@@ -160,7 +160,15 @@ impl MetadataLocks {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let touched = Arc::new(AccessedTables { connection, ..AccessedTables::default() });
         self.transactions.insert(id, Arc::clone(&touched));
-        TransactionSchema { locks: Arc::clone(self), id, touched, start_schema, view: Mutex::new(None) }
+        let (start_version, view) = (start_schema.version(), Mutex::new(None));
+        TransactionSchema {
+            locks: Arc::clone(self),
+            id,
+            touched,
+            start_version,
+            snapshot_schema: start_schema,
+            view,
+        }
     }
 }
 
@@ -184,8 +192,10 @@ pub struct TransactionSchema {
     locks: Arc<MetadataLocks>,
     id: u64,
     touched: Arc<AccessedTables>,
-    /// The schema at the start of the transaction, whose reads may be that old.
-    start_schema: Arc<InfoSchema>,
+    /// The schema version at the start of the transaction.
+    start_version: i64,
+    /// The latest schema from before the transaction's snapshot.
+    snapshot_schema: Arc<InfoSchema>,
     /// The cached view and the schema version that it was built from.
     view: Mutex<Option<(i64, Arc<InfoSchema>)>>,
 }
@@ -199,7 +209,7 @@ impl TransactionSchema {
             if is_shared && !touched.iter().any(|other| other.id == table.id) {
                 touched.push(Arc::clone(table));
                 // The cached view follows the latest definition of this table, so invalidate it.
-                if touched.len() > 1 || table.version > self.start_schema.version() {
+                if touched.len() > 1 || table.version > self.start_version {
                     *self.view.lock() = None;
                 }
             }
@@ -211,9 +221,22 @@ impl TransactionSchema {
         self.touched.tables.lock().retain(|used| used.id != table);
     }
 
-    /// Returns the schema at the start of the transaction.
-    pub fn start_schema(&self) -> &Arc<InfoSchema> {
-        &self.start_schema
+    /// Returns the latest schema from before the transaction's snapshot.
+    pub fn snapshot_schema(&self) -> &Arc<InfoSchema> {
+        &self.snapshot_schema
+    }
+
+    /// Records that the snapshot has not been taken yet, so that it will include the tables and indexes of
+    /// `current`.
+    pub fn advance_snapshot(&mut self, current: &Arc<InfoSchema>) {
+        if current.version() <= self.snapshot_schema.version() {
+            return;
+        }
+        self.snapshot_schema = Arc::clone(current);
+        *self.view.get_mut() = None;
+        if !self.has_tables() {
+            self.start_version = current.version();
+        }
     }
 
     /// Returns whether the transaction has accessed any table.
@@ -236,10 +259,10 @@ impl TransactionSchema {
     }
 
     /// Returns the schema for the transaction's next statement. Tables already accessed keep their
-    /// definitions. For other tables, only indexes that were public at the start of the transaction are
-    /// readable, because entries backfilled since then are newer than its snapshot.
+    /// definitions. For other tables, only indexes that were public before the snapshot are
+    /// readable, because entries backfilled since then are not in it.
     pub fn view(&self, current: &Arc<InfoSchema>) -> Arc<InfoSchema> {
-        if current.version() == self.start_schema.version() {
+        if current.version() == self.start_version {
             return Arc::clone(current);
         }
         let mut view = self.view.lock();
@@ -261,8 +284,8 @@ impl TransactionSchema {
                 if used.version != table.version {
                     changes.push(CatalogChange::PutTable(database.id, Arc::clone(used)));
                 }
-            } else if table.version > self.start_schema.version() {
-                let before = self.start_schema.table_by_id(table.id).map(|(_, before)| &**before);
+            } else if table.version > self.snapshot_schema.version() {
+                let before = self.snapshot_schema.table_by_id(table.id).map(|(_, before)| &**before);
                 changes.push(CatalogChange::PutTable(database.id, Arc::new(hide_new_indexes(table, before))));
             }
         }

@@ -9,6 +9,7 @@
 //! - `operator`: query operators (scans, joins, aggregation, sorting, locking).
 //! - `dml`: INSERT, REPLACE, UPDATE, DELETE and LOAD DATA.
 //! - `writer`: writes rows and index entries, and enforces unique and foreign keys.
+//! - `own_writes`: makes the snapshot of the indexes agree with the transaction's own rows.
 //! - `bulk`: bulk load through SST ingestion.
 //! - `system_tables`: the rows of `information_schema` and the other virtual tables.
 //! - `into_file`: `SELECT … INTO OUTFILE`.
@@ -17,6 +18,7 @@ pub mod bulk;
 pub mod dml;
 pub mod into_file;
 pub mod operator;
+mod own_writes;
 pub mod system_tables;
 pub mod writer;
 
@@ -46,6 +48,9 @@ use rutile_planner::plan::{Plan, PlanBody};
 /// Errors of a streamed query are returned by its stream.
 pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxFuture<'a, Result<Output>> {
     Box::pin(async move {
+        if let Some(txn) = own_writes::needing_reconciliation(plan, statement) {
+            Box::pin(own_writes::reconcile_indexes(plan, txn, statement)).await?;
+        }
         let ctx = prepare(plan, ExecContext::new(Arc::clone(statement))).await?;
         match &plan.body {
             PlanBody::Query(query) => {

@@ -232,9 +232,6 @@ impl Runner<'_> {
             self.txn.open_implicitly(&self.frame.settings());
             autocommit_read_only = self.take_autocommit_read_only();
         }
-        if let Some(open) = &mut self.txn.open {
-            open.pin(&self.frame.instance().catalog, self.frame.state.connection.id);
-        }
         let start = Instant::now();
         let mut attempts = 1;
         let mut schema_reloaded = false;
@@ -243,6 +240,9 @@ impl Runner<'_> {
             // Pin the schema so that DDL can see that this statement may be using it.
             let pin = self.frame.instance().catalog.pin();
             let version = pin.schema.version();
+            if let Some(open) = &mut self.txn.open {
+                open.pin(&self.frame.instance().catalog, &pin.schema, self.frame.state.connection.id);
+            }
             let (ctx, plan, properties) = {
                 let txn = self.txn.for_metadata(&self.frame.client);
                 let mut ctx = self.frame.context(self.txn, txn, request, source.is_strict(), cancel.clone());
@@ -393,7 +393,7 @@ impl Runner<'_> {
                 self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
             }
             if matches!(plan.body, PlanBody::Query(_)) {
-                open.check_readable(plan.tables(), &pin.schema)?;
+                open.check_readable(plan.tables())?;
             }
             open.activity.add(&plan);
         }

@@ -36,7 +36,7 @@ pub fn try_read(
         None => return None,
         Some(open) if open.isolation() == IsolationLevel::RepeatableRead => {
             let txn = open.started_transaction()?;
-            txn.view(txn.try_start_ts()?)
+            txn.view(txn.try_read_ts()?)
         }
         Some(_) => return None,
     };

@@ -356,7 +356,7 @@ impl Session {
         let open = OpenTransaction::new(settings.optimistic, isolation, read_only, true);
         let mut open = open.read_from(settings.read_from);
         if begin.consistent_snapshot {
-            open.pin(&self.instance.catalog, self.connection.id);
+            open.pin(&self.instance.catalog, &self.instance.catalog.snapshot(), self.connection.id);
             open.take_snapshot(&self.frame.client).await?;
             open.activity.read = true;
         }

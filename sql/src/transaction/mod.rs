@@ -5,7 +5,6 @@ pub(crate) mod locked_tables;
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use rutile_client::{Client, ReadFrom, Savepoint, Timestamp, Transaction, TxnMode, TxnOptions};
 use rutile_expr::EvalContext;
 use rutile_expr::{MemoryBudget, MemoryTracker, Reservation};
@@ -104,9 +103,6 @@ pub struct OpenTransaction {
     explicit: bool,
     /// The transaction's view of the schema, set by its first statement.
     schema: Option<TransactionSchema>,
-    /// Latest schema seen before the transaction got its start timestamp, if that happened after its first
-    /// statement.
-    schema_before_snapshot: Mutex<Option<Arc<InfoSchema>>>,
     /// Number of times this server's schema lease had lapsed when the first statement started.
     lease_lapses: u64,
     /// Historical schema of an `AS OF` transaction.
@@ -146,7 +142,6 @@ impl OpenTransaction {
             read_only,
             explicit,
             schema: None,
-            schema_before_snapshot: Mutex::default(),
             lease_lapses: 0,
             historical_schema: None,
             changes: Vec::new(),
@@ -185,12 +180,23 @@ impl OpenTransaction {
         open.read_from(ReadFrom::Stale)
     }
 
-    /// Pins the schema when the transaction's first statement starts.
-    pub fn pin(&mut self, catalog: &Catalog, connection: u64) {
-        if self.schema.is_none() {
+    /// Prepares the transaction's view of the schema for a statement. Until the snapshot is taken, the view
+    /// follows `current`.
+    pub fn pin(&mut self, catalog: &Catalog, current: &Arc<InfoSchema>, connection: u64) {
+        let has_snapshot = self.has_snapshot();
+        let schema = self.schema.get_or_insert_with(|| {
             self.lease_lapses = catalog.lease().expirations;
-            self.schema = Some(catalog.begin_transaction(connection));
+            catalog.begin_transaction(connection)
+        });
+        if !has_snapshot {
+            schema.advance_snapshot(current);
         }
+    }
+
+    /// Returns whether the snapshot that all later plain reads use has been taken.
+    fn has_snapshot(&self) -> bool {
+        self.isolation != IsolationLevel::ReadCommitted
+            && self.started_transaction().and_then(Transaction::try_read_ts).is_some()
     }
 
     /// Rejects tables that were created or rebuilt after the transaction's snapshot, in which they would
@@ -199,21 +205,13 @@ impl OpenTransaction {
     /// # Errors
     ///
     /// Fails with `TableDefinitionChanged` for such a table.
-    pub fn check_readable<'a>(
-        &self,
-        mut tables: impl Iterator<Item = &'a Arc<TableInfo>>,
-        current: &Arc<InfoSchema>,
-    ) -> Result<()> {
-        if self.isolation == IsolationLevel::ReadCommitted || self.historical_schema.is_some() {
+    pub fn check_readable<'a>(&self, mut tables: impl Iterator<Item = &'a Arc<TableInfo>>) -> Result<()> {
+        if !self.has_snapshot() || self.historical_schema.is_some() {
             return Ok(());
         }
-        let mut snapshot_schema = self.schema_before_snapshot.lock();
-        if self.started_transaction().is_none() {
-            *snapshot_schema = Some(Arc::clone(current));
+        let Some(schema) = self.schema.as_ref().map(TransactionSchema::snapshot_schema) else {
             return Ok(());
-        }
-        let start_schema = self.schema.as_ref().map(TransactionSchema::start_schema);
-        let Some(schema) = snapshot_schema.as_ref().or(start_schema) else { return Ok(()) };
+        };
         let is_base_table = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
         match tables.any(|table| is_base_table(table) && schema.table_by_id(table.id).is_none()) {
             true => Err(Error::TableDefinitionChanged),
@@ -309,13 +307,13 @@ impl OpenTransaction {
         self.cell.get_or_try_init(|| async { Ok(client.begin(self.options.clone()).await?) }).await
     }
 
-    /// Fetches the start timestamp immediately, for WITH CONSISTENT SNAPSHOT.
+    /// Takes the snapshot immediately, for WITH CONSISTENT SNAPSHOT.
     ///
     /// # Errors
     ///
     /// Fails if a timestamp cannot be obtained from PD.
     pub async fn take_snapshot(&self, client: &Client) -> Result<()> {
-        self.transaction(client).await?.start_ts().await?;
+        self.transaction(client).await?.read_ts().await?;
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::error::{Error, Result};
 use crate::txn::KeyRange;
+use crate::txn::overlay::SnapshotOverlay;
 
 /// A buffered write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub(crate) struct MemBuffer {
     /// Total size of the overwritten values that only the undo log holds.
     undo_bytes: usize,
     statement_start: StatementStart,
+    /// Corrections for snapshot reads, which depend on the writes.
+    pub overlay: SnapshotOverlay,
 }
 
 /// The entries overwritten by the current statement.
@@ -113,7 +116,13 @@ impl MemBuffer {
         self.undo.len()
     }
 
+    /// Returns the key of each write since a savepoint, in the order written.
+    pub fn written_since(&self, savepoint: usize) -> impl Iterator<Item = &Bytes> {
+        self.undo.get(savepoint..).unwrap_or_default().iter().map(|(key, _)| key)
+    }
+
     pub fn rollback_to(&mut self, savepoint: usize) {
+        self.overlay.rollback_to(savepoint);
         while self.undo.len() > savepoint {
             let Some((key, before)) = self.undo.pop() else { return };
             let after = match before {

@@ -21,6 +21,7 @@ mod gate;
 pub(crate) mod gc;
 mod membuffer;
 mod mutations;
+mod overlay;
 mod pessimistic;
 mod private;
 mod read_set;

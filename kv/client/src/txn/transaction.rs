@@ -132,6 +132,8 @@ struct Inner {
     core: Arc<TxnCore>,
     options: TxnOptions,
     start_ts: OnceCell<Timestamp>,
+    /// The timestamp of a pessimistic transaction's snapshot.
+    read_ts: OnceCell<Timestamp>,
     started: Instant,
     state: Mutex<TxnState>,
     /// Protects the start timestamp from GC until the transaction ends.
@@ -185,8 +187,15 @@ impl Transaction {
         let start_ts = OnceCell::new_with(options.start_ts);
         let lazy = options.lazy;
         let gc_guard = Mutex::new(options.start_ts.and_then(|ts| core.active_ts.register(ts)));
-        let inner =
-            Inner { core, options, start_ts, started: Instant::now(), state: Mutex::default(), gc_guard };
+        let inner = Inner {
+            core,
+            options,
+            start_ts,
+            read_ts: OnceCell::new(),
+            started: Instant::now(),
+            state: Mutex::default(),
+            gc_guard,
+        };
         let txn = Transaction { inner: Arc::new(inner) };
         if !lazy {
             txn.start_ts().await?;
@@ -242,8 +251,40 @@ impl Transaction {
         self.inner.start_ts.get().copied()
     }
 
+    /// Returns the timestamp of the transaction's snapshot, taking the snapshot if there is none yet.
+    ///
+    /// As in InnoDB, a pessimistic transaction's snapshot dates from this call, not from its first lock, so it
+    /// includes whatever was committed by the transactions that it has waited for. An optimistic transaction
+    /// must read at its start timestamp, against which conflicts are checked.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if the timestamp cannot be allocated.
+    pub async fn read_ts(&self) -> Result<Timestamp> {
+        if self.mode() == TxnMode::Optimistic {
+            return self.start_ts().await;
+        }
+        // GC keeps the versions at the start timestamp and all later ones.
+        let allocate = || async {
+            match self.try_start_ts() {
+                Some(_) => self.inner.core.cluster.timestamp().await,
+                None => self.start_ts().await,
+            }
+        };
+        self.inner.read_ts.get_or_try_init(allocate).await.copied()
+    }
+
+    /// Returns the timestamp of the snapshot if it has been taken.
+    #[must_use]
+    pub fn try_read_ts(&self) -> Option<Timestamp> {
+        match self.mode() {
+            TxnMode::Optimistic => self.try_start_ts(),
+            TxnMode::Pessimistic => self.inner.read_ts.get().copied(),
+        }
+    }
+
     /// Returns a view at `ts`, merged with the buffered writes. READ COMMITTED statements and current reads
-    /// pass a fresh timestamp; others pass [`Transaction::start_ts`].
+    /// pass a fresh timestamp; others pass [`Transaction::read_ts`].
     #[must_use]
     pub fn view(&self, ts: Timestamp) -> ReadView {
         let reads = self.inner.options.serializable.then(|| self.with_state(|state| state.reads_at(ts)));

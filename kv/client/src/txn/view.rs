@@ -17,17 +17,20 @@ pub struct ReadView {
     txn: Option<Transaction>,
     /// Whether the current statement's own writes are hidden.
     before_statement: bool,
+    /// Whether this is the transaction's snapshot, to which its overlay applies.
+    has_overlay: bool,
 }
 
 impl From<Snapshot> for ReadView {
     fn from(snapshot: Snapshot) -> Self {
-        ReadView { snapshot, txn: None, before_statement: false }
+        ReadView { snapshot, txn: None, before_statement: false, has_overlay: false }
     }
 }
 
 impl ReadView {
     pub(crate) fn new(snapshot: Snapshot, txn: Transaction) -> Self {
-        ReadView { snapshot, txn: Some(txn), before_statement: false }
+        let has_overlay = txn.try_read_ts() == Some(snapshot.ts());
+        ReadView { snapshot, txn: Some(txn), before_statement: false, has_overlay }
     }
 
     /// Returns a view that hides the writes made since [`Transaction::begin_statement`].
@@ -105,9 +108,12 @@ impl ReadView {
     /// the scan are not visible.
     #[must_use]
     pub fn scan(&self, range: KeyRange, options: ScanOptions) -> TxnScanner {
-        let writes = |buffer: &MemBuffer| match self.before_statement {
-            true => buffer.range_at_statement_start(&range),
-            false => buffer.range(&range),
+        let writes = |buffer: &MemBuffer| {
+            let writes = match self.before_statement {
+                true => buffer.range_at_statement_start(&range),
+                false => buffer.range(&range),
+            };
+            if self.has_overlay { buffer.overlay.apply(&range, writes) } else { writes }
         };
         let buffered = self.txn.as_ref().map_or_else(Vec::new, |txn| txn.with_buffer(writes));
         TxnScanner::new(self.snapshot.clone(), range, options, buffered)
@@ -123,7 +129,10 @@ impl ReadView {
             true => ranges.iter().any(|range| !buffer.range_at_statement_start(range).is_empty()),
             false => ranges.iter().any(|range| buffer.has_writes_in(range)),
         };
-        self.txn.as_ref().is_some_and(|txn| txn.with_buffer(writes))
+        let corrections = |buffer: &MemBuffer| {
+            self.has_overlay && ranges.iter().any(|range| buffer.overlay.range(range).next().is_some())
+        };
+        self.txn.as_ref().is_some_and(|txn| txn.with_buffer(|buffer| writes(buffer) || corrections(buffer)))
     }
 
     /// Runs a coprocessor plan in the stores over sorted, non-overlapping ranges. Buffered writes are **not**
@@ -138,6 +147,11 @@ impl ReadView {
     }
 
     fn in_buffer(&self, buffer: &MemBuffer, key: &[u8]) -> Option<Option<Bytes>> {
+        if self.has_overlay
+            && let Some(corrected) = buffer.overlay.get(key)
+        {
+            return Some(corrected);
+        }
         if self.before_statement { buffer.get_at_statement_start(key) } else { buffer.get(key) }
     }
 }

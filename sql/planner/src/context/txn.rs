@@ -212,7 +212,7 @@ impl StatementTxn {
             }
             let txn = self.get_or_begin().await?;
             let ts = match self.isolation {
-                IsolationLevel::RepeatableRead | IsolationLevel::Serializable => txn.start_ts().await?,
+                IsolationLevel::RepeatableRead | IsolationLevel::Serializable => txn.read_ts().await?,
                 IsolationLevel::ReadCommitted => self.client.timestamp().await?,
             };
             Ok(self.view_at(txn, ts))

@@ -5,4 +5,5 @@ mod foreign_keys;
 mod gc;
 mod locking;
 mod serializable;
+mod snapshots;
 mod undetermined;

@@ -1,0 +1,84 @@
+//! What the plain reads of a REPEATABLE READ transaction see.
+
+use anyhow::{Result, ensure};
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use rutile_tests::process::Playground;
+
+async fn two_sessions(db: &Playground, setup: &str) -> Result<(Conn, Conn)> {
+    let mut first = db.connect("").await?;
+    first.query_drop(format!("CREATE DATABASE s; USE s; {setup}")).await?;
+    Ok((first, db.connect("s").await?))
+}
+
+/// Locks and writes leave the snapshot to the first plain read, which also sees the schema of its time.
+#[tokio::test]
+async fn first_plain_read_takes_the_snapshot() -> Result<()> {
+    let db = Playground::start()?;
+    let (mut a, mut b) =
+        two_sessions(&db, "CREATE TABLE w (id INT PRIMARY KEY); CREATE TABLE e (n INT)").await?;
+    a.query_drop("BEGIN; INSERT INTO w VALUES (1); SELECT * FROM w FOR UPDATE").await?;
+    b.query_drop("INSERT INTO e VALUES (1); ALTER TABLE e ADD KEY by_n (n)").await?;
+    b.query_drop("CREATE TABLE early (n INT); INSERT INTO early VALUES (7)").await?;
+    let through_index = "SELECT n FROM e FORCE INDEX (by_n) WHERE n > 0";
+    ensure!(a.query::<i64, _>(through_index).await? == [1]);
+    b.query_drop("INSERT INTO e VALUES (2); CREATE TABLE late (n INT)").await?;
+    ensure!(a.query::<i64, _>(through_index).await? == [1]);
+    ensure!(a.query::<i64, _>("SELECT n FROM early").await? == [7]);
+    let late = a.query_drop("SELECT n FROM late").await;
+    ensure!(matches!(&late, Err(mysql_async::Error::Server(error)) if error.code == 1412), "{late:?}");
+    Ok(())
+}
+
+/// Returns a random change to the table of [`indexes_agree_with_rows_written_over_newer_versions`].
+fn random_write(rng: &mut StdRng) -> String {
+    let [id, u, k, other] = [0; 4].map(|_| rng.random_range(1..=6));
+    match rng.random_range(0..7) {
+        0 => format!("DELETE FROM t WHERE id = {id}"),
+        1 => format!("INSERT IGNORE INTO t VALUES ({id}, {u}, {k}, 0)"),
+        2 => format!("REPLACE INTO t VALUES ({id}, {u}, {k}, 0)"),
+        3 => format!("UPDATE IGNORE t SET u = {u} WHERE id = {id}"),
+        4 => format!("UPDATE t SET k = {k} WHERE u = {u}"),
+        5 => format!("UPDATE IGNORE t SET id = {other} WHERE id = {id}"),
+        _ => format!("UPDATE t SET note = note + 1 WHERE k = {k}"),
+    }
+}
+
+/// Every index shows the rows of a table scan, whatever others have committed since the snapshot.
+#[tokio::test]
+async fn indexes_agree_with_rows_written_over_newer_versions() -> Result<()> {
+    let db = Playground::start()?;
+    let table = "CREATE TABLE t (id INT PRIMARY KEY, u INT, k INT, note INT, UNIQUE KEY (u), KEY (k))";
+    let (mut a, mut b) = two_sessions(&db, table).await?;
+    let mut rng = StdRng::seed_from_u64(1);
+    b.query_drop("INSERT INTO t VALUES (1, 1, 1, 0), (2, 2, 1, 0), (3, 3, 2, 0), (4, 4, 3, 0)").await?;
+    for round in 0..25 {
+        a.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT; SAVEPOINT s").await?;
+        for _ in 0..8 {
+            b.query_drop(random_write(&mut rng)).await?;
+        }
+        for _ in 0..8 {
+            let step = match rng.random_range(0..10) {
+                0 => "SAVEPOINT s".to_owned(),
+                1 => "ROLLBACK TO s".to_owned(),
+                _ => random_write(&mut rng),
+            };
+            a.query_drop(&step).await?;
+            for column in ["u", "k"] {
+                let read = |hint| format!("SELECT id, {column} FROM t {hint} WHERE {column} > 0");
+                let mut rows: Vec<(i64, i64)> = a.query(read("IGNORE INDEX (u, k)".to_owned())).await?;
+                let mut entries: Vec<(i64, i64)> = a.query(read(format!("FORCE INDEX ({column})"))).await?;
+                rows.sort_unstable();
+                entries.sort_unstable();
+                ensure!(
+                    rows == entries,
+                    "round {round}, after {step}: index {column} has {entries:?}, not {rows:?}"
+                );
+            }
+        }
+        a.query_drop("COMMIT; ADMIN CHECK TABLE t").await?;
+    }
+    Ok(())
+}
