@@ -8,8 +8,8 @@ use rutile_net::{Vitals, http, now_ms, strip_scheme};
 use rutile_proto::ids::StoreId;
 use rutile_proto::release::Release;
 use rutile_sql::backup::log::LogBackup;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
 
 use crate::Console;
 use crate::servers::ServerEntry;
@@ -41,11 +41,25 @@ pub struct StoreMeta {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct StoreStatus {
+    #[serde(rename = "capacity", deserialize_with = "deserialize_size")]
     pub capacity_bytes: u64,
+    #[serde(rename = "available", deserialize_with = "deserialize_size")]
     pub available_bytes: u64,
+    #[serde(rename = "used_size", deserialize_with = "deserialize_size")]
     pub used_bytes: u64,
     pub leader_count: u64,
     pub region_count: u64,
+}
+
+/// Reads a size such as `1.5GiB`, which is the only form that TiKV's PD reports, as bytes.
+fn deserialize_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    let text = String::deserialize(deserializer)?;
+    let size = UNITS.iter().enumerate().find_map(|(exponent, unit)| {
+        let number: f64 = text.strip_suffix(unit)?.trim_end().parse().ok()?;
+        Some((number * (1u64 << (10 * exponent)) as f64) as u64)
+    });
+    size.ok_or_else(|| serde::de::Error::custom(format!("invalid size {text:?}")))
 }
 
 /// Cluster-wide information from PD's HTTP API.
@@ -207,5 +221,17 @@ impl Console {
             Some(survey) => survey,
             None => self.refresh_survey().await,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn store_sizes_are_read_as_tikvs_pd_reports_them() {
+        let status = r#"{"capacity": "1.5TiB", "available": "0B", "used_size": "290.5MiB", "leader_count": 3}"#;
+        let status: StoreStatus = serde_json::from_str(status).unwrap();
+        assert_eq!([status.capacity_bytes, status.available_bytes, status.used_bytes], [3 << 39, 0, 581 << 19]);
     }
 }
