@@ -230,8 +230,12 @@ mod tests {
 
     #[test]
     fn store_sizes_are_read_as_tikvs_pd_reports_them() {
-        let status = r#"{"capacity": "1.5TiB", "available": "0B", "used_size": "290.5MiB", "leader_count": 3}"#;
+        let status =
+            r#"{"capacity": "1.5TiB", "available": "0B", "used_size": "290.5MiB", "leader_count": 3}"#;
         let status: StoreStatus = serde_json::from_str(status).unwrap();
-        assert_eq!([status.capacity_bytes, status.available_bytes, status.used_bytes], [3 << 39, 0, 581 << 19]);
+        assert_eq!(
+            [status.capacity_bytes, status.available_bytes, status.used_bytes],
+            [3 << 39, 0, 581 << 19]
+        );
     }
 }

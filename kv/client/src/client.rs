@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_proto::codec;
 use rutile_proto::coprocessor;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
@@ -179,21 +178,13 @@ impl Client {
         let mut rest = range.clone();
         while !rest.is_empty() {
             let region = self.core.cluster.locate(&txn_pd_key(&rest.start), &mut backoff).await?;
-            let bound = match region.end_key() {
-                end if end.is_empty() => Bytes::new(),
-                end => codec::decode_bytes_exact(end).map(Bytes::from).map_err(|_| {
-                    Error::Protocol(format!(
-                        "region {} has a boundary that is not an encoded key",
-                        region.id()
-                    ))
-                })?,
-            };
-            if bound.is_empty() || (!rest.end.is_empty() && rest.end <= bound) {
-                parts.push((region, rest));
+            let part = rest.clamp_to(&region)?;
+            let is_last = part.end == rest.end;
+            rest.start = part.end.clone();
+            parts.push((region, part));
+            if is_last {
                 break;
             }
-            parts.push((region, KeyRange::new(rest.start, bound.clone())));
-            rest.start = bound;
         }
         Ok(parts)
     }

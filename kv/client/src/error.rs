@@ -58,13 +58,22 @@ pub enum Error {
         /// The store's message.
         message: String,
     },
-    /// The request exceeds the store's size limit; write less at a time.
+    /// A write exceeds the store's limit for a Raft entry. Requests are split by size, so a single value is too
+    /// large.
     #[error("entry of {size_bytes} bytes is too large for region {}", describe(.region))]
     EntryTooLarge {
         /// The region.
         region: Option<RegionId>,
         /// Size of the rejected entry.
         size_bytes: u64,
+    },
+    /// A key exceeds TiKV's `storage.max-key-size`.
+    #[error("key of {size_bytes} bytes exceeds the store's limit of {limit_bytes} bytes")]
+    KeyTooLarge {
+        /// Size of the encoded key.
+        size_bytes: u64,
+        /// The store's limit.
+        limit_bytes: u64,
     },
     /// A newer version was committed after this transaction's snapshot; restart the transaction
     /// (optimistic) or the statement (pessimistic).
@@ -153,6 +162,19 @@ pub enum Error {
 }
 
 impl Error {
+    /// Converts the `abort` or `retryable` message of a key error. TiKV reports an oversized key only there, as
+    /// `KeyTooLarge { size: 9000, limit: 8192 }`.
+    pub(crate) fn from_abort(start_ts: Timestamp, message: String) -> Error {
+        let sizes = message.split_once("KeyTooLarge { size: ").and_then(|(_, rest)| {
+            let (size, limit) = rest.split_once(" }")?.0.split_once(", limit: ")?;
+            Some((size.parse().ok()?, limit.parse().ok()?))
+        });
+        match sizes {
+            Some((size_bytes, limit_bytes)) => Error::KeyTooLarge { size_bytes, limit_bytes },
+            None => Error::Aborted { start_ts, message },
+        }
+    }
+
     /// Returns whether retrying the whole transaction may succeed.
     #[must_use]
     pub fn is_retryable_transaction(&self) -> bool {

@@ -5,7 +5,7 @@
 //!
 //! 1. `transport` (traits), `grpc` (most requests share one stream per store) and `error`
 //! 2. `pd_client` and `tso` (timestamp batching)
-//! 3. `region_cache`, `read_from`, `sender` (retries on region errors) and `backoff`
+//! 3. `region_cache`, `read_from`, `sender` (retries on region errors), `batch` and `backoff`
 //! 4. `txn` (transactions, snapshots and lock resolution) and `raw`
 //! 5. `client` (the entry point) and `ingest` (bulk load through SST files)
 //!
@@ -21,6 +21,7 @@
 //! ```
 
 pub mod backoff;
+mod batch;
 mod batch_stream;
 pub mod client;
 pub mod error;

@@ -10,11 +10,12 @@ use rutile_proto::kvrpcpb::{
 };
 
 use crate::backoff::Backoff;
+use crate::batch;
 use crate::error::{Error, Result};
 use crate::sender::{ClusterHandle, SendOutcome};
 use crate::txn::{KeyRange, KvPair, ScanOptions};
 
-/// Maximum number of keys per batch request.
+/// Maximum number of keys per batch read.
 const BATCH_KEYS_MAX: usize = 512;
 /// Maximum number of pairs per scan request.
 const SCAN_PAGE_SIZE: usize = 1024;
@@ -109,25 +110,24 @@ impl RawClient {
         let mut pending = pairs;
         let pd_key = |p: &KvPair, out: &mut Vec<u8>| out.extend_from_slice(&p.key);
         while !pending.is_empty() {
-            let batch = std::mem::take(&mut pending);
-            for (region, pairs) in self.cluster.group_by_region(batch, pd_key, &mut backoff).await? {
-                for chunk in pairs.chunks(BATCH_KEYS_MAX) {
-                    let stored = |p: &KvPair| kvrpcpb::KvPair {
-                        key: p.key.clone(),
-                        value: p.value.clone(),
-                        ..Default::default()
-                    };
-                    let request = RawBatchPutRequest {
-                        pairs: chunk.iter().map(stored).collect(),
-                        cf: self.cf(),
-                        for_cas: self.options.atomic,
-                        ttls: if ttl_secs == 0 { Vec::new() } else { vec![ttl_secs] },
-                        ..Default::default()
-                    };
-                    match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                        SendOutcome::Response(response) => check_error(response.error)?,
-                        SendOutcome::Relocate => pending.extend_from_slice(chunk),
-                    }
+            let groups =
+                self.cluster.group_by_region(std::mem::take(&mut pending), pd_key, &mut backoff).await?;
+            for (region, pairs) in batch::split(groups, |p| batch::entry_bytes(&p.key, p.value.len())) {
+                let stored = |p: &KvPair| kvrpcpb::KvPair {
+                    key: p.key.clone(),
+                    value: p.value.clone(),
+                    ..Default::default()
+                };
+                let request = RawBatchPutRequest {
+                    pairs: pairs.iter().map(stored).collect(),
+                    cf: self.cf(),
+                    for_cas: self.options.atomic,
+                    ttls: if ttl_secs == 0 { Vec::new() } else { vec![ttl_secs] },
+                    ..Default::default()
+                };
+                match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
+                    SendOutcome::Response(response) => check_error(response.error)?,
+                    SendOutcome::Relocate => pending.extend(pairs),
                 }
             }
         }
@@ -160,19 +160,18 @@ impl RawClient {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut pending = keys;
         while !pending.is_empty() {
-            let batch = std::mem::take(&mut pending);
-            for (region, keys) in self.cluster.group_by_region(batch, append_key, &mut backoff).await? {
-                for chunk in keys.chunks(BATCH_KEYS_MAX) {
-                    let request = RawBatchDeleteRequest {
-                        keys: chunk.to_vec(),
-                        cf: self.cf(),
-                        for_cas: self.options.atomic,
-                        ..Default::default()
-                    };
-                    match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
-                        SendOutcome::Response(response) => check_error(response.error)?,
-                        SendOutcome::Relocate => pending.extend_from_slice(chunk),
-                    }
+            let groups =
+                self.cluster.group_by_region(std::mem::take(&mut pending), append_key, &mut backoff).await?;
+            for (region, keys) in batch::split(groups, |key| batch::entry_bytes(key, 0)) {
+                let request = RawBatchDeleteRequest {
+                    keys: keys.clone(),
+                    cf: self.cf(),
+                    for_cas: self.options.atomic,
+                    ..Default::default()
+                };
+                match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
+                    SendOutcome::Response(response) => check_error(response.error)?,
+                    SendOutcome::Relocate => pending.extend(keys),
                 }
             }
         }
@@ -189,9 +188,7 @@ impl RawClient {
         let mut rest = range;
         while !rest.is_empty() {
             let region = self.cluster.locate(&rest.start, &mut backoff).await?;
-            let bound = region.end_key();
-            let is_last = bound.is_empty() || (!rest.end.is_empty() && rest.end <= *bound);
-            let end = if is_last { rest.end.clone() } else { bound.clone() };
+            let end = rest.intersection(region.start_key(), region.end_key()).end;
             let request = RawDeleteRangeRequest {
                 start_key: rest.start.clone(),
                 end_key: end.clone(),
@@ -202,7 +199,7 @@ impl RawClient {
                 SendOutcome::Response(response) => check_error(response.error)?,
                 SendOutcome::Relocate => continue,
             }
-            if is_last {
+            if end == rest.end {
                 return Ok(());
             }
             rest.start = end;
@@ -227,7 +224,8 @@ impl RawClient {
                 self.cluster.locate(&rest.start, &mut backoff).await?
             };
             let page_limit = (limit - pairs.len()).min(SCAN_PAGE_SIZE);
-            let request = self.scan_request(&rest, page_limit, options);
+            let within = rest.intersection(region.start_key(), region.end_key());
+            let request = self.scan_request(&within, page_limit, options);
             let response = match self.cluster.send(&region, request, |_| (), &mut backoff).await? {
                 SendOutcome::Response(reply) => reply,
                 SendOutcome::Relocate => continue,

@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::key::in_range;
 use rutile_proto::kvrpcpb::{ApiVersion, Context};
-use rutile_proto::metapb;
+use rutile_proto::{codec, metapb};
 
 use crate::error::{Error, Result};
 use crate::pd_client::{PdClient, RegionAndLeader};
@@ -25,6 +25,8 @@ pub struct Region {
     meta: metapb::Region,
     epoch: metapb::RegionEpoch,
     leader: AtomicUsize,
+    /// The decoded boundaries, cached because every ranged request needs them.
+    txn_bounds: OnceLock<(Bytes, Bytes)>,
 }
 
 impl Region {
@@ -40,7 +42,8 @@ impl Region {
             || meta.peers.iter().position(|p| p.role() == metapb::PeerRole::Voter && !p.is_witness);
         let leader_index =
             leader.and_then(|l| meta.peers.iter().position(|p| p.id() == l.id())).or_else(first_voter);
-        Some(Region { id, epoch, leader: AtomicUsize::new(leader_index.unwrap_or(0)), meta })
+        let leader = AtomicUsize::new(leader_index.unwrap_or(0));
+        Some(Region { id, epoch, leader, meta, txn_bounds: OnceLock::new() })
     }
 
     /// Returns the region id.
@@ -59,6 +62,27 @@ impl Region {
     #[must_use]
     pub fn end_key(&self) -> &Bytes {
         &self.meta.end_key
+    }
+
+    /// Returns the start and end keys as transactional keys. An empty end key is unbounded.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Protocol` if a boundary is not an encoded key.
+    pub fn txn_bounds(&self) -> Result<(Bytes, Bytes)> {
+        let decode = |bound: &Bytes| {
+            if bound.is_empty() {
+                return Ok(Bytes::new());
+            }
+            codec::decode_bytes_exact(bound).map(Bytes::from).map_err(|_| {
+                Error::Protocol(format!("region {} has a boundary that is not an encoded key", self.id))
+            })
+        };
+        if let Some(bounds) = self.txn_bounds.get() {
+            return Ok(bounds.clone());
+        }
+        let bounds = (decode(self.start_key())?, decode(self.end_key())?);
+        Ok(self.txn_bounds.get_or_init(|| bounds).clone())
     }
 
     /// Returns whether the region contains `pd_key`.

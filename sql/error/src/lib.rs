@@ -478,8 +478,10 @@ errors! {
     ReadOnlyTransaction => 1792u16, "25006", "Cannot execute statement in a READ ONLY transaction.";
     QueryTimeout => 3024u16, "HY000", "Query execution was interrupted, maximum statement execution time exceeded";
     LockNowait => 3572u16, "HY000", "Statement aborted because lock(s) could not be acquired immediately and NOWAIT is set.";
-    /// The transaction exceeds the size limit of a commit.
-    TransactionTooLarge { bytes: u64 } => 8004u16, "HY000", "Transaction is too large, size: {bytes}";
+    /// A row exceeds the stores' limit for a Raft entry.
+    RowTooLargeForStore { bytes: u64 } => 8025u16, "HY000", "Row is too large for the store: {bytes} bytes exceed its maximum Raft entry size";
+    /// A primary key or an index entry exceeds TiKV's `storage.max-key-size`.
+    KeyTooLargeForStore { bytes: u64, limit_bytes: u64 } => 1071u16, "42000", "Specified key was too long for the store: it is {bytes} bytes when encoded, and max-key-size is {limit_bytes} bytes";
     /// This server's schema lease expired and could not be renewed, so the schema may have changed without
     /// it.
     SchemaOutOfDate => 8027u16, "HY000", "Information schema is out of date: the schema lease expired and could not be renewed";
@@ -609,7 +611,10 @@ impl From<rutile_client::Error> for Error {
                 Error::RegionUnavailable { reason: error.to_string() }
             }
             E::DiskFull { .. } => Error::DiskFull { reason: error.to_string() },
-            E::EntryTooLarge { size_bytes, .. } => Error::TransactionTooLarge { bytes: size_bytes },
+            E::EntryTooLarge { size_bytes, .. } => Error::RowTooLargeForStore { bytes: size_bytes },
+            E::KeyTooLarge { size_bytes, limit_bytes } => {
+                Error::KeyTooLargeForStore { bytes: size_bytes, limit_bytes }
+            }
             E::WriteConflict { .. } | E::Aborted { .. } => Error::WriteConflict { detail: error.to_string() },
             E::KeyIsLocked { .. } | E::LockWaitTimeout { .. } => Error::LockWaitTimeout,
             E::LockNoWait { .. } => Error::LockNowait,

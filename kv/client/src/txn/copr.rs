@@ -321,28 +321,15 @@ async fn locate(
     let cluster = &snapshot.core().cluster;
     match desc {
         false => cluster.locate(&codec::encoded_bytes(&next.start), backoff).await,
+        true if next.end.is_empty() => cluster.locate_before(&[], backoff).await,
         true => cluster.locate_before(&codec::encoded_bytes(&next.end), backoff).await,
     }
 }
 
-fn decode_bound(region: &Region, key: &[u8]) -> Result<Option<Bytes>> {
-    if key.is_empty() {
-        return Ok(None);
-    }
-    let decoded = codec::decode_bytes_exact(key);
-    let decoded = decoded.map_err(|_| {
-        Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id()))
-    })?;
-    Ok(Some(decoded.into()))
-}
-
 /// Removes the leading ranges that lie in `region`, splitting the last one at the region boundary.
 fn take_within(ranges: &mut VecDeque<KeyRange>, region: &Region, desc: bool) -> Result<VecDeque<KeyRange>> {
-    let boundary = if desc {
-        decode_bound(region, region.start_key())?
-    } else {
-        decode_bound(region, region.end_key())?
-    };
+    let (start, end) = region.txn_bounds()?;
+    let boundary = Some(if desc { start } else { end }).filter(|bound| !bound.is_empty());
     Ok(take_before(ranges, boundary, desc))
 }
 
@@ -355,12 +342,13 @@ fn take_before(ranges: &mut VecDeque<KeyRange>, boundary: Option<Bytes>, desc: b
             within.push_back(range);
             continue;
         };
-        let outside = if desc { range.end <= *boundary } else { range.start >= *boundary };
+        let ends_above = range.end.is_empty() || range.end > *boundary;
+        let outside = if desc { !ends_above } else { range.start >= *boundary };
         if outside {
             ranges.push_front(range);
             break;
         }
-        let across = if desc { range.start < *boundary } else { range.end > *boundary };
+        let across = if desc { range.start < *boundary } else { ends_above };
         if !across {
             within.push_back(range);
             continue;
@@ -381,14 +369,17 @@ fn push_unread(ranges: &mut VecDeque<KeyRange>, unread: VecDeque<KeyRange>) {
     }
 }
 
-/// Returns the parts of `ranges` that come after `key` in scan order.
+/// Returns the parts of `ranges` that come after `key` in scan order. An empty key is the end of the key space.
 fn ranges_after(ranges: VecDeque<KeyRange>, key: &Bytes, desc: bool) -> VecDeque<KeyRange> {
+    if key.is_empty() {
+        return VecDeque::new();
+    }
     let cut = |range: KeyRange| match desc {
         false if range.start < *key => KeyRange { start: key.clone(), ..range },
-        true if range.end > *key => KeyRange { end: key.clone(), ..range },
+        true if range.end.is_empty() || range.end > *key => KeyRange { end: key.clone(), ..range },
         _ => range,
     };
-    ranges.into_iter().map(cut).filter(|range| range.start < range.end).collect()
+    ranges.into_iter().map(cut).filter(|range| !range.is_empty()).collect()
 }
 
 /// Groups the ranges by region, in scan order.
@@ -417,6 +408,17 @@ mod tests {
 
     fn range(start: &str, end: &str) -> KeyRange {
         KeyRange::new(start.to_owned(), end.to_owned())
+    }
+
+    #[test]
+    fn unbounded_range_is_cut_at_the_boundary() {
+        for (desc, within, rest) in
+            [(false, range("a", "m"), range("m", "")), (true, range("m", ""), range("a", "m"))]
+        {
+            let mut ranges = VecDeque::from([range("a", "")]);
+            assert_eq!(take_before(&mut ranges, Some(Bytes::from_static(b"m")), desc), [within]);
+            assert_eq!(ranges, [rest]);
+        }
     }
 
     #[test]

@@ -27,11 +27,13 @@ pub(crate) async fn resolve_locks_for_gc(core: &TxnCore, safe_point: Timestamp) 
     loop {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let region = core.cluster.locate(&pd_key, &mut backoff).await?;
-        let mut start = Bytes::new();
+        // A region that was split at a raw key has no transactional bounds; its store then limits the scan.
+        let (mut start, end) = region.txn_bounds().unwrap_or_default();
         let moved = loop {
             let request = ScanLockRequest {
                 max_version: safe_point.0,
                 start_key: start,
+                end_key: end.clone(),
                 limit: LOCKS_MAX,
                 ..Default::default()
             };

@@ -11,6 +11,8 @@ use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::release::{Feature, Release};
 
+use crate::error::Result;
+use crate::region_cache::Region;
 use crate::sender::ClusterHandle;
 
 mod active_ts;
@@ -119,6 +121,24 @@ impl KeyRange {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         !self.end.is_empty() && self.start >= self.end
+    }
+
+    /// Returns the part of the range that lies in `[start, end)`, where an empty `end` is unbounded.
+    pub(crate) fn intersection(&self, start: &Bytes, end: &Bytes) -> KeyRange {
+        let ends_first = end.is_empty() || (!self.end.is_empty() && self.end <= *end);
+        let (start, end) = (std::cmp::max(&self.start, start), if ends_first { &self.end } else { end });
+        KeyRange::new(start.clone(), end.clone())
+    }
+
+    /// Returns the part of a range of transactional keys that lies in `region`. A request must not name more,
+    /// because TiKV rejects a range that crosses a region boundary.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Protocol` if a boundary of the region is not an encoded key.
+    pub(crate) fn clamp_to(&self, region: &Region) -> Result<KeyRange> {
+        let (start, end) = region.txn_bounds()?;
+        Ok(self.intersection(&start, &end))
     }
 }
 

@@ -17,6 +17,7 @@ use rutile_proto::kvrpcpb::{
 };
 
 use crate::backoff::{Backoff, BackoffKind};
+use crate::batch;
 use crate::error::{Error, Result};
 use crate::sender::{ClusterHandle, SendOutcome};
 
@@ -278,7 +279,7 @@ impl LockResolver {
     ) -> Result<()> {
         while !keys.is_empty() {
             let groups = self.cluster.group_by_region(std::mem::take(&mut keys), encode, backoff).await?;
-            for (region, group) in groups {
+            for (region, group) in batch::split(groups, |key| batch::unlock_entry_bytes(key)) {
                 let request = resolve_request(lock_ts, status.commit_version(), group.clone());
                 match self.cluster.send(&region, request, |_| (), backoff).await? {
                     SendOutcome::Response(response) => check_resolved(response.error)?,

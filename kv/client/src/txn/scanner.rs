@@ -10,8 +10,7 @@ use rutile_proto::kvrpcpb::ScanRequest;
 use rutile_proto::{codec, kvrpcpb};
 
 use crate::backoff::Backoff;
-use crate::error::{Error, Result};
-use crate::region_cache::Region;
+use crate::error::Result;
 use crate::sender::SendOutcome;
 use crate::txn::snapshot::extract_lock;
 use crate::txn::{KeyRange, KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot};
@@ -178,7 +177,8 @@ impl TxnScanner {
             } else {
                 cluster.locate(&codec::encoded_bytes(&self.range.start), &mut backoff).await?
             };
-            let request = self.request(limit);
+            let within = self.range.clamp_to(&region)?;
+            let request = self.request(&within, limit);
             let (from, snapshot) = (self.snapshot.replica_mode(), &self.snapshot);
             let sent =
                 cluster.read(&region, request, from, |c| snapshot.fill_context(c), &mut backoff).await?;
@@ -198,7 +198,7 @@ impl TxnScanner {
             }
             // For cancel safety, there is no await between advancing the range and returning the pairs.
             if region_done {
-                self.leave_region(&region)?;
+                self.move_past_range(within);
             } else if let Some(last) = pairs.last() {
                 self.move_past(&last.key);
             }
@@ -206,12 +206,9 @@ impl TxnScanner {
         }
     }
 
-    fn request(&self, limit: usize) -> ScanRequest {
-        let (start_key, end_key) = if self.reverse {
-            (self.range.end.clone(), self.range.start.clone())
-        } else {
-            (self.range.start.clone(), self.range.end.clone())
-        };
+    fn request(&self, range: &KeyRange, limit: usize) -> ScanRequest {
+        let KeyRange { start, end } = range.clone();
+        let (start_key, end_key) = if self.reverse { (end, start) } else { (start, end) };
         ScanRequest {
             start_key,
             end_key,
@@ -248,23 +245,15 @@ impl TxnScanner {
         self.at_end = self.range.is_empty() || (self.reverse && self.range.end.is_empty());
     }
 
-    /// Advances the range to the next region in scan order.
-    fn leave_region(&mut self, region: &Region) -> Result<()> {
-        let bound = if self.reverse { region.start_key() } else { region.end_key() };
-        if bound.is_empty() {
+    /// Removes `read`, which is its first part in scan order, from the range.
+    fn move_past_range(&mut self, read: KeyRange) {
+        if read == self.range {
             self.at_end = true;
-            return Ok(());
-        }
-        let bound = codec::decode_bytes_exact(bound).map_err(|_| {
-            Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id()))
-        })?;
-        if self.reverse {
-            self.range.end = bound.into();
+        } else if self.reverse {
+            self.range.end = read.start;
         } else {
-            self.range.start = bound.into();
+            self.range.start = read.end;
         }
-        self.at_end = self.range.is_empty() || (self.reverse && self.range.end.is_empty());
-        Ok(())
     }
 }
 

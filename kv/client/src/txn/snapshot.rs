@@ -328,7 +328,7 @@ pub(crate) fn extract_lock(error: KeyError, ts: Timestamp) -> Result<LockInfo> {
     match error.locked {
         Some(lock) => Ok(lock),
         // For example, the timestamp is below the GC safe point.
-        None if !error.abort.is_empty() => Err(Error::Aborted { start_ts: ts, message: error.abort }),
+        None if !error.abort.is_empty() => Err(Error::from_abort(ts, error.abort)),
         None => Err(Error::Protocol(format!("read: {error:?}"))),
     }
 }
