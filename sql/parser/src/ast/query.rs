@@ -222,12 +222,6 @@ pub struct Locking {
     pub wait: LockWaitOption,
 }
 
-impl Locking {
-    /// `FOR SHARE`
-    pub const SHARE: Locking =
-        Locking { strength: LockStrength::Share, of: Vec::new(), wait: LockWaitOption::Wait };
-}
-
 /// The lock mode of a locking read: `FOR UPDATE` or `FOR SHARE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockStrength {

@@ -33,7 +33,7 @@ use rutile_expr::types::{Collation, Datum, FieldType};
 use crate::context::StatementContext;
 use crate::optimizer;
 use crate::plan::logical::{
-    BoundStatement, LimitClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery,
+    BoundStatement, LimitClause, LockClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery,
 };
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{ExplainPlan, Format, PhysicalPlan, Plan, PlanBody, PlanProperties};
@@ -148,7 +148,6 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         cacheable: false,
         from_binding: false,
         uses,
-        locks: false,
         properties,
     })
 }
@@ -168,6 +167,7 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
             | ast::Statement::LoadData(_)
     );
     binder.properties.writes = binder.is_dml;
+    binder.implicit_lock = query::locking::implicit_lock(statement, &ctx.statement.txn);
     statement.for_each_assigned_variable(&mut |name| {
         binder.assigned_variables.insert(name.to_lowercase());
     });
@@ -290,8 +290,13 @@ pub(crate) struct Binder<'a> {
     purpose: ScanPurpose,
     /// The account needs at least one of these privileges on each table that the statement may modify.
     target_privileges: &'static [Privileges],
-    /// Whether this is a DML statement, in which all reads are current reads.
     is_dml: bool,
+    /// The lock on tables that the statement only reads and that no locking clause names.
+    implicit_lock: Option<LockClause>,
+    /// The tables of the FROM clause being bound that a locking clause can name.
+    lockable: Vec<query::locking::LockableTable>,
+    /// The `lockable` tables of the query block that was completed last.
+    block_tables: Vec<query::locking::LockableTable>,
     depth: usize,
     /// Number of enclosing expressions and set operations, including those outside the view being bound.
     nesting: usize,
@@ -318,8 +323,6 @@ pub(crate) struct Binder<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ScanPurpose {
     Read,
-    /// The rows will be locked, so the scan includes their keys.
-    Lock,
     /// The rows will be modified, so the scan includes all columns and their keys.
     Modify,
 }
@@ -356,6 +359,9 @@ impl<'a> Binder<'a> {
             purpose: ScanPurpose::Read,
             target_privileges: &[],
             is_dml: false,
+            implicit_lock: None,
+            lockable: Vec::new(),
+            block_tables: Vec::new(),
             depth: 0,
             nesting: 0,
             cte_heights: Vec::new(),

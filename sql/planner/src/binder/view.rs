@@ -1,7 +1,7 @@
 //! Binding of views: expands a view's query in place of a table.
 //!
 //! A view that is only read is bound as a derived table, which the optimizer's rules can rewrite through. A
-//! view whose rows are locked or modified is merged: its base tables appear directly in the FROM clause,
+//! view whose rows are modified is merged: its base tables appear directly in the FROM clause,
 //! under its condition, and its columns are their columns.
 
 use std::rc::Rc;
@@ -12,6 +12,7 @@ use rutile_expr::types::Collation;
 
 use super::dml::view_check::ViewCondition;
 use super::query::from::BoundFrom;
+use super::query::locking::{LockableTable, for_each_scan};
 use super::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal};
 use super::{BindContext, Binder, ExprScope, ScanPurpose};
 use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
@@ -175,12 +176,16 @@ impl Binder<'_> {
             _ => None,
         };
         self.uses.enter_view(reference, view, select);
+        let saved_tables = std::mem::take(&mut self.lockable);
         let bound = match self.purpose {
             ScanPurpose::Read => self.bind_as_derived(&query),
-            ScanPurpose::Lock | ScanPurpose::Modify => {
-                self.bind_target_view(&query, view, (db, table), alias, reference)
-            }
+            ScanPurpose::Modify => self.bind_target_view(&query, view, (db, table), alias, reference),
         };
+        self.lockable = saved_tables;
+        // A locking clause on a view applies to the tables that MySQL would merge into the statement.
+        let merged_tables = std::mem::take(&mut self.block_tables).into_iter().filter(|_| is_merged);
+        let references = merged_tables.flat_map(|table| table.references).collect();
+        self.lockable.push(LockableTable { alias: alias.to_owned(), references });
         (self.ctes, self.purpose) = (saved.ctes, saved.purpose);
         (self.literal_collation, self.resolved_names) = (saved.literal_collation, saved.resolved_names);
         self.uses.leave_view();
@@ -207,7 +212,7 @@ impl Binder<'_> {
         Ok(BoundFrom { plan, scope })
     }
 
-    /// Binds a view whose rows are locked or modified.
+    /// Binds a view whose rows are modified.
     fn bind_target_view(
         &mut self,
         query: &ast::Query,
@@ -216,7 +221,6 @@ impl Binder<'_> {
         alias: &str,
         reference: usize,
     ) -> Result<BoundView> {
-        let purpose = self.purpose;
         let first_key = self.view_targets.keys.len();
         let conditions = std::mem::take(&mut self.view_targets.conditions);
         let cascades = self.view_targets.cascades;
@@ -230,16 +234,11 @@ impl Binder<'_> {
         if view.check.is_some() || cascades {
             self.view_targets.checks.extend(view_conditions);
         }
-        let mut bound = bound?;
+        let bound = bound?;
         if self.views.len() > 1 {
             return Ok(bound);
         }
         let keys = self.view_targets.keys[first_key..].to_vec();
-        if purpose == ScanPurpose::Lock {
-            // `FOR UPDATE OF` refers to the view, not to its base tables.
-            let rename = &mut |scan: &mut LogicalScan, _| alias.clone_into(&mut scan.alias);
-            super::query::locking::for_each_scan(&mut bound.plan, &keys, rename);
-        }
         self.view_targets.views.push(TargetView {
             name: format!("{db}.{}", table.name),
             db: db.to_owned(),
@@ -313,12 +312,23 @@ impl Binder<'_> {
         Ok(BoundView { plan, columns, is_join })
     }
 
-    /// Binds a view's query as a derived table, whose rows cannot be locked or modified.
+    /// Binds a view's query as a derived table, whose rows cannot be modified.
     fn bind_as_derived(&mut self, query: &ast::Query) -> Result<BoundView> {
         self.purpose = ScanPurpose::Read;
         let plan = self.bind_query(query, None)?;
         let columns = plan.schema().columns.clone();
         Ok(BoundView { plan, columns, is_join: false })
+    }
+
+    /// Returns the scans of a DML statement's FROM clause whose rows it can modify.
+    pub(super) fn modifiable_scans(&self, plan: &mut LogicalPlan) -> Vec<LogicalScan> {
+        let mut scans = Vec::new();
+        for_each_scan(plan, &mut |scan| {
+            if scan.schema.ids().any(|id| self.view_targets.keys.contains(&id)) {
+                scans.push(scan.clone());
+            }
+        });
+        scans
     }
 
     /// Returns the error for an assignment to a column that is not a base table column.
@@ -370,11 +380,8 @@ impl Binder<'_> {
         let bound = self.bind_from(&[ast::TableRef::Table(factor)], None);
         self.purpose = ScanPurpose::Read;
         let BoundFrom { mut plan, scope } = bound?;
-        let mut scans = Vec::new();
+        let scans = self.modifiable_scans(&mut plan);
         let mut tables = 0;
-        super::query::locking::for_each_scan(&mut plan, &self.view_targets.keys, &mut |scan, _| {
-            scans.push(scan.clone())
-        });
         count_sources(&plan, &mut tables);
         let view = self
             .view_targets

@@ -74,9 +74,7 @@ impl<'p> Estimates<'p> {
             LogicalPlan::Filter { input, predicates } => {
                 self.rows(input) * FILTER_SELECTIVITY.powi(predicates.len() as i32)
             }
-            LogicalPlan::Project { input, .. }
-            | LogicalPlan::Sort { input, .. }
-            | LogicalPlan::Lock { input, .. } => self.rows(input),
+            LogicalPlan::Project { input, .. } | LogicalPlan::Sort { input, .. } => self.rows(input),
             LogicalPlan::Distinct { input } => {
                 let values = input.schema().ids().map(|id| self.ndv(input, id)).product::<f64>();
                 values.min(self.rows(input))
@@ -136,8 +134,7 @@ impl<'p> Estimates<'p> {
             LogicalPlan::Filter { input, .. }
             | LogicalPlan::Sort { input, .. }
             | LogicalPlan::Distinct { input }
-            | LogicalPlan::Limit { input, .. }
-            | LogicalPlan::Lock { input, .. } => self.ndv(input, id),
+            | LogicalPlan::Limit { input, .. } => self.ndv(input, id),
             LogicalPlan::Project { input, exprs, schema } => {
                 let expr = schema.position(id).map(|position| &exprs[position]);
                 match expr.map(Expr::columns).as_deref() {
@@ -172,8 +169,7 @@ impl<'p> Estimates<'p> {
             LogicalPlan::Scan(scan) if !scan.is_virtual => Rc::new(scan_keys(scan)),
             LogicalPlan::Filter { input, .. }
             | LogicalPlan::Sort { input, .. }
-            | LogicalPlan::Limit { input, .. }
-            | LogicalPlan::Lock { input, .. } => self.unique_keys(input),
+            | LogicalPlan::Limit { input, .. } => self.unique_keys(input),
             LogicalPlan::Project { input, schema, .. } => {
                 let is_projected = |key: &&Vec<ColumnId>| key.iter().all(|id| schema.contains(*id));
                 Rc::new(self.unique_keys(input).iter().filter(is_projected).cloned().collect())

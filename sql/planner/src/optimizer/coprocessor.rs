@@ -86,10 +86,6 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
             (apply.outer, apply.inner) = (push_child(apply.outer), push_child(apply.inner));
             make_plan(PhysicalNode::Apply(apply))
         }
-        PhysicalNode::Lock(mut lock) => {
-            lock.input = push_child(lock.input);
-            make_plan(PhysicalNode::Lock(lock))
-        }
         PhysicalNode::Window(mut window) => {
             window.input = push_child(window.input);
             make_plan(PhysicalNode::Window(window))

@@ -41,7 +41,9 @@ use crate::plan::dml::{
 };
 use crate::plan::exprs::bind_outer;
 use crate::plan::logical::{BoundStatement, LimitClause, LogicalPlan, LogicalStatement, LogicalSubquery};
-use crate::plan::{CtePlan, PhysicalPlan, Plan, PlanBody, SubqueryKind, SubqueryPlan, SubqueryTiming};
+use crate::plan::{
+    CtePlan, PhysicalNode, PhysicalPlan, Plan, PlanBody, SubqueryKind, SubqueryPlan, SubqueryTiming,
+};
 use rutile_error::{Error, Result};
 
 /// Optimizes a bound statement.
@@ -59,7 +61,6 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         ctes.push(CtePlan { name: cte.name, plan: Arc::new(plan) });
     }
     let mut subqueries = Vec::with_capacity(bound.subqueries.len());
-    let mut locks_on_demand = false;
     for LogicalSubquery { kind, mut plan, slot, timing } in bound.subqueries {
         if let SubqueryTiming::OnDemand { bindings } = &timing {
             bind_outer(&mut plan, bindings);
@@ -69,7 +70,6 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
             }
         }
         let plan = Arc::new(optimizer.query(plan)?);
-        locks_on_demand |= matches!(timing, SubqueryTiming::OnDemand { .. }) && plan.locks_rows();
         subqueries.push(SubqueryPlan { kind, plan, slot, timing });
     }
     let body = match bound.statement {
@@ -94,8 +94,18 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
             PlanBody::Delete(DeletePlan { reader: optimizer.query(reader)?, targets, ignore })
         }
     };
-    let locks = matches!(&body, PlanBody::Query(query) if locks_on_demand || query.locks_rows());
-    let BoundStatement { found_rows_limit, params, derived_params, cacheable, uses, properties, .. } = bound;
+    let BoundStatement { found_rows_limit, params, derived_params, cacheable, uses, mut properties, .. } =
+        bound;
+    // The statement's own table is the only one that it uses, apart from the views above it.
+    let uses_one_table = uses.iter().filter(|used| used.table.view.is_none()).count() == 1;
+    properties.addressed_by_key = uses_one_table
+        && match &body {
+            PlanBody::Insert(insert) => !matches!(insert.source, InsertSource::File(_)),
+            PlanBody::Update(UpdatePlan { reader, .. }) | PlanBody::Delete(DeletePlan { reader, .. }) => {
+                reads_only_by_key(reader)
+            }
+            PlanBody::Query(_) | PlanBody::Explain(_) => false,
+        };
     Ok(Plan {
         body,
         ctes,
@@ -106,9 +116,16 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         cacheable,
         from_binding: false,
         uses,
-        locks,
         properties,
     })
+}
+
+/// Returns whether all table reads of a plan are point gets or batch point gets.
+fn reads_only_by_key(plan: &PhysicalPlan) -> bool {
+    match plan.node {
+        PhysicalNode::PointGet(_) | PhysicalNode::BatchPointGet(_) => true,
+        _ => plan.access().is_none() && plan.inputs().into_iter().all(reads_only_by_key),
+    }
 }
 
 /// State shared by all plans of one statement during optimization.

@@ -264,10 +264,6 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
             let order = if gather.keep_order { "keep order:true" } else { "" };
             ("Gather", String::new(), order.to_owned())
         }
-        PhysicalNode::Lock(lock) => {
-            let limit = lock.limit.as_ref().map_or_else(String::new, limit_text);
-            ("SelectLock", String::new(), limit)
-        }
         PhysicalNode::Apply(apply) => {
             let kind = match apply.kind {
                 ApplyKind::Value(_) => "",

@@ -1,8 +1,8 @@
 //! Describes a plan in the terms of MySQL's `EXPLAIN FORMAT=TREE`, for clients and tools that only understand
 //! MySQL's plans.
 //!
-//! Each plan node becomes an [`ExplainStep`]. Nodes without a MySQL equivalent are omitted: projections,
-//! locks and coprocessor gathers.
+//! Each plan node becomes an [`ExplainStep`]. Nodes without a MySQL equivalent are omitted: projections
+//! and coprocessor gathers.
 
 use std::fmt::Write as _;
 
@@ -339,7 +339,6 @@ impl TreeBuilder<'_> {
             }
             PhysicalNode::Project { input, .. } => self.node(input),
             PhysicalNode::Gather(gather) => self.node(&gather.input),
-            PhysicalNode::Lock(lock) => self.node(&lock.input),
             PhysicalNode::Limit { input, limit } => {
                 let child = self.node(input);
                 self.with_limit(child, limit)

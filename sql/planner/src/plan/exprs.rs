@@ -79,10 +79,7 @@ pub fn for_each_expr(plan: &LogicalPlan, visit: &mut dyn FnMut(&Expr)) {
             window.order_by.iter().for_each(|key| visit(&key.expr));
             window.calls.iter().flat_map(|call| call.function.exprs()).for_each(visit);
         }
-        LogicalPlan::Distinct { .. }
-        | LogicalPlan::Union { .. }
-        | LogicalPlan::Apply(_)
-        | LogicalPlan::Lock { .. } => {}
+        LogicalPlan::Distinct { .. } | LogicalPlan::Union { .. } | LogicalPlan::Apply(_) => {}
     }
 }
 
@@ -113,10 +110,7 @@ pub fn for_each_expr_mut(plan: &mut LogicalPlan, visit: &mut dyn FnMut(&mut Expr
             window.order_by.iter_mut().for_each(|key| visit(&mut key.expr));
             window.calls.iter_mut().flat_map(|call| call.function.exprs_mut()).for_each(visit);
         }
-        LogicalPlan::Distinct { .. }
-        | LogicalPlan::Union { .. }
-        | LogicalPlan::Apply(_)
-        | LogicalPlan::Lock { .. } => {}
+        LogicalPlan::Distinct { .. } | LogicalPlan::Union { .. } | LogicalPlan::Apply(_) => {}
     }
 }
 
@@ -129,8 +123,7 @@ pub fn children(plan: &LogicalPlan) -> Vec<&LogicalPlan> {
         | LogicalPlan::Project { input, .. }
         | LogicalPlan::Distinct { input }
         | LogicalPlan::Sort { input, .. }
-        | LogicalPlan::Limit { input, .. }
-        | LogicalPlan::Lock { input, .. } => vec![input],
+        | LogicalPlan::Limit { input, .. } => vec![input],
         LogicalPlan::Aggregate(aggregate) => vec![&aggregate.input],
         LogicalPlan::JsonTable(table) => vec![&table.input],
         LogicalPlan::Recursion(recursion) => {
@@ -152,8 +145,7 @@ pub fn children_mut(plan: &mut LogicalPlan) -> Vec<&mut LogicalPlan> {
         | LogicalPlan::Project { input, .. }
         | LogicalPlan::Distinct { input }
         | LogicalPlan::Sort { input, .. }
-        | LogicalPlan::Limit { input, .. }
-        | LogicalPlan::Lock { input, .. } => vec![input],
+        | LogicalPlan::Limit { input, .. } => vec![input],
         LogicalPlan::Aggregate(aggregate) => vec![&mut aggregate.input],
         LogicalPlan::JsonTable(table) => vec![&mut table.input],
         LogicalPlan::Recursion(recursion) => {

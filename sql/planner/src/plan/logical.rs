@@ -43,11 +43,6 @@ pub enum LogicalPlan {
         input: Box<LogicalPlan>,
         limit: LimitClause,
     },
-    /// Locks the table rows that its input rows came from (`FOR UPDATE`, `FOR SHARE`).
-    Lock {
-        input: Box<LogicalPlan>,
-        tables: Vec<LockedTable>,
-    },
     /// `UNION ALL`: the inputs' columns in order are `schema`'s; a distinct union has a `Distinct` above.
     Union {
         inputs: Vec<LogicalPlan>,
@@ -177,10 +172,8 @@ pub struct LogicalScan {
     pub zoned_columns: Vec<ZonedColumn>,
     /// Conditions pushed down to the table, ANDed.
     pub filters: Vec<Expr>,
-    /// The lock that a [`LogicalPlan::Lock`] or the DML statement takes on the rows.
+    /// The lock to take on everything that the scan reads, before its filters. `None` for a snapshot read.
     pub lock: Option<LockClause>,
-    /// Whether this is a current read, of the latest committed data rather than the transaction's snapshot.
-    pub current: bool,
     /// Partition pruning state of a partitioned table. Its conditions are filled in when the access path is
     /// chosen.
     pub partitions: Option<PartitionPruning>,
@@ -231,7 +224,7 @@ impl LogicalScan {
     }
 }
 
-/// The `offsets` entry of the row key, by which a row is locked and modified. The key is a binary string, not
+/// The `offsets` entry of the row key, by which a row is modified. The key is a binary string, not
 /// a table column.
 pub const ROW_KEY_OFFSET: usize = usize::MAX;
 
@@ -266,20 +259,24 @@ pub enum IndexHintKind {
     Ignore,
 }
 
-/// A table whose rows a [`LogicalPlan::Lock`] locks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LockedTable {
-    /// The row key column: its id, or its position in a physical plan. The value is NULL where an outer join
-    /// found no match.
-    pub key: ColumnId,
-    pub clause: LockClause,
-}
-
-/// `FOR UPDATE`, `FOR SHARE`.
+/// The lock of a locking read, which returns the newest committed rows instead of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockClause {
     pub exclusive: bool,
     pub wait: LockWaitPolicy,
+    /// Whether this is the implicit lock on a source of `INSERT … SELECT` or of a single-table UPDATE. READ
+    /// COMMITTED reads such rows from a snapshot instead.
+    pub source: bool,
+}
+
+impl LockClause {
+    /// The lock on the rows that UPDATE or DELETE examines in a table that it modifies.
+    pub const EXCLUSIVE: LockClause =
+        LockClause { exclusive: true, wait: LockWaitPolicy::Default, source: false };
+    /// A shared lock that is taken at every isolation level.
+    pub const SHARED: LockClause = LockClause { exclusive: false, ..LockClause::EXCLUSIVE };
+    /// A shared lock that READ COMMITTED does not take.
+    pub const SOURCE: LockClause = LockClause { source: true, ..LockClause::SHARED };
 }
 
 /// The behavior of a locking read when a row is already locked.
@@ -414,8 +411,7 @@ impl LogicalPlan {
             LogicalPlan::Filter { input, .. }
             | LogicalPlan::Distinct { input }
             | LogicalPlan::Sort { input, .. }
-            | LogicalPlan::Limit { input, .. }
-            | LogicalPlan::Lock { input, .. } => input.schema(),
+            | LogicalPlan::Limit { input, .. } => input.schema(),
             LogicalPlan::Join(join) => &join.schema,
             LogicalPlan::Aggregate(aggregate) => &aggregate.schema,
             LogicalPlan::Apply(apply) => &apply.schema,

@@ -51,8 +51,6 @@ pub struct Plan {
     pub from_binding: bool,
     /// The tables and views of the statement as written, including those that the optimizer eliminated.
     pub uses: Vec<TableUse>,
-    /// Whether this is a query that locks rows after reading them.
-    pub locks: bool,
     /// Properties that determine how the plan is run.
     pub properties: PlanProperties,
 }
@@ -77,8 +75,12 @@ impl DerivedParam {
 pub struct PlanProperties {
     /// The plan inserts, updates or deletes rows.
     pub writes: bool,
-    /// Some query block has a locking clause, explicitly or under SERIALIZABLE.
+    /// The plan has a locking clause, or is not DML and locks implicitly: under SERIALIZABLE, or in a subquery
+    /// of SET or DO.
     pub locks_rows: bool,
+    /// The plan is DML that names all its rows by key, so that it may run optimistically: `INSERT … VALUES`
+    /// that reads no table, or UPDATE or DELETE whose only read is a point get or a batch point get.
+    pub addressed_by_key: bool,
     /// The plan reads or writes a file on the server, which needs the FILE privilege.
     pub accesses_files: bool,
     /// The plan calls a function that blocks its thread, so it must not run on a runtime worker.

@@ -9,7 +9,7 @@ use rutile_expr::Expr;
 pub use rutile_expr::store_plan::aggregate::AggregatePhase;
 
 use super::logical::{
-    BoundAggregateCall, BoundWindowCall, CteRows, JoinKind, LimitClause, LockClause, LockedTable, SortKey,
+    BoundAggregateCall, BoundWindowCall, CteRows, JoinKind, LimitClause, LockClause, SortKey,
 };
 use super::range::{AccessConditions, RangeExpr};
 use super::schema::SchemaRef;
@@ -63,7 +63,6 @@ pub enum PhysicalNode {
     Union {
         inputs: Vec<PhysicalPlan>,
     },
-    Lock(PhysicalLock),
     Apply(PhysicalApply),
     CteRead(PhysicalCteRead),
     Recursion(Arc<PhysicalRecursion>),
@@ -80,8 +79,8 @@ pub struct TableAccess {
     pub alias: String,
     pub table: Arc<TableInfo>,
     pub offsets: Vec<usize>,
-    /// Whether this is a current read, of the latest committed data rather than the transaction's snapshot.
-    pub current: bool,
+    /// The lock to take on every row and gap that is read, before any filter. `None` for a snapshot read.
+    pub lock: Option<LockClause>,
     /// Partition pruning state of a partitioned table.
     pub partitions: Option<PartitionPruning>,
 }
@@ -107,8 +106,6 @@ pub struct PointGet {
     pub filter: Vec<Expr>,
     /// The projection; `None` if the columns are output unchanged.
     pub project: Option<Vec<Expr>>,
-    /// The lock to take on the row. One request both locks and reads it.
-    pub lock: Option<LockClause>,
 }
 
 /// Point gets for several keys (`IN`).
@@ -304,16 +301,6 @@ pub struct Gather {
     pub is_lookup: bool,
 }
 
-/// Locks the table rows that its input rows came from. If one has changed since it was read, the statement is
-/// retried.
-#[derive(Debug, Clone)]
-pub struct PhysicalLock {
-    pub input: Box<PhysicalPlan>,
-    pub tables: Vec<LockedTable>,
-    /// Number of rows needed; rows beyond it are not locked.
-    pub limit: Option<LimitClause>,
-}
-
 /// Window functions over an input that is sorted by partition, then by the window's order. Outputs the input
 /// columns followed by the calls.
 #[derive(Debug, Clone)]
@@ -375,21 +362,10 @@ impl PhysicalPlan {
         }
     }
 
-    /// Returns whether the plan is a point get that locks its row before reading it.
-    pub fn locks_before_read(&self) -> bool {
-        match &self.node {
-            PhysicalNode::PointGet(get) => get.lock.is_some(),
-            PhysicalNode::Filter { input, .. }
-            | PhysicalNode::Project { input, .. }
-            | PhysicalNode::Sort { input, .. }
-            | PhysicalNode::Limit { input, .. } => input.locks_before_read(),
-            _ => false,
-        }
-    }
-
-    /// Returns whether the plan locks rows after reading them.
+    /// Returns whether the plan has a locking read.
     pub fn locks_rows(&self) -> bool {
-        matches!(self.node, PhysicalNode::Lock(_)) || self.inputs().into_iter().any(PhysicalPlan::locks_rows)
+        self.access().is_some_and(|access| access.lock.is_some())
+            || self.inputs().into_iter().any(PhysicalPlan::locks_rows)
     }
 
     /// Returns whether a table row may appear in the output more than once.
@@ -444,7 +420,6 @@ impl PhysicalPlan {
                 std::iter::once(&mut recursion.seed).chain(&mut recursion.steps).collect()
             }
             PhysicalNode::Window(window) => vec![&mut window.input],
-            PhysicalNode::Lock(lock) => vec![&mut lock.input],
             PhysicalNode::Union { inputs } => inputs.iter_mut().collect(),
             PhysicalNode::Apply(apply) => vec![&mut apply.outer, &mut apply.inner],
         }
@@ -475,7 +450,6 @@ impl PhysicalPlan {
                 std::iter::once(&recursion.seed).chain(&recursion.steps).collect()
             }
             PhysicalNode::Window(window) => vec![&window.input],
-            PhysicalNode::Lock(lock) => vec![&lock.input],
             PhysicalNode::Union { inputs } => inputs.iter().collect(),
             PhysicalNode::Apply(apply) => vec![&apply.outer, &apply.inner],
         }

@@ -10,7 +10,7 @@ use crate::binder::query::with_limit;
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr};
 use crate::plan::dml::{Assignment, DmlTarget, InsertValue, UpdatePlan};
-use crate::plan::logical::{LockClause, LockWaitPolicy, LogicalPlan, LogicalScan, SortKey};
+use crate::plan::logical::{LockClause, LogicalPlan, LogicalScan, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use rutile_catalog::model::ColumnDefault;
 use rutile_catalog::privilege::Privileges;
@@ -117,12 +117,7 @@ impl Binder<'_> {
         let bound = self.bind_from(from, None);
         self.purpose = ScanPurpose::Read;
         let BoundFrom { mut plan, scope } = bound?;
-        let mut scans = Vec::new();
-        for_each_scan(&mut plan, &self.view_targets.keys, &mut |scan, _| {
-            scan.lock = Some(LockClause { exclusive: true, wait: LockWaitPolicy::Default });
-            scan.current = true;
-            scans.push(scan.clone());
-        });
+        let scans = self.modifiable_scans(&mut plan);
         let chain = Rc::new(ScopeChain::new(scope, None));
         if let Some(condition) = condition {
             plan = self.bind_where(plan, condition, &chain)?;
@@ -153,10 +148,10 @@ impl Binder<'_> {
     }
 
     /// Builds the reader plan: the complete rows of the targets, followed by the other columns that the
-    /// assignments use.
+    /// assignments use. The targets are locked exclusively.
     pub(crate) fn build_reader(
         &mut self,
-        source: DmlSource,
+        mut source: DmlSource,
         targets: &[usize],
         used: &[ColumnId],
     ) -> (LogicalPlan, Vec<DmlTarget>) {
@@ -170,6 +165,14 @@ impl Binder<'_> {
             let partitions = scan.partitions.as_ref().and_then(|read| read.named.clone());
             bound.push(DmlTarget { db, table, first_column, partitions });
         }
+        for_each_scan(&mut source.plan, &mut |scan| {
+            match source.scans.iter().position(|joined| joined.reference == scan.reference) {
+                Some(joined) if targets.contains(&joined) => scan.lock = Some(LockClause::EXCLUSIVE),
+                // A statement on a join view is a multiple-table statement.
+                Some(_) => scan.lock = scan.lock.and(Some(LockClause::SHARED)),
+                None => {}
+            }
+        });
         let source_schema = source.plan.schema();
         for &id in used {
             if let Some(position) =

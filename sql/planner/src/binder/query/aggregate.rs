@@ -181,8 +181,7 @@ impl Binder<'_> {
             }
             LogicalPlan::Distinct { input }
             | LogicalPlan::Sort { input, .. }
-            | LogicalPlan::Limit { input, .. }
-            | LogicalPlan::Lock { input, .. } => {
+            | LogicalPlan::Limit { input, .. } => {
                 self.collect_equalities(input, dependencies);
             }
             LogicalPlan::Apply(apply) => self.collect_equalities(&apply.outer, dependencies),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rutile_expr::Expr;
 use rutile_expr::expr::resumable::is_conditional;
 
+use super::locking::LockableTable;
 use crate::binder::resolved_names::qualified_name;
 use crate::binder::scope::{Clause, Scope, ScopeChain, names_equal};
 use crate::binder::{Binder, ExprScope, ScanPurpose};
@@ -138,7 +139,7 @@ impl Binder<'_> {
         }
         let one_of = match self.purpose {
             ScanPurpose::Modify => self.target_privileges,
-            ScanPurpose::Read | ScanPurpose::Lock => &[Privileges::SELECT],
+            ScanPurpose::Read => &[Privileges::SELECT],
         };
         let (db, table) = self.resolve_table(&factor.name, one_of)?;
         if let Some(resolved) = &mut self.resolved_names {
@@ -158,9 +159,10 @@ impl Binder<'_> {
             named,
             conditions: Vec::new(),
         });
-        if table.kind != TableKind::System && self.purpose != ScanPurpose::Read {
+        if table.kind != TableKind::System && self.purpose == ScanPurpose::Modify {
             self.add_row_key(&mut scan);
         }
+        self.lockable.push(LockableTable { alias: alias.to_owned(), references: vec![scan.reference] });
         self.record_unique_keys(&scan);
         scan.hints = index_hints(factor, &table)?;
         let mut scope = Scope::default();
@@ -226,8 +228,7 @@ impl Binder<'_> {
             offsets,
             schema: Schema::new(columns),
             filters: Vec::new(),
-            lock: None,
-            current: self.is_dml,
+            lock: self.implicit_lock_on(table),
             partitions: None,
             is_virtual: table.kind == TableKind::System,
             hints: Vec::new(),
@@ -294,17 +295,13 @@ impl Binder<'_> {
         zoned
     }
 
-    /// Adds the row key to a scan. For UPDATE and DELETE, also adds the non-public columns, so that the scan
-    /// returns complete rows.
+    /// Adds the row key and the non-public columns to a scan, so that it returns complete rows.
     fn add_row_key(&mut self, scan: &mut LogicalScan) {
         let table = Arc::clone(&scan.table);
         let mut columns = scan.schema.columns.clone();
-        if self.purpose == ScanPurpose::Modify {
-            for offset in (0..table.columns.len()).filter(|offset| !table.columns[*offset].state.is_public())
-            {
-                scan.offsets.insert(offset, offset);
-                columns.insert(offset, self.table_column(&scan.db, &table, &scan.alias, offset));
-            }
+        for offset in (0..table.columns.len()).filter(|offset| !table.columns[*offset].state.is_public()) {
+            scan.offsets.insert(offset, offset);
+            columns.insert(offset, self.table_column(&scan.db, &table, &scan.alias, offset));
         }
         scan.offsets.push(ROW_KEY_OFFSET);
         let key = self.new_id();

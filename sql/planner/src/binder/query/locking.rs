@@ -1,85 +1,105 @@
-//! `FOR UPDATE` and `FOR SHARE`: selects the tables whose rows are locked and places the Lock node in the
-//! plan.
+//! Locking reads: decides which scans lock what they read, as InnoDB does.
+//!
+//! | Table | Lock |
+//! |---|---|
+//! | Target of UPDATE or DELETE | Exclusive |
+//! | In the FROM clause of a block with `FOR UPDATE` or `FOR SHARE`, also through a merged view | As written |
+//! | Any other table of a statement that is not a query | Shared |
+//! | Any other table of a query | Shared under SERIALIZABLE, otherwise none |
+//!
+//! A locking clause does not reach into subqueries, derived tables, CTEs and materialized views.
 
-use super::with_limit;
 use crate::binder::Binder;
 use crate::binder::scope::names_equal;
+use crate::context::StatementTxn;
 use crate::plan::exprs::children_mut;
-use crate::plan::logical::{LimitClause, LockClause, LockWaitPolicy, LockedTable, LogicalPlan, LogicalScan};
-use crate::plan::schema::ColumnId;
+use crate::plan::logical::{LockClause, LockWaitPolicy, LogicalPlan, LogicalScan};
+use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
+/// A table or view of a FROM clause, which `FOR UPDATE OF` can name.
+pub(crate) struct LockableTable {
+    pub alias: String,
+    /// The `LogicalScan::reference` of each scan that a locking clause on this table applies to.
+    pub references: Vec<usize>,
+}
+
+/// Returns the lock on the tables that a statement only reads.
+pub(crate) fn implicit_lock(statement: &ast::Statement, txn: &StatementTxn) -> Option<LockClause> {
+    match statement {
+        ast::Statement::Query(_) => txn.locks_reads().then_some(LockClause::SHARED),
+        ast::Statement::Insert(insert) if matches!(insert.source, ast::InsertSource::Query(_)) => {
+            Some(LockClause::SOURCE)
+        }
+        ast::Statement::Update(update) if matches!(update.from.as_slice(), [ast::TableRef::Table(_)]) => {
+            Some(LockClause::SOURCE)
+        }
+        _ => Some(LockClause::SHARED),
+    }
+}
+
 impl Binder<'_> {
-    /// Marks the scans of a FROM clause that `FOR UPDATE [OF …]` applies to. `keys` are the row key columns of
-    /// all its tables.
+    /// Returns the lock of a new scan of `table`. No other session can change temporary and system tables.
+    pub(crate) fn implicit_lock_on(&mut self, table: &TableInfo) -> Option<LockClause> {
+        let is_shared = table.kind != TableKind::System && !table.id.is_temporary();
+        let lock = self.implicit_lock.filter(|_| is_shared);
+        self.properties.locks_rows |= lock.is_some() && !self.is_dml;
+        lock
+    }
+
+    /// Applies the locking clauses of a query block to the plan of its FROM clause, which has these `tables`.
     pub(crate) fn lock_scans(
         &mut self,
         plan: &mut LogicalPlan,
-        locking: &ast::Locking,
-        keys: &[ColumnId],
-        locks: &mut Vec<LockedTable>,
+        clauses: &[ast::Locking],
+        tables: &[LockableTable],
     ) -> Result<()> {
-        let clause = LockClause {
-            exclusive: locking.strength == ast::LockStrength::Update,
-            wait: match locking.wait {
-                ast::LockWaitOption::Wait => LockWaitPolicy::Default,
-                ast::LockWaitOption::NoWait => LockWaitPolicy::NoWait,
-                ast::LockWaitOption::SkipLocked => LockWaitPolicy::SkipLocked,
-            },
-        };
-        let mut resolved = vec![false; locking.of.len()];
-        let mut locked_twice = None;
-        for_each_scan(plan, keys, &mut |scan, key| {
-            let named = locking.of.iter().position(|name| names_equal(&name.name, &scan.alias));
-            if let Some(named) = named {
-                resolved[named] = true;
+        let mut locks: Vec<Option<LockClause>> = vec![None; tables.len()];
+        for clause in clauses {
+            let exists = |name: &str| tables.iter().any(|table| names_equal(name, &table.alias));
+            if let Some(missing) = clause.of.iter().find(|name| !exists(&name.name)) {
+                return Err(Error::UnresolvedTableLock { table: missing.name.clone() });
             }
-            if locking.of.is_empty() || named.is_some() {
-                self.properties.locks_rows = true;
-                if clause.exclusive {
-                    self.uses.record_exclusive_lock(scan.reference);
+            for (table, lock) in tables.iter().zip(&mut locks) {
+                let is_named = clause.of.iter().any(|name| names_equal(&name.name, &table.alias));
+                if (is_named || clause.of.is_empty()) && lock.replace(explicit_lock(clause)).is_some() {
+                    return Err(Error::DuplicateTableLock { table: table.alias.clone() });
                 }
-                scan.lock = Some(clause);
-                scan.current = true;
-                if locks.iter().any(|lock| lock.key == key) {
-                    locked_twice = Some(scan.alias.clone());
-                }
-                locks.push(LockedTable { key, clause });
             }
-        });
-        if let Some(table) = locked_twice {
-            return Err(Error::DuplicateTableLock { table });
         }
-        match resolved.iter().position(|found| !found) {
-            Some(missing) => Err(Error::UnresolvedTableLock { table: locking.of[missing].name.clone() }),
-            None => Ok(()),
+        for (table, lock) in tables.iter().zip(locks) {
+            let Some(lock) = lock else { continue };
+            for_each_scan(plan, &mut |scan| {
+                if table.references.contains(&scan.reference) && !scan.is_virtual {
+                    scan.lock = Some(lock);
+                    self.properties.locks_rows = true;
+                    if lock.exclusive {
+                        self.uses.record_exclusive_lock(scan.reference);
+                    }
+                }
+            });
         }
+        Ok(())
     }
 }
 
-/// Visits the scans that produce one of the row key columns in `keys`.
-pub(crate) fn for_each_scan(
-    plan: &mut LogicalPlan,
-    keys: &[ColumnId],
-    visit: &mut dyn FnMut(&mut LogicalScan, ColumnId),
-) {
-    if let LogicalPlan::Scan(scan) = plan {
-        let key = scan.schema.ids().find(|id| keys.contains(id));
-        return key.into_iter().for_each(|key| visit(scan, key));
+fn explicit_lock(clause: &ast::Locking) -> LockClause {
+    LockClause {
+        exclusive: clause.strength == ast::LockStrength::Update,
+        wait: match clause.wait {
+            ast::LockWaitOption::Wait => LockWaitPolicy::Default,
+            ast::LockWaitOption::NoWait => LockWaitPolicy::NoWait,
+            ast::LockWaitOption::SkipLocked => LockWaitPolicy::SkipLocked,
+        },
+        source: false,
     }
-    children_mut(plan).into_iter().for_each(|child| for_each_scan(child, keys, visit));
 }
 
-/// Adds LIMIT and row locking to a plan. With SKIP LOCKED the limit is applied after locking, so that skipped
-/// rows do not count.
-pub(crate) fn limit_and_lock(plan: LogicalPlan, limit: LimitClause, tables: Vec<LockedTable>) -> LogicalPlan {
-    if tables.is_empty() {
-        return with_limit(plan, limit);
-    }
-    let lock = |input, tables| LogicalPlan::Lock { input: Box::new(input), tables };
-    match tables.iter().any(|table| table.clause.wait == LockWaitPolicy::SkipLocked) {
-        true => with_limit(lock(plan, tables), limit),
-        false => lock(with_limit(plan, limit), tables),
+/// Visits all scans of a plan.
+pub(crate) fn for_each_scan(plan: &mut LogicalPlan, visit: &mut dyn FnMut(&mut LogicalScan)) {
+    match plan {
+        LogicalPlan::Scan(scan) => visit(scan),
+        _ => children_mut(plan).into_iter().for_each(|child| for_each_scan(child, visit)),
     }
 }

@@ -6,13 +6,12 @@ use rutile_expr::Expr;
 use rutile_expr::SqlMode;
 
 use super::aggregate::Aggregates;
-use super::locking;
 use super::window::Windows;
 use super::{at_ordinal, ordinal, with_limit};
 use crate::binder::scope::{Clause, ScopeChain, names_equal};
 use crate::binder::{Binder, ExprScope, ScanPurpose, column_expr, with_filter};
 use crate::plan::exprs::same_expr;
-use crate::plan::logical::{BoundAggregateCall, LimitClause, LockedTable, LogicalPlan, SortKey};
+use crate::plan::logical::{BoundAggregateCall, LimitClause, LogicalPlan, SortKey};
 use crate::plan::schema::{OutputColumn, Schema};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -54,44 +53,21 @@ impl Binder<'_> {
         if select.calc_found_rows && self.depth > 1 {
             return Err(Error::WrongPlacement { option: "SQL_CALC_FOUND_ROWS" });
         }
-        let shared = [ast::Locking::SHARE];
-        let locks_reads = locking.is_empty() && self.ctx.statement.txn.locks_reads();
-        let locking = if locks_reads { &shared[..] } else { locking };
-        self.bind_select_block(select, order_by, limit, locking, outer)
-    }
-
-    fn bind_select_block(
-        &mut self,
-        select: &ast::Select,
-        order_by: &[ast::OrderItem],
-        limit: LimitClause,
-        clauses: &[ast::Locking],
-        outer: Option<&Rc<ScopeChain>>,
-    ) -> Result<LogicalPlan> {
-        let purpose = if clauses.is_empty() { ScanPurpose::Read } else { ScanPurpose::Lock };
-        let saved_purpose = std::mem::replace(&mut self.purpose, purpose);
-        let saved_keys = std::mem::take(&mut self.view_targets.keys);
+        let saved_purpose = std::mem::replace(&mut self.purpose, ScanPurpose::Read);
+        let saved_tables = std::mem::take(&mut self.lockable);
         let from = self.bind_from(&select.from, outer);
         self.purpose = saved_purpose;
-        let keys = std::mem::replace(&mut self.view_targets.keys, saved_keys);
+        let tables = std::mem::replace(&mut self.lockable, saved_tables);
         let from = from?;
         let mut plan = crate::binder::hints::apply(from.plan, select, &self.ctx.statement.eval.warnings);
-        let mut locks = Vec::new();
-        for lock in clauses {
-            self.lock_scans(&mut plan, lock, &keys, &mut locks)?;
-        }
+        self.lock_scans(&mut plan, locking, &tables)?;
         let chain = Rc::new(ScopeChain::new(from.scope, outer.cloned()));
         if let Some(condition) = &select.where_ {
             plan = self.bind_where(plan, condition, &chain)?;
         }
         let block = self.bind_block(select, order_by, &chain)?;
-        let windowed = !block.aggregates.windows.used.is_empty();
-        let assigns = block.items.iter().any(|item| item.expr.any_call(&|call| call.func.name == "setvar"));
-        if !locks.is_empty() && (block.aggregates.is_grouped || windowed || select.distinct || assigns) {
-            // The output rows no longer correspond to table rows, so lock before computing them.
-            plan = LogicalPlan::Lock { input: Box::new(plan), tables: std::mem::take(&mut locks) };
-        }
-        self.finish_block(plan, block, select.distinct, limit, locks)
+        self.block_tables = tables;
+        self.finish_block(plan, block, select.distinct, limit)
     }
 
     /// Binds WHERE. Predicates without correlated subqueries are evaluated before those subqueries run.
@@ -338,7 +314,6 @@ impl Binder<'_> {
         block: BoundClauses,
         distinct: bool,
         limit: LimitClause,
-        locks: Vec<LockedTable>,
     ) -> Result<LogicalPlan> {
         let BoundClauses { mut items, group, mut having, mut order, mut aggregates, mut applies, rollup } =
             block;
@@ -407,7 +382,7 @@ impl Binder<'_> {
         for apply in after {
             plan = self.apply(plan, apply)?;
         }
-        self.project_and_sort(plan, items, order, distinct, limit, locks)
+        self.project_and_sort(plan, items, order, distinct, limit)
     }
 
     fn project_and_sort(
@@ -417,10 +392,9 @@ impl Binder<'_> {
         order: Vec<SortKey>,
         distinct: bool,
         limit: LimitClause,
-        locks: Vec<LockedTable>,
     ) -> Result<LogicalPlan> {
         let plain_order = order.iter().all(|key| key.expr.volatility() < rutile_expr::Volatility::Volatile);
-        let is_row_wise = locks.is_empty() && items.iter().any(|item| item.expr.is_row_wise());
+        let is_row_wise = items.iter().any(|item| item.expr.is_row_wise());
         let (plan, order, limit) = match is_row_wise && !distinct && plain_order {
             // Variables are assigned and subqueries are called once per returned row, in output order.
             true => (with_sort_and_limit(plan, order, limit), Vec::new(), LimitClause::default()),
@@ -485,13 +459,6 @@ impl Binder<'_> {
             };
             keys.push(SortKey { expr: column_expr(&outputs[position]), desc: key.desc });
         }
-        let child_schema = plan.schema();
-        for column in
-            locks.iter().filter_map(|lock| Some(&child_schema.columns[child_schema.position(lock.key)?]))
-        {
-            exprs.push(column_expr(column));
-            outputs.push(column.clone());
-        }
         let mut plan =
             LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs.clone()) };
         if distinct {
@@ -503,7 +470,7 @@ impl Binder<'_> {
         if !keys.is_empty() {
             plan = LogicalPlan::Sort { input: Box::new(plan), keys };
         }
-        plan = locking::limit_and_lock(plan, limit, locks);
+        plan = with_limit(plan, limit);
         if outputs.len() > selected_count {
             outputs.truncate(selected_count);
             let exprs = outputs.iter().map(column_expr).collect();

@@ -165,7 +165,9 @@ fn may_raise(plan: &LogicalPlan) -> bool {
         LogicalPlan::Aggregate(aggregate) => {
             aggregate.calls.iter().any(|call| matches!(&*call.name, "group_concat" | "json_objectagg"))
         }
-        LogicalPlan::JsonTable(_) | LogicalPlan::Recursion(_) | LogicalPlan::Lock { .. } => true,
+        LogicalPlan::JsonTable(_) | LogicalPlan::Recursion(_) => true,
+        // A locking read can wait and fail, and its locks are observable.
+        LogicalPlan::Scan(scan) => scan.lock.is_some(),
         _ => false,
     };
     for_each_expr(plan, &mut |expr| raises |= expr.may_raise());

@@ -14,13 +14,13 @@ use super::key_order;
 use crate::plan::ApplyKind;
 use crate::plan::exprs::same_expr;
 use crate::plan::logical::{
-    BoundAggregateCall, LimitClause, LockedTable, LogicalAggregate, LogicalApply, LogicalCteRead,
-    LogicalJsonTable, LogicalPlan, LogicalRecursion, LogicalScan, LogicalWindow, SortKey,
+    BoundAggregateCall, LimitClause, LogicalAggregate, LogicalApply, LogicalCteRead, LogicalJsonTable,
+    LogicalPlan, LogicalRecursion, LogicalScan, LogicalWindow, SortKey,
 };
 use crate::plan::physical::{
     AggregateNode, AggregatePhase, BatchPointGet, IndexLookup, IndexReader, MemTable, PartitionPruning,
-    PhysicalApply, PhysicalCteRead, PhysicalJsonTable, PhysicalLock, PhysicalNode, PhysicalPlan,
-    PhysicalRecursion, PhysicalWindow, PointGet, TableAccess, TableReader,
+    PhysicalApply, PhysicalCteRead, PhysicalJsonTable, PhysicalNode, PhysicalPlan, PhysicalRecursion,
+    PhysicalWindow, PointGet, TableAccess, TableReader,
 };
 use crate::plan::schema::{Schema, SchemaRef};
 use rutile_error::{Error, Result};
@@ -82,10 +82,6 @@ fn node<'p>(
         LogicalPlan::Values { rows, schema } => {
             let (count, rows) = (rows.len() as f64, rows.clone());
             PhysicalPlan { node: PhysicalNode::Values { rows }, schema: schema.clone(), rows: count }
-        }
-        LogicalPlan::Lock { input, tables } => {
-            let (input, ordered) = node(input, required, estimates)?;
-            return Ok((lock_node(input, tables, None)?, ordered));
         }
         LogicalPlan::Join(join) => join_node(join, estimates.rows(logical), estimates)?,
         LogicalPlan::Aggregate(aggregate) => {
@@ -199,17 +195,6 @@ fn plan_limit<'p>(
     if let LogicalPlan::Sort { input, keys } = input {
         return Ok((plan_sort(input, keys, Some(limit), false, estimates)?, false));
     }
-    if let LogicalPlan::Lock { input, tables } = input {
-        // Rows locked by other transactions are skipped, so the number of rows to read is known only while
-        // locking.
-        let child_required = RequiredProperties {
-            order: required.order.clone(),
-            expects_few_rows: true,
-            ..RequiredProperties::default()
-        };
-        let (input, ordered) = node(input, &child_required, estimates)?;
-        return Ok((limit_node(lock_node(input, tables, Some(limit.clone()))?, limit.clone()), ordered));
-    }
     let child_required = RequiredProperties {
         order: required.order.clone(),
         limit: Some(limit.clone()),
@@ -220,26 +205,6 @@ fn plan_limit<'p>(
         return Ok((input, true));
     }
     Ok((limit_node(input, limit.clone()), ordered))
-}
-
-/// Adds a Lock node, unless the input is a point get that locks its row itself.
-fn lock_node(
-    input: PhysicalPlan,
-    tables: &[LockedTable],
-    limit: Option<LimitClause>,
-) -> Result<PhysicalPlan> {
-    if input.locks_before_read() {
-        return Ok(input);
-    }
-    let mut tables = tables.to_vec();
-    for table in &mut tables {
-        let position = input.schema.position(table.key);
-        table.key =
-            position.ok_or_else(|| Error::internal("row key column is missing from the Lock input"))?;
-    }
-    let (schema, rows) = (input.schema.clone(), input.rows);
-    let node = PhysicalNode::Lock(PhysicalLock { input: Box::new(input), tables, limit });
-    Ok(PhysicalPlan { node, schema, rows })
 }
 
 /// Returns whether a limit is known to let at least one row through.
@@ -416,7 +381,6 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
                 key,
                 filter,
                 project: None,
-                lock: scan.lock,
             });
             return Ok((PhysicalPlan { node, schema, rows }, true));
         }
@@ -434,7 +398,7 @@ fn table_access(scan: &LogicalScan) -> TableAccess {
         alias: scan.alias.clone(),
         table: scan.table.clone(),
         offsets: scan.offsets.clone(),
-        current: scan.current,
+        lock: scan.lock,
         partitions: scan.partitions.clone().map(|read| with_conditions(read, scan)),
     }
 }

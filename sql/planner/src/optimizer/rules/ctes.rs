@@ -189,7 +189,6 @@ fn renumber(plan: &mut LogicalPlan, ids: &HashMap<ColumnId, ColumnId>) {
             apply.schema = renumbered(&apply.schema);
             apply.bindings.iter_mut().for_each(|(id, _)| *id = new(*id));
         }
-        LogicalPlan::Lock { tables, .. } => tables.iter_mut().for_each(|table| table.key = new(table.key)),
         LogicalPlan::Filter { .. }
         | LogicalPlan::Distinct { .. }
         | LogicalPlan::Sort { .. }

@@ -92,11 +92,6 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet) -> LogicalPlan {
         LogicalPlan::Limit { input, limit } => {
             LogicalPlan::Limit { input: Box::new(prune_node(*input, needed)), limit }
         }
-        LogicalPlan::Lock { input, tables } => {
-            let mut child_needed = needed.clone();
-            child_needed.extend(tables.iter().map(|table| table.key));
-            LogicalPlan::Lock { input: Box::new(prune_node(*input, &child_needed)), tables }
-        }
         LogicalPlan::Union { inputs, schema } => {
             LogicalPlan::Union { inputs: inputs.into_iter().map(prune).collect(), schema }
         }

@@ -48,10 +48,6 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
             let input = Box::new(push(*input, Vec::new(), eval));
             with_filter(LogicalPlan::Limit { input, limit }, predicates)
         }
-        LogicalPlan::Lock { input, tables } => {
-            let input = Box::new(push(*input, Vec::new(), eval));
-            with_filter(LogicalPlan::Lock { input, tables }, predicates)
-        }
         LogicalPlan::Union { inputs, schema } => push_union(inputs, schema, predicates, eval),
         LogicalPlan::Apply(apply) => push_apply(apply, predicates, eval),
         LogicalPlan::JsonTable(mut table) => {
