@@ -74,6 +74,7 @@ soak: build ## Run the randomized tests for hours. docs/testing.md lists the opt
 		cargo test --release --locked --workspace --test system -- fault:: --nocapture --test-threads 1
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test system -- schema::soak:: --nocapture --test-threads 1
 	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test system -- operations::port_fuzz:: --nocapture
+	SLT_TIKV_FILTER=.slt cargo test --release --locked --workspace --test slt -- cases_against_tikv
 	COMMIT_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test integration -- multi_region_commits
 	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test integration -- linearizability:: --nocapture
 

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use mysql_async::consts::ColumnType as MysqlColumnType;
 use mysql_async::prelude::*;
 use mysql_async::{Conn, OptsBuilder, Row, Value};
+use rutile_tests::tikv::{self, TikvStandIn};
 use sqllogictest::{AsyncDB, DBOutput, DefaultColumnType};
 
 /// A server or connection error.
@@ -206,6 +207,11 @@ pub enum Mode {
 /// Fails if the server is unreachable or a record differs. The error identifies the record and the
 /// difference.
 pub async fn run_file(host: &str, port: u16, file: &Path, mode: Mode) -> anyhow::Result<()> {
+    run_labeled(host, port, file, mode, &[]).await
+}
+
+/// Runs one file with the labels that its `skipif` and `onlyif` conditions refer to.
+async fn run_labeled(host: &str, port: u16, file: &Path, mode: Mode, labels: &[&str]) -> anyhow::Result<()> {
     let stem = file.file_stem().and_then(|s| s.to_str()).unwrap_or("case");
     let database = format!("slt_{stem}");
     let mut admin = SltConnection::open(host, port, None).await?;
@@ -219,6 +225,9 @@ pub async fn run_file(host: &str, port: u16, file: &Path, mode: Mode) -> anyhow:
         let (host, db) = (host.clone(), db.clone());
         async move { SltConnection::open(&host, port, Some(&db)).await }
     });
+    for label in labels {
+        runner.add_label(label);
+    }
     let outcome = match mode {
         Mode::Check => runner.run_file_async(file).await.map_err(|e| anyhow::anyhow!("{e}")),
         Mode::Update => runner
@@ -236,4 +245,16 @@ pub async fn run_file(host: &str, port: u16, file: &Path, mode: Mode) -> anyhow:
     admin.run(&format!("DROP DATABASE `{database}`")).await?;
     admin.shutdown().await;
     outcome
+}
+
+/// Checks one file against a new TiKV stand-in that splits every table into several regions. Returns the number
+/// of splits. Records marked `skipif tikv` are skipped.
+///
+/// # Errors
+///
+/// Fails if a record differs, or if the server sends a request that TiKV would refuse.
+pub async fn run_file_on_tikv(file: &Path) -> anyhow::Result<usize> {
+    let tikv = TikvStandIn::start(tikv::Options { split_tables: true, ..tikv::Options::default() })?;
+    let outcome = run_labeled("127.0.0.1", tikv.sql_port, file, Mode::Check, &["tikv"]).await;
+    tikv.check_requests().and(outcome).map(|()| tikv.split_count())
 }

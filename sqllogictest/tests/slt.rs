@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, fuzz_mutations, partition};
-use rutile_slt::{Mode, cases_dir, files, run_file};
+use rutile_slt::{Mode, cases_dir, files, run_file, run_file_on_tikv};
 use rutile_tests::process::Playground;
 
 /// Runs every `step`th file from `first` on, one at a time, and returns the failures.
@@ -42,6 +42,34 @@ async fn cases_against_one_store() -> Result<()> {
         failures.join("\n\n")
     );
     dbs.iter_mut().try_for_each(Playground::stop)
+}
+
+/// Runs cases against the TiKV stand-in, with every table split into several regions. `SLT_TIKV_FILTER` selects
+/// the files whose path contains it instead of the short default selection.
+#[tokio::test]
+async fn cases_against_tikv() -> Result<()> {
+    let selection = [
+        "dml/update_delete.slt",
+        "indexes/descending_indexes.slt",
+        "indexes/index_order.slt",
+        "queries/pagination.slt",
+        "transactions/transactions.slt",
+    ];
+    let mut files = files(&cases_dir())?;
+    match std::env::var("SLT_TIKV_FILTER") {
+        Ok(filter) => files.retain(|file| file.to_string_lossy().contains(&filter)),
+        Err(_) => files.retain(|file| selection.iter().any(|name| file.ends_with(name))),
+    }
+    let (mut failures, mut split_count) = (vec![], 0);
+    for file in &files {
+        match run_file_on_tikv(file).await {
+            Ok(splits) => split_count += splits,
+            Err(e) => failures.push(format!("{}\n{e:#}", file.display())),
+        }
+    }
+    ensure!(failures.is_empty(), "{} files differ:\n{}", failures.len(), failures.join("\n\n"));
+    ensure!(split_count > 0, "no table was split");
+    Ok(())
 }
 
 /// The rows for which a condition is true, false and NULL add up to the whole table.

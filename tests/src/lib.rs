@@ -8,5 +8,6 @@ pub mod privilege_matrix;
 pub mod process;
 pub mod session;
 pub mod slow_disk;
+pub mod tikv;
 pub mod tools;
 pub mod wait;

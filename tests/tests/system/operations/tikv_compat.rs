@@ -1,152 +1,26 @@
-//! Runs the SQL layer against a strict stand-in for TiKV and its PD: Rutile's own servers behind proxies that
-//! imitate the differences.
-//!
-//! Streams send their headers with the first response, versions are checked, and stores report TiKV's
-//! version. Any Rutile-specific request aborts the call and fails the test.
+//! Runs the SQL layer against the stand-in for TiKV, and TiKV's own requests against PD.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use axum::body::{Body, Bytes};
-use axum::extract::Request;
-use axum::response::Response;
-use bytes::{Buf, BytesMut};
-use futures::{StreamExt, stream};
+use bytes::Bytes;
+use futures::stream;
 use mysql_async::prelude::Queryable;
-use prost::Message;
-use rutile_net::{AccessPolicy, Dial};
-use rutile_proto::kvrpcpb::Op;
-use rutile_proto::release::Release;
-use rutile_proto::tikvpb::BatchCommandsRequest;
-use rutile_proto::tikvpb::batch_commands_request::request::Cmd;
+use rutile_net::Dial;
 use rutile_proto::{meta_storagepb as meta, pdpb, resource_manager as resources};
 use rutile_tests::cluster::Cluster;
-use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::process;
+use rutile_tests::tikv::{Options, TikvStandIn};
 use rutile_tests::wait::wait_until;
-use rutile_tests::{ports, process};
-use tonic::Status;
-use tonic::transport::Channel;
-use tower::ServiceExt;
 
-use super::machines::{Shell, expect_contains, expect_failure, numbers, source, sql, start};
-
-static VIOLATIONS: Mutex<Vec<String>> = Mutex::new(Vec::new());
-/// Simulates the network latency of a real cluster.
-const STATUS_DELAY: Duration = Duration::from_millis(200);
-
-/// Validates a request, and returns the message to forward.
-async fn validate_request(method: &str, message: Bytes) -> Result<Vec<u8>> {
-    match method {
-        "Bootstrap" | "PutStore" => {
-            let mut request = pdpb::BootstrapRequest::decode(message)?;
-            let version =
-                std::mem::replace(&mut request.store.get_or_insert_default().version, "8.5.3".to_owned());
-            ensure!(
-                Release::parse(version.split('+').next().unwrap_or_default()) >= Some(Release(5, 0, 0)),
-                "no batch split for {version}"
-            );
-            return Ok(request.encode_to_vec());
-        }
-        "BatchCommands" => {
-            for request in BatchCommandsRequest::decode(message.clone())?.requests {
-                match request.cmd {
-                    Some(Cmd::Coprocessor(plan)) => ensure!(plan.tp < 1000, "unsupported tp {}", plan.tp),
-                    Some(Cmd::Scan(scan)) => ensure!(scan.changed_since == 0, "a scan for changes"),
-                    Some(Cmd::PessimisticLock(lock)) => ensure!(
-                        lock.mutations.iter().all(|key| key.op() == Op::PessimisticLock),
-                        "a shared lock"
-                    ),
-                    Some(Cmd::CheckTxnStatus(_)) => tokio::time::sleep(STATUS_DELAY).await,
-                    _ => {}
-                }
-            }
-        }
-        _ => ensure!(
-            !["Coprocessor", "Export", "TakeKeySamples", "Write", "MultiIngest"].contains(&method),
-            "{method}"
-        ),
-    }
-    Ok(message.into())
-}
-
-async fn forward(to: Channel, request: Request) -> Result<Response> {
-    let (mut head, body) = request.into_parts();
-    let method = head.uri.path().rsplit('/').next().unwrap_or_default().to_owned();
-    let messages = stream::try_unfold(
-        (body.into_data_stream(), BytesMut::new(), method),
-        async |(mut body, mut read, method)| {
-            while read.len() < 5 || read.len() < 5 + (&read[1..]).get_u32() as usize {
-                let Some(more) = body.next().await else { return anyhow::Ok(None) };
-                read.extend(more?);
-            }
-            let len = read.split_to(5).split_off(1).get_u32() as usize;
-            let message = validate_request(&method, read.split_to(len).freeze())
-                .await
-                .inspect_err(|violation| VIOLATIONS.lock().unwrap().push(violation.to_string()))?;
-            Ok(Some((
-                [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat(),
-                (body, read, method),
-            )))
-        },
-    );
-    head.version = axum::http::Version::HTTP_2;
-    let response =
-        to.oneshot(Request::from_parts(head, tonic::body::Body::new(Body::from_stream(messages)))).await?;
-    let (head, body) = response.into_parts();
-    let (first, rest) = http_body_util::BodyStream::new(body).into_future().await;
-    Ok(Response::from_parts(
-        head,
-        Body::new(http_body_util::StreamBody::new(stream::iter(first).chain(rest))),
-    ))
-}
-
-async fn proxy(port: u16, to: u16) -> Result<()> {
-    let to = rutile_net::endpoint(&format!("127.0.0.1:{to}"))?.dial_lazy();
-    let router = axum::Router::new().fallback(async move |request| {
-        forward(to, request).await.unwrap_or_else(|error| Status::unavailable(error.to_string()).into_http())
-    });
-    tokio::spawn(rutile_net::serve(
-        tokio::net::TcpListener::bind(("127.0.0.1", port)).await?,
-        router,
-        AccessPolicy::OPEN,
-        std::future::pending(),
-        drop,
-    ));
-    Ok(())
-}
+use super::machines::{Shell, expect_contains, expect_failure, numbers, source, sql};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sql_layer_runs_on_tikv() -> Result<()> {
-    let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, [pd, backend_pd, kv, backend_kv, port]) = (Shell::new()?, ports::free()?);
-    proxy(pd, backend_pd).await?;
-    proxy(kv, backend_kv).await?;
-    let (dir, pd_flag) = (shell.dir().display(), format!("--pd 127.0.0.1:{pd}"));
-    let _processes = [
-        start(
-            &shell,
-            "pd",
-            backend_pd,
-            &format!(
-                "pd --data-dir {dir}/pd --client-addr 127.0.0.1:{backend_pd} --advertise-client-addr 127.0.0.1:{pd}"
-            ),
-        )?,
-        start(
-            &shell,
-            "kv",
-            backend_kv,
-            &format!(
-                "kv --data-dir {dir}/kv --addr 127.0.0.1:{backend_kv} --advertise-addr 127.0.0.1:{kv} {pd_flag}"
-            ),
-        )?,
-        start(
-            &shell,
-            "sql",
-            port,
-            &format!("sql --addr 127.0.0.1:{port} --status-addr 127.0.0.1:0 {pd_flag}"),
-        )?,
-    ];
+    let tikv =
+        TikvStandIn::start(Options { status_delay: Duration::from_millis(200), ..Options::default() })?;
+    let (shell, dir, port, backend_pd) =
+        (Shell::new()?, tikv.dir().display(), tikv.sql_port, tikv.backend_pd_port);
     let shop = |statements: &str| sql(port, &format!("USE shop; {statements}"));
     sql(port, &format!("source {}", source("tests/releases/shop.sql").display()))?;
     shop(&format!(
@@ -179,8 +53,38 @@ async fn sql_layer_runs_on_tikv() -> Result<()> {
     }
     shop("INSERT INTO big VALUES (30000, 0)")?;
     expect_contains(&format!("{:?}", other.query_drop("COMMIT").await), "1213")?;
-    assert_eq!(*VIOLATIONS.lock().unwrap(), [""; 0]);
-    Ok(())
+    tikv.check_requests()
+}
+
+#[test]
+fn writes_stay_within_tikvs_size_limits() -> Result<()> {
+    let tikv = TikvStandIn::start(Options::default())?;
+    sql(tikv.sql_port, "CREATE DATABASE d")?;
+    let run = |statements: &str| sql(tikv.sql_port, &format!("USE d; {statements}"));
+
+    // The keys alone would fit in one request, but their commit records do not.
+    run(&format!(
+        "CREATE TABLE many (id INT PRIMARY KEY); INSERT INTO many SELECT id FROM {}",
+        numbers(25_000)
+    ))?;
+    ensure!(run("SELECT COUNT(*) FROM many")? == "25000");
+
+    // Every lock repeats the primary key, which is the first key written.
+    run("CREATE TABLE wide (k VARBINARY(3000) PRIMARY KEY)")?;
+    let insert = "BEGIN; INSERT INTO wide VALUES (REPEAT('0', 3000)); INSERT INTO wide SELECT id FROM";
+    run(&format!("{insert} {0}; ROLLBACK; {insert} {0}; COMMIT", numbers(3000)))?;
+    ensure!(run("SELECT COUNT(*) FROM wide")? == "3001");
+
+    run("CREATE TABLE large (k VARCHAR(768) PRIMARY KEY, v LONGBLOB)")?;
+    run("INSERT INTO large VALUES ('a', REPEAT('a', 1900000)), ('b', REPEAT('b', 7000000))")?;
+    for begin in ["DO 0", "BEGIN"] {
+        let insert = |row: &str| run(&format!("{begin}; INSERT INTO large VALUES ('c', ''), {row}; COMMIT"));
+        expect_failure(insert("('d', REPEAT('d', 9000000))"), "Row is too large for the store")?;
+        // This character has eight collation weights.
+        expect_failure(insert("(REPEAT(_utf8mb4 X'EFB7BA', 768), '')"), "max-key-size is 8192 bytes")?;
+    }
+    ensure!(run("SELECT k, LENGTH(v) FROM large FOR UPDATE NOWAIT")? == "a\t1900000\nb\t7000000");
+    tikv.check_requests()
 }
 
 #[tokio::test]

@@ -1,0 +1,219 @@
+//! The gRPC proxies of the TiKV stand-in.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::{Buf, Bytes, BytesMut};
+use futures::channel::mpsc;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use http_body_util::{BodyStream, StreamBody};
+use parking_lot::Mutex;
+use prost::Message;
+use rutile_client::Client;
+use rutile_net::{AccessPolicy, Dial};
+use rutile_proto::kvrpcpb::{Context, Mutation};
+use rutile_proto::release::Release;
+use rutile_proto::tikvpb::batch_commands_request::request::Cmd;
+use rutile_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, batch_commands_response};
+use rutile_proto::{metapb, pdpb, reserved};
+use tokio::sync::OnceCell;
+use tonic::Status;
+use tonic::transport::Channel;
+use tower::ServiceExt;
+
+use super::{Options, rules};
+
+/// Size of the header of a gRPC message: a compression flag and the length.
+const HEADER_BYTES: usize = 5;
+/// Length of the prefix that a table's rows and index entries share.
+const TABLE_PREFIX_BYTES: usize = 9;
+/// Maximum number of splits per table.
+const TABLE_SPLITS_MAX: usize = 8;
+/// Maximum number of splits per prewrite request, at keys spread evenly over it.
+const REQUEST_SPLITS_MAX: usize = 4;
+
+/// The state that the proxies of PD and of the store share.
+pub(super) struct Proxy {
+    options: Options,
+    pd_port: u16,
+    client: OnceCell<Client>,
+    /// Regions by id and epoch version.
+    regions: Mutex<HashMap<(u64, u64), metapb::Region>>,
+    /// Split keys by table prefix.
+    split_keys: Mutex<HashMap<Bytes, BTreeSet<Bytes>>>,
+    violations: Mutex<BTreeSet<String>>,
+}
+
+impl Proxy {
+    pub fn new(options: Options, pd_port: u16) -> Proxy {
+        Proxy {
+            options,
+            pd_port,
+            client: OnceCell::new(),
+            regions: Mutex::default(),
+            split_keys: Mutex::default(),
+            violations: Mutex::default(),
+        }
+    }
+
+    pub fn split_count(&self) -> usize {
+        self.split_keys.lock().values().map(BTreeSet::len).sum()
+    }
+
+    pub fn take_violations(&self) -> BTreeSet<String> {
+        std::mem::take(&mut *self.violations.lock())
+    }
+
+    /// Forwards the calls on `port` to the server on `backend_port`, in the current runtime.
+    pub fn spawn(self: &Arc<Self>, port: u16, backend_port: u16) -> Result<()> {
+        let (this, backend) =
+            (Arc::clone(self), rutile_net::endpoint(&format!("127.0.0.1:{backend_port}"))?.dial_lazy());
+        let router = axum::Router::new().fallback(move |request: Request| async move {
+            let response = this.forward(backend, request).await;
+            response.unwrap_or_else(|error| Status::unavailable(error.to_string()).into_http())
+        });
+        let listener = std::net::TcpListener::bind(("127.0.0.1", port))?;
+        listener.set_nonblocking(true)?;
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        tokio::spawn(rutile_net::serve(listener, router, AccessPolicy::OPEN, std::future::pending(), drop));
+        Ok(())
+    }
+
+    async fn forward(self: Arc<Self>, backend: Channel, request: Request) -> Result<Response> {
+        let (mut head, body) = request.into_parts();
+        let method = head.uri.path().rsplit('/').next().unwrap_or_default().to_owned();
+        let is_batch = method == "BatchCommands";
+        let (refuse, refusals) = mpsc::unbounded();
+        let requests = messages(body).and_then(move |message| {
+            let (this, method, refuse) = (Arc::clone(&self), method.clone(), refuse.clone());
+            async move {
+                let message = this.translate(&method, message, &refuse).await.inspect_err(|violation| {
+                    this.violations.lock().insert(violation.to_string());
+                })?;
+                anyhow::Ok(frame(&message))
+            }
+        });
+        head.version = axum::http::Version::HTTP_2;
+        let request = Request::from_parts(head, tonic::body::Body::new(Body::from_stream(requests)));
+        let (head, body) = backend.oneshot(request).await?.into_parts();
+        let mut body = Body::new(body);
+        if is_batch {
+            let refusals = refusals.map(|response| anyhow::Ok(Bytes::from(response.encode_to_vec())));
+            body =
+                Body::from_stream(stream::select(messages(body), refusals).map_ok(|message| frame(&message)));
+        }
+        let (first, rest) = BodyStream::new(body).into_future().await;
+        Ok(Response::from_parts(head, Body::new(StreamBody::new(stream::iter(first).chain(rest)))))
+    }
+
+    /// Validates a request message and returns the message to forward. The responses to batched requests that
+    /// are not forwarded go to `refuse`.
+    async fn translate(
+        &self,
+        method: &str,
+        message: Bytes,
+        refuse: &mpsc::UnboundedSender<BatchCommandsResponse>,
+    ) -> Result<Bytes> {
+        ensure!(!rules::RUTILE_METHODS.contains(&method), "{method}");
+        match method {
+            "Bootstrap" | "PutStore" => {
+                let mut request = pdpb::BootstrapRequest::decode(message)?;
+                let version =
+                    std::mem::replace(&mut request.store.get_or_insert_default().version, "8.5.3".to_owned());
+                ensure!(
+                    Release::parse(version.split('+').next().unwrap_or_default()) >= Some(Release(5, 0, 0)),
+                    "no batch split for {version}"
+                );
+                Ok(request.encode_to_vec().into())
+            }
+            "BatchCommands" => {
+                let (batch, mut forwarded) =
+                    (BatchCommandsRequest::decode(message)?, BatchCommandsRequest::default());
+                for (id, mut request) in batch.request_ids.into_iter().zip(batch.requests) {
+                    let Some(cmd) = &mut request.cmd else { continue };
+                    if let Some(reply) = self.intercept(cmd).await? {
+                        let responses = vec![batch_commands_response::Response { cmd: Some(reply) }];
+                        let response =
+                            BatchCommandsResponse { responses, request_ids: vec![id], ..Default::default() };
+                        // The client may have closed the stream.
+                        refuse.unbounded_send(response).ok();
+                    } else {
+                        forwarded.request_ids.push(id);
+                        forwarded.requests.push(request);
+                    }
+                }
+                Ok(forwarded.encode_to_vec().into())
+            }
+            _ => Ok(message),
+        }
+    }
+
+    /// Applies the rules and the options to a batched request. Returns its response if it is refused.
+    async fn intercept(&self, cmd: &mut Cmd) -> Result<Option<batch_commands_response::response::Cmd>> {
+        let region = match rules::ranged_context(cmd) {
+            Some(context) => self.region(context).await?,
+            None => None,
+        };
+        if let Some(reply) = rules::apply(cmd, region.as_ref())? {
+            return Ok(Some(reply));
+        }
+        match cmd {
+            Cmd::CheckTxnStatus(_) => tokio::time::sleep(self.options.status_delay).await,
+            Cmd::Prewrite(prewrite) if self.options.split_tables => {
+                for key in self.choose_split_keys(&prewrite.mutations) {
+                    self.client().await?.split_region(&key).await?;
+                }
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    async fn client(&self) -> Result<&Client> {
+        let endpoints = [format!("127.0.0.1:{}", self.pd_port)];
+        Ok(self.client.get_or_try_init(|| Client::connect(&endpoints)).await?)
+    }
+
+    /// Returns the region that a request addresses, unless PD has another version of it.
+    async fn region(&self, context: &Context) -> Result<Option<metapb::Region>> {
+        let addressed = (context.region_id, context.region_epoch.unwrap_or_default().version);
+        let is_cached = self.regions.lock().contains_key(&addressed);
+        if !is_cached && let Some(found) = self.client().await?.pd().region_by_id(context.region_id()).await?
+        {
+            let version = found.region.region_epoch.unwrap_or_default().version;
+            self.regions.lock().insert((context.region_id, version), found.region);
+        }
+        Ok(self.regions.lock().get(&addressed).cloned())
+    }
+
+    fn choose_split_keys(&self, mutations: &[Mutation]) -> Vec<Bytes> {
+        let mut tables = self.split_keys.lock();
+        let step = mutations.len().div_ceil(REQUEST_SPLITS_MAX).max(1);
+        let candidates = mutations.iter().rev().step_by(step).map(|mutation| mutation.key.clone());
+        let mut is_chosen = |key: &Bytes| {
+            let keys = tables.entry(Bytes::copy_from_slice(&key[..TABLE_PREFIX_BYTES])).or_default();
+            keys.len() < TABLE_SPLITS_MAX && keys.insert(key.clone())
+        };
+        candidates.filter(|key| key.starts_with(reserved::TABLES) && is_chosen(key)).collect()
+    }
+}
+
+/// Splits a gRPC body into its messages.
+fn messages(body: Body) -> impl Stream<Item = Result<Bytes>> + Send {
+    stream::try_unfold((body.into_data_stream(), BytesMut::new()), |(mut body, mut read)| async move {
+        while read.len() < HEADER_BYTES || read.len() < HEADER_BYTES + (&read[1..]).get_u32() as usize {
+            let Some(more) = body.next().await else { return anyhow::Ok(None) };
+            read.extend_from_slice(&more?);
+        }
+        let len = read.split_to(HEADER_BYTES).split_off(1).get_u32() as usize;
+        Ok(Some((read.split_to(len).freeze(), (body, read))))
+    })
+}
+
+fn frame(message: &[u8]) -> Vec<u8> {
+    [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
+}
