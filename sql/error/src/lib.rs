@@ -475,6 +475,17 @@ errors! {
     Deadlock => 1213u16, "40001", "Deadlock found when trying to get lock; try restarting transaction";
     QueryInterrupted => 1317u16, "70100", "Query execution was interrupted";
     TransactionInProgress => 1568u16, "25001", "Transaction characteristics can't be changed while a transaction is in progress";
+    VariableNotSettableInTransaction { name: String } => 1766u16, "HY000", "The system variable {name} cannot be set when there is an ongoing transaction.";
+    XaUnknownXid => 1397u16, "XAE04", "XAER_NOTA: Unknown XID";
+    XaInvalidArguments => 1398u16, "XAE05", "XAER_INVAL: Invalid arguments (or unsupported command)";
+    XaWrongState { state: &'static str } => 1399u16, "XAE07", "XAER_RMFAIL: The command cannot be executed when global transaction is in the  {state} state";
+    XaOutside => 1400u16, "XAE09", "XAER_OUTSIDE: Some work is done outside global transaction";
+    XaBranchError => 1401u16, "XAE03", "XAER_RMERR: Fatal error occurred in the transaction branch - check your data for consistency";
+    XaRolledBack => 1402u16, "XA100", "XA_RBROLLBACK: Transaction branch was rolled back";
+    XaDuplicateXid => 1440u16, "XAE08", "XAER_DUPID: The XID already exists";
+    XaDeadlock => 1614u16, "XA102", "XA_RBDEADLOCK: Transaction branch was rolled back: deadlock was detected";
+    XaRetry => 3197u16, "HY000", "The resource manager is not able to commit the transaction branch at this time. Please retry later.";
+    XaTemporaryTable => 4091u16, "HY000", "XA: Temporary tables cannot be accessed inside XA transactions when xa_detach_on_prepare=ON";
     ReadOnlyTransaction => 1792u16, "25006", "Cannot execute statement in a READ ONLY transaction.";
     QueryTimeout => 3024u16, "HY000", "Query execution was interrupted, maximum statement execution time exceeded";
     LockNowait => 3572u16, "HY000", "Statement aborted because lock(s) could not be acquired immediately and NOWAIT is set.";

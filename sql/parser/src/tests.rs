@@ -253,7 +253,6 @@ fn unsupported_statement_error_names_the_feature() {
     for (sql, feature) in [
         ("CREATE TRIGGER t BEFORE INSERT ON u FOR EACH ROW SET @a = 1", "CREATE TRIGGER"),
         ("CALL p()", "CALL"),
-        ("XA START 'x'", "XA"),
         ("HANDLER t OPEN", "HANDLER"),
     ] {
         assert_eq!(parse(sql), Err(Error::not_supported(feature)));

@@ -17,6 +17,7 @@ mod query;
 mod resolved_names;
 mod view;
 mod walk;
+mod xa;
 
 pub use self::resolved_names::*;
 pub use admin::*;
@@ -28,6 +29,7 @@ pub use json::*;
 pub use partition::*;
 pub use query::*;
 pub use view::*;
+pub use xa::*;
 
 /// An identifier as written, without its quotes.
 pub type Ident = String;
@@ -88,6 +90,7 @@ pub enum Statement {
     Savepoint(Ident),
     RollbackTo(Ident),
     ReleaseSavepoint(Ident),
+    Xa(Xa),
     LockTables(Vec<(ObjectName, Option<Ident>, TableLockType)>),
     UnlockTables,
     /// `LOCK INSTANCE FOR BACKUP` and `UNLOCK INSTANCE`.
@@ -222,6 +225,7 @@ impl Statement {
             | S::Savepoint(_)
             | S::RollbackTo(_)
             | S::ReleaseSavepoint(_)
+            | S::Xa(_)
             | S::LockInstance { .. }
             | S::Set(_)
             | S::SetTransaction(_)

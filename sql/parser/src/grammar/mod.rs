@@ -13,6 +13,7 @@ pub(crate) mod show;
 pub(crate) mod statement;
 pub(crate) mod types;
 pub mod warnings;
+pub(crate) mod xa;
 
 use std::sync::Arc;
 

@@ -19,7 +19,7 @@ impl Parser<'_> {
     ///
     /// # Errors
     ///
-    /// Returns a syntax error, or a not-supported error for statements such as CALL and XA.
+    /// Returns a syntax error, or a not-supported error for statements such as CALL and HANDLER.
     pub fn statement(&mut self) -> Result<Statement> {
         if self.is(Tok::LParen) {
             return Ok(Statement::Query(Box::new(self.query()?)));
@@ -115,7 +115,8 @@ impl Parser<'_> {
                 self.bump();
                 Ok(Statement::Shutdown)
             }
-            "CALL" | "HANDLER" | "XA" | "INSTALL" | "UNINSTALL" | "CHANGE" | "RESET" | "STOP" | "PURGE"
+            "XA" => self.xa(),
+            "CALL" | "HANDLER" | "INSTALL" | "UNINSTALL" | "CHANGE" | "RESET" | "STOP" | "PURGE"
             | "BINLOG" | "CACHE" | "CLONE" | "IMPORT" | "SIGNAL" | "RESIGNAL" | "GET" | "RESTART" => {
                 self.unsupported(word)
             }
