@@ -6,9 +6,6 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
-use rutile_net::Dial;
-use rutile_proto::kvrpcpb::{GetLockWaitInfoRequest, WaitForEntry};
-use rutile_proto::tikvpb::tikv_client::TikvClient;
 
 use super::{PageRequest, table};
 use crate::keys;
@@ -18,11 +15,6 @@ use crate::timeout::with_timeout;
 const KILL_PRIVILEGES: &str = "SUPER or CONNECTION_ADMIN";
 const ROWS_MAX: usize = 100;
 
-async fn lock_waits(address: String) -> Result<Vec<WaitForEntry>, axum::BoxError> {
-    let mut store = TikvClient::new(rutile_net::endpoint(&address)?.dial_lazy());
-    Ok(store.get_lock_wait_info(GetLockWaitInfoRequest::default()).await?.into_inner().entries)
-}
-
 /// Renders the sessions page.
 ///
 /// # Errors
@@ -31,12 +23,9 @@ async fn lock_waits(address: String) -> Result<Vec<WaitForEntry>, axum::BoxError
 pub async fn page(request: &PageRequest) -> Result<Markup> {
     let (instance, can_kill) =
         (&request.console.instance, request.user.access.check_global(KILL_PRIVILEGES).is_ok());
-    let stores = with_timeout(instance.client.pd().all_stores()).await.unwrap_or_default();
-    let requests: Vec<_> = stores.into_iter().map(|store| with_timeout(lock_waits(store.address))).collect();
     let (servers, waits) =
-        tokio::join!(ServerEntry::all(&request.console), futures::future::join_all(requests));
-    let (waits, schema): (Vec<WaitForEntry>, _) =
-        (waits.into_iter().flatten().flatten().collect(), instance.catalog.snapshot());
+        tokio::join!(ServerEntry::all(&request.console), with_timeout(instance.client.lock_waits()));
+    let (waits, schema) = (waits.unwrap_or_default(), instance.catalog.snapshot());
     let mut sessions: Vec<(&ServerEntry, &ActiveSession)> = servers
         .iter()
         .flat_map(|server| server.sessions.iter().map(move |session| (server, session)))

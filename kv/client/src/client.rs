@@ -1,13 +1,14 @@
 //! The client entry point. A process normally has one per cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rutile_proto::coprocessor;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
-    KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest, UnsafeDestroyRangeRequest,
+    GetLockWaitInfoRequest, WaitForEntry, KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest, UnsafeDestroyRangeRequest,
 };
 use rutile_proto::release::{Feature, Release};
 
@@ -20,6 +21,9 @@ use crate::region_cache::Region;
 use crate::sender::{ClusterHandle, SendOutcome};
 use crate::transport::{StoreRequest, StoreResponse, Transport};
 use crate::txn::{KeyRange, PrivateKeys, Snapshot, Transaction, TxnCore, TxnOptions, gc};
+
+/// Time that a store has to report its lock waits.
+const LOCK_WAITS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client of one cluster. Cheap to clone.
 #[derive(Clone)]
@@ -240,6 +244,29 @@ impl Client {
             SplitRegionRequest { split_keys: vec![Bytes::copy_from_slice(key)], ..Default::default() };
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         self.core.cluster.call(&txn_pd_key(key), &request, |_| (), &mut backoff).await.map(drop)
+    }
+
+    /// Returns the lock waits on all stores, one entry per waiter and blocker. Stores that do not respond are
+    /// skipped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unreachable.
+    pub async fn lock_waits(&self) -> Result<Vec<WaitForEntry>> {
+        let transport = self.core.cluster.transport();
+        let mut calls = Vec::new();
+        for store in self.pd().all_stores().await? {
+            let Some(id) = store.id().if_set() else { continue };
+            let request = StoreRequest::GetLockWaitInfo(GetLockWaitInfoRequest::default());
+            calls.push(tokio::time::timeout(LOCK_WAITS_TIMEOUT, transport.store(id, request)));
+        }
+        let mut waits = Vec::new();
+        for response in futures::future::join_all(calls).await {
+            if let Ok(Ok(StoreResponse::GetLockWaitInfo(response))) = response {
+                waits.extend(response.entries);
+            }
+        }
+        Ok(waits)
     }
 
     /// Deletes all versions in a range on every store, bypassing transactions. Use it only for data that is

@@ -35,6 +35,7 @@ macro_rules! for_each_store_rpc {
             (UnsafeDestroyRange, kvrpcpb::UnsafeDestroyRangeRequest, kvrpcpb::UnsafeDestroyRangeResponse, unsafe_destroy_range),
             (SplitRegion, kvrpcpb::SplitRegionRequest, kvrpcpb::SplitRegionResponse, split_region),
             (MvccGetByKey, kvrpcpb::MvccGetByKeyRequest, kvrpcpb::MvccGetByKeyResponse, mvcc_get_by_key),
+            (GetLockWaitInfo, kvrpcpb::GetLockWaitInfoRequest, kvrpcpb::GetLockWaitInfoResponse, get_lock_wait_info),
             (Export, kvrpcpb::ExportRequest, kvrpcpb::ExportResponse, export),
             (TakeKeySamples, kvrpcpb::TakeKeySamplesRequest, kvrpcpb::TakeKeySamplesResponse, take_key_samples),
             (Coprocessor, coprocessor::Request, coprocessor::Response, coprocessor),

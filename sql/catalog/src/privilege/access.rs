@@ -89,8 +89,9 @@ impl SecurityContext {
     /// Returns the privileges that apply to a whole table.
     pub fn on_table(&self, database: &str, table: &str) -> Privileges {
         let granted = self.table(database, table).map_or(Privileges::NONE, |grant| grant.privileges);
-        // The `events_*` tables expose other users' statements, so they are not public.
-        let is_public = is_public_database(database) && !table.starts_with("events_");
+        // These tables expose other users' statements and transactions, so they are not public.
+        let is_private = || table.starts_with("events_") || table.eq_ignore_ascii_case("data_lock_waits");
+        let is_public = is_public_database(database) && !is_private();
         let public = if is_public { Privileges::SELECT } else { Privileges::NONE };
         granted.or(public).or(self.on_database(database))
     }

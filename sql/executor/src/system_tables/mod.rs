@@ -84,6 +84,7 @@ pub async fn read(
         "SCHEMATA_EXTENSIONS" => databases::extensions(ctx),
         "KEYWORDS" => server::keywords(),
         "PROCESSLIST" => processes::process_list(ctx),
+        "data_lock_waits" => processes::lock_waits(ctx).await?,
         "events_statements_summary_by_digest" => statements::by_digest(ctx),
         "events_statements_histogram_by_digest" => statements::histograms(ctx),
         "slow_log" => statements::slow_log(ctx),
