@@ -7,9 +7,11 @@
 //! The pseudo-statement `LOGIN name [password]` reconnects as that user, without a current database.
 
 pub mod fuzz;
+pub mod schedules;
 
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use mysql_async::consts::ColumnType as MysqlColumnType;
 use mysql_async::prelude::*;
 use mysql_async::{Conn, OptsBuilder, Row, Value};
@@ -189,6 +191,30 @@ pub fn cases_dir() -> PathBuf {
         Some(package) => PathBuf::from(package).join("cases"),
         None => PathBuf::from("sqllogictest/cases"),
     }
+}
+
+/// Returns the number in an environment variable, or `default` if the variable is not set.
+///
+/// # Errors
+///
+/// Fails if the value is not a number.
+pub fn number_from_env(name: &str, default: u64) -> anyhow::Result<u64> {
+    match std::env::var(name) {
+        Ok(value) => value.parse().with_context(|| format!("{name} is not a number")),
+        Err(_) => Ok(default),
+    }
+}
+
+/// Returns the host and port in an environment variable, if the variable is set.
+///
+/// # Errors
+///
+/// Fails if the value is not `host:port`.
+pub fn address_from_env(name: &str) -> anyhow::Result<Option<(String, u16)>> {
+    let Ok(address) = std::env::var(name) else { return Ok(None) };
+    let (host, port) = address.rsplit_once(':').with_context(|| format!("{name} is not host:port"))?;
+    let port: u16 = port.parse().with_context(|| format!("{name}'s port is not a number"))?;
+    Ok(Some((host.to_owned(), port)))
 }
 
 /// Selects how a file's expected results are used.

@@ -8,7 +8,8 @@ use rutile_proto::coprocessor;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
-    GetLockWaitInfoRequest, WaitForEntry, KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest, UnsafeDestroyRangeRequest,
+    GetLockWaitInfoRequest, KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest,
+    UnsafeDestroyRangeRequest, WaitForEntry,
 };
 use rutile_proto::release::{Feature, Release};
 

@@ -15,20 +15,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, compare, fuzz_mutations, partition};
-use rutile_slt::{cases_dir, files};
+use rutile_slt::{address_from_env, cases_dir, files, number_from_env};
 use rutile_tests::process::Playground;
-
-fn setting(name: &str, default: u64) -> Result<u64> {
-    match std::env::var(name) {
-        Ok(value) => value.parse().with_context(|| format!("{name} is not a number")),
-        Err(_) => Ok(default),
-    }
-}
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<ExitCode> {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let (first, seconds) = (setting("FUZZ_SEED", clock)?, setting("FUZZ_SECONDS", 60)?);
+    let (first, seconds) = (number_from_env("FUZZ_SEED", clock)?, number_from_env("FUZZ_SECONDS", 60)?);
     let output_dir =
         std::env::var_os("FUZZ_CASES").map_or_else(|| PathBuf::from("fuzz-cases"), PathBuf::from);
     let save = |name: String, script: &str| -> Result<PathBuf> {
@@ -43,23 +36,18 @@ async fn main() -> Result<ExitCode> {
     }
     let corpus = Corpus::load(&paths)?;
     let mut limits = Limits::default();
-    limits.scale = setting("FUZZ_SCALE", limits.scale as u64)? as usize;
-    limits.latency = Duration::from_millis(setting("FUZZ_LATENCY_MS", limits.latency.as_millis() as u64)?);
+    limits.scale = number_from_env("FUZZ_SCALE", limits.scale as u64)? as usize;
+    limits.latency =
+        Duration::from_millis(number_from_env("FUZZ_LATENCY_MS", limits.latency.as_millis() as u64)?);
     let mut playground = Playground::start()?;
     let subject = FuzzTarget::new("127.0.0.1", playground.ports.sql);
-    let peer = match std::env::var("MYSQL_PEER") {
-        Ok(peer) => {
-            let (host, port) = peer.rsplit_once(':').context("MYSQL_PEER is not host:port")?;
-            Some(FuzzTarget::new(host, port.parse().context("MYSQL_PEER's port is not a number")?))
-        }
-        Err(_) => {
-            println!("no MYSQL_PEER=host:port: the server is compared with itself only");
-            None
-        }
-    };
+    let peer = address_from_env("MYSQL_PEER")?.map(|(host, port)| FuzzTarget::new(&host, port));
+    if peer.is_none() {
+        println!("no MYSQL_PEER=host:port: the server is compared with itself only");
+    }
     let start = Instant::now();
     let (mut rounds, mut statements, mut findings) = (0, 0, 0);
-    for seed in first..first.saturating_add(setting("FUZZ_ROUNDS", u64::MAX)?) {
+    for seed in first..first.saturating_add(number_from_env("FUZZ_ROUNDS", u64::MAX)?) {
         if start.elapsed() > Duration::from_secs(seconds) {
             break;
         }

@@ -1,0 +1,374 @@
+//! Runs schedules on MySQL and records their outcomes.
+//!
+//! A generated schedule is made deterministic while it runs:
+//!
+//! - An open snapshot keeps InnoDB from purging deleted records at a random moment.
+//! - InnoDB's deadlock detection is off, so that the locks of a cycle can be inspected. The recorder rolls back the
+//!   transaction that closed the cycle, as Rutile does.
+//! - A statement is cancelled if one release could resume it together with another statement.
+
+use anyhow::{Context, Result, ensure};
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
+
+use super::case::{CANCEL, Case, DEADLOCK, HANGS, Outcomes, SETUP, Step, WAITS};
+use super::gaps::{Exemption, RowVersion, Rows, Transaction, covers_record};
+use super::plan::{Kind, NULL, Plan, READ_COMMITTED, READ_UNCOMMITTED, SERIALIZABLE, Statement};
+use super::server::{Engine, Server, Wait};
+use crate::log_in;
+
+/// The outcome of a `NOWAIT` statement that meets a lock.
+const LOCK_NOWAIT: &str = "error 3572";
+
+/// A statement whose outcome on MySQL is not binding from some step on.
+#[derive(Debug, Clone, Copy)]
+pub struct Mark {
+    pub step: usize,
+    /// The position of the statement in the plan.
+    pub statement: usize,
+    pub exemption: Exemption,
+}
+
+/// Connections to the MySQL server that provides the expected outcomes.
+pub struct Recorder {
+    server: Server,
+    /// Holds a snapshot during each schedule.
+    purge_blocker: Conn,
+    /// Reads uncommitted rows.
+    dirty_reader: Conn,
+    /// The server's `innodb_deadlock_detect` before the first schedule.
+    detected_deadlocks: bool,
+}
+
+impl Recorder {
+    /// Connects as root without a password.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is unreachable or is not MySQL.
+    pub async fn connect(address: &(String, u16)) -> Result<Recorder> {
+        let mut server = Server::connect(address, Engine::InnoDb).await?;
+        let purge_blocker = log_in(address, "root", None, None).await?;
+        let mut dirty_reader = log_in(address, "root", None, None).await?;
+        dirty_reader.query_drop(format!("SET transaction_isolation = '{READ_UNCOMMITTED}'")).await?;
+        let setting: Option<u8> = dirty_reader.query_first("SELECT @@innodb_deadlock_detect").await?;
+        let detected_deadlocks = setting == Some(1);
+        server.detects_deadlocks = detected_deadlocks;
+        Ok(Recorder { server, purge_blocker, dirty_reader, detected_deadlocks })
+    }
+
+    /// Restores the server's settings and drops the databases of the schedules.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection fails.
+    pub async fn close(mut self) -> Result<()> {
+        self.detect_deadlocks(self.detected_deadlocks).await?;
+        self.server.drop_databases().await
+    }
+
+    /// Replaces the outcomes of a case with MySQL's, including its choice of deadlock victims.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a connection fails, or if the case sends a statement to a blocked session.
+    pub async fn update(&mut self, case: &mut Case) -> Result<()> {
+        let schema = case.schema();
+        self.detect_deadlocks(true).await?;
+        self.begin(&schema).await?;
+        for step in &mut case.steps[schema.len()..] {
+            step.outcomes = self.run(step.session, &step.sql).await?;
+        }
+        self.end(false).await
+    }
+
+    /// Runs a plan. Returns it as a case, and its marks in the order of their steps.
+    pub(super) async fn record(&mut self, plan: &Plan) -> Result<(Case, Vec<Mark>)> {
+        self.detect_deadlocks(false).await?;
+        self.begin(&plan.schema).await?;
+        let mut recording = Recording {
+            recorder: &mut *self,
+            plan,
+            sessions: plan.sessions.iter().map(|_| Session::default()).collect(),
+            steps: plan.schema.iter().map(|sql| Step::new(SETUP, sql)).collect(),
+            marks: Vec::new(),
+        };
+        recording.run_plan().await?;
+        let Recording { steps, marks, .. } = recording;
+        self.end(true).await?;
+        Ok((Case { steps, ..Case::default() }, marks))
+    }
+
+    async fn detect_deadlocks(&mut self, detect: bool) -> Result<()> {
+        if self.server.detects_deadlocks != detect {
+            let sql = format!("SET GLOBAL innodb_deadlock_detect = {}", u8::from(detect));
+            self.server.monitor.query_drop(sql).await?;
+            self.server.detects_deadlocks = detect;
+        }
+        Ok(())
+    }
+
+    async fn begin(&mut self, schema: &[String]) -> Result<()> {
+        self.server.begin(schema).await?;
+        Ok(self.purge_blocker.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?)
+    }
+
+    async fn end(&mut self, reuse: bool) -> Result<()> {
+        self.purge_blocker.query_drop("COMMIT").await?;
+        self.server.end(reuse).await
+    }
+
+    /// Runs one statement. Rutile treats READ UNCOMMITTED as READ COMMITTED, so MySQL is given that level.
+    async fn run(&mut self, session: usize, sql: &str) -> Result<Outcomes> {
+        let waiters = self.server.waiters().len();
+        let outcomes =
+            self.server.run(session, &sql.replace(READ_UNCOMMITTED, READ_COMMITTED), waiters).await?;
+        ensure!(outcomes.values().all(|outcome| outcome != HANGS), "MySQL hangs after: {sql}");
+        Ok(outcomes)
+    }
+}
+
+/// The progress of one session through a plan.
+#[derive(Default)]
+struct Session {
+    is_configured: bool,
+    is_in_transaction: bool,
+    /// The plan positions of the transaction's locking statements, and whether each has succeeded.
+    statements: Vec<(usize, bool)>,
+    /// Whether the last of `statements` is running.
+    is_locking: bool,
+    /// The step of the latest statement.
+    started_at: usize,
+}
+
+/// A plan that is running on MySQL.
+struct Recording<'a> {
+    recorder: &'a mut Recorder,
+    plan: &'a Plan,
+    sessions: Vec<Session>,
+    steps: Vec<Step>,
+    marks: Vec<Mark>,
+}
+
+impl<'a> Recording<'a> {
+    async fn run_plan(&mut self) -> Result<()> {
+        let plan = self.plan;
+        for sql in plan.inserts() {
+            self.step(SETUP, &sql).await?;
+        }
+        let mut pending: Vec<usize> = (0..plan.statements.len()).collect();
+        loop {
+            let server = &self.recorder.server;
+            let next = pending.iter().position(|index| !server.is_running(plan.statements[*index].session));
+            let open = (0..self.sessions.len())
+                .find(|session| self.sessions[*session].is_in_transaction && !server.is_running(*session));
+            match (next, open) {
+                (Some(next), _) => self.start(pending.remove(next)).await?,
+                (None, Some(session)) => {
+                    self.end_transaction(session);
+                    self.step(session, "COMMIT").await?;
+                }
+                (None, None) => break,
+            }
+            while let Some(session) = self.racing_waiter() {
+                self.step(session, CANCEL).await?;
+            }
+        }
+        for sql in plan.final_reads() {
+            self.step(SETUP, &sql).await?;
+        }
+        Ok(())
+    }
+
+    fn end_transaction(&mut self, session: usize) {
+        self.sessions[session].is_in_transaction = false;
+        self.sessions[session].statements.clear();
+    }
+
+    /// Runs the statement at a position of the plan.
+    async fn start(&mut self, index: usize) -> Result<()> {
+        let statement: &'a Statement = &self.plan.statements[index];
+        let (session, settings) = (statement.session, self.plan.sessions[statement.session]);
+        let is_configured = std::mem::replace(&mut self.sessions[session].is_configured, true);
+        if let Some(sql) = settings.sql().filter(|_| !is_configured) {
+            self.step(session, &sql).await?;
+        }
+        if matches!(statement.kind, Kind::Begin | Kind::End) || !self.sessions[session].is_in_transaction {
+            self.end_transaction(session);
+        }
+        let state = &mut self.sessions[session];
+        state.started_at = self.steps.len();
+        state.is_in_transaction |=
+            statement.kind == Kind::Begin || (statement.kind != Kind::End && !settings.autocommit);
+        state.is_locking = match statement.kind {
+            Kind::Begin | Kind::End | Kind::Savepoint => false,
+            Kind::PlainRead => settings.isolation == SERIALIZABLE,
+            Kind::Locking | Kind::NoWait | Kind::SkipLocked => true,
+        };
+        if state.is_locking {
+            state.statements.push((index, false));
+        }
+        self.step(session, &statement.sql).await?;
+        let step = self.steps.len() - 1;
+        let was_refused =
+            self.steps[step].outcomes.get(&session).is_some_and(|outcome| outcome == LOCK_NOWAIT);
+        if statement.kind == Kind::SkipLocked || was_refused {
+            self.mark_avoided_waits(session, step).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs one statement, resolves the deadlocks that follow, and records the step.
+    async fn step(&mut self, session: usize, sql: &str) -> Result<()> {
+        let (step, before) = (self.steps.len(), self.recorder.server.waits.clone());
+        let mut outcomes = self.recorder.run(session, sql).await?;
+        let mut known = before.clone();
+        loop {
+            self.note_successes(&outcomes);
+            self.mark_waits(step).await?;
+            let Some(victim) = self.deadlock_victim(&known) else { break };
+            known.clone_from(&self.recorder.server.waits);
+            outcomes.extend(self.recorder.run(victim, CANCEL).await?);
+            outcomes.extend(self.recorder.run(victim, "ROLLBACK").await?);
+            outcomes.insert(victim, DEADLOCK.to_owned());
+            self.end_transaction(victim);
+        }
+        self.mark_race(step, sql, &before, &outcomes);
+        self.steps.push(Step { session, sql: sql.to_owned(), outcomes });
+        Ok(())
+    }
+
+    /// Notes which locking statements have ended successfully.
+    fn note_successes(&mut self, outcomes: &Outcomes) {
+        for (session, outcome) in outcomes.iter().filter(|(_, outcome)| *outcome != WAITS) {
+            let Some(state) = self.sessions.get_mut(*session) else { continue };
+            if std::mem::take(&mut state.is_locking)
+                && let Some((_, succeeded)) = state.statements.last_mut()
+            {
+                *succeeded = !outcome.starts_with("error");
+            }
+        }
+    }
+
+    /// Returns the session that closed a cycle of waits: the one whose wait is not among the `known` ones.
+    fn deadlock_victim(&self, known: &[Wait]) -> Option<usize> {
+        let server = &self.recorder.server;
+        let deadlocked = server.waits.iter().filter(|wait| server.is_deadlocked(wait.waiter));
+        let is_known = |wait: &&Wait| known.iter().any(|other| other.requested == wait.requested);
+        deadlocked.min_by_key(is_known).map(|wait| wait.waiter)
+    }
+
+    /// Returns the latest waiter if one release could resume two statements at once. A third waiter is never kept,
+    /// because InnoDB prefers a waiter that blocks others to an earlier one.
+    fn racing_waiter(&self) -> Option<usize> {
+        let server = &self.recorder.server;
+        let take_turns = |first: &Wait, second: &Wait| {
+            let (Some(a), Some(b)) = (server.lock(&first.requested), server.lock(&second.requested)) else {
+                return false;
+            };
+            (&a.table, &a.index, &a.data) == (&b.table, &b.index, &b.data)
+                && covers_record(a)
+                && covers_record(b)
+                && (a.mode.starts_with('X') || b.mode.starts_with('X'))
+        };
+        let races = |first: &Wait| {
+            let mut others = server.waits.iter().filter(|second| second.waiter != first.waiter);
+            others.any(|second| second.blocker == first.blocker && !take_turns(first, second))
+        };
+        let waiters = server.waiters();
+        if waiters.len() <= 2 && !server.waits.iter().any(races) {
+            return None;
+        }
+        waiters.into_iter().max_by_key(|session| self.sessions[*session].started_at)
+    }
+
+    fn mark(&mut self, step: usize, session: usize, exemption: Exemption) {
+        if let Some(&(statement, _)) = self.sessions[session].statements.last() {
+            self.marks.push(Mark { step, statement, exemption });
+        }
+    }
+
+    /// Marks a step that resumed several statements, unless each could only start when the previous one had ended.
+    /// That is not so if locks are released early or their record disappears.
+    fn mark_race(&mut self, step: usize, sql: &str, before: &[Wait], outcomes: &Outcomes) {
+        let waits = &self.recorder.server.waits;
+        let has_ended = |wait: &&Wait| !waits.iter().any(|other| other.requested == wait.requested);
+        let mut resumed: Vec<usize> = before.iter().filter(has_ended).map(|wait| wait.waiter).collect();
+        resumed.dedup();
+        let releases_early = sql.starts_with("ROLLBACK")
+            || outcomes.values().any(|outcome| outcome.starts_with("error"))
+            || resumed.iter().any(|session| !self.plan.sessions[*session].locks_gaps());
+        if resumed.len() > 1 && releases_early {
+            for session in resumed {
+                self.mark(step, session, Exemption::Race);
+            }
+        }
+    }
+
+    fn transaction(&self, session: usize) -> Transaction<'a> {
+        let plan = self.plan;
+        let statements = self.sessions[session].statements.iter();
+        Transaction {
+            statements: statements.map(|&(index, succeeded)| (&plan.statements[index], succeeded)).collect(),
+            locks_gaps: plan.sessions[session].locks_gaps(),
+        }
+    }
+
+    /// Marks the statements that wait for a lock that only InnoDB takes.
+    async fn mark_waits(&mut self, step: usize) -> Result<()> {
+        if self.recorder.server.waits.is_empty() {
+            return Ok(());
+        }
+        let rows = self.rows().await?;
+        for wait in self.recorder.server.waits.clone() {
+            let server = &self.recorder.server;
+            let requested = server.lock(&wait.requested).context("a requested lock is not listed")?;
+            let Some(held) = server.lock(&wait.held) else { continue };
+            let (waiter, holder) = (self.transaction(wait.waiter), self.transaction(held.session));
+            let exemption = if requested.mode.contains("INSERT_INTENTION") {
+                rows.judge_gap(held, &waiter, &holder)
+            } else {
+                rows.judge_record(held, &waiter, &holder)
+            };
+            if let Some(exemption) = exemption {
+                self.mark(step, wait.waiter, exemption);
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks a `NOWAIT` or `SKIP LOCKED` statement that may have met a lock that only InnoDB takes.
+    async fn mark_avoided_waits(&mut self, session: usize, step: usize) -> Result<()> {
+        self.recorder.server.read_locks().await?;
+        let rows = self.rows().await?;
+        let reader = self.transaction(session);
+        let locks = self.recorder.server.locks.iter();
+        let exemption = locks
+            .filter(|lock| lock.session != session && covers_record(lock))
+            .find_map(|lock| rows.judge_record(lock, &reader, &self.transaction(lock.session)));
+        if let Some(exemption) = exemption {
+            self.mark(step, session, exemption);
+        }
+        Ok(())
+    }
+
+    async fn rows(&mut self) -> Result<Rows> {
+        let (tables, database) = (self.plan.tables(), self.recorder.server.database().to_owned());
+        Ok(Rows {
+            initial: self.plan.rows.iter().map(|row| (row.table, row.keys)).collect(),
+            committed: read_rows(&mut self.recorder.server.monitor, &database, tables).await?,
+            uncommitted: read_rows(&mut self.recorder.dirty_reader, &database, tables).await?,
+        })
+    }
+}
+
+async fn read_rows(conn: &mut Conn, database: &str, tables: &[&'static str]) -> Result<Vec<RowVersion>> {
+    let mut versions = Vec::new();
+    for table in tables {
+        let sql = format!("SELECT id, u, k FROM {database}.{table} FORCE INDEX (PRIMARY)");
+        let rows: Vec<(i32, Option<i32>, Option<i32>)> = conn.query(sql).await?;
+        versions
+            .extend(rows.into_iter().map(|(id, u, k)| (*table, [id, u.unwrap_or(NULL), k.unwrap_or(NULL)])));
+    }
+    Ok(versions)
+}
