@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use rand::Rng;
-
 use crate::error::{Error, Result};
+use crate::random;
 
 /// The reason for a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +89,7 @@ impl Backoff {
             initial.saturating_mul(1 << (*attempt).min(20)).min(max_delay)
         };
         *attempt += 1;
-        let jittered = if ceiling < 2 { ceiling } else { rand::rng().random_range(ceiling / 2..=ceiling) };
+        let jittered = if ceiling < 2 { ceiling } else { random::in_range(ceiling / 2..=ceiling) };
         let delay = jittered.max(hint_ms).min(self.budget_ms_left);
         self.budget_ms_left -= delay;
         Some(delay)

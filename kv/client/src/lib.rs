@@ -3,7 +3,7 @@
 //!
 //! Each layer imports only the layers listed before it:
 //!
-//! 1. `transport` (traits), `grpc` (most requests share one stream per store) and `error`
+//! 1. `transport` (traits), `grpc` (most requests share one stream per store), `error` and `random`
 //! 2. `pd_client` and `tso` (timestamp batching)
 //! 3. `region_cache`, `read_from`, `sender` (retries on region errors), `batch` and `backoff`
 //! 4. `txn` (transactions, snapshots and lock resolution) and `raw`
@@ -28,6 +28,7 @@ pub mod error;
 pub mod grpc;
 mod ingest;
 pub mod pd_client;
+pub mod random;
 pub mod raw;
 pub mod read_from;
 pub mod region_cache;

@@ -8,6 +8,7 @@ use rutile_proto::ids::StoreId;
 use rutile_proto::kvrpcpb::Context;
 use rutile_proto::metapb;
 
+use crate::random;
 use crate::region_cache::Region;
 
 /// Time for which an unresponsive store is skipped.
@@ -43,7 +44,8 @@ impl ReadFrom {
                 && !avoided.contains(peer.store_id())
         };
         let count = region.peers().iter().filter(is_eligible).count();
-        let chosen = region.peers().iter().filter(is_eligible).nth(rand::random_range(0..count.max(1)))?;
+        let index = random::in_range(0..=count.checked_sub(1)? as u64) as usize;
+        let chosen = region.peers().iter().filter(is_eligible).nth(index)?;
         (chosen.id() != leader || self == ReadFrom::Stale).then_some(chosen)
     }
 

@@ -10,6 +10,7 @@ use rutile_proto::{errorpb, metapb};
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result, TransportError};
 use crate::pd_client::PdClient;
+use crate::random;
 use crate::read_from::{AvoidedStores, ReadFrom};
 use crate::region_cache::{Region, RegionCache};
 use crate::transport::{StoreResponse, StoreRpc, Transport};
@@ -425,7 +426,7 @@ impl ClusterHandle {
         self.transport.invalidate_store(store);
         backoff.wait(BackoffKind::Rpc, Error::Store { store, message: error.message }).await?;
         // Another peer may be the leader by now. Occasionally reload the region, because PD may already know.
-        if !region.switch_from_store(store) || rand::random::<u8>() < 64 {
+        if !region.switch_from_store(store) || random::in_range(0..=3) == 0 {
             self.regions.invalidate(region);
         }
         Ok(())
